@@ -21,7 +21,16 @@ from laboratory import agent_client, processes
 from laboratory.disks import detach_below
 from laboratory.external_host import create_external_host, external_host_of, host_of
 from laboratory.health import find_problem, wait_until_acquainted, wait_until_healthy
-from laboratory.layout import HUB_ADDRESS, Families, Layout, check_replicas, netns_path, node_addresses, node_names
+from laboratory.layout import (
+    HUB_ADDRESS,
+    HUB_IPV6,
+    Families,
+    Layout,
+    check_replicas,
+    netns_path,
+    node_addresses,
+    node_names,
+)
 from laboratory.machine import Machine
 from laboratory.namespaces import delete_namespace, namespaces_of
 from laboratory.pod import Pod, create_pod
@@ -33,6 +42,7 @@ from laboratory.underlay import create_underlay
 STARTUP_SECONDS: Final = 120.0
 NO_SETTINGS: Final[Mapping[str, str]] = {}
 NO_SERVICE_SETTINGS: Final[processes.ServiceSettings] = {}
+BARRED: Final = {"barred": f"{HUB_ADDRESS},{HUB_IPV6}"}
 R = TypeVar("R")
 
 
@@ -77,6 +87,7 @@ class LocalCluster:
         families: Families = Families.DUAL,
         external_host: bool = False,
         secure: bool = False,
+        bars_hub: bool = False,
         agent_settings: Mapping[str, str] = NO_SETTINGS,
         service_settings: processes.ServiceSettings = NO_SERVICE_SETTINGS,
         forks: bool = False,
@@ -89,6 +100,7 @@ class LocalCluster:
         Args:
             families: IP versions of the pods' addresses.
             secure: Have mutual TLS and permissions on the bus and in etcd.
+            bars_hub: Have the data plane keep pods from etcd, NATS and the services.
             external_host: Have a host beyond the nodes, behind a router without routes to pods.
             agent_settings: Flag without its dashes -> value, for every agent
                 (services/agent/config.py).
@@ -101,11 +113,12 @@ class LocalCluster:
             NotHealthy, ProgramMissing, NetworkFailed: It can't be started.
         """
         layout = Layout(name)
-        members = tuple(
-            UnderlayNode(node, *map(str, node_addresses(index))) for index, node in enumerate(node_names(nodes))
-        )
+        members = _members(nodes)
         agent_settings = families.pools | dict(agent_settings)
         check_replicas(replicas)
+        if bars_hub:
+            agent_settings = BARRED | agent_settings
+            service_settings = {**service_settings, "policy": BARRED | dict(service_settings.get("policy", {}))}
         _claim(layout)
         cluster = cls(ClusterState(name, layout.nats, layout.hub, layout.etcd, members), forks=forks)
         try:
@@ -115,11 +128,8 @@ class LocalCluster:
             create_underlay(layout, members)
             if external_host:
                 create_external_host(layout, members)
-            cluster._start(
-                processes.commands(layout, members, replicas, otlp, agent_settings, service_settings, pki),
-                progress,
-                timeout_seconds,
-            )
+            commands = processes.commands(layout, members, replicas, otlp, agent_settings, service_settings, pki)
+            cluster._start(commands, progress, timeout_seconds)
         except BaseException:
             cluster.down()
             raise
@@ -297,6 +307,10 @@ class LocalCluster:
         remove(self.layout)
 
 
+def _members(count: int) -> tuple[UnderlayNode, ...]:
+    return tuple(UnderlayNode(node, *map(str, node_addresses(index))) for index, node in enumerate(node_names(count)))
+
+
 def _claim(layout: Layout) -> None:
     """Make the cluster's directory: of two that start the same name at once, one does.
 
@@ -306,9 +320,10 @@ def _claim(layout: Layout) -> None:
     if namespaces_of(layout):
         raise ClusterExists(layout.name)
     try:
-        layout.directory.mkdir(parents=True)
+        layout.directory.mkdir(0o700, parents=True)
     except FileExistsError:
         raise ClusterExists(layout.name) from None
+    layout.directory.parent.chmod(0o700)
 
 
 def remove(layout: Layout) -> None:

@@ -72,7 +72,7 @@ static __always_inline int locate_source(struct __sk_buff *ctx, const struct pac
 		return locate_sender(ctx, packet, source);
 	locate(&packet->source, source);
 	if (!source->identity)
-		return -DROP_MARTIAN;
+		return source->is_barred ? -DROP_BARRED : -DROP_MARTIAN;
 	return source->ifindex || source->tunnel ? -DROP_INVALID_SOURCE : 0;
 }
 
@@ -85,7 +85,7 @@ static __always_inline int locate_destination(struct __sk_buff *ctx, const struc
 	if (packet->hook == HOOK_TO_POD)
 		return destination->ifindex == ctx->ifindex ? 0 : -DROP_NO_ENDPOINT;
 	if (!destination->identity)
-		return -DROP_MARTIAN;
+		return destination->is_barred ? -DROP_BARRED : -DROP_MARTIAN;
 	is_here = destination->ifindex || destination->identity == IDENTITY_HOST;
 	if (is_wrapping(packet) && !destination->ifindex &&
 	    (is_here || is_remote_node(destination->identity)))

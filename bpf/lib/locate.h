@@ -3,6 +3,7 @@
  *
  *   an address is   because                            identity          ifindex  tunnel
  *   martian         no host has it alone               UNKNOWN           0        0
+ *   barred          cilia_ipcache says so              UNKNOWN           0        0
  *   local           cilia_endpoints has it             the endpoint's    its link 0
  *   own             cilia_host_addresses has it        HOST              0        0
  *   remote          cilia_ipcache has it, or its block, the entry's      0        the node
@@ -45,7 +46,8 @@ struct location {
 	__u8 mac[6];
 	__u16 owner; /* number of the pod; 0: not known, or no pod */
 	__u8 flags;  /* enum endpoint_flag */
-	__u8 pad[3];
+	__u8 is_barred;
+	__u8 pad[2];
 };
 
 /* Tell whether an address is the node's on the underlay, which masqueraded packets have. */
@@ -133,6 +135,7 @@ static __always_inline void locate(const struct address *address, struct locatio
 		return;
 	location->identity = entry->identity;
 	location->owner = entry->owner;
+	location->is_barred = entry->flags & IPCACHE_BARRED;
 	if (!is_native && !(entry->flags & IPCACHE_ROUTED))
 		location->tunnel = entry->tunnel;
 }

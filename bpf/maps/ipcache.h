@@ -19,6 +19,7 @@ struct ipcache_key {
 
 enum ipcache_flag {
 	IPCACHE_ROUTED = 1, /* packets to there don't enter the tunnel */
+	IPCACHE_BARRED = 2, /* no pod talks to it; it has no identity */
 };
 
 struct ipcache_entry {

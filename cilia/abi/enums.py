@@ -58,6 +58,7 @@ class DropReason(IntEnum):
     MARTIAN = 245
     CT_QUOTA = 246
     INVALID_OFFLOAD = 247
+    BARRED = 248
     NAT_QUOTA = 250
     NAT_NO_ROOM = 251
 
@@ -160,6 +161,7 @@ class IpcacheFlag(IntEnum):
     """``enum ipcache_flag``."""
 
     ROUTED = 1
+    BARRED = 2
 
 
 class Outcome(IntEnum):

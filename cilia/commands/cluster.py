@@ -64,6 +64,7 @@ def up(arguments: argparse.Namespace) -> None:
         families=Families(arguments.families),
         external_host=arguments.external_host,
         secure=not arguments.insecure,
+        bars_hub=True,
         agent_settings={"routing": arguments.routing},
         progress=lambda name: note(f"  {name}"),
     )

@@ -58,7 +58,7 @@ def _run(keep: bool) -> int:
 def _start(figures: Figures) -> LocalCluster:
     print_title("A cluster of three nodes on this machine")
     started = time.monotonic()
-    cluster = LocalCluster.up(NAME, nodes=3, secure=True)
+    cluster = LocalCluster.up(NAME, nodes=3, secure=True, bars_hub=True)
     took = f"{time.monotonic() - started:.1f} s"
     figures["cluster of three nodes, healthy"] = took
     say(f"etcd, NATS, four services, three agents: healthy in {took}\n")

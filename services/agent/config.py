@@ -3,7 +3,7 @@
 import os
 from collections.abc import Callable
 from enum import StrEnum
-from ipaddress import IPv4Address, IPv6Address, ip_network
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final, NoReturn
 
 from msgspec import Struct
@@ -154,6 +154,10 @@ class Config(Struct, frozen=True, kw_only=True):
     """Networks, such as ``192.0.2.0/24``, where pods are known by their own addresses; the pods'
     own always are.
     """
+    barred: tuple[str, ...] = ()
+    """Addresses of machines that are no nodes, such as etcd's, with which no pod talks, whatever
+    policy says.
+    """
     nat_quota: int = 8192
     """Most masqueraded flows of one pod at a time; 0: an eighth of those that ``maps.nat`` has room
     for, which is the most in any case.
@@ -196,6 +200,8 @@ class Config(Struct, frozen=True, kw_only=True):
             _check_address("ipv6", self.ipv6, IPv6Address)
         for cidr in self.masquerade_exclude:
             _check_address("masquerade_exclude", cidr, ip_network)
+        for address in self.barred:
+            _check_address("barred", address, ip_address)
         if not 0 <= self.trace_seconds <= LONGEST_PAUSE_SECONDS:
             _refuse("trace_seconds", self.trace_seconds, f"seconds, 0 to {LONGEST_PAUSE_SECONDS}")
         for name in ("conntrack_sweep_seconds", "drift_seconds", "routes_refresh_seconds"):

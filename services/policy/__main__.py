@@ -1,5 +1,6 @@
 """The policy service: what may talk to what, resolved once for the cluster."""
 
+from ipaddress import ip_network
 from typing import NoReturn
 
 from cilia.lifecycle import run_service
@@ -13,8 +14,8 @@ from services.policy.resolution.resolver import EngineResolver
 
 async def run(config: Config) -> None:
     """Serve until told to stop."""
-    cache = ParseCache()
-    await service.run(config, EngineResolver(cache, Options(dual_stack=True)), PolicyReader(cache).read)
+    cache, options = ParseCache(), Options(barred=frozenset(map(ip_network, config.barred)))
+    await service.run(config, EngineResolver(cache, options), PolicyReader(cache).read)
 
 
 def main() -> NoReturn:

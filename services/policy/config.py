@@ -1,5 +1,8 @@
 """Settings of the policy service."""
 
+from ipaddress import ip_address
+
+from cilia.errors import BadConfig
 from cilia.owner.config import OwnerConfig
 
 
@@ -8,3 +11,14 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
 
     Its requests under way include those that wait for agents.
     """
+
+    barred: tuple[str, ...] = ()
+    """Addresses that agents keep from all pods, by their setting of this name; for explanations."""
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        for address in self.barred:
+            try:
+                ip_address(address)
+            except ValueError as error:
+                raise BadConfig("barred", address, source="configuration", reason=str(error)) from error

@@ -5,6 +5,7 @@ from enum import Enum
 
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
+from cilia.policy.engine.rules import Prefix
 
 
 class Mode(Enum):
@@ -27,9 +28,11 @@ class Options:
             all are IPv4, and world, as in the peer's clusters of one family.
         admit_host: A node reaches its own pods unless a rule denies it.
         reserved_subjects: Reserved identities that can have endpoints.
+        barred: Addresses with which no pod talks.
     """
 
     mode: Mode = Mode.DEFAULT
     dual_stack: bool = True
     admit_host: bool = True
     reserved_subjects: frozenset[Identity] = frozenset({Identity(Reserved.INIT)})
+    barred: frozenset[Prefix] = frozenset()

@@ -95,7 +95,8 @@ class Judge:
         """Return the verdict of one party's policies."""
         if not subject.is_subject:
             return SideVerdict(True, VerdictReason.NOT_ENFORCED)
-        if is_prohibited(peer.peer.identity, peer.address, packet, egress=egress):
+        is_barred = peer.address in self.engine.options.barred
+        if is_barred or is_prohibited(peer.peer.identity, peer.address, packet, egress=egress):
             return SideVerdict(False, VerdictReason.PROHIBITED)
         if self._mode is Mode.NEVER:
             return SideVerdict(True, VerdictReason.MODE)

@@ -35,7 +35,7 @@ class Listener:
         """Serve until cancelled; a socket that a former agent left is replaced. What has taken the
         place of ours meanwhile stays.
         """
-        self._path.parent.mkdir(parents=True, exist_ok=True)
+        self._path.parent.mkdir(0o700, parents=True, exist_ok=True)
         self._path.unlink(missing_ok=True)
         bound = private_socket(self._path)
         own = self._path.stat().st_ino

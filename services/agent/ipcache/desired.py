@@ -85,6 +85,12 @@ class Ipcache:
         self._own[prefix] = Location(Reserved.HOST)
         self._update(prefix)
 
+    def bar(self, address: int) -> None:
+        """Note an address with which no pod talks, whichever prefix a policy names."""
+        prefix = Prefix(address)
+        self._own[prefix] = Location(Reserved.UNKNOWN, flags=IpcacheFlag.BARRED)
+        self._update(prefix)
+
     def set_host_addresses(self, addresses: Iterable[int]) -> None:
         """Note all addresses that the devices of this node have, in place of those before."""
         former, self._host_addresses = self._host_addresses, frozenset(addresses)

@@ -156,7 +156,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
 
     def _is_applied(self, cidr: str, row: PrefixRow) -> bool:
         found = self.plan.applied.get(parse_prefix(cidr))
-        return found is not None and found.identity == row.identity
+        return found is not None and found.identity in (row.identity, Reserved.UNKNOWN)  # or it is barred
 
     async def watch_prefixes(self) -> None:
         """Take changes of the table of prefixes, until cancelled.

@@ -44,6 +44,8 @@ class IpcacheRoom(Room):
         tables = node.tables
         own = filter(None, (config.ipv4, config.ipv6))
         self.desired = Ipcache(config.node, *own, tunnels=config.routing is RoutingMode.OVERLAY)
+        for address in config.barred:
+            self.desired.bar(number(address))
         self.revisions = AddressRevisions(kernel.objects)
         self._map = IpcacheMap(kernel.objects, self.revisions)
         self.reconciler = IpcacheReconciler(
