@@ -16,8 +16,6 @@ from cilia.datapath.objects import LoadedObject
 LAYOUTS: Final[Mapping[str, MapLayout[Any, Any]]] = {
     layout.name: layout for layout in vars(maps).values() if isinstance(layout, MapLayout)
 }
-COUNTED: Final = 8192
-"""Maps of at most so many entries are counted in a list."""
 PLAIN: Final = frozenset({MapKind.ARRAY, MapKind.PERCPU_ARRAY})
 ADDRESS_FIELDS: Final = frozenset({"tunnel", "address", "source", "destination"})
 
@@ -48,19 +46,20 @@ def _summary(objects: LoadedObject, name: str) -> MapSummary:
             kind=(layout.kind if layout else MapKind.RINGBUF).name.lower(),
             key_bytes=info.key_size,
             value_bytes=info.value_size,
-            entries=_count(objects, layout, info.max_entries),
+            entries=_count(objects, layout) if layout else -1,
             max_entries=info.max_entries,
             memory_bytes=memory_bytes(held.fileno()),
         )
 
 
-def _count(objects: LoadedObject, layout: MapLayout[Any, Any] | None, max_entries: int) -> int:
-    if layout is None or max_entries > COUNTED:
-        return -1
-    if layout.kind in PLAIN:
-        return max_entries
-    with objects.map(layout) as opened:
-        return sum(1 for _ in opened.keys())  # noqa: SIM118
+def _count(objects: LoadedObject, layout: MapLayout[Any, Any]) -> int:
+    """Count the entries of a map; of an array those that aren't zero."""
+    opener = objects.per_cpu_map if layout.kind in PER_CPU else objects.map
+    with opener(layout) as opened:
+        if layout.kind in PLAIN:
+            nothing = bytes(opened.element_bytes)
+            return sum(bytes(value) != nothing for _, value in opened.pairs())
+        return sum(len(keys) // layout.key.size for keys, _ in opened.batches())
 
 
 def _entries(objects: LoadedObject, layout: MapLayout[Any, Any]) -> Iterator[tuple[Fields, Fields]]:
