@@ -13,6 +13,7 @@ call                  arguments                    answer
                                                    realised
 ``endpoint-delete``   :class:`EndpointReference`   :class:`~.messages.Empty`; idempotent
 ``endpoint-relabel``  :class:`RelabelEndpoint`     :class:`LocalEndpoint`
+``endpoint-label``    :class:`LabelEndpoint`       :class:`LocalEndpoint`
 ``endpoint-audit``    :class:`AuditEndpoint`       :class:`LocalEndpoint`
 ``endpoint-list``     :class:`~.messages.Empty`    :class:`LocalEndpoints`
 ``endpoint-get``      :class:`EndpointReference`   :class:`LocalEndpoint`
@@ -91,6 +92,18 @@ class RelabelEndpoint(Message, frozen=True):
     endpoint: EndpointReference
     labels: dict[str, str]
     namespace_labels: dict[str, str] = {}
+
+
+class LabelEndpoint(Message, frozen=True):
+    """Change of some labels of an endpoint, as a merge patch (RFC 7386): None removes one, and
+    those that aren't named stay.
+    """
+
+    endpoint: EndpointReference
+    labels: dict[str, str | None]
+    namespace_labels: dict[str, str | None] = {}
+    replace: bool = False
+    """Its own labels that aren't named go; those of its namespace stay all the same."""
 
 
 class AuditEndpoint(Message, frozen=True):
@@ -214,7 +227,7 @@ class MapSummary(Message, frozen=True):
     key_bytes: int
     value_bytes: int
     entries: int
-    """Number of entries; -1 where counting would mean to walk a large table."""
+    """Number of entries, in an array of those that aren't zero; -1: a ring, which keeps none."""
     max_entries: int
     memory_bytes: int
 

@@ -141,6 +141,18 @@ def workload(namespace: str, labels: Mapping[str, str], namespace_labels: Mappin
     )
 
 
+def split_workload(labels: Iterable[str]) -> tuple[dict[str, str], dict[str, str]]:
+    """Return a workload's own labels and its namespace's, as :func:`workload` was given them."""
+    own, of_namespace = {}, {}
+    for source, key, value in map(Label.parse, labels):
+        if source == DEFAULT_SOURCE and key.startswith(NAMESPACE_LABELS):
+            of_namespace[key.removeprefix(NAMESPACE_LABELS)] = value
+        elif source == DEFAULT_SOURCE and not is_platform_key(key):
+            own[key] = value
+    of_namespace.pop(NAME_OF_NAMESPACE, None)
+    return own, of_namespace
+
+
 def named_port_labels(ports: Iterable[NamedPort]) -> Labels:
     """Return the labels of a pod's named ports, ``named-port:http/TCP/8080`` each.
 

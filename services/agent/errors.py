@@ -9,6 +9,7 @@
     +-- NodeDrains             the node takes no new pods
     +-- NoEndpointId           65,535 endpoints
     +-- UnknownEndpoint        nothing lives here under that id or name
+    +-- ExistsOtherwise        the pod is there already, and not as it is asked for
     +-- NameTaken              the pod's name belongs to another network namespace
     +-- BadField               a field of a request has an impossible value
     +-- InterfaceTaken         the pod has a device of the wanted name already
@@ -126,6 +127,15 @@ class NameTaken(AgentError):
         super().__init__(f"endpoint {name} already exists in network namespace {netns}")
         self.name = name
         self.netns = netns
+
+
+class ExistsOtherwise(AgentError):
+    """A pod is there already, with another value of a field."""
+
+    def __init__(self, name: str, field: str, value: str) -> None:
+        super().__init__(f"endpoint {name} already exists with other {field} ({value or 'none'}); nothing was changed")
+        self.field = field
+        self.value = value
 
 
 class BadField(AgentError):

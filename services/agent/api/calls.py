@@ -12,6 +12,7 @@ from cilia.contracts.agent import (
     CreateEndpoint,
     EndpointPolicy,
     EndpointReference,
+    LabelEndpoint,
     LocalEndpoint,
     LocalEndpoints,
     MapContents,
@@ -73,6 +74,7 @@ class Api:
             "endpoint-create": (CreateEndpoint, refusing(self._create)),
             "endpoint-delete": (EndpointReference, refusing(self._delete)),
             "endpoint-relabel": (RelabelEndpoint, refusing(self._relabel)),
+            "endpoint-label": (LabelEndpoint, refusing(self._label)),
             "endpoint-audit": (AuditEndpoint, refusing(self._audit)),
             "endpoint-list": (Empty, self._list),
             "endpoint-get": (EndpointReference, refusing(self._get)),
@@ -97,6 +99,9 @@ class Api:
 
     async def _relabel(self, request: RelabelEndpoint) -> LocalEndpoint:
         return self._describe(await self._lifecycle.relabel(request))
+
+    async def _label(self, request: LabelEndpoint) -> LocalEndpoint:
+        return self._describe(await self._lifecycle.label(request))
 
     async def _audit(self, request: AuditEndpoint) -> LocalEndpoint:
         return self._describe(await self._lifecycle.audit(request))

@@ -13,6 +13,7 @@ from services.agent.errors import (
     AgentError,
     BadField,
     DefaultRouteTaken,
+    ExistsOtherwise,
     InterfaceTaken,
     NameTaken,
     NodeDrains,
@@ -35,6 +36,8 @@ def problem_of(error: AgentError | NoNetworkNamespace | BadLabel | DatapathError
             return Problem(ProblemCode.NOT_FOUND, str(error), error.field, error.value)
         case NameTaken():
             return Problem(ProblemCode.CONFLICT, str(error), "name", error.name)
+        case ExistsOtherwise():
+            return Problem(ProblemCode.CONFLICT, str(error), error.field, error.value)
         case AddressTaken():
             return Problem(ProblemCode.CONFLICT, str(error), "addresses", error.address)
         case NodeDrains():

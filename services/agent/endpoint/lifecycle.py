@@ -5,11 +5,12 @@ step leaves kernel, records and tables in a state from which a restart finds its
 
 import asyncio
 import logging
+from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, RelabelEndpoint
+from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, RelabelEndpoint
 from cilia.contracts.identity_service import Published
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, Revision
 from cilia.datapath.errors import DatapathError
@@ -22,6 +23,7 @@ from services.agent.endpoint.stages import (
     key_of,
     link_of,
     new_pod,
+    patch_labels,
     pending_step,
     security_labels,
     wish_of,
@@ -135,16 +137,24 @@ class EndpointLifecycle:
         labels = security_labels(pod.namespace, request.labels, request.namespace_labels)
         return await self.describe(pod.id, pod.namespace, labels)
 
+    async def label(self, request: LabelEndpoint) -> Pod:
+        """Change some labels of a pod, like :meth:`relabel`; of changes at once none is lost."""
+        return await self._change(request.endpoint, lambda pod: replace(pod, labels=patch_labels(pod, request)))
+
     async def describe(self, endpoint: EndpointId, namespace: str, labels: tuple[str, ...]) -> Pod:
         """Give a pod other security labels, like :meth:`relabel`; one that has an attachment may
         change its namespace.
         """
-        pod = self._parts.endpoints.find(EndpointReference(endpoint))
+        reference = EndpointReference(endpoint)
+        return await self._change(reference, lambda pod: replace(pod, namespace=namespace, labels=labels))
+
+    async def _change(self, reference: EndpointReference, change: Callable[[Pod], Pod]) -> Pod:
+        pod = self._parts.endpoints.find(reference)
         async with self._turns.of(pod.key):
             known = self._parts.endpoints.find(EndpointReference(pod.id))
             if known.disconnecting:
                 raise UnknownEndpoint("name", known.full_name)
-            pod = replace(known, namespace=namespace, labels=labels)
+            pod = change(known)
             published = await self._parts.publisher.publish(pod, await self._incarnation(RELABEL_SECONDS))
             return await self._adopt_identity(known, pod, published)
 

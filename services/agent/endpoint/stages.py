@@ -14,13 +14,13 @@ from collections.abc import Mapping
 from enum import Enum, auto
 from ipaddress import ip_address
 
-from cilia.contracts.agent import CreateEndpoint, EndpointState
+from cilia.contracts.agent import CreateEndpoint, EndpointState, LabelEndpoint
 from cilia.contracts.ids import EndpointId
-from cilia.contracts.labels import POOLS, parse_labels, workload
+from cilia.contracts.labels import POOLS, parse_labels, split_workload, workload
 from cilia.errors import Unavailable
 from services.agent.endpoint.store import Pod
 from services.agent.endpoint.veth import PodLink
-from services.agent.errors import NameTaken
+from services.agent.errors import ExistsOtherwise, NameTaken
 from services.agent.node.pool import Addresses, Wish
 
 
@@ -71,6 +71,21 @@ def security_labels(namespace: str, labels: Mapping[str, str], namespace_labels:
     found = tuple(sorted(map(str, workload(namespace, labels, namespace_labels))))
     parse_labels(found)
     return found
+
+
+def patch_labels(pod: Pod, request: LabelEndpoint) -> tuple[str, ...]:
+    """Return the security labels of a pod after a change of some.
+
+    Raises:
+        BadLabel: A label is none.
+    """
+    own, of_namespace = split_workload(pod.labels)
+    own = _merge({} if request.replace else own, request.labels)
+    return security_labels(pod.namespace, own, _merge(of_namespace, request.namespace_labels))
+
+
+def _merge(labels: Mapping[str, str], patch: Mapping[str, str | None]) -> dict[str, str]:
+    return {key: value for key, value in {**labels, **patch}.items() if value is not None}
 
 
 def host_interface(endpoint: EndpointId) -> str:
@@ -132,11 +147,18 @@ def check_repeated(pod: Pod, request: CreateEndpoint) -> None:
     Raises:
         Unavailable: The former one of that name isn't gone yet.
         NameTaken: It is another pod.
+        ExistsOtherwise: It is this pod, which isn't as the request wants it.
     """
     if pod.disconnecting:
         raise Unavailable("identity", f"the row of the former {pod.full_name} is not withdrawn yet")
     if pod.netns != request.netns or pod.interface != request.interface:
         raise NameTaken(pod.key, pod.netns)
+    if not set(request.addresses) <= set(pod.addresses):
+        raise ExistsOtherwise(pod.key, "addresses", ",".join(filter(None, pod.addresses)))
+    wanted = security_labels(request.namespace, request.labels, request.namespace_labels)
+    if wanted != pod.labels and not pod.attachment:  # a runtime tells its container's labels afterwards
+        own, _ = split_workload(pod.labels)
+        raise ExistsOtherwise(pod.key, "labels", ",".join(map("=".join, own.items())))
 
 
 def pending_step(pod: Pod) -> str:

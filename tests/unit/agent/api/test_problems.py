@@ -16,6 +16,7 @@ from services.agent.api.problems import problem_of, refusing
 
 CASES: tuple[tuple[Exception, ProblemCode, str, str], ...] = (
     (errors.UnknownEndpoint("name", "shop/web"), ProblemCode.NOT_FOUND, "name", "shop/web"),
+    (errors.ExistsOtherwise("shop/web", "labels", "app=web"), ProblemCode.CONFLICT, "labels", "app=web"),
     (errors.NameTaken("shop/web", "/run/netns/web"), ProblemCode.CONFLICT, "name", "shop/web"),
     (errors.BadField("interface", "lo", "no"), ProblemCode.INVALID, "interface", "lo"),
     (errors.InterfaceTaken("eth0", "/run/netns/web"), ProblemCode.CONFLICT, "interface", "eth0"),

@@ -5,15 +5,16 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from cilia.contracts.agent import AuditEndpoint, EndpointReference, RelabelEndpoint
+from cilia.contracts.agent import AuditEndpoint, EndpointReference, LabelEndpoint, RelabelEndpoint
 from cilia.contracts.ids import EndpointId
-from cilia.contracts.labels import BadLabel
+from cilia.contracts.labels import BadLabel, split_workload
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.datapath.errors import MapFull
 from cilia.errors import Refused, Unavailable
 from cilia.netns import NoNetworkNamespace, netns_cookie
 from services.agent.address import number
 from services.agent.errors import (
+    ExistsOtherwise,
     InterfaceTaken,
     LinkFailed,
     NameTaken,
@@ -433,3 +434,24 @@ async def test_another_namespace_under_the_path_of_a_former_one_is_another_pod()
     fresh = await node.create()
     assert fresh.id != former.id
     assert fresh.netns_cookie == netns_cookie(NETNS)
+
+
+@in_fake_time
+async def test_of_changes_of_labels_at_once_none_is_lost() -> None:
+    node = Node()
+    await node.create(namespace_labels={"team": "red"})
+    patches: list[dict[str, str | None]] = [{"a": "1"}, {"b": "2"}, {"a": None, "c": ""}]
+    *_, pod = await asyncio.gather(*(node.lifecycle.label(LabelEndpoint(named("web"), each)) for each in patches))
+    assert split_workload(pod.labels) == ({"app": "web", "b": "2", "c": ""}, {"team": "red"})
+    pod = await node.lifecycle.label(LabelEndpoint(named("web"), {"app": "db"}, replace=True))
+    assert split_workload(pod.labels) == ({"app": "db"}, {"team": "red"})
+
+
+@in_fake_time
+async def test_a_pod_that_is_asked_for_again_and_otherwise_is_refused() -> None:
+    node = Node()
+    await node.create()
+    with pytest.raises(ExistsOtherwise, match="other labels"):
+        await node.create(namespace_labels={"team": "red"})
+    with pytest.raises(ExistsOtherwise, match="other addresses"):
+        await node.create(addresses=("10.1.0.60",))

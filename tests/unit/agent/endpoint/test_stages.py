@@ -90,7 +90,8 @@ def test_a_pod_has_a_gateway_of_each_family_that_it_has(
 
 
 def test_the_same_request_means_the_same_pod() -> None:
-    check_repeated(WEB, request("web", netns=WEB.netns))
+    again = request("web", netns=WEB.netns)
+    check_repeated(replace(WEB, labels=security_labels(again.namespace, again.labels, {})), again)
 
 
 @pytest.mark.parametrize("other", [{"netns": "/run/netns/other"}, {"interface": "eth1"}])
