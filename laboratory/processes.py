@@ -82,6 +82,8 @@ def commands(
     for number, (replica, service) in enumerate(product(range(1, replicas + 1), SERVICES)):
         name = f"{service}-{replica}"
         settings = _credentials(pki, service, "nats", "etcd") | dict(service_settings.get(service, {}))
+        if replicas > 1:
+            settings["expected-replicas"] = str(replicas)
         found[f"service/{name}"] = (hub, _service(layout, service, name, FIRST_HEALTH_PORT + number, settings))
     for node in nodes:
         settings = _credentials(pki, f"agent.{node.name}", "nats") | dict(agent_settings)

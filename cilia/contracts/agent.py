@@ -318,3 +318,6 @@ class AgentStatus(Message, frozen=True):
     """Digest of the settings that nodes share, as a rule; empty: an agent that knows none."""
     unprotected_containers: tuple[str, ...] = ()
     """Containers of the machine on networks of others, and so under no policy, with their links."""
+    ailment: str = ""
+    """Reason why it can't do all of its work; empty: it can."""
+    endpoints_audited: int = 0

@@ -196,7 +196,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
             subjects.request("identity", "locate"),
             subjects.request("ipam", "usage"),
             subjects.request("recorder", "flows"),
-            *(subjects.request(service, "settings-get") for service in TABLES),
+            *(subjects.request(service, call) for service in TABLES for call in ("status", "settings-get")),
             *(subjects.node(NodeName("*"), call) for call in shown),
             subjects.every("snapshot"),
             subjects.observe(),

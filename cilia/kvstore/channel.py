@@ -136,6 +136,24 @@ class Channel:
         horizon.follow(known, answer.header)
         return answer
 
+    async def status_of(self, endpoint: int) -> Any:
+        """Ask one endpoint, by its index, for its status, which it tells without a leader too.
+
+        Raises:
+            Unavailable, KvstoreError: It isn't reached, or refuses.
+        """
+        method = "Maintenance/Status"
+        stub = self._channels[endpoint].unary_unary(
+            f"/etcdserverpb.{method}",
+            request_serializer=message("StatusRequest").SerializeToString,
+            response_deserializer=message("StatusResponse").FromString,
+        )
+        metadata = tuple(each for each in self._metadata(method) if each != _HAS_LEADER)
+        try:
+            return await stub(message("StatusRequest")(), metadata=metadata)
+        except grpc.aio.AioRpcError as error:
+            raise self.translate(error, method) from error
+
     def begin_history(self) -> None:
         """Forget what etcd has told: it was restored, and whoever calls sees to that."""
         self._horizon = Horizon()

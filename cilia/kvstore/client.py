@@ -12,12 +12,14 @@ from typing import Any, Final
 
 from cilia.backoff import Backoff
 from cilia.contracts.ids import REVISIONS
+from cilia.contracts.replicas import KvstoreMember
 from cilia.errors import Unavailable
 from cilia.kvstore.channel import Channel
 from cilia.kvstore.config import EtcdConfig
 from cilia.kvstore.errors import Compacted, LeaseNotFound
 from cilia.kvstore.group_commit import GroupCommit
 from cilia.kvstore.limits import Limits
+from cilia.kvstore.members import ask_members
 from cilia.kvstore.operations import Op, Record, Txn, TxnResult, delete, delete_prefix, prefix_end, put
 from cilia.kvstore.schema import message
 from cilia.kvstore.watch import Batch, watch
@@ -192,6 +194,10 @@ class Etcd:
         """Return the version of the server that answers, and the cluster's id."""
         reply = await self._call("Maintenance/Status", message("StatusRequest")(), "StatusResponse")
         return str(reply.version), int(reply.header.cluster_id)
+
+    async def members(self, config: EtcdConfig) -> tuple[KvstoreMember, ...]:
+        """Return how each endpoint of the connection's settings is."""
+        return await ask_members(self._channel, config)
 
     async def _range(self, request: Any) -> Any:
         try:

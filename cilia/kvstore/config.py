@@ -23,6 +23,8 @@ class EtcdConfig(Struct, frozen=True, kw_only=True):
     """Operations of one transaction: etcd's --max-txn-ops, which it doesn't tell. At least 16."""
     max_request_bytes: int = 1_572_864
     """Size of one transaction: etcd's --max-request-bytes. At least 64 KiB."""
+    quota_bytes: int = 2 << 30
+    """Size at which etcd is full: its --quota-backend-bytes, which it tells from 3.6 on."""
 
     def __post_init__(self) -> None:
         for name, value, least in (

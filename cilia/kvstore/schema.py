@@ -68,7 +68,9 @@ _MESSAGES: Final = {
     "LeaseTimeToLiveRequest": "int64 ID 1, bool keys 2",
     "LeaseTimeToLiveResponse": "ResponseHeader header 1, int64 ID 2, int64 TTL 3, int64 grantedTTL 4, *bytes keys 5",
     "StatusRequest": "",
-    "StatusResponse": "ResponseHeader header 1, string version 2, int64 dbSize 3, uint64 leader 4",
+    "StatusResponse": (
+        "ResponseHeader header 1, string version 2, int64 dbSize 3, uint64 leader 4, *string errors 8, int64 dbSizeQuota 12"
+    ),
     "SnapshotRequest": "",
     "SnapshotResponse": "ResponseHeader header 1, uint64 remaining_bytes 2, bytes blob 3",
     "AuthEnableRequest": "",

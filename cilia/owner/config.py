@@ -23,6 +23,8 @@ class OwnerConfig(Struct, frozen=True, kw_only=True):
     cluster: str = "local"
     replica: str = f"{socket.gethostname()}-{os.getpid()}"
     """Name of this process among the service's replicas."""
+    expected_replicas: int = 1
+    """Replicas that the service should have; ``cilia status`` misses those that don't answer."""
     concurrency: int = 256
     """Requests under way at once; beyond, callers hear ``busy``."""
     election_seconds: int = 2
@@ -36,7 +38,7 @@ class OwnerConfig(Struct, frozen=True, kw_only=True):
     sources: Sources = Sources()
 
     def __post_init__(self) -> None:
-        self.require_positive("concurrency", "election_seconds")
+        self.require_positive("expected_replicas", "concurrency", "election_seconds")
 
     def require_positive(self, *fields: str) -> None:
         """Refuse settings that must be above 0 and are not.

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from cilia.calls import Calls, serve, serve_alone
 from cilia.contracts.messages import Empty, OwnCertificate
+from cilia.contracts.replicas import ReplicaStatus
 from cilia.health import serve_health
 from cilia.lifecycle import Loop, supervise
 from cilia.metrics import Metrics
@@ -76,8 +77,14 @@ class Owner:
     async def _answer_for_itself(self) -> None:
         resources, replica = self.resources, self.resources.config.replica
         settings = RunningSettings(replica, resources.config, own=OWN_SETTINGS)
-        calls: Calls = {**settings.calls(), **report_calls(replica, settings, self.metrics)}
+        reports = report_calls(replica, settings, self.metrics)
+        calls: Calls = {"status": (Empty, self._status), **settings.calls(), **reports}
         await serve_alone(resources.bus, resources.service, calls, pauses=resources.vitals.bus)
+
+    async def _status(self, _: Empty) -> ReplicaStatus:
+        config, election = self.resources.config, self.resources.election
+        members = await self.resources.etcd.members(config.etcd)
+        return ReplicaStatus(config.replica, election.leading, self._ailment(), config.expected_replicas, members)
 
     async def _heed_subscribers(self) -> None:
         """Have the mirror look for what subscribers know and this replica doesn't."""

@@ -87,6 +87,8 @@ class Status:
             ipv6=self._config.ipv6,
             settings=self.settings.digest,
             unprotected_containers=self._unprotected()[:MOST_NAMED],
+            ailment=self.degraded(),
+            endpoints_audited=sum(pod.audit for pod in self._endpoints.endpoints),
         )
 
     def measure(self, metrics: Metrics) -> None:
