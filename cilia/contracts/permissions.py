@@ -117,6 +117,7 @@ def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
             *(f"{subjects.request(service)}.{node}" for service in ("ipam", "identity", "recorder")),
             subjects.request("policy", "known"),
             subjects.request("policy", "names"),
+            subjects.request("policy", "isolation"),
             subjects.request("identity", "locate"),
             subjects.request("identity", "owners"),
             subjects.node(NodeName("*"), "addresses-wait"),
@@ -189,6 +190,7 @@ def of_admin(subjects: Subjects, name: str) -> Permissions:
 def of_observer(subjects: Subjects, name: str) -> Permissions:
     """Return what a person may who looks."""
     asked = [subjects.request("policy", call) for call in ("explain", "blame", "history", "wait", "known")]
+    asked += [subjects.request("policy", call) for call in ("states", "summary", "selectors", "isolation")]
     shown = ("status", "endpoint-list", "endpoint-get", "policy-get", "map-list", "map-get", "settings-get")
     return Permissions(
         publish=(

@@ -19,6 +19,7 @@ from services.policy.changes.prefix_reservation import PrefixReservation
 from services.policy.changes.store import Store
 from services.policy.config import Config
 from services.policy.history.changelog import Changelog
+from services.policy.inspection.inspector import Inspector
 from services.policy.realisation.acknowledgements import hear_acknowledgements
 from services.policy.realisation.ledger import RealisationLedger
 from services.policy.realisation.metrics import NewestRevision, measure
@@ -59,10 +60,11 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
         measure(metrics, lambda: newest.progress)
         measure_unreadable(metrics, informer.unreadable)
         metrics.count("policy", resolver.counters)
+        requests = Requests(store, parse, history, waiter, informer.explain, informer.stored.keys())
         owner = Owner(
             resources=resources,
             publishers=(informer.policies, informer.resolved),
-            calls=Requests(store, parse, history, waiter, informer.explain, informer.stored.keys()).calls,
+            calls={**requests.calls, **Inspector(informer, waiter).calls},
             loops={
                 "informer": informer.run,
                 "acknowledgements": lambda: hear_acknowledgements(bus, ledger, capacities.learn, progressed),

@@ -31,7 +31,7 @@ from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses
 from cilia.policy.engine.pod_addresses import PodAddresses
 from cilia.policy.engine.reserved import reserved_labels
-from cilia.policy.engine.rules import CIDR, CIDR_GROUP, RESERVED, LabelView, Policy, Prefix, PrefixGroup, Spec
+from cilia.policy.engine.rules import CIDR, CIDR_GROUP, RESERVED, LabelView, Policy, Prefix, PrefixGroup, Selector, Spec
 from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Peer, Seen, Selection, SelectorIndex, view_peer
 
 INIT: Final = Identity(Reserved.INIT)
@@ -116,6 +116,14 @@ class Engine:
     def peer(self, identity: Identity) -> Peer | None:
         """Return an identity as selectors see it."""
         return self._index.peer(identity)
+
+    def select(self, selector: Selector) -> Iterable[Identity]:
+        """Return the identities that a selector selects."""
+        return self._index.select(selector)
+
+    def specs_of(self, subject: Identity) -> list[tuple[str, Spec]]:
+        """Return the specs in force that select a subject, each with its policy's key."""
+        return [(bound.policy, bound.spec) for bound in self._specs.of_subject(self._index.selecting(subject))]
 
     def labels_in_namespace(self, namespace: str) -> dict[str, str]:
         """Return the namespace's own labels, as the identities of its workloads bear them."""

@@ -211,14 +211,25 @@ class SelectorIndex:
         selection = self._selections.get(selector)
         if selection is None:
             selection = self._selections[selector] = Selection(selector, set())
-            for identity in self._file(selection):
-                if selects(selector, self._peers[identity]):
-                    selection.members.add(identity)
-                    self._selecting[identity].add(selection)
+            self._file(selection)
+            selection.members.update(self._find(selector))
+            for identity in selection.members:
+                self._selecting[identity].add(selection)
         selection.users += 1
         return selection
 
-    def _file(self, selection: Selection) -> Iterable[Identity]:
+    def select(self, selector: Selector) -> Iterable[Identity]:
+        """Return the identities that a selector selects, be it in use or not."""
+        selection = self._selections.get(selector)
+        return self._find(selector) if selection is None else selection.members
+
+    def _find(self, selector: Selector) -> Iterable[Identity]:
+        anchors = _anchors(selector)
+        filed = (self._by_label[anchor] for anchor in anchors if anchor in self._by_label)
+        candidates = set[Identity]().union(*filed) if anchors else self._peers
+        return (identity for identity in candidates if selects(selector, self._peers[identity]))
+
+    def _file(self, selection: Selection) -> None:
         if selection.selector.block is not None:
             self._of_blocks.add(selection)
             if selection.selector.block.excepts:
@@ -226,10 +237,8 @@ class SelectorIndex:
         anchors = _anchors(selection.selector)
         if not anchors:
             self._unanchored.add(selection)
-            return self._peers
         for anchor in anchors:
             self._by_anchor[anchor].add(selection)
-        return set().union(*(self._by_label[anchor] for anchor in anchors if anchor in self._by_label))
 
     def disuse(self, selection: Selection) -> None:
         """Count one user less; the last one takes the selector away, and leaves the selection's

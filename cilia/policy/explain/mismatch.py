@@ -54,6 +54,21 @@ def _unmet(item: Requirement, end: Party, criterion: Criterion) -> Mismatch:
     return Mismatch(criterion, kind, _wish(item, key), found)
 
 
+def describe_selector(selector: Selector) -> str:
+    """Return a selector in words."""
+    parts = [_describe(item) for item in selector.requirements]
+    if selector.block is not None:
+        parts += [str(selector.block.cidr), *(f"not {hole}" for hole in selector.block.excepts)]
+    return ", ".join(parts) or "everybody"
+
+
+def _describe(item: Requirement) -> str:
+    if item.source in (RESERVED, CIDR):
+        return f"not {item.key}" if item.operator is Operator.ABSENT else item.key
+    key = "namespace" if item.key == NAMESPACE else item.key.replace(NAMESPACE_LABELS, "namespace's ")
+    return _wish(item, key if item.source in ("any", "k8s") else f"{item.source}:{key}")
+
+
 def _wish(item: Requirement, key: str) -> str:
     match item.operator:
         case Operator.IN:

@@ -172,6 +172,10 @@ class RealisationLedger:
         here = self._in_force(node, self._unsettled.keys())
         return all(sequence >= _newest_until(revision, self._unsettled[subject]) for subject, sequence in here)
 
+    def is_proven(self, node: NodeName, revision: Revision) -> bool:
+        """Tell whether a node is known to have all up to ``revision``, also of before the start."""
+        return node not in self._unproven and self.has_realised(node, revision)
+
     def progress_of_identity(self, identity: Identity) -> Steps[Realised]:
         """Return how far the nodes are whose policy the last change of an identity concerns.
 

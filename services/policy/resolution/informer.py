@@ -28,6 +28,7 @@ from cilia.notify import Broadcast
 from cilia.owner.mirror import Mirror
 from cilia.owner.unreadable import Unreadable
 from cilia.pace import Pace
+from cilia.policy.engine.engine import Engine
 from cilia.table.publisher import TablePublisher
 from services.policy.realisation.ledger import RealisationLedger
 from services.policy.resolution.events import (
@@ -63,6 +64,10 @@ class Resolver(Trials, Protocol):
     @property
     def rows(self) -> Mapping[str, Mapping[SubjectKey, PolicyEntry]]:
         """Resolved policy of now, by shard."""
+        ...
+
+    def current(self) -> Engine:
+        """Return the engine, to look at."""
         ...
 
     def load(self, events: Sequence[Event]) -> None:
@@ -125,17 +130,25 @@ class PolicyInformer:
         """Wait until ``revision`` is resolved; bound it with a timeout."""
         await self.progressed.wait_until(lambda: self.resolved.changelog.sequence >= revision)
 
+    async def reach_in_time(self, revision: Revision) -> None:
+        """Wait until ``revision`` is resolved.
+
+        Raises:
+            Unavailable: This replica doesn't reach it.
+        """
+        try:
+            async with asyncio.timeout(REACH_SECONDS):
+                await self.reach(revision)
+        except TimeoutError:
+            raise Unavailable("policy", f"revision {revision} is not resolved yet") from None
+
     async def explain(self, request: ExplainFlow) -> Explained:
         """Answer ``policy.explain``.
 
         Raises:
             Unavailable: This replica doesn't reach the revision that is asked for.
         """
-        try:
-            async with asyncio.timeout(REACH_SECONDS):
-                await self.reach(request.at_least)
-        except TimeoutError:
-            raise Unavailable("policy", f"revision {request.at_least} is not resolved yet") from None
+        await self.reach_in_time(request.at_least)
         nodes = await self._nodes() if _asks_about_address(request) else ()
 
         def explain() -> Explained:

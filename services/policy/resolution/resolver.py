@@ -124,7 +124,11 @@ class EngineResolver:
         """Resolved policy by shard, made when it is asked for: subjects under the same rules share
         what it is of.
         """
-        return Rows(lambda: self._engine, self._settle_subject)
+        return Rows(self.current, self._settle_subject)
+
+    def current(self) -> Engine:
+        """Return the engine, to look at; changes that are about to be stored are in it."""
+        return self._engine
 
     def take(self, events: Sequence[Event]) -> ResolvedChanges:
         """Fold the events of one revision in; return what that changes."""

@@ -1,0 +1,111 @@
+"""Inspection of policies: what each does now, and whom it means. Calls of the policy service."""
+
+from enum import StrEnum
+
+from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.contracts.messages import Message
+
+
+class Condition(StrEnum):
+    """Reason why a policy doesn't do all that it says; one that has none is in force."""
+
+    UNREADABLE = "unreadable"
+    """Another version stored it, and this one can't read it."""
+    SHADOW = "in shadow"
+    OFF = "off"
+    """The enforcement mode is ``never``."""
+    PENDING = "pending"
+    """Some nodes don't have it yet."""
+    IDLE = "selects nobody"
+    AUDITED = "audited"
+    """Its denials are let through, by its own audit or the cluster's."""
+    PARTIAL = "partly enforced"
+    """It has fields that are not enforced yet."""
+
+
+class InspectPolicies(Message, frozen=True):
+    """``policy.states``, ``policy.selectors`` and ``policy.idle``; unknown keys are left out."""
+
+    keys: tuple[str, ...]
+    at_least: Revision = Revision(0)
+    """Earliest revision to look at; the replica waits for it, bounded."""
+    proposed: dict[str, str] = {}
+    """Key -> document to look at in place of what is stored."""
+
+
+class PolicyState(Message, frozen=True):
+    """State of a policy."""
+
+    conditions: tuple[Condition, ...] = ()
+    selects: int | None = None
+    """Number of endpoints that it is for; None: objects of its kind have no subjects."""
+    stragglers: tuple[NodeName, ...] = ()
+    """First few of the nodes that don't have it yet."""
+    unenforced: tuple[str, ...] = ()
+
+
+class PolicyStates(Message, frozen=True):
+    """Answer to ``policy.states``, by key."""
+
+    states: dict[str, PolicyState]
+
+
+class IdlePolicies(Message, frozen=True):
+    """Answer to ``policy.idle``: those that select no endpoint."""
+
+    hints: dict[str, str]
+    """Key -> label, such as ``app=web``, with which it would select some; empty: none is near."""
+
+
+class SelectorUse(Message, frozen=True):
+    """Selector of a policy, and how many it selects."""
+
+    policy: str
+    field: str
+    """``subject``, or the path of the rule whose peer it is."""
+    selector: str
+    identities: int
+    endpoints: int
+
+
+class SelectorUses(Message, frozen=True):
+    """Answer to ``policy.selectors``."""
+
+    selectors: tuple[SelectorUse, ...]
+
+
+class PolicySummary(Message, frozen=True):
+    """Answer to ``policy.summary``."""
+
+    mode: str
+    audit: bool
+    revision: Revision
+    """Newest revision of policies."""
+    policies: int
+    conditions: dict[Condition, int] = {}
+    """Numbers of the policies that have each."""
+    stragglers: tuple[NodeName, ...] = ()
+    nodes: tuple[NodeName, ...] = ()
+    """Nodes that have endpoints."""
+
+
+class FindIsolation(Message, frozen=True):
+    """``policy.isolation``: tell which policies have subjects denied by default."""
+
+    identities: tuple[Identity, ...]
+
+
+class Isolation(Message, frozen=True, omit_defaults=True):
+    """Isolation of a subject in one direction."""
+
+    policies: tuple[str, ...] = ()
+    """Keys of the first few that isolate it; none: the enforcement mode does."""
+    audited: bool = False
+    """Packets that nothing allows are let through all the same."""
+
+
+class Isolations(Message, frozen=True):
+    """Answer to ``policy.isolation``: subjects that aren't isolated are left out."""
+
+    ingress: dict[Identity, Isolation] = {}
+    egress: dict[Identity, Isolation] = {}

@@ -1,0 +1,54 @@
+"""Subjects of policies: which policies isolate one, and whom a selector of nobody may mean."""
+
+from collections.abc import Container, Iterator
+from dataclasses import replace
+from difflib import SequenceMatcher
+from itertools import islice
+from typing import Final
+
+from cilia.contracts.ids import Identity
+from cilia.contracts.inspection import Isolation
+from cilia.contracts.labels import NAMESPACE
+from cilia.policy.engine.engine import INIT, Engine
+from cilia.policy.engine.options import Mode
+from cilia.policy.engine.rules import Operator, Requirement, Selector
+
+MOST_ISOLATING: Final = 4
+MOST_COMPARED: Final = 200
+"""Identities whose labels are compared with a requirement."""
+LEAST_LIKENESS: Final = 0.7
+
+
+def find_isolation(engine: Engine, subject: Identity, *, egress: bool) -> Isolation | None:
+    """Return by what a subject is denied by default in a direction; None if it isn't."""
+    specs = sorted((spec.audit, key) for key, spec in engine.specs_of(subject) if spec.isolates(egress))
+    is_closed = engine.mode is Mode.ALWAYS or subject == INIT
+    if engine.mode is Mode.NEVER or not (specs or is_closed):
+        return None
+    is_enforced = is_closed or not all(audit for audit, _ in specs)
+    keys = dict.fromkeys(key for audit, key in specs if not (audit and is_enforced))
+    return Isolation(tuple(keys)[:MOST_ISOLATING], audited=engine.audit or not is_enforced)
+
+
+def guess_label(engine: Engine, selector: Selector, living: Container[Identity]) -> str:
+    """Return the label that, in place of one of its own, would have a selector select somebody of
+    the ``living``; empty if none is near.
+    """
+    guesses = [(0.0, "")]
+    for wanted in selector.requirements:
+        if wanted.operator is Operator.IN and wanted.values:
+            rest = replace(selector, requirements=tuple(each for each in selector.requirements if each != wanted))
+            others = (identity for identity in engine.select(rest) if identity in living)
+            for identity in islice(others, MOST_COMPARED):
+                guesses += _alike(engine, wanted, identity)
+    return max(guesses)[1]
+
+
+def _alike(engine: Engine, wanted: Requirement, identity: Identity) -> Iterator[tuple[float, str]]:
+    """Yield the labels of an identity that are like a requirement, and how much."""
+    for _, key, value in engine.labels[identity]:
+        if key == wanted.key:
+            text = f"namespace {value}" if key == NAMESPACE else f"{key}={value}"
+            yield SequenceMatcher(None, value, wanted.values[0]).ratio(), text
+        elif value in wanted.values and (likeness := SequenceMatcher(None, key, wanted.key).ratio()) > LEAST_LIKENESS:
+            yield likeness, f"{key}={value}"

@@ -1,0 +1,1 @@
+"""Inspection: what stored policies do now. It reads the other rooms, and changes none."""

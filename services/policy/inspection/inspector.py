@@ -1,0 +1,193 @@
+"""Inspector: the calls that tell what policies do now (:mod:`cilia.contracts.inspection`).
+
+People ask about all policies at once. They are looked at a few in each turn at the engine, so that
+a change waits for no list.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence, Set
+from itertools import islice
+from typing import Final, TypeVar
+
+from cilia.calls import Calls
+from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.contracts.inspection import (
+    Condition,
+    FindIsolation,
+    IdlePolicies,
+    InspectPolicies,
+    Isolation,
+    Isolations,
+    PolicyState,
+    PolicyStates,
+    PolicySummary,
+    SelectorUse,
+    SelectorUses,
+)
+from cilia.contracts.messages import Empty
+from cilia.contracts.realisation import WaitRealised
+from cilia.contracts.tables import PolicyObject
+from cilia.errors import Unavailable
+from cilia.pace import Pace
+from cilia.policy.engine.rules import Selector
+from cilia.policy.explain.mismatch import describe_selector
+from cilia.policy.explain.subjects import find_isolation, guess_label
+from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
+from cilia.policy.language.enforcement import Enforcement
+from cilia.policy.language.parse import decode_object
+from services.policy.changes.plan import object_key
+from services.policy.inspection.traits import Traits, find_conditions, read_traits
+from services.policy.realisation.waiter import RevisionWaiter
+from services.policy.resolution.informer import PolicyInformer
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+AT_ONCE: Final = 64
+"""Policies, or identities, that are looked at in one turn."""
+PROOF_SECONDS: Final = 0.8
+"""Time in which a node that seems late is asked: its acknowledgement may have been lost."""
+MOST_STRAGGLERS: Final = 3
+MOST_HINTS: Final = 10
+
+
+class Inspector:
+    """Answers about the policies that the informer has heard of."""
+
+    def __init__(self, informer: PolicyInformer, waiter: RevisionWaiter) -> None:
+        self._informer = informer
+        self._waiter = waiter
+        self._traits: dict[str, Traits] = {}
+
+    @property
+    def calls(self) -> Calls:
+        """The calls, for :func:`cilia.calls.serve`."""
+        return {
+            "states": (InspectPolicies, self.states),
+            "summary": (Empty, self.summary),
+            "idle": (InspectPolicies, self.idle),
+            "selectors": (InspectPolicies, self.selectors),
+            "isolation": (FindIsolation, self.isolation),
+        }
+
+    async def states(self, request: InspectPolicies) -> PolicyStates:
+        """Tell the states of some policies."""
+        return PolicyStates(await self._states(await self._read(request), await self._stragglers()))
+
+    async def summary(self, _: Empty) -> PolicySummary:
+        """Tell the state of all policies together."""
+        policies = await self._read(InspectPolicies(tuple(self._informer.stored.keys() - {ENFORCEMENT_KEY})))
+        late, cluster = await self._stragglers(), self._enforcement()
+        states = await self._states(policies, late=())
+        return PolicySummary(
+            cluster.mode.value,
+            cluster.audit,
+            self._informer.ledger.newest,
+            len(states),
+            dict(Counter(condition for state in states.values() for condition in state.conditions)),
+            late,
+            tuple(self._informer.nodes.nodes),
+        )
+
+    async def idle(self, request: InspectPolicies) -> IdlePolicies:
+        """Tell which of some policies select no endpoint, and of the first what they may mean."""
+        policies = await self._read(request)
+        states = await self._states(policies, late=())
+        hints = {key: "" for key, state in states.items() if Condition.IDLE in state.conditions}
+
+        def guess(key: str) -> str:
+            engine, living = self._informer.resolver.current(), self._informer.nodes.counts
+            return max((guess_label(engine, each, living) for each in policies[key].subjects or ()), default="")
+
+        return IdlePolicies(hints | {key: hint async for key, hint in self._in_turns([*hints][:MOST_HINTS], guess)})
+
+    async def selectors(self, request: InspectPolicies) -> SelectorUses:
+        """Tell how many each selector of some policies selects."""
+        policies = (await self._read(request)).values()
+        rows = [each.row for each in policies if each.subjects is not None]
+        found = await asyncio.to_thread(lambda: [each for row in rows for each in _selectors_of(row)])
+        selected = self._in_turns(found, lambda each: self._select([each[2]]))
+        uses = [
+            SelectorUse(key, field, describe_selector(selector), len(identities), endpoints)
+            async for (key, field, selector), (identities, endpoints) in selected
+        ]
+        return SelectorUses(tuple(uses))
+
+    async def isolation(self, request: FindIsolation) -> Isolations:
+        """Tell which policies isolate some subjects."""
+        current = self._informer.resolver.current
+
+        async def find(*, egress: bool) -> dict[Identity, Isolation]:
+            found = self._in_turns(request.identities, lambda each: find_isolation(current(), each, egress=egress))
+            return {subject: isolation async for subject, isolation in found if isolation is not None}
+
+        return Isolations(await find(egress=False), await find(egress=True))
+
+    async def _states(self, policies: Mapping[str, Traits], late: Sequence[NodeName]) -> dict[str, PolicyState]:
+        cluster, states, pace = self._enforcement(), {}, Pace()
+        selected = self._in_turns([*policies], lambda key: self._select(policies[key].subjects or ()))
+        async for key, (identities, endpoints) in selected:
+            traits = policies[key]
+            has_subjects = traits.subjects is not None
+            lacking = (node for node in late if self._lacks(node, key, identities if has_subjects else None))
+            stragglers = tuple(islice(lacking, MOST_STRAGGLERS))
+            conditions = find_conditions(traits, cluster, endpoints=endpoints, is_late=bool(stragglers))
+            states[key] = PolicyState(conditions, endpoints if has_subjects else None, stragglers, traits.unenforced)
+            await pace.keep()
+        return states
+
+    def _select(self, selectors: Iterable[Selector]) -> tuple[Set[Identity], int]:
+        """Return the identities that one of some selectors selects, and how many endpoints."""
+        engine, counts = self._informer.resolver.current(), self._informer.nodes.counts
+        identities = {identity for selector in selectors for identity in engine.select(selector)}
+        return identities, sum(sum(counts[identity].values()) for identity in identities if identity in counts)
+
+    def _lacks(self, node: NodeName, key: str, subjects: Set[Identity] | None) -> bool:
+        """Tell whether a node that is late lacks a policy, or the mode under which it stands."""
+        if subjects is not None and subjects.isdisjoint(self._informer.nodes.on(node)):
+            return False
+        stored = self._informer.stored
+        revisions = (stored[each].revision for each in (key, ENFORCEMENT_KEY) if each in stored)
+        return not self._informer.ledger.is_proven(node, max(revisions, default=Revision(0)))
+
+    async def _stragglers(self) -> tuple[NodeName, ...]:
+        try:
+            return (await self._waiter.wait(WaitRealised(Revision(0), PROOF_SECONDS))).stragglers
+        except Unavailable:  # etcd, which is asked only once no node is late
+            return ()
+
+    def _enforcement(self) -> Enforcement:
+        stored = self._informer.stored.get(ENFORCEMENT_KEY)
+        return (stored and read_traits(stored.row).enforcement) or Enforcement()
+
+    async def _read(self, request: InspectPolicies) -> dict[str, Traits]:
+        """Return the traits of the policies that a request names, by key."""
+        await self._informer.reach_in_time(request.at_least)
+        stored, known = self._informer.stored, self._traits
+        rows = {key: stored[key].row for key in request.keys if key in stored}
+        for key, document in request.proposed.items():
+            kind, namespace, name = (*key.split("/", 2), "", "")[:3]
+            rows[key] = PolicyObject(kind, namespace, name, document)
+        found = {key: known[key] for key, row in rows.items() if key in known and known[key].row is row}
+        found |= await asyncio.to_thread(lambda: {key: read_traits(rows[key]) for key in rows if key not in found})
+        self._traits |= found
+        if len(self._traits) > 2 * len(stored):
+            self._traits = {key: traits for key, traits in self._traits.items() if key in stored}
+        return {key: found[key] for key in rows}
+
+    async def _in_turns(self, items: Sequence[T], look: Callable[[T], R]) -> AsyncIterator[tuple[T, R]]:
+        """Yield each item with what is found of it at the engine."""
+        left = iter(items)
+        for _ in range(0, len(items), AT_ONCE):
+            for pair in await self._informer.turns.run(lambda: [(each, look(each)) for each in islice(left, AT_ONCE)]):
+                yield pair
+
+
+def _selectors_of(row: PolicyObject) -> Iterable[tuple[str, str, Selector]]:
+    """Return key, field and selector of each selector of a policy, once."""
+    key, found = object_key(row), []
+    for spec in decode_object(row).policy.specs:
+        found.append((key, "subject", spec.subject))
+        found += [(key, rule.path, peer) for rule in spec.rules for peer in rule.peers or ()]
+    return dict.fromkeys(found)

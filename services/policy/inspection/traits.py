@@ -1,0 +1,59 @@
+"""Traits of policies, and the conditions that follow from them. Pure."""
+
+from dataclasses import dataclass
+
+from cilia.contracts.inspection import Condition
+from cilia.contracts.tables import PolicyObject
+from cilia.policy.engine.options import Mode
+from cilia.policy.engine.rules import Selector
+from cilia.policy.errors import BadPolicy
+from cilia.policy.language.enforcement import Enforcement
+from cilia.policy.language.parse import decode_object
+
+
+@dataclass(frozen=True, slots=True)
+class Traits:
+    """The little of a policy that its state depends on; it is kept, since reading takes long."""
+
+    row: PolicyObject
+    conditions: frozenset[Condition]
+    """Conditions that the document itself gives."""
+    subjects: tuple[Selector, ...] | None = None
+    """None: objects of its kind have none."""
+    unenforced: tuple[str, ...] = ()
+    enforcement: Enforcement | None = None
+
+
+def read_traits(row: PolicyObject) -> Traits:
+    """Read a stored policy."""
+    try:
+        parsed = decode_object(row)
+    except BadPolicy:
+        return Traits(row, frozenset({Condition.UNREADABLE}))
+    policy = parsed.policy
+    holding = {
+        Condition.SHADOW: policy.shadow and parsed.enforcement is None,
+        Condition.AUDITED: any(spec.audit for spec in policy.specs),
+        Condition.PARTIAL: bool(parsed.unenforced),
+    }
+    has_subjects = policy.group is None and parsed.enforcement is None
+    return Traits(
+        row,
+        frozenset(condition for condition, holds in holding.items() if holds),
+        tuple(spec.subject for spec in policy.specs) if has_subjects else None,
+        parsed.unenforced,
+        parsed.enforcement,
+    )
+
+
+def find_conditions(traits: Traits, cluster: Enforcement, *, endpoints: int, is_late: bool) -> tuple[Condition, ...]:
+    """Return why a policy that selects so many endpoints doesn't do all that it says."""
+    has_subjects = traits.subjects is not None
+    decides = has_subjects and Condition.SHADOW not in traits.conditions
+    holding = {
+        Condition.OFF: decides and cluster.mode is Mode.NEVER,
+        Condition.AUDITED: decides and cluster.audit,
+        Condition.PENDING: is_late,
+        Condition.IDLE: has_subjects and not endpoints,
+    }
+    return tuple(each for each in Condition if each in traits.conditions or holding.get(each))
