@@ -2,7 +2,8 @@
 
 from cilia.contracts.explanations import Explained
 from cilia.contracts.ids import Revision
-from cilia.contracts.messages import AuthoredMessage, Message
+from cilia.contracts.messages import Message
+from cilia.contracts.policies import ChangeOfPolicies
 
 
 class PolicyStep(Message, frozen=True):
@@ -22,8 +23,10 @@ class PolicyRevision(Message, frozen=True):
     applied_ns: int
     """Unix time in ns."""
     cause: str
-    """Cause for people: ``apply``, ``sync``, ``delete``, or ``rollback to <revision>``."""
+    """Cause for people: ``apply``, ``promote``, ``mode never``, ``rollback to <revision>``, ..."""
     steps: tuple[PolicyStep, ...]
+    message: str = ""
+    """Reason in the author's words."""
 
 
 class HistoryRow(Message, frozen=True):
@@ -37,7 +40,7 @@ class HistoryQuery(Message, frozen=True):
     """``policy.history``: list revisions, the newest first."""
 
     key: str = ""
-    """Key of the policy that they changed; empty: any."""
+    """Policy that they changed, as ``[kind/]namespace/name``; empty: any."""
     revision: Revision = Revision(0)
     """Number of the only one to list; 0: any."""
     limit: int = 20
@@ -53,7 +56,7 @@ class PolicyHistory(Message, frozen=True):
     """First revision that is kept; 0: none is."""
 
 
-class RollbackPolicies(AuthoredMessage, frozen=True):
+class RollbackPolicies(ChangeOfPolicies, frozen=True):
     """``policy.rollback``: make all policies what they were at a revision, in one transaction."""
 
     revision: Revision

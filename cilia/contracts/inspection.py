@@ -82,8 +82,8 @@ class PolicySummary(Message, frozen=True):
     revision: Revision
     """Newest revision of policies."""
     policies: int
-    conditions: dict[Condition, int] = {}
-    """Numbers of the policies that have each."""
+    conditions: dict[str, int] = {}
+    """Numbers of the policies that have each :class:`Condition`."""
     stragglers: tuple[NodeName, ...] = ()
     nodes: tuple[NodeName, ...] = ()
     """Nodes that have endpoints."""

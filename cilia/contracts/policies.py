@@ -6,7 +6,16 @@ from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import AuthoredMessage, Message
 
 
-class ApplyPolicies(AuthoredMessage, frozen=True):
+class ChangeOfPolicies(AuthoredMessage, frozen=True, kw_only=True):
+    """Base of the requests that change policies: what the history says of one."""
+
+    cause: str = ""
+    """Act that is behind it, such as ``promote``; empty: the call itself."""
+    message: str = ""
+    """Reason in the author's words, one line."""
+
+
+class ApplyPolicies(ChangeOfPolicies, frozen=True):
     """``policy.apply``: store the policies of ``text``, all or none of them."""
 
     text: str
@@ -20,6 +29,10 @@ class ApplyPolicies(AuthoredMessage, frozen=True):
     allow_unenforced: bool = False
     shadow: bool = False
     """Put all of them in shadow: they change nothing, and tell what they would do."""
+    based_on: dict[str, int] = {}
+    """Key -> ``applied_ns`` of a policy that the text is an edit of, 0 where there was none; if it
+    is another by now, the request is refused as a conflict.
+    """
 
 
 class PolicyFile(Message, frozen=True):
@@ -29,7 +42,7 @@ class PolicyFile(Message, frozen=True):
     text: str
 
 
-class SyncPolicies(AuthoredMessage, frozen=True):
+class SyncPolicies(ChangeOfPolicies, frozen=True):
     """``policy.sync``: make the policies of one owner what its files say, in one revision.
 
     A policy of the owner that is in none of ``files`` is deleted, unless it came from a file in
@@ -49,7 +62,7 @@ class SyncPolicies(AuthoredMessage, frozen=True):
     allow_unenforced: bool = False
 
 
-class DeletePolicies(AuthoredMessage, frozen=True):
+class DeletePolicies(ChangeOfPolicies, frozen=True):
     """``policy.delete``: remove policies by key, all or none."""
 
     keys: tuple[str, ...]
@@ -77,6 +90,8 @@ class PolicyChange(Message, frozen=True):
     """Document (JSON) after the change, on the same terms."""
     unenforced: tuple[str, ...] = ()
     """Paths of its fields that were accepted and have no effect yet."""
+    owner: str = ""
+    """Owner, if the change is not its own: it will make the policy what its files say again."""
 
 
 class NamePolicies(Message, frozen=True):

@@ -247,6 +247,17 @@ def policy_object_key(kind: str, namespace: str, name: str) -> str:
     return f"{kind}/{namespace}/{name}"
 
 
+def policy_name(object_key: str) -> str:
+    """Return a policy as people call it: ``namespace/name``, of a clusterwide one the name."""
+    return object_key.partition("/")[2].removeprefix("/") or object_key
+
+
+def is_policy_called(object_key: str, name: str) -> bool:
+    """Tell whether a name is a policy's key, or that without kind, or without ``default/``."""
+    short = policy_name(object_key)
+    return name in (object_key, short, short.removeprefix("default/"), object_key.partition("/")[2])
+
+
 def policy_cookie(object_key: str) -> int:
     """Return the 32-bit name of a policy object in map entries and events; never 0."""
     return zlib.crc32(object_key.encode()) or 1

@@ -69,7 +69,7 @@ class Requests:
     async def apply(self, request: ApplyPolicies) -> PoliciesChanged:
         """Store policies: all of the text or none of it; they are in etcd before the answer."""
         objects = await self._read(request)
-        changed = await self.store.apply(objects, dry_run=request.dry_run)
+        changed = await self.store.apply(objects, request)
         return with_unenforced(changed, objects) if request.allow_unenforced else changed
 
     async def sync(self, request: SyncPolicies) -> PoliciesChanged:
@@ -101,8 +101,7 @@ class Requests:
 
     async def delete(self, request: DeletePolicies) -> PoliciesChanged:
         """Remove policies, all or none."""
-        check_text("author", request.author)
-        return await self.store.delete(request.keys, author=request.author)
+        return await self.store.delete(request)
 
     async def names(self, request: NamePolicies) -> PoliciesNamed:
         """Tell which policies stand behind cookies."""

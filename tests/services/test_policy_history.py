@@ -55,7 +55,9 @@ async def test_a_rollback_restores_the_state_of_any_revision_whatever_happened_s
             for step in range(120):
                 held = await contents(etcd)
                 if held and choose.random() < 0.3:
-                    changed = await store.delete(choose.sample(sorted(held), choose.randint(1, len(held))))
+                    changed = await store.delete(
+                        DeletePolicies(tuple(choose.sample(sorted(held), choose.randint(1, len(held)))))
+                    )
                 elif states and choose.random() < 0.2:
                     target = choose.choice(sorted(states))
                     changed = await store.rollback(RollbackPolicies(target))
@@ -81,7 +83,7 @@ async def test_what_a_replica_has_not_heard_of_yet_is_not_overwritten_unseen(tmp
             assert await contents(etcd) == {key("a"): '"old"'}
             same = await store_in(etcd, KEYS, known={}).apply([row("a", '"old"')])
             assert (same.changes[0].action, same.revision) == ("unchanged", again.revision)
-            deleted = await store_in(etcd, KEYS).delete([key("a")])
+            deleted = await store_in(etcd, KEYS).delete(DeletePolicies((key("a"),)))
             made = await behind.apply([row("a", '"old"')])
             assert (made.changes[0].action, made.revision > deleted.revision) == ("created", True)
 
@@ -101,10 +103,10 @@ async def test_nothing_is_recorded_for_what_changes_nothing_or_fails(tmp_path: P
             store, history = store_in(etcd, KEYS), Changelog(etcd, KEYS)
             first = await store.apply([row("a", "{}")])
             await store.apply([row("a", "{}")])
-            await store.apply([row("a", '{"b": 1}')], dry_run=True)
+            await store.apply([row("a", '{"b": 1}')], ApplyPolicies("", dry_run=True))
             await store.rollback(RollbackPolicies(first.revision))
             with pytest.raises(Refused, match="nope"):
-                await store.delete([key("a"), key("nope")])
+                await store.delete(DeletePolicies((key("a"), key("nope"))))
             assert [each.revision for each in await history.read()] == [first.revision]
 
 
@@ -116,7 +118,7 @@ async def test_old_revisions_go_and_a_rollback_beyond_them_is_refused(tmp_path: 
             assert await history.prune(keep=20) == 130
             assert [each.revision for each in await history.read()] == [each.revision for each in changes[130:]]
             with pytest.raises(Refused, match=f"kept from revision {changes[130].revision} on"):
-                await store.rollback(RollbackPolicies(changes[129].revision))
+                await store.rollback(RollbackPolicies(changes[128].revision))
             await store.rollback(RollbackPolicies(changes[130].revision))
             assert await contents(etcd) == {key("a"): '{"step": 130}'}
 

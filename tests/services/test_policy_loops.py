@@ -23,6 +23,7 @@ from cilia.contracts.tables import Endpoint, Node, PolicyEntry, PolicyKey, Polic
 from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig
 from cilia.lifecycle import supervise
+from cilia.policy.engine.engine import Engine
 from laboratory.services import Stage
 from services.policy.config import Config
 from services.policy.resolution.events import Event, IdentityEvent, PolicyEvent
@@ -45,6 +46,9 @@ class OneRule:
         self.rows: dict[str, dict[SubjectKey, PolicyEntry]] = {}
         self.counters = ResolverCounters()
         self.clear()
+
+    def current(self) -> Engine:
+        return Engine()
 
     def clear(self) -> None:
         self._labels: dict[Identity, frozenset[str]] = {}

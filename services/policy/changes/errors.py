@@ -6,6 +6,7 @@
     ``TooManyEntries``                        it doesn't fit the policy map of a node
     ``NoSuchPolicies``                        it deletes what isn't there
     ``OwnedByOthers``                         it changes what somebody else keeps
+    ``ChangedMeanwhile``                      it is an edit of what is stored no more
     ``PoliciesContended``                     others changed the same at the same time
 """
 
@@ -67,6 +68,14 @@ class OwnedByOthers(Refused):
         whose = f"{row.owner} keeps" if row.owner else f"{row.author or 'somebody'} applied"
         text = f"{key} is a policy that {whose}; delete it first, or adopt what nobody owns"
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="metadata.name", value=row.name))
+
+
+class ChangedMeanwhile(Refused):
+    """A policy was changed, or deleted, while somebody edited it."""
+
+    def __init__(self, key: str) -> None:
+        text = f"somebody else has changed {key} meanwhile; nothing was stored"
+        super().__init__(Problem(ProblemCode.CONFLICT, text, field="based_on", value=key))
 
 
 class PoliciesContended(Refused):

@@ -13,7 +13,7 @@ from cilia.policy.engine.rules import Policy
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.parse import decode_object
 from cilia.telemetry import traceparent
-from services.policy.changes.errors import NoSuchPolicies, OwnedByOthers
+from services.policy.changes.errors import ChangedMeanwhile, NoSuchPolicies, OwnedByOthers
 from services.policy.resolution.stored import StoredPolicy
 from services.policy.resolution.trial import DesiredPolicies
 
@@ -25,6 +25,7 @@ class ChangeCause:
     text: str
     author: str
     time_ns: int = field(default_factory=time.time_ns)
+    message: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +36,7 @@ class ChangeRequest:
         must_exist: What it removes has to be there.
         owner: The owner whose policies these are, for a sync; empty: nobody's in particular.
         adopt: The owner takes over what nobody owns.
+        based_on: Key -> ``applied_ns`` that the stored policy must have; 0: there must be none.
     """
 
     desired: DesiredPolicies
@@ -43,13 +45,22 @@ class ChangeRequest:
     must_exist: bool = False
     owner: str = ""
     adopt: bool = False
+    based_on: Mapping[str, int] = field(default_factory=dict)
+
+    @property
+    def needs_reading(self) -> bool:
+        """Tell whether its answer depends on what is stored, so that no cache will do."""
+        return bool(self.dry_run or self.must_exist or self.owner or self.based_on)
 
     def plan(self, stored: Mapping[str, StoredPolicy]) -> "ChangePlan":
         """Plan the change of what is stored.
 
         Raises:
-            NoSuchPolicies, OwnedByOthers: It must not be made.
+            NoSuchPolicies, OwnedByOthers, ChangedMeanwhile: It must not be made.
         """
+        for key, applied_ns in self.based_on.items():
+            if applied_ns != (stored[key].row.applied_ns if key in stored else 0):
+                raise ChangedMeanwhile(key)
         missing = [key for key in self.desired if key not in stored]
         if self.must_exist and missing:
             raise NoSuchPolicies(missing)
@@ -57,7 +68,7 @@ class ChangeRequest:
             rows = check_owners(self.desired, stored, self.owner, adopt=self.adopt)
         else:
             rows = keep_owners(self.desired, stored)
-        return ChangePlan(rows, stored, self.cause)
+        return ChangePlan(rows, stored, self.cause, self.owner)
 
 
 @dataclass(frozen=True)
@@ -67,16 +78,19 @@ class ChangePlan:
     Attributes:
         rows: Policies by key as they shall be; None for one that goes.
         stored: Those of them that there are.
+        owner: The owner whose change it is, for a sync.
     """
 
     rows: DesiredPolicies
     stored: Mapping[str, StoredPolicy]
     cause: ChangeCause
+    owner: str = ""
 
     @cached_property
     def changes(self) -> tuple[PolicyChange, ...]:
         """Action for each policy."""
-        return plan_apply(self.rows, self.stored)
+        others = {key: each.row.owner for key, each in self.stored.items() if each.row.owner != self.owner}
+        return tuple(replace(each, owner=others.get(each.key, "")) for each in plan_apply(self.rows, self.stored))
 
     @cached_property
     def changed(self) -> DesiredPolicies:
@@ -99,7 +113,9 @@ class ChangePlan:
     @property
     def shown(self) -> tuple[PolicyChange, ...]:
         """Action for each policy, with its documents before and after."""
-        return tuple(PolicyChange(each.key, each.action, *self.documents(each.key)) for each in self.changes)
+        return tuple(
+            PolicyChange(each.key, each.action, *self.documents(each.key), owner=each.owner) for each in self.changes
+        )
 
 
 def plan_apply(desired: DesiredPolicies, stored: Mapping[str, StoredPolicy]) -> tuple[PolicyChange, ...]:

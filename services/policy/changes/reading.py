@@ -5,13 +5,13 @@ from dataclasses import dataclass
 
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.names import MOST_TEXT, TEXT_IN_WORDS, is_text
-from cilia.contracts.policies import ApplyPolicies
+from cilia.contracts.policies import ApplyPolicies, ChangeOfPolicies
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.parse import parse_policies, put_in_shadow
 from cilia.telemetry import traceparent
-from services.policy.changes.plan import prefixes_of
+from services.policy.changes.plan import ChangeCause, prefixes_of
 from services.policy.resolution.parse_cache import ParseCache
 
 
@@ -23,6 +23,17 @@ def check_text(field: str, text: str) -> None:
     """
     if not is_text(text):
         raise Refused(Problem(ProblemCode.INVALID, f"{field} is not {TEXT_IN_WORDS}", field, text[:MOST_TEXT]))
+
+
+def read_cause(request: ChangeOfPolicies, call: str, author: str) -> ChangeCause:
+    """Return what the history will say of a request.
+
+    Raises:
+        Refused: A text is not fit for it; names the field.
+    """
+    for field, text in (("author", author), ("cause", request.cause), ("message", request.message)):
+        check_text(field, text)
+    return ChangeCause(request.cause or call, author, message=request.message)
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,14 @@ from cilia.backoff import Backoff
 from cilia.contracts.history import RollbackPolicies
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
-from cilia.contracts.policies import ChangeAction, NodeForecast, PoliciesChanged, SyncPolicies
+from cilia.contracts.policies import (
+    ApplyPolicies,
+    ChangeAction,
+    DeletePolicies,
+    NodeForecast,
+    PoliciesChanged,
+    SyncPolicies,
+)
 from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import Etcd, TransactionTooLarge, Txn, TxnResult, get
 from services.policy.changes.errors import (
@@ -23,8 +30,9 @@ from services.policy.changes.errors import (
     TooManyPolicies,
     TooManyStored,
 )
-from services.policy.changes.plan import ChangeCause, ChangePlan, ChangeRequest, by_key, plan_sync, restore
+from services.policy.changes.plan import ChangePlan, ChangeRequest, by_key, plan_sync, restore
 from services.policy.changes.queues import KeyQueues
+from services.policy.changes.reading import read_cause
 from services.policy.changes.transaction import OVERHEAD, read_stored, write_change
 from services.policy.history.changelog import Changelog
 from services.policy.history.revisions import documents_at
@@ -34,6 +42,7 @@ from services.policy.resolution.trial import DesiredPolicies
 FIRST_PAUSE_SECONDS: Final = 0.005
 LONGEST_PAUSE_SECONDS: Final = 0.1
 """Pauses after a transaction that was lost to another replica."""
+PLAINLY: Final = ApplyPolicies("")
 
 
 class Admits(Protocol):
@@ -72,8 +81,8 @@ class Store:
     known: Mapping[str, StoredPolicy]
     queues: KeyQueues = field(default_factory=KeyQueues)
 
-    async def apply(self, objects: Sequence[PolicyObject], *, dry_run: bool = False) -> PoliciesChanged:
-        """Store policies; those whose document is stored already stay as they are.
+    async def apply(self, objects: Sequence[PolicyObject], request: ApplyPolicies = PLAINLY) -> PoliciesChanged:
+        """Store the policies of a request; those that are stored already stay as they are.
 
         Returns:
             The revision from which on all of them hold, and what became of each.
@@ -83,8 +92,10 @@ class Store:
             was stored.
         """
         author = objects[0].author if objects else ""
-        cause = ChangeCause("apply", author)
-        return await self._change(ChangeRequest(desired=by_key(objects), cause=cause, dry_run=dry_run))
+        cause = read_cause(request, "apply", author)
+        return await self._change(
+            ChangeRequest(desired=by_key(objects), cause=cause, dry_run=request.dry_run, based_on=request.based_on)
+        )
 
     async def sync(self, request: SyncPolicies, rows: Mapping[str, PolicyObject]) -> PoliciesChanged:
         """Make the policies of an owner these, but for those from files that it can't read now.
@@ -100,22 +111,22 @@ class Store:
         }
         if not changed:
             return PoliciesChanged(Revision(revision), planned)
-        cause = ChangeCause(f"sync of {request.owner}", request.author)
+        cause = read_cause(request, f"sync of {request.owner}", request.author)
         return await self._change(
             ChangeRequest(
                 desired=changed, cause=cause, dry_run=request.dry_run, owner=request.owner, adopt=request.adopt
             )
         )
 
-    async def delete(self, keys: Sequence[str], *, author: str = "") -> PoliciesChanged:
+    async def delete(self, request: DeletePolicies) -> PoliciesChanged:
         """Remove policies, all or none.
 
         Raises:
             NoSuchPolicies, TooManyPolicies, ChangeTooLarge, PoliciesContended, Unavailable: Nothing
             was removed.
         """
-        cause = ChangeCause("delete", author)
-        return await self._change(ChangeRequest(desired=dict.fromkeys(keys), cause=cause, must_exist=True))
+        cause = read_cause(request, "delete", request.author)
+        return await self._change(ChangeRequest(desired=dict.fromkeys(request.keys), cause=cause, must_exist=True))
 
     async def rollback(self, request: RollbackPolicies) -> PoliciesChanged:
         """Make all policies what they were at a revision.
@@ -125,7 +136,7 @@ class Store:
             PoliciesContended, Unavailable: Likewise.
         """
         rows = await Changelog(self.etcd, self.keys).since(request.revision)
-        cause = ChangeCause(f"rollback to {request.revision}", request.author)
+        cause = read_cause(request, f"rollback to {request.revision}", request.author)
         desired = restore(documents_at(rows, request.revision), cause)
         return await self._change(ChangeRequest(desired=desired, cause=cause, dry_run=request.dry_run))
 
@@ -144,7 +155,7 @@ class Store:
         """
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         for attempt in range(ATTEMPTS):
-            is_read = bool(attempt or is_old or request.dry_run or request.must_exist or request.owner)
+            is_read = bool(attempt or is_old or request.needs_reading)
             keys = tuple(request.desired)
             stored, now = await self._read(keys) if is_read else (self._recall(keys), Revision(0))
             plan = request.plan(stored)

@@ -40,7 +40,8 @@ def _operations(keys: Keys, plan: ChangePlan) -> list[Op]:
         for key, row in plan.changed.items()
     ]
     known = put(keys.policy_cause, msgspec.json.encode(Cause(traceparent(), cause.time_ns)))
-    return [*writes, known, record_change(keys, PolicyRevision(cause.author, cause.time_ns, cause.text, steps))]
+    revision = PolicyRevision(cause.author, cause.time_ns, cause.text, steps, cause.message)
+    return [*writes, known, record_change(keys, revision)]
 
 
 def read_stored(keys: Keys, records: Iterable[Record]) -> dict[str, StoredPolicy]:

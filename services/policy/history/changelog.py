@@ -20,6 +20,7 @@ from cilia.contracts.history import HistoryQuery, HistoryRow, PolicyHistory, Pol
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Problem, ProblemCode
+from cilia.contracts.tables import is_policy_called
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Etcd, Op, Record, put
 
@@ -81,7 +82,7 @@ class Changelog:
         """
         records = await self._newest_first()
         oldest = records[-1].mod_revision if records else 0
-        if not oldest or revision < oldest:
+        if not oldest or revision < oldest - 1:  # the oldest tells what was just before it
             raise HistoryTooShort(revision, oldest)
         return [_read_row(record) for record in records if record.mod_revision > revision]
 
@@ -143,4 +144,4 @@ def _without_documents(row: HistoryRow) -> HistoryRow:
 
 
 def _is_asked(query: HistoryQuery, row: HistoryRow) -> bool:
-    return not query.key or any(step.key == query.key for step in row.change.steps)
+    return not query.key or any(is_policy_called(step.key, query.key) for step in row.change.steps)

@@ -13,7 +13,7 @@ from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector, R
 from cilia.contracts.history import HistoryQuery, RollbackPolicies
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
-from cilia.contracts.policies import ChangeAction, NodeForecast, PolicyFile, SyncPolicies
+from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies, NodeForecast, PolicyFile, SyncPolicies
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Record, Txn, put
@@ -85,7 +85,7 @@ async def test_nothing_is_stored_while_etcd_is_away_or_no_identity_is_made() -> 
 async def test_a_dry_run_is_only_forecast_and_what_is_not_made_is_withdrawn() -> None:
     etcd, admission = FakeEtcd(), Admitted()
     store, wanted = Store(etcd, KEYS, admission, reserve_nothing, {}), {key("a"): row("a")}
-    await store.apply([row("a")], dry_run=True)
+    await store.apply([row("a")], ApplyPolicies("", dry_run=True))
     assert (admission.forecasts, admission.withdrawn) == ([wanted], [])
     etcd.failures.append(Unavailable("etcd", "away"))
     with pytest.raises(Unavailable):
@@ -109,7 +109,7 @@ async def test_prefixes_are_reserved_before_a_change_is_tried_and_never_for_a_dr
 
     store = Store(FakeEtcd(), KEYS, Noted(), reserve, {})
     wanted = [replace(row("a"), prefixes=("192.0.2.0/24",))]
-    await store.apply(wanted, dry_run=True)
+    await store.apply(wanted, ApplyPolicies("", dry_run=True))
     assert acts == []
     await store.apply(wanted)
     assert acts == ["192.0.2.0/24", "try"]
@@ -132,14 +132,16 @@ async def test_a_rollback_goes_back_to_any_revision_and_not_before_the_oldest() 
     store = store_in(etcd, KEYS)
     one = await store.apply([row("a", "1")])
     await store.apply([row("a", "2"), row("b", "2")])
-    await store.delete([key("a")])
+    await store.delete(DeletePolicies((key("a"),)))
     back = await store.rollback(RollbackPolicies(one.revision))
     assert {each.key: each.action for each in back.changes} == {
         key("a"): ChangeAction.CREATED,
         key("b"): ChangeAction.DELETED,
     }
     with pytest.raises(Refused, match=f"is kept from revision {one.revision} on"):
-        await store.rollback(RollbackPolicies(Revision(one.revision - 1)))
+        await store.rollback(RollbackPolicies(Revision(one.revision - 2)))
+    await store.rollback(RollbackPolicies(Revision(one.revision - 1)))
+    assert not etcd.keys(KEYS.policies), "the first change is undone, too"
     with pytest.raises(Refused, match="the history of policies is empty"):
         await store_in(FakeEtcd(), KEYS).rollback(RollbackPolicies(Revision(1)))
 
@@ -149,7 +151,7 @@ async def test_history_lists_the_newest_first_with_author_and_cause() -> None:
     store, history = store_in(etcd, KEYS), Changelog(etcd, KEYS)
     await store.apply([row("a", "1", "ann")])
     second = await store.apply([row("b", "1", "bob")])
-    await store.delete([key("a")], author="cid")
+    await store.delete(DeletePolicies((key("a"),), author="cid"))
     listed = await history.list(HistoryQuery())
     assert [(each.change.author, each.change.cause) for each in listed.rows] == [
         ("cid", "delete"),

@@ -8,7 +8,7 @@ import pytest
 from cilia.contracts.explanations import ExplainFlow, PeerSelector
 from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Identity, Revision
-from cilia.contracts.policies import ChangeAction
+from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies
 from cilia.errors import Refused, Unavailable
 from services.policy.changes.errors import TooManyEntries
 from tests.fakes.clock import in_fake_time, settle
@@ -89,7 +89,7 @@ async def test_prefixes_count_before_they_have_an_identity_and_a_refused_change_
         before = one.rows()
         for dry_run in (True, False):
             with pytest.raises(TooManyEntries, match="wants 22 entries"):
-                await one.store.apply([wide], dry_run=dry_run)
+                await one.store.apply([wide], ApplyPolicies("", dry_run=dry_run))
             assert bool(etcd.keys(f"{KEYS.identities}{PREFIX_SCOPE >> 20}")) is not dry_run
         assert etcd.keys(KEYS.policies) == []
         assert one.rows() == before
@@ -143,7 +143,7 @@ async def test_a_dry_run_stores_nothing_and_is_taken_back() -> None:
     etcd = small_cluster()
     async with replica(etcd) as one:
         before = one.rows()
-        dry = await one.store.apply([policy("db", "db", 80)], dry_run=True)
+        dry = await one.store.apply([policy("db", "db", 80)], ApplyPolicies("", dry_run=True))
         assert [forecast.node for forecast in dry.forecast] == ["n1"]
         assert (etcd.keys(KEYS.policies), one.counts()) == ([], (1, 0, 1))
         assert one.rows() == before
@@ -196,7 +196,7 @@ async def test_a_deleted_policy_is_forgotten_and_its_rules_go() -> None:
         before = one.rows()
         await one.store.apply([policy("db", "db", 80)])
         await settle()
-        deleted = await one.store.delete([key("db")])
+        deleted = await one.store.delete(DeletePolicies((key("db"),)))
         await one.informer.reach(deleted.revision)
         assert (one.rows(), one.informer.stored) == (before, {})
         assert one.counts() == (2, 2, 0)

@@ -136,3 +136,19 @@ async def test_a_policy_that_cannot_be_read_is_replaced_and_deleted_by_its_name(
         etcd.set(KEYS.policy(f"{KEY}a"), b"\xff")
         await calls.delete(DeletePolicies((f"{KEY}a",)))
     assert etcd.keys(KEYS.policies) == []
+
+
+async def test_an_edit_of_what_another_has_changed_meanwhile_is_refused() -> None:
+    calls = requests(FakeEtcd())
+    await calls.apply(ApplyPolicies(text("a"), based_on={f"{KEY}a": 0}))
+    with pytest.raises(Refused, match=r"has changed \S+/a meanwhile"):
+        await calls.apply(ApplyPolicies(text("a", egress=[{}]), based_on={f"{KEY}a": 0}))
+
+
+async def test_the_history_has_cause_and_message_and_takes_only_lines() -> None:
+    calls = requests(FakeEtcd())
+    await calls.apply(ApplyPolicies(text("a"), cause="promote", message="tried for a week"))
+    with pytest.raises(Refused, match="message is not one line"):
+        await calls.delete(DeletePolicies((f"{KEY}a",), message="a\nb"))
+    (row,) = await calls.history.read()
+    assert (row.change.cause, row.change.message) == ("promote", "tried for a week")

@@ -7,7 +7,7 @@ import pytest
 from cilia.contracts.history import RollbackPolicies
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
-from cilia.contracts.policies import ChangeAction, PolicyChange
+from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies, PolicyChange
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig, connect_kvstore
@@ -51,12 +51,12 @@ async def test_policies_are_stored_and_removed_all_or_none(tmp_path: Path) -> No
             again = await store.apply([policy("a"), policy("b")])
             assert again.revision == applied.revision
             assert {change.action for change in again.changes} == {"unchanged"}
-            dry = await store.apply([policy("a", "other")], dry_run=True)
+            dry = await store.apply([policy("a", "other")], ApplyPolicies("", dry_run=True))
             assert dry.changes == (PolicyChange(key("a"), ChangeAction.CHANGED, "{}", "other"),)
             assert (await store.apply([policy("a")])).changes == (PolicyChange(key("a"), ChangeAction.UNCHANGED),)
             with pytest.raises(Refused, match=r"not_found.*nope; nothing was deleted"):
-                await store.delete([key("a"), key("nope")])
-            deleted = await store.delete([key("a"), key("b"), key("a")])
+                await store.delete(DeletePolicies((key("a"), key("nope"))))
+            deleted = await store.delete(DeletePolicies((key("a"), key("b"), key("a"))))
             assert deleted.revision > applied.revision
             assert len(deleted.changes) == 2
             with pytest.raises(Refused, match="129 policies in one request"):
@@ -77,7 +77,7 @@ async def test_as_many_policies_as_etcd_takes_are_one_revision_that_can_be_rolle
             back = await store.rollback(RollbackPolicies(first.revision))
             assert {change.action for change in back.changes} == {"deleted"}
             assert [record.key for record in (await etcd.range(keys.policies))[0]] == [keys.policy(key("before"))]
-            await store.delete([key("before")])
+            await store.delete(DeletePolicies((key("before"),)))
 
 
 async def test_documents_too_large_for_one_transaction_are_refused_whole_also_by_a_dry_run(tmp_path: Path) -> None:
@@ -90,7 +90,7 @@ async def test_documents_too_large_for_one_transaction_are_refused_whole_also_by
                 with pytest.raises(
                     Refused, match=r"50 policies is 1\d\d,\d+ bytes in one .* 100,000 \(max-request-bytes\); nothing"
                 ):
-                    await store.apply(large, dry_run=dry_run)
+                    await store.apply(large, ApplyPolicies("", dry_run=dry_run))
             assert (await etcd.range(Keys("test").policies))[0] == []
             assert await Changelog(etcd, Keys("test")).read() == []
             await store.apply(large[:20])
