@@ -5,6 +5,8 @@ and ``>`` mean others' subjects, so no name holds one of them unless it stands l
 """
 
 import re
+from collections.abc import Iterable
+from difflib import get_close_matches
 from typing import Final
 
 LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
@@ -13,6 +15,10 @@ SUBDOMAIN: Final = re.compile(r"(?=.{1,253}\Z)[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a
 """RFC 1123 subdomain: policies, pods. It stands last in keys, and in no subject."""
 LABEL_IN_WORDS: Final = "small letters, digits and '-', at most 63 characters"
 SUBDOMAIN_IN_WORDS: Final = "small letters, digits, '-' and '.', at most 253 characters"
+
+_RANDOM: Final = "bcdfghjklmnpqrstvwxz2456789"
+_COPY: Final = re.compile(rf"(-[{_RANDOM}]{{8,10}})?-[{_RANDOM}]{{5}}$|-\d+$")
+"""Endings that Kubernetes' controllers give to the names of pods."""
 
 MOST_TEXT: Final = 1024
 TEXT_IN_WORDS: Final = f"one line of at most {MOST_TEXT:,} printable characters"
@@ -31,3 +37,18 @@ def is_subdomain(text: str) -> bool:
 def is_text(text: str) -> bool:
     """Tell whether a text may name a person, an owner or a file: it is shown to people."""
     return len(text) <= MOST_TEXT and text.isprintable()
+
+
+def workload_name(pod: str) -> str:
+    """Return ``namespace/name`` of a pod without the ending that its controller gives each copy."""
+    return _COPY.sub("", pod)
+
+
+def suggest(wrong: str, known: Iterable[str]) -> str:
+    """Return ``; did you mean NAME?`` for the known name that is most like a wrong one; an empty
+    text if none is like it.
+    """
+    by_lower = {name.lower(): name for name in known}
+    wrong = wrong[:MOST_TEXT].lower()
+    near = [name for name in by_lower if name.endswith(f"/{wrong}")] or get_close_matches(wrong, by_lower, 1, 0.65)
+    return f"; did you mean {by_lower[near[0]]}?" if near else ""

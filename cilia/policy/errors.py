@@ -1,7 +1,7 @@
 """Errors of policies and of what is asked about them.
 
 ``PolicyError``
-    ``BadPolicy``       the text breaks the language; names document, line, field and value
+    ``BadPolicy``       the text breaks the language; names file, line, column, field and value
         ``NotEnforced``  the text is right, but the data plane can't hold to it yet
 """
 
@@ -14,20 +14,25 @@ class BadPolicy(PolicyError):
     """A document can't be accepted.
 
     Attributes:
-        where: Source and document, such as ``web.yaml, document 2 (CiliumNetworkPolicy shop/web)``.
+        source: Name of the text, such as ``web.yaml``.
         path: The field, such as ``spec.ingress[0].toPorts[0].ports[0].port``; empty for the
             document as a whole.
         value: What stands there, shortened.
         reason: What is wrong with it.
-        line: Where it stands in the text, from 1; 0 if unknown.
+        line, column: Where it stands in the text, from 1; 0 if unknown.
+        others: Further errors that were found in the same object.
     """
 
-    def __init__(self, *, where: str, path: str, value: object, reason: str, line: int = 0) -> None:
-        self.where, self.path, self.reason, self.line = where, path, reason, line
-        self.value = _shorten(value)
-        place = f"{where}, line {line}" if line else where
-        field = f"{path}: {self.value}: " if path else ""
-        super().__init__(f"{place}: {field}{reason}")
+    def __init__(
+        self, *, source: str, path: str, value: object, reason: str, place: tuple[int, int] = (0, 0), name: str = ""
+    ) -> None:
+        self.source, self.path, self.reason, self.value = source, path, reason, _shorten(value)
+        self.line, self.column = place
+        self.others: list[BadPolicy] = []
+        where = f"{source}:{self.line}:{self.column}" if self.line else source
+        is_telling = path and value is not None and not isinstance(value, dict | list) and self.value not in reason
+        text = ": ".join(filter(None, (where, path, self.value if is_telling else "", reason)))
+        super().__init__(f"{text} (in {name})" if name else text)
 
 
 class NotEnforced(BadPolicy):

@@ -7,7 +7,7 @@ from typing import Final
 from cilia.policy.engine.rules import RESERVED, Ports, Rule, Selector, Spec, split_names
 from cilia.policy.language import layer7
 from cilia.policy.language.addresses import read_cidr_set, read_prefix, select_prefix
-from cilia.policy.language.documents import Field, Mapping, path_in_object
+from cilia.policy.language.documents import Field, Mapping, path_in_object, read_both, read_each
 from cilia.policy.language.entities import read_entities
 from cilia.policy.language.ports import cilium_ports, icmp_types
 from cilia.policy.language.selectors import cilium_key, read_selector, read_subject, scope_peer, select_nodes
@@ -38,7 +38,7 @@ def read_specs(body: Mapping, namespace: str, cluster: str) -> tuple[Spec, ...]:
     found += specs.items() if specs is not None else []
     if not found:
         body.at.refuse("the object has neither spec nor specs")
-    return tuple(spec for at in found for spec in _spec(at, namespace, cluster))
+    return tuple(spec for some in read_each(found, lambda at: _spec(at, namespace, cluster)) for spec in some)
 
 
 def _spec(at: Field, namespace: str, cluster: str) -> tuple[Spec, ...]:
@@ -46,17 +46,13 @@ def _spec(at: Field, namespace: str, cluster: str) -> tuple[Spec, ...]:
         "endpointSelector", "nodeSelector", *SECTIONS, "enableDefaultDeny", "labels", "description", "log"
     )
     _check_texts(body)
-    subject = _subject(body, namespace)
-    is_init = subject is not None and any(
-        (item.source, item.key) == (RESERVED, "init") for item in subject.requirements
-    )
-    scope = Scope(namespace, cluster, is_init)
     present = {name: items for name in SECTIONS if (items := _section(body, name))}
+    scope = Scope(namespace, cluster)
+    subject, rules = read_both(lambda: _subject(body, namespace), lambda: _rules(present, scope))
     if not present:
         at.refuse(f"needs at least one rule in {', '.join(SECTIONS)}")
-    rules = tuple(
-        rule for name, items in present.items() for item in items for rule in split_names(_rule(item, name, scope))
-    )
+    if subject is not None and any((item.source, item.key) == (RESERVED, "init") for item in subject.requirements):
+        rules = _rules(present, Scope(namespace, cluster, subject_is_init=True))
     ingress, egress = _isolation(body)
     if subject is None:
         return ()
@@ -68,6 +64,11 @@ def _spec(at: Field, namespace: str, cluster: str) -> tuple[Spec, ...]:
             isolates_egress=egress and not present.keys().isdisjoint(("egress", "egressDeny")),
         ),
     )
+
+
+def _rules(sections: dict[str, list[Field]], scope: Scope) -> tuple[Rule, ...]:
+    listed = ((item, name) for name, items in sections.items() for item in items)
+    return tuple(part for rule in read_each(listed, lambda each: _rule(*each, scope)) for part in split_names(rule))
 
 
 def _section(body: Mapping, name: str) -> list[Field]:
@@ -123,8 +124,7 @@ def _rule(at: Field, section: str, scope: Scope) -> Rule:
         requires.refuse("was removed from the language; name the labels in the peers' selectors")
     marked = len(at.document.unenforced)
     present = [item for kind in kinds if (item := body.get(prefix + kind)) is not None]
-    peers = _peers(present, prefix, scope)
-    ports = _ports(body, egress=egress, deny=deny)
+    peers, ports = read_both(lambda: _peers(present, prefix, scope), lambda: _ports(body, egress=egress, deny=deny))
     if (authentication := body.get("authentication")) is not None:
         layer7.check_authentication(authentication)
     if len(at.document.unenforced) > marked:
@@ -152,13 +152,8 @@ def _peers(present: list[Field], prefix: str, scope: Scope) -> tuple[Selector, .
 
 def _endpoints(at: Field, scope: Scope) -> list[Selector]:
     return [
-        scope_peer(
-            read_selector(item, cilium_key),
-            namespace=scope.namespace,
-            cluster=scope.cluster,
-            subject_is_init=scope.subject_is_init,
-        )
-        for item in at.items()
+        scope_peer(each, namespace=scope.namespace, cluster=scope.cluster, subject_is_init=scope.subject_is_init)
+        for each in read_each(at.items(), lambda item: read_selector(item, cilium_key))
     ]
 
 
@@ -168,15 +163,15 @@ def _entities(at: Field, scope: Scope) -> list[Selector] | None:
 
 
 def _cidrs(at: Field, _: Scope) -> list[Selector]:
-    return [select_prefix(read_prefix(item)) for item in at.items()]
+    return [select_prefix(prefix) for prefix in read_each(at.items(), read_prefix)]
 
 
 def _cidr_sets(at: Field, _: Scope) -> list[Selector]:
-    return [read_cidr_set(item) for item in at.items()]
+    return read_each(at.items(), read_cidr_set)
 
 
 def _nodes(at: Field, _: Scope) -> list[Selector]:
-    return [select_nodes(item) for item in at.items()]
+    return read_each(at.items(), select_nodes)
 
 
 def _unenforced(check: Callable[[Field], None]) -> "PeerReader":
@@ -204,9 +199,7 @@ def _ports(body: Mapping, *, egress: bool, deny: bool) -> Ports | None:
     at, icmps = body.get("toPorts"), body.get("icmps")
     if icmps is not None and icmps.items() and at is not None and at.items():
         icmps.refuse("can't stand beside toPorts; write a rule of its own")
-    found: list[Ports] = []
-    for item in at.items() if at is not None else ():
-        found.append(_port_rule(item, egress=egress, deny=deny))
+    found = read_each(_section(body, "toPorts"), lambda item: _port_rule(item, egress=egress, deny=deny))
     for item in icmps.items() if icmps is not None else ():
         fields = item.mapping().only("fields").get("fields")
         found.append(icmp_types(fields) if fields is not None else ())

@@ -1,14 +1,24 @@
 """Documents of a text as fields that know where they stand (:mod:`~.texts` reads them)."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NoReturn
+from typing import Final, NoReturn, TypeVar
 
+from cilia.contracts.names import suggest
 from cilia.policy.errors import BadPolicy, NotEnforced
 
 _PLAIN_KEY: Final = re.compile(r"[A-Za-z][A-Za-z0-9]*")
 
+_RULE: Final = re.compile(r".*?\b(ingress|egress)(?P<deny>Deny)?\[\d+\]")
+_LAST_STEP: Final = re.compile(r"\[[^\[]*$|\.?[^.\[]*$")
+MOST_ERRORS: Final = 50
+"""Errors of an object after which no more are looked for."""
+
+T = TypeVar("T")
+U = TypeVar("U")
+Places = dict[str, tuple[int, int]]
+"""Path of a field -> line and column, from 1."""
 Value = None | bool | int | float | str | list["Value"] | dict[str, "Value"]
 
 
@@ -17,16 +27,20 @@ class Document:
     """One document of a text. ``name`` is filled in once the object's kind and name are known."""
 
     source: str
-    number: int
     name: str = ""
-    lines: dict[str, int] = field(default_factory=dict)
+    places: Places = field(default_factory=dict)
+    find_places: Callable[[], Places] = dict
+    """Finds them for a message, if they weren't noted when it was read."""
     allow_unenforced: bool = False
     unenforced: list[str] = field(default_factory=list)
     """Paths of accepted fields that have no effect yet."""
 
-    def __str__(self) -> str:
-        named = f" ({self.name})" if self.name else ""
-        return f"{self.source or 'policy'}, document {self.number}{named}"
+    def place(self, path: str) -> tuple[int, int]:
+        """Return line and column of a field; of one that is missing, those of what lacks it."""
+        self.places = self.places or self.find_places() or {"": (0, 0)}
+        while path and path not in self.places:
+            path = _LAST_STEP.sub("", path, count=1)
+        return self.places.get(path, (0, 0))
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,12 +67,13 @@ class Field:
             NotEnforced: Such values aren't allowed here.
         """
         if not self.document.allow_unenforced:
-            raise self._error(NotEnforced, "not enforced yet")
+            advice = f"--allow-unenforced stores it, and then {describe_enforced_part(self.path)}"
+            raise self._error(NotEnforced, f"not enforced yet; {advice}")
         self.document.unenforced.append(self.path)
 
     def _error(self, kind: type[BadPolicy], reason: str) -> BadPolicy:
-        line = self.document.lines.get(self.path, 0)
-        return kind(where=str(self.document), path=self.path, value=self.value, reason=reason, line=line)
+        source, place, name = self.document.source or "policy", self.document.place(self.path), self.document.name
+        return kind(source=source, path=self.path, value=self.value, reason=reason, place=place, name=name)
 
     def mapping(self) -> "Mapping":
         """Read a mapping with text keys."""
@@ -96,8 +111,42 @@ class Field:
         """Read one of a few texts."""
         text = self.text()
         if text not in choices:
-            self.refuse(f"must be one of {', '.join(choices)}")
+            self.refuse(f"must be one of {', '.join(choices)}{suggest(text, choices)}")
         return text
+
+
+def read_each(items: Iterable[T], read: Callable[[T], U]) -> list[U]:
+    """Read things that don't depend on each other; one that is wrong hides no other's error.
+
+    Raises:
+        BadPolicy: The first error, with the others.
+    """
+    found, errors = [], list[BadPolicy]()
+    for item in items:
+        try:
+            found.append(read(item))
+        except BadPolicy as error:
+            errors += (error, *error.others)
+            if len(errors) >= MOST_ERRORS:
+                break
+    if errors:
+        errors[0].others = errors[1:]
+        raise errors[0]
+    return found
+
+
+def read_both(one: Callable[[], T], other: Callable[[], U]) -> tuple[T, U]:
+    """Read two things of different kinds, as :func:`read_each` does."""
+    first, second = read_each((one, other), lambda read: read())
+    return first, second  # type: ignore[return-value]
+
+
+def describe_enforced_part(path: str) -> str:
+    """Return the effect that a rule has without its field that is not enforced yet."""
+    rule = _RULE.match(path)
+    if rule is None:
+        return "its spec selects nobody" if path.endswith("nodeSelector") else "no pod has a label of this source"
+    return f"{rule[0]} denies everybody on its ports" if rule["deny"] else f"{rule[0]} allows nobody"
 
 
 def path_in_object(at: Field) -> str:
@@ -122,10 +171,8 @@ class Mapping:
 
     def only(self, *known: str) -> "Mapping":
         """Refuse fields that the language doesn't have."""
-        for key, item in self._values.items():
-            if key not in known and item is not None:
-                near = next((name for name in known if name.lower().rstrip("s") == key.lower().rstrip("s")), "")
-                self._field(key, item).refuse("unknown field" + (f"; is {near} meant?" if near else ""))
+        if unknown := [key for key, item in self._values.items() if key not in known and item is not None]:
+            read_each(unknown, lambda key: self.require(key).refuse(f"unknown field{suggest(key, known)}"))
         return self
 
     def get(self, key: str) -> Field | None:

@@ -4,7 +4,7 @@ from it.
 
 from cilia.policy.engine.rules import EVERYTHING, NAMESPACED, Rule, Selector, Spec, split_names
 from cilia.policy.language.addresses import read_ip_block
-from cilia.policy.language.documents import Field, Mapping, path_in_object
+from cilia.policy.language.documents import Field, Mapping, path_in_object, read_both, read_each
 from cilia.policy.language.ports import kubernetes_port
 from cilia.policy.language.selectors import (
     in_namespace,
@@ -19,23 +19,23 @@ from cilia.policy.language.selectors import (
 def read_spec(at: Field, namespace: str) -> Spec:
     """Read ``spec``. Rules of a direction that ``policyTypes`` leaves out have no effect."""
     body = at.mapping().only("podSelector", "policyTypes", "ingress", "egress")
-    selector = body.get("podSelector")
-    subject = (
-        read_subject(selector, kubernetes_key, namespace)
-        if selector is not None
-        else Selector((in_namespace(namespace),))
+    listed = ((item, name == "egress") for name in ("ingress", "egress") for item in _items(body, name))
+    subject, rules = read_both(
+        lambda: _subject(body, namespace),
+        lambda: read_each(listed, lambda each: _rule(each[0], namespace, egress=each[1])),
     )
     ingress, egress = _types(body)
-    rules = [
-        *(_rule(item, namespace, egress=False) for item in _items(body, "ingress")),
-        *(_rule(item, namespace, egress=True) for item in _items(body, "egress")),
-    ]
     return Spec(
         subject,
         tuple(part for rule in rules if (egress if rule.egress else ingress) for part in split_names(rule)),
         isolates_ingress=ingress,
         isolates_egress=egress,
     )
+
+
+def _subject(body: Mapping, namespace: str) -> Selector:
+    at = body.get("podSelector")
+    return read_subject(at, kubernetes_key, namespace) if at is not None else Selector((in_namespace(namespace),))
 
 
 def _items(body: Mapping, name: str) -> list[Field]:
@@ -56,9 +56,12 @@ def _types(body: Mapping) -> tuple[bool, bool]:
 def _rule(at: Field, namespace: str, *, egress: bool) -> Rule:
     peers_name = "to" if egress else "from"
     body = at.mapping().only(peers_name, "ports")
-    ports = tuple(port for item in _items(body, "ports") for port in kubernetes_port(item)) or None
-    peers = tuple(dict.fromkeys(_peer(item, namespace) for item in _items(body, peers_name)))
-    return Rule(egress, False, peers or None, ports, path=path_in_object(at))
+    listed, peers = read_both(
+        lambda: read_each(_items(body, "ports"), kubernetes_port),
+        lambda: read_each(_items(body, peers_name), lambda item: _peer(item, namespace)),
+    )
+    ports = tuple(port for some in listed for port in some) or None
+    return Rule(egress, False, tuple(dict.fromkeys(peers)) or None, ports, path=path_in_object(at))
 
 
 def _peer(at: Field, namespace: str) -> Selector:

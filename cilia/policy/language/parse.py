@@ -98,12 +98,12 @@ def parse_policies(
     """
     if not is_label(namespace):
         reason = f"is no namespace: {LABEL_IN_WORDS}"
-        raise BadPolicy(where=source or "the request", path="namespace", value=namespace, reason=reason)
+        raise BadPolicy(source=source or "the request", path="namespace", value=namespace, reason=reason)
     parsed: dict[str, ParsedPolicy] = {}
     for document in read_documents(text, source):
         document.document.allow_unenforced = allow_unenforced
-        for at in _objects(document):
-            policy = _parse(at, namespace, cluster)
+        for at in list_objects(document):
+            policy = parse_object(at, namespace, cluster)
             if policy.key in parsed:
                 at.mapping().require("metadata").mapping().require("name").refuse(
                     f"{policy.key} comes twice in the text"
@@ -136,7 +136,12 @@ def put_in_shadow(parsed: ParsedPolicy, shadow: bool) -> ParsedPolicy:
     return replace(parsed, document=_write(body), policy=replace(parsed.policy, shadow=shadow))
 
 
-def _objects(document: Field) -> Iterator[Field]:
+def list_objects(document: Field) -> Iterator[Field]:
+    """Yield the objects of a document: itself, or the items of a List.
+
+    Raises:
+        BadPolicy: It has no kind.
+    """
     body = document.mapping()
     kind = body.require("kind")
     if kind.text() != "List" and not (kind.text().removesuffix("List") in KINDS and kind.text().endswith("List")):
@@ -146,13 +151,19 @@ def _objects(document: Field) -> Iterator[Field]:
     yield from body.require("items").items()
 
 
-def _parse(at: Field, default_namespace: str, cluster: str) -> ParsedPolicy:
+def parse_object(at: Field, default_namespace: str, cluster: str) -> ParsedPolicy:
+    """Read one object.
+
+    Raises:
+        BadPolicy: It is wrong; the error has all others that could be found.
+    """
+    at.document.name = ""
     body = at.mapping()
     kind = body.require("kind").one_of(tuple(KINDS))
     body.require("apiVersion").one_of(KINDS[kind])
     body.only("apiVersion", "kind", "metadata", "spec", "status", *(("specs",) if kind in (CNP, CCNP) else ()))
     name, namespace, shadow = _metadata(body, kind, default_namespace)
-    at.document.name = f"{kind} {namespace}/{name}" if namespace else f"{kind} {name}"
+    at.document.name = f"{namespace}/{name}" if namespace else name
     marked = len(at.document.unenforced)
     specs = _specs(body, kind, namespace, cluster)
     if is_audited(body):
@@ -170,7 +181,7 @@ def _parse(at: Field, default_namespace: str, cluster: str) -> ParsedPolicy:
         name,
         text,
         Policy(key, specs, shadow, _prefix_group(body, name) if kind == CIDR_GROUP else None),
-        tuple(at.document.unenforced[marked:]),
+        tuple(dict.fromkeys(at.document.unenforced[marked:])),
         read_enforcement(body) if kind == ENFORCEMENT else None,
     )
 

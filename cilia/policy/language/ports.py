@@ -4,9 +4,10 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from cilia.contracts.names import suggest
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol
 from cilia.policy.engine.rules import NamedPort, PortRange, Ports
-from cilia.policy.language.documents import Field
+from cilia.policy.language.documents import Field, read_each
 
 _PROTOCOLS: Final = ("ANY", *TRANSPORTS, *PORTLESS)
 _ANY_TRANSPORT: Final = tuple(TRANSPORTS.values())
@@ -68,7 +69,7 @@ def cilium_ports(at: Field) -> Ports:
     items = at.items()
     if len(items) > MAX_PORTS:
         at.refuse(f"has {len(items)} ports; at most {MAX_PORTS} are allowed")
-    return tuple(port for item in items for port in _cilium_port(item))
+    return tuple(port for some in read_each(items, _cilium_port) for port in some)
 
 
 def _cilium_port(at: Field) -> Ports:
@@ -76,7 +77,7 @@ def _cilium_port(at: Field) -> Ports:
     protocol = body.get("protocol")
     name = protocol.text().upper() if protocol is not None else "ANY"
     if protocol is not None and name not in _PROTOCOLS:
-        protocol.refuse(f"must be one of {', '.join(_PROTOCOLS)}")
+        protocol.refuse(f"must be one of {', '.join(_PROTOCOLS)}{suggest(name, _PROTOCOLS)}")
     number, end = body.get("port"), body.get("endPort")
     if name in PORTLESS:
         if number is not None and number.text() not in ("", "0"):

@@ -14,7 +14,7 @@ from typing import Any, Final, NoReturn
 import yaml
 
 from cilia.policy.errors import BadPolicy
-from cilia.policy.language.documents import Document, Field, Value, join
+from cilia.policy.language.documents import Document, Field, Places, Value, join
 
 MOST_DOCUMENTS: Final = 5000
 """Documents of one text."""
@@ -41,8 +41,20 @@ def read_documents(text: str, source: str) -> list[Field]:
     return list(_read_yaml(text, source))
 
 
+def _places_in_json(text: str) -> Places:
+    """Return the places of fields by the slower reader: JSON is YAML."""
+    try:
+        return next(_read_yaml(text, "")).document.places
+    except BadPolicy as error:
+        return {"": (error.line, error.column)}
+
+
+def _place(mark: Any) -> tuple[int, int]:
+    return (mark.line + 1, mark.column + 1) if mark else (0, 0)
+
+
 def _read_json(text: str, source: str) -> Field:
-    document = Document(source, 1)
+    document = Document(source, find_places=lambda: _places_in_json(text))
 
     def pairs(items: list[tuple[str, Value]]) -> dict[str, Value]:
         result = dict(items)
@@ -82,7 +94,7 @@ def _read_yaml(text: str, source: str) -> Iterator[Field]:
         while not loader.check_event(yaml.StreamEndEvent):
             loader.get_event()  # the document's beginning
             number += 1
-            document = Document(source, number)
+            document = Document(source)
             if number > MOST_DOCUMENTS:
                 Field(document, "", None).refuse(f"the text has more than {MOST_DOCUMENTS:,} documents")
             builder = _Builder(document, loader, builder.unfolded if builder is not None else 0)
@@ -91,17 +103,16 @@ def _read_yaml(text: str, source: str) -> Iterator[Field]:
             if value is not None:
                 yield Field(document, "", value)
     except yaml.YAMLError as error:
-        mark = getattr(error, "problem_mark", None)
-        where, line = str(Document(source, max(number, 1))), mark.line + 1 if mark else 0
+        place = _place(getattr(error, "problem_mark", None))
         reason = f"is no YAML: {getattr(error, 'problem', None) or error}"
-        raise BadPolicy(where=where, path="", value=None, reason=reason, line=line) from error
+        raise BadPolicy(source=source or "policy", path="", value=None, reason=reason, place=place) from error
     finally:
         loader.dispose()
 
 
 @dataclass(slots=True)
 class _Builder:
-    """Builder of one document's values, which notes the line of each field."""
+    """Builder of one document's values, which notes the place of each field."""
 
     document: Document
     loader: Any
@@ -113,7 +124,7 @@ class _Builder:
     def build(self, path: str, depth: int) -> tuple[Value, int]:
         """Return the next value, and the characters that it unfolds to."""
         event: Any = self.loader.get_event()
-        self.document.lines.setdefault(path, event.start_mark.line + 1)
+        self.document.places.setdefault(path, _place(event.start_mark))
         if depth > MOST_DEPTH:
             _refuse_depth(self.document, path)
         if len(path) > MOST_PATH:
@@ -139,8 +150,8 @@ class _Builder:
             event: Any = self.loader.get_event()
             if not isinstance(event, yaml.ScalarEvent):
                 self._refuse(path, "a key must be a string")
-            inner, line = join(path, event.value), event.start_mark.line  # type: ignore[union-attr]
-            self.document.lines[inner] = line + 1
+            inner = join(path, event.value)
+            self.document.places[inner] = _place(event.start_mark)
             value, characters = self.build(inner, depth + 1)
             if event.value in result:
                 Field(self.document, inner, value).refuse("the key is given twice")

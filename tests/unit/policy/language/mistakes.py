@@ -52,5 +52,5 @@ def assert_refused(text: str, path: str, reason: str) -> None:
     error = caught.value
     assert error.path == path
     assert reason in error.reason
-    assert str(error).startswith("web.yaml, document 1")
+    assert str(error).startswith(f"web.yaml:{error.line}:{error.column}: ")
     assert not isinstance(error, NotEnforced)

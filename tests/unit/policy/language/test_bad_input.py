@@ -37,7 +37,7 @@ BAD = [
     (cnp("ingres: [{}]"), "spec.ingres", "unknown field"),
     (cnp("ingress: []"), "spec", "at least one rule"),
     (CNP, "spec", "at least one rule"),
-    (cnp("ingress: [{fromEndpoint: [{}]}]"), "spec.ingress[0].fromEndpoint", "is fromEndpoints meant?"),
+    (cnp("ingress: [{fromEndpoint: [{}]}]"), "spec.ingress[0].fromEndpoint", "did you mean fromEndpoints?"),
     (cnp("ingress: [{toEndpoints: [{}]}]"), "spec.ingress[0].toEndpoints", "unknown field"),
     (cnp("ingress: [{}]\nenableDefaultDeny: {ingress: 'no'}"), "spec.enableDefaultDeny.ingress", "true or false"),
     (cnp("ingress: [{}]\nnodeSelector: {}"), "spec.nodeSelector", "CiliumClusterwideNetworkPolicy"),
@@ -50,7 +50,7 @@ BAD = [
     (peer("toEndpoints: [{matchLabels: {a b: c}}]"), TO + ".matchLabels[a b]", "no label key"),
     (peer("toEndpoints: [{matchLabels: {a/b/c: d}}]"), TO + ".matchLabels[a/b/c]", "label key"),
     (peer("toEndpoints: [{matchLabels: {'foo:a': b}}]"), TO + ".matchLabels[foo:a]", "no source"),
-    (peer("toEndpoints: [{matchLabel: {}}]"), TO + ".matchLabel", "is matchLabels meant?"),
+    (peer("toEndpoints: [{matchLabel: {}}]"), TO + ".matchLabel", "did you mean matchLabels?"),
     (peer("toEndpoints: [{matchExpressions: [{key: a}]}]"), TO + ".matchExpressions[0].operator", "is required"),
     (peer("toEndpoints: [{matchExpressions: [{operator: In}]}]"), TO + ".matchExpressions[0].key", "is required"),
     (
@@ -97,7 +97,7 @@ BAD = [
     (ports("{port: http, endPort: 90}"), f"{PORT}.endPort", "no range"),
     (ports("{port: '0', endPort: 90}"), f"{PORT}.endPort", "every port"),
     (ports(", ".join(f"{{port: '{i}'}}" for i in range(1, 42))), "spec.ingress[0].toPorts[0].ports", "at most 40"),
-    (cnp("ingress: [{toPorts: [{port: []}]}]"), "spec.ingress[0].toPorts[0].port", "is ports meant?"),
+    (cnp("ingress: [{toPorts: [{port: []}]}]"), "spec.ingress[0].toPorts[0].port", "did you mean ports?"),
     (cnp("ingressDeny: [{toPorts: [{rules: {}}]}]"), "spec.ingressDeny[0].toPorts[0].rules", "unknown field"),
     # ICMP
     (cnp("ingress: [{icmps: [{fields: [{type: 256}]}]}]"), "spec.ingress[0].icmps[0].fields[0].type", "0 to 255"),
@@ -179,14 +179,13 @@ def test_a_deny_rule_that_can_not_be_enforced_yet_denies_every_peer() -> None:
     assert parsed.policy.specs[0].rules[0].peers is None
 
 
-def test_the_message_names_document_object_line_field_and_value() -> None:
+def test_the_message_names_file_line_column_object_field_and_value() -> None:
     text = cnp("ingress: [{}]") + "\n---\n" + cnp('ingress:\n- toPorts:\n  - ports:\n    - port: "99999"')
     text = text.replace("name: p", "name: q", 1)
     with pytest.raises(BadPolicy) as caught:
         parse_policies(text, source="web.yaml")
     assert str(caught.value) == (
-        "web.yaml, document 2 (CiliumNetworkPolicy x/p), line 18: "
-        "spec.ingress[0].toPorts[0].ports[0].port: '99999': must be 0 to 65535"
+        "web.yaml:18:9: spec.ingress[0].toPorts[0].ports[0].port: '99999': must be 0 to 65535 (in x/p)"
     )
 
 

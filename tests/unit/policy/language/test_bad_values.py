@@ -72,7 +72,7 @@ MORE = [
     (cnp("egress: 7"), "spec.egress", "must be a list"),
     (cnp("egress: [[]]"), "spec.egress[0]", "must be a mapping"),
     (cnp("egress: [{fromEndpoints: [{}]}]"), "spec.egress[0].fromEndpoints", "unknown field"),
-    (cnp("ingress: [{fromCIDRs: []}]"), "spec.ingress[0].fromCIDRs", "unknown field; is fromCIDR meant?"),
+    (cnp("ingress: [{fromCIDRs: []}]"), "spec.ingress[0].fromCIDRs", "unknown field; did you mean fromCIDR?"),
     (cnp("egressDeny: [{toFQDNs: [{matchName: a}]}]"), "spec.egressDeny[0].toFQDNs", "unknown field"),
     (cnp("ingressDeny: [{authentication: {mode: required}}]"), "spec.ingressDeny[0].authentication", "unknown field"),
     (cnp("egressDeny: [{authentication: {}}]"), "spec.egressDeny[0].authentication", "unknown field"),

@@ -52,7 +52,7 @@ def test_what_is_right_is_said_not_to_be_enforced_yet(direction: str, rule: Json
     with pytest.raises(NotEnforced) as refused:
         parse(rule, direction)
     assert f"spec.{direction}[0].{field}: " in str(refused.value)
-    assert str(refused.value).endswith("not enforced yet")
+    assert refused.value.reason.startswith("not enforced yet; --allow-unenforced stores it")
 
 
 @pytest.mark.parametrize(

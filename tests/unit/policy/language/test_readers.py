@@ -226,7 +226,11 @@ def test_each_rule_knows_its_path() -> None:
 
 def test_a_field_knows_its_line_in_yaml_and_its_path_in_json() -> None:
     (field,) = read_documents("a:\n  b:\n  - c: 1\n", "web.yaml")
-    assert {path: field.document.lines[path] for path in ("a", "a.b", "a.b[0].c")} == {"a": 1, "a.b": 2, "a.b[0].c": 3}
+    assert {path: field.document.place(path)[0] for path in ("a", "a.b", "a.b[0].c")} == {
+        "a": 1,
+        "a.b": 2,
+        "a.b[0].c": 3,
+    }
     (item,) = read_documents('{"a.b": [true]}', "-")
     ((name, value),) = item.mapping()
     assert (name, value.path, value.items()[0].path) == ("a.b", "[a.b]", "[a.b][0]")

@@ -46,7 +46,7 @@ async def test_policies_of_a_text_are_stored_and_removed_together() -> None:
 @pytest.mark.parametrize(
     ("wrong", "field", "message"),
     [
-        ("kind: Pod", "kind", "web.yaml, document 1"),
+        ("kind: Pod", "kind", "web.yaml:1:1"),
         (text("a", ingress="all"), "spec.ingress", "must be a list"),
         ("", "text", "web.yaml holds no policy"),
         (f"{text('a')}\n---\n{text('a')}", "metadata.name", "comes twice in the text"),
