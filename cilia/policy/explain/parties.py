@@ -49,7 +49,9 @@ class Directory(Protocol):
 class UnknownParty(PolicyError):
     """A name means nobody in this cluster."""
 
-    def __init__(self, name: str, reason: str = "is no pod, identity, entity or address of this cluster") -> None:
+    def __init__(
+        self, name: str, reason: str = "is no pod, workload, node, identity, entity or address of this cluster"
+    ) -> None:
         super().__init__(f"{name!r} {reason}")
         self.name = name
 
@@ -112,7 +114,7 @@ def find_party(engine: Engine, party: PeerSelector, directory: Directory) -> Par
     """
     if party.labels:
         return _imagined(engine, party)
-    for name in (party.name, f"{party.namespace}/{party.name}"):
+    for name in (f"{party.namespace}/{party.name}", party.name):
         pod = directory.pod(name)
         if pod is not None:
             return _party_of(engine, pod)

@@ -6,6 +6,7 @@ happens to select.
 """
 
 import re
+import zlib
 from typing import Any, Final
 
 import yaml
@@ -28,18 +29,20 @@ def allow_policy(subject: Party, peer: Party, packet: Packet, *, egress: bool) -
     if peers is None or ports is None:
         return ""
     kind, values = peers
-    metadata = {"name": _name(direction, peer, packet)}
+    spec = {
+        "endpointSelector": _select(subject),
+        "enableDefaultDeny": {direction: False},
+        direction: [{peers_field + kind: values, **ports}],
+    }
+    # applied, it must not take the place of the one for another flow
+    metadata = {"name": f"{_name(direction, peer, packet)}-{zlib.crc32(repr(spec).encode()):08x}"}
     if subject.namespace:
         metadata["namespace"] = subject.namespace
     document = {
         "apiVersion": "cilium.io/v2",
         "kind": "CiliumNetworkPolicy" if subject.namespace else "CiliumClusterwideNetworkPolicy",
         "metadata": metadata,
-        "spec": {
-            "endpointSelector": _select(subject),
-            "enableDefaultDeny": {direction: False},
-            direction: [{peers_field + kind: values, **ports}],
-        },
+        "spec": spec,
     }
     return str(yaml.dump(document, Dumper=yaml.CSafeDumper, sort_keys=False))
 

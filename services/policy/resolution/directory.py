@@ -9,8 +9,9 @@ from dataclasses import dataclass
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Labels, node
+from cilia.contracts.names import workload_name
 from cilia.contracts.tables import Endpoint, Node
-from cilia.policy.explain.parties import Owner
+from cilia.policy.explain.parties import Owner, UnknownParty
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,9 +24,24 @@ class ClusterDirectory:
     """Labels of all identities."""
 
     def pod(self, name: str) -> Owner | None:
-        """Return a pod by ``namespace/name``."""
-        namespace, _, own = name.partition("/")
-        return next((_pod(row) for row in self.endpoints if row.name == own and row.namespace == namespace), None)
+        """Return a pod by ``namespace/name`` or ``node/id``, the pods of a workload, or a node.
+
+        Raises:
+            UnknownParty: Several go by the name, and policy tells them apart.
+        """
+        scope, slash, own = name.partition("/")
+        if not slash:
+            return next((self._node(machine) for machine in self.nodes if machine.name == name), None)
+        near = [row for row in self.endpoints if scope in (row.namespace, row.node)]
+        exact = [row for row in near if (scope, own) in ((row.namespace, row.name), (row.node, str(row.id)))]
+        rows = exact or [row for row in near if row.namespace == scope and workload_name(row.name) == own]
+        different = [*{row.identity: row for row in rows}.values()]
+        if len(different) > 1:
+            some = (f"{row.node}/{row.id}" if exact else f"{scope}/{row.name}" for row in different[:3])
+            raise UnknownParty(name, f"means pods with different labels; name one: {', '.join(some)}")
+        if len(rows) > 1:
+            return Owner(name, rows[0].identity)
+        return _pod(rows[0]) if rows else None
 
     def at(self, address: str) -> Owner | None:
         """Return the pod or the node that has an address."""
@@ -33,9 +49,12 @@ class ClusterDirectory:
             if address in (row.ipv4, row.ipv6):
                 return _pod(row)
         for machine in self.nodes:
-            if address in (machine.ipv4, machine.ipv6, *machine.gateways):
-                return Owner(machine.name, self._identity(machine), machine.name, is_node=True)
+            if address in (machine.ipv4, machine.ipv6, *machine.gateways, *machine.addresses):
+                return self._node(machine)
         return None
+
+    def _node(self, machine: Node) -> Owner:
+        return Owner(machine.name, self._identity(machine), machine.name, is_node=True)
 
     def _identity(self, machine: Node) -> Identity:
         """Return the identity that a node has to other nodes: that of its labels, if it has any."""

@@ -10,7 +10,6 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from ipaddress import ip_address
 from itertools import groupby, islice
 from typing import Final, Protocol
 
@@ -29,6 +28,7 @@ from cilia.owner.mirror import Mirror
 from cilia.owner.unreadable import Unreadable
 from cilia.pace import Pace
 from cilia.policy.engine.engine import Engine
+from cilia.policy.explain.parties import ENTITIES
 from cilia.table.publisher import TablePublisher
 from services.policy.realisation.ledger import RealisationLedger
 from services.policy.resolution.events import (
@@ -149,7 +149,7 @@ class PolicyInformer:
             Unavailable: This replica doesn't reach the revision that is asked for.
         """
         await self.reach_in_time(request.at_least)
-        nodes = await self._nodes() if _asks_about_address(request) else ()
+        nodes = await self._nodes() if _may_mean_node(request) else ()
 
         def explain() -> Explained:
             explained = self.resolver.explain(request, nodes)
@@ -264,15 +264,10 @@ class PolicyInformer:
         return policies
 
 
-def _asks_about_address(request: ExplainFlow) -> bool:
-    """Tell whether an end is an address, which may be a node's."""
-    for end in (request.source, request.destination):
-        try:
-            ip_address(end.name)
-        except ValueError:
-            continue
-        return True
-    return False
+def _may_mean_node(request: ExplainFlow) -> bool:
+    """Tell whether an end is an address or a plain name, which may be a node's."""
+    names = (request.source.name, request.destination.name)
+    return any(name and "/" not in name and not name.isdigit() and name not in ENTITIES for name in names)
 
 
 def _is_outside(event: Event) -> bool:

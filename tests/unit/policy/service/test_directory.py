@@ -6,7 +6,7 @@ from cilia.contracts.identities import NODE_SCOPE
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.labels import Labels, node
 from cilia.contracts.tables import Endpoint, Node
-from cilia.policy.explain.parties import Owner
+from cilia.policy.explain.parties import Owner, UnknownParty
 from services.policy.resolution.directory import ClusterDirectory
 
 N1, N2, ZONED = NodeName("n1"), NodeName("n2"), Identity(NODE_SCOPE + 1)
@@ -61,3 +61,18 @@ def test_a_node_whose_labels_have_no_identity_yet_is_a_remote_node() -> None:
     found = DIRECTORY.at("192.0.2.3")
     assert found is not None
     assert (found.name, found.identity) == ("n3", 6)
+
+
+def test_ends_are_found_as_other_commands_print_them() -> None:
+    assert DIRECTORY.pod("n2/2") == DIRECTORY.pod("lab/web")
+    assert DIRECTORY.pod("n2") == DIRECTORY.at("192.0.2.2")
+
+
+def test_a_workload_is_its_pods_unless_policy_tells_them_apart() -> None:
+    pods = [
+        Endpoint(N1, EndpointId(number), Identity(identity), "", "", "shop", f"web-{number}")
+        for number, identity in enumerate((300, 300, 301))
+    ]
+    assert ClusterDirectory(pods[:2], (), {}).pod("shop/web") == Owner("shop/web", Identity(300))
+    with pytest.raises(UnknownParty, match="name one: shop/web-1, shop/web-2"):
+        ClusterDirectory(pods, (), {}).pod("shop/web")
