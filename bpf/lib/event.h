@@ -67,6 +67,7 @@ static __always_inline void fill_packet(struct event *event, const struct packet
 	event->protocol = packet->protocol;
 	event->tcp_flags = packet->tcp_flags;
 	event->hook = packet->hook;
+	event->icmp_error = packet->is_error * packet->icmp_type;
 	event->port[0] = is_icmp(packet) ? 0 : packet->source_port;
 	event->port[1] = is_icmp(packet) ? bpf_htons(packet->icmp_type) : packet->destination_port;
 	event->source = packet->source;
@@ -107,7 +108,7 @@ static __always_inline void report(struct __sk_buff *ctx, const struct packet *p
 	event->reason = reason;
 	event->length = ctx->len;
 	event->ifindex = ctx->ifindex;
-	event->pad[0] = event->pad[1] = event->pad[2] = 0;
+	event->pad[0] = event->pad[1] = 0;
 	fill_packet(event, packet);
 	fill_findings(event, findings);
 	bpf_ringbuf_submit(event, flags);

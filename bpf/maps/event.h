@@ -38,8 +38,10 @@ struct event {
 	__u32 cookie;      /* deciding policy's; 0: none */
 	struct address source;
 	struct address destination;
-	__u8 is_reply; /* not sent by the flow's initiator */
-	__u8 pad[3];
+	__u8 is_reply;   /* not sent by the flow's initiator */
+	__u8 icmp_error; /* type of an ICMP error, for which the flow that it is about stands; else
+			    0 */
+	__u8 pad[2];
 };
 
 _Static_assert(sizeof(struct event) == 80, "event");

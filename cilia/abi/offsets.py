@@ -97,6 +97,7 @@ class EventOffset(IntEnum):
     SOURCE = 44
     DESTINATION = 60
     IS_REPLY = 76
+    ICMP_ERROR = 77
 
 
 class EventBudgetOffset(IntEnum):

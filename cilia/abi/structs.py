@@ -297,7 +297,7 @@ class EndpointKey(NamedTuple):
 ENDPOINT_KEY: Final = Codec("struct endpoint_key", 16, EndpointKey.pack, EndpointKey.unpack)
 
 
-_EVENT = Struct("=QBBBBBBBBIIIIHHHHI16s16sB3x")
+_EVENT = Struct("=QBBBBBBBBIIIIHHHHI16s16sBB2x")
 
 
 class Event(NamedTuple):
@@ -321,6 +321,7 @@ class Event(NamedTuple):
     source: bytes  # struct address
     destination: bytes  # struct address
     is_reply: int  # __u8
+    icmp_error: int  # __u8
 
     def pack(self) -> bytes:
         return _EVENT.pack(
@@ -345,6 +346,7 @@ class Event(NamedTuple):
             exact(self.source, 16),
             exact(self.destination, 16),
             self.is_reply,
+            self.icmp_error,
         )
 
     @classmethod
@@ -369,6 +371,7 @@ class Event(NamedTuple):
             v[18],
             v[19],
             v[20],
+            v[21],
         )
 
     @classmethod

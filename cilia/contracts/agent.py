@@ -24,6 +24,8 @@ call                  arguments                    answer
 ``policy-wait``       :class:`AwaitPolicy`         :class:`~.messages.Empty`, likewise
 ``map-list``          :class:`~.messages.Empty`    :class:`MapList`
 ``map-get``           :class:`MapQuery`            :class:`MapContents`
+``flows``             :class:`~.flow_events.       :class:`~.flow_events.RecalledFlows`
+                      RecallFlows`
 ``report``            :class:`~.messages.Empty`    :class:`~.reports.Report`
 ``settings-get``      :class:`~.messages.Empty`    :class:`~.settings.Settings`
 ``settings-set``      :class:`~.settings.          :class:`~.settings.Settings`

@@ -3,14 +3,32 @@
 Agents send them only while somebody has announced interest, and only those that he wants.
 """
 
+from collections.abc import Iterable
 from enum import StrEnum
 from hashlib import blake2s
+from typing import Final
 
 import msgspec
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.ids import NodeName
+from cilia.contracts.labels import NAMESPACE
 from cilia.contracts.messages import Message
+
+UNASSIGNED: Final = "reserved:unassigned"
+"""Label, in flows alone, of an address that is for pods and that none has."""
+LABEL_CHARACTERS: Final = 1500
+"""Characters of the labels of a flow's end: no pod's may fill the messages that tell of others."""
+
+
+def labels_in_flows(labels: Iterable[str]) -> tuple[str, ...]:
+    """Return the labels of an end as flows carry them: of too many its namespace and short ones."""
+    kept, room = [], LABEL_CHARACTERS
+    for label in sorted(labels, key=lambda label: (not label.startswith(f"k8s:{NAMESPACE}="), len(label))):
+        room -= len(label)
+        if room >= 0:
+            kept.append(label)
+    return tuple(sorted(kept))
 
 
 class FlowKind(StrEnum):
@@ -32,7 +50,7 @@ class FlowVerdict(StrEnum):
     """Forwarded by an audit; policy would have dropped it."""
 
 
-class Flow(Message, frozen=True, omit_defaults=True):
+class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """One observation of the data plane."""
 
     time_ns: int
@@ -52,7 +70,7 @@ class Flow(Message, frozen=True, omit_defaults=True):
     """Sender as ``namespace/name`` where the node knows it."""
     destination_endpoint: str = ""
     direction: Direction | None = None
-    """Side whose policy decided."""
+    """Side whose policy decided; None: no policy was asked about this packet."""
     reason: str = ""
     """Drop reason: its name in bpf/lib/drop_reasons.h, in lower case with dashes."""
     policy: str = ""
@@ -60,6 +78,16 @@ class Flow(Message, frozen=True, omit_defaults=True):
     bytes: int = 0
     is_reply: bool = False
     """Sent by the end that did not begin the flow."""
+    source_labels: tuple[str, ...] = ()
+    """Security labels of a pod, ``reserved:...`` of others."""
+    destination_labels: tuple[str, ...] = ()
+    isolated_by: tuple[str, ...] = ()
+    """Keys of the policies behind a default deny, as the node heard within the last half minute."""
+    tcp_flags: int = 0
+    icmp_error: int = 0
+    """Type of an ICMP error, perhaps a router's, that is told as a packet of the flow which it is
+    about; 0: the packet is none.
+    """
 
 
 class FlowBatch(Message, frozen=True):
@@ -76,10 +104,7 @@ class FlowBatch(Message, frozen=True):
 
 
 class PeerFilter(Message, frozen=True, omit_defaults=True):
-    """Choice of an end of a flow. Each field that is set must match, with one of its values.
-
-    Labels aren't among them: whoever chooses by labels looks their identities up.
-    """
+    """Choice of an end of a flow. Each field that is set must match, with one of its values."""
 
     pods: tuple[str, ...] = ()
     """``namespace/name``; with a ``*`` behind it, what begins so."""
@@ -87,6 +112,10 @@ class PeerFilter(Message, frozen=True, omit_defaults=True):
     prefixes: tuple[str, ...] = ()
     """Networks such as ``10.0.0.0/8``, or addresses."""
     ports: tuple[int, ...] = ()
+    workloads: tuple[str, ...] = ()
+    """``namespace/name``, without the ending that each copy has."""
+    labels: tuple[str, ...] = ()
+    """Selectors as kubectl's ``-l`` takes them."""
 
 
 ANY_PEER = PeerFilter()
@@ -105,6 +134,7 @@ class FlowFilter(Message, frozen=True, omit_defaults=True):
     """Numbers of IP protocols."""
     direction: Direction | None = None
     is_reply: bool | None = None
+    nodes: tuple[str, ...] = ()
 
 
 class ObserveFlows(Message, frozen=True, omit_defaults=True):
@@ -121,8 +151,35 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
     """Time for which it holds."""
     rate: int = 1000
     """Most flows a second that each node sends."""
+    required: tuple[tuple[FlowFilter, ...], ...] = ()
+    """Further groups like ``filters``: one of each must match."""
+    excluded: tuple[FlowFilter, ...] = ()
+    """Flows that one of them matches are not sent."""
 
     @property
     def stream(self) -> str:
         """Name of what is sent for it; observers of the same flows share it."""
-        return blake2s(msgspec.json.encode((self.filters, self.nodes)), digest_size=8).hexdigest()
+        further = (self.required, self.excluded) if self.required or self.excluded else ()
+        return blake2s(msgspec.json.encode((self.filters, self.nodes, *further)), digest_size=8).hexdigest()
+
+
+class RecallFlows(Message, frozen=True, omit_defaults=True):
+    """``flows`` of an agent: tell the latest flows that it remembers, of those that are wanted."""
+
+    wanted: ObserveFlows
+    last: int
+    since_ns: int = 0
+    until_ns: int = 0
+    """Unix times in ns; 0: no limit."""
+    before: int = 0
+    """``next`` of the former answer."""
+
+
+class RecalledFlows(Message, frozen=True):
+    """Answer to ``flows``, the newest first."""
+
+    flows: tuple[Flow, ...]
+    next: int = 0
+    """Place of older ones that are wanted too; 0: there are none."""
+    since_ns: int = 0
+    """Unix time in ns before which it has forgotten flows; 0: none since it started."""

@@ -41,6 +41,7 @@ class DistinctFlow(Message, frozen=True, omit_defaults=True):
         ports: Those that the destination names.
         count: Verdicts: each new flow, each flow decided anew, and each denied packet.
         first_ns, last_ns: Unix time in ns.
+        isolated_by: Keys of the policies behind a default deny, when it was seen last.
     """
 
     source: FlowPeer
@@ -54,6 +55,7 @@ class DistinctFlow(Message, frozen=True, omit_defaults=True):
     count: int = 1
     first_ns: int = 0
     last_ns: int = 0
+    isolated_by: tuple[str, ...] = ()
 
 
 class RecordFlows(NodeMessage, frozen=True):
@@ -105,6 +107,7 @@ class RecordedFlow(Message, frozen=True, omit_defaults=True):
     count: int = 1
     first_ns: int = 0
     last_ns: int = 0
+    isolated_by: tuple[str, ...] = ()
 
 
 class ListFlows(Message, frozen=True, omit_defaults=True):

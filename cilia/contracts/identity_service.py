@@ -73,6 +73,8 @@ class PodsLocated(Message, frozen=True):
     """Answer to ``identity.locate``: a row for each pod that has one of the addresses."""
 
     endpoints: tuple[Endpoint, ...]
+    labels: dict[Identity, tuple[str, ...]] = {}
+    """Labels of their identities, as flows carry them."""
 
 
 class CheckOwners(Message, frozen=True):

@@ -191,7 +191,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
     """Return what a person may who looks."""
     asked = [subjects.request("policy", call) for call in ("explain", "blame", "history", "wait", "known")]
     asked += [subjects.request("policy", call) for call in ("states", "summary", "selectors", "isolation")]
-    shown = ("status", "endpoint-list", "endpoint-get", "policy-get", "map-list", "map-get", "settings-get")
+    shown = ("status", "endpoint-list", "endpoint-get", "policy-get", "map-list", "map-get", "settings-get", "flows")
     return Permissions(
         publish=(
             *asked,

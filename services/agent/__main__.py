@@ -83,7 +83,7 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     endpoints = opened(
         await EndpointRoom.open(config, kernel, store, node, policy.reconciler, ipcache, conntrack.gc.purge)
     )
-    flows = opened(FlowRoom(config, kernel, node, store.endpoints))
+    flows = opened(FlowRoom(config, kernel, node, store.endpoints, policy.reconciler))
     addresses = {**ipcache.looks(), **host.looks(), **endpoints.looks(), **node.looks(), **nat.looks()}
     looks = {
         "policy": LookGroup(policy.looks(), config.drift_seconds),
@@ -114,7 +114,8 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     status.measure(metrics)
     entries = {name: read for room in rooms for name, read in room.map_entries().items()}
     Pressure(kernel.objects, entries).measure(metrics)
-    return [*rooms, ApiRoom(config, kernel, node, endpoints, policy, ipcache, status, metrics, probes.calls())]
+    calls = {**probes.calls(), **flows.calls()}
+    return [*rooms, ApiRoom(config, kernel, node, endpoints, policy, ipcache, status, metrics, calls)]
 
 
 def main() -> None:

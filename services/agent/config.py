@@ -184,6 +184,8 @@ class Config(Struct, frozen=True, kw_only=True):
     """Reports per second of all pods that have spent half of what they may save up; 0: no limit."""
     distinct_flows: int = 8192
     """Most distinct flows that are remembered and exported to the recorder; 0: none."""
+    recent_flows: int = 4096
+    """Latest flow events that are kept for ``cilia monitor --last``, some 0.5 kB each."""
     nats: BusConfig = BusConfig()
     cni: CniConfig = CniConfig()
     maps: MapSizes = MapSizes()
@@ -214,8 +216,9 @@ class Config(Struct, frozen=True, kw_only=True):
             node_labels(self.labels)
         except BadLabel as error:
             _refuse("labels", ",".join(self.labels), str(error))
-        if not 0 <= self.nat_quota <= LARGEST_MAP:
-            _refuse("nat_quota", self.nat_quota, f"flows, 0 to {LARGEST_MAP}")
+        for name in ("nat_quota", "recent_flows"):
+            if not 0 <= getattr(self, name) <= LARGEST_MAP:
+                _refuse(name, getattr(self, name), f"flows, 0 to {LARGEST_MAP}")
         if not self.versions:
             raise BadConfig("pool", self.pool, source="configuration", reason="pods need a pool: this, pool6 or both")
 

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from cilia.calls import Calls
+from cilia.contracts.flow_events import labels_in_flows
 from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import (
     Allocated,
@@ -37,6 +38,7 @@ from cilia.contracts.labels import (
     BadLabel,
     Labels,
     canonical,
+    from_canonical,
     named_port_labels,
     parse_labels,
 )
@@ -136,7 +138,8 @@ class Requests:
 
     async def locate(self, request: LocatePods) -> PodsLocated:
         """Tell which pods have addresses, as far as this replica has heard."""
-        return PodsLocated(tuple(self.cache.endpoints.at(request.addresses)))
+        pods, known = tuple(self.cache.endpoints.at(request.addresses)), self.cache.identities
+        return PodsLocated(pods, {pod.identity: _shown(known.get(pod.identity, "")) for pod in pods})
 
     async def check_owners(self, request: CheckOwners) -> OwnersChanged:
         """Tell which addresses have other owners than the caller believes.
@@ -173,6 +176,11 @@ class Requests:
 
     async def _remove(self, key: str) -> Revised:
         return Revised(Revision(await self.etcd.delete(key)))
+
+
+@lru_cache(maxsize=4096)
+def _shown(labels: str) -> tuple[str, ...]:
+    return labels_in_flows(map(str, from_canonical(labels)))
 
 
 @lru_cache(maxsize=4096)

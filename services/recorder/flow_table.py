@@ -67,6 +67,7 @@ class FlowTable:
             count=known.count + flow.count,
             first_ns=min(known.first_ns, flow.first_ns),
             last_ns=max(known.last_ns, flow.last_ns),
+            isolated_by=flow.isolated_by,
         )
         self.grown.add(key)
 
@@ -137,6 +138,7 @@ def recorded(seen: DistinctFlow, labels_of: LabelsOf) -> RecordedFlow | None:
         seen.count,
         seen.first_ns,
         seen.last_ns,
+        seen.isolated_by,
     )
 
 

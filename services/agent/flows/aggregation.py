@@ -6,7 +6,6 @@ been seen for longest makes room, flows with outsiders first, since a scan from 
 push out what the cluster's own workloads do.
 """
 
-import re
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -19,6 +18,7 @@ from cilia.contracts.flow_events import Flow
 from cilia.contracts.flows import DistinctFlow, FlowPeer, PolicyVerdict
 from cilia.contracts.identities import Reserved, is_remote_node, is_reserved
 from cilia.contracts.ids import Identity
+from cilia.contracts.names import workload_name
 from cilia.contracts.protocols import ICMP_ANSWERS
 from cilia.metrics import counter
 
@@ -27,9 +27,6 @@ BY_POLICY: Final = (DropReason.POLICY_DENIED, DropReason.DENIED_BY_RULE)
 LAST_POD: Final = (1 << 24) - 1
 """Identities above it stand for prefixes."""
 WORLD: Final = (Reserved.WORLD, Reserved.WORLD_IPV4, Reserved.WORLD_IPV6)
-_RANDOM: Final = "bcdfghjklmnpqrstvwxz2456789"
-_COPY: Final = re.compile(rf"(-[{_RANDOM}]{{8,10}})?-[{_RANDOM}]{{5}}$|-\d+$")
-"""Endings that Kubernetes' controllers give to the names of pods."""
 
 NamedPorts = tuple[tuple[str, str, int], ...]
 PortsOf = Callable[[int, bytes], NamedPorts]
@@ -56,6 +53,7 @@ class Row:
     pending: int
     first_ns: int
     last_ns: int
+    isolated_by: tuple[str, ...]
     is_known: bool = False
 
 
@@ -90,11 +88,12 @@ class DistinctFlows:
             destination = 0 if event.is_reply else 1
             address = event.source if event.is_reply else event.destination
             self._make_room()
-            rows[key] = Row(self._ports_of(event.endpoint[destination], address), 1, flow.time_ns, flow.time_ns)
+            ports = self._ports_of(event.endpoint[destination], address)
+            rows[key] = Row(ports, 1, flow.time_ns, flow.time_ns, flow.isolated_by)
             self._fresh += 1
             return
         row.pending += 1
-        row.last_ns = flow.time_ns
+        row.last_ns, row.isolated_by = flow.time_ns, flow.isolated_by
         rows.move_to_end(key)
 
     def take_unreported(self, most: int, *, everything: bool) -> tuple[tuple[DistinctFlow, ...], int]:
@@ -134,7 +133,7 @@ def key_of(event: Event, flow: Flow) -> Key | None:
     An answer counts as its question.
     """
     if event.kind == EventKind.DROP:
-        if event.reason not in BY_POLICY:
+        if event.reason not in BY_POLICY or event.icmp_error:
             return None
         verdict = PolicyVerdict.DENIED
     elif event.kind == EventKind.VERDICT:
@@ -148,11 +147,6 @@ def key_of(event: Event, flow: Flow) -> Key | None:
         source, destination = destination, source
         port = ICMP_ANSWERS.get(event.protocol, {}).get(flow.destination_port, flow.source_port)
     return source, destination, event.protocol, port, verdict, flow.direction is Direction.EGRESS, flow.policy
-
-
-def workload_name(pod: str) -> str:
-    """Return ``namespace/name`` of a pod without the ending that its controller gives each copy."""
-    return _COPY.sub("", pod)
 
 
 def _end(identity: int, pod: str, address: str) -> FlowPeer:
@@ -177,4 +171,5 @@ def _seen(key: Key, row: Row) -> DistinctFlow:
         row.pending,
         row.first_ns,
         row.last_ns,
+        row.isolated_by,
     )

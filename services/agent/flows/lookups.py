@@ -1,69 +1,132 @@
 """Lookups of the names behind numbers: endpoints, addresses, policies, and pods' named ports."""
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache
+from typing import Final
 
+from cilia.abi.enums import DropReason, Hook, PolicyDirection
 from cilia.abi.structs import Event
-from cilia.contracts.identities import Reserved, is_pod
+from cilia.contracts.flow_events import UNASSIGNED, labels_in_flows
+from cilia.contracts.identities import Reserved, is_pod, is_remote_node
 from cilia.contracts.ids import EndpointId, Identity
-from services.agent.address import unpacked
-from services.agent.endpoint.store import Endpoints
+from cilia.contracts.tables import Pool
+from services.agent.address import Prefix, number, prefix, unpacked
+from services.agent.endpoint.store import Endpoints, Pod
 from services.agent.flows.aggregation import NamedPorts
-from services.agent.flows.naming import Names
-from services.agent.node.directory import Directory
+from services.agent.flows.naming import Peer
+from services.agent.node.directory import Directory, Subject
+
+_VAGUE: Final = (Reserved.UNKNOWN, Reserved.POD)
+"""Identities by which the programs don't tell who it is."""
+_number = lru_cache(maxsize=8192)(number)
+_labels = lru_cache(maxsize=1024)(labels_in_flows)
 
 
 class Lookup:
-    """Names by number: local pods by id, those of other nodes by address, policies by cookie. The
-    directory is asked for what isn't here (:meth:`learn`).
+    """Names by number (:class:`~.naming.Names`); the directory is asked for what isn't here.
+
+    Args:
+        pools: Gives the pools of pods' addresses.
+        in_force: Gives the sequence of the policy that is in force for a subject.
     """
 
-    def __init__(self, local: Endpoints, directory: Directory) -> None:
+    def __init__(
+        self,
+        local: Endpoints,
+        directory: Directory,
+        *,
+        pools: Callable[[], Iterable[Pool]],
+        in_force: Callable[[Identity], int],
+    ) -> None:
         self._local = local
         self._directory = directory
-
-    @property
-    def names(self) -> Names:
-        """The lookups that the naming of events needs."""
-        return Names(
-            learn=self.learn,
-            endpoint=self.local_name,
-            address=self.remote_name,
-            identity=self.identity,
-            policy=self.policy,
-        )
+        self._pools = pools
+        self._in_force = in_force
+        self._at: dict[int, Pod] = {}
+        self._behind: dict[int, Pod] = {}
+        self._networks: list[Prefix] = []
 
     async def learn(self, events: Sequence[Event]) -> None:
         """Ask who the pods of other nodes are that events tell of, and which policies decided."""
-        ends = ((event.identity[end], event.endpoint[end], end, event) for event in events for end in (0, 1))
-        await self._directory.pods.learn(
-            unpacked(event.destination if end else event.source)
-            for identity, endpoint, end, event in ends
-            if not endpoint and is_pod(Identity(identity))
+        self._at = {_number(address): pod for pod in self._local for address in (pod.ipv4, pod.ipv6) if address}
+        self._behind = {pod.ifindex: pod for pod in self._local}
+        self._networks = [prefix(cidr) for pool in self._pools() for cidr in pool.cidrs]
+        await asyncio.gather(
+            self._learn_pods(events),
+            self._directory.policies.learn(event.cookie for event in events if event.cookie),
+            self._directory.isolating.learn(filter(None, map(self._isolated, events))),
         )
-        await self._directory.policies.learn(event.cookie for event in events if event.cookie)
 
-    def local_name(self, endpoint: int) -> str:
-        """Return ``namespace/name`` of a local endpoint, or an empty text."""
-        pod = self._local.get(EndpointId(endpoint))
-        return pod.full_name if pod is not None else ""
+    async def _learn_pods(self, events: Sequence[Event]) -> None:
+        ends = {_address(event, end): event.identity[end] for event in events for end in (0, 1)}
+        remote = [each for each, identity in ends.items() if each not in self._at and self._may_be_pod(identity, each)]
+        known = self._directory.pods
 
-    def remote_name(self, address: int) -> str:
-        """Return ``namespace/name`` of the pod that has an address, or an empty text."""
+        def is_doubtful(address: int) -> bool:
+            pod = known.get(address)
+            return pod is None or ends[address] not in (pod.row.identity, *_VAGUE)
+
+        await known.learn(remote, is_doubtful)
+
+    def peer(self, event: Event, end: int) -> Peer:
+        """Return an event's source (0) or destination (1)."""
+        identity, address = event.identity[end], _address(event, end)
+        if not end and event.hook == Hook.FROM_POD and (pod := self._behind.get(event.ifindex)):
+            is_own = self._at.get(address) is pod  # it sent it, whatever address it gave
+            return Peer(identity if is_own and identity else pod.identity, pod.full_name, _labels(pod.labels))
+        pod = self._local.get(EndpointId(event.endpoint[end])) if event.endpoint[end] else self._at.get(address)
+        if pod is not None:
+            return Peer(identity or pod.identity, pod.full_name, _labels(pod.labels))
+        return self._remote(identity, address) or Peer(identity, "", self._reserved(identity, address))
+
+    def _remote(self, identity: int, address: int) -> Peer | None:
         pod = self._directory.pods.get(address)
-        return f"{pod.namespace}/{pod.name}" if pod is not None else ""
+        if pod is None or not self._may_be_pod(identity, address):
+            return None
+        row = pod.row
+        return Peer(row.identity if identity in _VAGUE else identity, f"{row.namespace}/{row.name}", pod.labels)
 
-    def identity(self, identity: int, address: int) -> int:
-        """Return the identity of a pod that the programs don't tell from others."""
-        pod = self._directory.pods.get(address) if identity == Reserved.POD else None
-        return pod.identity if pod is not None else identity
+    def _reserved(self, identity: int, address: int) -> tuple[str, ...]:
+        """Return the label of an end that is no pod which we know."""
+        if identity == Reserved.UNKNOWN:
+            return ()
+        if identity == Reserved.HOST or is_remote_node(Identity(identity)):
+            return (Reserved.HOST.label if identity == Reserved.HOST else Reserved.REMOTE_NODE.label,)
+        if is_pod(Identity(identity)):
+            is_nobody = identity == Reserved.POD and self._directory.pods.is_absent(address)
+            return (UNASSIGNED if is_nobody else Reserved.POD.label,)
+        return (UNASSIGNED if self._is_for_pods(address) else Reserved.WORLD.label,)
+
+    def _may_be_pod(self, identity: int, address: int) -> bool:
+        return is_pod(Identity(identity)) if identity else self._is_for_pods(address)
+
+    def _is_for_pods(self, address: int) -> bool:
+        return any(network.holds(Prefix(address)) for network in self._networks)
 
     def named_ports(self, endpoint: int, address: bytes) -> NamedPorts:
         """Return the ports that a pod names: by the id of a local one, else by its address."""
-        pod = (self._local.get(EndpointId(endpoint)) if endpoint else None) or self._directory.pods.get(
-            unpacked(address)
-        )
-        return pod.named_ports if pod is not None else ()
+        if (local := self._local.get(EndpointId(endpoint)) or self._at.get(unpacked(address))) is not None:
+            return local.named_ports
+        pod = self._directory.pods.get(unpacked(address))
+        return pod.row.named_ports if pod is not None else ()
 
     def policy(self, cookie: int) -> str:
         """Return the key of the policy behind a cookie, or the cookie where that isn't known."""
         return self._directory.policies.get(cookie) or f"#{cookie:08x}"
+
+    def isolating(self, event: Event) -> tuple[str, ...]:
+        """Return the keys of the policies behind an event, if it is a default deny."""
+        subject = self._isolated(event)
+        return (subject and self._directory.isolating.get(subject)) or ()
+
+    def _isolated(self, event: Event) -> Subject | None:
+        if event.reason != DropReason.POLICY_DENIED:
+            return None
+        egress = event.direction == PolicyDirection.EGRESS
+        identity = Identity(event.identity[egress == bool(event.is_reply)])  # egress is the initiator's
+        return Subject(identity, egress, self._in_force(identity))
+
+
+def _address(event: Event, end: int) -> int:
+    return unpacked(event.destination if end else event.source)

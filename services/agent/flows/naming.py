@@ -1,9 +1,8 @@
 """Naming of events: what the programs report by number, as a flow that people can read. Pure."""
 
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv6Address
-from typing import Final
+from typing import Final, NamedTuple, Protocol
 
 from cilia.abi.enums import DropReason, EventKind, PolicyDirection
 from cilia.abi.structs import Event
@@ -12,7 +11,6 @@ from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
 from cilia.contracts.ids import NodeName
 from cilia.contracts.protocols import protocol_name
 from cilia.datapath.clock import UnixClock
-from services.agent.address import unpacked
 
 KINDS: Final = {
     EventKind.VERDICT: FlowKind.VERDICT,
@@ -21,45 +19,67 @@ KINDS: Final = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Names:
-    """Lookups of names by number; each gives an empty text for what it doesn't know."""
+JUDGED: Final = (DropReason.POLICY_DENIED, DropReason.DENIED_BY_RULE, DropReason.POLICY_NOT_READY)
+"""Drops that the policy of one side is behind."""
 
-    learn: Callable[[Sequence[Event]], Awaitable[None]]
-    """Makes the names known that events need."""
-    endpoint: Callable[[int], str]
-    """Name of a local endpoint, ``namespace/name``, by its id."""
-    address: Callable[[int], str]
-    """Name of another node's pod by its address (services.agent.address)."""
-    identity: Callable[[int, int], int]
-    """Identity of the end of a flow, by what the programs took it for and its address."""
-    policy: Callable[[int], str]
-    """Key of a policy object by its cookie."""
+
+class Peer(NamedTuple):
+    """End of a flow, as far as it is known; ``pod`` is ``namespace/name``."""
+
+    identity: int
+    pod: str = ""
+    labels: tuple[str, ...] = ()
+
+
+class Names(Protocol):
+    """Lookups of names by number."""
+
+    async def learn(self, events: Sequence[Event]) -> None:
+        """Make the names known that events need."""
+        ...
+
+    def peer(self, event: Event, end: int) -> Peer:
+        """Return an event's source (0) or destination (1)."""
+        ...
+
+    def policy(self, cookie: int) -> str:
+        """Return the key of the policy behind a cookie."""
+        ...
+
+    def isolating(self, event: Event) -> tuple[str, ...]:
+        """Return the keys of the policies behind an event, if it is a default deny."""
+        ...
 
 
 def flow_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flow:
     """Name what an event is about."""
     dropped = event.kind == EventKind.DROP
-    source, destination = _address(event.source, event.family), _address(event.destination, event.family)
+    is_judged = event.kind == EventKind.VERDICT or event.reason in JUDGED
+    source, destination = names.peer(event, 0), names.peer(event, 1)
     return Flow(
         time_ns=clock.unix_ns(event.time_ns),
         node=node,
         kind=KINDS[EventKind(event.kind)],
         verdict=verdict_of(event),
         protocol=protocol_name(event.protocol).lower(),
-        source=source,
-        destination=destination,
+        source=_address(event.source, event.family),
+        destination=_address(event.destination, event.family),
         source_port=event.port[0],
         destination_port=event.port[1],
-        source_identity=names.identity(event.identity[0], unpacked(event.source)),
-        destination_identity=names.identity(event.identity[1], unpacked(event.destination)),
-        source_endpoint=_name(event.endpoint[0], event.source, names),
-        destination_endpoint=_name(event.endpoint[1], event.destination, names),
-        direction=Direction.of(event.direction == PolicyDirection.EGRESS),
+        source_identity=source.identity,
+        destination_identity=destination.identity,
+        source_endpoint=source.pod,
+        destination_endpoint=destination.pod,
+        direction=Direction.of(event.direction == PolicyDirection.EGRESS) if is_judged else None,
         reason=reason_name(event.reason) if dropped else "",
-        policy=names.policy(event.cookie) if event.cookie else "",
+        policy=names.policy(event.cookie) if event.cookie and is_judged else "",
         bytes=event.length,
         is_reply=bool(event.is_reply),
+        source_labels=source.labels,
+        destination_labels=destination.labels,
+        isolated_by=names.isolating(event),
+        tcp_flags=0 if event.icmp_error else event.tcp_flags,
+        icmp_error=event.icmp_error,
     )
 
 
@@ -76,12 +96,6 @@ def reason_name(reason: int) -> str:
         return DropReason(reason).name.lower().replace("_", "-")
     except ValueError:
         return f"reason-{reason}"
-
-
-def _name(endpoint: int, address: bytes, names: Names) -> str:
-    if endpoint:
-        return names.endpoint(endpoint)
-    return names.address(unpacked(address))
 
 
 def _address(data: bytes, family: int) -> str:

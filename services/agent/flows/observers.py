@@ -8,11 +8,10 @@ from typing import Final
 import msgspec
 from nats.aio.msg import Msg
 
-from cilia.abi.structs import Event
 from cilia.bus import Bus
 from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
-from services.agent.flows.selection import Named, Selection
+from cilia.selection import Selection
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +31,7 @@ class Stream:
     """
 
     def __init__(self, wanted: ObserveFlows, now: float, unshown: tuple[int, int]) -> None:
-        self._selections = tuple(map(Selection, wanted.filters))
+        self._selection = Selection(wanted)
         self._told = unshown
         self._told_at = now
         self._flows: list[Flow] = []
@@ -47,15 +46,15 @@ class Stream:
         self.ends = max(self.ends, now + min(wanted.seconds, LONGEST_SECONDS))
         self.rate = wanted.rate
 
-    def offer(self, event: Event, named: Named) -> None:
-        """Take an event if it is wanted and there is room."""
-        if not any(selection.matches(event, named) for selection in self._selections):
+    def offer(self, flow: Flow) -> None:
+        """Take a flow if it is wanted and there is room."""
+        if not self._selection.matches(flow):
             return
         if self._room < 1:
             self._skipped += 1
             return
         self._room -= 1
-        self._flows.append(named())
+        self._flows.append(flow)
 
     def take(self, node: NodeName, now: float, unshown: tuple[int, int]) -> FlowBatch | None:
         """Return what there is to send, if anything."""

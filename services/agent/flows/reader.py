@@ -10,8 +10,8 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import cache, partial
 from typing import Final, NamedTuple, Protocol
 
 from cilia.abi.structs import Event
@@ -23,6 +23,7 @@ from cilia.datapath.clock import UnixClock
 from cilia.datapath.ring import Drained
 from cilia.errors import Unavailable
 from cilia.metrics import counter
+from cilia.notify import Broadcast
 from cilia.observation import encode_batch
 from services.agent.flows.naming import Names, flow_of
 from services.agent.flows.observers import Observers
@@ -103,6 +104,7 @@ class EventReader:
         self.observers = Observers(bus, node, self._unshown, clock)
         self._queue: deque[bytes] = deque()
         self._clock = clock
+        self._handed_on = Broadcast()
         self.counters = FlowCounters()
 
     async def run(self) -> None:
@@ -121,8 +123,16 @@ class EventReader:
                         break
                     await asyncio.sleep(0)
                 await self.hand_on()
+                self._handed_on.notify()
         finally:
             loop.remove_reader(self._ring.fileno())
+
+    async def catch_up(self) -> None:
+        """Wait until what has happened so far is handed on; in a flood, only for a moment."""
+        self.drain()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(2 * PUBLISH_SECONDS):
+                await self._handed_on.wait_until(lambda: not self._queue)
 
     @property
     def _wanted(self) -> bool:
@@ -143,8 +153,9 @@ class EventReader:
         """Name what is queued, and send what observers want of it."""
         while self._queue:
             began = self._clock()
-            events = tuple(Event.unpack_each(self._queue.popleft()))
+            events = tuple(Event.unpack_each(self._queue[0]))
             await self._names.learn(events)
+            self._queue.popleft()
             self._name_each(events, UnixClock.now())
             await self._send_batches()
             rest = (self._clock() - began) * (1 / SHARE - 1)
@@ -166,14 +177,14 @@ class EventReader:
         return LoopStatus(LoopName.FLOWS, desired=0, pending=waiting, failures=sum(counts.values()), last_error=why)
 
     def _name_each(self, events: Iterable[Event], clock: UnixClock) -> None:
-        """Hand events on to whoever wants them; one gets names only if somebody needs them."""
+        """Hand events on to whoever wants them."""
         streams = tuple(self.observers.streams().values())
         for event in events:
-            named = cache(partial(flow_of, event, self._node, clock, self._names))
+            flow = flow_of(event, self._node, clock, self._names)
             if self._aggregate is not None:
-                self._aggregate(event, named())
+                self._aggregate(event, flow)
             for stream in streams:
-                stream.offer(event, named)
+                stream.offer(flow)
 
     async def _send_batches(self) -> None:
         if not self._bus.connected:

@@ -1,37 +1,66 @@
 """Flows of the node: events read, named, sent to observers, and aggregated for the recorder."""
 
 from cilia.abi.maps import EVENTS
-from cilia.abi.structs import EVENT
+from cilia.abi.structs import EVENT, Event
+from cilia.calls import Calls
 from cilia.contracts.agent import LoopStatus
+from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows
+from cilia.contracts.tables import ONE_SHARD
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
+from cilia.pace import in_steps
 from services.agent.config import Config
 from services.agent.endpoint.store import Endpoints
 from services.agent.flows.aggregation import DistinctFlows
 from services.agent.flows.export import FlowExport
 from services.agent.flows.lookups import Lookup
 from services.agent.flows.reader import DRAIN, EventReader, Unreported
+from services.agent.flows.recent import RecentFlows
 from services.agent.kernel import Kernel
 from services.agent.node.room import NodeRoom
+from services.agent.policy.reconciler import PolicyReconciler
 from services.agent.room import Room
 
 
 class FlowRoom(Room):
     """The ring of events and what becomes of them."""
 
-    def __init__(self, config: Config, kernel: Kernel, node: NodeRoom, endpoints: Endpoints) -> None:
+    def __init__(
+        self, config: Config, kernel: Kernel, node: NodeRoom, endpoints: Endpoints, policy: PolicyReconciler
+    ) -> None:
         self._ring = kernel.objects.ring(EVENTS, record_size=EVENT.size, limit=DRAIN)
-        lookup = Lookup(endpoints, node.directory)
+        lookup = Lookup(
+            endpoints,
+            node.directory,
+            pools=lambda: node.tables.pools.rows(ONE_SHARD).values(),
+            in_force=lambda subject: policy.realised.get(subject, 0),
+        )
+        self._records = bool(config.distinct_flows)
+        self._recent = RecentFlows(config.recent_flows)
         self._distinct = DistinctFlows(config.distinct_flows, lookup.named_ports)
         self._export = FlowExport(node.bus, config.node, self._distinct)
         self._reader = EventReader(
             self._ring,
             node.bus,
             config.node,
-            lookup.names,
+            lookup,
             Unreported(kernel.packets.lost_events, kernel.packets.limited_events),
-            aggregate=self._distinct.add if config.distinct_flows else None,
+            aggregate=self._keep if config.distinct_flows or config.recent_flows else None,
         )
+
+    def _keep(self, event: Event, flow: Flow) -> None:
+        self._recent.add(flow)
+        if self._records:
+            self._distinct.add(event, flow)
+
+    def calls(self) -> Calls:
+        """Return the call that tells the latest flows."""
+        return {"flows": (RecallFlows, self._recall)}
+
+    async def _recall(self, request: RecallFlows) -> RecalledFlows:
+        if not request.before:
+            await self._reader.catch_up()
+        return await in_steps(self._recent.recall(request))
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that read events, hear observers and export flows."""

@@ -19,6 +19,8 @@ V = TypeVar("V")
 
 FRESH_SECONDS: Final = 30.0
 """Time for which an answer counts."""
+DOUBTFUL_SECONDS: Final = 1.0
+"""Time for which one counts that doesn't go with what the programs saw."""
 LIMIT: Final = 8192
 """Answers that are remembered."""
 SILENCE_SECONDS: Final = 5.0
@@ -29,11 +31,13 @@ AT_ONCE: Final = 2048
 
 class _Answer(NamedTuple, Generic[V]):
     value: V | None
-    until: float
+    asked: float
+    confirmed: float
+    """Time at which the service last gave a value."""
 
 
 class Asked(Generic[K, V]):
-    """Answers by what was asked about; what has gone keeps its own, for late events.
+    """Answers by what was asked about; what has gone keeps its own a while, for late events.
 
     Args:
         what: What is not known while nobody answers, for the log.
@@ -60,12 +64,16 @@ class Asked(Generic[K, V]):
         answer = self._answers.get(key)
         return answer.value if answer is not None else None
 
-    async def learn(self, keys: Iterable[K]) -> None:
+    def is_absent(self, key: K) -> bool:
+        """Tell whether the service has said that there is no such one."""
+        return key in self._answers and self.get(key) is None
+
+    async def learn(self, keys: Iterable[K], is_doubtful: Callable[[K], bool] = lambda _: False) -> None:
         """Ask about those that aren't known, or were long ago; without an answer they stay so."""
         now = self._clock()
         if now < self._silent_until:
             return
-        unknown = [each for each in dict.fromkeys(keys) if self._is_old(each, now)]
+        unknown = [each for each in dict.fromkeys(keys) if self._is_old(each, now, is_doubtful(each))]
         for first in range(0, len(unknown), AT_ONCE):
             some = unknown[first : first + AT_ONCE]
             try:
@@ -76,11 +84,13 @@ class Asked(Generic[K, V]):
                 return
             for key in some:
                 former = self._answers.pop(key, None)
-                value = found.get(key, former.value if former is not None else None)
-                self._answers[key] = _Answer(value, now + FRESH_SECONDS)
+                if key not in found and former is not None and now - former.confirmed < 2 * FRESH_SECONDS:
+                    self._answers[key] = former._replace(asked=now)
+                else:
+                    self._answers[key] = _Answer(found.get(key), now, now)
         while len(self._answers) > LIMIT:
             self._answers.popitem(last=False)
 
-    def _is_old(self, key: K, now: float) -> bool:
+    def _is_old(self, key: K, now: float, is_doubtful: bool) -> bool:
         answer = self._answers.get(key)
-        return answer is None or answer.until <= now
+        return answer is None or now - answer.asked >= (DOUBTFUL_SECONDS if is_doubtful else FRESH_SECONDS)

@@ -10,8 +10,9 @@ from cilia.abi.enums import DropReason, EventKind
 from cilia.abi.structs import Event
 from cilia.contracts.flows import DistinctFlow, FlowPeer
 from cilia.contracts.ids import NodeName
+from cilia.contracts.names import workload_name
 from cilia.datapath.clock import UnixClock
-from services.agent.flows.aggregation import DistinctFlows, workload_name
+from services.agent.flows.aggregation import DistinctFlows
 from services.agent.flows.naming import flow_of
 from tests.unit.agent.flows.test_naming import NAMES, event
 

@@ -1,12 +1,15 @@
 """Names behind numbers: of local pods, of other nodes' pods, of policies, of named ports."""
 
+import pytest
 from msgspec.structs import replace
 
+from cilia.abi.structs import Event
 from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import PodsLocated
 from cilia.contracts.ids import EndpointId, Identity, NodeName
+from cilia.contracts.inspection import Isolation, Isolations
 from cilia.contracts.policies import PoliciesNamed
-from cilia.contracts.tables import Endpoint
+from cilia.contracts.tables import Endpoint, Pool
 from services.agent.address import number, packed
 from services.agent.endpoint.store import Endpoints
 from services.agent.flows.lookups import Lookup
@@ -19,33 +22,51 @@ HTTP, DNS = ("http", "TCP", 80), ("dns", "UDP", 53)
 DB = Endpoint(NodeName("node2"), EndpointId(9), Identity(301), "10.2.0.5", "fd00:2::5", "shop", "db", (DNS,))
 
 
-async def lookup() -> Lookup:
+WEB = replace(pod(7), named_ports=(HTTP,), ifindex=17, identity=Identity(300))
+ISOLATED = Isolations({Identity(301): Isolation(("into db",))}, {Identity(300): Isolation(("out of web",))})
+
+
+async def lookup(*events: Event) -> Lookup:
     bus = ScriptedBus(
-        identity_locate=lambda _: PodsLocated((DB,)),
+        identity_locate=lambda _: PodsLocated((DB,), {DB.identity: ("k8s:app=db",)}),
         policy_names=lambda _: PoliciesNamed(((0xAB, "NetworkPolicy/shop/web"),)),
+        policy_isolation=lambda _: ISOLATED,
     )
-    lookup = Lookup(Endpoints([replace(pod(7), named_ports=(HTTP,))]), Directory(bus.as_bus()))
-    await lookup.learn([event(cookie=0xAB)])
+    pools = [Pool("10.0.0.0/8", 24)]
+    lookup = Lookup(Endpoints([WEB]), Directory(bus.as_bus()), pools=lambda: pools, in_force=lambda _: 1)
+    await lookup.learn(events or [event(cookie=0xAB)])
     return lookup
 
 
-async def test_a_local_pod_is_named_by_its_id() -> None:
-    names = await lookup()
-    assert names.local_name(7) == "default/web"
-    assert names.local_name(8) == ""
+@pytest.mark.parametrize(
+    ("address", "seen_as", "expected"),
+    [
+        (WEB.ipv4, 300, (300, "default/web", WEB.labels)),
+        (WEB.ipv4, Reserved.UNKNOWN, (300, "default/web", WEB.labels)),
+        (DB.ipv4, Reserved.POD, (301, "shop/db", ("k8s:app=db",))),
+        (DB.ipv4, Reserved.UNKNOWN, (301, "shop/db", ("k8s:app=db",))),
+        (DB.ipv4, 302, (302, "shop/db", ("k8s:app=db",))),
+        ("10.2.0.6", Reserved.POD, (255, "", ("reserved:unassigned",))),
+        ("10.1.0.99", Reserved.WORLD_IPV4, (9, "", ("reserved:unassigned",))),
+        ("10.1.0.1", Reserved.HOST, (1, "", ("reserved:host",))),
+        ("10.2.0.1", Reserved.REMOTE_NODE, (6, "", ("reserved:remote-node",))),
+        ("192.0.2.1", 1 << 24 | 5, (1 << 24 | 5, "", ("reserved:world",))),
+    ],
+)
+async def test_an_end_is_who_has_its_address(address: str, seen_as: int, expected: object) -> None:
+    seen = event()._replace(destination=packed(number(address)), identity=(300, seen_as))
+    assert (await lookup(seen)).peer(seen, 1) == expected
 
 
-async def test_a_pod_of_another_node_is_named_by_its_address() -> None:
-    names = await lookup()
-    assert names.remote_name(number("10.2.0.5")) == "shop/db"
-    assert names.remote_name(number("10.2.0.6")) == ""
+async def test_a_forged_packet_is_told_as_its_senders_and_not_its_victims() -> None:
+    forged = event(2)._replace(source=packed(number(DB.ipv4)), identity=(0, 0), endpoint=(0, 0), ifindex=WEB.ifindex)
+    assert (await lookup(forged)).peer(forged, 0).pod == "default/web"
 
 
-async def test_a_pod_that_the_programs_took_for_any_has_the_identity_of_its_row() -> None:
-    names = await lookup()
-    assert names.identity(Reserved.POD, number("10.2.0.5")) == 301
-    assert names.identity(Reserved.POD, number("10.2.0.6")) == Reserved.POD
-    assert names.identity(300, number("10.2.0.5")) == 300, "the programs knew who it was then"
+async def test_a_default_deny_names_the_policies_of_the_side_that_denied() -> None:
+    reply = event(2, direction=1)._replace(is_reply=1, identity=(301, 300))
+    events = (event(2), event(2, direction=1), reply, event(1))
+    assert [*map((await lookup(*events)).isolating, events)] == [("into db",), ("out of web",), ("out of web",), ()]
 
 
 async def test_named_ports_are_those_of_the_local_pod_or_of_who_has_the_address() -> None:
@@ -56,6 +77,6 @@ async def test_named_ports_are_those_of_the_local_pod_or_of_who_has_the_address(
 
 
 async def test_policies_are_named_by_their_cookies() -> None:
-    names = (await lookup()).names
+    names = await lookup()
     assert names.policy(0xAB) == "NetworkPolicy/shop/web"
     assert names.policy(0xAC) == "#000000ac"

@@ -8,22 +8,27 @@ from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import UnixClock
 from services.agent.address import number, packed
-from services.agent.flows.naming import Names, flow_of, reason_name
+from services.agent.flows.naming import Peer, flow_of, reason_name
 
-REMOTE = (number("10.2.0.5"), number("fd00:2::5"))
-
-
-async def learn(_events: Sequence[Event]) -> None:
-    """Stand in for questions to others."""
+REMOTE = (packed(number("10.2.0.5")), packed(number("fd00:2::5")))
 
 
-NAMES = Names(
-    learn=learn,
-    identity=lambda identity, _address: identity,
-    endpoint=lambda number: f"default/pod{number}",
-    address=lambda address: "default/remote" if address in REMOTE else "",
-    policy=lambda cookie: f"policy {cookie}",
-)
+class PlainNames:
+    async def learn(self, events: Sequence[Event]) -> None:
+        """Stand in for questions to others."""
+
+    def peer(self, event: Event, end: int) -> Peer:
+        remote = "default/remote" if (event.source, event.destination)[end] in REMOTE else ""
+        return Peer(event.identity[end], f"default/pod{event.endpoint[end]}" if event.endpoint[end] else remote)
+
+    def policy(self, cookie: int) -> str:
+        return f"policy {cookie}"
+
+    def isolating(self, event: Event) -> tuple[str, ...]:
+        return ()
+
+
+NAMES = PlainNames()
 
 
 def event(kind: int = 1, *, cookie: int = 0, audited: int = 0, direction: int = 0) -> Event:
@@ -46,6 +51,7 @@ def event(kind: int = 1, *, cookie: int = 0, audited: int = 0, direction: int = 
         source=packed(number("10.1.0.5")),
         destination=packed(number("10.2.0.5")),
         is_reply=0,
+        icmp_error=0,
     )
 
 
@@ -108,3 +114,8 @@ def test_a_packet_of_no_family_that_we_read_has_no_addresses() -> None:
 
 def test_a_default_verdict_names_no_policy() -> None:
     assert named(event(cookie=0)).policy == ""
+
+
+def test_a_packet_that_no_policy_was_asked_about_has_no_side() -> None:
+    assert named(event(3)).direction is None
+    assert named(event(2)._replace(reason=DropReason.MARTIAN)).direction is None

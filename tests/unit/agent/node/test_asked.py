@@ -79,3 +79,15 @@ def test_many_are_asked_about_a_part_at_a_time_and_no_more_than_so_many_remember
     assert [len(each) for each in setting.questions] == [4, 4, 4, 1]
     assert setting.asked.get(1) == "one"
     assert len(setting.asked) == 10
+
+
+@in_fake_time
+async def test_an_answer_in_doubt_is_asked_for_sooner_and_who_is_long_gone_is_nobody() -> None:
+    setting = Setting()
+    await setting.asked.learn([1, 3])
+    setting.now, setting.truth = module.DOUBTFUL_SECONDS, {3: "three"}
+    await setting.asked.learn([1, 3], setting.asked.is_absent)
+    assert (setting.questions[1:], setting.asked.get(3)) == ([[3]], "three")
+    setting.now = 2 * FRESH_SECONDS
+    await setting.asked.learn([1])
+    assert setting.asked.is_absent(1)

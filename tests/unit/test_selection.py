@@ -1,14 +1,21 @@
-"""Selection of events: what matches, and that names are looked up last."""
+"""Selection of flows by filters, and of labels by selectors."""
 
 import pytest
 
-from cilia.abi.structs import Event
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import Flow, FlowFilter, FlowKind, FlowVerdict, PeerFilter
-from services.agent.flows.selection import Selection
+from cilia.contracts.flow_events import (
+    FlowFilter,
+    FlowKind,
+    FlowVerdict,
+    ObserveFlows,
+    PeerFilter,
+    labels_in_flows,
+)
+from cilia.contracts.label_selectors import LabelSelector
+from cilia.selection import Selection
 from tests.unit.agent.flows.test_naming import event, named
 
-DROP = event(2, direction=1)
+DROP = named(event(2, direction=1))
 """TCP of default/pod7 (10.1.0.5:40000, 300) to default/remote (10.2.0.5:80, 301)."""
 
 
@@ -41,22 +48,32 @@ DROP = event(2, direction=1)
     ],
 )
 def test_each_field_that_is_set_must_match_with_one_of_its_values(wanted: FlowFilter, matches: bool) -> None:
-    assert Selection(wanted).matches(DROP, lambda: named(DROP)) is matches
+    assert Selection(ObserveFlows((wanted,))).matches(DROP) is matches
+    assert Selection(ObserveFlows(required=((wanted,),))).matches(DROP) is matches
+    assert Selection(ObserveFlows(excluded=(wanted,))).matches(DROP) is not matches
 
 
-def test_what_does_not_match_by_numbers_gets_no_names() -> None:
-    def name() -> Flow:
-        raise AssertionError("names are looked up")
+def test_selectors_mean_what_kubectls_do() -> None:
+    labels = ("k8s:app=web", "k8s:example.com/canary")
+    for text in ("app=web", "k8s:app==web", "app in (a, web),!old", "tier!=db", "example.com/canary", "x notin (y)"):
+        assert LabelSelector.parse(text).selects(labels), text
+    for text in ("app=we", "reserved:app", "app=web,tier", "!app", "app notin (web)", "app!=web", "app="):
+        assert not LabelSelector.parse(text).selects(labels), text
 
-    other: Event = event()
-    filters = (
-        FlowFilter(verdicts=(FlowVerdict.DROPPED,), either=PeerFilter(pods=("shop/web",))),
-        FlowFilter(protocols=(17,), source=PeerFilter(pods=("shop/web",))),
-        FlowFilter(source=PeerFilter(pods=("shop/web",), ports=(1,))),
-    )
-    assert not any(Selection(each).matches(other, name) for each in filters)
+
+@pytest.mark.parametrize("text", ["", "=web", "a=b=c", "a in b", "a in (b", "a b", ","])
+def test_what_is_no_selector_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match="is no selector"):
+        LabelSelector.parse(text)
+
+
+def test_a_pod_cannot_make_flows_large_by_its_labels() -> None:
+    place = "k8s:io.kubernetes.pod.namespace=shop"
+    kept = labels_in_flows([place, *(f"k8s:a{number}=bbbbbbbb" for number in range(255))])
+    assert place in kept
+    assert len(kept) < 100
 
 
 def test_a_prefix_that_is_none_is_refused() -> None:
     with pytest.raises(ValueError, match="has host bits set"):
-        Selection(FlowFilter(source=PeerFilter(prefixes=("10.0.0.1/8",))))
+        Selection(ObserveFlows((FlowFilter(source=PeerFilter(prefixes=("10.0.0.1/8",))),)))

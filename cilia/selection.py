@@ -1,0 +1,104 @@
+"""Selection of flows by an observer's filters: the same at agents, for what happens and what they
+remember, and in the command line, for what was recorded. Pure.
+"""
+
+from functools import lru_cache
+from ipaddress import ip_address, ip_network
+from typing import NamedTuple
+
+from cilia.contracts.flow_events import ANY_PEER, Flow, FlowFilter, ObserveFlows, PeerFilter
+from cilia.contracts.label_selectors import LabelSelector
+from cilia.contracts.names import workload_name
+from cilia.contracts.protocols import protocol_name
+
+_address = lru_cache(maxsize=1024)(ip_address)
+
+
+class End(NamedTuple):
+    """Sender or receiver of a flow's packet."""
+
+    address: str
+    port: int
+    identity: int
+    pod: str
+    labels: tuple[str, ...]
+
+
+def ends_of(flow: Flow) -> tuple[End, End]:
+    """Return a flow's source and its destination."""
+    return (
+        End(flow.source, flow.source_port, flow.source_identity, flow.source_endpoint, flow.source_labels),
+        End(
+            flow.destination,
+            flow.destination_port,
+            flow.destination_identity,
+            flow.destination_endpoint,
+            flow.destination_labels,
+        ),
+    )
+
+
+class PeerSelection:
+    """Filter of one end, ready to be compared with many."""
+
+    def __init__(self, wanted: PeerFilter) -> None:
+        self._wanted = wanted
+        self._is_any = wanted == ANY_PEER
+        self._prefixes = tuple(map(ip_network, wanted.prefixes))
+        self._selectors = tuple(map(LabelSelector.parse, wanted.labels))
+
+    def matches(self, end: End) -> bool:
+        """Tell whether an end is wanted."""
+        wanted = self._wanted
+        return self._is_any or (
+            (not wanted.ports or end.port in wanted.ports)
+            and (not wanted.identities or end.identity in wanted.identities)
+            and (not wanted.pods or any(_is_pod(each, end.pod) for each in wanted.pods))
+            and (not wanted.workloads or workload_name(end.pod) in wanted.workloads)
+            and (not self._prefixes or any(end.address and _address(end.address) in each for each in self._prefixes))
+            and (not self._selectors or any(each.selects(end.labels) for each in self._selectors))
+        )
+
+
+class _Filter:
+    def __init__(self, wanted: FlowFilter) -> None:
+        self._wanted = wanted
+        self._protocols = {protocol_name(number).lower() for number in wanted.protocols}
+        peers = (wanted.source, wanted.destination, wanted.either)
+        self._source, self._destination, self._either = map(PeerSelection, peers)
+
+    def matches(self, flow: Flow, source: End, destination: End) -> bool:
+        wanted = self._wanted
+        return (
+            (not wanted.verdicts or flow.verdict in wanted.verdicts)
+            and (not wanted.kinds or flow.kind in wanted.kinds)
+            and (not wanted.nodes or flow.node in wanted.nodes)
+            and (not self._protocols or flow.protocol in self._protocols)
+            and wanted.is_reply in (None, flow.is_reply)
+            and wanted.direction in (None, flow.direction)
+            and self._source.matches(source)
+            and self._destination.matches(destination)
+            and (self._either.matches(source) or self._either.matches(destination))
+        )
+
+
+class Selection:
+    """Filters of an observer, ready to be compared with many flows.
+
+    Raises:
+        ValueError: They name a prefix or a selector that is none.
+    """
+
+    def __init__(self, wanted: ObserveFlows) -> None:
+        self._groups = [[*map(_Filter, group)] for group in (wanted.filters, *wanted.required)]
+        self._excluded = [*map(_Filter, wanted.excluded)]
+
+    def matches(self, flow: Flow) -> bool:
+        """Tell whether a flow is wanted."""
+        ends = ends_of(flow)
+        is_wanted = all(any(each.matches(flow, *ends) for each in group) for group in self._groups)
+        return is_wanted and not any(each.matches(flow, *ends) for each in self._excluded)
+
+
+def _is_pod(wanted: str, name: str) -> bool:
+    return name.startswith(wanted[:-1]) if wanted.endswith("*") else name == wanted

@@ -1,0 +1,42 @@
+"""Recent flows: bounded, the newest first, in answers that the bus takes."""
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.contracts.flow_events import FlowFilter, ObserveFlows, PeerFilter, RecallFlows
+from cilia.errors import Refused
+from cilia.pace import in_steps
+from services.agent.flows.recent import RecentFlows
+from tests.unit.commands.samples import DROP
+
+ALL = ObserveFlows()
+
+
+def ring(limit: int, seen: int) -> RecentFlows:
+    recent = RecentFlows(limit)
+    for number in range(1, seen + 1):
+        recent.add(replace(DROP, time_ns=number))
+    return recent
+
+
+async def test_the_latest_of_a_time_are_told_and_from_when_on_all_are_known() -> None:
+    found = await in_steps(ring(6, 10).recall(RecallFlows(ALL, 2, until_ns=8)))
+    assert ([flow.time_ns for flow in found.flows], found.since_ns) == ([8, 7], 5)
+    found = await in_steps(ring(60, 10).recall(RecallFlows(ALL, 5, since_ns=9)))
+    assert ([flow.time_ns for flow in found.flows], found.next, found.since_ns) == ([10, 9], 0, 0)
+
+
+async def test_pages_miss_and_repeat_nothing_while_more_flows_come() -> None:
+    recent = ring(4096, 3000)
+    pages = [await in_steps(recent.recall(RecallFlows(ALL, 9999)))]
+    while pages[-1].next:
+        recent.add(DROP)
+        pages.append(await in_steps(recent.recall(RecallFlows(ALL, 9999, before=pages[-1].next))))
+    assert len(pages) > 1
+    assert [flow.time_ns for page in pages for flow in page.flows] == [*range(3000, 0, -1)]
+
+
+async def test_a_filter_that_is_none_is_refused() -> None:
+    wanted = ObserveFlows((FlowFilter(PeerFilter(labels=("=",))),))
+    with pytest.raises(Refused, match="is no selector"):
+        await in_steps(ring(1, 1).recall(RecallFlows(wanted, 1)))
