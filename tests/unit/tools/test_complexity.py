@@ -61,7 +61,7 @@ def test_a_longer_program_costs_more(tmp_path: Path) -> None:
     text = (ROOT / "bpf/cilia.c").read_text()
     entry = "int from_overlay(struct __sk_buff *ctx)\n{\n"
     assert entry in text
-    source.write_text(text.replace(entry, f"{entry}\tfor (volatile int i = 0; i < 2000; i++)\n\t\t;\n"))
+    source.write_text(text.replace(entry, entry + "\tbpf_get_prandom_u32();\n" * 3000))
     compile_bpf(source, target, ROOT)
     faulty = [fault.split(":")[0] for fault in faults(measure(), measure(target))]
     assert faulty
