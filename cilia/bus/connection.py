@@ -40,7 +40,7 @@ async def connect_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIte
     try:
         await _connect_in_time(client, bus, config, name)
     except (TimeoutError, nats.errors.Error, OSError) as error:
-        reason = str(client.last_error or error) or type(error).__name__
+        reason = str(client.last_error or error) or f"no answer within {config.connect_seconds:g} s"
         await client.close()
         raise Unavailable("bus", f"no connection to {', '.join(config.urls)}: {reason}") from error
     try:

@@ -1,9 +1,9 @@
-"""NATS' client, with what it lacks to outlive changes of credentials."""
+"""NATS' client, with what it lacks to outlive changes of credentials and servers that hang."""
 
 import asyncio
 import ssl
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import nats.errors
 from nats.aio.client import NO_RESPONDERS_STATUS, Client
@@ -13,6 +13,8 @@ from nats.protocol.parser import PERMISSIONS_ERR
 
 from cilia.errors import Unavailable
 from cilia.tls import Credentials
+
+FAREWELL_SECONDS: Final = 1.0
 
 
 class Link(Client):  # type: ignore[misc]
@@ -64,6 +66,25 @@ class Link(Client):  # type: ignore[misc]
         if (answer.headers or {}).get(Header.STATUS) == NO_RESPONDERS_STATUS:
             raise nats.errors.NoRespondersError
         return answer
+
+    async def close(self) -> None:
+        """Close, also if the server doesn't."""
+        if self._flush_queue is None:  # never begun, as with a URL that is none: nats-py would assert
+            return
+        impatience = asyncio.get_running_loop().call_later(FAREWELL_SECONDS, self._abort)
+        try:
+            await super().close()
+        finally:
+            impatience.cancel()
+
+    async def _attempt_reconnect(self) -> None:
+        self._abort()
+        await super()._attempt_reconnect()
+
+    def _abort(self) -> None:
+        """Cut the connection: TLS would wait half a minute for a server that hangs to end it."""
+        if self._transport:
+            self._transport._bare_io_writer.transport.abort()
 
     async def _process_connect_init(self) -> None:
         """Drop a connection that doesn't come to stand.

@@ -27,6 +27,7 @@ from cilia.pki.directory import NATS_CONFIG, PkiDirectory
 from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
 from laboratory.secured import as_client_of, make_credentials, start_secure_nats
 from laboratory.servers import Server, start_nats
+from laboratory.wait import wait_until
 from tests.unit.bus.test_connection import grow
 
 AGENT = read_principal("agent.node1")
@@ -336,3 +337,14 @@ async def test_users_are_known_by_their_nkeys(tmp_path: Path) -> None:
             with pytest.raises(Unavailable):
                 async with connect_bus(config_, cluster="test", name="tests"):
                     pass
+
+
+async def test_a_server_that_hangs_is_left_without_its_farewell(
+    server: Server, pki: PkiDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("asyncio.constants.SSL_SHUTDOWN_TIMEOUT", 3600.0)
+    config = as_client_of(server, pki, "ipam")
+    async with asyncio.timeout(60), connect_bus(config, cluster="test", name="ipam.a") as staying:
+        async with connect_bus(config, cluster="test", name="ipam.b"):
+            os.kill(server.pid, signal.SIGSTOP)
+        await wait_until(lambda: not staying.connected)
