@@ -9,7 +9,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Tests mostly wait, for processes and for the kernel: more of them at a time than processors.
 PARALLEL := -n 4 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help setup build demo test test-cluster compose scan simulation abi complexity kernels format figures check bench proofs clean
+.PHONY: help setup build demo test test-cluster compose scan simulation screens abi complexity kernels format figures check bench proofs clean
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  \1\t/'
@@ -36,6 +36,10 @@ scan: setup ## packages that the images carry, and which vulnerabilities of them
 
 simulation: setup ## 200 random histories with faults on the whole control plane in memory
 	@$(PYTHON) -m bench.simulation --quick
+
+screens: setup ## take docs/screens from a real cluster, and write docs/cli.schema.json
+	@$(PYTHON) -m tools.schema
+	@$(PYTHON) -m tools.screens
 
 abi: setup ## generate cilia/abi from the C objects' BTF
 	@$(PYTHON) -m tools.abi
@@ -65,7 +69,7 @@ check: setup ## lint, types, layers, generated files, what the programs cost the
 	$(PYTHON) -m tools.figures --check
 
 bench: setup ## every benchmark, as tables
-	@for name in kvstore table identity datapath noisy_neighbour endpoint policy scale; do $(PYTHON) -m bench.$$name || exit 1; done
+	@for name in kvstore table identity datapath noisy_neighbour endpoint policy scale cli; do $(PYTHON) -m bench.$$name || exit 1; done
 
 proofs: setup ## why the client isn't etcd3, the loader isn't bcc and the agent has no pyroute2, shown by running them
 	@$(PYTHON) -m tools.proofs.etcd3

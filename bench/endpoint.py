@@ -85,7 +85,7 @@ def apply(cluster: LocalCluster, text: str) -> Realised:
     command = [sys.executable, "-m", "cilia.commands.cli", "--cluster", cluster.layout.name]
     command += ["policy", "apply", "-f", "-", "--wait", "-o", "json"]
     run = subprocess.run(command, input=text.encode(), capture_output=True, check=True)
-    return msgspec.json.decode(run.stdout, type=Realised)
+    return msgspec.convert(msgspec.json.decode(run.stdout)["realisation"], Realised)
 
 
 def measure_endpoints(cluster: LocalCluster) -> list[Figure]:

@@ -5,15 +5,19 @@ keep their traceback.
 
     Failure                what an operator can understand and act on
     +-- BadConfig          a setting is wrong (exit code 2)
+    +-- BadInput           a file or an argument is wrong (exit code 2)
+    +-- Unknown            nothing has a name (exit code 2)
     +-- Unavailable        something that we need doesn't answer
     +-- Refused            a service said no, with a Problem
     |   +-- TooLarge       a message has more bytes than the bus takes
     +-- LoopFailed         one of the supervised loops ended (cilia.lifecycle)
 """
 
+from collections.abc import Iterable
 from typing import ClassVar
 
 from cilia.contracts.messages import Problem, ProblemCode
+from cilia.contracts.names import suggest
 
 
 class Failure(Exception):
@@ -39,6 +43,24 @@ class BadConfig(Failure):
         self.value = value
         self.source = source
         self.reason = reason
+
+
+class BadInput(Failure):
+    """A file or an argument can't be read, or makes no sense."""
+
+    exit_code = 2
+
+    def __init__(self, what: str, reason: str) -> None:
+        super().__init__(f"{what}: {reason}")
+
+
+class Unknown(Failure):
+    """No object of a kind, such as ``node``, has a name; says which has one like it."""
+
+    exit_code = 2
+
+    def __init__(self, kind: str, name: str, known: Iterable[str] = ()) -> None:
+        super().__init__(f"no {kind} {name!r}" + (suggest(name, known) or f"; 'cilia {kind} list' names them"))
 
 
 class Unavailable(Failure):

@@ -5,7 +5,7 @@ name, so ``down`` finds it also when the state file is lost.
 """
 
 import shutil
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, TypeVar
@@ -230,6 +230,18 @@ class LocalCluster:
         """
         self.kill(name)
         self.start(name, settings=settings)
+
+    def restart_gently(self, names: Sequence[str], progress: Callable[[str], None]) -> None:
+        """Ask processes to end, start them, and wait until they are healthy: each may need another.
+
+        Raises:
+            NotHealthy: Some don't come up.
+        """
+        for name in names:
+            processes.end([self.process(name)])
+            self.start(name, wait=False)
+        started = {name: self.process(name) for name in names}
+        wait_until_healthy(self.layout, started, timeout_seconds=STARTUP_SECONDS, progress=progress)
 
     def take_credentials(self, *, restart_etcd: bool) -> None:
         """Have NATS read its credentials again; etcd reads whom to trust when it starts."""

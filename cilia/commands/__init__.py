@@ -1,5 +1,5 @@
-"""Short-lived clients: the ``cilia`` command, one module a noun.
+"""Short-lived clients: the ``cilia`` command, one module or room a noun (docs/cli.md).
 
-Results go to stdout, everything else to stderr. Exit codes: 0 done; 1 refused or failed; 2 wrong
-usage, setting or input file; 3 something doesn't answer, or not in time.
+Results go to stdout, everything else to stderr. Exit codes: 0 done; 1 the answer is no; 2 wrong
+usage, name, setting or file; 3 something doesn't answer, or not in time.
 """

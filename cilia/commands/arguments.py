@@ -2,16 +2,36 @@
 
 import argparse
 import math
+import re
+import sys
 import time
-from collections.abc import Callable
-from datetime import datetime
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
+
+from cilia.commands.grammar import DRY_RUNS, NOUNS
+from cilia.commands.output import Output
+from cilia.contracts.label_selectors import LabelSelector
+from cilia.contracts.names import LABEL_IN_WORDS, is_label, suggest
+from cilia.contracts.times import parse_rfc3339
 
 Nouns = Any
 """argparse's collection of subcommands, whose type has no public name."""
 
-UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+Run = Callable[[argparse.Namespace], int | None]
+
+UNITS: Final = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 """Units of an age, in seconds."""
+_AGE: Final = re.compile(r"([0-9]{1,9}(?:\.[0-9]+)?)(ms|s|m|h|d)")
+FORMS: Final = ("table", "wide", "json", "yaml", "jsonpath")
+SYNONYMS: Final = {
+    "list": ("ls",),
+    "get": ("describe",),
+    "delete": ("rm",),
+    "relabel": ("label",),
+    "drain": ("cordon",),
+    "undrain": ("uncordon",),
+}
 
 
 class BadPair(argparse.ArgumentTypeError):
@@ -36,29 +56,90 @@ class BadTime(argparse.ArgumentTypeError):
 
 
 def command(
-    verbs: Nouns, name: str, run: Callable[[argparse.Namespace], int | None], summary: str, examples: str = ""
+    verbs: Nouns, name: str, run: Run, summary: str, examples: str = "", *, aliases: Sequence[str] = ()
 ) -> argparse.ArgumentParser:
     """Add a subcommand that ``run`` carries out."""
     parser: argparse.ArgumentParser = verbs.add_parser(
         name,
+        aliases=aliases or SYNONYMS.get(name, ()),
         help=summary,
         description=summary[0].upper() + summary[1:] + ".",
         epilog=f"examples:\n{examples}" if examples else None,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.set_defaults(run=run)
     return parser
 
 
-def noun(nouns: Nouns, name: str, summary: str) -> Nouns:
+def sole_command(nouns: Nouns, name: str, run: Run, examples: str) -> argparse.ArgumentParser:
+    """Add a noun that has no verbs."""
+    return command(nouns, name, run, NOUNS[name].summary, examples)
+
+
+def noun(nouns: Nouns, name: str) -> Nouns:
     """Add a noun; returns the collection of its verbs."""
-    parser = nouns.add_parser(name, help=summary, description=summary[0].upper() + summary[1:] + ".")
-    return parser.add_subparsers(dest="verb", required=True, metavar="VERB")
+    summary, aliases = NOUNS[name]
+    also = f"also called: {', '.join(aliases)}" if aliases else None
+    parser = nouns.add_parser(name, help=summary, description=summary[0].upper() + summary[1:] + ".", epilog=also)
+    return parser.add_subparsers(title="verbs", dest="verb", required=True, metavar="VERB")
 
 
-def add_output(parser: argparse.ArgumentParser) -> None:
-    """Add ``-o json``."""
-    parser.add_argument("-o", "--output", choices=("table", "json"), default="table", help="how to print the result")
+def add_output(parser: argparse.ArgumentParser, result: object, *more: str, default: str = "table") -> None:
+    """Add ``-o``.
+
+    Args:
+        result: Type of what programs get, for docs/cli.schema.json; of a stream, of each item.
+        more: Forms beside those that all have.
+    """
+    forms = (*more, *FORMS)
+    summary = f"{', '.join(forms)}=TEMPLATE (default {default})"
+    read = partial(parse_output, forms)
+    parser.add_argument("-o", "--output", type=read, default=Output(default), metavar="FORM", help=summary)
+    parser.set_defaults(result=result, forms=forms)
+
+
+def add_listing(verbs: Nouns, run: Run, item: Any, summary: str, examples: str) -> list[argparse.ArgumentParser]:
+    """Add the verbs ``list`` and ``get``, which differ only for programs (:func:`one_or_all`).
+
+    Args:
+        item: Type of what is listed.
+    """
+    parsers = []
+    for verb, text, result in (
+        ("list", summary, list[item]),
+        ("get", "some by name; else the list", item | list[item]),
+    ):
+        parser = command(verbs, verb, run, text, examples)
+        parser.add_argument("names", nargs="*", default=[], metavar="NAME", help="as in the list's first column")
+        parser.set_defaults(is_get=verb == "get")
+        add_output(parser, result, "name")
+        parsers.append(parser)
+    return parsers
+
+
+def one_or_all(arguments: argparse.Namespace, items: Sequence[object]) -> object:
+    """Return a list; for ``get`` with one name, as in kubectl, its one item."""
+    return items[0] if arguments.is_get and len(arguments.names) == len(items) == 1 else items
+
+
+def add_selector(parser: argparse.ArgumentParser) -> None:
+    """Add ``-l``, as a :class:`LabelSelector`."""
+    summary = "only those with such labels: app=web,tier!=db,'env in (a,b)'"
+    parser.add_argument(
+        "-l", "--selector", type=parse_selector, default=LabelSelector(), metavar="LABELS", help=summary
+    )
+
+
+def add_scope(parser: argparse.ArgumentParser) -> None:
+    """Add ``-n`` and ``-A`` of a list; ``namespace`` is None for all."""
+    parser.add_argument("-n", "--namespace", type=parse_namespace, metavar="NAME", help="only of this namespace")
+    parser.add_argument(
+        "-A", "--all-namespaces", dest="namespace", action="store_const", const=None, help="of all, as without -n"
+    )
+
+
+def qualify(arguments: argparse.Namespace, name: str) -> str:
+    """Return ``namespace/name`` of a name that may go without its namespace."""
+    return name if "/" in name else f"{arguments.namespace or 'default'}/{name}"
 
 
 def add_node(parser: argparse.ArgumentParser, summary: str) -> None:
@@ -67,13 +148,21 @@ def add_node(parser: argparse.ArgumentParser, summary: str) -> None:
 
 
 def add_namespace(parser: argparse.ArgumentParser) -> None:
-    """Add ``-n``, the namespace of policies that name none."""
-    parser.add_argument("-n", "--namespace", default="default", help="of policies that name none (default %(default)s)")
+    """Add ``-n``, the namespace of what names none."""
+    summary = "of what names none (default: default)"
+    parser.add_argument("-n", "--namespace", type=parse_namespace, default="default", metavar="NAME", help=summary)
 
 
 def add_dry_run(parser: argparse.ArgumentParser) -> None:
     """Add ``--dry-run``."""
-    parser.add_argument("--dry-run", action="store_true", help="only show what would change")
+    parser.add_argument(
+        "--dry-run",
+        nargs="?",
+        const="server",
+        default="none",
+        choices=DRY_RUNS,
+        help="only show what would change",
+    )
 
 
 def add_allow_unenforced(parser: argparse.ArgumentParser) -> None:
@@ -99,11 +188,42 @@ def add_seconds(parser: argparse.ArgumentParser, option: str, default: float | N
     parser.add_argument(option, type=parse_seconds, default=default, metavar="SECONDS", help=summary)
 
 
-def add_pairs(parser: argparse.ArgumentParser, *options: str, to: str, summary: str) -> None:
-    """Add a repeatable option of ``KEY=VALUE`` pairs, collected under the name ``to``."""
-    parser.add_argument(
-        *options, dest=to, metavar="KEY=VALUE", action="append", default=[], type=parse_pair, help=summary
-    )
+def parse_output(forms: Sequence[str], text: str) -> Output:
+    """Read the value of ``-o``."""
+    form, equals, template = text.partition("=")
+    if form not in forms or bool(equals) != (form == "jsonpath"):
+        near = "" if form in forms else suggest(form, forms)
+        raise argparse.ArgumentTypeError(f"{text!r} is none of {', '.join(forms)}=TEMPLATE{near}")
+    if not equals:
+        return Output(form)
+    from cilia.commands.screen.jsonpath import parse_template  # and with it a parser of its own
+
+    try:
+        return Output(form, parse_template(template))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def parse_selector(text: str) -> LabelSelector:
+    """Read a label selector."""
+    try:
+        return LabelSelector.parse(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def parse_namespace(text: str) -> str:
+    """Read the name of a namespace."""
+    if not is_label(text):
+        raise argparse.ArgumentTypeError(f"{text!r} is no namespace: {LABEL_IN_WORDS}")
+    return text
+
+
+def _seconds_of(age: str) -> float | None:
+    """Read an age such as ``90s`` or ``1h30m``; None if the text is something else."""
+    if not age or _AGE.sub("", age):
+        return None
+    return sum(float(number) * UNITS[unit] for number, unit in _AGE.findall(age))
 
 
 def parse_count(text: str) -> int:
@@ -114,17 +234,17 @@ def parse_count(text: str) -> int:
     """
     if not (text.isascii() and text.isdecimal()) or int(text) == 0:
         raise BadNumber(text, "a whole number above 0")
-    return int(text)
+    return min(int(text), sys.maxsize)
 
 
 def parse_seconds(text: str) -> float:
-    """Read a time in seconds, above zero and finite.
+    """Read a time in seconds, or with units as in ``2m``, above zero and finite.
 
     Raises:
         BadNumber: The text is something else.
     """
     try:
-        seconds = float(text)
+        seconds = _seconds_of(text) or float(text)
     except ValueError:
         raise BadNumber(text, "a time in seconds") from None
     if not 0 < seconds < math.inf:
@@ -138,10 +258,10 @@ def parse_since(text: str) -> int:
     Raises:
         BadTime: The text is something else.
     """
-    if text[:-1].isdecimal() and text[-1] in UNITS:
-        return time.time_ns() - int(text[:-1]) * UNITS[text[-1]] * 1_000_000_000
+    if (seconds := _seconds_of(text)) is not None:
+        return max(time.time_ns() - round(seconds * 1000) * 1_000_000, 1)
     try:
-        return int(datetime.fromisoformat(text).timestamp() * 1e9)
+        return parse_rfc3339(text)
     except ValueError:
         raise BadTime(text) from None
 

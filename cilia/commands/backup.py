@@ -7,9 +7,9 @@ import time
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
-from cilia.commands.arguments import Nouns, command
+from cilia.commands.arguments import Nouns, sole_command
 from cilia.commands.local_clusters import credentials_directory, find_cluster
-from cilia.commands.output import note
+from cilia.commands.output import note, note_if_slow
 from cilia.contracts.principals import Role
 from cilia.errors import Failure
 from cilia.kvstore import EtcdConfig
@@ -26,11 +26,10 @@ class NotWritten(Failure):
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    parser = command(
+    parser = sole_command(
         nouns,
         "backup",
         back_up,
-        "write a snapshot of etcd: policies and their history, nodes, identities, users",
         "  cilia backup\n  cilia backup --etcd etcd:2379 --file /var/backups/cilia.db\n",
     )
     parser.add_argument("--file", type=Path, help="name of the new file (default: cilia-TIME.db)")
@@ -54,7 +53,7 @@ def back_up(arguments: argparse.Namespace) -> None:
         etcd, place = local.etcd, inside(local.hub_path)
         credentials = credentials or (credentials_directory(local.name) if local.credentials else None)
     config = EtcdConfig(endpoints=(etcd,), tls=credentials and credentials / Role.KEEPER, timeout_seconds=30.0)
-    with place:
+    with place, note_if_slow(f"reading a snapshot from {etcd}"):
         try:
             size = asyncio.run(save_snapshot(config, path))
         except OSError as error:

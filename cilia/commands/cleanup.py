@@ -6,7 +6,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from cilia.commands.arguments import Nouns, command
+from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.local_clusters import require_root
 from cilia.commands.output import note
 from cilia.errors import Failure
 
@@ -35,11 +36,10 @@ class NoConfig(Failure):
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    parser = command(
+    parser = sole_command(
         nouns,
         "cleanup",
         clean,
-        "remove what the agent left on this node: programs, devices, routes, maps and records",
         "  cilia cleanup\n  cilia cleanup --config node.toml --yes\n",
     )
     parser.add_argument("--config", type=Path, default=CONFIG, help="the agent's settings (default %(default)s)")
@@ -48,6 +48,7 @@ def add_parser(nouns: Nouns) -> None:
 
 def clean(arguments: argparse.Namespace) -> int:
     """Have the agent's program remove it all; it refuses while an agent runs."""
+    require_root("cleanup")
     if not arguments.config.is_file():
         raise NoConfig(arguments.config)
     if not arguments.yes:

@@ -1,28 +1,42 @@
 """``cilia cluster``: clusters on this machine."""
 
 import argparse
-import os
+from collections.abc import Collection, Sequence
 
-from cilia.commands.arguments import Nouns, add_output, command, noun
-from cilia.commands.local_clusters import NoSuchCluster, cluster_names, needs_laboratory
-from cilia.commands.output import note, print_json, print_table
-from cilia.errors import Failure
+from msgspec import Struct
+
+from cilia.commands.arguments import Nouns, add_output, command, noun, parse_count
+from cilia.commands.local_clusters import (
+    LaboratoryMissing,
+    NoSuchCluster,
+    cluster_names,
+    find_cluster,
+    needs_laboratory,
+)
+from cilia.commands.output import count, name_some, note, note_if_slow
+from cilia.contracts.ids import NodeName
+from cilia.contracts.names import suggest
+from cilia.errors import BadInput
+
+PROCESS = "such as agent/node1 or node1, service/policy-1 or policy, nats, etcd"
 
 
-class NotRoot(Failure):
-    """Error of a user who may not make namespaces and load eBPF."""
+class ProcessView(Struct, frozen=True):
+    """Process of a local cluster; ``state`` is ``healthy``, or what is wrong."""
 
-    def __init__(self) -> None:
-        super().__init__("a local cluster needs root: network namespaces and eBPF")
+    cluster: str
+    process: str
+    pid: int
+    state: str
 
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    verbs = noun(nouns, "cluster", "clusters on this machine, in network namespaces")
+    verbs = noun(nouns, "cluster")
     start = command(
         verbs, "up", up, "start a cluster", "  cilia cluster up --nodes 3\n  cilia cluster up --name two --replicas 2\n"
     )
-    start.add_argument("--name", default="local", help="its name (default %(default)s)")
+    start.add_argument("--name", help="its name (default: that of --cluster, or local)")
     start.add_argument("--nodes", type=int, default=3, help="how many nodes (default %(default)s)")
     start.add_argument("--replicas", type=int, default=1, help="of each service (default %(default)s)")
     start.add_argument(
@@ -41,12 +55,33 @@ def add_parser(nouns: Nouns) -> None:
     )
     start.add_argument("--insecure", action="store_true", help="without TLS: who reaches the bus or etcd is let in")
     start.add_argument("--otlp", metavar="URL", default="", help="OTLP/HTTP collector for traces and metrics")
-    state = command(verbs, "status", status, "processes of a cluster, or of all", "  cilia cluster status\n")
+    state = command(
+        verbs,
+        "status",
+        status,
+        "processes of a cluster, or of all",
+        "  cilia cluster status\n",
+        aliases=("list", "get"),
+    )
     state.add_argument("--name", help="only this one")
-    add_output(state)
+    add_output(state, list[ProcessView])
+    _add_verbs_of_processes(verbs)
     stop = command(verbs, "down", down, "end a cluster and remove all of it", "  cilia cluster down --name two\n")
     stop.add_argument("--name", help="its name (default: that of --cluster, or local)")
     stop.add_argument("--all", action="store_true", help="every cluster on this machine")
+
+
+def _add_verbs_of_processes(verbs: Nouns) -> None:
+    again = command(
+        verbs, "restart", restart, "start processes anew, be they dead or not", "  cilia cluster restart agent/node1\n"
+    )
+    again.add_argument("processes", nargs="+", metavar="PROCESS", help=PROCESS)
+    logs = command(verbs, "logs", show_logs, "logs of processes", "  cilia cluster logs policy node1 --tail 20 -f\n")
+    logs.add_argument("processes", nargs="*", default=[], metavar="PROCESS", help=f"{PROCESS} (default: all)")
+    logs.add_argument("-f", "--follow", action="store_true", help="go on with what they write")
+    logs.add_argument("--tail", type=parse_count, metavar="N", help="of each only the last lines")
+    for parser in (again, logs):
+        parser.add_argument("--name", help="the cluster (default: that of --cluster, or the only one)")
 
 
 def up(arguments: argparse.Namespace) -> None:
@@ -54,10 +89,9 @@ def up(arguments: argparse.Namespace) -> None:
     with needs_laboratory():
         from laboratory.cluster import LocalCluster
         from laboratory.layout import Families
-    if os.geteuid():
-        raise NotRoot
+    name = arguments.name or arguments.cluster or "local"
     cluster = LocalCluster.up(
-        arguments.name,
+        name,
         nodes=arguments.nodes,
         replicas=arguments.replicas,
         otlp=arguments.otlp,
@@ -68,24 +102,78 @@ def up(arguments: argparse.Namespace) -> None:
         agent_settings={"routing": arguments.routing},
         progress=lambda name: note(f"  {name}"),
     )
-    note(f"cluster {arguments.name!r} is up: {len(cluster.state.nodes)} nodes; 'cilia status' shows them")
+    note(f"cluster {name!r} is up, with {count(len(cluster.state.nodes), 'node')}; 'cilia status' shows it")
 
 
 def status(arguments: argparse.Namespace) -> int:
     """Print the processes of clusters; exit code 1 if something is wrong."""
     with needs_laboratory():
         from laboratory.cluster import LocalCluster
-    names = (arguments.name,) if arguments.name else cluster_names()
-    rows = []
-    for name in names:
-        cluster = LocalCluster.open(name)
-        for process, problem in cluster.problems().items():
-            rows.append((name, process, cluster.process(process).pid, problem or "healthy"))
-    if arguments.output == "json":
-        print_json([dict(zip(("cluster", "process", "pid", "state"), row, strict=True)) for row in rows])
+    named = arguments.name or arguments.cluster
+    with note_if_slow("waiting for processes that don't answer"):
+        views = [
+            ProcessView(cluster.state.name, process, cluster.process(process).pid, problem or "healthy")
+            for cluster in map(LocalCluster.open, (named,) if named else cluster_names())
+            for process, problem in cluster.problems().items()
+        ]
+    if arguments.output.is_data:
+        arguments.output.data(views)
     else:
-        print_table(("cluster", "process", "pid", "state"), rows, empty="no cluster runs on this machine")
-    return 0 if all(row[3] == "healthy" for row in rows) else 1
+        rows = [(each.cluster, each.process, each.pid, each.state) for each in views]
+        arguments.output.table(("cluster", "process", "pid", "state"), rows, empty="no cluster runs on this machine")
+    return int(any(each.state != "healthy" for each in views))
+
+
+def restart(arguments: argparse.Namespace) -> None:
+    """End processes and start them, one after the other; then wait until they are healthy."""
+    with needs_laboratory():
+        from laboratory.cluster import LocalCluster
+    cluster = LocalCluster.open(find_cluster(arguments.name or arguments.cluster).name)
+    names = choose_processes(cluster.state.processes, arguments.processes)
+    with note_if_slow(f"restarting {name_some(names)}"):
+        cluster.restart_gently(names, lambda name: note(f"{name} runs again"))
+
+
+def show_logs(arguments: argparse.Namespace) -> None:
+    """Print logs; lines of several processes begin with their names."""
+    with needs_laboratory():
+        from laboratory.layout import Layout
+        from laboratory.logs import read_logs
+        from laboratory.state import load_state
+    state = load_state(find_cluster(arguments.name or arguments.cluster).name)
+    names = choose_processes(state.processes, arguments.processes) or [*state.processes]
+    logs = {name: Layout(state.name).log(name) for name in names}
+    for name, line in read_logs(logs, tail=arguments.tail, follow=arguments.follow):
+        print(f"[{name}] {line}" if len(logs) > 1 else line, flush=True)
+
+
+def choose_processes(known: Collection[str], wanted: Sequence[str]) -> list[str]:
+    """Return the processes that some words mean, in the order in which they start.
+
+    Raises:
+        BadInput: A word means none.
+    """
+    called = {name: {name, *name.split("/")} for name in known}
+    for names in called.values():
+        names.update([name.rsplit("-", 1)[0] for name in names])  # a service is all of its replicas
+    words = set().union(*called.values())
+    for word in wanted:
+        if word not in words:
+            raise BadInput(word, "is no process" + (suggest(word, words) or "; 'cilia cluster status' names them"))
+    return [name for name in known if not called[name].isdisjoint(wanted)]
+
+
+def look_at_machine(name: str | None) -> tuple[Sequence[NodeName], Sequence[str]]:
+    """Return the nodes of a local cluster, and those of its processes that have ended."""
+    try:
+        with needs_laboratory():
+            from laboratory.procfs import is_running
+            from laboratory.state import load_state
+    except LaboratoryMissing:
+        return (), ()
+    state = load_state(find_cluster(name).name)
+    ended = [name for name, process in state.processes.items() if not is_running(process)]
+    return [node.name for node in state.nodes], ended
 
 
 def down(arguments: argparse.Namespace) -> None:
@@ -98,7 +186,8 @@ def down(arguments: argparse.Namespace) -> None:
     names = names_on_disk() if arguments.all else (arguments.name or arguments.cluster or "local",)
     for name in names:
         if name in cluster_names():
-            LocalCluster.open(name).down()
+            with note_if_slow(f"ending cluster {name!r}"):
+                LocalCluster.open(name).down()
         elif name in names_on_disk() or namespaces_of(Layout(name)):
             remove(Layout(name))  # its record is lost
         else:

@@ -1,33 +1,32 @@
 """``cilia config``: settings of running agents and services."""
 
 import argparse
-import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Iterable
+
+from msgspec import Struct
 
 from cilia.commands.arguments import Nouns, add_output, command, noun, parse_pair
-from cilia.commands.output import note, print_json, print_table
+from cilia.commands.output import name_some, note
 from cilia.commands.session import Session, with_session
-from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, Message
 from cilia.contracts.permissions import TABLES
 from cilia.contracts.settings import ChangeSettings, Setting, Settings
-from cilia.errors import Refused, Unavailable
+from cilia.errors import Failure
 
-NAMED = 3
-"""Processes that a row names, before it counts the others."""
+ANSWER_SECONDS = 15.0
 
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    verbs = noun(nouns, "config", "settings of running agents and services")
+    verbs = noun(nouns, "config")
     view = command(
         verbs,
         "view",
         with_session(show),
         "settings, their values, and where these are from",
         "  cilia config view --node node1\n  cilia config view --service policy\n",
+        aliases=("list", "get"),
     )
     diff = command(
         verbs,
@@ -49,15 +48,15 @@ def add_parser(nouns: Nouns) -> None:
         if parser is not diff:
             whose.add_argument("--node", metavar="NAME", help="the agent of this node only (default: all agents)")
         whose.add_argument("--service", choices=sorted(TABLES), help="the replicas of a service, not agents")
-    add_output(view)
-    add_output(diff)
+    add_output(view, list[Settings])
+    add_output(diff, list[Row])
 
 
 UNKNOWN = "(no such setting)"
 """Value that processes of another version have of a setting that they don't know."""
 
 
-class Row(NamedTuple):
+class Row(Struct, frozen=True):
     """A value of a setting, and the processes that have it."""
 
     setting: Setting
@@ -83,17 +82,11 @@ def differing(answers: Iterable[Settings]) -> list[list[Row]]:
     return [rows for rows in merge(answers) if len(rows) > 1 and not any(row.setting.is_own for row in rows)]
 
 
-def name_some(processes: Sequence[str]) -> str:
-    """Return the names of processes, of many only the first."""
-    more = len(processes) - NAMED
-    return ", ".join(processes[:NAMED]) + (f" and {more} more" if more > 0 else "")
-
-
 async def show(arguments: argparse.Namespace, session: Session) -> int:
     """Print settings; of several processes, those that aren't each one's own."""
     answers, code = await _ask(arguments, session, "settings-get", Empty())
-    if arguments.output == "json":
-        print_json({answer.process: answer.settings for answer in answers})
+    if arguments.output.is_data:
+        arguments.output.data(answers)
         return code
     is_one = len(answers) == 1
     rows = [
@@ -104,7 +97,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
         if is_one or not row.setting.is_own
     ]
     columns = ("setting", "value", "from", "changes")
-    print_table(columns if is_one else (*columns, "on"), rows, empty="nobody answers")
+    arguments.output.table(columns if is_one else (*columns, "on"), rows, empty="nobody answers", extra=columns[2:])
     return code
 
 
@@ -116,15 +109,15 @@ async def show_differences(arguments: argparse.Namespace, session: Session) -> i
     """Print the settings in which processes differ."""
     answers, code = await _ask(arguments, session, "settings-get", Empty())
     found = differing(answers)
-    if arguments.output == "json":
-        print_json({rows[0].setting.name: {row.setting.value: row.processes for row in rows} for rows in found})
+    if arguments.output.is_data:
+        arguments.output.data([row for rows in found for row in rows])
     else:
         table = [
             (row.setting.name, row.setting.value, row.setting.source or "default", name_some(row.processes))
             for rows in found
             for row in rows
         ]
-        print_table(("setting", "value", "from", "on"), table, empty="no differences")
+        arguments.output.table(("setting", "value", "from", "on"), table, empty="no differences")
     return 1 if found else code
 
 
@@ -147,15 +140,11 @@ async def _ask(
         return await session.ask_replicas(arguments.service, call, message, Settings), 0
     node = getattr(arguments, "node", None)
     if node:
-        return [await session.ask_node(NodeName(node), call, message, Settings)], 0
+        return [await session.ask_named_node(node, call, message, Settings)], 0
     names = [node.name for node in await session.nodes()]
-    answers = await asyncio.gather(*(_ask_one(session, name, call, message) for name in names))
-    return [each for each in answers if each is not None], int(None in answers)
-
-
-async def _ask_one(session: Session, node: NodeName, call: str, message: Message) -> Settings | None:
-    try:
-        return await session.ask_node(node, call, message, Settings)
-    except (Refused, Unavailable) as error:
-        note(f"{node}: {error}")
-        return None
+    answers = await session.ask_nodes(names, call, message, Settings, ANSWER_SECONDS)
+    for name, answer in answers.items():
+        if isinstance(answer, Failure):
+            note(f"{name}: {answer}")
+    found = [each for each in answers.values() if isinstance(each, Settings)]
+    return found, int(len(found) < len(answers))

@@ -1,91 +1,104 @@
 """``cilia flows``: the distinct flows that the recorder has."""
 
 import argparse
-from dataclasses import dataclass
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from typing import Final
 
-from cilia.commands.arguments import Nouns, add_output, add_since, command
-from cilia.commands.output import format_time, print_json, print_table
-from cilia.commands.policy.recorded import add_addresses, fetch_flows
+from msgspec.structs import replace
+
+from cilia.commands.arguments import Nouns, add_output, sole_command
+from cilia.commands.observe.filters import Term, add_filters, at_side, read_peers, read_term, values_of, wanted_flows
+from cilia.commands.observe.pods import find_pods, require_pods
+from cilia.commands.observe.printer import FlowPrinter
+from cilia.commands.observe.record import add_addresses, as_event, fetch_flows
+from cilia.commands.observe.words import describe_cause, name_end
+from cilia.commands.output import format_time, note
 from cilia.commands.session import Session, with_session
-from cilia.contracts.direction import Direction
-from cilia.contracts.flows import ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
-from cilia.policy.observed.flows import name_of
+from cilia.contracts.flow_events import FlowFilter, PeerFilter
+from cilia.contracts.flows import ListFlows, RecordedFlow
+from cilia.contracts.names import workload_name
+from cilia.errors import BadInput
+from cilia.selection import Selection, ends_of
 
-
-@dataclass(frozen=True, slots=True)
-class Filter:
-    """Filter beyond what the recorder filters by itself."""
-
-    source: str | None
-    destination: str | None
-    port: str | None
-
-    def admits(self, flow: RecordedFlow) -> bool:
-        """Tell whether a flow is wanted."""
-        return (
-            _is_named(flow.source, self.source)
-            and _is_named(flow.destination, self.destination)
-            and self.port in (None, f"{flow.port}/{flow.protocol}", str(flow.port))
-        )
+NOT_RECORDED: Final = ("--node", "--from-port")
+BY_POD: Final = ("pod", "ip", "endpoint")
+"""Subjects that may mean single pods, of which the record has the workloads."""
+POLL_SECONDS: Final = 1.0
+LATE_NS: Final = 120 * 10**9
+"""Time by which a node's report may follow what it tells of."""
 
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    parser = command(
+    parser = sole_command(
         nouns,
         "flows",
         with_session(show),
-        "the distinct flows of the cluster: source, destination, port and verdict, with counts and times",
-        "  cilia flows --namespace shop\n  cilia flows --verdict denied --since 1h\n"
+        "  cilia flows -n shop\n  cilia flows --verdict denied --since 1h\n"
         "  cilia flows --to shop/db --port 5432/TCP\n  cilia flows -o json > flows.json\n",
     )
-    parser.add_argument("--namespace", default="", help="of the source or the destination")
-    parser.add_argument("--workload", default="", metavar="NAMESPACE/NAME", help="of the source or the destination")
-    parser.add_argument("--from", dest="source", metavar="NAME", help="source: a workload, address or entity")
-    parser.add_argument("--to", dest="destination", metavar="NAME", help="destination: a workload, address or entity")
-    parser.add_argument("--port", help="80/TCP, 8/ICMP, or 80")
-    parser.add_argument(
-        "--verdict",
-        type=PolicyVerdict,
-        choices=tuple(PolicyVerdict),
-        metavar="{allowed,denied,audited}",
-        help="only flows with this verdict",
-    )
-    add_since(parser)
-    add_output(parser)
+    add_filters(parser)
+    add_output(parser, list[RecordedFlow] | RecordedFlow, "compact", "jsonpb")
 
 
-async def show(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the recorded flows."""
-    query = ListFlows(
-        namespace=arguments.namespace,
-        workload=arguments.workload,
-        verdict=arguments.verdict,
-        since_ns=arguments.since,
-    )
-    wanted = Filter(arguments.source, arguments.destination, arguments.port)
-    flows = [flow for flow in await fetch_flows(session, query) if wanted.admits(flow)]
-    if arguments.output == "json":
-        print_json(await add_addresses(session, flows))
-        return
-    columns = ("source", "destination", "port", "verdict", "side", "policy", "count", "first seen", "last seen")
-    rows = [_cells(flow) for flow in sorted(flows, key=lambda flow: -flow.last_ns)]
-    print_table(columns, rows, empty="no flows")
+async def show(arguments: argparse.Namespace, session: Session) -> int:
+    """Print the recorded flows, the latest last."""
+    is_wanted, output, printer = await _choice(arguments, session), arguments.output, FlowPrinter(arguments, session)
+    namespaces = set(values_of(arguments.terms, "namespace"))
+    query = ListFlows(namespace=namespaces.pop() if len(namespaces) == 1 else "", since_ns=arguments.since)
+    recorded = sorted(filter(is_wanted, await fetch_flows(session, query)), key=lambda flow: flow.last_ns)
+    flows = recorded[-(arguments.last or 0) :][: arguments.count]
+    if not flows:
+        await require_pods(session, arguments.terms)
+
+    async def print_each() -> None:
+        for flow in flows:
+            printer.print(as_event(flow), flow)
+        seen = set(recorded)
+        while arguments.follow:
+            await asyncio.sleep(POLL_SECONDS)
+            recent = replace(query, since_ns=max(query.since_ns, time.time_ns() - LATE_NS))
+            before, seen = seen, set(filter(is_wanted, await fetch_flows(session, recent, quietly=True)))
+            for flow in sorted(seen - before, key=lambda flow: flow.last_ns):
+                printer.print(as_event(flow), flow)
+
+    if arguments.follow or output.form in ("compact", "jsonpb"):
+        return await printer.run(print_each())
+    if output.is_data:
+        output.data(await add_addresses(session, flows))
+        return 0
+    columns = ("source", "destination", "port", "side", "verdict", "count", "first seen", "last seen")
+    output.table(columns, [*map(_cells, flows)], empty="no flows", extra=("count", "last seen", "first seen"))
+    if command := next(filter(None, (printer.explain_command(as_event(flow)) for flow in reversed(flows))), ""):
+        note(f"the latest denial is explained by\n  {command}")
+    return 0
+
+
+async def _choice(arguments: argparse.Namespace, session: Session) -> Callable[[RecordedFlow], bool]:
+    """Return what tells whether a recorded flow is wanted.
+
+    Raises:
+        BadInput: A filter is about what the record doesn't have.
+    """
+    for term in arguments.terms:
+        if term.option in NOT_RECORDED:
+            raise BadInput(term.option, "is not recorded; 'cilia monitor --last' has it")
+        if not term.is_negated and (term.subject == "reply" or (term.subject, term.text) == ("type", "trace")):
+            note("the record has verdicts, and a reply counts as its request; 'cilia monitor --last' has packets")
+    endpoints = await session.endpoints() if any(term.subject in BY_POD for term in arguments.terms) else []
+
+    def read(term: Term, namespaces: Sequence[str]) -> list[FlowFilter]:
+        pods = find_pods(endpoints, read_peers(term, namespaces)) if term.subject in BY_POD else ()
+        workloads = tuple({*map(workload_name, pods)})
+        return read_term(term, namespaces) + ([at_side(term.side, PeerFilter(workloads))] if workloads else [])
+
+    selection = Selection(wanted_flows(arguments, read))
+    return lambda flow: flow.first_ns <= (arguments.until or flow.first_ns) and selection.matches(as_event(flow))
 
 
 def _cells(flow: RecordedFlow) -> tuple[object, ...]:
-    return (
-        name_of(flow.source),
-        name_of(flow.destination),
-        f"{flow.port}/{flow.protocol}",
-        flow.verdict,
-        Direction.of(flow.egress),
-        flow.policy or "-",
-        flow.count,
-        format_time(flow.first_ns),
-        format_time(flow.last_ns),
-    )
-
-
-def _is_named(peer: RecordedPeer, name: str | None) -> bool:
-    return name in (None, peer.workload, peer.address, name_of(peer))
+    event = as_event(flow)
+    judged = (f"{flow.port}/{flow.protocol}", event.direction, describe_cause(event))
+    return *map(name_end, ends_of(event)), *judged, flow.count, format_time(flow.first_ns), format_time(flow.last_ns)

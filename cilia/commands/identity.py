@@ -2,56 +2,66 @@
 
 import argparse
 
-from cilia.commands.arguments import Nouns, add_output, command, noun
-from cilia.commands.output import print_json, print_table
+from msgspec import Struct
+
+from cilia.commands.arguments import Nouns, add_listing, add_scope, add_selector, noun, one_or_all
 from cilia.commands.session import Session, with_session
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import IDENTITIES, IdentityRow
-from cilia.errors import Failure
+from cilia.contracts.labels import NAME_OF_NAMESPACE, NAMESPACE, NAMESPACE_LABELS
+from cilia.contracts.tables import IDENTITIES
+from cilia.errors import Unknown
+
+_IN_NAMESPACE = f"k8s:{NAMESPACE}="
 
 
-class NoSuchIdentity(Failure):
-    """Error of a number that no label set has."""
+class IdentityView(Struct, frozen=True):
+    """Identity in a list."""
 
-    def __init__(self, identity: int) -> None:
-        super().__init__(f"no identity {identity}; 'cilia identity list' shows them")
+    identity: Identity
+    labels: tuple[str, ...]
+    reserved: bool
+
+    @property
+    def namespace(self) -> str:
+        """Namespace of its pods; empty if it stands for others."""
+        return next((each.removeprefix(_IN_NAMESPACE) for each in self.labels if each.startswith(_IN_NAMESPACE)), "")
+
+    @property
+    def short_labels(self) -> str:
+        """Labels without those that only name its namespace."""
+        implied = (_IN_NAMESPACE, f"k8s:{NAMESPACE_LABELS}{NAME_OF_NAMESPACE}=")
+        return ",".join(each.removeprefix("k8s:") for each in self.labels if not each.startswith(implied))
 
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    verbs = noun(nouns, "identity", "security identities: label sets and their numbers")
-    add_output(command(verbs, "list", with_session(show), "all identities", "  cilia identity list -o json\n"))
-    get = command(verbs, "get", with_session(show_one), "one identity", "  cilia identity get 4711\n")
-    get.add_argument("identity", type=int, help="its number")
-    add_output(get)
+    examples = "  cilia identity list -n shop -l app=web\n  cilia identity get 4711\n"
+    for parser in add_listing(noun(nouns, "identity"), with_session(show), IdentityView, "identities", examples):
+        add_scope(parser)
+        add_selector(parser)
+
+
+async def read_identities(session: Session) -> dict[str, IdentityView]:
+    """Return all identities by their numbers as text, the reserved ones first."""
+    labels: dict[Identity, tuple[str, ...]] = {Identity(each.value): (each.label,) for each in Reserved}
+    labels |= {number: row.labels for number, row in (await session.read(IDENTITIES)).items()}
+    return {str(number): IdentityView(number, labels[number], is_reserved(number)) for number in sorted(labels)}
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the table of identities, the reserved ones first."""
-    _print(arguments, await _read(session))
-
-
-async def show_one(arguments: argparse.Namespace, session: Session) -> None:
-    """Print one identity."""
-    rows = await _read(session)
-    if arguments.identity not in rows:
-        raise NoSuchIdentity(arguments.identity)
-    _print(arguments, {arguments.identity: rows[arguments.identity]})
-
-
-async def _read(session: Session) -> dict[Identity, IdentityRow]:
-    reserved = {Identity(each.value): IdentityRow((each.label,)) for each in Reserved}
-    return reserved | await session.read(IDENTITIES)
-
-
-def _print(arguments: argparse.Namespace, rows: dict[Identity, IdentityRow]) -> None:
-    ordered = sorted(rows.items())
-    if arguments.output == "json":
-        print_json(
-            [{"identity": number, "labels": row.labels, "reserved": is_reserved(number)} for number, row in ordered]
-        )
+    """Print the table of identities."""
+    known = await read_identities(session)
+    for name in arguments.names:
+        if name not in known:
+            raise Unknown("identity", name)
+    views = [
+        view
+        for view in map(known.__getitem__, arguments.names or known)
+        if arguments.namespace in (None, view.namespace) and arguments.selector.selects(view.labels)
+    ]
+    if arguments.output.is_data:
+        arguments.output.data(one_or_all(arguments, views))
     else:
-        print_table(
-            ("identity", "labels"), [(number, " ".join(row.labels)) for number, row in ordered], empty="no identities"
-        )
+        rows = [(view.identity, view.namespace or "-", view.short_labels or "-") for view in views]
+        arguments.output.table(("identity", "namespace", "labels"), rows, empty="no identities")

@@ -1,40 +1,81 @@
-"""``cilia ip``: addresses in use and their owners."""
+"""``cilia ip``: addresses and their owners."""
 
 import argparse
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
-from cilia.commands.arguments import Nouns, add_output, command, noun
-from cilia.commands.output import print_json, print_table
+from msgspec import Struct
+from msgspec.structs import astuple
+
+from cilia.commands.arguments import Nouns, add_listing, add_scope, noun, one_or_all
 from cilia.commands.session import Session, with_session
+from cilia.contracts.identities import Reserved
+from cilia.contracts.identity_service import LocatePods, PodsLocated
+from cilia.contracts.tables import POOLS, PREFIXES, Endpoint, Node
+from cilia.errors import BadInput
+
+
+class AddressView(Struct, frozen=True):
+    """Address and its owner: a pod, a node, a pool, or the longest prefix that policies name."""
+
+    address: str
+    owner: str
+    kind: str
+    """``endpoint``, ``node``, ``gateway``, ``unassigned`` or ``world``."""
+    identity: int = 0
+    node: str = ""
 
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    verbs = noun(nouns, "ip", "addresses and their owners")
-    add_output(command(verbs, "list", with_session(show), "all addresses in use", "  cilia ip list\n"))
+    examples = "  cilia ip list -n shop\n  cilia ip get 10.244.0.7\n"
+    for parser in add_listing(noun(nouns, "ip"), with_session(show), AddressView, "addresses in use", examples):
+        add_scope(parser)
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the addresses of nodes and endpoints."""
-    rows: list[dict[str, object]] = [
-        {"address": address, "owner": node.name, "kind": "node", "identity": 0, "node": node.name}
-        for node in await session.nodes()
-        for address in (node.ipv4, node.ipv6)
-        if address
-    ]
-    for endpoint in await session.endpoints():
-        owner = f"{endpoint.namespace}/{endpoint.name}"
-        for address in filter(None, (endpoint.ipv4, endpoint.ipv6)):
-            rows.append(
-                {
-                    "address": address,
-                    "owner": owner,
-                    "kind": "endpoint",
-                    "identity": endpoint.identity,
-                    "node": endpoint.node,
-                }
-            )
-    if arguments.output == "json":
-        print_json(rows)
+    """Print whose some addresses are, or all those of nodes and endpoints."""
+    addresses = [*map(_parse, arguments.names)]
+    nodes = await session.nodes()
+    if addresses:
+        pods = await session.request("identity", "locate", LocatePods(tuple(map(str, addresses))), PodsLocated)
+        owned = {view.address: view for view in _in_use(nodes, pods.endpoints)}
+        views = [owned.get(str(each)) or await _unowned(session, each, nodes) for each in addresses]
     else:
-        columns = ("address", "owner", "kind", "identity", "node")
-        print_table(columns, [[row[column] or "-" for column in columns] for row in rows], empty="no addresses in use")
+        endpoints = [each for each in await session.endpoints() if arguments.namespace in (None, each.namespace)]
+        views = [*_in_use(() if arguments.namespace else nodes, endpoints)]
+    if arguments.output.is_data:
+        arguments.output.data(one_or_all(arguments, views))
+    else:
+        rows = [[cell or "-" for cell in astuple(view)] for view in views]
+        arguments.output.table(AddressView.__struct_fields__, rows, empty="no addresses in use", extra=("identity",))
+
+
+def _parse(text: str) -> IPv4Address | IPv6Address:
+    try:
+        return ip_address(text)
+    except ValueError:
+        raise BadInput(text, "is no IPv4 or IPv6 address") from None
+
+
+def _in_use(nodes: Iterable[Node], endpoints: Iterable[Endpoint]) -> Iterator[AddressView]:
+    for node in nodes:
+        kinds = dict.fromkeys((node.ipv4, node.ipv6, *node.addresses), "node") | dict.fromkeys(node.gateways, "gateway")
+        yield from (AddressView(address, node.name, kind, 0, node.name) for address, kind in kinds.items() if address)
+    for pod in endpoints:
+        for address in filter(None, (pod.ipv4, pod.ipv6)):
+            yield AddressView(address, f"{pod.namespace}/{pod.name}", "endpoint", pod.identity, pod.node)
+
+
+async def _unowned(session: Session, address: IPv4Address | IPv6Address, nodes: Sequence[Node]) -> AddressView:
+    def around(cidrs: Iterable[str]) -> list[str]:
+        return [cidr for cidr in cidrs if address in ip_network(cidr)]
+
+    for name, pool in (await session.read(POOLS)).items():
+        if around(pool.cidrs):
+            holder = next((node.name for node in nodes if around(node.pod_cidrs)), "")
+            return AddressView(str(address), f"pool {name}", "unassigned", 0, holder)
+    prefixes = await session.read(PREFIXES)
+    longest = max(around(prefixes), key=lambda cidr: ip_network(cidr).prefixlen, default="")
+    world = Reserved.WORLD_IPV4 if address.version == 4 else Reserved.WORLD_IPV6
+    return AddressView(str(address), longest, "world", prefixes[longest].identity if longest else int(world))

@@ -4,8 +4,10 @@ import argparse
 from collections.abc import Iterable
 from ipaddress import ip_address, ip_network
 
+from msgspec import Struct
+
 from cilia.commands.arguments import Nouns, add_output, command, noun
-from cilia.commands.output import format_age, note, print_json, print_table
+from cilia.commands.output import format_age, note
 from cilia.commands.session import Session, with_session
 from cilia.consistency import check_blocks, check_endpoints
 from cilia.contracts.ipam import PoolUsage, PoolUsages
@@ -13,12 +15,26 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.tables import POOLS, Endpoint
 
 
+class PoolView(Struct, frozen=True):
+    """Pool in a list, with the number of its addresses that pods have."""
+
+    usage: PoolUsage
+    addresses: int
+
+
+class ContradictionView(Struct, frozen=True):
+    """Address or block about which the tables contradict each other."""
+
+    subject: str
+    text: str
+
+
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    verbs = noun(nouns, "ipam", "the pools of pods' addresses")
-    add_output(
-        command(verbs, "show", with_session(show), "use of each pool, and when it will be full", "  cilia ipam show\n")
-    )
+    verbs = noun(nouns, "ipam")
+    summary = "use of each pool, and when it will be full"
+    listing = command(verbs, "show", with_session(show), summary, "  cilia ipam show\n", aliases=("list", "get"))
+    add_output(listing, list[PoolView], "name")
     check = command(
         verbs,
         "check",
@@ -26,15 +42,15 @@ def add_parser(nouns: Nouns) -> None:
         "look for addresses and blocks that two have; exit code 1 if there are any",
         "  cilia ipam check\n",
     )
-    add_output(check)
+    add_output(check, list[ContradictionView])
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print the pools with their use."""
     usages = (await session.request("ipam", "usage", Empty(), PoolUsages)).pools
     pods = count_addresses(usages, await session.endpoints())
-    if arguments.output == "json":
-        print_json([{"usage": usage, "addresses": pods[usage.name]} for usage in usages])
+    if arguments.output.is_data:
+        arguments.output.data([PoolView(usage, pods[usage.name]) for usage in usages])
         return
     rows = [
         (
@@ -48,7 +64,8 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         )
         for usage in usages
     ]
-    print_table(("pool", "network", "blocks", "pods", "full", "reserved", "excluded"), rows, empty="no pools")
+    columns = ("pool", "network", "blocks", "pods", "full", "reserved", "excluded")
+    arguments.output.table(columns, rows, empty="no pools", extra=columns[-2:])
 
 
 def count_addresses(usages: Iterable[PoolUsage], endpoints: Iterable[Endpoint]) -> dict[str, int]:
@@ -73,10 +90,10 @@ async def check_tables(arguments: argparse.Namespace, session: Session) -> int:
     """Compare the tables of pools, nodes and endpoints with each other."""
     pools, nodes, endpoints = await session.read(POOLS), await session.nodes(), await session.endpoints()
     found = [*check_blocks(pools, nodes), *check_endpoints(pools, nodes, endpoints)]
-    if arguments.output == "json":
-        print_json([each._asdict() for each in found])
+    if arguments.output.is_data:
+        arguments.output.data([ContradictionView(*each) for each in found])
     elif found:
-        print_table(("address", "what is wrong"), found, empty="")
+        arguments.output.table(("address", "what is wrong"), found, empty="")
     else:
         note(
             f"{len(endpoints)} endpoints and {len(nodes)} nodes: no address is two's, and each is of its node's blocks"

@@ -34,6 +34,8 @@ class BadClusterName(Failure):
 class NoSuchCluster(Failure):
     """Error of a name that no local cluster has."""
 
+    exit_code = 2
+
     def __init__(self, name: str, known: tuple[str, ...]) -> None:
         there = f"there are: {', '.join(known)}" if known else "none is running; start one with 'cilia cluster up'"
         super().__init__(f"no cluster {name!r}; {there}")
@@ -56,6 +58,23 @@ class LaboratoryMissing(Failure):
             "local clusters need the package 'laboratory', which is not installed: "
             "run from a checkout, or build the wheel with CILIA_LABORATORY=1"
         )
+
+
+class NeedsRoot(Failure):
+    """Error of a user who may not enter namespaces and load eBPF."""
+
+    def __init__(self, what: str) -> None:
+        super().__init__(f"{what} needs root: run this with sudo")
+
+
+def require_root(what: str = "a local cluster") -> None:
+    """Let only root go on.
+
+    Raises:
+        NeedsRoot: The user is another.
+    """
+    if os.geteuid():
+        raise NeedsRoot(what)
 
 
 class _Guarded(Struct, frozen=True, kw_only=True):
@@ -121,7 +140,9 @@ def find_cluster(name: str | None) -> LocalClusterAddress:
 
     Raises:
         BadClusterName, NoSuchCluster, Ambiguous: There is none, or more than one.
+        NeedsRoot: The user is another.
     """
+    require_root()
     wanted = name or os.environ.get("CILIA_CLUSTER")
     names = cluster_names()
     if not wanted and len(names) > 1:
@@ -136,7 +157,9 @@ def needs_laboratory() -> Iterator[None]:
 
     Raises:
         LaboratoryMissing: It is not installed.
+        NeedsRoot: The user is another.
     """
+    require_root()
     try:
         yield
     except ModuleNotFoundError as error:

@@ -1,61 +1,89 @@
 """``cilia map``: BPF maps of a node and their contents."""
 
 import argparse
+import asyncio
+
+from msgspec import Struct
 
 from cilia.commands.arguments import Nouns, add_node, add_output, command, noun, parse_count
-from cilia.commands.output import note, print_json, print_table
-from cilia.commands.session import Session, with_session
-from cilia.contracts.agent import MapContents, MapList, MapQuery
-from cilia.contracts.ids import NodeName
+from cilia.commands.identity import read_identities
+from cilia.commands.map_entries import Fields, Legend
+from cilia.commands.output import format_bytes, note
+from cilia.commands.session import Session, if_known, with_session
+from cilia.contracts.agent import MapContents, MapList, MapQuery, MapSummary
 from cilia.contracts.messages import Empty
+from cilia.contracts.tables import POLICIES, policy_cookie, policy_name
+
+ESSENTIAL = 5
+"""First fields of an entry, which are shown however narrow the terminal is."""
+
+
+class MapEntry(Struct, frozen=True):
+    """Entry of a map as the kernel has it, and all of its fields as people read them."""
+
+    key: Fields
+    value: Fields
+    decoded: Fields
 
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    verbs = noun(nouns, "map", "BPF maps of a node")
-    listing = command(verbs, "list", with_session(show), "all maps of a node", "  cilia map list --node node1\n")
+    verbs = noun(nouns, "map")
+    summary = "the maps of a node, and how full they are"
+    listing = command(verbs, "list", with_session(show), summary, "  cilia map list --node node1\n")
     add_node(listing, "the node")
-    add_output(listing)
-    get = command(
-        verbs, "get", with_session(show_one), "the contents of a map", "  cilia map get --node node1 cilia_ipcache\n"
-    )
+    add_output(listing, list[MapSummary], "name")
+    summary = "the contents of a map; else the list"
+    get = command(verbs, "get", with_session(show_one), summary, "  cilia map get --node node1 cilia_ipcache\n")
     add_node(get, "the node")
-    get.add_argument("name", help="such as cilia_ipcache")
+    get.add_argument("name", nargs="?", metavar="NAME", help="such as cilia_ipcache, or ipcache")
     get.add_argument("--limit", type=parse_count, default=1000, help="at most so many entries (default %(default)s)")
-    add_output(get)
+    add_output(get, list[MapEntry] | list[MapSummary], "name")
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print a node's maps."""
-    maps = (await session.ask_node(NodeName(arguments.node), "map-list", Empty(), MapList)).maps
-    if arguments.output == "json":
-        print_json(maps)
+    maps = (await session.ask_named_node(arguments.node, "map-list", Empty(), MapList)).maps
+    if arguments.output.is_data:
+        arguments.output.data(maps)
         return
-    rows = [
-        (
-            each.name,
-            each.kind,
-            "?" if each.entries < 0 else each.entries,
-            each.max_entries,
-            f"{each.memory_bytes / 1e6:.1f} MB",
-        )
-        for each in maps
-    ]
-    print_table(("map", "kind", "entries", "max", "memory"), rows, empty="no maps")
+    rows = [(each.name, each.kind, *_use(each), format_bytes(each.memory_bytes)) for each in maps]
+    arguments.output.table(("map", "kind", "entries", "max", "full", "memory"), rows, empty="no maps")
+
+
+def _use(summary: MapSummary) -> tuple[object, ...]:
+    if summary.entries < 0:
+        return "-", "-", "-"
+    can_fill = not summary.kind.endswith("array") or summary.name == "cilia_policy_slots"  # others never run out
+    return summary.entries, summary.max_entries, f"{summary.entries / summary.max_entries:.1%}" if can_fill else "fixed"
 
 
 async def show_one(arguments: argparse.Namespace, session: Session) -> None:
     """Print a map's entries."""
-    query = MapQuery(arguments.name, arguments.limit)
-    contents = await session.ask_node(NodeName(arguments.node), "map-get", query, MapContents)
-    if arguments.output == "json":
-        print_json([{"key": key, "value": value} for key, value in contents.entries])
+    if not arguments.name:
+        await show(arguments, session)
         return
-    if contents.entries:
-        key, value = contents.entries[0]
-        columns = [*key, *value]
-        print_table(columns, [[*key.values(), *value.values()] for key, value in contents.entries], empty="")
+    query = MapQuery(f"cilia_{arguments.name.removeprefix('cilia_')}", arguments.limit)
+    contents = await session.ask_named_node(arguments.node, "map-get", query, MapContents)
+    legend = await _read_legend(session)
+    entries = [MapEntry(key, value, legend.decode(query.name, key, value)) for key, value in contents.entries]
+    if arguments.output.is_data:
+        arguments.output.data(entries)
     else:
-        note(f"{arguments.name} is empty")
+        columns = [*entries[0].decoded] if entries else []
+        rows = [[*entry.decoded.values()] for entry in entries]
+        extra = [column for column in columns[ESSENTIAL:] if column not in ("protocol", "deny", "audit")]
+        arguments.output.table(columns, rows, empty=f"{query.name} is empty", extra=extra)
     if contents.truncated:
-        note(f"only the first {len(contents.entries)}: --limit shows more")
+        note(f"only the first {len(entries)}: --limit shows more")
+
+
+async def _read_legend(session: Session) -> Legend:
+    identities, policies = await asyncio.gather(
+        if_known("what identities stand for", read_identities(session)),
+        if_known("what cookies stand for", session.read(POLICIES)),
+    )
+    names = {
+        int(each.identity): f"{each.namespace} {each.short_labels}".strip() for each in (identities or {}).values()
+    }
+    return Legend(names, {policy_cookie(key): policy_name(key) for key in policies or ()})

@@ -1,93 +1,120 @@
-"""``cilia monitor``: flow events of the nodes' kernels, as they happen, chosen by the nodes."""
+"""``cilia monitor``: flow events of the nodes' kernels, chosen by the nodes: as they happen, and
+the latest that they remember.
+"""
 
 import argparse
 import asyncio
-from datetime import datetime
+from typing import Final
 
-from cilia.commands.arguments import Nouns, add_output, add_seconds, command, parse_count
-from cilia.commands.output import note, print_json_line
-from cilia.commands.session import Session, with_session
-from cilia.contracts.flow_events import Flow, FlowFilter, FlowVerdict, ObserveFlows, PeerFilter
+from msgspec.structs import replace
+
+from cilia.commands.arguments import Nouns, add_output, sole_command
+from cilia.commands.observe.filters import add_filters, wanted_flows
+from cilia.commands.observe.pods import require_pods
+from cilia.commands.observe.printer import FlowPrinter
+from cilia.commands.output import format_time, name_some, note, note_if_slow, warn
+from cilia.commands.session import READ_SECONDS, Session, if_known, note_listening, with_session
+from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows, RecalledFlows, RecallFlows
+from cilia.contracts.ids import NodeName
+from cilia.errors import Refused, Unavailable
+
+MOST_RECALLED: Final = 100_000
+"""Flows that are asked of all nodes together."""
 
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    parser = command(
+    parser = sole_command(
         nouns,
         "monitor",
         with_session(show),
-        "flows as they happen: the verdict on each new one, and every drop",
-        "  cilia monitor --drops\n  cilia monitor --endpoint shop/web --count 10 -o json\n"
-        "  cilia monitor --from shop/web --to shop/db --timeout 30\n",
+        "  cilia monitor --verdict DROPPED\n  cilia monitor --last 20 -n shop --not --reply\n"
+        "  cilia monitor --since 5m --follow --to-pod shop/db --port 5432 -o jsonpb\n\n"
+        "Without --last, --since and --until it follows.\n",
     )
-    parser.add_argument("--node", default="*", help="only this node's")
-    parser.add_argument("--drops", action="store_true", help="only what is dropped")
-    parser.add_argument("--audited", action="store_true", help="only what an audit let through")
-    parser.add_argument("--endpoint", metavar="NAMESPACE/NAME", help="only what it sends or receives")
-    parser.add_argument("--from", dest="source", metavar="NAMESPACE/NAME", help="only what it sends")
-    parser.add_argument("--to", dest="destination", metavar="NAMESPACE/NAME", help="only what it receives")
-    parser.add_argument("--count", type=parse_count, help="end after so many")
-    add_seconds(parser, "--timeout", None, "end after so long; exit code 3 if --count is not reached")
-    add_output(parser)
+    add_filters(parser)
+    add_output(parser, Flow, "compact", "jsonpb", default="compact")
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> int:
-    """Print flows until told to stop."""
-    try:
-        async with asyncio.timeout(arguments.timeout):
-            await _print(arguments, session)
-    except TimeoutError:
-        return 3 if arguments.count else 0
-    return 0
+    """Print flows of the past, and those that come until told to stop."""
+    wanted, printer = wanted_flows(arguments), FlowPrinter(arguments, session)
+    if wanted.nodes:
+        await session.require_nodes(wanted.nodes)
+    looks_back = arguments.last or arguments.since or arguments.until
+    recalled: set[Flow] = set()
+
+    async def print_past() -> None:
+        for flow in await _recall(arguments, session, wanted):
+            recalled.add(flow)
+            printer.print(flow)
+
+    async def begin() -> None:
+        if looks_back:
+            await print_past()
+        await note_listening()
+        stale = await if_known("which nodes are silent", session.stale_nodes())
+        if silent := [node for node in stale or () if not wanted.nodes or node in wanted.nodes]:
+            warn(f"nothing is shown of {name_some(silent)}: no agent is heard there")
+
+    async def follow() -> None:
+        async for batch in session.observe(wanted, begin):
+            _note_losses(batch)
+            for flow in batch.flows:
+                if flow not in recalled:
+                    printer.print(flow)
+
+    if arguments.follow or not looks_back:
+        await require_pods(session, arguments.terms)
+        return await printer.run(follow())
+    code = await printer.run(print_past())
+    if not printer.printed:
+        await require_pods(session, arguments.terms)  # only now: one that is gone may have flows
+        note("no flows")
+    return code
 
 
-async def _print(arguments: argparse.Namespace, session: Session) -> None:
-    shown = 0
-    async for batch in session.observe(wanted_flows(arguments)):
-        if batch.lost:
-            note(f"{batch.node}: {batch.lost} events lost")
-        if batch.limited:
-            note(f"{batch.node}: {batch.limited} events above the limit of their pod or node")
-        if batch.skipped:
-            note(f"{batch.node}: {batch.skipped} flows more than can be shown")
-        for flow in batch.flows:
-            if arguments.output == "json":
-                print_json_line(flow)
-            else:
-                print(describe_flow(flow), flush=True)
-            shown += 1
-            if shown == arguments.count:
-                return
+def _note_losses(batch: FlowBatch) -> None:
+    if batch.lost:
+        note(f"{batch.node}: {batch.lost} events lost")
+    if batch.limited:
+        note(f"{batch.node}: {batch.limited} events above the limit of their pod or node")
+    if batch.skipped:
+        note(f"{batch.node}: {batch.skipped} flows more than can be shown")
 
 
-def wanted_flows(arguments: argparse.Namespace) -> ObserveFlows:
-    """Return what a command line asks for."""
-    verdicts = {FlowVerdict.DROPPED: arguments.drops, FlowVerdict.AUDIT: arguments.audited}
-    chosen = FlowFilter(
-        source=_peer(arguments.source),
-        destination=_peer(arguments.destination),
-        either=_peer(arguments.endpoint),
-        verdicts=tuple(verdict for verdict, wanted in verdicts.items() if wanted),
-    )
-    return ObserveFlows((chosen,), () if arguments.node == "*" else (arguments.node,))
+async def _recall(arguments: argparse.Namespace, session: Session, wanted: ObserveFlows) -> list[Flow]:
+    """Return the flows that the nodes remember, the oldest first; say what is missing.
+
+    Raises:
+        Unavailable: No node answers.
+    """
+    nodes = wanted.nodes or [node.name for node in await session.nodes()]
+    last = min(arguments.last or MOST_RECALLED, MOST_RECALLED // max(len(nodes), 1))
+    request = RecallFlows(wanted, last, arguments.since, arguments.until)
+    with note_if_slow("waiting for the agents"):
+        asked = await asyncio.gather(*(_recall_of(session, node, request) for node in nodes))
+    answers = {node: answer for node, answer in zip(nodes, asked, strict=True) if answer is not None}
+    if silent := name_some(node for node in nodes if node not in answers):
+        if not answers:
+            raise Unavailable(silent, "no agent tells its flows")
+        warn(f"no answer from {silent}: flows there are missing")
+    if last != arguments.last and any(answer.next for answer in answers.values()):
+        warn(f"of each node only the latest {last}; --node gives more")
+    if short := {node: each.since_ns for node, each in answers.items() if 0 < arguments.since < each.since_ns}:
+        warn(f"flows of {name_some(short)} before {format_time(max(short.values()))} are only in 'cilia flows'")
+    flows = sorted((flow for answer in answers.values() for flow in answer.flows), key=lambda flow: flow.time_ns)
+    return flows[-(arguments.last or 0) :]
 
 
-def _peer(name: str | None) -> PeerFilter:
-    return PeerFilter(pods=(name,)) if name else PeerFilter()
-
-
-def describe_flow(flow: Flow) -> str:
-    """Return a flow as one line for people."""
-    clock = datetime.fromtimestamp(flow.time_ns / 1e9).strftime("%H:%M:%S.%f")[:-3]
-    ports = (0, 0) if flow.protocol.startswith("icmp") else (flow.source_port, flow.destination_port)
-    source = _describe_peer(flow.source_endpoint, flow.source, ports[0], flow.source_identity)
-    destination = _describe_peer(flow.destination_endpoint, flow.destination, ports[1], flow.destination_identity)
-    details = ", ".join(filter(None, (flow.direction, flow.reason, flow.policy)))
-    verdict = f"{flow.verdict.upper()} ({details})" if details else flow.verdict.upper()
-    return f"{clock} {flow.node}: {source} -> {destination} {flow.protocol} {verdict}"
-
-
-def _describe_peer(name: str, address: str, port: int, identity: int) -> str:
-    if not name and port and ":" in address:
-        address = f"[{address}]"
-    return f"{name or address}{f':{port}' if port else ''} [{identity}]"
+async def _recall_of(session: Session, node: NodeName, request: RecallFlows) -> RecalledFlows | None:
+    flows: list[Flow] = []
+    while True:
+        try:
+            page = await session.ask_node(node, "flows", request, RecalledFlows, READ_SECONDS)
+        except (Refused, Unavailable):
+            return None
+        flows += (replace(flow, node=node) for flow in page.flows)  # none speaks for another
+        request = replace(request, last=request.last - len(page.flows), before=page.next)
+        if not (page.next and page.flows and request.last > 0):
+            return replace(page, flows=tuple(flows))

@@ -3,8 +3,10 @@
 import argparse
 import time
 
-from cilia.commands.arguments import Nouns, add_output, command, noun
-from cilia.commands.output import format_age, join_addresses, note, print_json, print_table
+from msgspec.structs import asdict
+
+from cilia.commands.arguments import Nouns, add_listing, add_selector, command, noun, one_or_all
+from cilia.commands.output import count, format_age, join_addresses, note
 from cilia.commands.session import Session, with_session
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import DrainNode, UnregisterNode
@@ -12,10 +14,17 @@ from cilia.contracts.messages import Revised
 from cilia.contracts.tables import Node, Staleness
 
 
+class NodeView(Node, frozen=True):
+    """Node in a list."""
+
+    stale_since_ns: int = 0
+
+
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    verbs = noun(nouns, "node", "the nodes of the cluster")
-    add_output(command(verbs, "list", with_session(show), "all nodes", "  cilia node list -o json\n"))
+    verbs = noun(nouns, "node")
+    for parser in add_listing(verbs, with_session(show), NodeView, "nodes", "  cilia node list -l zone=a\n"):
+        add_selector(parser)
     delete = command(
         verbs,
         "delete",
@@ -36,14 +45,22 @@ def add_parser(nouns: Nouns) -> None:
     undrain_node = command(
         verbs, "undrain", with_session(drain), "have a node take new pods again", "  cilia node undrain node3\n"
     )
+    drain_node.set_defaults(draining=True)
+    undrain_node.set_defaults(draining=False)
     undrain_node.add_argument("name", metavar="NODE", help="name of the node")
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of nodes, and which of them are silent."""
     nodes, stale = await session.nodes(), await session.stale_nodes()
-    if arguments.output == "json":
-        print_json([_fields(node, stale.get(node.name)) for node in nodes])
+    if arguments.names:
+        await session.require_nodes(arguments.names)
+        nodes = [node for node in nodes if node.name in arguments.names]
+    nodes = [node for node in nodes if arguments.selector.selects(node.labels)]
+    if arguments.output.is_data:
+        since = {name: staleness.since_ns for name, staleness in stale.items()}
+        views = [NodeView(**asdict(node), stale_since_ns=since.get(node.name, 0)) for node in nodes]
+        arguments.output.data(one_or_all(arguments, views))
         return
     rows = [
         (
@@ -51,21 +68,17 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
             describe(stale.get(node.name), time.time_ns()) + (", drained" if node.draining else ""),
             join_addresses(node.ipv4, node.ipv6),
             ",".join(node.pod_cidrs),
-            ",".join(node.labels),
+            ",".join(node.labels) or "-",
         )
         for node in nodes
     ]
-    print_table(("node", "heartbeat", "address", "pod cidrs", "labels"), rows, empty="no nodes")
+    columns = ("node", "heartbeat", "address", "pod cidrs", "labels")
+    arguments.output.table(columns, rows, empty="no nodes", extra=("labels",))
 
 
 def describe(staleness: Staleness | None, now_ns: int) -> str:
     """Return whether a node is heard, or for how long it has not been."""
     return "heard" if staleness is None else f"stale for {format_age((now_ns - staleness.since_ns) / 1e9)}"
-
-
-def _fields(node: Node, staleness: Staleness | None) -> dict[str, object]:
-    fields: dict[str, object] = {field: getattr(node, field) for field in node.__struct_fields__}
-    return fields | {"stale_since_ns": staleness.since_ns if staleness else 0}
 
 
 async def remove(arguments: argparse.Namespace, session: Session) -> None:
@@ -77,11 +90,15 @@ async def remove(arguments: argparse.Namespace, session: Session) -> None:
 
 async def drain(arguments: argparse.Namespace, session: Session) -> None:
     """Have a node take no new pods, or take them again."""
-    name, draining = NodeName(arguments.name), arguments.verb == "drain"
+    name, draining = NodeName(arguments.name), arguments.draining
     await session.request("ipam", "drain", DrainNode(name, draining), Revised)
     if not draining:
         note(f"node {name} takes new pods")
         return
     left = sum(endpoint.node == name for endpoint in await session.endpoints())
-    rest = f"{left} pods are left on it" if left else "it has none, and may leave: cilia-agent-teardown on its machine"
+    rest = (
+        f"it still has {count(left, 'pod')}"
+        if left
+        else "it has none, and may leave: cilia-agent-teardown on its machine"
+    )
     note(f"node {name} takes no new pods; {rest}")

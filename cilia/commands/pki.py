@@ -8,9 +8,11 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
+from msgspec import Struct
+
 from cilia.commands.arguments import Nouns, add_output, command, noun
 from cilia.commands.local_clusters import credentials_directory
-from cilia.commands.output import note, print_json, print_table
+from cilia.commands.output import note, note_if_slow
 from cilia.commands.pki_servers import BEHIND, brought_into_force, compare_holders, nats_has_newest
 from cilia.contracts.principals import Principal, Role
 from cilia.errors import Unavailable
@@ -26,9 +28,17 @@ _DUE: Final = {
 }
 
 
+class CertificateView(Struct, frozen=True):
+    """Certificate in a list; ``state`` says what is to be done, if anything."""
+
+    name: str
+    expires_ns: int
+    state: str
+
+
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    verbs = noun(nouns, "pki", "certificates of services, nodes and people")
+    verbs = noun(nouns, "pki")
     init = _command(
         verbs,
         "init",
@@ -69,7 +79,7 @@ def add_parser(nouns: Nouns) -> None:
     )
     revoke.add_argument("principals", nargs="+", metavar="PRINCIPAL", help="agent.NODE, admin.NAME, policy, ...")
     state = _command(verbs, "status", "who has a certificate, and until when", "  cilia pki status\n", run_status)
-    add_output(state)
+    add_output(state, list[CertificateView], "name")
     authorize = _command(
         verbs,
         "authorize",
@@ -95,8 +105,8 @@ def _command(
 def _open(arguments: argparse.Namespace) -> PkiDirectory:
     cluster = arguments.cluster or os.environ.get("CILIA_CLUSTER") or "local"
     of_local_cluster = credentials_directory(cluster)
-    default = os.environ.get("CILIA_PKI") or (of_local_cluster if of_local_cluster.exists() else "pki")
-    return PkiDirectory(arguments.directory or Path(default), cluster)
+    named = arguments.directory or os.environ.get("CILIA_PKI")
+    return PkiDirectory(Path(named or (of_local_cluster if of_local_cluster.exists() else "pki")), cluster)
 
 
 def _hosts(arguments: argparse.Namespace) -> list[str]:
@@ -166,12 +176,12 @@ def run_status(arguments: argparse.Namespace) -> int:
     states = {name: _life(name, end - now) for name, end in ends.items()}
     behind = _behind(directory, arguments.nats) if ends else {}
     states |= behind
-    if arguments.output == "json":
-        times = {name: f"{end:%Y-%m-%dT%H:%M:%SZ}" for name, end in ends.items()}
-        print_json([{"name": name, "expires": time, "state": states[name]} for name, time in times.items()])
+    if arguments.output.is_data:
+        views = [CertificateView(name, int(end.timestamp()) * 10**9, states[name]) for name, end in ends.items()]
+        arguments.output.data(views)
     else:
-        rows = [(name, f"{end:%Y-%m-%d}", states[name]) for name, end in ends.items()]
-        print_table(("name", "expires", "state"), rows, empty="no certificates; 'cilia pki init' makes them")
+        rows = [(name, f"{end:%Y-%m-%d}", states[name] or "valid") for name, end in ends.items()]
+        arguments.output.table(("name", "expires", "state"), rows, empty="no certificates; 'cilia pki init' makes them")
     return int(bool(behind) or any(end - now < SOON for end in ends.values()))
 
 
@@ -179,7 +189,8 @@ def _behind(directory: PkiDirectory, nats: str | None) -> dict[str, str]:
     """Return what is to be done for each who goes by a former certificate."""
     found = {str(Role.NATS): BEHIND} if nats_has_newest(directory, nats) is False else {}
     try:
-        holders = asyncio.run(compare_holders(directory, nats))
+        with note_if_slow("asking everybody for his certificate"):
+            holders = asyncio.run(compare_holders(directory, nats))
     except Unavailable as reason:
         note(f"whether everybody has the newest is not known: {reason}")
         return found

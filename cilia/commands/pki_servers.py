@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from cilia.bus import BusConfig, connect_bus
 from cilia.commands.cluster import take_credentials
 from cilia.commands.local_clusters import credentials_directory, find_cluster
-from cilia.commands.output import note
+from cilia.commands.output import note, note_if_slow
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.principals import SERVICES, Principal, Role
@@ -43,11 +43,12 @@ def brought_into_force(directory: PkiDirectory, nats: str | None) -> Iterator[No
     """
     before = _read_at_start(directory)
     yield
-    if _is_of_local_cluster(directory):
-        take_credentials(directory.cluster, restart_etcd=_read_at_start(directory) != before)
-    deadline = time.monotonic() + RELOAD_SECONDS
-    while (newest := nats_has_newest(directory, nats)) is False and time.monotonic() < deadline:
-        time.sleep(PAUSE_SECONDS)
+    with note_if_slow("waiting for the servers to take it"):
+        if _is_of_local_cluster(directory):
+            take_credentials(directory.cluster, restart_etcd=_read_at_start(directory) != before)
+        deadline = time.monotonic() + RELOAD_SECONDS
+        while (newest := nats_has_newest(directory, nats)) is False and time.monotonic() < deadline:
+            time.sleep(PAUSE_SECONDS)
     if not newest:
         note(NOT_REACHED if newest is None else BEHIND)
 

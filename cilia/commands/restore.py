@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from cilia.commands.arguments import Nouns, command
-from cilia.commands.output import note
+from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.output import note, note_if_slow
 from cilia.errors import Failure
 from cilia.kvstore.snapshot import BadSnapshot, check_snapshot
 
@@ -34,11 +34,10 @@ class NoRestore(Failure):
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    parser = command(
+    parser = sole_command(
         nouns,
         "restore",
         restore,
-        "make etcd's data directory anew from a backup, while etcd is stopped",
         "  cilia restore cilia.db --data-dir /var/lib/etcd/default\n"
         "  cilia restore cilia.db --data-dir /var/lib/etcd/a --name a "
         "--peers a=http://a:2380,b=http://b:2380\n",
@@ -73,7 +72,8 @@ def restore(arguments: argparse.Namespace) -> None:
     member = (f"--name={arguments.name}", f"--initial-cluster={peers}", f"--initial-advertise-peer-urls={own}")
     command = (program, "snapshot", "restore", str(arguments.file), f"--data-dir={fresh}", *member)
     try:
-        _run(command)
+        with note_if_slow(f"unpacking {arguments.file}"):
+            _run(command)
         former = _replace(data / MEMBER, fresh / MEMBER) if mounted else _replace(data, fresh)
     except OSError as error:
         raise NoRestore(f"{data}: {error.strerror}") from error

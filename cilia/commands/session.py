@@ -3,8 +3,8 @@
 import argparse
 import asyncio
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -15,15 +15,16 @@ from cilia.bus import Bus, BusConfig, connect_bus
 from cilia.bus.payload import read_reply
 from cilia.commands.identify import identify
 from cilia.commands.local_clusters import find_cluster
-from cilia.commands.output import note_if_slow, note_listening
+from cilia.commands.output import note, note_if_slow, warn
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
+from cilia.contracts.names import is_label
 from cilia.contracts.policies import PoliciesChanged
 from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table
-from cilia.errors import Failure, Unavailable
+from cilia.errors import BadInput, Failure, Refused, Unavailable, Unknown
 from cilia.netns import enter
 from cilia.observation import announce, decode_batch
 from cilia.table.subscriber import ALL, TableSubscriber
@@ -36,6 +37,10 @@ CONNECT_SECONDS = 3.0
 READ_SECONDS = 5.0
 SILENCE_SECONDS = 0.5
 """Time after an answer of a replica in which the next one's comes."""
+GLANCE_SECONDS = 2.0
+"""Time for an answer that a command can do without."""
+LAST_SECONDS = 0.02
+"""Time for further answers of replicas once all have come that were expected."""
 CHANGE_SECONDS = 60.0
 """Time for a change of policies: some thousand take seconds to read, more on a busy machine."""
 FLOWS_PER_SECOND: Final = 20_000
@@ -44,11 +49,37 @@ _PENDING: Final = 64
 """Messages that may wait to be printed; the bus keeps the next ones, and drops them at last."""
 
 
-class NoSuchEndpoint(Failure):
-    """Error of a name that no endpoint of the cluster has."""
+async def note_listening() -> None:
+    """Print that what happens from now on is shown."""
+    note("listening; ^C ends")
 
-    def __init__(self, name: str) -> None:
-        super().__init__(f"no endpoint {name!r}; 'cilia endpoint list' names them")
+
+async def if_known(what: str, asking: Awaitable[R]) -> R | None:
+    """Return an answer that a command can do without; if none comes soon, None and a warning."""
+    try:
+        async with asyncio.timeout(GLANCE_SECONDS):
+            return await asking
+    except (TimeoutError, Unavailable, Refused) as error:
+        warn(f"{what} is not known: {str(error) or f'no answer within {GLANCE_SECONDS:g} s'}")
+        return None
+
+
+def choose_endpoint(endpoints: Sequence[Endpoint], name: str) -> Endpoint:
+    """Return the endpoint of a name: ``namespace/name``, ``name`` (in default) or ``node/id``.
+
+    Raises:
+        Unknown, BadInput: There is none, or more than one.
+    """
+    scope, _, own = name.rpartition("/")
+    wanted = (scope or "default", own)
+    found = [each for each in endpoints if wanted in ((each.namespace, each.name), (each.node, str(each.id)))]
+    if not found:
+        raise Unknown(
+            "endpoint", name.removeprefix("default/"), (f"{each.namespace}/{each.name}" for each in endpoints)
+        )
+    if len(found) > 1:
+        raise BadInput(name, f"several have this name; name one: {', '.join(f'{one.node}/{one.id}' for one in found)}")
+    return found[0]
 
 
 class Session:
@@ -61,19 +92,74 @@ class Session:
 
     async def request(self, service: str, call: str, message: Message, reply: type[R], *, timeout: float = 10.0) -> R:
         """Ask any replica of a service."""
-        return await self.bus.request(self.bus.subjects.request(service, call), message, reply, timeout=timeout)
+        with note_if_slow(f"waiting for the {service} service"):
+            return await self.bus.request(self.bus.subjects.request(service, call), message, reply, timeout=timeout)
 
     async def change(self, call: str, message: Message) -> PoliciesChanged:
         """Ask the policy service to ``apply``, ``sync``, ``delete`` or ``rollback`` policies."""
-        with note_if_slow("waiting for the policy service"):
-            return await self.request("policy", call, message, PoliciesChanged, timeout=CHANGE_SECONDS)
+        return await self.request("policy", call, message, PoliciesChanged, timeout=CHANGE_SECONDS)
 
     async def ask_node(self, node: NodeName, call: str, message: Message, reply: type[R], timeout: float = 15.0) -> R:
         """Ask a node's agent."""
-        return await self.bus.request(self.bus.subjects.node(node, call), message, reply, timeout=timeout)
+        with note_if_slow(f"waiting for {node}"):
+            return await self.bus.request(self.bus.subjects.node(node, call), message, reply, timeout=timeout)
 
-    async def ask_replicas(self, service: str, call: str, message: Message, reply: type[R]) -> list[R]:
-        """Ask every replica of a service for itself; the last answer is followed by silence.
+    async def ask_named_node(self, name: str, call: str, message: Message, reply: type[R]) -> R:
+        """Ask the agent of a node that a person has named.
+
+        Raises:
+            Unknown: There is no such node.
+            Refused, Unavailable: Its agent says no, or nothing.
+        """
+        if not is_label(name):
+            raise Unknown("node", name)
+        try:
+            return await self.ask_node(NodeName(name), call, message, reply)
+        except Unavailable:
+            await self.require_nodes([name])
+            raise
+
+    async def require_nodes(self, names: Iterable[str]) -> None:
+        """Refuse names that no node has, if ipam tells which there are.
+
+        Raises:
+            Unknown: Names the first.
+        """
+        with suppress(Unavailable):
+            known = await self.read(NODES, GLANCE_SECONDS)
+            for name in names:
+                if name not in known:
+                    raise Unknown("node", name, known) from None
+
+    async def ask_nodes(
+        self, nodes: Iterable[NodeName], call: str, message: Message, reply: type[R], timeout: float
+    ) -> dict[NodeName, R | Failure]:
+        """Ask agents side by side; return the answer of each, or why there is none."""
+
+        async def ask(node: NodeName) -> tuple[NodeName, R | Failure]:
+            try:
+                return node, await self.bus.request(self.bus.subjects.node(node, call), message, reply, timeout=timeout)
+            except (Refused, Unavailable) as error:
+                return node, error
+
+        with note_if_slow("waiting for the agents"):
+            return dict(await asyncio.gather(*map(ask, nodes)))
+
+    async def ask_replicas(
+        self,
+        service: str,
+        call: str,
+        message: Message,
+        reply: type[R],
+        *,
+        are_all: Callable[[Sequence[R]], bool] | None = None,
+        timeout: float = READ_SECONDS,
+    ) -> list[R]:
+        """Ask every replica of a service for itself.
+
+        Args:
+            are_all: Tells whether no answer is missing; without it, the last is followed by
+                silence.
 
         Raises:
             Refused: One refuses.
@@ -84,19 +170,24 @@ class Session:
         async def deliver(message: Msg) -> None:
             answers.put_nowait(message.data)
 
+        def patience() -> float:
+            if not found:
+                return timeout
+            return SILENCE_SECONDS if are_all is None else LAST_SECONDS if are_all(found) else timeout / 2
+
         inbox, found = self.bus.new_inbox(), list[R]()
         subscription = await self.bus.subscribe(inbox, deliver)
         try:
             await self.bus.publish(self.bus.subjects.request(service, call), msgspec.json.encode(message), reply=inbox)
             while True:
-                async with asyncio.timeout(SILENCE_SECONDS if found else READ_SECONDS):
+                async with asyncio.timeout(patience()):
                     answer = await answers.get()
                 if not answer:
                     raise Unavailable(service, f"nobody serves {call!r}")
                 found.append(read_reply(answer, reply, service=service, call=call))
         except TimeoutError:
             if not found:
-                raise Unavailable(service, f"no answer to {call!r} within {READ_SECONDS:g} s") from None
+                raise Unavailable(service, f"no answer to {call!r} within {timeout:g} s") from None
         finally:
             await self.bus.unsubscribe(subscription)
         return found
@@ -107,7 +198,7 @@ class Session:
         kind: type[R],
         *,
         decode: Callable[[bytes], R] | None = None,
-        listening: Callable[[], None] = note_listening,
+        listening: Callable[[], Awaitable[None]] = note_listening,
     ) -> AsyncIterator[R]:
         """Yield the messages on a subject as they are published, until the caller has enough.
 
@@ -126,12 +217,22 @@ class Session:
 
         await self.bus.subscribe(subject, deliver)
         await self.bus.flush()
-        listening()
+        await listening()
+        self.bus.on_reconnect(lambda: note("the bus is back; what happened meanwhile was not shown"))
+        was_connected = True
         while True:
-            yield await arrived.get()
+            try:
+                async with asyncio.timeout(SILENCE_SECONDS):
+                    message = await arrived.get()
+            except TimeoutError:
+                if was_connected and not self.bus.connected:
+                    warn("the bus doesn't answer: nothing is shown until it is back")
+                was_connected = self.bus.connected
+            else:
+                yield message
 
     async def observe(
-        self, wanted: ObserveFlows, listening: Callable[[], None] = note_listening
+        self, wanted: ObserveFlows, listening: Callable[[], Awaitable[None]] = note_listening
     ) -> AsyncIterator[FlowBatch]:
         """Yield batches of the flows that are wanted, at their nodes and as they happen, until the
         caller has enough.
@@ -156,7 +257,7 @@ class Session:
             announcing.cancel()
             await asyncio.gather(announcing, return_exceptions=True)
 
-    async def read(self, table: Table[K, V]) -> dict[K, V]:
+    async def read(self, table: Table[K, V], timeout: float = READ_SECONDS) -> dict[K, V]:
         """Return a table as it is now.
 
         Raises:
@@ -165,11 +266,11 @@ class Session:
         subscriber = TableSubscriber(self.bus, table, ALL, clock=asyncio.get_running_loop().time)
         running = asyncio.create_task(subscriber.run(), name=f"read {table.name}")
         try:
-            async with asyncio.timeout(READ_SECONDS):
+            async with asyncio.timeout(timeout):
                 with note_if_slow(f"waiting for the table of {table.name}"):
                     await subscriber.wait_complete()
         except TimeoutError:
-            raise Unavailable(table.owner, f"no snapshot of {table.name} within {READ_SECONDS:g} s") from None
+            raise Unavailable(table.owner, f"no snapshot of {table.name} within {timeout:g} s") from None
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
@@ -189,18 +290,9 @@ class Session:
         return sorted(rows, key=lambda endpoint: (endpoint.namespace, endpoint.name, endpoint.node))
 
     async def find_endpoint(self, name: str) -> tuple[NodeName, EndpointReference]:
-        """Find an endpoint by ``namespace/name``, ``name`` (in default) or ``node/id``.
-
-        Raises:
-            NoSuchEndpoint: There is none.
-        """
-        prefix, _, last = name.rpartition("/")
-        for endpoint in await self.endpoints():
-            if (endpoint.namespace, endpoint.name) == (prefix or "default", last) or (
-                endpoint.node == prefix and str(endpoint.id) == last
-            ):
-                return endpoint.node, EndpointReference(id=endpoint.id)
-        raise NoSuchEndpoint(name)
+        """Find an endpoint as :func:`choose_endpoint` does."""
+        endpoint = choose_endpoint(await self.endpoints(), name)
+        return endpoint.node, EndpointReference(id=endpoint.id)
 
 
 @asynccontextmanager
@@ -210,7 +302,10 @@ async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
     """
     credentials = arguments.tls or os.environ.get("CILIA_TLS")
     if arguments.nats:
-        cluster, urls = arguments.cluster or "local", tuple(arguments.nats.split(","))
+        cluster, urls = (
+            arguments.cluster or os.environ.get("CILIA_CLUSTER") or "local",
+            tuple(arguments.nats.split(",")),
+        )
     else:
         local = find_cluster(arguments.cluster)
         enter(local.hub_path)

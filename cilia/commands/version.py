@@ -3,19 +3,18 @@
 import argparse
 from importlib import metadata
 
-from cilia.commands.arguments import Nouns, add_output, command
-from cilia.commands.output import print_json
+from cilia.commands.arguments import Nouns, add_output, sole_command
 
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    add_output(command(nouns, "version", show, "version of the installed package", "  cilia version -o json\n"))
+    add_output(sole_command(nouns, "version", show, "  cilia version -o json\n"), dict[str, str])
 
 
 def show(arguments: argparse.Namespace) -> None:
     """Print the version."""
     version = metadata.version("cilia")
-    if arguments.output == "json":
-        print_json({"cilia": version})
+    if arguments.output.is_data:
+        arguments.output.data({"cilia": version})
     else:
         print(f"cilia {version}")

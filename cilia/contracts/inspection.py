@@ -55,6 +55,8 @@ class IdlePolicies(Message, frozen=True):
 
     hints: dict[str, str]
     """Key -> label, such as ``app=web``, with which it would select some; empty: none is near."""
+    conditions: tuple[Condition, ...] = ()
+    """Conditions that some of all have, whichever nodes are late."""
 
 
 class SelectorUse(Message, frozen=True):

@@ -10,17 +10,15 @@ import signal
 import sys
 import time
 from collections.abc import Sequence
-from typing import Final
 
 from cilia.errors import Failure
 from laboratory.cluster import LocalCluster
 from laboratory.demo.changes import apply_policies, change_live, kill_agent
+from laboratory.demo.commands import show_command
 from laboratory.demo.requests import try_requests
 from laboratory.demo.screen import Figures, Style, align, print_figures, print_title, say, styled
-from laboratory.demo.shop import ALLOWED, EXAMPLES, HTTP, PODS, REQUESTS
+from laboratory.demo.shop import ALLOWED, HTTP, NAME, PODS, REQUESTS
 from laboratory.pod import Pod
-
-NAME: Final = "demo"
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -61,17 +59,21 @@ def _start(figures: Figures) -> LocalCluster:
     cluster = LocalCluster.up(NAME, nodes=3, secure=True, bars_hub=True)
     took = f"{time.monotonic() - started:.1f} s"
     figures["cluster of three nodes, healthy"] = took
-    say(f"etcd, NATS, four services, three agents: healthy in {took}\n")
+    services = sum(name.startswith("service/") for name in cluster.state.processes)
+    say(f"etcd, NATS, {services} services, {len(cluster.state.nodes)} agents: healthy in {took}\n")
     return cluster
 
 
 async def _show(cluster: LocalCluster, figures: Figures) -> list[str]:
     pods = await _connect(cluster, figures)
-    surprises = await try_requests(cluster, pods, "Without a policy everybody reaches everybody", allowed=set(REQUESTS))
+    surprises = await try_requests(pods, "Without a policy everybody reaches everybody", allowed=set(REQUESTS))
     print_title("Policies: the shop denies by default, and says who may talk")
-    figures["four policies, in force on three nodes"] = apply_policies(cluster, EXAMPLES / "shop")
-    surprises += await try_requests(cluster, pods, "The same requests now", allowed=ALLOWED)
-    surprises += await change_live(cluster, pods, figures)
+    revision, figures["four policies, in force on three nodes"] = apply_policies("examples/shop")
+    surprises += await try_requests(pods, "The same requests now", allowed=ALLOWED)
+    print_title("Why is one dropped, and why does another pass?")
+    show_command("cilia monitor --drops --from edge/monitoring --last 1")
+    show_command("cilia policy explain --from shop/cart --to shop/db --port 80/TCP")
+    surprises += await change_live(pods, figures, revision)
     return surprises + await kill_agent(cluster, pods, figures)
 
 
@@ -81,7 +83,7 @@ async def _connect(cluster: LocalCluster, figures: Figures) -> dict[str, Pod]:
     pods = [cluster.pod(*each) for each in PODS]
     connected = time.monotonic() - started
     cluster.serve_http(*pods, port=HTTP)
-    columns = [styled(Style.BOLD, column) for column in ("pod", "node", "ipv4", "ipv6", "identity")]
+    columns = [styled(Style.BOLD, column) for column in ("pod", "node", "IPv4", "IPv6", "identity")]
     rows = [(pod.name, pod.node, pod.ipv4, pod.ipv6, str(pod.endpoint.identity)) for pod in pods]
     say(align([columns, *rows]))
     each = f"{connected * 1e3 / len(pods):.0f} ms"
@@ -97,7 +99,7 @@ def _explain_what_is_kept() -> None:
         "cilia endpoint list",
         "cilia policy list",
         "cilia policy get --endpoint shop/db",
-        "cilia monitor --drops",
+        "cilia monitor --drops --last 5",
         f"cilia cluster down --name {NAME}",
     ):
         say(f"  .venv/bin/{line}")

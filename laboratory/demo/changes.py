@@ -1,75 +1,38 @@
-"""Changes of the demo under traffic: a policy while requests wait for it, and a killed agent."""
+"""Changes of the demo under traffic: a policy tried, applied and rolled back; a killed agent."""
 
 import asyncio
 import re
-import subprocess
-import sys
 import time
-from pathlib import Path
 
-from cilia.errors import Failure
-from laboratory.attempts import get
 from laboratory.cluster import LocalCluster
+from laboratory.demo.commands import run_command, show_command
 from laboratory.demo.requests import try_requests
 from laboratory.demo.screen import Figures, Style, print_title, say, styled
-from laboratory.demo.shop import ALLOWED, EXAMPLES, HTTP, SCRAPE
+from laboratory.demo.shop import ALLOWED, HTTP, SCRAPE
 from laboratory.echo_servers import serve_udp
 from laboratory.pod import Pod
 from laboratory.streams import Tally, steady_udp
-from laboratory.wait import PATIENCE_SECONDS
+from laboratory.wait import block_until
 
 
-async def change_live(cluster: LocalCluster, pods: dict[str, Pod], figures: Figures) -> list[str]:
-    """Allow monitoring while it tries, and wait for its first request that passes."""
-    print_title("A live change: monitoring may scrape the shop")
-    client, server = (pods[name] for name in SCRAPE)
-    passed: asyncio.Future[float] = asyncio.get_running_loop().create_future()
-
-    async def attempt() -> None:
-        while await get(client, server.ipv4, HTTP, seconds=0.02) is None:
-            pass
-        passed.set_result(time.time())
-
-    attempting = asyncio.create_task(attempt())
-    await asyncio.sleep(0.2)
-    figures["a live change, in force on three nodes"] = await asyncio.to_thread(
-        apply_policies, cluster, EXAMPLES / "live"
-    )
-    await asyncio.wait_for(passed, PATIENCE_SECONDS)
-    await attempting
-    say("and its requests pass.\n")
-    return await try_requests(cluster, pods, "The same requests, once more", allowed=ALLOWED | {SCRAPE})
+def apply_policies(directory: str) -> tuple[int, str]:
+    """Apply policies; return their revision, and the time until the last node had them in force."""
+    shown = " ".join(show_command(f"cilia policy apply -f {directory} --wait").split())
+    revision, slowest = re.findall(r"revision (\d+) is in force .* slowest ([0-9.]+ ms)", shown)[0]
+    return int(revision), slowest
 
 
-def apply_policies(cluster: LocalCluster, path: Path) -> str:
-    """Apply policies by the command line; return the time until the last node had them in force."""
-    say(styled(Style.BOLD, f"$ cilia policy apply -f {path.relative_to(EXAMPLES.parent)} --wait"))
-    command = [
-        sys.executable,
-        "-m",
-        "cilia.commands.cli",
-        "--cluster",
-        cluster.layout.name,
-        "policy",
-        "apply",
-        "-f",
-        str(path),
-        "--wait",
-    ]
-    run = subprocess.run(command, capture_output=True, text=True, check=False)
-    say((run.stdout + run.stderr).strip())
-    if run.returncode:
-        raise DemoFailed("policy apply", run.stderr)
-    say()
-    slowest = re.search(r"slowest ([0-9.]+ ms)", run.stderr)
-    return slowest[1] if slowest else "-"
-
-
-class DemoFailed(Failure):
-    """A step of the demo failed."""
-
-    def __init__(self, step: str, reason: str) -> None:
-        super().__init__(f"{step}: {reason.strip()}")
+async def change_live(pods: dict[str, Pod], figures: Figures, before: int) -> list[str]:
+    """Let monitoring in, having seen what that does to the recorded flows; then go back."""
+    print_title("Monitoring shall scrape the shop: what would that change?")
+    block_until(lambda: run_command(f"cilia flows --drops --from {SCRAPE[0]} 2>/dev/null"))
+    show_command("cilia policy diff -f examples/live")
+    _, figures["a live change, in force on three nodes"] = apply_policies("examples/live")
+    surprises = await try_requests(pods, "The same requests, once more", allowed=ALLOWED | {SCRAPE})
+    print_title("And back")
+    show_command(f"cilia policy rollback {before} --wait -m 'not yet'")
+    show_command("cilia policy history")
+    return surprises + await try_requests(pods, "Monitoring is out again", allowed=ALLOWED, requests=[SCRAPE])
 
 
 async def kill_agent(cluster: LocalCluster, pods: dict[str, Pod], figures: Figures) -> list[str]:

@@ -1,77 +1,46 @@
-"""Requests of the demo, and the drops that monitors report meanwhile."""
+"""Requests of the demo, and the drops that the nodes tell of them."""
 
 import asyncio
-import subprocess
-import sys
-from collections.abc import AsyncIterator, Set
-from contextlib import asynccontextmanager
+import json
+from collections.abc import Sequence, Set
+from datetime import UTC, datetime
 
-import msgspec
-
-from cilia.contracts.flow_events import Flow
 from laboratory.attempts import get
-from laboratory.cluster import LocalCluster
+from laboratory.demo.commands import run_command
 from laboratory.demo.screen import Style, align, print_title, say, styled
 from laboratory.demo.shop import HTTP, REQUESTS
 from laboratory.pod import Pod
 
+Request = tuple[str, str]
+"""Names of a client and a server."""
+
 
 async def try_requests(
-    cluster: LocalCluster, pods: dict[str, Pod], title: str, *, allowed: Set[tuple[str, str]]
+    pods: dict[str, Pod], title: str, *, allowed: Set[Request], requests: Sequence[Request] = REQUESTS
 ) -> list[str]:
-    """Try the shop's requests by IPv4 and IPv6; return what came out otherwise than ``allowed``."""
+    """Try requests by IPv4 and IPv6; return what came out otherwise than ``allowed``."""
     print_title(title)
-    tries = [(client, server, address) for client, server in REQUESTS for address in pods[server].addresses]
-    async with _watch_drops(cluster) as drops:
-        answers = await asyncio.gather(*(get(pods[client], address, HTTP) for client, _, address in tries))
-    surprises = []
-    passed: dict[tuple[str, str], list[bool]] = {}
-    for (client, server, address), answer in zip(tries, answers, strict=True):
-        passed.setdefault((client, server), []).append(answer == server)
-        if (answer == server) != ((client, server) in allowed):
-            surprises.append(f"{client} -> {server} ({address}): {'passed' if answer else 'did not pass'}")
-    _print_outcomes(passed, drops)
+    began = datetime.now(UTC)
+    outcomes = await asyncio.gather(*(_passes(pods[client], pods[server]) for client, server in requests))
+    drops, surprises = _drops_since(began), []
+    rows = [[styled(Style.BOLD, column) for column in ("client", "server", "IPv4", "IPv6", "dropped at")]]
+    for request, passed in zip(requests, outcomes, strict=True):
+        cells = [styled(Style.GREEN, "200 OK") if came else styled(Style.RED, "dropped") for came in passed]
+        rows.append([*request, *cells, styled(Style.DIM, "-" if all(passed) else drops.get(request, "no event"))])
+        if set(passed) != {request in allowed}:
+            surprises.append(f"{' -> '.join(request)}: {', '.join(cells)}")
+    say(align(rows) + "\n")
     return surprises
 
 
-def _print_outcomes(passed: dict[tuple[str, str], list[bool]], drops: dict[tuple[str, str], Flow]) -> None:
-    rows = []
-    for (client, server), outcomes in passed.items():
-        outcome = " ".join(styled(Style.GREEN, "200 OK") if came else styled(Style.RED, "dropped") for came in outcomes)
-        reason = "" if all(outcomes) else _reason(drops.get((client, server)))
-        rows.append((client, f"-> {server}", outcome, reason))
-    say(align(rows) + "\n")
+async def _passes(client: Pod, server: Pod) -> list[bool]:
+    answers = await asyncio.gather(*(get(client, address, HTTP) for address in server.addresses))
+    return [answer == server.name for answer in answers]
 
 
-def _reason(drop: Flow | None) -> str:
-    if drop is None:
-        return styled(Style.DIM, "no event")
-    return styled(Style.DIM, f"{drop.reason}, {drop.direction} on {drop.node}")
-
-
-@asynccontextmanager
-async def _watch_drops(cluster: LocalCluster) -> AsyncIterator[dict[tuple[str, str], Flow]]:
-    """Collect the drops that ``cilia monitor`` shows during the block, by both names."""
-    drops: dict[tuple[str, str], Flow] = {}
-    words = ("--cluster", cluster.layout.name, "monitor", "--drops", "-o", "json")
-    monitor = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "cilia.commands.cli", *words, stdout=subprocess.PIPE, stderr=subprocess.PIPE
-    )
-    assert monitor.stdout is not None
-    assert monitor.stderr is not None
-    await monitor.stderr.readline()  # it listens
-
-    async def collect(lines: asyncio.StreamReader) -> None:
-        async for line in lines:
-            flow = msgspec.json.decode(line, type=Flow)
-            drops[flow.source_endpoint, flow.destination_endpoint] = flow
-
-    collecting = asyncio.create_task(collect(monitor.stdout))
-    try:
-        yield drops
-        await asyncio.sleep(0.5)  # events come in batches
-    finally:
-        monitor.terminate()
-        await monitor.wait()
-        collecting.cancel()
-        await asyncio.gather(collecting, return_exceptions=True)
+def _drops_since(began: datetime) -> dict[Request, str]:
+    lines = run_command(f"cilia monitor --drops --port {HTTP} --since {began.isoformat()} -o json 2>/dev/null")
+    return {
+        (flow["source_endpoint"], flow["destination_endpoint"]): f"{flow['direction']}, on {flow['node']}"
+        for flow in map(json.loads, lines.splitlines())
+    }

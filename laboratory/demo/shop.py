@@ -3,6 +3,7 @@
 from pathlib import Path
 from typing import Final
 
+NAME: Final = "demo"
 EXAMPLES: Final = Path(__file__).parents[2] / "examples"
 HTTP: Final = 80
 BACKEND: Final = {"tier": "backend"}

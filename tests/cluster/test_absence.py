@@ -153,7 +153,7 @@ async def test_an_agent_that_hangs_is_said_to_be_stale_and_late_and_its_pods_are
         await wait_until(lambda: asyncio.to_thread(is_stale, policies), seconds=60)
         await asyncio.sleep(FAULT_SECONDS)
         await new_connections_succeed(cluster)
-        assert "node1 is stale" in (await asyncio.to_thread(policies.cilia, "status")).stderr
+        assert "node1 is stale" in (await asyncio.to_thread(policies.cilia, "status")).stdout
         cluster.thaw("agent/node1")
         await wait_while(lambda: asyncio.to_thread(is_stale, policies), seconds=60)
 

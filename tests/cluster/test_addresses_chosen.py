@@ -151,6 +151,10 @@ def test_the_status_names_every_certificate_that_ends_soon(cluster: LocalCluster
     everybody = {"ipam", "identity", "policy", "recorder", "operator", "agent.node1", "agent.node2", "nats", "etcd"}
 
     def named() -> set[str]:
-        return set(re.findall(r"^certificate (\S+): its certificate ends on", ask(cluster, "status")[1], re.MULTILINE))
+        return set(
+            re.findall(
+                r"^certificate +WARNING +(\S+): its certificate ends on", ask(cluster, "status")[1], re.MULTILINE
+            )
+        )
 
     block_until(lambda: named() == everybody)

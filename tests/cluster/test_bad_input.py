@@ -29,7 +29,7 @@ PORT = RULE + "toPorts: [{ports: [{port: %s}]}]"
 NP = "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: p, namespace: shop}\nspec:\n"
 
 POLICIES = {
-    "no YAML": ("{a: [", "document 1"),
+    "no YAML": ("{a: [", "is no YAML"),
     "nothing at all": ("", "policy"),
     "a list instead of an object": ("- a\n- b\n", "mapping"),
     "a key twice": (CNP + "  endpointSelector: {}\n  endpointSelector: {}\n", "endpointSelector"),
@@ -80,23 +80,22 @@ POLICIES = {
         NP + "  podSelector: {}\n  ingress: [{from: [{ipBlock: {}}]}]\n",
         "cidr",
     ),
-    "the second document of two": (RULE + "fromEntities: [all]\n---\nkind: CiliumNetworkPolicy\n", "document 2"),
+    "the second document of two": (RULE + "fromEntities: [all]\n---\nkind: CiliumNetworkPolicy\n", "<stdin>:9:1"),
 }
 
 COMMANDS = {
     "an unknown command": (("dance",), 2, "dance"),
     "an unknown flag": (("status", "--fast"), 2, "--fast"),
     "an output format that isn't there": (("node", "list", "-o", "xml"), 2, "xml"),
-    "an unknown endpoint": (("endpoint", "get", "shop/nobody"), 1, "shop/nobody"),
-    "an unknown endpoint to delete": (("endpoint", "delete", "shop/nobody"), 1, "shop/nobody"),
-    "an unknown endpoint to relabel": (("endpoint", "relabel", "shop/nobody", "-l", "a=b"), 1, "shop/nobody"),
-    "an unknown node": (("map", "list", "--node", "node9"), 3, "node9"),
-    "an unknown map": (("map", "get", "--node", "node1", "cilia_atlas"), 1, "cilia_atlas"),
-    "an unknown identity": (("identity", "get", "77777"), 1, "77777"),
+    "an unknown endpoint": (("endpoint", "get", "shop/nobody"), 2, "shop/nobody"),
+    "an unknown endpoint to delete": (("endpoint", "delete", "shop/nobody"), 2, "shop/nobody"),
+    "an unknown endpoint to relabel": (("endpoint", "relabel", "shop/nobody", "-l", "a=b"), 2, "shop/nobody"),
+    "an unknown node": (("map", "list", "--node", "node9"), 2, "node9"),
+    "an unknown map": (("map", "get", "--node", "node1", "cilia_atlas"), 2, "cilia_atlas"),
+    "an unknown identity": (("identity", "get", "77777"), 2, "77777"),
     "an identity that is no number": (("identity", "get", "many"), 2, "many"),
-    "an unknown policy": (("policy", "get", "shop/none"), 1, "shop/none"),
-    "an unknown policy to delete": (("policy", "delete", "shop/none"), 1, "shop/none"),
-    "neither policy nor endpoint": (("policy", "get"), 2, "--endpoint"),
+    "an unknown policy": (("policy", "get", "shop/none"), 2, "shop/none"),
+    "an unknown policy to delete": (("policy", "delete", "shop/none"), 2, "shop/none"),
     "a file that isn't there": (("policy", "apply", "-f", "/nonexistent.yaml"), 2, "/nonexistent.yaml"),
     "a directory without policies": (("policy", "apply", "-f", "/proc/self/fd"), 2, "/proc/self/fd"),
     "no file": (("policy", "apply"), 2, "--file"),
@@ -107,23 +106,23 @@ COMMANDS = {
     ),
     "no such network namespace": (
         ("endpoint", "create", "--node", "node1", "shop/x", "--netns", "/run/netns/none"),
-        1,
+        2,
         "/run/netns/none",
     ),
     "a file as network namespace": (
         ("endpoint", "create", "--node", "node1", "shop/x", "--netns", "/etc/hostname"),
-        1,
+        2,
         "/etc/hostname",
     ),
     "a label with a semicolon": (
         ("endpoint", "create", "--node", "node1", "shop/x", "--netns", "/etc/hostname", "-l", "a=b;c"),
-        1,
+        2,
         "b;c",
     ),
-    "a cluster that doesn't run": (("--cluster", "atlantis", "status"), 1, "atlantis"),
+    "a cluster that doesn't run": (("--cluster", "atlantis", "status"), 2, "atlantis"),
     "an impossible name of a cluster": (("cluster", "up", "--name", "A b"), 2, "A b"),
     "a cluster without nodes": (("cluster", "up", "--name", "none", "--nodes", "0"), 2, "nodes = 0"),
-    "a cluster that isn't there to end": (("cluster", "down", "--name", "atlantis"), 1, "atlantis"),
+    "a cluster that isn't there to end": (("cluster", "down", "--name", "atlantis"), 2, "atlantis"),
     "a bus that doesn't answer": (("--nats", "nats://127.0.0.1:9", "node", "list"), 3, "127.0.0.1:9"),
 }
 
@@ -172,7 +171,7 @@ def unchanged(shared: LocalCluster) -> Iterator[None]:
 def test_a_bad_policy_is_refused_whole(shared: LocalCluster, unchanged: None, name: str) -> None:
     text, expected = POLICIES[name]
     run = Policies(shared).cilia("policy", "apply", "-f", "-", text=text)
-    assert run.returncode == 1, run
+    assert run.returncode == 2, run
     assert expected in run.stderr
     assert "Traceback" not in run.stderr
 

@@ -1,10 +1,10 @@
-"""Examples of the documentation for outsiders work as they stand there."""
+"""Examples of the documentation work as they are pasted, to the letter.
 
-import os
+They use names that a developer may have in use, so they get mounts and processes of their own.
+"""
+
 import re
-import signal
-import subprocess
-import sys
+import shlex
 from importlib import import_module
 from pathlib import Path
 from pkgutil import iter_modules
@@ -12,55 +12,55 @@ from pkgutil import iter_modules
 import pytest
 
 from cilia import contracts
-from laboratory.cluster import LocalCluster
-from laboratory.layout import netns_path
+from laboratory.terminal import ROOT, shell_environment, type_in
 
 pytestmark = pytest.mark.cluster
 
-PAGE = (Path(__file__).parent.parent.parent / "docs" / "integration.md").read_text()
-EXAMPLES = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+README = (ROOT / "README.md").read_text()
+PAGE = (ROOT / "docs" / "integration.md").read_text()
+APART = "timeout --signal=KILL 280 unshare --mount --pid --fork --mount-proc --kill-child bash -eo pipefail -c"
+FRESH = "mount -t tmpfs run /run; mount -t bpf bpf /sys/fs/bpf"
 
 
-def run_example(cluster: LocalCluster, source: str) -> "subprocess.Popen[str]":
-    source = source.replace("nats://127.0.0.1:4222", cluster.layout.nats)
-    source = source.replace("v1.local.", f"v1.{cluster.layout.name}.").replace('"local"', f'"{cluster.layout.name}"')
-    command = ["nsenter", f"--net={netns_path(cluster.layout.hub)}", sys.executable, "-u", "-c", source]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+def blocks(page: str, language: str = "") -> list[str]:
+    return [text for found, text in re.findall(r"```(\w*)\n(.*?)```", page, re.DOTALL) if found == language]
 
 
-def first_line(process: "subprocess.Popen[str]") -> str:
-    assert process.stdout is not None
-    try:
-        return process.stdout.readline()
-    finally:
-        process.kill()
-        process.wait()
-        process.stdout.close()
+def paste(*lines: str) -> str:
+    """Return what a terminal of 80 columns shows of lines that all succeed."""
+    script = shlex.quote("\n".join((FRESH, *lines)))
+    code, shown = type_in(f"{APART} {script}", 80, shell_environment(NO_COLOR="1", PYTHONUNBUFFERED="1"))
+    assert code == 0, shown
+    return shown
 
 
-def test_a_dozen_lines_show_flows(cluster: LocalCluster) -> None:
-    one = cluster.pod("node1", "shop", "one", {})
-    two = cluster.pod("node2", "shop", "two", {})
-    pings = f"while :; do ping -c 1 -W 2 {two.ipv4}; sleep 0.1; done"  # the example doesn't say when it listens
-    command = ["nsenter", f"--net={netns_path(one.network)}", "sh", "-c", pings]
-    pinging = subprocess.Popen(command, stdout=subprocess.DEVNULL, start_new_session=True)
-    try:
-        assert first_line(run_example(cluster, EXAMPLES[0])).startswith(f"forwarded {one.ipv4} -> {two.ipv4}")
-    finally:
-        os.killpg(pinging.pid, signal.SIGKILL)
-        pinging.wait()
+def test_the_readmes_cluster_does_what_is_shown_and_serves_the_examples_of_integration(tmp_path: Path) -> None:
+    typed, promised = blocks(README.partition("## A cluster to play with")[2])[:2]
+    *play, clean_up = typed.splitlines()
+    issue, run = blocks(PAGE, "sh")[0].splitlines()
+    for name, source in zip(("flows", "policies", "table"), blocks(PAGE, "python"), strict=True):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "example").write_text(source)
+    ping = "! ip netns exec catalog ping -c 1 -W 0.2 $frontend"
+    shown = paste(
+        *play,
+        issue,
+        f"cd {tmp_path}/policies; {run}",
+        f"cd ../flows; {run} >out & until grep 'dropped .* policy-denied' out; do kill -0 $!; {ping}; done; kill $!",
+        f'cd ../table; {run} >out & until grep "shop frontend $frontend" out; do kill -0 $!; sleep 0.2; done; kill $!',
+        clean_up,
+    )
+    assert "dropped; but why?" in shown
+    assert promised.partition(" ")[2] in shown
+    assert "created CiliumNetworkPolicy/shop/from-the-bus True\nspec.endpointSelectr" in shown
 
 
-def test_policies_are_applied_refused_and_deleted_over_the_bus(cluster: LocalCluster) -> None:
-    cluster.pod("node1", "shop", "web", {"app": "web"})
-    applied, refused = run_example(cluster, EXAMPLES[1]).communicate(timeout=120)[0].splitlines()
-    assert applied == "created CiliumNetworkPolicy/shop/from-the-bus True"
-    assert refused.startswith("spec.endpointSelectr")
-
-
-def test_a_table_is_followed(cluster: LocalCluster) -> None:
-    pod = cluster.pod("node1", "shop", "followed", {})
-    assert first_line(run_example(cluster, EXAMPLES[2])) == f"shop followed {pod.ipv4}\n"
+def test_the_demo_tells_its_story_in_80_columns() -> None:
+    shown = paste("python -m laboratory.demo")
+    assert [line for line in shown.splitlines() if len(line) > 80] == []
+    assert re.search(r"client +server +IPv4 +IPv6", shown)
+    for told in ("5 services", "policy explain", "policy diff", "newly allowed  edge/monitoring", "policy rollback"):
+        assert told in shown
 
 
 def test_every_message_that_the_page_names_exists() -> None:
@@ -68,13 +68,3 @@ def test_every_message_that_the_page_names_exists() -> None:
     known = {name for module in modules for name in vars(module)}
     named = set(re.findall(r"`([A-Z][a-z]+[A-Z]?[A-Za-z]*)`", PAGE))
     assert named <= known
-
-
-@pytest.mark.parametrize("directory", ["examples/shop", "examples/live"])
-def test_the_examples_are_accepted(cluster: LocalCluster, directory: str) -> None:
-    from laboratory.policies import Policies
-
-    run = Policies(cluster).cilia(
-        "policy", "apply", "--dry-run", "-f", str(Path(__file__).parent.parent.parent / directory)
-    )
-    assert run.returncode == 0, run.stderr

@@ -115,15 +115,15 @@ async def test_a_mode_has_a_history_and_can_be_rolled_back(cluster: LocalCluster
     web, client, _ = make_pods(cluster)
     async with serving(web):
         policies.apply(WEB % "")
-        revision = json.loads(policies.cilia("policy", "history", "-o", "json").stdout)["rows"][0]["revision"]
+        revision = json.loads(policies.cilia("policy", "history", "-o", "json").stdout)[0]["revision"]
         enforce(policies, "mode", "always")
         (row,) = json.loads(
             policies.cilia(
                 "policy", "history", "--policy", "CiliaEnforcement//cluster", "--limit", "1", "-o", "json"
             ).stdout
-        )["rows"]
+        )
         assert row["change"]["author"]
-        assert '"always"' in row["change"]["steps"][0]["after"]
+        assert row["change"]["steps"][0]["after"]["spec"]["mode"] == "always"
         assert policies.cilia("policy", "mode").stdout == "mode always, audit off\n"
         assert await reached(web, client) == [False]
         assert policies.cilia("policy", "rollback", str(revision), "--wait").returncode == 0
@@ -204,6 +204,6 @@ def test_a_mode_that_is_none_is_refused_by_field_and_value(
 ) -> None:
     document = f"{{apiVersion: cilia.io/v1, kind: CiliaEnforcement, metadata: {{name: cluster}}, spec: {text}}}"
     run = policies.cilia("policy", "apply", "-f", "-", text=document)
-    assert run.returncode == 1
+    assert run.returncode == 2
     assert field in run.stderr
     assert value in run.stderr

@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 import pytest
+import yaml
 
 from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
@@ -97,8 +98,10 @@ def test_a_directory_of_hundreds_is_kept_by_a_watcher(policies: Policies, direct
 
 
 def test_what_the_bus_does_not_take_is_refused_with_its_size(policies: Policies) -> None:
-    text = "# " + "x" * MAX_PAYLOAD_BYTES + "\n" + policy(1)
+    padded = yaml.safe_load(policy(1))
+    padded["metadata"]["annotations"] = {"ballast": "x" * (MAX_PAYLOAD_BYTES // 100)}
+    text = json.dumps([padded | {"metadata": padded["metadata"] | {"name": f"p{number}"}} for number in range(100)])
     run = policies.cilia("policy", "apply", "-f", "-", text=text)
-    assert run.returncode == 1
+    assert run.returncode == 2
     assert f"bytes; the bus takes at most {MAX_PAYLOAD_BYTES:,} (max_payload of nats-server)" in run.stderr
     assert stored(policies) == 0

@@ -95,7 +95,7 @@ async def test_a_policy_goes_from_what_if_by_shadow_into_force_as_the_record_for
         assert run.returncode == 0, run.stderr
         assert await reach(*ways) == [True, True, True]
         shadow = ask(policies, "policy", "shadow", key)
-        assert {(change["source"], change["port"]) for change in shadow[key]["newly_denied"]} == denied
+        assert {(change["source"], change["port"]) for change in shadow[0]["diff"]["newly_denied"]} == denied
         with following(cluster) as events:
             assert (await reach((bench, db, HTTP)))[0]
             lines = (json.loads(line) for line in events.stdout or ())
@@ -107,8 +107,8 @@ async def test_a_policy_goes_from_what_if_by_shadow_into_force_as_the_record_for
         assert await reach(*ways) == [True, False, False]
         found = wait_for(policies, *((name(source), name(target), port, "denied") for source, target, port in ways[1:]))
         unused = ask(policies, "policy", "unused")
-        assert [item["rule"] for item in unused["unused"] if item["policy"] == key] == ["spec.ingress[1]"]
-        assert [item["rule"] for item in unused["used"] if item["policy"] == key] == ["spec.ingress[0]"]
+        hits = {item["rule"]: bool(item["count"]) for item in unused if item["policy"] == key}
+        assert hits == {"spec.ingress[0]": True, "spec.ingress[1]": False}
         opened = ask(policies, "policy", "diff", "--delete", f"{NAMESPACE}/db", "--fail-on", "never")
         assert {(change["source"], change["port"]) for change in opened["newly_allowed"]} == denied
 

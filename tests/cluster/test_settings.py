@@ -35,7 +35,7 @@ def config(cluster: LocalCluster, *arguments: str, code: int = 0) -> Any:
 async def test_nodes_that_differ_are_found_by_status_and_said_by_diff(cluster: LocalCluster) -> None:
     assert "no differences" in config(cluster, "diff").stderr
     cluster.restart("agent/node2", settings={"event-limit": "77"})
-    assert "nodes differ in their settings: 'cilia config diff'" in Policies(cluster).cilia("status").stderr
+    assert "nodes differ in their settings: 'cilia config diff'" in Policies(cluster).cilia("status").stdout
     told = config(cluster, "diff", code=1).stdout.splitlines()
     assert [line.split() for line in told[1:]] == [
         ["event_limit", "500", "default", "node1"],
@@ -86,6 +86,6 @@ def test_every_command_of_the_page_works(cluster: LocalCluster) -> None:
 
 
 async def test_what_takes_a_restart_is_refused_by_name(cluster: LocalCluster) -> None:
-    run = config(cluster, "set", "--node", "node1", "routing=native", code=1)
+    run = config(cluster, "set", "--node", "node1", "routing=native", code=2)
     assert "it takes a restart" in run.stderr
-    assert "(field routing: 'native')" in run.stderr
+    assert "(routing: 'native')" in run.stderr

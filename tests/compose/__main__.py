@@ -57,15 +57,14 @@ def scan(cluster: ComposeCluster) -> None:
 def start(cluster: ComposeCluster) -> None:
     """all is healthy after the README's first command"""
     cluster.engine.run("sh", "-c", README_COMMANDS[0])
-    cluster.cilia("status")
+    cluster.cilia("status", "--wait", "--timeout", "60")
 
 
 def enforce(cluster: ComposeCluster) -> None:
     """containers have joined by their labels, and talk as policy says after the README's others"""
     block_until(lambda: cluster.reached("frontend", "catalog") == FAMILIES)
     block_until(lambda: cluster.reached("catalog", "frontend") == FAMILIES)
-    for command in README_COMMANDS[1:-1]:
-        cluster.engine.run("sh", "-c", command)
+    cluster.engine.run("sh", "-ec", "\n".join(README_COMMANDS[1:-1]))
     check_policy(cluster)
 
 
@@ -142,7 +141,7 @@ def renew_credentials(cluster: ComposeCluster) -> None:
     with cluster.pinging("frontend", "catalog"):
         cluster.engine.run("sh", "-c", PKI_COMMANDS[0])
         assert cluster.inside(*show) != before
-        cluster.cilia("status")
+        cluster.cilia("status", "--wait", "--timeout", "60")
 
 
 def revoke_credentials(cluster: ComposeCluster) -> None:

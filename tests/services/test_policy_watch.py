@@ -94,7 +94,7 @@ async def test_files_saved_together_are_one_revision_and_a_deleted_one_takes_its
             await until(stage, {"db", "cart", "other"})
         history = await ask(stage.bus, "policy", "history", HistoryQuery(), PolicyHistory)
         assert {step.key for step in history.rows[0].change.steps} == {key("db"), key("cart"), key("web")}
-        assert history.rows[0].change.cause == f"sync of {directory}"
+        assert history.rows[0].change.cause == f"watch {directory}"
 
 
 async def test_a_broken_file_is_told_and_its_policies_stay_also_over_a_restart(stage: Stage, tmp_path: Path) -> None:
@@ -108,7 +108,7 @@ async def test_a_broken_file_is_told_and_its_policies_stay_also_over_a_restart(s
             before = await held(stage)
             (directory / "web.yaml").write_text(BROKEN % ("web", "changed"))
             (directory / "cart.yaml").write_text(POLICY % ("cart", "cart"))
-            await says("spec.ingres: [{}]: unknown field")
+            await says("spec.ingres: unknown field")
             await until(stage, {"web", "db", "cart"})
             assert (await held(stage))["web"] == before["web"]
         (directory / "db.yaml").unlink()

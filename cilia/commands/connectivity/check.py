@@ -157,7 +157,11 @@ class Drops:
     async def collect(self, session: Session, namespace: str, listening: asyncio.Event) -> None:
         """Hear of drops of a namespace's packets, until cancelled."""
         ours = FlowFilter(either=PeerFilter(pods=(f"{namespace}/*",)), verdicts=(FlowVerdict.DROPPED,))
-        async for batch in session.observe(ObserveFlows((ours,)), listening.set):
+
+        async def tell() -> None:
+            listening.set()
+
+        async for batch in session.observe(ObserveFlows((ours,)), tell):
             self._flows.extend(batch.flows)
             self._news.notify()
 

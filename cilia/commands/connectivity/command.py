@@ -6,12 +6,12 @@ import signal
 import time
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, TypedDict
 
 from cilia.commands.arguments import Nouns, add_output, command, noun, parse_count
 from cilia.commands.connectivity.check import Result, destination_name, open_check, remove_remains, source_name
 from cilia.commands.connectivity.steps import Step
-from cilia.commands.output import note, print_json
+from cilia.commands.output import note, note_if_slow, say
 from cilia.commands.policy.explain import describe_explanation
 from cilia.commands.session import Session, with_session
 from cilia.contracts.tables import Node
@@ -19,6 +19,23 @@ from cilia.errors import Failure
 
 SHOWN: Final = 10
 """Failures of a step that are described; one broken link fails dozens of ways."""
+
+
+Tried = TypedDict(
+    "Tried",
+    {
+        "step": str,
+        "from": str,
+        "from_node": str,
+        "to": str,
+        "to_node": str,
+        "address": str,
+        "service": str,
+        "passes": bool,
+        "problem": str,
+    },
+)
+"""Way that was tried, as programs read it."""
 
 
 class NoNodes(Failure):
@@ -36,7 +53,7 @@ def address(text: str) -> str:
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    verbs = noun(nouns, "connectivity", "what gets through between the nodes")
+    verbs = noun(nouns, "connectivity")
     parser = command(
         verbs,
         "test",
@@ -59,7 +76,7 @@ def add_parser(nouns: Nouns) -> None:
         help="one beyond the cluster that answers pings; repeatable",
     )
     parser.add_argument("--keep", action="store_true", help="leave pods (for two minutes) and policies, to look at")
-    add_output(parser)
+    add_output(parser, list[Tried])
 
 
 async def test(arguments: argparse.Namespace, session: Session) -> int:
@@ -74,7 +91,8 @@ async def test(arguments: argparse.Namespace, session: Session) -> int:
 
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate)
     try:
-        return await _test(arguments, session)
+        with note_if_slow("trying; this takes some seconds"):
+            return await _test(arguments, session)
     except asyncio.CancelledError:
         if terminated.is_set():
             return 128 + signal.SIGTERM
@@ -90,11 +108,11 @@ async def _test(arguments: argparse.Namespace, session: Session) -> int:
         note(f"{len(check.ways)} ways between {', '.join(node.name for node in nodes)}, in {check.namespace}")
         async for step, found in check.run():
             results += found
-            if arguments.output == "table":
-                print("\n".join(describe_step(step, found)), flush=True)
+            if not arguments.output.is_data:
+                say("\n".join(describe_step(step, found)))
     failures = sum(bool(result.problem) for result in results)
-    if arguments.output == "json":
-        print_json([as_row(result) for result in results])
+    if arguments.output.is_data:
+        arguments.output.data([as_row(result) for result in results])
     else:
         print(f"{failures or 'none'} of {len(results)} failed, in {time.monotonic() - began:.0f} s")
         if not arguments.world:
@@ -143,7 +161,7 @@ def explain_command(result: Result) -> str:
     return f"cilia policy explain --from {source_name(way)} --to {destination_name(way)} --port {way.service}"
 
 
-def as_row(result: Result) -> dict[str, object]:
+def as_row(result: Result) -> Tried:
     """Return a result as programs read it."""
     way = result.way
     return {

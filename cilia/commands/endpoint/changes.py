@@ -1,52 +1,71 @@
-"""``cilia endpoint``: the pods that are connected."""
+"""``cilia endpoint create``, ``join``, ``relabel``, ``audit`` and ``delete``."""
 
 import argparse
+import re
+from collections.abc import Callable, Sequence
 from typing import Final
 
-from cilia.commands.arguments import Nouns, add_node, add_output, add_pairs, command, noun, parse_count
+from cilia.commands.arguments import (
+    Nouns,
+    add_namespace,
+    add_node,
+    add_output,
+    add_selector,
+    command,
+    parse_count,
+    parse_pair,
+    qualify,
+)
 from cilia.commands.containers import NODE, join_containers
+from cilia.commands.endpoint.views import NAME, print_endpoint, select_endpoints
 from cilia.commands.engine import find_container
-from cilia.commands.output import note, print_json, print_table
-from cilia.commands.session import Session, with_session
-from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LocalEndpoint, RelabelEndpoint
-from cilia.contracts.ids import NodeName
+from cilia.commands.output import note
+from cilia.commands.session import Session, choose_endpoint, with_session
+from cilia.contracts.agent import AuditEndpoint, CreateEndpoint, EndpointReference, LabelEndpoint, LocalEndpoint
 from cilia.contracts.messages import Empty
+from cilia.contracts.tables import Endpoint
+from cilia.errors import BadInput, Failure
 
 PATIENCE_SECONDS: Final = 86_400.0
 """Longest wait of ``join`` for the bus: a service does it, which may start first."""
+_LABEL: Final = re.compile(r"[\w./-]+=[\w.-]*", re.ASCII)
 
 
-def add_parser(nouns: Nouns) -> None:
-    """Add the noun."""
-    verbs = noun(nouns, "endpoint", "the pods that are connected")
-    add_output(command(verbs, "list", with_session(show), "all endpoints", "  cilia endpoint list -o json\n"))
-    get = command(
-        verbs,
-        "get",
-        with_session(show_one),
-        "one endpoint, with all that its node knows of it",
-        "  cilia endpoint get shop/web\n",
-    )
-    _add_name(get)
-    add_output(get)
+class LivesElsewhere(Failure):
+    """Error of a name that an endpoint of another node has."""
+
+    def __init__(self, other: Endpoint) -> None:
+        name = f"{other.namespace}/{other.name}"
+        super().__init__(f"endpoint {name} already exists on {other.node}; 'cilia endpoint delete {name}' removes it")
+
+
+def parse_labels(text: str) -> list[tuple[str, str]]:
+    """Read ``key=value,...``, of such characters as a policy can select."""
+    pairs = [parse_pair(each) for each in text.split(",")]
+    for each in text.split(","):
+        if not _LABEL.fullmatch(each):
+            raise argparse.ArgumentTypeError(f"{each!r} is no label: letters, digits, '-', '_', '.', and in keys '/'")
+    return pairs
+
+
+def parse_patch(text: str) -> list[tuple[str, str | None]]:
+    """Read ``key=value,...``, where ``key-`` removes one."""
+    return [(each[:-1], None) if re.fullmatch(r"[^=]+-", each) else parse_labels(each)[0] for each in text.split(",")]
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the verbs."""
     _add_create(verbs)
-    command(
-        verbs,
-        "join",
-        with_session(join_containers),
-        f"connect every container with the label {NODE}, now and as they start",
-        "  cilia endpoint join\n",
-    ).set_defaults(connect_seconds=PATIENCE_SECONDS)
+    summary = f"connect every container with the label {NODE}, now and as they start"
+    join = command(verbs, "join", with_session(join_containers), summary, "  cilia endpoint join\n")
+    join.set_defaults(connect_seconds=PATIENCE_SECONDS)
     relabel = command(
         verbs,
         "relabel",
         with_session(relabel_endpoint),
-        "give an endpoint other labels",
-        "  cilia endpoint relabel shop/web -l app=web -l tier=canary\n",
+        "set or remove labels of an endpoint; the others stay",
+        "  cilia endpoint relabel shop/web tier=canary old-\n  cilia endpoint relabel shop/web --replace -l app=web\n",
     )
-    _add_name(relabel)
-    _add_labels(relabel)
-    add_output(relabel)
     audit = command(
         verbs,
         "audit",
@@ -54,13 +73,21 @@ def add_parser(nouns: Nouns) -> None:
         "let what policy would drop of an endpoint's packets through, and report it",
         "  cilia endpoint audit shop/web on\n  cilia monitor --audited\n",
     )
-    _add_name(audit)
+    for parser in (relabel, audit):
+        parser.add_argument("name", metavar="NAME", help=NAME)
+        add_namespace(parser)
+        add_output(parser, LocalEndpoint, "name")
+    relabel.add_argument("more", nargs="*", default=[], type=parse_patch, metavar="LABEL", help="key=value, or key-")
+    _add_labels(relabel, parse_patch)
+    relabel.add_argument("--replace", action="store_true", help="remove its own labels that are not named")
+    relabel.add_argument("--overwrite", action="store_true", help="as in kubectl; values are overwritten in any case")
     audit.add_argument("state", choices=("on", "off"), help="begin or end it")
-    add_output(audit)
-    delete = command(
-        verbs, "delete", with_session(delete_endpoint), "disconnect an endpoint", "  cilia endpoint delete shop/web\n"
-    )
-    _add_name(delete)
+    examples = "  cilia endpoint delete shop/web\n  cilia delete ep -n shop -l app=web\n"
+    delete = command(verbs, "delete", with_session(delete_endpoints), "disconnect endpoints", examples)
+    delete.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
+    add_namespace(delete)
+    add_selector(delete)
+    delete.set_defaults(node=None)
 
 
 def _add_create(verbs: Nouns) -> None:
@@ -70,94 +97,72 @@ def _add_create(verbs: Nouns) -> None:
         with_session(create_endpoint),
         "connect a network namespace on a node",
         "  cilia endpoint create --node node1 shop/web --netns /run/netns/web -l app=web\n"
-        "  cilia endpoint create --node node1 shop/web --container web -l app=web\n"
+        "  cilia endpoint create --node node1 shop/web --container web -l app=web,tier=front\n"
         "  cilia endpoint create --node node1 db --netns /run/netns/db --address 10.244.1.9\n"
         "  cilia endpoint create --node node1 db --netns /run/netns/db -l cilia.io/pool=blue\n",
     )
     add_node(create, "node on whose machine the network namespace is")
-    create.add_argument("name", help="namespace/name, or a name in 'default'")
+    create.add_argument("name", metavar="NAME", help="namespace/name, or a name in the namespace")
     netns = create.add_mutually_exclusive_group(required=True)
     netns.add_argument("--netns", metavar="PATH", help="its network namespace")
     netns.add_argument("--pid", type=parse_count, help="a process in its network namespace")
     netns.add_argument("--container", metavar="NAME", help="a container of Docker's or podman's, without a network")
-    _add_labels(create)
-    create.add_argument(
-        "--address", dest="addresses", action="append", default=[], help="address that it must have, one of each family"
-    )
-    add_output(create)
+    add_namespace(create)
+    _add_labels(create, parse_labels)
+    summary = "address that it must have, one of each family"
+    create.add_argument("--address", dest="addresses", action="append", default=[], metavar="ADDRESS", help=summary)
+    add_output(create, LocalEndpoint, "name")
 
 
-async def show(arguments: argparse.Namespace, session: Session) -> None:
-    """Print the table of endpoints."""
-    endpoints = await session.endpoints()
-    if arguments.output == "json":
-        print_json(endpoints)
-        return
-    rows = [
-        (f"{each.namespace}/{each.name}", each.ipv4 or "-", each.ipv6 or "-", each.identity, each.node, each.id)
-        for each in endpoints
-    ]
-    print_table(("endpoint", "ipv4", "ipv6", "identity", "node", "id"), rows, empty="no endpoints")
-
-
-async def show_one(arguments: argparse.Namespace, session: Session) -> None:
-    """Print one endpoint as its node knows it."""
-    node, reference = await session.find_endpoint(arguments.name)
-    _print(arguments, await session.ask_node(node, "endpoint-get", reference, LocalEndpoint))
+def _add_labels(parser: argparse.ArgumentParser, read: Callable[[str], object]) -> None:
+    for options, whose in ((("-l", "--label"), "the endpoint"), (("--namespace-label",), "its namespace")):
+        summary = f"labels of {whose}: key=value,...; repeatable"
+        parser.add_argument(*options, action="extend", default=[], type=read, metavar="LABELS", help=summary)
 
 
 async def create_endpoint(arguments: argparse.Namespace, session: Session) -> None:
     """Connect a network namespace."""
-    namespace, _, name = arguments.name.rpartition("/")
+    namespace, _, name = qualify(arguments, arguments.name).rpartition("/")
     if arguments.container:
         netns = (await find_container(arguments.container)).netns()
     else:
         netns = arguments.netns or f"/proc/{arguments.pid}/ns/net"
-    request = CreateEndpoint(
-        namespace or "default",
-        name,
-        netns,
-        dict(arguments.labels),
-        dict(arguments.namespace_labels),
-        addresses=tuple(arguments.addresses),
-    )
-    _print(arguments, await session.ask_node(NodeName(arguments.node), "endpoint-create", request, LocalEndpoint))
+    for other in await session.endpoints():
+        if (other.namespace, other.name) == (namespace, name) and other.node != arguments.node:
+            raise LivesElsewhere(other)
+    labels = (dict(arguments.label), dict(arguments.namespace_label))
+    request = CreateEndpoint(namespace, name, netns, *labels, addresses=tuple(arguments.addresses))
+    created = await session.ask_named_node(arguments.node, "endpoint-create", request, LocalEndpoint)
+    print_endpoint(arguments.output, created)
 
 
 async def relabel_endpoint(arguments: argparse.Namespace, session: Session) -> None:
-    """Replace an endpoint's labels."""
-    node, reference = await session.find_endpoint(arguments.name)
-    request = RelabelEndpoint(reference, dict(arguments.labels), dict(arguments.namespace_labels))
-    _print(arguments, await session.ask_node(node, "endpoint-relabel", request, LocalEndpoint))
+    """Change an endpoint's labels."""
+    labels = {key: value for some in (arguments.label, *arguments.more) for key, value in some}
+    if not (labels or arguments.namespace_label or arguments.replace):
+        raise BadInput("endpoint relabel", "name a label as key=value, or one to remove as key-")
+    node, reference = await session.find_endpoint(qualify(arguments, arguments.name))
+    request = LabelEndpoint(reference, labels, dict(arguments.namespace_label), arguments.replace)
+    print_endpoint(arguments.output, await session.ask_node(node, "endpoint-label", request, LocalEndpoint))
 
 
 async def audit_endpoint(arguments: argparse.Namespace, session: Session) -> None:
     """Begin or end an endpoint's audit."""
-    node, reference = await session.find_endpoint(arguments.name)
+    node, reference = await session.find_endpoint(qualify(arguments, arguments.name))
     request = AuditEndpoint(reference, arguments.state == "on")
-    _print(arguments, await session.ask_node(node, "endpoint-audit", request, LocalEndpoint))
+    print_endpoint(arguments.output, await session.ask_node(node, "endpoint-audit", request, LocalEndpoint))
 
 
-async def delete_endpoint(arguments: argparse.Namespace, session: Session) -> None:
-    """Disconnect an endpoint."""
-    node, reference = await session.find_endpoint(arguments.name)
-    await session.ask_node(node, "endpoint-delete", EndpointReference(id=reference.id), Empty)
-    note(f"endpoint {arguments.name} deleted")
-
-
-def _add_name(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("name", help="namespace/name, a name in 'default', or node/id")
-
-
-def _add_labels(parser: argparse.ArgumentParser) -> None:
-    add_pairs(parser, "-l", "--label", to="labels", summary="label of the endpoint; repeatable")
-    add_pairs(parser, "--namespace-label", to="namespace_labels", summary="label of its namespace; repeatable")
-
-
-def _print(arguments: argparse.Namespace, endpoint: LocalEndpoint) -> None:
-    if arguments.output == "json":
-        print_json(endpoint)
-        return
-    for field in endpoint.__struct_fields__:
-        value = getattr(endpoint, field)
-        print(f"{field.replace('_', ' ') + ':':18}{' '.join(value) if isinstance(value, tuple) else value}")
+async def delete_endpoints(arguments: argparse.Namespace, session: Session) -> None:
+    """Disconnect endpoints; if a name is wrong, none."""
+    found: Sequence[Endpoint]
+    if arguments.selector.terms:
+        found = await select_endpoints(arguments, session)
+    else:
+        rows = await session.endpoints()
+        found = [choose_endpoint(rows, qualify(arguments, name)) for name in arguments.names]
+    if not found:
+        raise BadInput("endpoint delete", f"none is named, or selected by -l in the namespace {arguments.namespace}")
+    for each in found:
+        await session.ask_node(each.node, "endpoint-delete", EndpointReference(id=each.id), Empty)
+        note(f"endpoint {each.namespace}/{each.name} deleted")

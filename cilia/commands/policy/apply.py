@@ -1,23 +1,39 @@
-"""``cilia policy apply``, ``delete`` and ``wait``: changes of policies, and their realisation."""
+"""``cilia policy apply``, ``validate`` and ``delete``: policies of files, stored and removed."""
 
 import argparse
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
+
+from msgspec import Struct
 
 from cilia.commands.arguments import (
     Nouns,
     add_allow_unenforced,
-    add_dry_run,
     add_namespace,
     add_output,
-    add_seconds,
+    add_selector,
     command,
 )
-from cilia.commands.policy.changes import add_wait, find_key, report_change, wait_in_force
-from cilia.commands.policy.files import read_all
+from cilia.commands.output import say, warn
+from cilia.commands.policy.changes import ChangeReport, add_change, describe_unenforced, is_dry, report_change, store
+from cilia.commands.policy.files import add_files, read_given
+from cilia.commands.policy.names import NAME, find_named, select_keys
 from cilia.commands.session import Session, with_session
 from cilia.contracts.ids import Revision
-from cilia.contracts.policies import ApplyPolicies, DeletePolicies
-from cilia.contracts.tables import POLICIES
+from cilia.contracts.policies import ChangeAction, DeletePolicies, PoliciesChanged, PolicyChange
+from cilia.contracts.tables import POLICIES, PolicyObject
+from cilia.errors import BadInput, Unknown
+from cilia.policy.language.parse import put_in_shadow
 from cilia.telemetry import TelemetryConfig, open_telemetry, span
+
+
+class ValidPolicy(Struct, frozen=True):
+    """Policy as it would be stored."""
+
+    key: str
+    document: str
+    unenforced: tuple[str, ...]
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -25,76 +41,94 @@ def add_verbs(verbs: Nouns) -> None:
     apply = command(
         verbs,
         "apply",
-        with_session(apply_policies),
+        apply_policies,
         "store policies, all or none of them",
-        "  cilia policy apply -f policy.yaml --wait\n"
-        "  cilia policy apply -f examples/shop\n"
+        "  cilia policy apply -f policy.yaml --wait -m 'the shop gets a cache'\n"
+        "  cilia policy apply -f examples/shop -R --dry-run=server\n"
         "  kubectl get cnp -o yaml | cilia policy apply -f -\n",
     )
-    apply.add_argument(
-        "-f", "--file", dest="files", action="append", required=True, help="file, directory or -; repeatable"
-    )
-    add_namespace(apply)
-    add_dry_run(apply)
-    add_allow_unenforced(apply)
-    apply.add_argument(
-        "--shadow",
-        action="store_true",
-        help="put them in shadow: they change nothing, and report the verdicts that they would give",
-    )
-    add_wait(apply)
-    _add_otlp(apply)
-    add_output(apply)
-    delete = command(
-        verbs,
-        "delete",
-        with_session(delete_policies),
-        "remove policies",
-        "  cilia policy delete shop/allow-web --wait\n",
-    )
-    delete.add_argument("names", nargs="+", metavar="NAME", help="namespace/name, or kind/namespace/name")
-    add_wait(delete)
-    _add_otlp(delete)
-    add_output(delete)
-    wait = command(
-        verbs, "wait", with_session(wait_realised), "wait until a revision is in force", "  cilia policy wait 4711\n"
-    )
-    wait.add_argument("revision", type=int, nargs="?", default=0, help="as printed by apply (default: the newest)")
-    add_seconds(wait, "--timeout", 10.0, "give up after (default %(default)s)")
-    add_output(wait)
+    summary = "find all errors in files of policies; needs no cluster"
+    check = command(verbs, "validate", validate, summary, "  cilia policy validate -f examples/shop -R\n")
+    for parser in (apply, check):
+        add_files(parser, required=True)
+        add_namespace(parser)
+        add_allow_unenforced(parser)
+    add_output(check, list[ValidPolicy], "name")
+    summary = "put them in shadow: they change nothing, and report the verdicts that they would give"
+    apply.add_argument("--shadow", action="store_true", help=summary)
+    add_change(apply, ChangeReport | list[ValidPolicy])
+    examples = "  cilia policy delete shop/allow-web --wait\n  cilia delete -f examples/shop\n"
+    delete = command(verbs, "delete", delete_policies, "remove policies, all or none of them", examples)
+    delete.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
+    add_files(delete, required=False)
+    add_namespace(delete)
+    add_selector(delete)
+    delete.add_argument("--all", action="store_true", help="all of the namespace")
+    delete.add_argument("--ignore-not-found", action="store_true", help="pass over those that aren't there")
+    add_change(delete)
+    for parser in (apply, delete):
+        parser.add_argument("--otlp", metavar="URL", default="", help="trace the change into this OTLP/HTTP collector")
 
 
-def _add_otlp(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--otlp", metavar="URL", default="", help="trace the change into this OTLP/HTTP collector")
+def validate(arguments: argparse.Namespace) -> int:
+    """Print the policies of files, if all are right."""
+    policies = read_given(arguments, allow_unenforced=arguments.allow_unenforced).values()
+    if arguments.output.is_data:
+        arguments.output.data([ValidPolicy(each.key, each.document, each.unenforced) for each in policies])
+        return 0
+    for each in policies:
+        say(each.key if arguments.output.form == "name" else f"valid     {each.key}")
+        for text in describe_unenforced(each.key, each.unenforced):
+            warn(text)
+    return 0
 
 
-async def apply_policies(arguments: argparse.Namespace, session: Session) -> int:
-    """Store policies."""
-    text, source = read_all(arguments.files)
-    request = ApplyPolicies(
-        text,
-        source,
-        arguments.namespace,
-        author=session.person,
-        dry_run=arguments.dry_run,
-        allow_unenforced=arguments.allow_unenforced,
-        shadow=arguments.shadow,
-    )
-    with open_telemetry(TelemetryConfig(otlp_endpoint=arguments.otlp), "cli"), span("policy apply"):
-        changed = await session.change("apply", request)
-        return await report_change(arguments, session, changed)
+def apply_policies(arguments: argparse.Namespace) -> int:
+    """Store policies; they are read before the cluster is asked."""
+    if arguments.dry_run == "client":
+        return validate(arguments)
+    policies = read_given(arguments, allow_unenforced=arguments.allow_unenforced).values()
+    documents = [(put_in_shadow(each, True) if arguments.shadow else each).document for each in policies]
+    cause = "apply in shadow" if arguments.shadow else "apply"
+    return _run_traced("policy apply", partial(store, documents=documents, cause=cause), arguments)
 
 
-async def delete_policies(arguments: argparse.Namespace, session: Session) -> int:
+def delete_policies(arguments: argparse.Namespace) -> int:
     """Remove policies."""
+    if not (arguments.names or arguments.files or arguments.selector.terms or arguments.all):
+        raise BadInput("policy delete", "name policies, or their files by -f, or their labels by -l")
+    arguments.names = [*arguments.names, *(read_given(arguments) if arguments.files else ())]
+    return _run_traced("policy delete", _delete, arguments)
+
+
+def _run_traced(
+    name: str, change: Callable[[argparse.Namespace, Session], Awaitable[int]], arguments: argparse.Namespace
+) -> int:
+    async def traced(arguments: argparse.Namespace, session: Session) -> int:
+        # only now: the exporter's thread must be in the network namespace of a local cluster
+        with open_telemetry(TelemetryConfig(otlp_endpoint=arguments.otlp), "cli"), span(name):
+            return await change(arguments, session)
+
+    return with_session(traced)(arguments)
+
+
+async def _delete(arguments: argparse.Namespace, session: Session) -> int:
     known = await session.read(POLICIES)
-    keys = tuple(find_key(known, name) for name in arguments.names)
-    request = DeletePolicies(keys, author=session.person)
-    with open_telemetry(TelemetryConfig(otlp_endpoint=arguments.otlp), "cli"), span("policy delete"):
-        changed = await session.change("delete", request)
-        return await report_change(arguments, session, changed)
+    keys = _doomed(arguments, known)
+    if keys and not is_dry(arguments):
+        changed = await session.change("delete", DeletePolicies(tuple(keys), session.person, message=arguments.message))
+    else:
+        plan = (PolicyChange(key, ChangeAction.DELETED, known[key].document, owner=known[key].owner) for key in keys)
+        changed = PoliciesChanged(Revision(0), tuple(plan))
+    return await report_change(arguments, session, changed)
 
 
-async def wait_realised(arguments: argparse.Namespace, session: Session) -> int:
-    """Wait for a revision."""
-    return await wait_in_force(arguments, session, Revision(arguments.revision))
+def _doomed(arguments: argparse.Namespace, known: Mapping[str, PolicyObject]) -> list[str]:
+    if not (arguments.names and arguments.ignore_not_found):
+        return select_keys(arguments, known)
+    there = []
+    for name in arguments.names:
+        with suppress(Unknown):
+            there.append(find_named(arguments, known, name))
+    arguments.names = there
+    return select_keys(arguments, known) if there else []

@@ -2,12 +2,24 @@
 
 import argparse
 
+from msgspec import Struct
+
 from cilia.commands.arguments import Nouns, add_output, command
-from cilia.commands.output import note, print_json
+from cilia.commands.output import note, note_if_slow, say
 from cilia.commands.policy.explain import describe_explanation
-from cilia.commands.policy.files import BadInput
-from cilia.commands.policy.verdicts import add_policies, exit_on_policy_errors, read_cluster
+from cilia.commands.policy.verdicts import add_policies, read_cluster
+from cilia.contracts.explanations import RulePath
+from cilia.errors import BadInput
 from cilia.policy.simulate.cases import Broken, Results, run_cases
+
+
+class CasesReport(Struct, frozen=True):
+    """Result of ``cilia policy test``."""
+
+    flows: int
+    coverage_percent: float
+    missed: tuple[RulePath, ...]
+    broken: tuple[Broken, ...]
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -15,7 +27,7 @@ def add_verbs(verbs: Nouns) -> None:
     parser = command(
         verbs,
         "test",
-        exit_on_policy_errors(run),
+        run,
         "assert what policies mean, without a running cluster",
         "  cilia policy test cases.yaml\n"
         "  cilia policy test cases.yaml --policies policies/ --coverage 90\n\n"
@@ -26,7 +38,7 @@ def add_verbs(verbs: Nouns) -> None:
     parser.add_argument(
         "--coverage", type=float, default=0.0, metavar="PERCENT", help="fail if the cases touch fewer rules"
     )
-    add_output(parser)
+    add_output(parser, CasesReport)
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -34,9 +46,12 @@ def run(arguments: argparse.Namespace) -> int:
     cluster = read_cluster(arguments)
     if not cluster.description.cases:
         raise BadInput(arguments.file, "no cases")
-    results = run_cases(cluster)
-    if arguments.output == "json":
-        print_json(_as_json(results))
+    with note_if_slow("judging the cases"):
+        results = run_cases(cluster)
+    if arguments.output.is_data:
+        arguments.output.data(
+            CasesReport(results.flows, results.coverage_percent, tuple(results.missed), results.broken)
+        )
     else:
         _print(results)
     return 1 if results.broken or results.coverage_percent < arguments.coverage else 0
@@ -44,8 +59,8 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _print(results: Results) -> None:
     for broken in results.broken:
-        print(f"BROKEN {broken.case}: {broken.expected} is expected")
-        print("\n".join(f"  {line}" for line in _explain(broken)))
+        say(f"BROKEN {broken.case}: {broken.expected} is expected")
+        say("\n".join(f"  {line}" for line in _explain(broken)))
     for path in results.missed:
         print(f"not covered: {path.policy}  {path.rule}")
     hit = len(results.rules) - len(results.missed)
@@ -59,22 +74,3 @@ def _explain(broken: Broken) -> list[str]:
     if broken.explained is None:
         return [f"{broken.source} -> {broken.destination}: it has no port {broken.port}"]
     return list(describe_explanation(broken.explained))
-
-
-def _as_json(results: Results) -> dict[str, object]:
-    return {
-        "flows": results.flows,
-        "coverage_percent": results.coverage_percent,
-        "missed": results.missed,
-        "broken": [
-            {
-                "case": broken.case,
-                "source": broken.source,
-                "destination": broken.destination,
-                "port": broken.port,
-                "expected": broken.expected,
-                "explained": broken.explained,
-            }
-            for broken in results.broken
-        ],
-    }

@@ -2,81 +2,147 @@
 
 import argparse
 import asyncio
-import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from difflib import unified_diff
 from types import MappingProxyType
 
 import msgspec
-import yaml
 
-from cilia.commands.arguments import add_seconds
-from cilia.commands.output import format_time, note, print_json
-from cilia.commands.session import Session
+from cilia.commands.arguments import add_dry_run, add_output, add_seconds
+from cilia.commands.output import count, format_time, name_some, note, warn
+from cilia.commands.policy.files import join_documents
+from cilia.commands.screen.data import dump_yaml
+from cilia.commands.session import Session, if_known
 from cilia.contracts.ids import NodeName, Revision
-from cilia.contracts.policies import NodeForecast, PoliciesChanged
+from cilia.contracts.inspection import Condition, IdlePolicies, InspectPolicies
+from cilia.contracts.policies import ApplyPolicies, ChangeAction, NodeForecast, PoliciesChanged, PolicyChange
 from cilia.contracts.realisation import Realised, WaitRealised
-from cilia.contracts.tables import Staleness
-from cilia.errors import Failure, Unavailable
+from cilia.contracts.tables import PolicyObject, Staleness, policy_name
+from cilia.errors import Unavailable
 from cilia.metrics import percentile
+from cilia.policy.language.documents import describe_enforced_part
 
 SHOWN_NODES = 5
-_RULE = re.compile(r".*?\b(ingress|egress)(?P<deny>Deny)?\[\d+\]")
+SHOWN_IDLE = 10
 PROGRESS_SECONDS = 1.0
 """Interval at which ``--wait`` names the nodes that are missing."""
 
 
-class NoSuchPolicy(Failure):
-    """Error of a name that no policy has."""
+class ChangeReport(PoliciesChanged, frozen=True):
+    """Result of a command that changes policies."""
 
-    def __init__(self, name: str, known: list[str]) -> None:
-        super().__init__(f"no policy {name!r}; there are: {', '.join(known) or 'none'}")
-
-
-class AmbiguousPolicy(Failure):
-    """Error of a name that policies of several kinds have."""
-
-    exit_code = 2
-
-    def __init__(self, name: str, found: list[str]) -> None:
-        super().__init__(f"which {name!r}? There are: {', '.join(found)}")
+    dry_run: bool = False
+    warnings: tuple[str, ...] = ()
+    realisation: Realised | None = None
+    """Outcome of ``--wait``."""
 
 
-def add_wait(parser: argparse.ArgumentParser) -> None:
-    """Add ``--wait`` and its timeout."""
+def add_change(parser: argparse.ArgumentParser, result: object = ChangeReport) -> None:
+    """Add the options of every verb that changes policies."""
+    parser.add_argument("-m", "--message", default="", metavar="TEXT", help="why, for the history")
+    add_dry_run(parser)
     parser.add_argument("--wait", action="store_true", help="return when it is in force on every concerned node")
     add_seconds(parser, "--timeout", 10.0, "of --wait (default %(default)s)")
+    add_output(parser, result, "name")
+
+
+def is_dry(arguments: argparse.Namespace) -> bool:
+    """Tell whether a change shall only be shown."""
+    return bool(arguments.dry_run != "none")
+
+
+async def store(
+    arguments: argparse.Namespace,
+    session: Session,
+    *,
+    documents: Iterable[str],
+    cause: str,
+    based_on: Mapping[str, PolicyObject | None] = MappingProxyType({}),
+) -> int:
+    """Store policies, and report that. Returns the exit code.
+
+    Args:
+        based_on: Stored policies that the documents are edits of; None where there was none.
+    """
+    request = ApplyPolicies(
+        join_documents(documents),
+        cause,
+        author=session.person,
+        dry_run=is_dry(arguments),
+        allow_unenforced=arguments.allow_unenforced,
+        based_on={key: row.applied_ns if row else 0 for key, row in based_on.items()},
+        cause=cause,
+        message=arguments.message,
+    )
+    return await report_change(arguments, session, await session.change("apply", request))
 
 
 async def report_change(arguments: argparse.Namespace, session: Session, changed: PoliciesChanged) -> int:
     """Print the changes of policies; wait if that is wanted. Returns the exit code."""
-    is_dry = getattr(arguments, "dry_run", False)
-    waits = arguments.wait and not is_dry
-    if arguments.output == "json" and not waits:
-        print_json(changed)
-    elif arguments.output == "table":
-        for change in changed.changes:
-            print(f"{change.action:10}{change.key}")
-            print("".join(diff(change.key, change.before, change.after)), end="")
-            for path in change.unenforced:
-                note(f"{change.key}: {path} is not enforced yet: {describe_enforced_part(path)}")
-        for line in describe_forecast(changed.forecast):
-            note(line)
-        note("dry run: nothing was stored" if is_dry else f"revision {changed.revision}")
-    if waits:
-        return await wait_in_force(arguments, session, changed.revision)
-    return 0
+    output, dry, realised = arguments.output, is_dry(arguments), None
+    if not output.is_data:
+        _print_changes(changed, dry=dry, names_only=output.form == "name")
+    if arguments.wait and not dry:
+        realised = await await_realised(session, changed.revision, arguments.timeout)
+    warnings = (*_warnings(changed.changes), *await _without_effect(session, changed, dry=dry))
+    for text in warnings:
+        warn(text)
+    if output.is_data:
+        output.data(ChangeReport(changed.revision, changed.changes, changed.forecast, dry, warnings, realised))
+    elif realised is not None:
+        await note_realisation(session, realised)
+    return 0 if realised is None or realised.complete else 3
 
 
-async def wait_in_force(arguments: argparse.Namespace, session: Session, revision: Revision) -> int:
-    """Wait until a revision is in force, and print on which nodes. Returns the exit code."""
-    realised = await await_realised(session, revision, arguments.timeout)
-    if arguments.output == "json":
-        print_json(realised)
+def _print_changes(changed: PoliciesChanged, *, dry: bool, names_only: bool) -> None:
+    for change in changed.changes:
+        lines = (f"{change.action:10}{change.key}\n", *diff(change.key, change.before, change.after))
+        print(f"{change.key}\n" if names_only else "".join(lines), end="", flush=True)
+    for line in describe_forecast(changed.forecast):
+        note(line)
+    if dry:
+        note("dry run: nothing was stored")
     else:
-        stale = {} if realised.complete else await _stale_nodes(session)
-        note(describe_realisation(realised, stale))
-    return 0 if realised.complete else 3
+        note(f"revision {changed.revision}" if changed.changes else "nothing to change")
+
+
+def describe_unenforced(key: str, paths: Iterable[str]) -> list[str]:
+    """Return what becomes of each field of a policy that is not enforced yet."""
+    return [f"{policy_name(key)}: {path} is not enforced yet: {describe_enforced_part(path)}" for path in paths]
+
+
+def _warnings(changes: Iterable[PolicyChange]) -> Iterator[str]:
+    for change in changes:
+        yield from describe_unenforced(change.key, change.unenforced)
+        if change.owner and change.action is not ChangeAction.UNCHANGED:
+            yield f"{policy_name(change.key)} belongs to the watcher of {change.owner}, which will undo this; change its file"
+
+
+async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bool) -> list[str]:
+    """Return why policies that were stored do nothing, if the service tells that soon."""
+    kept = {each.key: each.after for each in changed.changes if each.action is not ChangeAction.DELETED}
+    request = InspectPolicies((), proposed=kept) if dry else InspectPolicies(tuple(kept), changed.revision)
+    idle = (
+        await if_known("whom they select", session.request("policy", "idle", request, IdlePolicies)) if kept else None
+    )
+    if idle is None:
+        return []
+    found = [
+        f"{policy_name(key)} selects no endpoint" + (f": did you mean {hint}?" if hint else "")
+        for key, hint in idle.hints.items()
+    ]
+    if len(found) > SHOWN_IDLE:
+        found[SHOWN_IDLE:] = [f"{len(found) - SHOWN_IDLE} more select no endpoint"]
+    if Condition.OFF in idle.conditions:
+        found.append("the enforcement mode is never: no policy has any effect")
+    elif Condition.AUDITED in idle.conditions:
+        found.append("a policy under audit denies nothing; 'cilia policy list' says which are")
+    return found
+
+
+async def note_realisation(session: Session, realised: Realised) -> None:
+    """Print on which nodes a revision is in force."""
+    note(describe_realisation(realised, {} if realised.complete else await _stale_nodes(session)))
 
 
 async def await_realised(session: Session, revision: Revision, timeout_seconds: float) -> Realised:
@@ -86,10 +152,11 @@ async def await_realised(session: Session, revision: Revision, timeout_seconds: 
     while True:
         seconds = min(PROGRESS_SECONDS, max(deadline - loop.time(), 0.0))
         request = WaitRealised(revision, seconds)
-        realised = await session.request("policy", "wait", request, Realised, timeout=seconds + 5)
+        subject = session.bus.subjects.request("policy", "wait")
+        realised = await session.bus.request(subject, request, Realised, timeout=seconds + 5)
         if realised.complete or loop.time() >= deadline:
             return realised
-        note(f"waiting for {', '.join(realised.stragglers) or 'the policy service to know the revision'}")
+        note(f"waiting for {name_some(realised.stragglers) or 'the policy service to know the revision'}")
 
 
 async def _stale_nodes(session: Session) -> dict[NodeName, Staleness]:
@@ -119,19 +186,11 @@ def describe_realisation(realised: Realised, stale: Mapping[NodeName, Staleness]
         return f"revision {realised.revision} concerns no endpoint"
     slowest = max(realised.nodes, key=lambda node: node.milliseconds)
     return (
-        f"revision {realised.revision} is in force for {endpoints} endpoints on {len(times)} nodes: "
+        f"revision {realised.revision} is in force for {count(endpoints, 'endpoint')} on {count(len(times), 'node')}: "
         f"median {percentile(times, 50):.1f} ms, 99th percentile {percentile(times, 99):.1f} ms, "
         f"slowest {slowest.milliseconds:.1f} ms ({slowest.node}), "
         f"of which {realised.storing_milliseconds:.1f} ms to store it"
     )
-
-
-def describe_enforced_part(path: str) -> str:
-    """Return the effect that a rule has without its field that is not enforced yet."""
-    rule = _RULE.match(path)
-    if rule is None:
-        return "its spec selects nobody" if path.endswith("nodeSelector") else "no pod has a label of this source"
-    return f"{rule[0]} denies everybody on its ports" if rule["deny"] else f"{rule[0]} allows nobody"
 
 
 def describe_forecast(nodes: Sequence[NodeForecast]) -> Iterator[str]:
@@ -139,7 +198,7 @@ def describe_forecast(nodes: Sequence[NodeForecast]) -> Iterator[str]:
     for node in nodes[:SHOWN_NODES]:
         share = 100 * node.peak / node.capacity
         yield (
-            f"{node.node}: {node.entries:,} entries, {node.peak:,} while it changes, "
+            f"{node.node}: {count(node.entries, 'entry')}, {node.peak:,} while it changes, "
             f"of {node.capacity:,} ({share:.1f} %)"
         )
     if len(nodes) > SHOWN_NODES:
@@ -158,19 +217,4 @@ def diff(key: str, before: str, after: str) -> Iterator[str]:
 
 def as_yaml(document: str) -> str:
     """Return a policy's document as YAML; nothing for none."""
-    # libyaml's writer gives the same text ten times as fast: a plan may have a thousand documents
-    return str(yaml.dump(msgspec.json.decode(document), Dumper=yaml.CSafeDumper, sort_keys=False)) if document else ""
-
-
-def find_key(known: Collection[str], name: str) -> str:
-    """Return the one key that a user means by ``[kind/]namespace/name``.
-
-    Raises:
-        NoSuchPolicy, AmbiguousPolicy: It is none, or several.
-    """
-    found = [key for key in known if name in (key, key.partition("/")[2], key.partition("/")[2].removeprefix("/"))]
-    if not found:
-        raise NoSuchPolicy(name, sorted(known))
-    if len(found) > 1:
-        raise AmbiguousPolicy(name, sorted(found))
-    return found[0]
+    return dump_yaml(msgspec.json.decode(document)) if document else ""

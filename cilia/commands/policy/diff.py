@@ -7,13 +7,15 @@ from enum import StrEnum
 from typing import assert_never
 
 from cilia.commands.arguments import Nouns, add_namespace, add_output, command
-from cilia.commands.output import format_time, note, print_json, print_table
-from cilia.commands.policy.changes import find_key
-from cilia.commands.policy.files import BadInput
-from cilia.commands.policy.recorded import Recorded, add_recorded, read_policies, with_recorded
+from cilia.commands.output import Output, count, format_time, note
+from cilia.commands.policy.files import add_files, read_given
+from cilia.commands.policy.names import find_named
+from cilia.commands.policy.recorded import Recorded, add_recorded, with_recorded
+from cilia.contracts.tables import policy_name
+from cilia.errors import BadInput
 from cilia.policy.observed.comparison import FlowChange, PolicyDiff, change_policies, compare
 from cilia.policy.observed.judge import FlowJudge
-from cilia.policy.observed.usage import use_rules
+from cilia.policy.observed.usage import RuleUse, use_rules
 
 
 class FailOn(StrEnum):
@@ -48,10 +50,10 @@ def add_verbs(verbs: Nouns) -> None:
         "the recorded flows whose verdict a change of policies would change",
         "  cilia policy diff -f new.yaml\n"
         "  cilia policy diff --delete shop/db --delete shop/web\n"
-        "  cilia policy diff --flows flows.json --policies now/ -f new.yaml    (needs no cluster)\n\n"
+        "  # without a cluster:\n  cilia policy diff --flows flows.json --policies now/ -f new.yaml\n\n"
         "exit codes: 0 nothing that --fail-on names, 1 some flow's verdict changes so, 2 wrong input\n",
     )
-    diff.add_argument("-f", "--file", dest="files", action="append", default=[], help="policies; repeatable, or -")
+    add_files(diff, required=False)
     add_namespace(diff)
     diff.add_argument("--delete", action="append", default=[], metavar="NAME", help="policy to remove; repeatable")
     diff.add_argument(
@@ -63,18 +65,18 @@ def add_verbs(verbs: Nouns) -> None:
         help="newly so judged flows for which the exit code is 1 (default %(default)s)",
     )
     add_recorded(diff)
-    add_output(diff)
+    add_output(diff, PolicyDiff)
     unused = command(
         verbs,
         "unused",
         with_recorded(run_unused),
         "rules that no recorded flow has hit, and the last hit of the others",
         "  cilia policy unused\n  cilia policy unused --since 7d --fail\n"
-        "  cilia policy unused --flows flows.json --policies now/    (needs no cluster)\n",
+        "  # without a cluster:\n  cilia policy unused --flows flows.json --policies now/\n",
     )
     unused.add_argument("--fail", action="store_true", help="exit code 1 if there is one")
     add_recorded(unused)
-    add_output(unused)
+    add_output(unused, list[RuleUse])
 
 
 def run_diff(arguments: argparse.Namespace, recorded: Recorded) -> int:
@@ -83,35 +85,37 @@ def run_diff(arguments: argparse.Namespace, recorded: Recorded) -> int:
         raise BadInput("policy diff", "name new policies by -f, or policies to remove by --delete")
     if recorded.policies is None and arguments.delete:
         raise BadInput("--delete", "with --flows, name the policies in force by --policies")
-    puts = read_policies(arguments.files, namespace=arguments.namespace) if arguments.files else {}
-    removes = [find_key(recorded.policies or {}, name) for name in arguments.delete]
+    puts = read_given(arguments) if arguments.files else {}
+    removes = [find_named(arguments, recorded.policies or {}, name) for name in arguments.delete]
     before = None if recorded.policies is None else FlowJudge(recorded.in_force.values(), recorded.options)
-    policies = change_policies(recorded.in_force, (replace(put, shadow=False) for put in puts.values()), removes)
+    policies = change_policies(recorded.in_force, (replace(put.policy, shadow=False) for put in puts.values()), removes)
     after = FlowJudge(policies, recorded.options)
     found = compare(recorded.observed, before, after)
-    if arguments.output == "json":
-        print_json(found)
+    if arguments.output.is_data:
+        arguments.output.data(found)
     else:
-        print_diff(found)
+        print_diff(arguments.output, found)
     return int(arguments.fail_on.is_met(found))
 
 
-def print_diff(found: PolicyDiff) -> None:
+def print_diff(output: Output, found: PolicyDiff) -> None:
     """Print a difference for people."""
     columns = ("verdict", "source", "destination", "port", "count", "first seen", "last seen", "because of")
     rows = [("newly denied", *_cells(change)) for change in found.newly_denied]
     rows += [("newly allowed", *_cells(change)) for change in found.newly_allowed]
-    print_table(columns, rows, empty="no recorded flow changes its verdict")
+    output.table(
+        columns, rows, empty="no recorded flow changes its verdict", extra=("count", "last seen", "first seen")
+    )
     note(
-        f"{len(found.newly_denied)} flows newly denied, {len(found.newly_allowed)} newly allowed; unchanged: "
-        f"{found.still_allowed.flows} allowed ({found.still_allowed.count} times), "
-        f"{found.still_denied.flows} denied ({found.still_denied.count} times)"
+        f"{count(len(found.newly_denied), 'flow')} newly denied, {len(found.newly_allowed)} newly allowed; unchanged: "
+        f"{found.still_allowed.flows} allowed ({count(found.still_allowed.count, 'time')}), "
+        f"{found.still_denied.flows} denied ({count(found.still_denied.count, 'time')})"
     )
 
 
 def _cells(change: FlowChange) -> tuple[object, ...]:
-    because = [f"{path.policy} {path.rule}" for path in change.rules] or [
-        f"{key} (default deny)" for key in change.isolated_by
+    because = [f"{policy_name(path.policy)} {path.rule}" for path in change.rules] or [
+        f"{policy_name(key)} (default deny)" for key in change.isolated_by
     ]
     return (
         change.source,
@@ -135,11 +139,11 @@ def run_unused(arguments: argparse.Namespace, recorded: Recorded) -> int:
         raise BadInput("--flows", "name the policies in force by --policies")
     uses = use_rules(FlowJudge(recorded.in_force.values(), recorded.options), recorded.observed)
     unused = [use for use in uses if not use.flows]
-    if arguments.output == "json":
-        print_json({"unused": unused, "used": [use for use in uses if use.flows]})
+    ordered = sorted(uses, key=lambda use: (use.last_ns, use.policy, use.rule))
+    if arguments.output.is_data:
+        arguments.output.data(ordered)
     else:
-        ordered = sorted(uses, key=lambda use: (use.last_ns, use.policy, use.rule))
-        rows = [(use.policy, use.rule, use.flows, use.count, format_time(use.last_ns)) for use in ordered]
-        print_table(("policy", "rule", "flows", "count", "last hit"), rows, empty="no rules")
+        rows = [(policy_name(use.policy), use.rule, use.flows, use.count, format_time(use.last_ns)) for use in ordered]
+        arguments.output.table(("policy", "rule", "flows", "count", "last hit"), rows, empty="no rules")
         note(f"{len(unused)} of {len(uses)} rules unused")
     return int(arguments.fail and bool(unused))

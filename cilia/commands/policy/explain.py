@@ -1,16 +1,29 @@
 """``cilia policy explain``: explanation of a flow's verdict, and a policy that would allow it."""
 
 import argparse
+import re
 from collections.abc import Iterator
 from typing import assert_never
 
-from cilia.commands.arguments import Nouns, add_output, command
-from cilia.commands.output import print_json
-from cilia.commands.policy.files import BadInput
-from cilia.commands.policy.verdicts import add_description, exit_on_policy_errors, read_cluster
+from cilia.commands.arguments import Nouns, add_namespace, add_output, command
+from cilia.commands.output import say
+from cilia.commands.policy.verdicts import add_description, read_cluster
 from cilia.commands.session import Session, with_session
 from cilia.contracts.explanations import Criterion, Explained, ExplainFlow, Mismatch, PeerSelector, Side, VerdictReason
+from cilia.errors import BadInput, Failure
 from cilia.policy.explain.explanation import explain_flow
+
+END = "a pod or workload as namespace/name, a node, an address, an entity such as world, or an identity"
+_WITH_PORT = re.compile(r"(?:\[(?P<ipv6>[^\]]+)\]|(?P<name>[^:]+)):(?P<port>\d+(?:/\w+)?)")
+"""End of a flow as ``cilia monitor`` prints it."""
+
+
+class NoSuggestion(Failure):
+    """Error of a flow that no further policy would allow, or that needs none."""
+
+    def __init__(self, explained: Explained) -> None:
+        reason = "it is allowed already" if explained.allowed else "none can allow it; without --yaml you see why"
+        super().__init__(f"no policy is suggested for {explained.source} -> {explained.destination}: {reason}")
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -21,64 +34,83 @@ def add_verbs(verbs: Nouns) -> None:
         run,
         "why a flow is allowed or denied, and what would allow it",
         "  cilia policy explain --from shop/web --to shop/db --port 5432/TCP\n"
-        "  cilia policy explain --from 192.0.2.7 --to shop/web --port http/TCP\n"
+        "  cilia policy explain 192.0.2.7 shop/web http/TCP --expect denied\n"
+        "  cilia policy explain shop/web shop/db 5432 --yaml | cilia policy apply -f -\n"
         "  cilia policy explain --from-labels app=web --from-namespace lab --to shop/db --port 5432/TCP\n"
-        "  cilia policy explain -f cluster.yaml --from host --to shop/db --port 8/ICMP    (needs no cluster)\n",
+        "  # without a cluster:\n  cilia policy explain -f cluster.yaml --from host --to shop/db --port 8/ICMP\n",
     )
-    for side in ("from", "to"):
-        peer = parser.add_mutually_exclusive_group(required=True)
-        peer.add_argument(
-            f"--{side}", metavar="NAME", help="pod as namespace/name, number of an identity, entity, or address"
-        )
-        peer.add_argument(f"--{side}-labels", metavar="KEY=VALUE,...", help="a pod that would have these labels")
-        parser.add_argument(
-            f"--{side}-namespace",
-            metavar="NAMESPACE",
-            default="default",
-            help=f"namespace of --{side}-labels (default %(default)s)",
-        )
-    parser.add_argument("--port", required=True, help="80/TCP, a name of the destination's such as http/TCP, or 8/ICMP")
+    add_flow(parser)
+    parser.add_argument("--expect", choices=("allowed", "denied"), help="exit code 1 if the verdict is the other")
+    parser.add_argument("--yaml", action="store_true", help="only the smallest policies that allow it")
     add_description(parser, required=False)
-    add_output(parser)
+    add_output(parser, Explained)
 
 
-def run(arguments: argparse.Namespace) -> int | None:
+def add_flow(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of which :func:`flow_request` makes a flow."""
+    parser.add_argument("words", nargs="*", default=[], metavar="FROM TO PORT", help="in place of these options")
+    for side in ("from", "to"):
+        peer = parser.add_mutually_exclusive_group()
+        peer.add_argument(f"--{side}", metavar="NAME", help=END)
+        peer.add_argument(f"--{side}-labels", metavar="KEY=VALUE,...", help="a pod that would have these labels")
+        parser.add_argument(f"--{side}-namespace", metavar="NAME", help="its namespace, if not that of -n")
+    parser.add_argument("--port", help="80/TCP, a name of the destination's such as http/TCP, or 8/ICMP")
+    add_namespace(parser)
+
+
+def flow_request(arguments: argparse.Namespace) -> ExplainFlow:
+    """Return the flow that a command line names, with its ends as any command prints them.
+
+    Raises:
+        BadInput: A part of it is missing, or too much.
+    """
+    values, words = vars(arguments), iter(arguments.words)
+
+    def end(side: str) -> tuple[PeerSelector, str]:
+        labels = tuple(filter(None, (values[f"{side}_labels"] or "").split(",")))
+        name = "" if labels else values[side] or next(words, "")
+        if not name and not labels:
+            raise BadInput(f"--{side}", f"is missing: {END}")
+        name, port = name.removeprefix("reserved:").removeprefix("identity "), ""
+        if found := _WITH_PORT.fullmatch(name):
+            name, port = found["ipv6"] or found["name"], found["port"]
+        return PeerSelector(name, labels, values[f"{side}_namespace"] or arguments.namespace), port
+
+    (source, _), (destination, its_port) = end("from"), end("to")
+    port = arguments.port or next(words, its_port)
+    if not port:
+        raise BadInput("--port", "is missing, such as 80/TCP or 8/ICMP")
+    if surplus := next(words, ""):
+        raise BadInput(surplus, "is too much: a flow has a source, a destination and a port")
+    return ExplainFlow(source, destination, port)
+
+
+def run(arguments: argparse.Namespace) -> int:
     """Explain in a described cluster if there is one, otherwise in a running one."""
-    return (
-        exit_on_policy_errors(explain_described)(arguments)
-        if arguments.file
-        else with_session(explain_running)(arguments)
-    )
-
-
-async def explain_running(arguments: argparse.Namespace, session: Session) -> None:
-    """Ask the policy service."""
+    request = flow_request(arguments)
+    if arguments.file:
+        cluster = read_cluster(arguments)
+        return _report(arguments, explain_flow(cluster.engine, request, cluster))
     if arguments.policies:
         raise BadInput("--policies", "belongs to a described cluster: name one by -f")
-    _print(arguments, await session.request("policy", "explain", _request(arguments), Explained))
+
+    async def ask(arguments: argparse.Namespace, session: Session) -> int:
+        return _report(arguments, await session.request("policy", "explain", request, Explained))
+
+    return with_session(ask)(arguments)
 
 
-def explain_described(arguments: argparse.Namespace) -> None:
-    """Ask the engine about a description."""
-    cluster = read_cluster(arguments)
-    _print(arguments, explain_flow(cluster.engine, _request(arguments), cluster))
-
-
-def _request(arguments: argparse.Namespace) -> ExplainFlow:
-    values = vars(arguments)
-
-    def peer(side: str) -> PeerSelector:
-        labels = tuple(filter(None, (values[f"{side}_labels"] or "").split(",")))
-        return PeerSelector(values[side] or "", labels, values[f"{side}_namespace"])
-
-    return ExplainFlow(peer("from"), peer("to"), arguments.port)
-
-
-def _print(arguments: argparse.Namespace, explained: Explained) -> None:
-    if arguments.output == "json":
-        print_json(explained)
+def _report(arguments: argparse.Namespace, explained: Explained) -> int:
+    if arguments.yaml:
+        suggestions = [side.suggestion for side in (explained.egress, explained.ingress) if not side.allowed]
+        if not suggestions or not all(suggestions):
+            raise NoSuggestion(explained)
+        print("---\n".join(suggestions), end="")
+    elif arguments.output.is_data:
+        arguments.output.data(explained)
     else:
-        print("\n".join(describe_explanation(explained)))
+        say("\n".join(describe_explanation(explained)))
+    return int(arguments.expect == ("denied" if explained.allowed else "allowed"))
 
 
 def describe_explanation(explained: Explained) -> Iterator[str]:

@@ -1,38 +1,101 @@
 """Files that a user names on the command line."""
 
+import argparse
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from cilia.errors import Failure
+from cilia.commands.output import count, note, note_if_slow, warn
+from cilia.errors import BadInput, Failure
+from cilia.policy.language.manifests import Manifests
+from cilia.policy.language.parse import ParsedPolicy
 
 SUFFIXES = (".yaml", ".yml", ".json")
 
 
-class BadInput(Failure):
-    """Error of a file or an argument that can't be read, or makes no sense."""
+class WrongFiles(Failure):
+    """Error of files whose mistakes have been printed."""
 
     exit_code = 2
 
-    def __init__(self, path: str, reason: str) -> None:
-        super().__init__(f"{path}: {reason}")
+    def __init__(self, errors: int) -> None:
+        super().__init__(f"{count(errors, 'error')}; nothing was changed")
 
 
-def read_all(paths: Sequence[str]) -> tuple[str, str]:
-    """Return the text of all files as one stream of documents, and its source for messages."""
-    files = [file for path in paths for file in _files(path)]
-    texts = [read_file(file) for file in files]
-    return "\n---\n".join(texts), files[0] if len(files) == 1 else ", ".join(paths)
+def add_files(parser: argparse.ArgumentParser, *, required: bool) -> None:
+    """Add ``-f``, and how files are found and read."""
+    parser.add_argument(
+        "-f",
+        "--file",
+        "--filename",
+        dest="files",
+        action="append",
+        default=[],
+        required=required,
+        metavar="FILE",
+        help="policies: a file, a directory, or - for standard input; repeatable",
+    )
+    parser.add_argument("-R", "--recursive", action="store_true", help="also the directories below")
+    parser.add_argument(
+        "--strict", action="store_true", help="refuse objects that are no policies; else they are skipped"
+    )
 
 
-def _files(path: str) -> Iterator[str]:
+def read_given(arguments: argparse.Namespace, *, allow_unenforced: bool = True) -> dict[str, ParsedPolicy]:
+    """Read the policies of ``-f``, like :func:`read_policies`; there must be one."""
+    manifests = Manifests(arguments.namespace, allow_unenforced, arguments.strict)
+    found = read_policies(arguments.files, manifests, recursive=arguments.recursive)
+    if not found:
+        raise BadInput(", ".join(map(_source, arguments.files)), "holds no policy")
+    return found
+
+
+def read_policies(paths: Sequence[str], manifests: Manifests, *, recursive: bool = False) -> dict[str, ParsedPolicy]:
+    """Read files and directories to their end; return their policies by key.
+
+    Raises:
+        BadInput: A path names no such file.
+        WrongFiles: They have errors, which are printed.
+    """
+    texts, unreadable = {}, []
+    for file in dict.fromkeys(file for path in paths for file in _files(path, recursive=recursive)):
+        try:
+            texts[_source(file)] = read_file(file)
+        except BadInput as error:
+            unreadable.append(error)
+    with note_if_slow(f"reading {count(len(texts), 'file')}"):
+        for source, text in texts.items():
+            manifests.read(source, text)
+    for skipped in manifests.skipped:
+        warn(f"{skipped} is no policy, and is skipped")
+    if errors := [*unreadable, *manifests.errors]:
+        note("\n".join(map(str, errors)))
+        raise WrongFiles(len(errors))
+    return manifests.policies
+
+
+def join_documents(documents: Iterable[str]) -> str:
+    """Return documents, each JSON, as one text of policies."""
+    return f'{{"kind":"List","items":[{",".join(documents)}]}}'
+
+
+def _source(path: str) -> str:
+    return "<stdin>" if path == "-" else path
+
+
+def _files(path: str, *, recursive: bool) -> Iterator[str]:
+    if "://" in path:
+        raise BadInput(path, "URLs are not fetched; pipe it: curl -fsS URL | cilia policy apply -f -")
     if path == "-" or not Path(path).is_dir():
         yield path
         return
-    found = sorted(str(file) for file in Path(path).iterdir() if file.suffix in SUFFIXES)
+    below = (each.relative_to(path) for each in Path(path).glob("**/*" if recursive else "*") if not each.is_dir())
+    found = sorted(each for each in below if each.suffix in SUFFIXES and "/." not in f"/{each}")  # hidden: copies
     if not found:
-        raise BadInput(path, f"no {', '.join(SUFFIXES)} file in this directory")
-    yield from found
+        raise BadInput(
+            path, f"no {', '.join(SUFFIXES)} file in this directory{'' if recursive else '; -R looks below'}"
+        )
+    yield from (str(path / each) for each in found)
 
 
 def read_file(path: str) -> str:
@@ -42,6 +105,9 @@ def read_file(path: str) -> str:
         BadInput: It can't be read, or is no text.
     """
     try:
-        return sys.stdin.read() if path == "-" else Path(path).read_text()
-    except (OSError, UnicodeDecodeError) as error:
-        raise BadInput(path, str(error)) from error
+        data = sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes()
+        return data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig")
+    except OSError as error:
+        raise BadInput(path, error.strerror or str(error)) from error
+    except UnicodeDecodeError as error:
+        raise BadInput(_source(path), f"is no text: {error}") from error

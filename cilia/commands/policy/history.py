@@ -1,15 +1,26 @@
-"""``cilia policy history``, ``rollback`` and ``blame``: revisions, authors, and the way back."""
+"""``cilia policy history``, ``wait``, ``rollback``, ``undo`` and ``blame``: revisions, their
+authors, and the way back.
+"""
 
 import argparse
+from functools import partial
 
-from cilia.commands.arguments import Nouns, add_dry_run, add_output, command, parse_count
-from cilia.commands.output import format_time, print_json, print_table
-from cilia.commands.policy.changes import add_wait, diff, report_change
-from cilia.commands.policy.explain import describe_explanation
+from msgspec.structs import replace
+
+from cilia.commands.arguments import Nouns, add_namespace, add_output, add_seconds, command, parse_count, qualify
+from cilia.commands.output import format_time, say
+from cilia.commands.policy.changes import add_change, await_realised, diff, is_dry, note_realisation, report_change
+from cilia.commands.policy.explain import add_flow, describe_explanation, flow_request
+from cilia.commands.policy.names import NAME, find_named
 from cilia.commands.session import CHANGE_SECONDS, Session, with_session
-from cilia.contracts.explanations import ExplainFlow, PeerSelector
 from cilia.contracts.history import Blamed, HistoryQuery, HistoryRow, Origin, PolicyHistory, RollbackPolicies
 from cilia.contracts.ids import Revision
+from cilia.contracts.messages import ProblemCode
+from cilia.contracts.realisation import Realised
+from cilia.contracts.tables import POLICIES, policy_name
+from cilia.errors import BadInput, Refused
+
+COLUMNS = ("revision", "time", "author", "cause")
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -19,14 +30,18 @@ def add_verbs(verbs: Nouns) -> None:
         "history",
         with_session(show_history),
         "revisions of policy, the newest first; one of them with its diff",
-        "  cilia policy history\n"
-        "  cilia policy history 4711\n"
-        "  cilia policy history --policy CiliumNetworkPolicy/shop/web\n",
+        "  cilia policy history\n  cilia policy history 4711\n  cilia policy history --policy shop/web\n",
     )
     history.add_argument("revision", type=int, nargs="?", default=0, help="show this one, with its diff")
-    history.add_argument("--policy", default="", metavar="KEY", help="kind/namespace/name: only what changed it")
+    history.add_argument("--policy", default="", metavar="NAME", help=f"only what changed it: {NAME}")
     history.add_argument("--limit", type=parse_count, default=20, help="how many (default %(default)s)")
-    add_output(history)
+    add_namespace(history)
+    add_output(history, list[HistoryRow], "name")
+    summary = "wait until a revision is in force"
+    wait = command(verbs, "wait", with_session(wait_realised), summary, "  cilia policy wait 4711\n")
+    wait.add_argument("revision", type=int, nargs="?", default=0, help="as printed by apply (default: the newest)")
+    add_seconds(wait, "--timeout", 10.0, "give up after (default %(default)s)")
+    add_output(wait, Realised)
     rollback = command(
         verbs,
         "rollback",
@@ -34,68 +49,113 @@ def add_verbs(verbs: Nouns) -> None:
         "make all policies what they were at a revision, in one transaction",
         "  cilia policy rollback 4711 --dry-run\n  cilia policy rollback 4711 --wait\n",
     )
-    rollback.add_argument("revision", type=int, help="as printed by 'history' and by 'apply'")
-    add_dry_run(rollback)
-    add_wait(rollback)
-    add_output(rollback)
-    blame = command(
-        verbs,
-        "blame",
-        with_session(show_blame),
-        "the revisions and authors of the rules that decide a flow",
-        "  cilia policy blame shop/web shop/db 5432/TCP\n",
+    rollback.add_argument("revision", type=int, help="as 'history' prints it; 0: before the oldest that it has")
+    add_change(rollback)
+    add_change(
+        command(verbs, "undo", with_session(undo), "take the newest revision back", "  cilia policy undo --wait\n")
     )
-    blame.add_argument("source", help="pod as namespace/name, identity, entity or address")
-    blame.add_argument("destination", help="pod as namespace/name, identity, entity or address")
-    blame.add_argument("port", help="80/TCP, a name of the destination's, or 8/ICMP")
-    add_output(blame)
+    summary = "the revisions and authors of the rules that decide a flow"
+    blame = command(
+        verbs, "blame", with_session(show_blame), summary, "  cilia policy blame shop/web shop/db 5432/TCP\n"
+    )
+    add_flow(blame)
+    add_output(blame, Blamed)
+
+
+async def _ask(session: Session, query: HistoryQuery) -> PolicyHistory:
+    """Ask for revisions.
+
+    Raises:
+        BadInput: The one that is asked for is none.
+    """
+    ask = partial(session.request, "policy", "history", reply=PolicyHistory, timeout=CHANGE_SECONDS)
+    try:
+        return await ask(query)
+    except Refused as refused:
+        if refused.problem.code is not ProblemCode.NOT_FOUND:
+            raise
+    kept = await ask(HistoryQuery(limit=1, brief=True))
+    there = f"the oldest is {kept.oldest}, the newest {kept.rows[0].revision}" if kept.rows else "there is none yet"
+    raise BadInput(f"revision {query.revision}", f"is not in 'cilia policy history': {there}")
 
 
 async def show_history(arguments: argparse.Namespace, session: Session) -> None:
     """Print the list, or one revision."""
-    brief = arguments.output == "table" and not arguments.revision
-    query = HistoryQuery(arguments.policy, Revision(arguments.revision), arguments.limit, brief)
-    history = await session.request("policy", "history", query, PolicyHistory, timeout=CHANGE_SECONDS)
-    if arguments.output == "json":
-        print_json(history)
-    elif arguments.revision:
-        for row in history.rows:
-            print(_headline(row))
+    output, name = arguments.output, arguments.policy
+    wanted = qualify(arguments, name) if name and arguments.namespace != "default" else name
+    brief = not output.is_data and not arguments.revision
+    query = HistoryQuery(wanted, Revision(arguments.revision), arguments.limit, brief)
+    rows = (await _ask(session, query)).rows
+    if name and not rows:
+        key = find_named(arguments, await session.read(POLICIES), name)
+        rows = (await _ask(session, replace(query, key=key))).rows
+    if output.is_data:
+        output.data(rows)
+    elif arguments.revision and output.form != "name":
+        for row in rows:
+            say("revision {}, {}, {}: {}".format(*_cells(row)))
             for step in row.change.steps:
                 print("".join(diff(step.key, step.before, step.after)), end="")
     else:
-        columns = ("revision", "time", "author", "cause", "policies")
-        print_table(columns, [_cells(row) for row in history.rows], empty="no revisions")
+        output.table((*COLUMNS, "policies"), [(*_cells(row), _changed(row)) for row in rows], empty="no revisions")
+
+
+async def wait_realised(arguments: argparse.Namespace, session: Session) -> int:
+    """Wait for a revision."""
+    if arguments.revision:
+        await _ask(session, HistoryQuery(revision=arguments.revision, brief=True))
+    realised = await await_realised(session, arguments.revision, arguments.timeout)
+    if arguments.output.is_data:
+        arguments.output.data(realised)
+    else:
+        await note_realisation(session, realised)
+    return 0 if realised.complete else 3
 
 
 async def roll_back(arguments: argparse.Namespace, session: Session) -> int:
     """Make all policies what they were at a revision."""
-    request = RollbackPolicies(Revision(arguments.revision), session.person, arguments.dry_run)
+    kept = await _ask(session, HistoryQuery(revision=arguments.revision, limit=1, brief=True))
+    if arguments.revision or not kept.rows:
+        return await _return_to(arguments, session, arguments.revision, f"rollback to {arguments.revision}")
+    return await _return_to(arguments, session, kept.oldest - 1, f"rollback to before {kept.oldest}")
+
+
+async def undo(arguments: argparse.Namespace, session: Session) -> int:
+    """Make all policies what they were before the newest revision."""
+    rows = (await _ask(session, HistoryQuery(limit=1, brief=True))).rows
+    if not rows:
+        raise BadInput("policy undo", "there is no revision yet")
+    return await _return_to(arguments, session, rows[0].revision - 1, f"undo {rows[0].revision}")
+
+
+async def _return_to(arguments: argparse.Namespace, session: Session, revision: int, cause: str) -> int:
+    request = RollbackPolicies(
+        Revision(revision), session.person, is_dry(arguments), cause=cause, message=arguments.message
+    )
     return await report_change(arguments, session, await session.change("rollback", request))
 
 
 async def show_blame(arguments: argparse.Namespace, session: Session) -> None:
     """Print the rules that decide a flow, and the revisions behind them."""
-    request = ExplainFlow(PeerSelector(arguments.source), PeerSelector(arguments.destination), arguments.port)
-    blamed = await session.request("policy", "blame", request, Blamed)
-    if arguments.output == "json":
-        print_json(blamed)
+    blamed = await session.request("policy", "blame", flow_request(arguments), Blamed)
+    if arguments.output.is_data:
+        arguments.output.data(blamed)
         return
-    print(next(describe_explanation(blamed.explained)))
-    rows = [(origin.policy, origin.rule or "(isolates)", *_origin_cells(origin)) for origin in blamed.origins]
-    print_table(("policy", "rule", "revision", "time", "author", "cause"), rows, empty="no policy has a say in it")
+    say(next(describe_explanation(blamed.explained)))
+    rows = [(policy_name(each.policy), each.rule or "(isolates)", *_origin_cells(each)) for each in blamed.origins]
+    arguments.output.table(("policy", "rule", *COLUMNS), rows, empty="no policy has a say in it", extra=("time",))
 
 
 def _origin_cells(origin: Origin) -> tuple[object, ...]:
-    return _cells(origin.row)[:4] if origin.row is not None else ("before the history", "-", "-", "-")
+    return _cells(origin.row) if origin.row is not None else ("before the history", "-", "-", "-")
 
 
 def _cells(row: HistoryRow) -> tuple[object, ...]:
-    keys = [step.key for step in row.change.steps]
-    shown = keys[0] if len(keys) == 1 else f"{keys[0]} and {len(keys) - 1} more"
-    return row.revision, format_time(row.change.applied_ns), row.change.author or "-", row.change.cause, shown
-
-
-def _headline(row: HistoryRow) -> str:
     change = row.change
-    return f"revision {row.revision}, {format_time(change.applied_ns)}, {change.author or 'unknown'}: {change.cause}"
+    cause = f"{change.cause}: {change.message}" if change.message else change.cause
+    return row.revision, format_time(change.applied_ns), change.author or "-", cause
+
+
+def _changed(row: HistoryRow) -> str:
+    first, *others = [policy_name(step.key) for step in row.change.steps] or ["-"]
+    return f"{first} and {len(others)} more" if others else first

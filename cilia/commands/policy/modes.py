@@ -3,15 +3,24 @@
 import argparse
 import json
 
-from cilia.commands.arguments import Nouns, add_output, command
-from cilia.commands.output import print_json
-from cilia.commands.policy.changes import add_wait, find_key, report_change
+from msgspec import Struct
+
+from cilia.commands.arguments import Nouns, add_namespace, command
+from cilia.commands.policy.changes import ChangeReport, add_change, store
+from cilia.commands.policy.names import NAME, find_named
 from cilia.commands.session import Session, with_session
-from cilia.contracts.policies import ApplyPolicies
 from cilia.contracts.tables import POLICIES, PolicyObject
+from cilia.errors import BadInput
 from cilia.policy.engine.options import Mode
 from cilia.policy.language.enforcement import AUDIT, KEY, Enforcement
 from cilia.policy.language.parse import decode_object
+
+
+class EnforcementView(Struct, frozen=True):
+    """Enforcement mode and audit of the cluster."""
+
+    mode: Mode
+    audit: bool
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -32,19 +41,23 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy audit on --wait\n  cilia policy audit on shop/web shop/db\n  cilia policy audit off shop/web\n",
     )
     audit.add_argument("state", choices=("on", "off"), help="begin or end it")
-    audit.add_argument("names", nargs="*", metavar="NAME", help="namespace/name, or kind/namespace/name (default: all)")
+    audit.add_argument("names", nargs="*", default=[], metavar="NAME", help=f"{NAME} (default: the cluster)")
+    add_namespace(audit)
+    add_change(mode, ChangeReport | EnforcementView)
+    add_change(audit)
     for parser in (mode, audit):
-        add_wait(parser)
-        add_output(parser)
+        parser.set_defaults(allow_unenforced=True, namespace=None)
 
 
 async def show_or_set_mode(arguments: argparse.Namespace, session: Session) -> int:
     """Print the mode, or change it."""
-    now = enforcement_in(await session.read(POLICIES))
+    known = await session.read(POLICIES)
+    now = enforcement_in(known)
     if arguments.mode:
-        return await _apply(arguments, session, Enforcement(Mode(arguments.mode), now.audit).document)
-    if arguments.output == "json":
-        print_json({"mode": now.mode.value, "audit": now.audit})
+        document, cause = Enforcement(Mode(arguments.mode), now.audit).document, f"mode {arguments.mode}"
+        return await store(arguments, session, documents=[document], cause=cause, based_on={KEY: known.get(KEY)})
+    if arguments.output.is_data:
+        arguments.output.data(EnforcementView(now.mode, now.audit))
     else:
         print(f"mode {now.mode.value}, audit {'on' if now.audit else 'off'}")
     return 0
@@ -52,17 +65,14 @@ async def show_or_set_mode(arguments: argparse.Namespace, session: Session) -> i
 
 async def set_audit(arguments: argparse.Namespace, session: Session) -> int:
     """Switch the audit of the cluster, or of some policies."""
+    if not arguments.names and (arguments.namespace or arguments.kind):
+        raise BadInput("policy audit", "name the policies: without a name it is about the whole cluster")
     known, audit = await session.read(POLICIES), arguments.state == "on"
-    keys = [find_key(known, name) for name in arguments.names]
-    documents = [annotated(known[key].document, audit=audit) for key in keys]
-    if not keys:
-        documents = [Enforcement(enforcement_in(known).mode, audit).document]
-    return await _apply(arguments, session, "\n---\n".join(documents))
-
-
-async def _apply(arguments: argparse.Namespace, session: Session, text: str) -> int:
-    request = ApplyPolicies(text, "the command line", author=session.person, allow_unenforced=True)
-    return await report_change(arguments, session, await session.change("apply", request))
+    keys = [find_named(arguments, known, name) for name in arguments.names]
+    documents = {key: annotated(known[key].document, audit=audit) for key in keys}
+    documents = documents or {KEY: Enforcement(enforcement_in(known).mode, audit).document}
+    based_on, cause = {key: known.get(key) for key in documents}, f"audit {arguments.state}"
+    return await store(arguments, session, documents=documents.values(), cause=cause, based_on=based_on)
 
 
 def enforcement_in(known: dict[str, PolicyObject]) -> Enforcement:

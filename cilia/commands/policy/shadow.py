@@ -2,20 +2,43 @@
 
 import argparse
 
-from cilia.commands.arguments import Nouns, add_allow_unenforced, add_dry_run, add_output, command, parse_count
-from cilia.commands.output import print_json, print_json_line, print_table
-from cilia.commands.policy.changes import add_wait, find_key, report_change
+from msgspec import Struct
+
+from cilia.commands.arguments import (
+    Nouns,
+    add_allow_unenforced,
+    add_namespace,
+    add_output,
+    command,
+    parse_count,
+)
+from cilia.commands.output import say
+from cilia.commands.policy.changes import add_change, store
 from cilia.commands.policy.diff import print_diff
-from cilia.commands.policy.files import BadInput
+from cilia.commands.policy.names import NAME, find_named
 from cilia.commands.policy.recorded import Recorded, add_recorded, with_recorded
 from cilia.commands.session import Session, with_session
 from cilia.contracts.flows import ShadowVerdict, ShadowVerdicts
-from cilia.contracts.policies import ApplyPolicies
-from cilia.contracts.tables import POLICIES, PolicyObject
+from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
+from cilia.errors import BadInput
 from cilia.policy.language.parse import decode_object, put_in_shadow
-from cilia.policy.observed.comparison import FlowChange, change_policies, compare
+from cilia.policy.observed.comparison import FlowChange, PolicyDiff, change_policies, compare
 from cilia.policy.observed.flows import name_of
 from cilia.policy.observed.judge import FlowJudge
+
+
+class ShadowView(Struct, frozen=True):
+    """Policy in shadow, and what it would do to the recorded flows."""
+
+    policy: str
+    diff: PolicyDiff
+
+
+class NotInShadow(BadInput):
+    """Error of a policy that is asked about as if it were in shadow."""
+
+    def __init__(self, key: str) -> None:
+        super().__init__(policy_name(key), "is not in shadow; 'cilia policy apply --shadow' puts a policy there")
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -28,11 +51,12 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy apply -f new.yaml --shadow\n  cilia policy shadow\n  cilia policy shadow shop/new\n"
         "  cilia policy shadow --follow\n  cilia policy promote shop/new --wait\n",
     )
-    shadow.add_argument("name", nargs="?", help="namespace/name, or kind/namespace/name: its flows one by one")
+    shadow.add_argument("name", nargs="?", help=f"{NAME}: its flows one by one")
     shadow.add_argument("--follow", action="store_true", help="print verdicts as they are published")
     shadow.add_argument("--count", type=parse_count, help="with --follow: end after so many")
     add_recorded(shadow)
-    add_output(shadow)
+    add_namespace(shadow)
+    add_output(shadow, list[ShadowView] | ShadowVerdict)
     promote = command(
         verbs,
         "promote",
@@ -40,16 +64,18 @@ def add_verbs(verbs: Nouns) -> None:
         "put a policy in force that was in shadow",
         "  cilia policy promote shop/new --wait\n",
     )
-    promote.add_argument("name", help="namespace/name, or kind/namespace/name")
-    add_dry_run(promote)
+    promote.add_argument("name", help=NAME)
+    add_namespace(promote)
     add_allow_unenforced(promote)
-    add_wait(promote)
-    add_output(promote)
+    add_change(promote)
 
 
-def is_shadow(row: PolicyObject) -> bool:
-    """Tell whether a stored policy is in shadow."""
-    return decode_object(row).policy.shadow
+async def _find_in_shadow(arguments: argparse.Namespace, session: Session) -> tuple[str, PolicyObject]:
+    known = await session.read(POLICIES)
+    key = find_named(arguments, known, arguments.name)
+    if not decode_object(known[key]).policy.shadow:
+        raise NotInShadow(key)
+    return key, known[key]
 
 
 def run_shadow(arguments: argparse.Namespace) -> int | None:
@@ -65,22 +91,24 @@ def show(arguments: argparse.Namespace, recorded: Recorded) -> None:
     """Judge the recorded flows with each policy in shadow put in force."""
     shadows = recorded.shadows
     if arguments.name:
-        key = find_key(shadows, arguments.name)
+        key = find_named(arguments, recorded.policies or {}, arguments.name)
+        if key not in shadows:
+            raise NotInShadow(key)
         shadows = {key: shadows[key]}
     before, observed = FlowJudge(recorded.in_force.values(), recorded.options), recorded.observed
     found = {
         key: compare(observed, before, FlowJudge(change_policies(recorded.in_force, [policy], ()), recorded.options))
         for key, policy in sorted(shadows.items())
     }
-    if arguments.output == "json":
-        print_json(found)
+    if arguments.output.is_data:
+        arguments.output.data([ShadowView(*each) for each in found.items()])
     elif arguments.name:
-        print_diff(next(iter(found.values())))
+        print_diff(arguments.output, next(iter(found.values())))
     else:
         columns = ("policy in shadow", "would deny", "times", "would allow", "times")
         rows = [
             (
-                key,
+                policy_name(key),
                 len(each.newly_denied),
                 _times(each.newly_denied),
                 len(each.newly_allowed),
@@ -88,7 +116,7 @@ def show(arguments: argparse.Namespace, recorded: Recorded) -> None:
             )
             for key, each in found.items()
         ]
-        print_table(columns, rows, empty="no policy is in shadow")
+        arguments.output.table(columns, rows, empty="no policy is in shadow")
 
 
 def _times(changes: tuple[FlowChange, ...]) -> int:
@@ -97,16 +125,16 @@ def _times(changes: tuple[FlowChange, ...]) -> int:
 
 async def follow(arguments: argparse.Namespace, session: Session) -> None:
     """Print verdicts of policies in shadow as the recorder publishes them."""
-    key = find_key(await session.read(POLICIES), arguments.name) if arguments.name else ""
+    key = (await _find_in_shadow(arguments, session))[0] if arguments.name else ""
     shown = 0
     async for report in session.listen(session.bus.subjects.shadow(), ShadowVerdicts):
         for verdict in report.verdicts:
             if key and key not in verdict.policies:
                 continue
-            if arguments.output == "json":
-                print_json_line(verdict)
+            if arguments.output.is_data:
+                arguments.output.item(verdict)
             else:
-                print(describe_verdict(verdict), flush=True)
+                say(describe_verdict(verdict))
             shown += 1
             if shown == arguments.count:
                 return
@@ -123,17 +151,6 @@ def describe_verdict(verdict: ShadowVerdict) -> str:
 
 async def run_promote(arguments: argparse.Namespace, session: Session) -> int:
     """Put a policy in force by taking its annotation away."""
-    known = await session.read(POLICIES)
-    key = find_key(known, arguments.name)
-    parsed = decode_object(known[key])
-    if not parsed.policy.shadow:
-        raise BadInput(key, "is in force; only a policy in shadow can be promoted")
-    request = ApplyPolicies(
-        put_in_shadow(parsed, False).document,
-        f"promote {key}",
-        known[key].namespace or "default",
-        author=session.person,
-        dry_run=arguments.dry_run,
-        allow_unenforced=arguments.allow_unenforced,
-    )
-    return await report_change(arguments, session, await session.change("apply", request))
+    key, row = await _find_in_shadow(arguments, session)
+    document = put_in_shadow(decode_object(row), False).document
+    return await store(arguments, session, documents=[document], cause="promote", based_on={key: row})

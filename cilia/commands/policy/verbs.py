@@ -5,6 +5,7 @@ from cilia.commands.policy import (
     apply,
     cases,
     diff,
+    edit,
     explain,
     generate,
     history,
@@ -15,12 +16,12 @@ from cilia.commands.policy import (
     watch,
 )
 
-VERBS = (apply, views, explain, history, modes, watch, verdicts, cases, diff, generate, shadow)
+VERBS = (apply, edit, views, explain, history, modes, watch, verdicts, cases, diff, generate, shadow)
 """Modules in the order in which help lists their verbs."""
 
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    verbs = noun(nouns, "policy", "policies: which traffic is allowed")
+    verbs = noun(nouns, "policy")
     for module in VERBS:
         module.add_verbs(verbs)

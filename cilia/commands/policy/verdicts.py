@@ -1,25 +1,23 @@
 """``cilia policy verdicts``: the verdicts of all flows in a described cluster."""
 
 import argparse
-from collections.abc import Callable
 
-from cilia.commands.arguments import Nouns, command
-from cilia.commands.output import print_json
-from cilia.commands.policy.files import BadInput, read_all, read_file
-from cilia.errors import Failure
-from cilia.policy.errors import PolicyError
+from msgspec import Struct
+
+from cilia.commands.arguments import Nouns, add_output, command
+from cilia.commands.output import note_if_slow
+from cilia.commands.policy.files import read_file, read_policies
+from cilia.errors import BadInput
+from cilia.policy.language.manifests import Manifests
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from cilia.policy.simulate.description import read_description
-from cilia.policy.simulate.verdicts import judge_all
+from cilia.policy.simulate.verdicts import VerdictRow, judge_all
 
 
-class WrongPolicy(Failure):
-    """Error in a policy or a description."""
+class Verdicts(Struct, frozen=True):
+    """Result of ``cilia policy verdicts``."""
 
-    exit_code = 2
-
-    def __init__(self, error: PolicyError) -> None:
-        super().__init__(str(error))
+    verdicts: list[VerdictRow]
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -27,12 +25,13 @@ def add_verbs(verbs: Nouns) -> None:
     judge = command(
         verbs,
         "verdicts",
-        exit_on_policy_errors(print_verdicts),
+        print_verdicts,
         "the verdict of every flow in a described cluster, as JSON; needs no running cluster",
         "  cilia policy verdicts -f cluster.json\n"
         "  cilia policy verdicts -f cluster.yaml --policies policies/ --port 80/TCP --port dns/UDP\n",
     )
     add_description(judge)
+    add_output(judge, Verdicts, default="json")
     judge.add_argument(
         "--port", dest="ports", action="append", default=[], help="instead of the description's probes; repeatable"
     )
@@ -54,7 +53,8 @@ def add_policies(parser: argparse.ArgumentParser) -> None:
 def read_cluster(arguments: argparse.Namespace) -> DescribedCluster:
     """Build the cluster that the arguments describe."""
     description = read_description(read_file(arguments.file), arguments.file)
-    text = read_all(arguments.policies)[0] if arguments.policies else ""
+    beside = read_policies(arguments.policies, Manifests(allow_unenforced=description.allow_unenforced))
+    text = "\n---\n".join(each.document for each in beside.values())
     return build_cluster(description, source=", ".join([arguments.file, *arguments.policies]), more_policies=text)
 
 
@@ -64,18 +64,11 @@ def print_verdicts(arguments: argparse.Namespace) -> None:
     probes = tuple(arguments.ports) or cluster.description.probes
     if not probes:
         raise BadInput(arguments.file, "no probes: name ports there, or by --port 80/TCP")
-    print_json({"verdicts": list(judge_all(cluster, probes))})
-
-
-def exit_on_policy_errors(
-    run: Callable[[argparse.Namespace], int | None],
-) -> Callable[[argparse.Namespace], int | None]:
-    """Make errors in policies and descriptions end a command in one line."""
-
-    def guarded(arguments: argparse.Namespace) -> int | None:
-        try:
-            return run(arguments)
-        except PolicyError as error:
-            raise WrongPolicy(error) from error
-
-    return guarded
+    with note_if_slow("judging all flows"):
+        found = [*judge_all(cluster, probes)]
+    if arguments.output.is_data:
+        arguments.output.data(Verdicts(found))
+        return
+    words = {True: "ALLOWED", False: "DENIED", None: "no such port"}
+    rows = [(each.source, each.destination, f"{each.port}/{each.protocol}", words[each.allowed]) for each in found]
+    arguments.output.table(("source", "destination", "port", "verdict"), rows, empty="no flows")

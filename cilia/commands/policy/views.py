@@ -1,88 +1,170 @@
-"""``cilia policy list`` and ``get``: stored policies, and the map entries of an endpoint."""
+"""``cilia policy list``, ``get`` and ``selectors``: stored policies, and what they do now."""
 
 import argparse
+import time
+from collections.abc import AsyncIterator, Sequence
+from typing import Any, TypeVar
 
 import msgspec
 
-from cilia.commands.arguments import Nouns, add_output, command
-from cilia.commands.output import note, print_json, print_table
-from cilia.commands.policy.changes import as_yaml, find_key
-from cilia.commands.policy.files import BadInput
-from cilia.commands.policy.shadow import is_shadow
+from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, qualify
+from cilia.commands.map_entries import describe_peer
+from cilia.commands.output import format_age, note, warn
+from cilia.commands.policy.changes import as_yaml
+from cilia.commands.policy.names import NAME, find_named, select_keys
 from cilia.commands.session import Session, with_session
 from cilia.contracts.agent import EndpointPolicy
 from cilia.contracts.direction import Direction
-from cilia.contracts.tables import EVERY_POD, FIRST_PEER_SET, POLICIES, PolicyEntry, policy_cookie
+from cilia.contracts.inspection import Condition, InspectPolicies, PolicyState, PolicyStates, SelectorUse, SelectorUses
+from cilia.contracts.protocols import protocol_name
+from cilia.contracts.tables import (
+    POLICIES,
+    PolicyEntry,
+    PolicyObject,
+    policy_cookie,
+    policy_name,
+)
+from cilia.errors import BadInput, Refused, Unavailable
+
+R = TypeVar("R")
+AT_ONCE = {"states": 2000, "selectors": 100}
+"""Call -> policies of one request, whose answer the bus must take."""
+
+
+class PolicyView(PolicyState, frozen=True, kw_only=True):
+    """Policy in a list."""
+
+    kind: str
+    namespace: str
+    name: str
+    state: str
+    """``in force``, its conditions in words, or ``unknown``."""
+    author: str
+    applied_ns: int
+    owner: str
+    file: str
+    document: str
 
 
 def add_verbs(verbs: Nouns) -> None:
     """Add the verbs."""
-    listing = command(verbs, "list", with_session(show), "all policies", "  cilia policy list\n")
-    add_output(listing)
+    summary = "policies, how many endpoints each selects, and whether it is in force"
+    listing = command(verbs, "list", with_session(show), summary, "  cilia policy list -n shop\n  cilia get cnp -A\n")
     get = command(
         verbs,
         "get",
         with_session(show_one),
-        "one policy as it was written, or what is in force for an endpoint",
+        "one policy as it was written, or what is in force for an endpoint; else the list",
         "  cilia policy get shop/allow-web\n  cilia policy get --endpoint shop/web\n",
     )
-    get.add_argument("name", nargs="?", help="namespace/name, or kind/namespace/name")
-    get.add_argument("--endpoint", metavar="NAMESPACE/NAME", help="the entries that its kernel holds for it")
-    add_output(get)
+    get.add_argument("--endpoint", metavar="NAME", help="the entries that its kernel holds for it")
+    summary = "the selectors of policies, and how many each selects"
+    selectors = command(
+        verbs, "selectors", with_session(show_selectors), summary, "  cilia policy selectors shop/web\n"
+    )
+    for parser in (listing, get, selectors):
+        parser.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
+        add_scope(parser)
+        add_selector(parser)
+    add_output(listing, list[PolicyView], "name")
+    add_output(get, dict[str, Any] | EndpointPolicy | list[PolicyView], "name")
+    add_output(selectors, list[SelectorUse])
+
+
+async def _inspect(session: Session, call: str, keys: Sequence[str], reply: type[R]) -> AsyncIterator[R]:
+    for first in range(0, len(keys), AT_ONCE[call]):
+        yield await session.request("policy", call, InspectPolicies(tuple(keys[first : first + AT_ONCE[call]])), reply)
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of policies."""
-    rows = sorted((await session.read(POLICIES)).items())
-    if arguments.output == "json":
-        print_json([row for _, row in rows])
+    known, output = await session.read(POLICIES), arguments.output
+    keys, states = select_keys(arguments, known), dict[str, PolicyState]()
+    if output.form == "name":
+        output.table(("policy",), [(key,) for key in keys], empty="no policies")
+        return
+    try:
+        async for some in _inspect(session, "states", keys, PolicyStates):
+            states |= some.states
+    except (Unavailable, Refused) as error:
+        warn(f"what is in force is not known: {error}")
+    views = [_view(known[key], states.get(key)) for key in keys]
+    if output.is_data:
+        output.data(views)
     else:
-        columns = ("kind", "namespace", "name", "author", "state")
-        states = ("in force", "in shadow")
-        cells = [(row.kind, row.namespace or "-", row.name, row.author, states[is_shadow(row)]) for _, row in rows]
-        print_table(columns, cells, empty="no policies")
+        columns = ("policy", "kind", "selects", "state", "author", "age", "watcher")
+        output.table(columns, [*map(_row, keys, views)], empty="no policies", extra=columns[4:])
+
+
+def _view(row: PolicyObject, state: PolicyState | None) -> PolicyView:
+    fields = msgspec.structs.asdict(row) | msgspec.structs.asdict(state or PolicyState())
+    return msgspec.convert(fields | {"state": _describe(state) if state else "unknown"}, PolicyView)
+
+
+def _describe(state: PolicyState) -> str:
+    words = {Condition.PENDING: f"pending on {','.join(state.stragglers)}", Condition.OFF: "off (mode never)"}
+    return ", ".join(words.get(each, each) for each in state.conditions) or "in force"
+
+
+def _row(key: str, view: PolicyView) -> tuple[object, ...]:
+    selects = "-" if view.selects is None else view.selects
+    age = format_age(time.time() - view.applied_ns / 1e9) if view.applied_ns else "-"
+    return policy_name(key), view.kind, selects, view.state, view.author or "-", age, view.owner or "-"
+
+
+async def show_selectors(arguments: argparse.Namespace, session: Session) -> None:
+    """Print the selectors of policies."""
+    keys = select_keys(arguments, await session.read(POLICIES))
+    uses = [use async for some in _inspect(session, "selectors", keys, SelectorUses) for use in some.selectors]
+    if arguments.output.is_data:
+        arguments.output.data(uses)
+    else:
+        rows = [(policy_name(use.policy), use.field, use.selector, use.identities, use.endpoints) for use in uses]
+        arguments.output.table(SelectorUse.__struct_fields__, rows, empty="no selectors", extra=("identities",))
 
 
 async def show_one(arguments: argparse.Namespace, session: Session) -> None:
-    """Print a policy's document, or an endpoint's entries."""
-    if bool(arguments.name) == bool(arguments.endpoint):
+    """Print a policy's document, an endpoint's entries, or else the list."""
+    if arguments.endpoint and arguments.names:
         raise BadInput("policy get", "name a policy, or an endpoint by --endpoint")
-    known = await session.read(POLICIES)
-    if arguments.name:
-        document = known[find_key(known, arguments.name)].document
-        print(msgspec.json.format(document, indent=2) if arguments.output == "json" else as_yaml(document), end="")
-        return
-    node, reference = await session.find_endpoint(arguments.endpoint)
+    if arguments.endpoint:
+        await _show_entries(arguments, session)
+    elif len(arguments.names) != 1 or arguments.output.form in ("name", "wide"):
+        await show(arguments, session)
+    else:
+        known = await session.read(POLICIES)
+        document = known[find_named(arguments, known, arguments.names[0])].document
+        if arguments.output.is_data:
+            arguments.output.data(msgspec.json.decode(document))
+        else:
+            print(as_yaml(document), end="")
+
+
+async def _show_entries(arguments: argparse.Namespace, session: Session) -> None:
+    node, reference = await session.find_endpoint(qualify(arguments, arguments.endpoint))
     policy = await session.ask_node(node, "policy-get", reference, EndpointPolicy)
-    if arguments.output == "json":
-        print_json(policy)
+    if arguments.output.is_data:
+        arguments.output.data(policy)
         return
-    names = {policy_cookie(key): key for key in known}
+    names = {policy_cookie(key): policy_name(key) for key in await session.read(POLICIES)}
     rows = [
         (
             Direction.of(rule.key.egress),
             _verdict(rule.entry),
-            _peer(rule.key.identity),
-            rule.key.protocol or "any",
+            describe_peer(rule.key.identity),
+            protocol_name(rule.key.protocol) if rule.key.protocol else "any",
             f"{rule.key.port}/{rule.key.port_bits}" if 0 < rule.key.port_bits < 16 else rule.key.port or "any",
             names.get(rule.entry.cookie, "-"),
         )
         for rule in sorted(policy.rules, key=lambda rule: str(rule.key))
     ]
     note(f"endpoint {arguments.endpoint}, identity {policy.identity}, revision {policy.revision}")
-    print_table(
+    arguments.output.table(
         ("direction", "verdict", "peer", "protocol", "port", "policy"), rows, empty="no entries: everything is denied"
     )
 
 
 def _verdict(entry: PolicyEntry) -> str:
     if entry.peer_set:
-        return f"as {_peer(entry.peer_set)}"
+        return f"as {describe_peer(entry.peer_set)}"
     return "audit" if entry.audit else "deny" if entry.deny else "allow"
-
-
-def _peer(number: int) -> str:
-    """Name the peer of an entry: an identity, those that share entries, all other pods, or any."""
-    if number == EVERY_POD:
-        return "other pods"
-    return f"set {number - FIRST_PEER_SET:x}" if number >= FIRST_PEER_SET else str(number or "any")

@@ -21,12 +21,13 @@ from cilia.commands.arguments import (
     add_seconds,
     command,
 )
-from cilia.commands.output import note, print_json
-from cilia.commands.policy.files import SUFFIXES, BadInput, read_file
+from cilia.commands.endings import describe_problem
+from cilia.commands.output import note
+from cilia.commands.policy.files import SUFFIXES, read_file
 from cilia.commands.session import Session, with_session
 from cilia.contracts.messages import Message
 from cilia.contracts.policies import ApplyPolicies, ChangeAction, PoliciesChanged, PolicyFile, SyncPolicies
-from cilia.errors import Refused, Unavailable
+from cilia.errors import BadInput, Refused, Unavailable
 
 LOOK_SECONDS: Final = 0.2
 RESYNC_SECONDS: Final = 60.0
@@ -61,7 +62,7 @@ def add_verbs(verbs: Nouns) -> None:
     watch.add_argument("--adopt", action="store_true", help="take over policies of the same name that nobody owns")
     add_allow_unenforced(watch)
     watch.add_argument("--once", action="store_true", help="end after the first time; exit code 1 if a file is broken")
-    add_output(watch)
+    add_output(watch, Synced)
 
 
 async def watch_directory(arguments: argparse.Namespace, session: Session) -> int:
@@ -160,6 +161,7 @@ class Watcher:
             files,
             tuple(keep),
             adopt=given.adopt,
+            cause=f"watch {given.owner or self.directory}",
             namespace=given.namespace,
             author=self.session.person,
             allow_unenforced=given.allow_unenforced,
@@ -176,7 +178,7 @@ class Watcher:
             try:
                 await self.session.request("policy", "apply", request, PoliciesChanged)
             except Refused as refused:
-                broken[file.name] = str(refused)
+                broken[file.name] = describe_problem(refused.problem)
         return broken
 
     def _report(self, synced: Synced) -> None:
@@ -185,9 +187,9 @@ class Watcher:
             if synced.changed
             else []
         )
-        if self.arguments.output == "json":
+        if self.arguments.output.is_data:
             if changes or synced.broken != self.reported:
-                print_json(synced)
+                self.arguments.output.item(synced)
         else:
             for change in changes:
                 print(f"{change.action:10}{change.key}", flush=True)
@@ -195,5 +197,5 @@ class Watcher:
                 note(f"revision {synced.changed.revision}")
             for name, reason in synced.broken.items():
                 if self.reported.get(name) != reason:
-                    note(f"{name + ': ' if name else ''}{reason}; its policies stay as they are")
+                    note(f"{'' if name in reason else name + ': '}{reason}; its policies stay as they are")
         self.reported = dict(synced.broken)

@@ -1,12 +1,27 @@
-"""Terminals, which obey control characters: names and messages of other machines may have some
-(CVE-2021-25743 was the same in kubectl).
+"""Terminals: text is folded to their width, verdicts have colours, and nothing else controls them.
+
+Names and messages of other machines may have control characters (CVE-2021-25743 was that in
+kubectl). So those are spelled out, and colours are added behind that, by the word.
 """
 
 import io
+import os
+import re
 import sys
-from typing import Final
+import textwrap
+from typing import Final, TextIO
 
 _SPELLED: Final = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160)) if chr(code) not in "\n\t"}
+_COLOURS: Final = {
+    **dict.fromkeys(("OK", "ALLOWED", "FORWARDED"), "32"),
+    **dict.fromkeys(("WARNING", "warning", "AUDIT"), "33"),
+    **dict.fromkeys(("ERROR", "DEGRADED", "UNREACHABLE", "DENIED", "DROPPED", "FAILED", "BROKEN"), "31"),
+}
+_VERDICT: Final = re.compile(rf"(?<!\S)({'|'.join(_COLOURS)})(?![^\s:,])")
+_BOLD: Final = "1"
+_ARGUMENT: Final = re.compile(r"(?:-\S+ (?!-))?(?:'[^']*'|\S)+")
+"""Word of a command line, with the option that it is the value of."""
+NARROWEST: Final = 40
 
 
 class Terminal(io.TextIOWrapper):
@@ -16,10 +31,56 @@ class Terminal(io.TextIOWrapper):
         """Write a text."""
         return super().write(text.translate(_SPELLED))
 
+    def paint(self, text: str, *, bold: bool) -> None:
+        """Write a line in bold, or with its verdicts in their colours."""
+        plain = text.translate(_SPELLED)
+        painted = _style(_BOLD, plain) if bold else _VERDICT.sub(lambda word: _style(_COLOURS[word[0]], word[0]), plain)
+        super().write(painted + "\n")
+
+
+def _style(code: str, text: str) -> str:
+    return f"\x1b[{code}m{text}\x1b[0m"
+
 
 def guard_terminals() -> None:
     """Have nothing that is printed control a terminal."""
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
-        if stream.isatty():
+        if stream is None:  # closed by the caller
+            setattr(sys, name, io.StringIO())
+        elif stream.isatty():
             setattr(sys, name, Terminal(stream.buffer, stream.encoding, stream.errors, line_buffering=True))
+
+
+def width_of(stream: TextIO) -> int | None:
+    """Return the columns that lines may take: a terminal's; a pipe takes any."""
+    return max(os.get_terminal_size(stream.fileno()).columns or 80, NARROWEST) if stream.isatty() else None
+
+
+def show(text: str, stream: TextIO, *, bold: bool = False) -> None:
+    """Write lines as they are; on a terminal with colours, unless ``$NO_COLOR`` forbids them."""
+    if isinstance(stream, Terminal) and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb":
+        stream.paint(text, bold=bold)
+    else:
+        print(text, file=stream, flush=True)
+
+
+def fold(text: str, width: int | None) -> str:
+    """Return a text whose long lines go on indented below; a command can still be pasted."""
+    if width is None:
+        return text
+    return "\n".join(line if len(line) <= width else _fold_line(line, width) for line in text.split("\n"))
+
+
+def _fold_line(line: str, width: int) -> str:
+    margin = " " * (len(line) - len(line.lstrip()))
+    if not line.lstrip().startswith("cilia "):
+        return textwrap.fill(
+            line, width, subsequent_indent=f"{margin}    ", break_on_hyphens=False, break_long_words=False
+        )
+    lines = [margin]
+    for word in _ARGUMENT.findall(line):
+        if len(f"{lines[-1]}{word} \\") > width:
+            lines.append(f"{margin}    ")
+        lines[-1] += f"{word} "
+    return "\\\n".join(lines).rstrip()

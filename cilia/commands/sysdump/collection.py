@@ -11,7 +11,7 @@ from typing import IO, Any, TypeVar
 
 import msgspec
 
-from cilia.commands.output import name_fields
+from cilia.commands.screen.data import as_data
 from cilia.redaction import redact
 
 R = TypeVar("R")
@@ -72,7 +72,7 @@ class Collection:
 def _encode(found: Any) -> bytes:
     if isinstance(found, str):
         return redact(found).encode()
-    return msgspec.json.format(msgspec.json.encode(_redacted(name_fields(found))), indent=1)
+    return msgspec.json.format(msgspec.json.encode(_redacted(as_data(found))), indent=1)
 
 
 def _redacted(value: Any) -> Any:

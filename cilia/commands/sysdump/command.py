@@ -7,9 +7,11 @@ import time
 from pathlib import Path
 from typing import Final
 
-from cilia.commands.arguments import Nouns, add_output, add_seconds, command
+from msgspec import Struct
+
+from cilia.commands.arguments import Nouns, add_output, add_seconds, sole_command
 from cilia.commands.local_clusters import find_cluster
-from cilia.commands.output import note, print_json
+from cilia.commands.output import note, note_if_slow
 from cilia.commands.session import Session, open_session
 from cilia.commands.sysdump.collection import Collection
 from cilia.commands.sysdump.sources import collect_cluster, collect_machine, collect_node
@@ -17,6 +19,13 @@ from cilia.contracts.ids import NodeName
 from cilia.errors import Failure, Refused, Unavailable
 
 STDOUT: Final = Path("-")
+
+
+class Archive(Struct, frozen=True):
+    """Result of ``cilia sysdump``: the file, and why parts are missing."""
+
+    file: str
+    missing: dict[str, str]
 
 
 class NotWritten(Failure):
@@ -35,11 +44,10 @@ class OnTerminal(Failure):
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
-    parser = command(
+    parser = sole_command(
         nouns,
         "sysdump",
         dump,
-        "write status, tables, maps, settings, metrics and logs into one archive, without secrets",
         "  cilia sysdump\n  cilia sysdump --node node3 --file /tmp/node3.tar.gz\n"
         "  docker compose exec -T cilia cilia sysdump --file - >cilia.tar.gz\n",
     )
@@ -52,7 +60,7 @@ def add_parser(nouns: Nouns) -> None:
         "--node", dest="nodes", action="append", default=[], metavar="NAME", help="of all nodes only this; repeatable"
     )
     add_seconds(parser, "--timeout", 10.0, "for each part (default %(default)s)")
-    add_output(parser)
+    add_output(parser, Archive)
 
 
 def dump(arguments: argparse.Namespace) -> None:
@@ -60,7 +68,8 @@ def dump(arguments: argparse.Namespace) -> None:
     if arguments.file == STDOUT and sys.stdout.isatty():
         raise OnTerminal
     collection = Collection(arguments.timeout)
-    cluster = asyncio.run(_collect(arguments, collection))
+    with note_if_slow("collecting"):
+        cluster = asyncio.run(_collect(arguments, collection))
     name = f"cilia-sysdump-{cluster}-{time.strftime('%Y%m%dT%H%M%S')}"
     path = arguments.file or Path(f"{name}.tar.gz")
     try:
@@ -70,8 +79,8 @@ def dump(arguments: argparse.Namespace) -> None:
             collection.write(path)
     except OSError as error:
         raise NotWritten(path, error) from error
-    if arguments.output == "json" and path != STDOUT:
-        print_json({"file": str(path), "missing": collection.failures})
+    if arguments.output.is_data and path != STDOUT:
+        arguments.output.data(Archive(str(path), collection.failures))
         return
     for part, reason in sorted(collection.failures.items()):
         note(f"missing: {part}: {reason}")

@@ -9,10 +9,18 @@ import msgspec
 from cilia.contracts.flows import PolicyVerdict, RecordedFlow
 from cilia.contracts.labels import parse_labels
 from cilia.contracts.protocols import protocol_number
+from cilia.contracts.times import parse_rfc3339
 from cilia.policy.errors import PolicyError
 
 _BAD_VERDICT: Final = re.compile(r"Invalid enum value (?P<value>.*) - at `\$\[(?P<flow>\d+)\]\.verdict`")
 _FLOWS: Final = msgspec.json.Decoder(list[RecordedFlow])
+
+
+class _Times(msgspec.Struct):
+    """Times of a flow as commands print them; messages have them as numbers."""
+
+    first: str | None = None
+    last: str | None = None
 
 
 class BadFlows(PolicyError):
@@ -29,12 +37,16 @@ def read_flows(text: str, source: str) -> list[RecordedFlow]:
         BadFlows: It is something else, or a value makes no sense; names the flow and the field.
     """
     try:
-        flows = _FLOWS.decode(text)
+        flows, times = _FLOWS.decode(text), msgspec.json.decode(text, type=list[_Times])
     except msgspec.DecodeError as error:
         raise BadFlows(source, _describe(error)) from error
     for number, flow in enumerate(flows):
         try:
             _check(flow)
+            seen = msgspec.structs.asdict(times[number]).items()
+            flows[number] = msgspec.structs.replace(
+                flow, **{f"{at}_ns": parse_rfc3339(time) for at, time in seen if time}
+            )
         except ValueError as error:
             raise BadFlows(source, f"flow {number}: {error}") from error
     return flows

@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
+from msgspec import Struct
+
 from cilia.contracts.explanations import Explained, RulePath
 from cilia.policy.explain.explanation import explain
 from cilia.policy.explain.judgement import Judge
@@ -15,8 +17,7 @@ from cilia.policy.simulate.cluster import DescribedCluster, DescribedParty
 from cilia.policy.simulate.description import BadDescription, Expectation, Expected
 
 
-@dataclass(frozen=True, slots=True)
-class Broken:
+class Broken(Struct, frozen=True):
     """A flow that is not treated as a case wants it; ``explained`` tells why, None if it has no
     port of the name.
     """

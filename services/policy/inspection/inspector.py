@@ -100,7 +100,8 @@ class Inspector:
             engine, living = self._informer.resolver.current(), self._informer.nodes.counts
             return max((guess_label(engine, each, living) for each in policies[key].subjects or ()), default="")
 
-        return IdlePolicies(hints | {key: hint async for key, hint in self._in_turns([*hints][:MOST_HINTS], guess)})
+        hints |= {key: hint async for key, hint in self._in_turns([*hints][:MOST_HINTS], guess)}
+        return IdlePolicies(hints, tuple({each for state in states.values() for each in state.conditions}))
 
     async def selectors(self, request: InspectPolicies) -> SelectorUses:
         """Tell how many each selector of some policies selects."""

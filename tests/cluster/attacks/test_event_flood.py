@@ -59,9 +59,7 @@ def send_one(pod: Pod, address: str) -> None:
 
 def unshown_events(policies: Policies) -> str:
     """Return what the status says of events that were not shown."""
-    run = policies.cilia("status")
-    assert run.returncode == 0, run.stderr
-    return run.stderr
+    return policies.cilia("status").stdout
 
 
 async def test_a_single_drop_of_one_pod_is_seen_while_another_floods(cluster: LocalCluster, policies: Policies) -> None:

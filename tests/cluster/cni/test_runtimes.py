@@ -195,8 +195,8 @@ async def test_containers_on_other_networks_are_named_as_not_protected(
     (installed.networks / "30-foreign.conflist").write_text(json.dumps(network))
 
     def named() -> list[str]:
-        lines = policies.cilia("status").stderr.splitlines()
-        return re.findall(r"node1: not protected: container (\w+) \(pause\) by veth", "\n".join(lines))
+        lines = policies.cilia("status").stdout.splitlines()
+        return re.findall(r"node1 +WARNING +not protected: container (\w+) \(pause\) by veth", "\n".join(lines))
 
     podman.run("ours")
     with pytest.raises(subprocess.CalledProcessError) as refused:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 
@@ -19,3 +20,16 @@ def cilia(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -
 def cluster(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     """A cluster without anything in it, which answers nothing."""
     return FakeCluster(capsys, monkeypatch)
+
+
+@pytest.fixture(autouse=True)
+def plain_screen(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Have no remarks on what takes long: that goes by the real clock, and machines are busy."""
+    monkeypatch.setattr("cilia.commands.output.PATIENCE_SECONDS", 600.0)
+
+
+@pytest.fixture
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Have every remark on what takes long made at once."""
+    timers = Mock(Timer=lambda _, remark, texts: Mock(start=partial(remark, *texts)))
+    monkeypatch.setattr("cilia.commands.output.threading", timers)

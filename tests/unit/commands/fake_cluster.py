@@ -21,6 +21,7 @@ from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import Table
 from cilia.errors import Refused, Unavailable
 from tests.fakes.clock import FakeTimeLoop
+from tests.unit.commands.results import check_result
 
 Answer = Message | Exception | Callable[[Any], Any]
 UNAVAILABLE = Unavailable("somebody", "no answer within 5 s")
@@ -50,7 +51,7 @@ def run_command(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, *words: str, text: str = ""
 ) -> Run:
     """Run a command in this process, with a text on its standard input."""
-    monkeypatch.setattr(sys, "stdin", io.StringIO(text))
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     capsys.readouterr()
     try:
@@ -58,6 +59,7 @@ def run_command(
     except SystemExit as exit_:
         code = int(exit_.code or 0)
     printed = capsys.readouterr()
+    check_result(words, printed.out)
     return Run(code, printed.out, printed.err)
 
 
@@ -105,6 +107,13 @@ class FakeBus:
     async def subscribe(self, subject: str, deliver: Callable[[Any], Any]) -> None:
         self._listeners.append((subject, deliver))
 
+    @property
+    def connected(self) -> bool:
+        return self._cluster.connected
+
+    def on_reconnect(self, listener: Callable[[], None]) -> None:
+        """Note nothing: it never comes back."""
+
     async def flush(self) -> None:
         for subject, deliver in self._listeners:
             for heard, messages in self._cluster.published.items():
@@ -124,11 +133,15 @@ class FakeSession(Session):
         super().__init__(bus, cluster.name, "ann")
         self._tables = cluster.tables
 
-    async def read(self, table: Table[Any, Any]) -> dict[Any, Any]:
+    async def read(self, table: Table[Any, Any], timeout: float = 0.0) -> dict[Any, Any]:
         rows = self._tables.get(table.name, {})
         if isinstance(rows, Exception):
             raise rows
         return dict(rows)
+
+    async def ask_replicas(self, service: str, call: str, message: Message, reply: type[Any], **_: Any) -> list[Any]:
+        subject = self.bus.subjects.request(service, call)
+        return [*await self.bus.request(subject, message, tuple[reply, ...], timeout=0)]  # type: ignore[valid-type]
 
 
 @dataclass
@@ -154,10 +167,11 @@ class FakeCluster:
     latency_seconds: float = 0.0
     requests: list[Request] = field(default_factory=list)
     sessions: int = 0
+    connected: bool = True
 
     def __post_init__(self) -> None:
-        for module in ("cilia.commands.session", "cilia.commands.policy.recorded"):
-            self.monkeypatch.setattr(f"{module}.open_session", self._open)
+        for module in ("session", "policy.recorded", "policy.edit", "status.command"):
+            self.monkeypatch.setattr(f"cilia.commands.{module}.open_session", self._open)
         self.monkeypatch.setattr("asyncio.events.new_event_loop", FakeTimeLoop)
         self.monkeypatch.delenv("CILIA_CLUSTER", raising=False)
 

@@ -96,6 +96,9 @@ POLICIES = {
 }
 
 
+TEXT = POLICIES["CiliumNetworkPolicy/shop/db"].document
+
+
 def status(node: NodeName, **more: Any) -> AgentStatus:
     """Return the status of an agent that is well."""
     found: dict[str, Any] = {

@@ -1,15 +1,12 @@
 """Values on the command line: read exactly, or refused with the text and the wish."""
 
-import argparse
 from datetime import datetime
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cilia.commands import arguments
 from cilia.commands.arguments import (
-    UNITS,
     BadNumber,
     BadPair,
     BadTime,
@@ -45,7 +42,7 @@ def test_a_time_that_never_comes_is_refused(text: str) -> None:
         parse_seconds(text)
 
 
-@pytest.mark.parametrize("text", ["", "soon", "1s", "1,5", "0x10"])
+@pytest.mark.parametrize("text", ["", "soon", "1x", "1,5", "0x10"])
 def test_a_time_that_is_no_number_is_refused(text: str) -> None:
     with pytest.raises(BadNumber, match=r"is not a time in seconds$"):
         parse_seconds(text)
@@ -62,7 +59,10 @@ def test_what_is_no_pair_is_refused(text: str) -> None:
         parse_pair(text)
 
 
-@pytest.mark.parametrize(("text", "seconds"), [("90s", 90), ("30m", 1800), ("24h", 86_400), ("7d", 604_800), ("0s", 0)])
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("90s", 90), ("30m", 1800), ("24h", 86_400), ("7d", 604_800), ("0s", 0), ("1.5h", 5400), ("1h30m", 5400)],
+)
 def test_an_age_is_so_long_before_now(text: str, seconds: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("time.time_ns", lambda: NOW_NS)
     assert parse_since(text) == NOW_NS - seconds * 10**9
@@ -78,19 +78,11 @@ def test_a_point_in_time_may_name_its_offset() -> None:
     assert parse_since("2026-01-31") == parse_since("2026-01-31T00:00")
 
 
-@pytest.mark.parametrize("text", ["", "h", "7", "7w", "-1h", "1.5h", "yesterday", "2026-13-01", "12:00"])
+@pytest.mark.parametrize("text", ["", "h", "7", "7w", "-1h", "yesterday", "2026-13-01", "12:00"])
 def test_what_is_neither_an_age_nor_a_time_is_refused(text: str) -> None:
     with pytest.raises(BadTime, match="neither an age such as 90s, 30m, 24h or 7d, nor a time such as"):
         parse_since(text)
 
 
-def test_every_unit_of_an_age_is_a_letter() -> None:
-    assert all(len(unit) == 1 and unit.isalpha() for unit in UNITS)
-
-
-def test_an_option_that_repeats_collects_its_pairs() -> None:
-    parser = argparse.ArgumentParser()
-    arguments.add_pairs(parser, "-l", "--label", to="labels", summary="")
-    assert parser.parse_args(["-l", "a=b", "--label", "c=d"]).labels == [("a", "b"), ("c", "d")]
-    assert parser.parse_args([]).labels == []
-    assert parser.parse_args([]).labels is not parser.parse_args(["-l", "a=b"]).labels
+def test_a_time_may_have_units_as_in_kubectl() -> None:
+    assert [*map(parse_seconds, ("30s", "2m", "500ms"))] == [30, 120, 0.5]

@@ -7,6 +7,7 @@ import argparse
 import json
 import os
 import re
+import shlex
 import socket
 import subprocess
 import sys
@@ -16,21 +17,18 @@ from pathlib import Path
 import pytest
 
 from cilia.commands.cli import build_parser, main
+from cilia.commands.grammar import arrange
 from cilia.commands.output import note
 from cilia.errors import Failure, Unavailable
+from laboratory.terminal import shell_environment, type_in
 from tests.unit.commands.fake_cluster import Run
+from tools import schema
 
 Cilia = Callable[..., Run]
 
 
 def every_parser() -> Iterator[argparse.ArgumentParser]:
-    waiting = [build_parser()]
-    while waiting:
-        parser = waiting.pop()
-        yield parser
-        for action in parser._actions:
-            if isinstance(action, argparse._SubParsersAction):
-                waiting.extend(action.choices.values())
+    return schema.every_parser(build_parser())
 
 
 WRONG_USAGE = [
@@ -47,7 +45,16 @@ WRONG_USAGE = [
     (("monitor", "--timeout", "inf"), "'inf' is not a time in seconds above 0"),
     (("map", "get", "--node", "node1", "cilia_ipcache", "--limit", "0"), "'0' is not a whole number above 0"),
     (("map", "list"), "--node"),
-    (("identity", "get", "web"), "'web'"),
+    (("polcy", "list"), "did you mean policy?"),
+    (("policy", "aply"), "did you mean apply?"),
+    (("policy", "list", "--namspace", "shop"), "did you mean --namespace?"),
+    (("endpoint", "list", "-l", "app in web"), "app in web"),
+    (("endpoint", "list", "-o", "jsonpath={.a"), "a brace is not closed"),
+    (("endpoint", "relabel", "shop/web", "-l", "a=b c"), "'a=b c' is no label"),
+    (("monitor", "--verdict", "droped"), "did you mean dropped?"),
+    (("monitor", "--port", "65536"), "'65536' is no number from 0 to 65535"),
+    (("policy", "apply", "-f", "https://example.org/x.yaml"), "URLs are not fetched"),
+    (("policy", "delete"), "name policies"),
     (("endpoint", "create", "shop/web", "--node", "node1"), "--netns"),
     (("endpoint", "relabel", "shop/web", "-l", "web"), "'web' is not key=value"),
     (("endpoint", "relabel", "shop/web", "-l", "=web"), "'=web' is not key=value"),
@@ -75,7 +82,7 @@ def test_wrong_usage_names_what_is_wrong_and_exits_with_2(cilia: Cilia, argument
 @pytest.mark.parametrize("verb", ["status", "down"])
 def test_a_cluster_that_is_not_there_is_named(cilia: Cilia, verb: str) -> None:
     run = cilia("cluster", verb, "--name", "nowhere")
-    assert run.code == 1
+    assert run.code == 2
     assert run.err.startswith("cilia: no cluster 'nowhere'; ")
     assert run.out == ""
 
@@ -83,7 +90,7 @@ def test_a_cluster_that_is_not_there_is_named(cilia: Cilia, verb: str) -> None:
 def test_the_global_option_names_the_cluster_for_every_noun(cilia: Cilia) -> None:
     for command in (("status",), ("node", "list"), ("policy", "list"), ("cluster", "down")):
         run = cilia("--cluster", "nowhere", *command)
-        assert run.code == 1
+        assert run.code == 2
         assert "no cluster 'nowhere'" in run.err, command
 
 
@@ -108,16 +115,22 @@ def test_every_command_has_help_and_every_verb_an_example() -> None:
 
 
 def test_help_tells_the_exit_codes(cilia: Cilia) -> None:
-    assert "exit codes: 0 done, 1 refused or failed, 2 wrong usage or input, 3 no answer in time" in cilia("-h").out
+    assert "exit codes: 0 done, 1 no, 2 wrong usage or input, 3 unavailable" in cilia("-h").out
 
 
 def test_the_examples_in_help_parse() -> None:
     whole = build_parser()
     for parser in every_parser():
         for line in (parser.epilog or "").splitlines():
-            command = line.strip().partition("   ")[0].rpartition("| ")[2].partition(" > ")[0].split()
-            if command[:1] == ["cilia"]:
-                whole.parse_args(command[1:])
+            for part in line.strip().partition("   ")[0].partition(" > ")[0].split(" | "):
+                if part.startswith("cilia "):
+                    whole.parse_args(arrange(shlex.split(part)[1:]).words)
+
+
+def test_the_examples_of_the_page_parse() -> None:
+    whole = build_parser()
+    for line in re.findall(r"^cilia ([^|\n]*)", schema.PATH.with_name("cli.md").read_text(), re.MULTILINE):
+        whole.parse_args(arrange(shlex.split(line)).words)
 
 
 def test_the_files_that_help_names_are_there() -> None:
@@ -130,7 +143,13 @@ def test_the_files_that_help_names_are_there() -> None:
 
 def test_the_version_is_the_same_for_people_and_programs(cilia: Cilia) -> None:
     version = cilia("version", "-o", "json").json["cilia"]
-    assert cilia("version").out == f"cilia {version}\n"
+    assert cilia("version").out == cilia("--version").out == f"cilia {version}\n"
+
+
+def test_help_imports_no_library() -> None:
+    command = [sys.executable, "-X", "importtime", "-m", "cilia.commands.cli", "--help"]
+    imported = subprocess.run(command, capture_output=True, text=True, check=True).stderr.split()
+    assert not {"asyncio", "msgspec", "nats", "yaml"} & set(imported)
 
 
 def test_a_process_imports_what_its_noun_needs_and_leaves_quietly_if_its_reader_has_enough() -> None:
@@ -141,7 +160,7 @@ def test_a_process_imports_what_its_noun_needs_and_leaves_quietly_if_its_reader_
     os.close(writer)
     assert run.returncode == 0
     assert [line for line in run.stderr.splitlines() if not line.startswith("import time:")] == []
-    for module in ("nats", "cilia.policy", "laboratory", "opentelemetry"):
+    for module in ("nats", "cilia.policy.language", "laboratory", "opentelemetry"):
         assert f" {module}\n" not in run.stderr, module
 
 
@@ -225,6 +244,9 @@ def test_every_verb_that_prints_a_result_prints_json_too() -> None:
         "cilia cleanup",
         "cilia cluster up",
         "cilia cluster down",
+        "cilia cluster logs",
+        "cilia cluster restart",
+        "cilia completion",
         "cilia config set",
         "cilia endpoint delete",
         "cilia endpoint join",
@@ -236,15 +258,19 @@ def test_every_verb_that_prints_a_result_prints_json_too() -> None:
         "cilia pki revoke",
         "cilia pki rotate",
         "cilia pki authorize",
-        "cilia policy verdicts",  # JSON only
         "cilia restore",
     }
 
 
-def test_help_is_within_a_terminals_width() -> None:
+def test_the_schema_in_the_documentation_is_that_of_the_commands() -> None:
+    assert json.loads(schema.PATH.read_text()) == schema.build_schema(), "run 'make screens'"
+
+
+def test_help_is_within_a_terminals_width(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
     for parser in every_parser():
-        for line in (parser.epilog or "").splitlines():
-            assert len(line) <= 100, f"{parser.prog}: {line}"
+        for line in parser.format_help().splitlines():
+            assert len(line) <= 80, f"{parser.prog}: {line}"
 
 
 def test_json_of_the_version_is_one_object(cilia: Cilia) -> None:
@@ -280,3 +306,16 @@ def test_a_wrong_address_is_called_one(capsys: pytest.CaptureFixture[str]) -> No
     with pytest.raises(SystemExit):
         main(["connectivity", "test", "--world", "192.0.2.300"])
     assert "invalid address value: '192.0.2.300'" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("line", "code"),
+    [
+        ("cilia version >&-", 0),
+        ("cilia node list --nats no:url", 3),
+        ("""cilia validate -f examples/shop -o 'jsonpath={[?(@.key=~"(")]}'""", 2),
+    ],
+)
+def test_odd_lines_end_without_a_traceback(line: str, code: int) -> None:
+    ended, shown = type_in(line, 80, shell_environment())
+    assert (ended, "Traceback" in shown) == (code, False), shown

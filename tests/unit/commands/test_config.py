@@ -32,7 +32,7 @@ def test_what_nodes_have_alike_is_one_row_and_what_is_their_own_none(nodes: Fake
         ["SETTING", "VALUE", "FROM", "CHANGES"],
         ["node", "node2", "flag --node", "by a restart"],
     ]
-    assert nodes.run("config", "view", "-o", "json").json["node1"][1]["is_live"]
+    assert nodes.run("config", "view", "-o", "json").json[0]["settings"][1]["is_live"]
 
 
 def test_differences_are_named_and_give_exit_code_1(nodes: FakeCluster) -> None:
@@ -45,7 +45,7 @@ def test_differences_are_named_and_give_exit_code_1(nodes: FakeCluster) -> None:
         ["event_limit", "500", "default", "node1"],
         ["event_limit", "77", "environment CILIA_EVENT_LIMIT", "node2"],
     ]
-    assert nodes.run("config", "diff", "-o", "json").json == {"event_limit": {"500": ["node1"], "77": ["node2"]}}
+    assert [each["setting"]["value"] for each in nodes.run("config", "diff", "-o", "json").json] == ["500", "77"]
 
 
 def test_a_setting_that_one_version_lacks_is_a_difference(nodes: FakeCluster) -> None:
@@ -60,7 +60,7 @@ def test_status_says_that_nodes_differ_unless_one_is_too_old_to_tell(nodes: Fake
     nodes.answers["node.node1.status"] = status(NODE1, settings="a")
     for other, said in (("a", False), ("b", True), ("", False)):
         nodes.answers["node.node2.status"] = status(NODE2, settings=other)
-        assert ("nodes differ in their settings" in nodes.run("status").err) is said
+        assert ("cilia config diff" in nodes.run("status", "--nats", "nats://elsewhere").out) is said
 
 
 def test_a_change_says_where_it_holds_until_when_and_what_keeps_it(nodes: FakeCluster) -> None:

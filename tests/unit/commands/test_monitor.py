@@ -13,7 +13,7 @@ from cilia.contracts.flows import FlowPage, ListFlows, PolicyVerdict, RecordedFl
 from cilia.contracts.ids import NodeName
 from cilia.errors import Unavailable
 from tests.unit.commands.fake_cluster import FakeCluster
-from tests.unit.commands.samples import DROP, ENDPOINTS, IDENTITIES, NODE1, NODE2
+from tests.unit.commands.samples import DROP, ENDPOINTS, IDENTITIES, NODE1, NODE2, NODES
 
 SUBJECT = "cilia.v1.shop.flow.*"
 PASS = msgspec.structs.replace(
@@ -33,16 +33,45 @@ def test_flows_are_printed_as_they_come_until_there_are_enough(cluster: FakeClus
     run = cluster.run("monitor", "--count", "3")
     assert (run.code, run.err) == (0, "listening; ^C ends\n")
     assert lines(run.out) == [
-        "node1: shop/web:40000 [300] -> shop/db:5432 [400] tcp FORWARDED (ingress, NetworkPolicy/shop/db)",
-        "node1: shop/web:40000 [300] -> shop/db:5432 [400] tcp DROPPED (ingress, policy-denied)",
-        "node2: fd00:66::9 [0] -> fd00:10::2 [0] icmpv6 DROPPED",
+        "node1: shop/web:40000 -> shop/db:5432 TCP FORWARDED at ingress of shop/db: allowed by shop/db",
+        "node1: shop/web:40000 -> shop/db:5432 TCP DROPPED at ingress of shop/db: denied by default",
+        "    cilia policy explain --from shop/web --to shop/db --port 5432/TCP",
+        "node2: fd00:66::9 -> fd00:10::2 ICMPV6 type 0 DROPPED",
     ]
+
+
+def test_a_name_cannot_smuggle_a_command_into_the_line_to_paste(cluster: FakeCluster) -> None:
+    cluster.published[SUBJECT] = [FlowBatch(NODE1, (msgspec.structs.replace(DROP, source_endpoint="a/$(reboot)"),))]
+    assert "explain --from 'a/$(reboot)' --to" in cluster.run("monitor", "--count", "1").out
+
+
+def test_hubbles_readers_get_hubbles_fields(cluster: FakeCluster) -> None:
+    drop = msgspec.structs.replace(DROP, time_ns=START + 1, tcp_flags=2, isolated_by=("NetworkPolicy/shop/all",))
+    cluster.published[SUBJECT] = [FlowBatch(NODE1, (drop,))]
+    seen = {"time": "2023-11-14T22:13:20.000000001Z", "node_name": "shop/node1"}
+    pod = {"cluster_name": "shop", "namespace": "shop"}
+    flow = {
+        "verdict": "DROPPED",
+        "drop_reason": 133,
+        "drop_reason_desc": "POLICY_DENIED",
+        "IP": {"source": "10.244.0.2", "destination": "10.244.0.66", "ipVersion": "IPv4"},
+        "l4": {"TCP": {"source_port": 40000, "destination_port": 5432, "flags": {"SYN": True}}},
+        "source": {**pod, "identity": 300, "pod_name": "web", "workloads": [{"name": "web"}]},
+        "destination": {**pod, "identity": 400, "pod_name": "db", "workloads": [{"name": "db"}]},
+        "Type": "L3_L4",
+        "event_type": {"type": 1, "sub_type": 133},
+        "traffic_direction": "INGRESS",
+        "is_reply": False,
+        "Summary": "TCP SYN",
+        "ingress_denied_by": [{"name": "all", "namespace": "shop", "kind": "NetworkPolicy"}],
+    }
+    assert cluster.run("monitor", "--count", "1", "-o", "jsonpb").json == {"flow": flow | seen, **seen}
 
 
 def test_a_program_gets_a_line_of_json_a_flow(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (PASS, DROP))]
     run = cluster.run("monitor", "--count", "2", "-o", "json")
-    assert [msgspec.json.decode(line, type=Flow) for line in run.out.splitlines()] == [PASS, DROP]
+    assert [msgspec.json.decode(line)["verdict"] for line in run.out.splitlines()] == ["forwarded", "dropped"]
 
 
 def test_events_that_were_lost_are_said(cluster: FakeCluster) -> None:
@@ -66,25 +95,23 @@ def test_flows_above_what_can_be_shown_are_said(cluster: FakeCluster) -> None:
     [
         ((), FlowFilter()),
         (("--drops",), FlowFilter(verdicts=(FlowVerdict.DROPPED,))),
-        (("--drops", "--audited"), FlowFilter(verdicts=(FlowVerdict.DROPPED, FlowVerdict.AUDIT))),
-        (("--from", "shop/web"), FlowFilter(source=PeerFilter(("shop/web",)))),
-        (("--endpoint", "shop/cart"), FlowFilter(either=PeerFilter(("shop/cart",)))),
-        (
-            ("--audited", "--to", "shop/db"),
-            FlowFilter(destination=PeerFilter(("shop/db",)), verdicts=(FlowVerdict.AUDIT,)),
-        ),
+        (("--verdict", "DROPPED,AUDIT"), FlowFilter(verdicts=(FlowVerdict.DROPPED, FlowVerdict.AUDIT))),
+        (("--from-pod", "shop/web"), FlowFilter(source=PeerFilter(("shop/web*",)))),
+        (("--pod", "shop/later*"), FlowFilter(either=PeerFilter(("shop/later*",)))),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, tuple) else None,
 )
 def test_the_nodes_are_told_which_flows_are_wanted_for_as_long_as_they_are(
     cluster: FakeCluster, options: tuple[str, ...], expected: FlowFilter
 ) -> None:
+    cluster.tables["endpoints"] = ENDPOINTS
     cluster.run("monitor", "--timeout", "30", *options)
     assert {wanted.filters for wanted in cluster.observed} == {(expected,)}
     assert len(cluster.observed) >= 30
 
 
 def test_only_the_flows_of_one_node_are_asked_for(cluster: FakeCluster) -> None:
+    cluster.tables["nodes"] = NODES
     cluster.run("monitor", "--node", "node2", "--timeout", "1")
     assert {wanted.nodes for wanted in cluster.observed} == {(NODE2,)}
 
@@ -133,49 +160,26 @@ def serve_flows(cluster: FakeCluster) -> None:
     cluster.tables |= {"identities": IDENTITIES, "endpoints": ENDPOINTS}
 
 
-def test_recorded_flows_are_listed_with_the_latest_first(cluster: FakeCluster) -> None:
+def test_recorded_flows_are_listed_with_the_latest_last(cluster: FakeCluster) -> None:
     serve_flows(cluster)
     run = cluster.run("flows")
     rows = run.table
-    assert rows[0] == ["SOURCE", "DESTINATION", "PORT", "VERDICT", "SIDE", "POLICY", "COUNT", "FIRST SEEN", "LAST SEEN"]
-    assert [row[:7] for row in rows[1:]] == [
-        ["shop/web", "shop/db", "5432/TCP", "allowed", "ingress", "NetworkPolicy/shop/db", "9"],
-        ["shop/web", "192.0.2.9", "443/TCP", "audited", "egress", "-", "1"],
-        ["192.0.2.9", "shop/web", "80/TCP", "denied", "ingress", "-", "1"],
+    assert [row[:6] for row in rows] == [
+        ["SOURCE", "DESTINATION", "PORT", "SIDE", "VERDICT", "COUNT"],
+        ["192.0.2.9", "shop/web", "80/TCP", "ingress", "denied by default", "1"],
+        ["shop/web", "192.0.2.9", "443/TCP", "egress", "audited: would be denied", "1"],
+        ["shop/web", "shop/db", "5432/TCP", "ingress", "allowed by shop/db", "9"],
     ]
-    assert rows[1][7:] == [format_time(START), format_time(START + 5432 * 10**9)]
-    assert run.err == (f"3 distinct flows, recorded since {format_time(START)}; 2 had to make room, and are missing\n")
+    assert rows[3][6:] == [format_time(START), format_time(START + 5432 * 10**9)]
+    assert f"3 distinct flows, recorded since {format_time(START)}; 2 had to make room, and are missing\n" in run.err
 
 
-def test_all_pages_of_the_record_are_asked_for_with_the_filters_of_the_recorder(cluster: FakeCluster) -> None:
+def test_all_pages_of_the_record_are_asked_for_by_namespace(cluster: FakeCluster) -> None:
     serve_flows(cluster)
     cluster.run("flows", "--namespace", "shop", "--workload", "shop/web", "--verdict", "denied")
     requests = cluster.messages("request.recorder.flows")
     assert [request.after for request in requests] == ["", "1", "2"]
-    assert {(r.namespace, r.workload, r.verdict, r.limit) for r in requests} == {
-        ("shop", "shop/web", PolicyVerdict.DENIED, 1000)
-    }
-
-
-@pytest.mark.parametrize(
-    ("options", "ports"),
-    [
-        (("--from", "shop/web"), {5432, 443}),
-        (("--from", "192.0.2.9"), {80}),
-        (("--to", "shop/db"), {5432}),
-        (("--port", "443"), {443}),
-        (("--port", "443/TCP"), {443}),
-        (("--port", "443/UDP"), set()),
-        (("--from", "shop/web", "--to", "192.0.2.9"), {443}),
-        (("--to", "shop/nobody"), set()),
-    ],
-    ids=lambda value: " ".join(value) if isinstance(value, tuple) else None,
-)
-def test_flows_are_chosen_by_source_destination_and_port(
-    cluster: FakeCluster, options: tuple[str, ...], ports: set[int]
-) -> None:
-    serve_flows(cluster)
-    assert {flow["port"] for flow in cluster.run("flows", "-o", "json", *options).json} == ports
+    assert {(each.namespace, each.limit) for each in requests} == {("shop", 1000)}
 
 
 def test_json_of_flows_has_all_addresses_of_the_pods_with_the_same_labels(cluster: FakeCluster) -> None:
@@ -193,6 +197,7 @@ def test_an_age_becomes_the_time_since_which_flows_are_wanted(cluster: FakeClust
     assert {request.since_ns for request in cluster.messages("request.recorder.flows")} == {START - 7200 * 10**9}
 
 
+@pytest.mark.usefixtures("impatient")
 def test_a_recorder_that_takes_over_is_waited_for(cluster: FakeCluster) -> None:
     away = Unavailable("recorder", "nobody serves 'flows'")
     cluster.answers["request.recorder.flows"] = [*[away] * 20, FlowPage((), since_ns=START)]

@@ -8,12 +8,14 @@ import msgspec
 import pytest
 
 from cilia.contracts.agent import EndpointReference, EndpointState, MapContents, MapList, MapQuery, MapSummary
+from cilia.contracts.history import PolicyHistory
 from cilia.contracts.ids import EndpointId, Revision
 from cilia.contracts.ipam import DrainNode, PoolUsage, PoolUsages, UnregisterNode
 from cilia.contracts.messages import Empty, Revised
-from cilia.contracts.tables import Pool, Staleness
+from cilia.contracts.tables import EndpointKey, Pool, Staleness
+from cilia.contracts.times import format_rfc3339
 from tests.unit.commands.fake_cluster import REFUSED, UNAVAILABLE, FakeCluster
-from tests.unit.commands.samples import ENDPOINTS, IDENTITIES, LOCAL, NODE1, NODE2, NODES
+from tests.unit.commands.samples import ENDPOINTS, IDENTITIES, LOCAL, NODE1, NODE2, NODES, TEXT
 
 TABLES: dict[str, Mapping[Any, Any] | Exception] = {"nodes": NODES, "endpoints": ENDPOINTS, "identities": IDENTITIES}
 
@@ -27,7 +29,7 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
     assert run.table == [
         ["NODE", "HEARTBEAT", "ADDRESS", "POD CIDRS", "LABELS"],
         ["node1", "heard", "172.31.0.11,fd00:31::11", "10.244.0.0/26,fd00:10::/64", "zone=a"],
-        ["node2", "heard", "172.31.0.12", "10.244.0.64/26"],
+        ["node2", "heard", "172.31.0.12", "10.244.0.64/26", "-"],
     ]
     assert cluster.run("node", "list", "-o", "json").json == [
         {
@@ -38,7 +40,7 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
             "pod_cidrs": ["10.244.0.0/26", "fd00:10::/64"],
             "addresses": [],
             "draining": False,
-            "stale_since_ns": 0,
+            "stale_since": None,
         },
         {
             "name": "node2",
@@ -48,7 +50,7 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
             "pod_cidrs": ["10.244.0.64/26"],
             "addresses": [],
             "draining": False,
-            "stale_since_ns": 0,
+            "stale_since": None,
         },
     ]
 
@@ -56,8 +58,8 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
 def test_a_stale_node_is_listed_with_the_time_for_which_it_is_silent(cluster: FakeCluster) -> None:
     since_ns = time.time_ns() - 3_900 * 10**9
     cluster.tables = TABLES | {"stale": {NODE2: Staleness(since_ns)}}
-    assert [row[1] for row in cluster.run("node", "list").table] == ["HEARTBEAT", "heard", "stale for 1h05m"]
-    assert cluster.run("node", "list", "-o", "json").json[1]["stale_since_ns"] == since_ns
+    assert [row[1] for row in cluster.run("node", "list").table] == ["HEARTBEAT", "heard", "stale for 65m"]
+    assert cluster.run("node", "list", "-o", "json").json[1]["stale_since"] == format_rfc3339(since_ns)
 
 
 def test_a_node_is_removed_if_it_is_stale_or_by_force(cluster: FakeCluster) -> None:
@@ -70,42 +72,40 @@ def test_a_node_is_removed_if_it_is_stale_or_by_force(cluster: FakeCluster) -> N
     assert cluster.run("node", "delete", "node2").code != 0
 
 
-def test_endpoints_are_listed_by_namespace_and_name(cluster: FakeCluster) -> None:
+def test_endpoints_are_listed_also_if_nodes_and_policy_are_silent(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     run = cluster.run("endpoint", "list")
     assert run.table == [
-        ["ENDPOINT", "IPV4", "IPV6", "IDENTITY", "NODE", "ID"],
-        ["default/probe", "-", "fd00:10::3", "500", "node1", "8"],
-        ["shop/db", "10.244.0.66", "-", "400", "node2", "1"],
-        ["shop/web", "10.244.0.2", "fd00:10::2", "300", "node1", "7"],
+        ["ENDPOINT", "IPV4", "IPV6", "IDENTITY", "NODE", "ID", "STATE", "ENFORCEMENT", "AUDIT", "LABELS"],
+        ["default/probe", "-", "fd00:10::3", "500", "node1", "8", *["unknown"] * 3, "-"],
+        ["shop/db", "10.244.0.66", "-", "400", "node2", "1", *["unknown"] * 3, "app=db"],
+        ["shop/web", "10.244.0.2", "fd00:10::2", "300", "node1", "7", *["unknown"] * 3, "app=web"],
     ]
+    assert "warning: no answer from node1, node2\n" in run.err
     assert [row["name"] for row in cluster.run("endpoint", "list", "-o", "json").json] == ["probe", "db", "web"]
 
 
 def test_identities_are_listed_with_the_reserved_ones_first(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     rows = cluster.run("identity", "list").table
-    assert rows[1:3] == [["0", "reserved:unknown"], ["1", "reserved:host"]]
-    assert rows[-2:] == [
-        ["300", "k8s:app=web k8s:io.kubernetes.pod.namespace=shop"],
-        ["400", "k8s:app=db k8s:io.kubernetes.pod.namespace=shop"],
-    ]
+    assert rows[1:3] == [["0", "-", "reserved:unknown"], ["1", "-", "reserved:host"]]
+    assert rows[-2:] == [["300", "shop", "app=web"], ["400", "shop", "app=db"]]
     found = {row["identity"]: row for row in cluster.run("identity", "list", "-o", "json").json}
     assert (found[1]["reserved"], found[300]["reserved"]) == (True, False)
     assert found[300]["labels"] == list(IDENTITIES[300].labels)  # type: ignore[index]
 
 
-@pytest.mark.parametrize(("number", "labels"), [("300", "k8s:app=web"), ("6", "reserved:remote-node")])
+@pytest.mark.parametrize(("number", "labels"), [("300", "app=web"), ("6", "reserved:remote-node")])
 def test_one_identity_is_shown_by_its_number(cluster: FakeCluster, number: str, labels: str) -> None:
     cluster.tables = TABLES
-    ((_, _), (found, text)) = cluster.run("identity", "get", number).table
+    _, (found, _, text) = cluster.run("identity", "get", number).table
     assert (found, text.split()[0]) == (number, labels)
 
 
 def test_a_number_that_is_no_identity_is_named(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     run = cluster.run("identity", "get", "4711")
-    assert (run.code, run.out, run.err) == (1, "", "cilia: no identity 4711; 'cilia identity list' shows them\n")
+    assert (run.code, run.out, run.err) == (2, "", "cilia: no identity '4711'; 'cilia identity list' names them\n")
 
 
 def test_addresses_are_listed_with_their_owners(cluster: FakeCluster) -> None:
@@ -115,10 +115,10 @@ def test_addresses_are_listed_with_their_owners(cluster: FakeCluster) -> None:
     assert rows[1:4] == [
         ["172.31.0.11", "node1", "node", "-", "node1"],
         ["fd00:31::11", "node1", "node", "-", "node1"],
-        ["172.31.0.12", "node2", "node", "-", "node2"],
+        ["10.244.0.1", "node1", "gateway", "-", "node1"],
     ]
     assert ["fd00:10::2", "shop/web", "endpoint", "300", "node1"] in rows
-    assert len(rows) == 1 + 3 + 4, "what has no address of a family has no row for it"
+    assert len(rows) == 1 + 3 + 3 + 4, "what has no address of a family has no row for it"
     assert {row["address"]: row["identity"] for row in cluster.run("ip", "list", "-o", "json").json}[
         "10.244.0.66"
     ] == 400
@@ -131,14 +131,13 @@ def test_addresses_are_listed_with_their_owners(cluster: FakeCluster) -> None:
         (("endpoint", "list"), "no endpoints"),
         (("ip", "list"), "no addresses in use"),
         (("policy", "list"), "no policies"),
-        (("status",), "no nodes"),
     ],
     ids=" ".join,
 )
 def test_an_empty_cluster_prints_nothing_to_parse(cluster: FakeCluster, words: tuple[str, ...], said: str) -> None:
     run = cluster.run(*words)
     assert (run.code, run.out, run.err) == (0, "", f"{said}\n")
-    assert cluster.run(*words, "-o", "json").json in ([], {})
+    assert cluster.run(*words, "-o", "json").json == []
 
 
 @pytest.mark.parametrize("name", ["shop/web", "node1/7"])
@@ -146,31 +145,15 @@ def test_an_endpoint_is_shown_as_its_node_knows_it(cluster: FakeCluster, name: s
     cluster.tables = TABLES
     cluster.answers["node.node1.endpoint-get"] = LOCAL
     run = cluster.run("endpoint", "get", name)
-    shown = dict(line.split(":", 1) for line in run.out.splitlines())
-    assert {key: value.strip() for key, value in shown.items()} | {"labels": "", "mac": ""} == {
-        "id": "7",
-        "namespace": "shop",
-        "name": "web",
-        "node": "node1",
-        "state": "ready",
-        "identity": "300",
-        "labels": "",
-        "ipv4": "10.244.0.2",
-        "gateway": "10.244.0.1",
-        "mac": "",
-        "interface": "eth0",
-        "host interface": "lxc7",
-        "ifindex": "12",
-        "netns": "/run/netns/web",
-        "policy revision": "41",
-        "ipv6": "",
-        "gateway ipv6": "",
-        "audit": "False",
-        "known everywhere": "True",
-        "unaware nodes": "",
-        "attachment": "",
-    }
-    assert shown["labels"].strip() == "k8s:app=web k8s:tier=front"
+    assert run.table == [
+        ["endpoint:", "shop/web (node1/7)"],
+        ["state:", "ready"],
+        ["identity:", "300"],
+        ["labels:", "app=web,tier=front"],
+        ["ipv4:", "10.244.0.2 via 10.244.0.1"],
+        ["interface:", "eth0 (02:00:00:00:00:02), on its node lxc7"],
+        ["netns:", "/run/netns/web"],
+    ]
     assert cluster.messages("node.node1.endpoint-get") == [EndpointReference(id=EndpointId(7))]
 
 
@@ -187,8 +170,19 @@ def test_a_name_without_a_namespace_is_of_the_default_one(cluster: FakeCluster) 
 def test_an_endpoint_that_is_not_there_is_named(cluster: FakeCluster, verb: tuple[str, ...], name: str) -> None:
     cluster.tables = TABLES
     run = cluster.run("endpoint", *verb, name, *(("on",) if verb == ("audit",) else ()))
-    assert (run.code, run.err) == (1, f"cilia: no endpoint {name!r}; 'cilia endpoint list' names them\n")
+    advice = "did you mean shop/web?" if name == "web" else "'cilia endpoint list' names them"
+    assert run.code == 2
+    assert run.err.endswith(f"{name}'; {advice}\n")
     assert cluster.requests == []
+
+
+@pytest.mark.parametrize("verb", [("get",), ("delete",), ("relabel", "-l", "a=b")])
+def test_a_name_that_two_nodes_have_means_neither(cluster: FakeCluster, verb: tuple[str, ...]) -> None:
+    twin = msgspec.structs.replace(ENDPOINTS[EndpointKey(NODE1, EndpointId(7))], node=NODE2)
+    cluster.tables["endpoints"] = ENDPOINTS | {EndpointKey(NODE2, twin.id): twin}
+    run = cluster.run("endpoint", *verb, "shop/web")
+    assert (run.code, cluster.requests) == (2, [])
+    assert "node1/7, node2/7" in run.err
 
 
 @pytest.mark.parametrize(("given", "namespace", "name"), [("lab/probe", "lab", "probe"), ("probe", "default", "probe")])
@@ -197,11 +191,11 @@ def test_a_network_namespace_is_connected_with_its_labels(
 ) -> None:
     cluster.answers["node.node2.endpoint-create"] = LOCAL
     words = ("endpoint", "create", "--node", "node2", given, "--netns", "/run/netns/web")
-    run = cluster.run(*words, "-l", "app=web", "--label", "tier=a=b", "--namespace-label", "team=x", *FIXED)
+    run = cluster.run(*words, "-l", "app=web", "--label", "a=b,c=d", "--namespace-label", "team=x", *FIXED)
     assert run.json["id"] == 7
     (request,) = cluster.messages("node.node2.endpoint-create")
     assert (request.namespace, request.name, request.netns) == (namespace, name, "/run/netns/web")
-    assert (request.labels, request.namespace_labels) == ({"app": "web", "tier": "a=b"}, {"team": "x"})
+    assert (request.labels, request.namespace_labels) == ({"app": "web", "a": "b", "c": "d"}, {"team": "x"})
     assert request.addresses == ("10.244.1.9", "fd00::9")
 
 
@@ -214,13 +208,13 @@ def test_a_process_says_its_network_namespace(cluster: FakeCluster) -> None:
     assert "not allowed with" in cluster.run("endpoint", "create", "--node", "node2", "web", *both).err
 
 
-def test_labels_are_replaced_and_audits_switched_on_the_endpoints_node(cluster: FakeCluster) -> None:
+def test_labels_are_changed_and_audits_switched_on_the_endpoints_node(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
-    cluster.answers |= {f"node.node2.endpoint-{call}": LOCAL for call in ("relabel", "audit")}
+    cluster.answers |= {f"node.node2.endpoint-{call}": LOCAL for call in ("label", "audit")}
     assert cluster.run("endpoint", "relabel", "shop/db", "-l", "app=web").code == 0
     assert cluster.run("endpoint", "audit", "shop/db", "on").code == 0
     assert cluster.run("endpoint", "audit", "shop/db", "off").code == 0
-    (relabel,) = cluster.messages("node.node2.endpoint-relabel")
+    (relabel,) = cluster.messages("node.node2.endpoint-label")
     assert (relabel.endpoint, relabel.labels) == (EndpointReference(id=EndpointId(1)), {"app": "web"})
     assert [request.audit for request in cluster.messages("node.node2.endpoint-audit")] == [True, False]
 
@@ -236,7 +230,7 @@ def test_an_endpoint_is_deleted_on_its_node(cluster: FakeCluster) -> None:
 MAPS = MapList(
     (
         MapSummary("cilia_ipcache", "lpm_trie", 24, 12, 17, 512_000, 4_200_000),
-        MapSummary("cilia_ct", "lru_hash", 40, 56, -1, 131_072, 17_000_000),
+        MapSummary("cilia_ct", "lru_hash", 40, 56, 65_536, 131_072, 17_000_000),
     )
 )
 
@@ -244,11 +238,11 @@ MAPS = MapList(
 def test_maps_of_a_node_are_listed(cluster: FakeCluster) -> None:
     cluster.answers["node.node1.map-list"] = MAPS
     assert cluster.run("map", "list", "--node", "node1").table == [
-        ["MAP", "KIND", "ENTRIES", "MAX", "MEMORY"],
-        ["cilia_ipcache", "lpm_trie", "17", "512000", "4.2 MB"],
-        ["cilia_ct", "lru_hash", "?", "131072", "17.0 MB"],
+        ["MAP", "KIND", "ENTRIES", "MAX", "FULL", "MEMORY"],
+        ["cilia_ipcache", "lpm_trie", "17", "512000", "0.0%", "4.2 MB"],
+        ["cilia_ct", "lru_hash", "65536", "131072", "50.0%", "17.0 MB"],
     ]
-    assert cluster.run("map", "list", "--node", "node1", "-o", "json").json[1]["entries"] == -1
+    assert cluster.run("map", "list", "--node", "node1", "-o", "json").json[0]["entries"] == 17
 
 
 def test_entries_of_a_map_are_shown_with_the_fields_of_key_and_value(cluster: FakeCluster) -> None:
@@ -264,9 +258,8 @@ def test_entries_of_a_map_are_shown_with_the_fields_of_key_and_value(cluster: Fa
     ]
     assert run.err == "only the first 1: --limit shows more\n"
     assert cluster.messages("node.node1.map-get") == [MapQuery("cilia_ipcache", 1)]
-    assert cluster.run("map", "get", "--node", "node1", "cilia_ipcache", "-o", "json").json == [
-        {"key": entry[0], "value": entry[1]}
-    ]
+    (shown,) = cluster.run("map", "get", "--node", "node1", "cilia_ipcache", "-o", "json").json
+    assert (shown["key"], shown["value"]) == entry
 
 
 def test_an_empty_map_says_so(cluster: FakeCluster) -> None:
@@ -316,7 +309,7 @@ def test_a_cluster_that_does_not_answer_exits_with_3_and_one_line(
     cluster: FakeCluster, words: tuple[str, ...], output: str
 ) -> None:
     cluster.tables = dict.fromkeys(("nodes", "endpoints", "identities", "policies"), UNAVAILABLE)
-    run = cluster.run(*words, *(("-o", output) if words[1:2] != ("delete",) or words[0] == "policy" else ()))
+    run = cluster.run(*words, *(("-o", output) if words[1:2] != ("delete",) or words[0] == "policy" else ()), text=TEXT)
     assert (run.code, run.out) == (3, "")
     assert run.err.splitlines()[-1].startswith("cilia: ")
     assert " is unavailable: " in run.err
@@ -333,18 +326,18 @@ ASKING = {
     "request.policy.explain": ("policy", "explain", "--from", "a", "--to", "b", "--port", "80/TCP"),
     "request.policy.history": ("policy", "history"),
     "request.policy.rollback": ("policy", "rollback", "41"),
-    "request.policy.wait": ("policy", "wait", "7"),
+    "request.policy.wait": ("policy", "wait"),
     "request.recorder.flows": ("flows",),
 }
 
 
 @pytest.mark.parametrize("subject", ASKING)
-def test_a_refusal_exits_with_1_and_names_field_and_value(cluster: FakeCluster, subject: str) -> None:
+def test_input_that_is_refused_exits_with_2_and_names_field_and_value(cluster: FakeCluster, subject: str) -> None:
     cluster.tables = TABLES
-    cluster.answers[subject] = REFUSED
-    run = cluster.run(*ASKING[subject])
-    assert (run.code, run.out) == (1, "")
-    assert run.err.splitlines()[-1] == "cilia: invalid: it makes no sense (field text: 'odd')"
+    cluster.answers = {"request.policy.history": PolicyHistory((), Revision(0)), subject: REFUSED}
+    run = cluster.run(*ASKING[subject], text=TEXT)
+    assert (run.code, run.out) == (2, "")
+    assert run.err.splitlines()[-1] == "cilia: it makes no sense (text: 'odd')"
 
 
 @pytest.mark.parametrize("subject", [subject for subject in ASKING if "endpoint" in subject or "map" in subject])
@@ -357,7 +350,7 @@ def test_an_agent_is_given_more_time_than_a_table_is(cluster: FakeCluster, subje
 def test_a_node_is_drained_and_says_how_many_pods_are_left(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     cluster.answers["request.ipam.drain"] = Revised(Revision(9))
-    assert "2 pods are left" in cluster.run("node", "drain", "node1").err
+    assert "it still has 2 pods" in cluster.run("node", "drain", "node1").err
     assert "takes new pods" in cluster.run("node", "undrain", "node1").err
     assert [request.message for request in cluster.requests] == [DrainNode(NODE1), DrainNode(NODE1, draining=False)]
 
@@ -368,7 +361,7 @@ def test_pools_are_shown_with_their_use_and_their_outlook(cluster: FakeCluster) 
     usages = (PoolUsage("default", pool, 4, 2, 7200.0), PoolUsage("full", Pool("10.9.0.0/26", 26), 1, 1, 0.0))
     cluster.answers["request.ipam.usage"] = PoolUsages(usages)
     assert cluster.run("ipam", "show").table[1:] == [
-        ["default", "10.244.0.0/24", "2/4 of /26", "2", "in 2h00m", "-", "10.244.0.9/32"],
+        ["default", "10.244.0.0/24", "2/4 of /26", "2", "in 2h", "-", "10.244.0.9/32"],
         ["full", "10.9.0.0/26", "1/1 of /26", "0", "now", "-", "-"],
     ]
     assert [each["addresses"] for each in cluster.run("ipam", "show", "-o", "json").json] == [2, 0]

@@ -1,34 +1,22 @@
 """Results as commands print them: columns for people, JSON for programs, remarks beside."""
 
-import asyncio
 import json
 
-import msgspec
 import pytest
 
 from cilia.commands.arguments import BadNumber, BadPair, parse_count, parse_pair, parse_seconds
-from cilia.commands.monitor import describe_flow
-from cilia.commands.output import (
-    describe_staleness,
-    format_age,
-    format_time,
-    note_if_slow,
-    print_json,
-    print_table,
-)
-from cilia.commands.policy.changes import (
-    AmbiguousPolicy,
-    NoSuchPolicy,
-    describe_enforced_part,
-    describe_realisation,
-    find_key,
-)
+from cilia.commands.output import Output, format_age, format_time, note_if_slow
+from cilia.commands.policy.changes import describe_realisation
+from cilia.commands.policy.names import find_key
+from cilia.commands.status.agents import describe_staleness
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.realisation import NodeRealised, Realised
 from cilia.contracts.tables import Node, PolicyObject, Staleness
-from tests.unit.commands import samples
+from cilia.errors import BadInput, Unknown
+from cilia.policy.language.documents import describe_enforced_part
+from laboratory.wait import wait_until
 
-DROP = msgspec.structs.replace(samples.DROP, protocol="TCP")
+print_json, print_table = Output("json").data, Output().table
 
 
 def test_columns_are_as_wide_as_their_widest_cell(capsys: pytest.CaptureFixture[str]) -> None:
@@ -58,24 +46,14 @@ def test_json_of_numbered_rows_has_text_keys(capfdbinary: pytest.CaptureFixture[
 async def test_only_what_takes_long_is_announced(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cilia.commands.output.PATIENCE_SECONDS", 0.01)
     with note_if_slow("quick"):
         pass
-    with note_if_slow("slow"):
-        await asyncio.sleep(0.05)
-    assert capsys.readouterr().err == "slow\n"
-
-
-def test_a_flow_is_one_line_with_both_ends_and_the_reason() -> None:
-    line = describe_flow(DROP)
-    expected = "node1: shop/web:40000 [300] -> shop/db:5432 [400] TCP DROPPED (ingress, policy-denied)"
-    assert line.partition(" ")[2] == expected
-
-
-def test_an_ipv6_address_is_set_apart_from_its_port() -> None:
-    flow = msgspec.structs.replace(DROP, source="fd00::2", source_endpoint="", destination_endpoint="")
-    assert "node1: [fd00::2]:40000 [300] -> " in describe_flow(flow)
-    assert "node1: fd00::2 [300] -> " in describe_flow(msgspec.structs.replace(flow, protocol="icmpv6"))
+    monkeypatch.setattr("cilia.commands.output.PATIENCE_SECONDS", 0.01)
+    said: list[str] = []
+    monkeypatch.setattr("cilia.commands.output.note", said.append)
+    with note_if_slow("slow"), note_if_slow("a part of it"):
+        await wait_until(lambda: said)
+    assert (said, capsys.readouterr().err) == (["slow"], "")
 
 
 def test_what_was_realised_is_told_with_the_slowest_node() -> None:
@@ -98,15 +76,14 @@ def test_a_straggler_that_is_stale_is_said_to_be() -> None:
     assert text == f"revision 15 is NOT in force yet on node2 (stale since {format_time(10**18)}), node3"
 
 
-def test_a_time_is_told_in_its_two_largest_units() -> None:
-    assert [format_age(seconds) for seconds in (-1, 0, 59.9, 60, 3_599, 3_600, 90_061)] == [
-        *("0s", "0s", "59s", "1m00s", "59m59s", "1h00m", "25h01m")
-    ]
+def test_a_time_is_told_as_kubectl_tells_it() -> None:
+    ages = {-1: "0s", 59.9: "59s", 90: "90s", 1_390: "23m", 7_200: "2h", 7_500: "2h5m", 90_061: "25h", 300_000: "3d"}
+    assert {seconds: format_age(seconds) for seconds in ages} == ages
 
 
 def test_a_node_that_is_never_removed_is_said_to_be() -> None:
     text = describe_staleness(NodeName("node2"), Staleness(0), 61 * 10**9)
-    assert text.startswith("node2 is stale: its agent is silent for 1m01s. What it has stays in force; it is never")
+    assert text.startswith("node2 is stale: its agent is silent for 61s. What it has stays in force; it is never")
 
 
 def test_a_policy_is_found_by_any_name_that_is_its_own_alone() -> None:
@@ -117,9 +94,9 @@ def test_a_policy_is_found_by_any_name_that_is_its_own_alone() -> None:
         "NetworkPolicy/shop/web": document,
     }
     assert find_key(known, "shop/db") == find_key(known, "NetworkPolicy/shop/db") == "NetworkPolicy/shop/db"
-    with pytest.raises(AmbiguousPolicy, match="which 'shop/web'"):
+    with pytest.raises(BadInput, match="shop/web: several have this name"):
         find_key(known, "shop/web")
-    with pytest.raises(NoSuchPolicy, match="no policy 'shop/cart'; there are: Cilium"):
+    with pytest.raises(Unknown, match="no policy 'shop/cart'"):
         find_key(known, "shop/cart")
 
 

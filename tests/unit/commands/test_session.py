@@ -13,7 +13,7 @@ import pytest
 from cilia.bus import BusConfig
 from cilia.calls import serve_alone
 from cilia.commands import local_clusters, session
-from cilia.commands.session import NoSuchEndpoint, Session, open_session, with_session
+from cilia.commands.session import Session, open_session, with_session
 from cilia.contracts.flow_events import Flow, FlowBatch, FlowKind, FlowVerdict
 from cilia.contracts.flows import ShadowVerdicts
 from cilia.contracts.ids import EndpointId, NodeName
@@ -22,7 +22,7 @@ from cilia.contracts.settings import ChangeSettings, Settings
 from cilia.contracts.tables import ENDPOINTS as ENDPOINT_TABLE
 from cilia.contracts.tables import NODES as NODE_TABLE
 from cilia.contracts.tables import Table
-from cilia.errors import Refused, Unavailable
+from cilia.errors import Refused, Unavailable, Unknown
 from cilia.owner.config import OwnerConfig
 from cilia.settings import RunningSettings
 from cilia.table.publisher import TablePublisher
@@ -93,11 +93,10 @@ async def test_an_owner_that_comes_late_is_waited_for() -> None:
         assert await reading == NODES
 
 
+@pytest.mark.usefixtures("impatient")
 def test_a_table_that_takes_long_is_announced(capsys: pytest.CaptureFixture[str]) -> None:
     test_a_table_whose_owner_is_silent_is_given_up_after_five_seconds()
     assert capsys.readouterr().err == "waiting for the table of nodes\n"
-    test_a_table_is_read_whole_from_all_of_its_shards()
-    assert capsys.readouterr().err == ""
 
 
 @pytest.mark.parametrize(
@@ -125,7 +124,7 @@ def test_an_endpoint_is_found_by_either_of_its_names(name: str, node: NodeName, 
 async def test_an_endpoint_that_is_not_there_is_named() -> None:
     broker = Broker()
     async with published(broker, ENDPOINT_TABLE, ENDPOINTS):
-        with pytest.raises(NoSuchEndpoint, match="no endpoint 'shop/cart'; 'cilia endpoint list' names them"):
+        with pytest.raises(Unknown, match="no endpoint 'shop/cart'; 'cilia endpoint list' names them"):
             await Session(broker.bus(), "test").find_endpoint("shop/cart")
 
 

@@ -1,153 +1,132 @@
-"""``cilia status``: every node's row, whatever the others do, and an exit code for scripts."""
+"""``cilia status``: one verdict on the whole, whatever single parts do, and an exit code by it."""
 
 import time
+from typing import Any
 
-import msgspec
 import pytest
+from msgspec.structs import replace
 
-from cilia.contracts.agent import AgentState, LoopName, LoopStatus, TableStatus
-from cilia.contracts.tables import Staleness
-from tests.unit.commands.fake_cluster import REFUSED, FakeCluster
+from cilia.commands.status.checks import check_kvstore, check_policies, check_service
+from cilia.contracts.agent import AgentState, LoopName, LoopStatus
+from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.inspection import PolicySummary
+from cilia.contracts.principals import SERVICES
+from cilia.contracts.replicas import KvstoreMember, ReplicaStatus
+from cilia.contracts.tables import Finding, Staleness
+from tests.unit.commands.fake_cluster import REFUSED, UNAVAILABLE, FakeCluster
 from tests.unit.commands.samples import NODE1, NODE2, NODES, status
 
+MEMBER = KvstoreMember("a:2379", has_leader=True, size_bytes=10**6, quota_bytes=10**9)
+AWAY = KvstoreMember("b:2379", "no answer")
+LEADER = ReplicaStatus("one", True, kvstore=(MEMBER,))
+SUMMARY = PolicySummary("default", False, Revision(7), 2, nodes=(NODE2,))
 
-def test_a_healthy_cluster_is_a_row_a_node_and_exit_code_0(cluster: FakeCluster) -> None:
+
+@pytest.fixture
+def well(cluster: FakeCluster) -> FakeCluster:
+    cluster.monkeypatch.setenv("CILIA_NATS_URLS", "nats://elsewhere")
     cluster.tables["nodes"] = NODES
-    cluster.answers |= {"node.node1.status": status(NODE1, ipv6="fd00:31::11"), "node.node2.status": status(NODE2)}
-    run = cluster.run("status")
+    cluster.answers |= {f"request.{service}.status": (LEADER,) for service in SERVICES}
+    cluster.answers |= {f"node.{node}.status": status(node, uptime_seconds=1390.0) for node in NODES}
+    cluster.answers["request.policy.summary"] = SUMMARY
+    return cluster
+
+
+def test_a_healthy_cluster_is_one_verdict_and_then_its_parts(well: FakeCluster) -> None:
+    run = well.run("status")
     assert (run.code, run.err) == (0, "")
-    assert run.table == [
-        ["NODE", "STATE", "ADDRESS", "POD CIDRS", "ENDPOINTS", "MEMORY", "UP", "TABLES"],
-        [
-            "node1",
-            "ready",
-            "172.31.0.11,fd00:31::11",
-            "10.244.0.0/26,fd00:10::/64",
-            "2/2",
-            "61 MB",
-            "62s",
-            "2/2 complete",
-        ],
-        ["node2", "ready", "172.31.0.12", "10.244.0.64/26", "2/2", "61 MB", "62s", "2/2 complete"],
-    ]
-    assert [request.timeout for request in cluster.requests] == [3.0, 3.0]
+    assert run.table[-1] == ["node2", "ready", "2/2", "2/2", "61.4 MB", "23m", "172.31.0.12", "10.244.0.64/26"]
+    assert well.run("status", "--brief").out == "OK: cluster shop, 2 nodes, 4 endpoints\n"
+    shown = well.run("status", "-o", "json").json
+    assert (shown["verdict"], shown["agents"][0]["loops"][0]["name"]) == ("ok", "ipcache")
 
 
-@pytest.mark.parametrize("state", [AgentState.STARTING, AgentState.DEGRADED])
-def test_a_node_that_is_not_ready_makes_it_exit_code_1(cluster: FakeCluster, state: AgentState) -> None:
-    cluster.tables["nodes"] = NODES
-    cluster.answers |= {"node.node1.status": status(NODE1), "node.node2.status": status(NODE2, state=state)}
-    run = cluster.run("status")
-    assert run.code == 1
-    assert run.table[2][1] == state.value
+@pytest.mark.parametrize(
+    ("answer", "said"),
+    [
+        (status(NODE1, state=AgentState.STARTING), "starting: its tables are not complete"),
+        (status(NODE1, state=AgentState.DEGRADED, ailment="the disk is full"), "degraded: the disk is full"),
+        (REFUSED, "it makes no sense"),
+        (None, "its agent doesn't answer; what it has stays in force"),
+    ],
+)
+def test_a_node_that_is_not_ready_is_named_with_the_reason(well: FakeCluster, answer: Any, said: str) -> None:
+    well.answers["node.node1.status"] = answer
+    run = well.run("status")
+    assert (run.code, run.table[0]) == (1, ["DEGRADED: agents: 1 of 2 ready, not node1 (and 1 more)"])
+    assert ["node1", "ERROR", said] in run.table
 
 
-def test_a_defence_that_a_kernel_has_no_means_for_is_said_to_be_off(cluster: FakeCluster) -> None:
-    cluster.tables["nodes"] = NODES
-    off = msgspec.structs.replace(status(NODE1), defences_off=("offloads are not compared",))
-    cluster.answers |= {"node.node1.status": off, "node.node2.status": status(NODE2)}
-    run = cluster.run("status")
-    assert (run.code, run.err) == (0, "node1: defence off: offloads are not compared\n")
+@pytest.mark.parametrize(
+    ("fields", "said"),
+    [
+        ({"defences_off": ("offloads",)}, "defence off: offloads"),
+        ({"unprotected_containers": ("nginx",)}, "not protected: nginx"),
+        ({"endpoints_ready": 1}, "1 endpoint not ready"),
+        ({"endpoints_audited": 2}, "2 endpoints under audit"),
+        ({"loops": (LoopStatus(LoopName.DRIFT, 9, 0, 2, "gone"),)}, "drift: 2 foreign changes in its kernel"),
+        ({"loops": (LoopStatus(LoopName.FLOWS, 0, 0, 42, "limit"),)}, "42 events were not shown: limit"),
+        ({"loops": (LoopStatus(LoopName.FLOW_QUOTA, 9, 1, 0, "endpoint 7"),)}, "endpoint 7: has its share of flows"),
+        ({"loops": (LoopStatus(LoopName.RECORDS, 9, 0, 2),)}, "2 damaged files"),
+    ],
+)
+def test_what_somebody_should_know_fails_only_the_strict(well: FakeCluster, fields: dict[str, Any], said: str) -> None:
+    well.answers["node.node1.status"] = status(NODE1, **fields)
+    run = well.run("status")
+    assert run.out.startswith(f"WARNING: node1: {said}")
+    assert (run.code, well.run("status", "--strict").code) == (0, 1)
 
 
-def test_containers_without_policy_are_named(cluster: FakeCluster) -> None:
-    cluster.tables["nodes"] = NODES
-    found = msgspec.structs.replace(status(NODE1), unprotected_containers=("container 0123456789ab (nginx) by veth3",))
-    cluster.answers |= {"node.node1.status": found, "node.node2.status": status(NODE2)}
-    run = cluster.run("status")
-    assert run.code == 0
-    assert run.err.startswith("node1: not protected: container 0123456789ab (nginx) by veth3")
+def test_stale_nodes_and_findings_are_told(well: FakeCluster) -> None:
+    well.tables["stale"] = {NODE1: Staleness(time.time_ns() - 400 * 10**9, 7200.0)}
+    well.tables["findings"] = {"certificate/ipam": Finding("it ends")}
+    del well.answers["node.node1.status"]
+    run = well.run("status")
+    assert "node1 is stale: its agent is silent for 6m" in run.out
+    assert ["certificate", "WARNING", "ipam: it ends"] in run.table
 
 
-def test_a_node_that_does_not_answer_is_shown_beside_those_that_do(cluster: FakeCluster) -> None:
-    cluster.tables["nodes"] = NODES
-    cluster.answers["node.node2.status"] = status(NODE2)
-    run = cluster.run("status")
-    assert run.code == 1
-    assert run.table[1][:2] == ["node1", "unreachable"]
-    assert "node1 is unavailable: nobody serves 'status'" in run.table[1][2]
-    assert run.table[2][1] == "ready"
-    shown = cluster.run("status", "-o", "json").json
-    assert shown["node1"] == "node1 is unavailable: nobody serves 'status'"
-    assert shown["node2"]["state"] == "ready"
+def test_without_ipam_the_agents_are_asked_that_policy_knows(well: FakeCluster) -> None:
+    well.tables["nodes"] = UNAVAILABLE
+    run = well.run("status")
+    assert (run.code, run.table[-1][:2]) == (1, ["node2", "ready"])
 
 
-def test_a_stale_node_is_named_with_what_becomes_of_it(cluster: FakeCluster) -> None:
-    cluster.tables |= {"nodes": NODES, "stale": {NODE1: Staleness(time.time_ns() - 40 * 10**9, 7200.0)}}
-    cluster.answers["node.node2.status"] = status(NODE2)
-    run = cluster.run("status")
-    assert run.code == 1
-    assert "node1 is stale: its agent is silent for 40s. What it has stays in force" in run.err
-    assert "it is declared dead after 2h00m of silence" in run.err
-    assert "'cilia node delete node1' removes it at once" in run.err
+def test_thousands_of_nodes_are_one_screen(well: FakeCluster) -> None:
+    well.tables["nodes"] = {NodeName(f"n{number}"): NODES[NODE1] for number in range(5000)}
+    run = well.run("status")
+    assert run.out.startswith("DEGRADED: agents: 0 of 5000 ready, not n0, n1, n10 and 4997 more")
+    assert len(run.table) < 40
 
 
-def test_a_node_that_refuses_is_shown_with_its_reason(cluster: FakeCluster) -> None:
-    cluster.tables["nodes"] = NODES
-    cluster.answers |= {"node.node1.status": REFUSED, "node.node2.status": status(NODE2)}
-    run = cluster.run("status")
-    assert run.code == 1
-    assert "it makes no sense" in run.out
+def test_a_wait_ends_when_all_is_well_or_the_time_is_up(well: FakeCluster) -> None:
+    well.answers["request.ipam.status"] = [*[UNAVAILABLE] * 20, (LEADER,)]
+    assert well.run("status", "--wait", "--timeout", "5s").code == 1
+    run = well.run("status", "--wait")
+    assert (run.code, run.err) == (0, "waiting: ipam: no replica answers\n")
 
 
-def test_nodes_are_asked_side_by_side(cluster: FakeCluster) -> None:
-    cluster.tables["nodes"] = NODES
-    cluster.latency_seconds = 2.9
-    cluster.answers |= {"node.node1.status": status(NODE1), "node.node2.status": status(NODE2)}
-    run = cluster.run("status")
-    assert run.code == 0
-    assert [request.subject for request in cluster.requests] == ["node.node1.status", "node.node2.status"]
+@pytest.mark.parametrize(
+    ("members", "level", "said"),
+    [
+        ((MEMBER, replace(AWAY, endpoint="a:2379")), "ok", "1 of 1 member, quorum, 1.0 MB of 1.0 GB"),
+        ((), "warning", "not known"),
+        ((AWAY,), "error", "no member answers"),
+        ((MEMBER, AWAY), "error", "quorum without b:2379"),
+        ((replace(MEMBER, has_leader=False), AWAY), "error", "no quorum"),
+        ((replace(MEMBER, size_bytes=9 * 10**8),), "warning", "nearly full"),
+    ],
+)
+def test_etcd_is_judged_by_quorum_and_space(members: tuple[KvstoreMember, ...], level: str, said: str) -> None:
+    check = check_kvstore(members)
+    assert (check.level, check.detail[: len(said)]) == (level, said)
 
 
-def test_tables_that_are_not_complete_are_counted(cluster: FakeCluster) -> None:
-    tables = (TableStatus("nodes", True, 1, 2, 7, 0), TableStatus("endpoints", False, 2, 0, 0, 1))
-    cluster.tables["nodes"] = {NODE2: NODES[NODE2]}
-    cluster.answers["node.node2.status"] = status(NODE2, tables=tables, endpoints_ready=1, state=AgentState.STARTING)
-    run = cluster.run("status")
-    assert run.table[1][-1] == "1/2 complete"
-    assert run.table[1][4] == "1/2"
+@pytest.mark.parametrize("fault", [{"leading": False}, {"ailment": "deaf"}, {"expected_replicas": 2}])
+def test_a_service_needs_a_leader_and_all_of_its_replicas_well(fault: dict[str, Any]) -> None:
+    assert check_service("ipam", [replace(LEADER, **fault)]).level == "error"
 
 
-def test_json_has_every_field_of_each_agent(cluster: FakeCluster) -> None:
-    cluster.tables["nodes"] = {NODE1: NODES[NODE1]}
-    cluster.answers["node.node1.status"] = status(NODE1)
-    shown = cluster.run("status", "-o", "json").json["node1"]
-    assert shown["tables"][1] == {
-        "name": "endpoints",
-        "complete": True,
-        "shards": 2,
-        "rows": 3,
-        "sequence": 9,
-        "resyncs": 1,
-    }
-    assert shown["loops"][0]["name"] == "ipcache"
-
-
-def test_what_an_agent_repaired_in_its_kernel_is_noted(cluster: FakeCluster) -> None:
-    loops = (
-        LoopStatus(LoopName.IPCACHE, 9, 0, 3, "other"),
-        LoopStatus(LoopName.DRIFT, 9, 0, 2, "ipcache: 10.0.0.2 was gone"),
-    )
-    cluster.tables["nodes"] = {NODE1: NODES[NODE1]}
-    cluster.answers["node.node1.status"] = status(NODE1, loops=loops)
-    run = cluster.run("status")
-    assert run.code == 0, "it is repaired"
-    assert run.err == ("node1: 2 foreign changes in its kernel, repaired; the last: ipcache: 10.0.0.2 was gone\n")
-
-
-def test_events_that_nobody_saw_are_noted_with_the_reason(cluster: FakeCluster) -> None:
-    loops = (LoopStatus(LoopName.FLOWS, 0, 0, 42, "42 above the limit of their pod or node"),)
-    cluster.tables["nodes"] = {NODE1: NODES[NODE1]}
-    cluster.answers["node.node1.status"] = status(NODE1, loops=loops)
-    run = cluster.run("status")
-    assert run.code == 0, "nothing is broken"
-    assert run.err == "node1: 42 events were not shown: 42 above the limit of their pod or node\n"
-
-
-def test_endpoints_that_hold_their_share_of_flows_are_named(cluster: FakeCluster) -> None:
-    loops = (LoopStatus(LoopName.FLOW_QUOTA, 900, 1, 0, "endpoint 7"),)
-    cluster.tables["nodes"] = {NODE1: NODES[NODE1]}
-    cluster.answers["node.node1.status"] = status(NODE1, loops=loops)
-    run = cluster.run("status")
-    assert run.code == 0, "nothing is broken"
-    assert run.err == "node1: endpoint 7: has its share of flows, and new ones only as others end\n"
+def test_a_policy_that_cannot_be_read_is_an_error() -> None:
+    *_, check = check_policies(replace(SUMMARY, conditions={"unreadable": 1}))
+    assert (check.level, check.detail) == ("error", "2 stored, 1 unreadable")

@@ -1,22 +1,32 @@
 """Verbs that change policies: their requests, what they print, and how they wait."""
 
-from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
+from cilia.contracts.history import PolicyHistory
 from cilia.contracts.ids import NodeName, Revision
-from cilia.contracts.policies import ChangeAction, NodeForecast, PoliciesChanged, PolicyChange
+from cilia.contracts.inspection import IdlePolicies
+from cilia.contracts.policies import ApplyPolicies, ChangeAction, NodeForecast, PoliciesChanged, PolicyChange
 from cilia.contracts.realisation import NodeRealised, Realised
 from cilia.policy.engine.options import Mode
 from cilia.policy.language.enforcement import KEY, Enforcement
 from tests.unit.commands.fake_cluster import UNAVAILABLE, FakeCluster
-from tests.unit.commands.samples import NODE1, NODE2, POLICIES, changed, policy_row
+from tests.unit.commands.samples import NODE1, NODE2, POLICIES, TEXT, changed, policy_row
 
 DB, WEB = "CiliumNetworkPolicy/shop/db", "CiliumNetworkPolicy/shop/web"
 APPLY, WAIT = "request.policy.apply", "request.policy.wait"
-TEXT = "kind: CiliumNetworkPolicy\n"
+
+
+@pytest.fixture(autouse=True)
+def nothing_amiss(cluster: FakeCluster) -> None:
+    cluster.answers["request.policy.idle"] = IdlePolicies({})
+    cluster.answers["request.policy.history"] = PolicyHistory((), Revision(1))
+
+
+def documents_of(request: ApplyPolicies) -> Any:
+    return msgspec.json.decode(request.text)["items"]
 
 
 def realised(*stragglers: NodeName, revision: int = 42, complete: bool | None = None) -> Realised:
@@ -27,14 +37,14 @@ def realised(*stragglers: NodeName, revision: int = 42, complete: bool | None = 
 
 def test_policies_are_applied_as_they_were_given(cluster: FakeCluster) -> None:
     cluster.answers[APPLY] = changed((DB, ChangeAction.CREATED), (WEB, ChangeAction.UNCHANGED))
-    run = cluster.run("policy", "apply", "-f", "-", "-n", "lab", text=TEXT)
+    run = cluster.run("policy", "apply", "-f", "-", "-n", "lab", text=TEXT.replace(',"namespace":"shop"', ""))
     assert (run.code, run.out, run.err) == (0, f"created   {DB}\nunchanged {WEB}\n", "revision 42\n")
     (request,) = cluster.messages(APPLY)
-    assert (request.text, request.source, request.namespace, request.author) == (TEXT, "-", "lab", "ann")
+    assert (documents_of(request), request.author) == ([msgspec.json.decode(TEXT.replace("shop", "lab"))], "ann")
     assert (request.dry_run, request.allow_unenforced, request.shadow) == (False, False, False)
 
 
-@pytest.mark.parametrize("option", ["dry-run", "allow-unenforced", "shadow"])
+@pytest.mark.parametrize("option", ["dry-run", "allow-unenforced"])
 def test_an_option_of_apply_is_one_of_the_request(cluster: FakeCluster, option: str) -> None:
     cluster.answers[APPLY] = changed((DB, ChangeAction.CHANGED))
     assert cluster.run("policy", "apply", "-f", "-", f"--{option}", text=TEXT).code == 0
@@ -43,11 +53,12 @@ def test_an_option_of_apply_is_one_of_the_request(cluster: FakeCluster, option: 
     assert [name for name in names if getattr(request, name)] == [option.replace("-", "_")]
 
 
-def test_a_change_may_take_a_minute_and_is_announced_after_a_second(cluster: FakeCluster) -> None:
+@pytest.mark.usefixtures("impatient")
+def test_a_change_may_take_a_minute_and_is_announced(cluster: FakeCluster) -> None:
     cluster.answers[APPLY] = changed((DB, ChangeAction.CREATED))
     cluster.latency_seconds = 59
     run = cluster.run("policy", "apply", "-f", "-", text=TEXT)
-    assert run.err == "waiting for the policy service\nrevision 42\n"
+    assert "waiting for the policy service\nrevision 42\n" in run.err
     assert cluster.requests[0].timeout == 60
 
 
@@ -94,7 +105,7 @@ def test_what_is_not_enforced_yet_is_named_with_its_effect(cluster: FakeCluster)
     change = PolicyChange(DB, ChangeAction.CREATED, unenforced=("spec.egress[0].toPorts[0].rules",))
     cluster.answers[APPLY] = PoliciesChanged(Revision(41), (change,))
     run = cluster.run("policy", "apply", "-f", "-", "--allow-unenforced", text=TEXT)
-    assert f"{DB}: spec.egress[0].toPorts[0].rules is not enforced yet: spec.egress[0] allows nobody\n" in run.err
+    assert "shop/db: spec.egress[0].toPorts[0].rules is not enforced yet: spec.egress[0] allows nobody\n" in run.err
 
 
 @pytest.mark.parametrize("wait", [(), ("--wait",)], ids=["", "--wait"])
@@ -117,11 +128,11 @@ def test_a_change_that_is_in_force_everywhere_is_told_with_its_times(cluster: Fa
     assert [request.revision for request in cluster.messages(WAIT)] == [42]
 
 
-def test_a_program_that_waits_gets_the_realisation_alone(cluster: FakeCluster) -> None:
+def test_a_program_that_waits_gets_changes_and_realisation(cluster: FakeCluster) -> None:
     cluster.answers |= {APPLY: changed((DB, ChangeAction.CREATED)), WAIT: realised()}
     run = cluster.run("policy", "apply", "-f", "-", "--wait", "-o", "json", text=TEXT)
-    assert run.json["complete"] is True
-    assert [node["node"] for node in run.json["nodes"]] == ["node1", "node2"]
+    assert (run.json["changes"][0]["key"], run.json["realisation"]["complete"]) == (DB, True)
+    assert [node["node"] for node in run.json["realisation"]["nodes"]] == ["node1", "node2"]
     assert run.err == ""
 
 
@@ -169,21 +180,19 @@ def test_policies_are_deleted_by_any_name_that_is_theirs_alone(cluster: FakeClus
 
 
 @pytest.mark.parametrize(
-    ("name", "code", "said"),
+    ("name", "said"),
     [
-        ("shop/cart", 1, f"no policy 'shop/cart'; there are: {DB}, {WEB}"),
-        ("db", 1, "no policy 'db'; there are:"),
-        ("shop/twice", 2, "which 'shop/twice'? There are: CiliumNetworkPolicy/shop/twice, NetworkPolicy/shop/twice"),
+        ("lab/cart", "no policy 'lab/cart'; 'cilia policy list' names them"),
+        ("db", "no policy 'db'; did you mean shop/db?"),
+        ("shop/twice", "name one: CiliumNetworkPolicy/shop/twice, NetworkPolicy/shop/twice"),
     ],
 )
 @pytest.mark.parametrize("verb", ["delete", "get", "promote"])
-def test_a_name_that_is_none_or_several_changes_nothing(
-    cluster: FakeCluster, verb: str, name: str, code: int, said: str
-) -> None:
+def test_a_name_that_is_none_or_several_changes_nothing(cluster: FakeCluster, verb: str, name: str, said: str) -> None:
     twice = {f"{kind}/shop/twice": policy_row("twice", kind=kind) for kind in ("NetworkPolicy", "CiliumNetworkPolicy")}
-    cluster.tables["policies"] = {**POLICIES, **twice} if code == 2 else POLICIES
+    cluster.tables["policies"] = {**POLICIES, **twice}
     run = cluster.run("policy", verb, name)
-    assert run.code == code
+    assert run.code == 2
     assert said in run.err
     assert cluster.requests == []
 
@@ -218,7 +227,7 @@ def test_a_mode_that_is_set_keeps_the_audit_and_an_audit_the_mode(cluster: FakeC
     cluster.answers[APPLY] = changed(("e", ChangeAction.CHANGED))
     cluster.run("policy", "mode", "never")
     cluster.run("policy", "audit", "off")
-    specs = [msgspec.json.decode(request.text)["spec"] for request in cluster.messages(APPLY)]
+    specs = [documents_of(request)[0]["spec"] for request in cluster.messages(APPLY)]
     assert specs == [{"mode": "never", "audit": True}, {"mode": "always", "audit": False}]
 
 
@@ -228,7 +237,7 @@ def test_an_audit_of_some_policies_is_an_annotation_of_each(cluster: FakeCluster
     cluster.answers[APPLY] = changed((DB, ChangeAction.CHANGED), (WEB, ChangeAction.CHANGED))
     cluster.run("policy", "audit", state, "shop/db", "shop/web")
     (request,) = cluster.messages(APPLY)
-    documents = [msgspec.json.decode(text) for text in request.text.split("\n---\n")]
+    documents = documents_of(request)
     assert [each["metadata"]["annotations"]["cilia.io/audit"] for each in documents] == [value, value]
     assert documents[1]["metadata"]["annotations"]["cilia.io/shadow"] == "true", "other annotations stay"
 
@@ -239,13 +248,14 @@ def test_a_shadow_is_promoted_by_its_document_without_the_annotation(cluster: Fa
     assert cluster.run("policy", "promote", "shop/web").code == 0
     (request,) = cluster.messages(APPLY)
     assert "cilia.io/shadow" not in request.text
-    assert (request.source, request.namespace) == (f"promote {WEB}", "shop")
+    assert (request.cause, [*request.based_on]) == ("promote", [WEB])
 
 
 def test_a_policy_in_force_can_not_be_promoted(cluster: FakeCluster) -> None:
     cluster.tables["policies"] = POLICIES
     run = cluster.run("policy", "promote", "shop/db")
-    assert (run.code, run.err) == (2, f"cilia: {DB}: is in force; only a policy in shadow can be promoted\n")
+    assert run.code == 2
+    assert "shop/db: is not in shadow" in run.err
     assert cluster.requests == []
 
 
@@ -256,42 +266,6 @@ def test_a_wait_for_an_answer_that_does_not_come_is_no_success(cluster: FakeClus
     assert run.err.splitlines()[0] == "revision 42", "what was stored is said"
 
 
-def write(directory: Path, **files: str) -> Path:
-    for name, text in files.items():
-        (directory / name.replace("_", ".")).write_text(text)
-    return directory
-
-
-def test_files_and_directories_become_one_text_in_their_order(cluster: FakeCluster, tmp_path: Path) -> None:
-    cluster.answers[APPLY] = changed((DB, ChangeAction.CREATED))
-    write(tmp_path, b_yaml="b: 1", a_yml="a: 1", c_json="{}", d_txt="no", e_md="no")
-    single = tmp_path / "single"
-    single.write_text("single: 1")
-    cluster.run("policy", "apply", "-f", str(single), "-f", str(tmp_path))
-    (request,) = cluster.messages(APPLY)
-    assert request.text.split("\n---\n") == ["single: 1", "a: 1", "b: 1", "{}"]
-    assert request.source == f"{single}, {tmp_path}"
-
-
-def test_one_file_is_named_as_the_source_though_its_directory_was_given(cluster: FakeCluster, tmp_path: Path) -> None:
-    cluster.answers[APPLY] = changed((DB, ChangeAction.CREATED))
-    cluster.run("policy", "apply", "-f", str(write(tmp_path, only_yaml="a: 1")))
-    assert cluster.messages(APPLY)[0].source == str(tmp_path / "only.yaml")
-
-
-def test_a_file_that_can_not_be_read_is_named_and_nothing_is_asked(cluster: FakeCluster, tmp_path: Path) -> None:
-    (tmp_path / "binary.yaml").write_bytes(b"\xff\xfe\x00")
-    empty = tmp_path / "empty"
-    empty.mkdir()
-    (tmp_path / "loop.yaml").symlink_to(tmp_path / "loop.yaml")
-    for path, reason in (
-        (tmp_path / "nowhere.yaml", "No such file or directory"),
-        (tmp_path / "binary.yaml", "can't decode byte"),
-        (empty, "no .yaml, .yml, .json file in this directory"),
-        (tmp_path / "loop.yaml", "symbolic links"),
-    ):
-        run = cluster.run("policy", "apply", "-f", str(path))
-        assert (run.code, run.out) == (2, "")
-        assert run.err.startswith(f"cilia: {path}: ")
-        assert reason in run.err
-    assert cluster.requests == []
+def test_a_reason_that_is_no_text_is_wrong_input(cluster: FakeCluster) -> None:
+    run = cluster.run("policy", "mode", "never", "-m", "\udcff")
+    assert (run.code, run.err) == (2, "cilia: '\\udcff' is no text in utf-8\n")

@@ -10,6 +10,7 @@ import yaml
 
 from cilia.commands.output import format_time
 from cilia.commands.policy.diff import FailOn
+from cilia.commands.screen.data import as_data
 from cilia.contracts.flows import (
     FlowPage,
     ListFlows,
@@ -103,11 +104,11 @@ def test_flows_that_a_change_denies_are_shown_with_their_policy(record: FakeClus
             "3",
             format_time(START),
             format_time(START + HOUR),
-            f"{DB} (default deny)",
+            "shop/db (default deny)",
         ]
     ]
     assert run.err.splitlines()[-1] == (
-        "1 flows newly denied, 0 newly allowed; unchanged: 2 allowed (103 times), 0 denied (0 times)"
+        "1 flow newly denied, 0 newly allowed; unchanged: 2 allowed (103 times), 0 denied (0 times)"
     )
 
 
@@ -172,15 +173,15 @@ def test_rules_are_listed_by_their_last_hit_those_without_one_first(record: Fake
     run = record.run("policy", "unused")
     assert run.table == [
         ["POLICY", "RULE", "FLOWS", "COUNT", "LAST HIT"],
-        [DB, "spec.ingress[2]", "0", "0", "-"],
-        [DB, "spec.ingress[0]", "1", "100", format_time(START + HOUR)],
-        [DB, "spec.ingress[1]", "1", "3", format_time(START + HOUR)],
+        ["shop/db", "spec.ingress[2]", "0", "0", "-"],
+        ["shop/db", "spec.ingress[0]", "1", "100", format_time(START + HOUR)],
+        ["shop/db", "spec.ingress[1]", "1", "3", format_time(START + HOUR)],
     ]
     assert run.err.endswith("1 of 3 rules unused\n")
     assert run.code == 0
     assert record.run("policy", "unused", "--fail").code == 1
     found = record.run("policy", "unused", "-o", "json").json
-    assert ([use["rule"] for use in found["unused"]], len(found["used"])) == (["spec.ingress[2]"], 2)
+    assert [use["count"] for use in found] == [0, 100, 3]
 
 
 def test_a_cluster_without_unused_rules_does_not_fail(record: FakeCluster) -> None:
@@ -224,12 +225,15 @@ def test_policies_in_shadow_are_listed_with_what_they_would_change(record: FakeC
     rows = record.run("policy", "shadow").table
     assert rows == [
         ["POLICY IN SHADOW", "WOULD DENY", "TIMES", "WOULD ALLOW", "TIMES"],
-        [NEW, "0", "0", "0", "0"],
-        ["CiliumNetworkPolicy/shop/other", "1", "3", "0", "0"],
+        ["shop/new", "0", "0", "0", "0"],
+        ["shop/other", "1", "3", "0", "0"],
     ]
     one = record.run("policy", "shadow", "shop/other")
     assert [cells[1:4] for cells in one.table[1:]] == [["shop/db", "shop/web", "80/TCP"]]
-    assert set(record.run("policy", "shadow", "-o", "json").json) == {NEW, "CiliumNetworkPolicy/shop/other"}
+    assert {each["policy"] for each in record.run("policy", "shadow", "-o", "json").json} == {
+        NEW,
+        "CiliumNetworkPolicy/shop/other",
+    }
 
 
 def test_a_cluster_without_shadows_says_so(record: FakeCluster) -> None:
@@ -241,7 +245,8 @@ def test_a_cluster_without_shadows_says_so(record: FakeCluster) -> None:
 def test_a_policy_in_force_is_no_shadow(record: FakeCluster) -> None:
     record.tables["policies"] = shadowed()
     run = record.run("policy", "shadow", "shop/db")
-    assert (run.code, run.err.splitlines()[-1]) == (1, f"cilia: no policy 'shop/db'; there are: {NEW}")
+    assert run.code == 2
+    assert "cilia: shop/db: is not in shadow" in run.err
 
 
 VERDICTS = ShadowVerdicts(
@@ -269,9 +274,7 @@ def test_one_shadow_is_followed_alone(record: FakeCluster) -> None:
     record.tables["policies"] = shadowed()
     record.published["cilia.v1.shop.shadow"] = [VERDICTS]
     run = record.run("policy", "shadow", "shop/new", "--follow", "--count", "2", "-o", "json")
-    assert [msgspec.json.decode(line, type=ShadowVerdict) for line in run.out.splitlines()] == list(
-        VERDICTS.verdicts[:2]
-    )
+    assert [msgspec.json.decode(line) for line in run.out.splitlines()] == as_data(VERDICTS.verdicts[:2])
 
 
 def test_a_file_is_not_followed(record: FakeCluster) -> None:

@@ -29,14 +29,14 @@ DB, WEB = "CiliumNetworkPolicy/shop/db", "CiliumNetworkPolicy/shop/web"
 EXPLAIN = "request.policy.explain"
 
 
-def test_policies_are_listed_with_their_authors_and_states(cluster: FakeCluster) -> None:
+def test_no_policy_is_called_in_force_unless_the_service_says_so(cluster: FakeCluster) -> None:
     everywhere = policy_row("all", kind="CiliumClusterwideNetworkPolicy", namespace="")
     cluster.tables["policies"] = {**POLICIES, "CiliumClusterwideNetworkPolicy//all": everywhere}
-    assert cluster.run("policy", "list").table == [
-        ["KIND", "NAMESPACE", "NAME", "AUTHOR", "STATE"],
-        ["CiliumClusterwideNetworkPolicy", "-", "all", "ann", "in force"],
-        ["CiliumNetworkPolicy", "shop", "db", "ann", "in force"],
-        ["CiliumNetworkPolicy", "shop", "web", "ann", "in shadow"],
+    assert [row[:5] for row in cluster.run("policy", "list").table] == [
+        ["POLICY", "KIND", "SELECTS", "STATE", "AUTHOR"],
+        ["all", "CiliumClusterwideNetworkPolicy", "-", "unknown", "ann"],
+        ["shop/db", "CiliumNetworkPolicy", "-", "unknown", "ann"],
+        ["shop/web", "CiliumNetworkPolicy", "-", "unknown", "ann"],
     ]
     assert [row["name"] for row in cluster.run("policy", "list", "-o", "json").json] == ["all", "db", "web"]
 
@@ -49,9 +49,8 @@ def test_a_policy_is_shown_as_it_was_written(cluster: FakeCluster, name: str) ->
     assert cluster.run("policy", "get", name, "-o", "json").json == written
 
 
-@pytest.mark.parametrize("words", [(), ("shop/db", "--endpoint", "shop/web")], ids=["neither", "both"])
-def test_get_is_about_a_policy_or_an_endpoint(cluster: FakeCluster, words: tuple[str, ...]) -> None:
-    run = cluster.run("policy", "get", *words)
+def test_get_is_about_a_policy_or_an_endpoint(cluster: FakeCluster) -> None:
+    run = cluster.run("policy", "get", "shop/db", "--endpoint", "shop/web")
     assert (run.code, run.err) == (2, "cilia: policy get: name a policy, or an endpoint by --endpoint\n")
 
 
@@ -79,11 +78,11 @@ def test_the_entries_of_an_endpoint_are_named_by_policy_and_peer(cluster: FakeCl
     assert header == ["DIRECTION", "VERDICT", "PEER", "PROTOCOL", "PORT", "POLICY"]
     assert sorted(rows) == [
         ["egress", "deny", "any", "any", "any", "-"],
-        ["ingress", "allow", "300", "6", "80", DB],
-        ["ingress", "allow", "other pods", "6", "53", "-"],
-        ["ingress", "allow", "set 2a", "6", "443", "-"],
-        ["ingress", "as set 2a", "500", "6", "80", "-"],
-        ["ingress", "audit", "400", "6", "8080/12", "-"],
+        ["ingress", "allow", "300", "TCP", "80", "shop/db"],
+        ["ingress", "allow", "other pods", "TCP", "53", "-"],
+        ["ingress", "allow", "set 2a", "TCP", "443", "-"],
+        ["ingress", "as set 2a", "500", "TCP", "80", "-"],
+        ["ingress", "audit", "400", "TCP", "8080/12", "-"],
     ]
     assert cluster.messages("node.node1.policy-get") == [EndpointReference(id=EndpointId(7))]
 
@@ -231,8 +230,8 @@ def test_revisions_are_listed_without_their_documents(cluster: FakeCluster) -> N
     cluster.answers["request.policy.history"] = HISTORY
     assert cluster.run("policy", "history", "--limit", "5", "--policy", DB).table == [
         ["REVISION", "TIME", "AUTHOR", "CAUSE", "POLICIES"],
-        ["43", format_time(NOW), "ann", "rollback to 41", f"{DB} and 1 more"],
-        ["42", format_time(NOW), "-", "apply", DB],
+        ["43", format_time(NOW), "ann", "rollback to 41", "shop/db and 1 more"],
+        ["42", format_time(NOW), "-", "apply", "shop/db"],
     ]
     assert cluster.messages("request.policy.history") == [HistoryQuery(DB, Revision(0), 5, brief=True)]
 
@@ -240,16 +239,14 @@ def test_revisions_are_listed_without_their_documents(cluster: FakeCluster) -> N
 def test_one_revision_is_shown_with_its_diff(cluster: FakeCluster) -> None:
     cluster.answers["request.policy.history"] = PolicyHistory(HISTORY.rows[1:], Revision(41))
     run = cluster.run("policy", "history", "42")
-    assert run.out == (
-        f"revision 42, {format_time(NOW)}, unknown: apply\n--- {DB}\n+++ {DB}\n@@ -1 +1 @@\n-a: 1\n+a: 2\n"
-    )
+    assert run.out == (f"revision 42, {format_time(NOW)}, -: apply\n--- {DB}\n+++ {DB}\n@@ -1 +1 @@\n-a: 1\n+a: 2\n")
     assert cluster.messages("request.policy.history") == [HistoryQuery("", Revision(42), 20, brief=False)]
 
 
 def test_a_program_gets_the_documents_of_all_revisions(cluster: FakeCluster) -> None:
     cluster.answers["request.policy.history"] = HISTORY
     found = cluster.run("policy", "history", "-o", "json").json
-    assert found["rows"][0]["change"]["steps"][1] == {"key": WEB, "before": '{"a":1}', "after": '{"a":2}'}
+    assert found[0]["change"]["steps"][1] == {"key": WEB, "before": {"a": 1}, "after": {"a": 2}}
     assert cluster.messages("request.policy.history")[0].brief is False
 
 
@@ -265,8 +262,8 @@ def test_the_revisions_behind_the_rules_of_a_flow_are_shown(cluster: FakeCluster
     assert run.table == [
         ["shop/web -> shop/db 5432/TCP: DENIED"],
         ["POLICY", "RULE", "REVISION", "TIME", "AUTHOR", "CAUSE"],
-        [DB, "spec.ingress[0]", "42", format_time(NOW), "ann", "apply"],
-        [WEB, "(isolates)", "before the history", "-", "-", "-"],
+        ["shop/db", "spec.ingress[0]", "42", format_time(NOW), "ann", "apply"],
+        ["shop/web", "(isolates)", "before the history", "-", "-", "-"],
     ]
     (request,) = cluster.messages("request.policy.blame")
     assert (request.source.name, request.destination.name, request.port) == ("shop/web", "shop/db", "5432/TCP")

@@ -74,6 +74,7 @@ def test_all_files_of_a_directory_are_synced_once(cluster: FakeCluster, director
             str(directory),
             (PolicyFile("db.yml", "db: 1"), PolicyFile("web.yaml", "web: 1")),
             adopt=True,
+            cause=f"watch {directory}",
             namespace="shop",
             author="ann",
             allow_unenforced=True,
@@ -195,7 +196,7 @@ def test_a_broken_file_keeps_its_policies_and_the_others_are_synced(cluster: Fak
     assert run.code == 1
     assert run.err.splitlines() == [
         "revision 42",
-        "web.yaml: invalid: not a policy (field kind: 'Pod'); its policies stay as they are",
+        "web.yaml: not a policy (kind: 'Pod'); its policies stay as they are",
     ]
     first, second = cluster.messages(SYNC)
     assert (len(first.files), first.keep) == (2, ())
@@ -213,7 +214,7 @@ def test_a_broken_file_is_said_once_and_again_when_its_error_changes(cluster: Fa
             20: lambda: (directory / "web.yaml").write_bytes(b"\xff"),
         },
     )
-    said = [line for line in run.err.splitlines() if line.startswith("web.yaml: ")]
+    said = [line for line in run.err.splitlines() if "web.yaml: " in line]
     assert len(said) == 2
     assert "not a policy" in said[0]
     assert "can't decode byte" in said[1]

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from cilia.contracts.times import format_rfc3339
 from tests.unit.policy.observed.record import (
     BENCH,
     DB,
@@ -50,7 +51,11 @@ def test_what_a_stricter_policy_denies_is_listed_with_how_often_and_when(tmp_pat
     assert changed == {("198.51.100.7", "allowed"), ("203.0.113.9", "denied")}
     change = found["newly_denied"][0]
     assert (change["destination"], change["port"]) == ("shop/web", 80)
-    assert (change["count"], change["first_ns"], change["last_ns"]) == (3, START, START + HOUR)
+    assert (change["count"], change["first"], change["last"]) == (
+        3,
+        format_rfc3339(START),
+        format_rfc3339(START + HOUR),
+    )
     assert change["isolated_by"] == ["CiliumNetworkPolicy/shop/web"]
     assert found["newly_allowed"] == []
 
@@ -124,7 +129,7 @@ def test_a_flow_between_nodes_counts_once_and_the_newest_word_on_it_is_its_verdi
 
 def test_people_get_a_table(flows: str, now: str) -> None:
     done = run("diff", "--flows", flows, "--policies", now, "--delete", "db", "--delete", "shop/db")
-    assert done.returncode == 1
+    assert done.returncode == 2
     assert "no policy 'db'" in done.stderr
     done = run("diff", "--flows", flows, "--policies", now, "--delete", "shop/db")
     assert "newly allowed  lab/bench  shop/db      5432/TCP" in done.stdout
@@ -165,9 +170,9 @@ def test_rules_without_a_hit_are_unused_and_the_others_tell_their_last_one(flows
     done = run("unused", "--flows", flows, "--policies", now, "-o", "json", "--fail")
     found = json.loads(done.stdout)
     assert done.returncode == 1
-    assert [item["rule"] for item in found["unused"]] == ["spec.ingress[1]"]
-    (used,) = found["used"]
-    assert (used["flows"], used["count"], used["last_ns"]) == (1, 100, START + 5 * HOUR)
+    unused, used = found
+    assert (unused["rule"], unused["count"]) == ("spec.ingress[1]", 0)
+    assert (used["flows"], used["count"], used["last"]) == (1, 100, format_rfc3339(START + 5 * HOUR))
 
 
 def test_a_rule_that_was_hit_long_ago_is_unused_since(flows: str, now: str) -> None:

@@ -1,0 +1,58 @@
+"""``cilia completion``: scripts for shells, made from the parser; a tab starts no Python."""
+
+import argparse
+from typing import Any
+
+import shtab
+
+from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.cli import build_parser
+from cilia.commands.grammar import MEANINGS, VERBS_FIRST
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    examples = (
+        "  cilia completion bash > /etc/bash_completion.d/cilia\n"
+        "  cilia completion zsh > /usr/local/share/zsh/site-functions/_cilia\n"
+        "  cilia completion fish > ~/.config/fish/completions/cilia.fish\n"
+    )
+    parser = sole_command(nouns, "completion", show, examples)
+    parser.add_argument("shell", choices=("bash", "zsh", "fish"), help="the shell")
+
+
+def show(arguments: argparse.Namespace) -> None:
+    """Print a shell's script."""
+    parser = build_parser()
+    _describe_values(parser)
+    _add_verbs_first(_commands_of(parser))
+    print(shtab.complete(parser, arguments.shell))
+
+
+def _commands_of(parser: argparse.ArgumentParser) -> Any:
+    return next((action for action in parser._actions if isinstance(action.choices, dict)), None)
+
+
+def _add_verbs_first(nouns: Nouns) -> None:
+    """Add kubectl's order of words, which the parser itself never sees."""
+    verbs = {alias: inner.choices for alias, noun in MEANINGS.items() if (inner := _commands_of(nouns.choices[noun]))}
+    for verb, implied in VERBS_FIRST.items():
+        if implied and verb != "delete":
+            nouns.choices[verb] = verbs[implied][verb]
+        else:
+            things = nouns.add_parser(verb, help=f"as 'cilia NOUN {verb}'").add_subparsers()
+            things.choices.update({alias: own[verb] for alias, own in verbs.items() if verb in own})
+
+
+def _describe_values(parser: argparse.ArgumentParser) -> None:
+    """Tell shtab which values are files, and which forms ``-o`` has."""
+    for action in parser._actions:
+        if isinstance(action.choices, dict):
+            for inner in action.choices.values():
+                _describe_values(inner)
+        elif action.dest == "output":
+            action.choices = parser.get_default("forms")
+        elif action.metavar in ("FILE", "PATH", "DIRECTORY") or action.dest in ("file", "directory", "config"):
+            action.complete = shtab.FILE  # type: ignore[attr-defined]
+        elif not (action.option_strings or action.choices):  # zsh would complete no option before it
+            action.complete = {"zsh": "()"}  # type: ignore[attr-defined]

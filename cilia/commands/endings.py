@@ -1,0 +1,54 @@
+"""Endings of commands: what is said of a failure, and its exit code."""
+
+import argparse
+import logging
+import os
+import sys
+from typing import Final
+
+from cilia.commands.output import note
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.errors import Failure, Refused
+from cilia.policy.errors import PolicyError
+
+EXIT_CODES: Final = {ProblemCode.INVALID: 2, ProblemCode.NOT_FOUND: 2, ProblemCode.BUSY: 3, ProblemCode.UNAVAILABLE: 3}
+"""Exit codes of the refusals that are no plain "no"."""
+
+
+def run_to_end(arguments: argparse.Namespace) -> int:
+    """Run a command; return its exit code. Only a bug keeps its traceback."""
+    logging.basicConfig(level=logging.ERROR, format="%(message)s")
+    try:
+        code = int(arguments.run(arguments) or 0)
+        sys.stdout.flush()
+        return code
+    except Refused as refused:
+        return _fail(describe_problem(refused.problem), EXIT_CODES.get(refused.problem.code, 1))
+    except Failure as failure:
+        return _fail(str(failure), failure.exit_code)
+    except PolicyError as error:
+        return _fail(str(error), 2)
+    except UnicodeEncodeError as error:
+        return _fail(f"{error.object!a} is no text in {error.encoding}", 2)
+    except BrokenPipeError:
+        # The reader, such as head, has enough. What is left in the buffer goes nowhere, or the exit
+        # would complain.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        return 0
+    except OSError as error:  # a file or process: no room, no permission
+        advice = "; this needs root" if isinstance(error, PermissionError) and os.geteuid() else ""
+        return _fail(f"{f'{error.filename}: ' if error.filename else ''}{error.strerror or error}{advice}", 1)
+    except KeyboardInterrupt:
+        return 130
+
+
+def describe_problem(problem: Problem) -> str:
+    """Return a refusal with the field and the value at fault, unless its message has that."""
+    if problem.value and problem.value not in problem.message.replace(",", "") + problem.message:
+        return f"{problem.message} ({problem.field}: {problem.value!r})"
+    return problem.message
+
+
+def _fail(text: str, code: int) -> int:
+    note(f"cilia: {text}")
+    return code

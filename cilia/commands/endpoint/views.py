@@ -1,0 +1,163 @@
+"""``cilia endpoint list`` and ``get``: rows of the cluster, and what nodes and policy say of them.
+
+Whoever doesn't answer leaves his columns ``unknown``.
+"""
+
+import argparse
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import asdict
+
+from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, qualify
+from cilia.commands.output import Output, name_some, say, warn
+from cilia.commands.session import GLANCE_SECONDS, Session, choose_endpoint, if_known, with_session
+from cilia.contracts.agent import EndpointState, LocalEndpoint, LocalEndpoints
+from cilia.contracts.ids import Identity
+from cilia.contracts.inspection import FindIsolation, Isolations
+from cilia.contracts.labels import split_workload
+from cilia.contracts.messages import Empty
+from cilia.contracts.tables import IDENTITIES, Endpoint
+from cilia.errors import Failure
+
+UNKNOWN: Final = "unknown"
+NAME: Final = "namespace/name, a name in the namespace, or node/id"
+AT_ONCE: Final = 1000
+"""Identities of one request."""
+
+
+class EndpointView(Endpoint, frozen=True):
+    """Endpoint in a list."""
+
+    state: str = UNKNOWN
+    labels: tuple[str, ...] = ()
+    enforcement: str = UNKNOWN
+    """Directions in which it is denied by default: both, ingress, egress or none."""
+    audit: bool | None = None
+    """Its denials are let through, by its own audit, its policies' or the cluster's."""
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the verbs."""
+    examples = "  cilia endpoint list -n shop -l app=web\n  cilia get ep -o jsonpath='{.items[*].ipv4}'\n"
+    listing = command(verbs, "list", with_session(show), "endpoints, with labels and enforcement", examples)
+    summary = "all that its node knows of one endpoint; else the list"
+    get = command(verbs, "get", with_session(show_one), summary, "  cilia endpoint get shop/web\n")
+    for parser, result in ((listing, list[EndpointView]), (get, LocalEndpoint | list[EndpointView])):
+        parser.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
+        parser.add_argument("--node", metavar="NAME", help="only this node's")
+        add_scope(parser)
+        add_selector(parser)
+        add_output(parser, result, "name")
+
+
+async def show(arguments: argparse.Namespace, session: Session) -> None:
+    """Print the table of endpoints."""
+    views = await select_endpoints(arguments, session)
+    if arguments.output.is_data:
+        arguments.output.data(views)
+        return
+    columns = ("endpoint", "ipv4", "ipv6", "identity", "node", "id", "state", "enforcement", "audit", "labels")
+    extra = ["identity", "ipv6" if any(each.ipv4 for each in views) else "ipv4", "id"]
+    if all(each.state == EndpointState.READY for each in views):
+        extra.append("state")
+    arguments.output.table(columns, [*map(_row, views)], empty="no endpoints", extra=extra)
+
+
+def _row(view: EndpointView) -> tuple[object, ...]:
+    audit = UNKNOWN if view.audit is None else "on" if view.audit else "off"
+    where = (view.ipv4 or "-", view.ipv6 or "-", view.identity, view.node, view.id)
+    labels = _pairs(split_workload(view.labels)[0])
+    return f"{view.namespace}/{view.name}", *where, view.state, view.enforcement, audit, labels
+
+
+def _pairs(labels: dict[str, str]) -> str:
+    return ",".join(map("=".join, labels.items())) or "-"
+
+
+async def select_endpoints(arguments: argparse.Namespace, session: Session) -> list[EndpointView]:
+    """Return the endpoints that a command line means; only their nodes are asked."""
+    rows = await session.endpoints()
+    named = [choose_endpoint(rows, qualify(arguments, name)) for name in arguments.names]
+    rows = named or [row for row in rows if arguments.namespace in (None, row.namespace)]
+    rows = [row for row in rows if arguments.node in (None, row.node)]
+    if arguments.node and not rows:
+        await session.require_nodes([arguments.node])
+    answers, isolations = await asyncio.gather(
+        session.ask_nodes({row.node for row in rows}, "endpoint-list", Empty(), LocalEndpoints, GLANCE_SECONDS),
+        if_known("enforcement", _find_isolations(session, [*{row.identity for row in rows}])),
+    )
+    if silent := sorted(node for node, answer in answers.items() if isinstance(answer, Failure)):
+        warn(f"no answer from {name_some(silent)}")
+    local = {
+        (node, each.id): each
+        for node, some in answers.items()
+        if isinstance(some, LocalEndpoints)
+        for each in some.endpoints
+    }
+    identities = await session.read(IDENTITIES) if any((row.node, row.id) not in local for row in rows) else {}
+    labels = {identity: row.labels for identity, row in identities.items()}
+    views = (_view(row, local.get((row.node, row.id)), labels.get(row.identity, ()), isolations) for row in rows)
+    return [view for view in views if arguments.selector.selects(view.labels)]
+
+
+async def _find_isolations(session: Session, identities: Sequence[Identity]) -> Isolations:
+    found = Isolations({}, {})
+    for first in range(0, len(identities), AT_ONCE):
+        request = FindIsolation(tuple(identities[first : first + AT_ONCE]))
+        some = await session.request("policy", "isolation", request, Isolations)
+        found.ingress.update(some.ingress)
+        found.egress.update(some.egress)
+    return found
+
+
+def _view(
+    row: Endpoint, local: LocalEndpoint | None, labels: tuple[str, ...], policy: Isolations | None
+) -> EndpointView:
+    sides = {"ingress": policy.ingress, "egress": policy.egress} if policy else {}
+    isolated = {side: subjects[row.identity] for side, subjects in sides.items() if row.identity in subjects}
+    is_audited = bool(local and local.audit) or any(each.audited for each in isolated.values())
+    enforcement = "both" if len(isolated) == 2 else next(iter(isolated), "none")
+    return EndpointView(
+        **asdict(row),
+        state=local.state if local else UNKNOWN,
+        labels=local.labels if local else labels,
+        enforcement=enforcement if policy else UNKNOWN,
+        audit=is_audited if is_audited or (local and policy) else None,
+    )
+
+
+async def show_one(arguments: argparse.Namespace, session: Session) -> None:
+    """Print one endpoint as its node knows it, or else the list."""
+    if len(arguments.names) != 1 or arguments.output.form == "wide":
+        await show(arguments, session)
+        return
+    node, reference = await session.find_endpoint(qualify(arguments, arguments.names[0]))
+    print_endpoint(arguments.output, await session.ask_node(node, "endpoint-get", reference, LocalEndpoint))
+
+
+def print_endpoint(output: Output, endpoint: LocalEndpoint) -> None:
+    """Print an endpoint, a field a line."""
+    name = f"{endpoint.namespace}/{endpoint.name}"
+    own, of_namespace = split_workload(endpoint.labels)
+    fields = {
+        "endpoint": f"{name} ({endpoint.node}/{endpoint.id})",
+        "state": endpoint.state + (", under audit" if endpoint.audit else ""),
+        "identity": endpoint.identity,
+        "labels": _pairs(own),
+        "namespace labels": of_namespace and _pairs(of_namespace),
+        "ipv4": endpoint.ipv4 and f"{endpoint.ipv4} via {endpoint.gateway}",
+        "ipv6": endpoint.ipv6 and f"{endpoint.ipv6} via {endpoint.gateway_ipv6}",
+        "interface": f"{endpoint.interface} ({endpoint.mac}), on its node {endpoint.host_interface}",
+        "netns": endpoint.netns,
+        "attachment": endpoint.attachment,
+    }
+    if output.is_data:
+        output.data(endpoint)
+    elif output.form == "name":
+        print(name)
+    else:
+        say("\n".join(f"{field + ':':18}{value}" for field, value in fields.items() if value))
+    if not endpoint.known_everywhere:
+        warn(f"{name_some(endpoint.unaware_nodes) or 'some nodes'} may not know its identity yet")

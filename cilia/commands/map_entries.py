@@ -1,0 +1,83 @@
+"""Entries of maps as people read them: numbers with what they stand for (``bpf/maps``). Pure."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Final
+
+from cilia.abi import enums
+from cilia.contracts.protocols import protocol_name
+from cilia.contracts.tables import EVERY_POD, FIRST_PEER_SET
+
+Fields = dict[str, int | str]
+MAPPED_BITS: Final = 96
+"""Bits before an IPv4 address in a map."""
+_CHOICES: Final[Mapping[str, type[IntEnum]]] = {
+    "direction": enums.PolicyDirection,
+    "reason": enums.DropReason,
+    "cilia_policy.precedence": enums.PolicyPrecedence,
+    "cilia_host_addresses.value": enums.HostAddressKind,
+    "cilia_gateways.index": enums.GatewayFamily,
+}
+_FLAGS: Final[Mapping[str, type[IntEnum]]] = {
+    "tcp_flags": enums.TcpFlag,
+    "state": enums.CtState,
+    "cilia_endpoints.flags": enums.EndpointFlag,
+    "cilia_ipcache.flags": enums.IpcacheFlag,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Legend:
+    """Names of identities by number, and of policies by cookie."""
+
+    identities: Mapping[int, str]
+    policies: Mapping[int, str]
+
+    def decode(self, name: str, key: Fields, value: Fields) -> Fields:
+        """Return the fields of an entry of a map, the key's first."""
+        fields = _key(name, key) | value
+        return {
+            field: self._number(name, field, each) if isinstance(each, int) else each for field, each in fields.items()
+        }
+
+    def _number(self, name: str, field: str, number: int) -> int | str:
+        kind = field.rpartition(".")[2].rstrip("01")
+        if choices := _CHOICES.get(kind) or _CHOICES.get(f"{name}.{kind}"):
+            return _word(number, choices)
+        if flags := _FLAGS.get(kind) or _FLAGS.get(f"{name}.{kind}"):
+            return ",".join(_word(bit, flags) for bit in flags if bit.bit_count() == 1 and number & bit) or "-"
+        match kind:
+            case "identity" if number in self.identities and (number or name != "cilia_policy"):
+                return f"{number} ({self.identities[number]})"
+            case "identity":
+                return describe_peer(number)
+            case "protocol":
+                return protocol_name(number) if number else "any"
+            case "cookie":
+                return self.policies.get(number, number or "-")
+        return number
+
+
+def describe_peer(number: int) -> str:
+    """Name the peer of an entry: an identity, those that share entries, all other pods, or any."""
+    if number == EVERY_POD:
+        return "other pods"
+    return f"set {number - FIRST_PEER_SET:x}" if number >= FIRST_PEER_SET else str(number or "any")
+
+
+def _key(name: str, key: Fields) -> Fields:
+    match key:
+        case {"value": int(index)} if name == "cilia_metrics":
+            outcome, hook = divmod(index, enums.Hook.HOOKS)
+            return {"outcome": _word(outcome, enums.Outcome, enums.DropReason), "hook": _word(hook, enums.Hook)}
+        case {"value": index}:
+            return {"index": index}
+        case {"prefixlen": int(bits), "address": str(address)}:
+            return {"prefix": f"{address}/{bits if ':' in address else bits - MAPPED_BITS}"}
+    return key
+
+
+def _word(number: int, *kinds: type[IntEnum]) -> str:
+    names = (each.name for kind in kinds for each in kind if each == number)
+    return next(names, str(number or "-")).lower().replace("_", "-")

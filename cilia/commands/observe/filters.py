@@ -1,0 +1,200 @@
+"""Filters of flows in hubble's grammar.
+
+Different options must all hold; of an option that is given several times one value must.
+``--not`` before an option leaves out what that matches.
+"""
+
+import argparse
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from ipaddress import ip_network
+from typing import Any, Final, NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from cilia.commands.arguments import add_seconds, add_since, parse_count, parse_namespace, parse_selector, parse_since
+from cilia.contracts.direction import Direction
+from cilia.contracts.flow_events import FlowFilter, FlowKind, FlowVerdict, ObserveFlows, PeerFilter
+from cilia.contracts.ids import NodeName
+from cilia.contracts.names import suggest
+from cilia.contracts.protocols import protocol_number
+from cilia.errors import BadInput
+
+T = TypeVar("T")
+VERDICTS: Final = {each.value: each for each in FlowVerdict} | {
+    "allowed": FlowVerdict.FORWARDED,
+    "denied": FlowVerdict.DROPPED,
+    "audited": FlowVerdict.AUDIT,
+}
+TYPES: Final = {each.value: each for each in FlowKind} | {"policy-verdict": FlowKind.VERDICT}
+ENTITIES: Final = ("world", "host", "remote-node", "unassigned")
+SIDES: Final = {"either": "--", "source": "--from-", "destination": "--to-"}
+
+
+class Term(NamedTuple):
+    """One option with its value; ``side`` is a field of :class:`FlowFilter`, or empty."""
+
+    subject: str
+    side: str
+    text: str
+    is_negated: bool = False
+
+    @property
+    def option(self) -> str:
+        """The option as it is written."""
+        return SIDES.get(self.side, "--") + self.subject
+
+
+def _choose(choices: Mapping[str, T], text: str) -> T:
+    if text.lower() not in choices:
+        raise ValueError(f"{text!r} is none of {', '.join(choices)}{suggest(text, choices)}")
+    return choices[text.lower()]
+
+
+def _number(text: str, most: int) -> int:
+    if not text.isdecimal() or int(text) > most:
+        raise ValueError(f"{text!r} is no number from 0 to {most}")
+    return int(text)
+
+
+def _protocol(text: str) -> int:
+    return protocol_number("icmp" if text.lower() == "icmpv4" else text)
+
+
+def read_peers(term: Term, namespaces: Sequence[str]) -> list[PeerFilter]:
+    """Return the ends of which a term wants one; a name without a namespace is in one of these."""
+    text = term.text
+    names = (text,) if "/" in text else tuple(f"{namespace}/{text}" for namespace in namespaces)
+    match term.subject:
+        case "pod":
+            return [PeerFilter(pods=tuple(f"{name.removesuffix('*')}*" for name in names))]
+        case "namespace":
+            return [PeerFilter(pods=(f"{parse_namespace(text)}/*",))]
+        case "workload":
+            return [PeerFilter(workloads=names)]
+        case "label":
+            parse_selector(text)
+            return [PeerFilter(labels=(text,))]
+        case "ip":
+            return [PeerFilter(prefixes=(str(ip_network(text, strict=False)),))]
+        case "port":
+            return [PeerFilter(ports=(_number(text.partition("/")[0], 65_535),))]
+        case "identity" if text.isdecimal():
+            return [PeerFilter(identities=(int(text),))]
+    if term.subject == "identity" or text in ENTITIES:
+        return [PeerFilter(labels=(_choose({each: f"reserved:{each}" for each in ENTITIES}, text),))]
+    with suppress(ValueError):
+        return read_peers(term._replace(subject="ip"), namespaces)
+    return [PeerFilter(pods=names), PeerFilter(workloads=names)]
+
+
+def at_side(side: str, peer: PeerFilter, protocols: tuple[int, ...] = ()) -> FlowFilter:
+    """Return the filter of flows that have an end on a side."""
+    return replace(FlowFilter(protocols=protocols), **{side: peer})
+
+
+def read_term(term: Term, namespaces: Sequence[str] = ("default",)) -> list[FlowFilter]:
+    """Return the filters of which a term wants one to match.
+
+    Raises:
+        ValueError, argparse.ArgumentTypeError: Its value makes no sense.
+    """
+    values = term.text.split(",")
+    match term.subject:
+        case "verdict":
+            return [FlowFilter(verdicts=tuple(_choose(VERDICTS, each) for each in values))]
+        case "type":
+            kinds = tuple(_choose(TYPES, each) for each in values)
+            judged = [FlowFilter(direction=each) for each in Direction if FlowKind.VERDICT in kinds]  # denials, too
+            return [FlowFilter(kinds=kinds), *judged]
+        case "protocol":
+            return [FlowFilter(protocols=tuple(map(_protocol, values)))]
+        case "traffic-direction":
+            return [FlowFilter(direction=_choose({each.value: each for each in Direction}, term.text))]
+        case "node":
+            return [FlowFilter(nodes=(term.text,))]
+        case "reply":
+            return [FlowFilter(is_reply=True)]
+    protocols = tuple(map(_protocol, term.text.split("/")[1:])) if term.subject == "port" else ()
+    return [at_side(term.side, peer, protocols) for peer in read_peers(term, namespaces)]
+
+
+class _AddTerm(argparse.Action):
+    """Action of an option that filters; ``const`` is its term."""
+
+    def __call__(self, parser: Any, namespace: argparse.Namespace, value: Any, option_string: Any = None) -> None:
+        term = self.const._replace(text=value or self.const.text, is_negated=namespace.negates)
+        try:
+            read_term(term)
+        except (ValueError, argparse.ArgumentTypeError) as error:
+            raise argparse.ArgumentError(self, str(error)) from None
+        namespace.terms, namespace.negates = [*namespace.terms, term], False
+
+
+def add_filters(parser: argparse.ArgumentParser) -> None:
+    """Add the options that choose flows, and those that say of when."""
+    parser.add_argument("--last", type=parse_count, metavar="N", help="only the latest so many")
+    add_since(parser)
+    parser.add_argument("--until", type=parse_since, default=0, metavar="AGE", help="only those up to then")
+    parser.add_argument("-f", "--follow", action="store_true", help="go on with those that come")
+    parser.add_argument("--count", type=parse_count, metavar="N", help="end after so many")
+    add_seconds(parser, "--timeout", None, "end after so long; exit code 3 if --count is not reached")
+    group = parser.add_argument_group("filters", "All must hold; of one that is given several times, one value.")
+    group.add_argument("--not", dest="negates", action="store_true", help="leave out what the next filter matches")
+    add = partial(group.add_argument, dest="terms", default=[], action=_AddTerm)
+    for subject, short, value, summary in (
+        ("pod", (), "NAME", "pods whose [namespace/]name begins so"),
+        ("namespace", ("-n",), "NAME", "pods of a namespace"),
+        ("label", ("-l",), "LABELS", "ends with such labels: app=web,tier!=db"),
+        ("workload", (), "NAME", "the pods of a workload"),
+        ("ip", (), "CIDR", "an address or a network"),
+        ("port", (), "PORT", "80, or 80/TCP"),
+        ("identity", (), "ID", f"a number, or {', '.join(ENTITIES)}"),
+    ):
+        add(*short, f"--{subject}", const=Term(subject, "either", ""), metavar=value, help=summary)
+        for side in ("source", "destination"):
+            add(SIDES[side] + subject, const=Term(subject, side, ""), metavar=value, help=f"... as the {side}")
+    for option, side in (("--endpoint", "either"), ("--from", "source"), ("--to", "destination")):
+        summary = "a pod, workload, address or entity, as it is printed" if side == "either" else f"... as the {side}"
+        add(option, const=Term("endpoint", side, ""), metavar="NAME", help=summary)
+    add("--verdict", const=Term("verdict", "", ""), metavar="VERDICT", help="FORWARDED, DROPPED, AUDIT")
+    add("--drops", const=Term("verdict", "", "dropped"), nargs=0, help="--verdict DROPPED")
+    add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="--verdict AUDIT")
+    add("-t", "--type", const=Term("type", "", ""), metavar="TYPE", help="policy-verdict, drop, trace")
+    add("--protocol", const=Term("protocol", "", ""), metavar="NAME", help="tcp, udp, icmp, icmpv6, ...")
+    add("--traffic-direction", const=Term("traffic-direction", "", ""), metavar="SIDE", help="ingress, egress")
+    add("--reply", const=Term("reply", "", ""), nargs=0, help="packets of the end that didn't begin")
+    add("--node", "--node-name", const=Term("node", "", ""), metavar="NAME", help="seen by this node")
+    group.add_argument("-A", "--all-namespaces", action="store_true", help="of all, as without -n")
+
+
+def values_of(terms: Iterable[Term], subject: str) -> list[str]:
+    """Return the values that are wanted of a subject, such as ``node``."""
+    return [term.text for term in terms if term.subject == subject and not term.is_negated]
+
+
+def namespaces_of(terms: Iterable[Term]) -> list[str]:
+    """Return the namespaces in which names are meant that have none."""
+    return values_of(terms, "namespace") or ["default"]
+
+
+def wanted_flows(
+    arguments: argparse.Namespace, read: Callable[[Term, Sequence[str]], list[FlowFilter]] = read_term
+) -> ObserveFlows:
+    """Return what a command line asks for.
+
+    Raises:
+        BadInput: It ends with ``--not``, or its times leave nothing.
+    """
+    if arguments.negates:
+        raise BadInput("--not", "must stand before a filter")
+    if arguments.until and (arguments.follow or arguments.until < arguments.since):
+        raise BadInput("--until", "can't be with --follow" if arguments.follow else "is before --since")
+    groups, excluded = defaultdict[str, list[FlowFilter]](list), list[FlowFilter]()
+    for term in arguments.terms:
+        (excluded if term.is_negated else groups[term.option]).extend(read(term, namespaces_of(arguments.terms)))
+    first, *others = [*map(tuple, groups.values())] or [(FlowFilter(),)]
+    nodes = tuple(map(NodeName, values_of(arguments.terms, "node")))
+    return ObserveFlows(first, nodes, required=tuple(others), excluded=tuple(excluded))

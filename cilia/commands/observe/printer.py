@@ -1,0 +1,109 @@
+"""Printer of flows one by one, in the form that is asked for, until there are enough."""
+
+import argparse
+import asyncio
+import shlex
+import sys
+from collections import deque
+from collections.abc import Awaitable
+from typing import Final
+
+from cilia.commands.observe import words
+from cilia.commands.observe.hubble import as_hubble
+from cilia.commands.output import say
+from cilia.commands.screen.tables import GAP, format_row
+from cilia.commands.screen.terminal import show, width_of
+from cilia.commands.session import Session
+from cilia.contracts.flow_events import Flow
+from cilia.errors import Unavailable
+from cilia.selection import ends_of
+
+COLUMNS: Final = {"TIME": 12, "NODE": 10, "SOURCE": 30, "DESTINATION": 30, "PACKET": 18, "VERDICT": 0}
+"""Columns and their widths, which can't wait for the rows; the last has the rest."""
+NARROW_COLUMNS: Final = {"TIME": 12, "SOURCE": 21, "DESTINATION": 21, "VERDICT": 0}
+NARROW: Final = 140
+"""Width below which a terminal gets fewer columns."""
+LEAST_REST: Final = 12
+REMEMBERED: Final = 64
+"""Commands of ``explain`` that are not printed again."""
+
+
+class Enough(Exception):
+    """End of a stream of which ``--count`` flows are printed."""
+
+
+class FlowPrinter:
+    """Printer for one command; ``printed`` counts."""
+
+    def __init__(self, arguments: argparse.Namespace, session: Session) -> None:
+        self._arguments = arguments
+        self._session = session
+        self._explained: deque[str] = deque(maxlen=REMEMBERED)
+        self.printed = 0
+
+    async def run(self, printing: Awaitable[None]) -> int:
+        """Have flows printed until there are enough, or the time is up. Returns the exit code.
+
+        Raises:
+            Unavailable: The bus is away at the end, so that silence says nothing.
+        """
+        try:
+            async with asyncio.timeout(self._arguments.timeout):
+                await printing
+        except Enough:
+            pass
+        except TimeoutError:
+            if not self._session.bus.connected:
+                raise Unavailable("bus", "the connection is lost") from None
+            return 3 if self._arguments.count else 0
+        return 0
+
+    def print(self, flow: Flow, data: object = None) -> None:
+        """Print a flow; programs get ``data`` in its place, if there is any.
+
+        Raises:
+            Enough: It was the last.
+        """
+        output = self._arguments.output
+        if output.form == "jsonpb":
+            output.item(as_hubble(flow, self._session.cluster))
+        elif output.is_data:
+            output.item(data or flow)
+        elif output.form == "compact":
+            say(words.describe_flow(flow))
+            if (command := self.explain_command(flow)) and command not in self._explained:
+                self._explained.append(command)
+                say(f"    {command}")
+        else:
+            self._print_row(flow, None if output.form == "wide" else width_of(sys.stdout))
+        self.printed += 1
+        if self.printed == self._arguments.count:
+            raise Enough
+
+    def explain_command(self, flow: Flow) -> str:
+        """Return the command that explains a denial, safe to paste; empty for other flows."""
+        asked = words.explain_arguments(flow)
+        cluster = ("--cluster", self._arguments.cluster) if self._arguments.cluster else ()
+        return shlex.join(("cilia", "policy", "explain", *asked, *cluster)) if asked else ""
+
+    def _print_row(self, flow: Flow, width: int | None) -> None:
+        columns = NARROW_COLUMNS if width and width < NARROW else COLUMNS
+        ends = (words.describe_end(flow, end) for end in ends_of(flow))
+        texts = (
+            words.format_clock(flow),
+            flow.node or "-",
+            *ends,
+            words.describe_packet(flow),
+            words.describe_verdict(flow),
+        )
+        cells = [text for column, text in zip(COLUMNS, texts, strict=True) if column in columns]
+        if "PACKET" not in columns:
+            cells[-1] = " ".join(texts[-2:])
+        widths = [*columns.values()]
+        if width:
+            widths[-1] = max(width - sum(widths) - len(GAP) * (len(widths) - 1), LEAST_REST)
+        else:
+            widths = [max(least, len(cell)) for least, cell in zip(widths, cells, strict=True)]
+        if not self.printed:
+            show(format_row([*columns], widths), sys.stdout, bold=True)
+        show(format_row(cells, widths), sys.stdout)

@@ -1,0 +1,98 @@
+"""Record of distinct flows, as commands fetch it from the recorder."""
+
+import asyncio
+from collections import defaultdict
+from typing import Final
+
+from msgspec import structs
+
+from cilia.commands.observe.filters import VERDICTS
+from cilia.commands.observe.words import BY_DEFAULT, BY_RULE
+from cilia.commands.output import count, format_time, note, note_if_slow
+from cilia.commands.session import Session
+from cilia.contracts.direction import Direction
+from cilia.contracts.flow_events import Flow, FlowKind
+from cilia.contracts.flows import FlowPage, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
+from cilia.contracts.ids import NodeName
+from cilia.contracts.tables import ENDPOINTS, IDENTITIES
+from cilia.errors import Unavailable
+from cilia.policy.observed.proposal import collapse
+
+PAGE: Final = 1000
+TAKE_OVER_SECONDS: Final = 10.0
+
+
+def as_event(flow: RecordedFlow) -> Flow:
+    """Return a recorded flow as the last event that it counts, to be chosen and shown like one."""
+    source, destination, is_denied = flow.source, flow.destination, flow.verdict is PolicyVerdict.DENIED
+    return Flow(
+        time_ns=flow.last_ns,
+        node=NodeName(""),
+        kind=FlowKind.DROP if is_denied else FlowKind.VERDICT,
+        verdict=VERDICTS[flow.verdict],
+        protocol=flow.protocol.lower(),
+        source=source.address,
+        destination=destination.address,
+        destination_port=flow.port,
+        source_identity=source.identity,
+        destination_identity=destination.identity,
+        source_endpoint=source.workload,
+        destination_endpoint=destination.workload,
+        direction=Direction.of(flow.egress),
+        reason=(BY_RULE if flow.policy else BY_DEFAULT) if is_denied else "",
+        policy=flow.policy,
+        source_labels=_labels(source),
+        destination_labels=_labels(destination),
+        isolated_by=flow.isolated_by,
+    )
+
+
+def _labels(peer: RecordedPeer) -> tuple[str, ...]:
+    """Return the labels of an end; in events the world is one, whatever the family."""
+    return ("reserved:world", *peer.labels) if peer.address else peer.labels
+
+
+async def fetch_flows(session: Session, query: ListFlows, *, quietly: bool = False) -> list[RecordedFlow]:
+    """Return all recorded flows that match a query; a note says how many the record misses."""
+    found: list[RecordedFlow] = []
+    query = structs.replace(query, limit=PAGE)
+    while True:
+        page = await _ask(session, query)
+        found += page.flows
+        if not page.next:
+            break
+        query = structs.replace(query, after=page.next)
+    missed = f"; {page.evicted} had to make room, and are missing" if page.evicted else ""
+    if not quietly:
+        note(f"{count(len(found), 'distinct flow')}, recorded since {format_time(page.since_ns)}{missed}")
+    return found
+
+
+async def add_addresses(session: Session, flows: list[RecordedFlow]) -> list[RecordedFlow]:
+    """Return flows with the addresses of all pods that have a peer's labels, for an ``ipBlock``."""
+    labels = {identity: row.labels for identity, row in (await session.read(IDENTITIES)).items()}
+    addresses: defaultdict[tuple[str, ...], set[str]] = defaultdict(set)
+    for row in (await session.read(ENDPOINTS)).values():
+        addresses[labels.get(row.identity, ())].update(filter(None, (row.ipv4, row.ipv6)))
+    prefixes = {key: tuple(map(str, collapse(some))) for key, some in addresses.items() if key}
+
+    def completed(peer: RecordedPeer) -> RecordedPeer:
+        return structs.replace(peer, prefixes=prefixes[peer.labels]) if peer.labels in prefixes else peer
+
+    return [
+        structs.replace(flow, source=completed(flow.source), destination=completed(flow.destination)) for flow in flows
+    ]
+
+
+async def _ask(session: Session, query: ListFlows) -> FlowPage:
+    """Ask for a page, and again while a replica takes over from another that died."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + TAKE_OVER_SECONDS
+    with note_if_slow("waiting for the recorder"):
+        while True:
+            try:
+                return await session.request("recorder", "flows", query, FlowPage)
+            except Unavailable:
+                if loop.time() > deadline:
+                    raise
+            await asyncio.sleep(0.2)

@@ -1,0 +1,108 @@
+"""Flows in words: who sent what to whom, what became of it, and why. Pure."""
+
+from datetime import datetime
+from typing import Final
+
+from cilia.contracts.direction import Direction
+from cilia.contracts.flow_events import Flow, FlowVerdict
+from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS, protocol_number
+from cilia.contracts.tables import policy_name
+from cilia.selection import End, ends_of
+
+TCP_FLAGS: Final = ("FIN", "SYN", "RST", "PSH", "ACK", "URG", "ECE", "CWR")
+"""Flags from the lowest bit on (RFC 9293, 3.1)."""
+BY_DEFAULT: Final = "policy-denied"
+BY_RULE: Final = "denied-by-rule"
+_ICMP: Final = {
+    4: {0: "echo reply", 3: "unreachable", 8: "echo", 11: "time exceeded", 12: "parameter problem"},
+    6: {1: "unreachable", 2: "too big", 3: "time exceeded", 4: "parameter problem", 128: "echo", 129: "echo reply"},
+}
+
+
+def family_of(flow: Flow) -> int:
+    """Return a flow's version of IP."""
+    return 6 if ":" in flow.source + flow.destination or flow.protocol == "icmpv6" else 4
+
+
+def flags_of(flow: Flow) -> list[str]:
+    """Return the names of a packet's TCP flags."""
+    return [name for bit, name in enumerate(TCP_FLAGS) if flow.tcp_flags >> bit & 1]
+
+
+def format_clock(flow: Flow) -> str:
+    """Return the local time of a flow, to the millisecond."""
+    return datetime.fromtimestamp(flow.time_ns / 1e9).strftime("%H:%M:%S.%f")[:-3]
+
+
+def describe_flow(flow: Flow) -> str:
+    """Return a flow as one line. Who began it stands first, so a reply's arrow points back."""
+    first, second = (describe_end(flow, end) for end in _by_role(flow))
+    seen = f"{format_clock(flow)} {flow.node}".strip()
+    line = f"{seen}: {first} {'<-' if flow.is_reply else '->'} {second} {describe_packet(flow)}"
+    return f"{line} {describe_verdict(flow)}"
+
+
+def describe_end(flow: Flow, end: End) -> str:
+    """Return an end with its port; what an address is stands behind it."""
+    name, entity = name_end(end), _entity(end)
+    if end.port and flow.protocol.upper() in TRANSPORTS:
+        name = f"[{name}]:{end.port}" if ":" in name else f"{name}:{end.port}"
+    return f"{name} ({entity})" if entity and end.address and not end.pod else name
+
+
+def name_end(end: End) -> str:
+    """Return an end as ``cilia policy explain`` takes it."""
+    return end.pod or end.address or _entity(end) or str(end.identity or "unknown")
+
+
+def _entity(end: End) -> str:
+    return next((label.removeprefix("reserved:") for label in end.labels if label.startswith("reserved:")), "")
+
+
+def _by_role(flow: Flow) -> tuple[End, End]:
+    """Return the end that began a flow, and the other."""
+    source, destination = ends_of(flow)
+    return (destination, source) if flow.is_reply else (source, destination)
+
+
+def describe_packet(flow: Flow) -> str:
+    """Return the kind of a packet."""
+    protocol, types = flow.protocol.upper(), _ICMP[family_of(flow)]
+    if flow.icmp_error:
+        return f"ICMP error '{types.get(flow.icmp_error, flow.icmp_error)}' about {protocol}"
+    if protocol.startswith("ICMP"):
+        return f"{protocol} {types.get(flow.destination_port, f'type {flow.destination_port}')}"
+    return " ".join(filter(None, (protocol, ",".join(flags_of(flow)), "reply" if flow.is_reply else "")))
+
+
+def describe_verdict(flow: Flow) -> str:
+    """Return what became of a packet, at whose side, and why."""
+    if flow.verdict is FlowVerdict.AUDIT:
+        return "AUDIT: policy would deny it"
+    if flow.direction is None:
+        verdict = "RELATED" if flow.icmp_error and not flow.reason else flow.verdict.upper()
+        return f"{verdict}: {flow.reason}" if flow.reason else verdict
+    subject = name_end(_by_role(flow)[flow.direction is Direction.INGRESS])
+    return f"{flow.verdict.upper()} at {flow.direction} of {subject}: {describe_cause(flow)}"
+
+
+def describe_cause(flow: Flow) -> str:
+    """Return the policies that are behind a verdict."""
+    if flow.verdict is FlowVerdict.AUDIT:
+        return "audited: would be denied"
+    if flow.reason == BY_DEFAULT:
+        return "denied by default" + (f" ({', '.join(map(policy_name, flow.isolated_by))})" if flow.isolated_by else "")
+    if flow.reason not in ("", BY_RULE):
+        return flow.reason
+    return f"{'denied' if flow.reason else 'allowed'} by {policy_name(flow.policy) or 'default'}"
+
+
+def explain_arguments(flow: Flow) -> list[str]:
+    """Return the options by which ``explain`` is asked about a denial; none for other flows."""
+    if flow.icmp_error or not (flow.reason in (BY_DEFAULT, BY_RULE) or flow.verdict is FlowVerdict.AUDIT):
+        return []
+    initiator, responder = _by_role(flow)
+    port = responder.port
+    if flow.is_reply:
+        port = ICMP_ANSWERS.get(protocol_number(flow.protocol), {}).get(flow.destination_port, port)
+    return ["--from", name_end(initiator), "--to", name_end(responder), "--port", f"{port}/{flow.protocol.upper()}"]

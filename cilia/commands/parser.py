@@ -1,0 +1,67 @@
+"""Parser of command lines: argparse, with short errors that suggest, and help that fits."""
+
+import argparse
+import re
+import sys
+import textwrap
+from collections.abc import Iterable
+from typing import Any, Final, NoReturn
+
+from cilia.commands.grammar import MEANINGS, VERBS_FIRST
+from cilia.commands.screen.terminal import fold, width_of
+from cilia.contracts.names import suggest
+
+GLOBALS: Final = (
+    ("--cluster", "NAME", "which cluster (default: $CILIA_CLUSTER, or the only local one)"),
+    ("--nats", "URL", "its bus, if it is not a local one (default: $CILIA_NATS_URLS)"),
+    ("--tls", "DIRECTORY", "your credentials (default: $CILIA_TLS, or those of the local cluster)"),
+)
+_NO_CHOICE: Final = re.compile(r"argument (COMMAND|VERB): invalid choice: '(.*)' \(choose from (.*)\)")
+
+
+class Formatter(argparse.RawDescriptionHelpFormatter):
+    """Help whose usage has only what is required, and whose examples are folded as commands."""
+
+    def add_usage(self, usage: str | None, actions: Iterable[argparse.Action], groups: Any, prefix: Any = None) -> None:
+        """Add the line of usage."""
+        super().add_usage(usage, [each for each in actions if each.required or not each.option_strings], [], prefix)
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        return fold(textwrap.indent(text, indent), width)
+
+
+class Parser(argparse.ArgumentParser):
+    """Parser of the command, of a noun or of a verb; each takes the global options."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options, allow_abbrev=False, formatter_class=Formatter)
+        self._is_parsing = False
+        group = self.add_argument_group("global options")
+        for option, value, summary in GLOBALS:
+            group.add_argument(option, metavar=value, default=argparse.SUPPRESS, help=summary)
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        """Read words; a verb takes options between its names, and refuses what it doesn't know."""
+        if self._is_parsing or self.get_default("run") is None:
+            return super().parse_known_args(args, namespace)
+        self._is_parsing = True  # argparse comes back here, twice
+        try:
+            if {"-h", "--help"} & set(args):
+                self.print_help()
+                self.exit()
+            parsed, unknown = self.parse_known_intermixed_args(args, namespace)
+        finally:
+            self._is_parsing = False
+        if unknown:
+            near = suggest(unknown[0].partition("=")[0], self._option_string_actions)
+            self.error(f"unknown option {unknown[0]}{near}" if unknown[0][:1] == "-" else f"{unknown[0]!r} is too much")
+        return parsed, unknown
+
+    def error(self, message: str) -> NoReturn:
+        """End with what is wrong, and where help is."""
+        if wrong := _NO_CHOICE.fullmatch(message):
+            known = re.findall(r"[\w-]+", wrong[3]) if wrong[1] == "VERB" else [*MEANINGS, *VERBS_FIRST]
+            message = f"unknown command {wrong[2]!r}{suggest(wrong[2], known)}"
+        elif message.endswith(("required: COMMAND", "required: VERB")):
+            self.exit(2, self.format_help())
+        self.exit(2, fold(f"cilia: {message}\nsee '{self.prog} --help'\n", width_of(sys.stderr)))

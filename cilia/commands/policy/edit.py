@@ -1,0 +1,64 @@
+"""``cilia policy edit``: a stored policy in the user's editor. What he has typed is never lost."""
+
+import argparse
+import asyncio
+import os
+import shlex
+import subprocess
+import tempfile
+from functools import partial
+from pathlib import Path
+
+from cilia.commands.arguments import Nouns, add_allow_unenforced, add_namespace, command
+from cilia.commands.output import note
+from cilia.commands.policy.changes import add_change, as_yaml, store
+from cilia.commands.policy.files import read_policies
+from cilia.commands.policy.names import NAME, find_named
+from cilia.commands.session import open_session, with_session
+from cilia.contracts.tables import POLICIES, PolicyObject
+from cilia.errors import BadInput
+from cilia.policy.language.manifests import Manifests
+
+EDITORS = ("KUBE_EDITOR", "VISUAL", "EDITOR")
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the verb."""
+    summary = "change a policy in $EDITOR, unless somebody else does meanwhile"
+    parser = command(verbs, "edit", edit, summary, "  cilia policy edit shop/web --wait -m 'port 8080, too'\n")
+    parser.add_argument("name", metavar="NAME", help=NAME)
+    add_namespace(parser)
+    add_allow_unenforced(parser)
+    add_change(parser)
+
+
+def edit(arguments: argparse.Namespace) -> int:
+    """Have a policy edited, and store it."""
+    key, row = asyncio.run(_fetch(arguments))
+    with tempfile.NamedTemporaryFile("w", prefix="cilia-edit-", suffix=".yaml", delete=False) as file:
+        file.write(as_yaml(row.document))
+    try:
+        _run_editor(file.name)
+        edited = read_policies([file.name], Manifests(row.namespace or "default", arguments.allow_unenforced, True))
+        if [*edited] != [key]:
+            raise BadInput(key, "an edit keeps kind, namespace and name; nothing was changed")
+        change = partial(store, documents=[edited[key].document], cause="edit", based_on={key: row})
+        code = with_session(change)(arguments)
+    except BaseException:
+        note(f"your text is kept in {file.name}")
+        raise
+    Path(file.name).unlink()
+    return code
+
+
+async def _fetch(arguments: argparse.Namespace) -> tuple[str, PolicyObject]:
+    async with open_session(arguments) as session:
+        known = await session.read(POLICIES)
+    key = find_named(arguments, known, arguments.name)
+    return key, known[key]
+
+
+def _run_editor(path: str) -> None:
+    editor = next(filter(None, map(os.environ.get, EDITORS)), "vi")
+    if code := subprocess.run(f"{editor} {shlex.quote(path)}", shell=True, check=False).returncode:
+        raise BadInput(editor, f"the editor ended with {code}; nothing was changed")

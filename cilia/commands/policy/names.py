@@ -1,0 +1,51 @@
+"""Names of policies, as people give them and as they are shown."""
+
+import argparse
+from collections.abc import Collection, Mapping
+
+import msgspec
+
+from cilia.commands.grammar import KINDS
+from cilia.contracts.tables import PolicyObject, is_policy_called, policy_name
+from cilia.errors import BadInput, Unknown
+
+NAME = "[kind/]namespace/name, or a name in the namespace"
+
+
+def find_key(known: Collection[str], name: str, namespace: str | None = None, kind: str = "") -> str:
+    """Return the one key that a user means; kinds may go by their short names.
+
+    Raises:
+        Unknown, BadInput: It is none, or several.
+    """
+    among = [key for key in known if kind in ("", key.partition("/")[0])]
+    wanted = (name,) if "/" in name else (f"{namespace or 'default'}/{name}", f"/{name}")
+    found = [key for key in among if any(is_policy_called(key, each) for each in wanted)]
+    first, _, rest = name.partition("/")
+    if not found and rest and first.lower() in KINDS:
+        return find_key(among, rest, namespace, KINDS[first.lower()])
+    if not found:
+        raise Unknown("policy", wanted[0].removeprefix("default/"), map(policy_name, among))
+    if len(found) > 1:
+        raise BadInput(name, f"several have this name; name one: {', '.join(sorted(found))}")
+    return found[0]
+
+
+def find_named(arguments: argparse.Namespace, known: Collection[str], name: str) -> str:
+    """Return the key of a name on a command line, which may say its namespace and kind apart."""
+    return name if name in known else find_key(known, name, arguments.namespace, arguments.kind)
+
+
+def select_keys(arguments: argparse.Namespace, known: Mapping[str, PolicyObject]) -> list[str]:
+    """Return the policies that a command line names, or else those in its scope, as ``-l`` says."""
+    keys = [find_named(arguments, known, name) for name in arguments.names] or [
+        key
+        for key in sorted(known, key=lambda key: (policy_name(key), key))
+        if arguments.namespace in (None, known[key].namespace) and arguments.kind in ("", known[key].kind)
+    ]
+    return [key for key in keys if not arguments.selector.terms or arguments.selector.selects(_labels(known[key]))]
+
+
+def _labels(row: PolicyObject) -> list[str]:
+    labels = msgspec.json.decode(row.document).get("metadata", {}).get("labels", {})
+    return [f"{key}={value}" for key, value in labels.items()]

@@ -1,0 +1,1 @@
+"""Screen: how results look to people (``terminal``, ``tables``) and to programs (``data``)."""

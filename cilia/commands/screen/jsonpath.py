@@ -1,0 +1,77 @@
+"""Templates of ``-o jsonpath=``, as kubectl has them: text, ``{.path}``, ``{"literal"}``, and
+``{range .path}...{end}``. The paths are jsonpath-ng's.
+
+https://kubernetes.io/docs/reference/kubectl/jsonpath/
+"""
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from jsonpath_ng.exceptions import JSONPathError
+from jsonpath_ng.ext import parse
+
+from cilia.errors import BadInput
+
+Template = Callable[[Any], str]
+_PIECE: Final = re.compile(r"""\{(?:"(?:\\.|[^"\\])*"|'[^']*'|[^{}"'])*\}|[^{]+|\{""")
+_DOTTED_KEY: Final = re.compile(r"\.([\w/-]+(?:\\\.[\w/-]+)+)")
+
+
+def parse_template(text: str) -> Template:
+    """Read a template.
+
+    Raises:
+        ValueError: It is none.
+    """
+    return _sequence(iter(_PIECE.findall(text)), in_range=False)
+
+
+def _sequence(pieces: Iterator[str], *, in_range: bool) -> Template:
+    parts, has_end = [], False
+    for piece in pieces:
+        if has_end := piece.replace(" ", "") == "{end}":
+            break
+        parts.append(_part(piece, pieces))
+    if has_end != in_range:
+        raise ValueError("each {range} needs one {end}")
+    return lambda data: "".join(part(data) for part in parts)
+
+
+def _part(piece: str, rest: Iterator[str]) -> Template:
+    if piece == "{":
+        raise ValueError("a brace is not closed")
+    inner = piece[1:-1].strip()
+    if not piece.startswith("{") or inner.startswith(('"', "'")):
+        literal: str = json.loads(f'"{inner[1:-1]}"') if piece.startswith("{") else piece
+        return lambda _: literal
+    find = _path(inner.removeprefix("range ").strip())
+    if inner.startswith("range "):
+        body = _sequence(rest, in_range=True)
+        return lambda data: "".join(map(body, find(data)))
+    return lambda data: " ".join(map(_text, find(data)))
+
+
+def _path(text: str) -> Callable[[Any], list[Any]]:
+    """Return what finds the values at a path; a list answers to ``.items``, as kubectl's do."""
+    steps = _DOTTED_KEY.sub(lambda key: "['" + key[1].replace("\\", "") + "']", text.lstrip("$@").rstrip("."))
+    try:
+        path = parse("$" + steps.replace(".[", "["))
+    except JSONPathError as error:
+        raise ValueError(f"{text!r} is no path: {error}") from error
+
+    def find(data: Any) -> list[Any]:
+        root = {"items": data} if isinstance(data, list) and steps.startswith(".items") else data
+        try:
+            return [found.value for found in path.find(root)]
+        except (LookupError, TypeError):  # an index of what is no list
+            return []
+        except re.error as error:
+            raise BadInput(text, f"has no regular expression: {error}") from error
+
+    return find
+
+
+def _text(value: Any) -> str:
+    return value if isinstance(value, str) else json.dumps(value, separators=(",", ":"))

@@ -1,0 +1,63 @@
+"""Tables that fit a width: first by leaving out extra columns, then by folding cells. Pure."""
+
+import re
+from collections.abc import Sequence
+from itertools import zip_longest
+from typing import Final
+
+GAP: Final = "  "
+_WORD: Final = re.compile(r"[^\s,]+,?\s*|[\s,]+")
+"""Piece of a cell that stays on one line: lists are folded at their commas."""
+
+
+def lay_out(
+    columns: Sequence[str], rows: Sequence[Sequence[object]], width: int | None, extra: Sequence[str] = ()
+) -> list[str]:
+    """Return the heading and then each row, which may take several lines.
+
+    Args:
+        width: None: any.
+        extra: Columns that are shown as far as there is room, the most wanted first.
+    """
+    cells = [[column.upper() for column in columns], *([str(cell) for cell in row] for row in rows)]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    if width is not None:
+        shown = [at for at, column in enumerate(columns) if column not in extra]
+        for more in map(columns.index, extra):
+            if _total([widths[at] for at in (*shown, more)]) <= width:
+                shown = sorted((*shown, more))
+        cells = [[row[at] for at in shown] for row in cells]
+        widths = _narrow(cells, [widths[at] for at in shown], width)
+    return [format_row(row, widths) for row in cells]
+
+
+def format_row(cells: Sequence[str], widths: Sequence[int]) -> str:
+    """Return a row whose cells are folded to the widths of their columns."""
+    lines = zip_longest(*map(_fold, cells, widths), fillvalue="")
+    return "\n".join(GAP.join(map(str.ljust, line, widths)).rstrip() for line in lines)
+
+
+def _total(widths: Sequence[int]) -> int:
+    return sum(widths) + len(GAP) * (len(widths) - 1)
+
+
+def _narrow(cells: Sequence[Sequence[str]], widths: list[int], room: int) -> list[int]:
+    """Return widths that fit: the widest columns give way, and words are broken only at last."""
+    if _total(widths) <= room:
+        return widths
+    words = [max(len(word.rstrip()) for word in _WORD.findall(" ".join(column))) for column in zip(*cells, strict=True)]
+    for least in (words, [1] * len(widths)):
+        while _total(widths) > room and (yielding := [at for at, each in enumerate(least) if widths[at] > each]):
+            widths[max(yielding, key=widths.__getitem__)] -= 1
+    return widths
+
+
+def _fold(cell: str, width: int) -> list[str]:
+    if len(cell) <= width:
+        return [cell]
+    lines = [""]
+    for word in _WORD.findall(cell):
+        if lines[-1] and len(lines[-1] + word.rstrip()) > width:
+            lines.append("")
+        lines[-1] += word
+    return [line[at : at + width] for line in map(str.rstrip, lines) for at in range(0, len(line), width)]

@@ -1,0 +1,91 @@
+"""Checks of the control plane: etcd, the services, and whether policies are enforced. Pure."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from cilia.commands.output import count, format_bytes, name_some
+from cilia.commands.status.report import Check, Level
+from cilia.commands.status.survey import Survey
+from cilia.contracts.inspection import Condition, PolicySummary
+from cilia.contracts.replicas import KvstoreMember, ReplicaStatus
+
+NEARLY_FULL: Final = 0.8
+WITHOUT: Final = {
+    "ipam": "no node joins or gets more addresses",
+    "identity": "no pod is connected",
+    "policy": "no policy changes",
+    "recorder": "no flow is recorded",
+    "operator": "nobody watches pools and certificates",
+}
+"""Service -> what stops without it."""
+
+
+def check_control_plane(survey: Survey) -> Iterator[Check]:
+    """Yield the checks, of what others stand on first."""
+    yield check_kvstore(member for some in survey.replicas.values() for each in some for member in each.kvstore)
+    yield from (check_service(service, replicas) for service, replicas in survey.replicas.items())
+    yield from check_policies(survey.policies)
+    if survey.findings is None and survey.replicas["operator"]:
+        yield Check("operator", Level.WARNING, "its findings are not known")
+    for key, finding in sorted((survey.findings or {}).items()):
+        kind, _, subject = key.partition("/")
+        yield Check(kind, Level.WARNING, f"{subject}: {finding.text}")
+
+
+def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
+    """Judge etcd by what all replicas see of it; a member that one of them reaches is there."""
+    members = {each.endpoint: each for each in sorted(seen, key=lambda each: (not each.problem, each.has_leader))}
+    answering = [each for each in members.values() if not each.problem]
+    if not members:
+        return Check("etcd", Level.WARNING, "not known: no service answers")
+    if not answering:
+        return Check("etcd", Level.ERROR, f"no member answers; tried {name_some(members)}")
+    fullest = max(answering, key=lambda each: each.size_bytes / max(each.quota_bytes, 1))
+    quorum = f"{len(answering)} of {count(len(members), 'member')}"
+    space = f"{format_bytes(fullest.size_bytes)} of {format_bytes(fullest.quota_bytes)}"
+    if not any(each.has_leader for each in answering):
+        return Check("etcd", Level.ERROR, f"no quorum; {quorum}")
+    alarms = sorted({alarm for each in answering for alarm in each.alarms})
+    faults = [f"alarm {name_some(alarms)}: it takes no changes; see docs/operations.md"] if alarms else []
+    if apart := [each.endpoint for each in members.values() if not each.has_leader]:
+        faults.append(f"quorum without {name_some(apart)}")
+    if faults:
+        return Check("etcd", Level.ERROR, f"{'; '.join(faults)}; {quorum}, {space}")
+    if fullest.size_bytes > NEARLY_FULL * fullest.quota_bytes:
+        return Check("etcd", Level.WARNING, f"nearly full, {space}; compact and defragment it")
+    return Check("etcd", Level.OK, f"{quorum}, quorum, {space}")
+
+
+def check_service(service: str, replicas: Sequence[ReplicaStatus]) -> Check:
+    """Judge a service by those of its replicas that answer."""
+    if not replicas:
+        return Check(service, Level.ERROR, f"no replica answers; {WITHOUT[service]}")
+    expected = max(len(replicas), *(each.expected_replicas for each in replicas))
+    leaders = [each.replica for each in replicas if each.leading]
+    ailments = sorted(f"{each.replica}: {each.ailment}" for each in replicas if each.ailment)
+    state = f"{len(replicas)} of {count(expected, 'replica')}, {name_some(leaders) or 'none'} leads"
+    is_well = leaders and not ailments and len(replicas) == expected
+    return Check(service, Level.OK if is_well else Level.ERROR, "; ".join((*ailments, state)))
+
+
+def check_policies(summary: PolicySummary | None) -> Iterator[Check]:
+    """Yield whether policies are enforced at all, and whether each is, everywhere."""
+    if summary is None:
+        yield Check("policies", Level.ERROR, "not known: the policy service doesn't tell")
+        return
+    if summary.mode == "never":
+        yield Check("enforcement", Level.WARNING, "mode never: no policy has any effect")
+    elif summary.audit:
+        yield Check("enforcement", Level.WARNING, f"audit on: nothing is denied; mode {summary.mode}")
+    else:
+        yield Check("enforcement", Level.OK, f"mode {summary.mode}, audit off")
+    counts = {each: summary.conditions[each] for each in Condition if each in summary.conditions}
+    stored = ", ".join((f"{summary.policies} stored", *(f"{number} {each}" for each, number in counts.items())))
+    if summary.stragglers:
+        late = f"revision {summary.revision} is not in force on {name_some(summary.stragglers)}"
+        yield Check("policies", Level.ERROR, f"{late}; {stored}")
+    elif Condition.UNREADABLE in counts:
+        yield Check("policies", Level.ERROR, stored)
+    else:
+        is_weaker = Condition.PARTIAL in counts or (Condition.AUDITED in counts and not summary.audit)
+        yield Check("policies", Level.WARNING if is_weaker else Level.OK, stored)

@@ -1,0 +1,72 @@
+"""Survey of a cluster: every part is asked beside the others, and within a time of its own."""
+
+import asyncio
+from collections.abc import Awaitable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from cilia.commands.session import Session
+from cilia.contracts.agent import AgentStatus
+from cilia.contracts.ids import NodeName
+from cilia.contracts.inspection import PolicySummary
+from cilia.contracts.messages import Empty
+from cilia.contracts.principals import SERVICES
+from cilia.contracts.replicas import ReplicaStatus
+from cilia.contracts.tables import FINDINGS, NODES, STALE_NODES, Finding, Node, Staleness
+from cilia.errors import Failure, Refused, Unavailable
+
+R = TypeVar("R")
+ANSWER_SECONDS: Final = 3.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Survey:
+    """Answers of the parts; None where there was none."""
+
+    replicas: Mapping[str, Sequence[ReplicaStatus]]
+    policies: PolicySummary | None
+    nodes: Mapping[NodeName, Node] | None
+    agents: Mapping[NodeName, AgentStatus | Failure]
+    stale: Mapping[NodeName, Staleness]
+    findings: Mapping[str, Finding] | None
+
+
+async def take_survey(session: Session, local_nodes: Sequence[NodeName] = ()) -> Survey:
+    """Ask all parts. Without ipam, the agents are asked that others know of."""
+    async with asyncio.TaskGroup() as group:
+
+        def ask(asking: Awaitable[R]) -> "asyncio.Task[R | None]":
+            return group.create_task(_answer(asking))
+
+        replicas = {str(service): ask(_ask_replicas(session, service)) for service in SERVICES}
+        policies = ask(session.request("policy", "summary", Empty(), PolicySummary, timeout=ANSWER_SECONDS))
+        stale, findings = ask(session.read(STALE_NODES, ANSWER_SECONDS)), ask(session.read(FINDINGS, ANSWER_SECONDS))
+        nodes = await _answer(session.read(NODES, ANSWER_SECONDS))
+        names = set(local_nodes if nodes is None else nodes)
+        if nodes is None and (summary := await policies):
+            names.update(summary.nodes)
+        agents = await session.ask_nodes(sorted(names), "status", Empty(), AgentStatus, ANSWER_SECONDS)
+    return Survey(
+        replicas={service: asked.result() or () for service, asked in replicas.items()},
+        policies=policies.result(),
+        nodes=nodes,
+        agents=agents,
+        stale=stale.result() or {},
+        findings=findings.result(),
+    )
+
+
+async def _ask_replicas(session: Session, service: str) -> list[ReplicaStatus]:
+    def are_all(found: Sequence[ReplicaStatus]) -> bool:
+        return any(each.leading for each in found) and all(each.expected_replicas <= len(found) for each in found)
+
+    return await session.ask_replicas(
+        service, "status", Empty(), ReplicaStatus, are_all=are_all, timeout=ANSWER_SECONDS
+    )
+
+
+async def _answer(asking: Awaitable[R]) -> R | None:
+    try:
+        return await asking
+    except (Unavailable, Refused):
+        return None

@@ -1,0 +1,27 @@
+"""Logs of a local cluster's processes, read as ``tail`` would."""
+
+import time
+from collections import deque
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack
+from pathlib import Path
+from typing import BinaryIO, Final
+
+PAUSE_SECONDS: Final = 0.2
+
+
+def read_logs(logs: Mapping[str, Path], *, tail: int | None, follow: bool) -> Iterator[tuple[str, str]]:
+    """Yield the lines of logs with their names; of each the last ``tail``, then what follows."""
+    with ExitStack() as stack:
+        opened = {name: stack.enter_context(path.open("rb")) for name, path in logs.items()}
+        for name, log in opened.items():
+            yield from ((name, line) for line in deque(_whole_lines(log), tail))
+        while follow:
+            time.sleep(PAUSE_SECONDS)
+            yield from ((name, line) for name, log in opened.items() for line in _whole_lines(log))
+
+
+def _whole_lines(log: BinaryIO) -> Iterator[str]:
+    while (line := log.readline()).endswith(b"\n"):
+        yield line[:-1].decode(errors="replace")
+    log.seek(log.tell() - len(line))

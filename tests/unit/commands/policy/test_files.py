@@ -1,0 +1,77 @@
+"""Files of policies: how they are found, and that all of their errors are told at once."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.unit.commands.fake_cluster import FakeCluster, Run
+from tests.unit.commands.samples import TEXT, policy_row
+
+Cilia = Callable[..., Run]
+WEB = """\
+apiVersion: cilium.io/v2
+kind: CiliumNetworkPolicy
+metadata: {name: web}
+spec:
+  endpointSelector: {}
+  egress:
+"""
+
+
+@pytest.fixture(autouse=True)
+def empty_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def test_directories_are_read_in_order_and_those_below_if_asked(cilia: Cilia) -> None:
+    for path in map(Path, ("b.yaml", "a.yml", "c.json", "d.txt", "more/e.yaml", ".git/f.yaml")):
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(policy_row(path.stem).document)
+    for options, names in (((), "abc"), (("-R",), "abce"), (("-f", "d.txt", "-f", "a.yml"), "abcd")):
+        assert [key[-1] for key in cilia("validate", "-f", ".", *options, "-o", "name").out.split()] == [*names]
+
+
+def test_all_errors_are_told_at_once_each_with_its_place_and_nothing_is_asked(cluster: FakeCluster) -> None:
+    Path("a.yaml").write_text(WEB + "  - toEntitys: [world]\n  - toCIDR: [10.0.0.0/33]\n")
+    Path("b.yaml").write_text(WEB + "  - toFQDNs: [{matchName: example.org}]\n")
+    Path("c.yaml").write_text("kind: [\n")
+    Path("d.yaml").write_text(TEXT)
+    run = cluster.run("policy", "apply", "-f", ".")
+    misspelt, wrong, unenforced, broken, closing = run.err.splitlines()
+    assert misspelt.startswith("a.yaml:7:5: spec.egress[0].toEntitys: unknown field; did you mean toEntities?")
+    assert wrong.startswith("a.yaml:8:14: spec.egress[1].toCIDR[0]: ")
+    assert wrong.count("10.0.0.0/33") == 1
+    assert unenforced.startswith("b.yaml:7:5: spec.egress[0].toFQDNs: ")
+    assert "--allow-unenforced stores it" in unenforced
+    assert "allows nobody" in unenforced
+    assert broken.startswith("c.yaml:2:1: ")
+    assert (run.code, closing, cluster.sessions) == (2, "cilia: 4 errors; nothing was changed", 0)
+
+
+def test_foreign_kinds_are_skipped_or_refused_but_a_misspelt_policy_is_never_skipped(cilia: Cilia) -> None:
+    mixed = f"apiVersion: apps/v1\nkind: Deployment\n---\n{TEXT}"
+    run = cilia("validate", "-f", "-", text=mixed)
+    assert (run.code, run.out) == (0, "valid     CiliumNetworkPolicy/shop/db\n")
+    assert "Deployment is no policy, and is skipped" in run.err
+    assert cilia("validate", "-f", "-", "--strict", text=mixed).code == 2
+    assert cilia("validate", "-f", "-", text=mixed.replace("Deployment", "NetworkPolcy")).code == 2
+
+
+@pytest.mark.parametrize(
+    ("path", "reason"),
+    [
+        ("nowhere.yaml", "No such file or directory"),
+        ("binary.yaml", "is no text"),
+        ("empty", "no .yaml, .yml, .json file in this directory"),
+        ("loop.yaml", "Too many levels of symbolic links"),
+        ("/dev/null", "holds no policy"),
+    ],
+)
+def test_a_file_that_cannot_be_read_is_named(cluster: FakeCluster, path: str, reason: str) -> None:
+    Path("binary.yaml").write_bytes(b"\xff\xfe\x00")
+    Path("empty").mkdir()
+    Path("loop.yaml").symlink_to("loop.yaml")
+    run = cluster.run("policy", "apply", "-f", path)
+    assert (run.code, run.out, cluster.sessions) == (2, "", 0)
+    assert f"{path}: {reason}" in run.err

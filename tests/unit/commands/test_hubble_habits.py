@@ -1,0 +1,138 @@
+"""Habits of hubble's users: the same filters choose the same of live, recent and recorded flows."""
+
+import json
+import shlex
+import time
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.commands.observe.record import as_event
+from cilia.contracts.flow_events import Flow, FlowKind, RecalledFlows, RecallFlows
+from cilia.contracts.flows import FlowPage, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
+from cilia.contracts.ids import Identity
+from cilia.selection import Selection
+from tests.unit.commands.fake_cluster import FakeCluster
+from tests.unit.commands.samples import ENDPOINTS, IDENTITIES, NODE1, NODES
+
+WEB = RecordedPeer(IDENTITIES[Identity(300)].labels, "shop/web", identity=300)
+DB = RecordedPeer(IDENTITIES[Identity(400)].labels, "shop/db", identity=400)
+PROBE = RecordedPeer(("k8s:io.kubernetes.pod.namespace=default",), "default/probe", identity=500)
+WORLD = RecordedPeer(("reserved:world",), address="192.0.2.9")
+ADDRESSES = {"shop/web": "10.244.0.2", "shop/db": "10.244.0.66", "default/probe": "fd00:10::3", "": "192.0.2.9"}
+DAYS_AGO = [time.time_ns() - days * 86_400 * 10**9 for days in range(8)]
+RECORD = tuple(
+    RecordedFlow(*flow, verdict=PolicyVerdict(verdict), egress=flow[1] is WORLD, first_ns=seen, last_ns=seen)
+    for flow, verdict, seen in (
+        ((PROBE, WORLD, "UDP", 53), "allowed", DAYS_AGO[7]),
+        ((WORLD, WEB, "TCP", 80), "denied", DAYS_AGO[5]),
+        ((WEB, WORLD, "TCP", 443), "audited", DAYS_AGO[3]),
+        ((WEB, DB, "TCP", 5432), "allowed", DAYS_AGO[1]),
+    )
+)
+EVENTS = [
+    replace(
+        event, node=NODE1, source=ADDRESSES[event.source_endpoint], destination=ADDRESSES[event.destination_endpoint]
+    )
+    for event in map(as_event, RECORD)
+]
+FILTERS = {
+    "--namespace shop": [80, 443, 5432],
+    "-n shop -n default": [53, 80, 443, 5432],
+    "--from-namespace shop": [443, 5432],
+    "--pod probe": [53],
+    "--pod shop/d": [5432],
+    "-n shop --to-pod web": [80],
+    "--workload shop/db": [5432],
+    "--label app=db": [5432],
+    "--to-label k8s:app=web": [80],
+    "-l reserved:world": [53, 80, 443],
+    "--from-identity world": [80],
+    "--identity 400": [5432],
+    "--to-ip 192.0.2.0/24": [53, 443],
+    "--ip 10.244.0.66": [5432],
+    "--from shop/web --to 192.0.2.9": [443],
+    "--port 53 --port 80": [53, 80],
+    "--to-port 443/TCP": [443],
+    "--port 443/UDP": [],
+    "--pod shop/web --port 5432": [5432],
+    "--protocol udp": [53],
+    "--verdict DROPPED": [80],
+    "--verdict FORWARDED --verdict AUDIT": [53, 443, 5432],
+    "--type drop": [80],
+    "-t policy-verdict": [53, 80, 443, 5432],
+    "--traffic-direction egress": [53, 443],
+    "--not --namespace shop": [53],
+    "-n shop --not --port 80 --not --verdict AUDIT": [5432],
+    "--not --reply": [53, 80, 443, 5432],
+}
+TIMES = {"--last 1": [5432], "--since 96h": [443, 5432], "--until 4d": [53, 80], "--since 6d --until 2d": [80, 443]}
+
+
+def recall(asked: RecallFlows) -> RecalledFlows:
+    flows = [each for each in EVENTS if asked.since_ns <= each.time_ns <= (asked.until_ns or each.time_ns)]
+    return RecalledFlows(tuple(filter(Selection(asked.wanted).matches, reversed(flows))))
+
+
+def list_flows(asked: ListFlows) -> FlowPage:
+    return FlowPage(tuple(each for each in RECORD if each.last_ns >= asked.since_ns))
+
+
+@pytest.fixture
+def shop(cluster: FakeCluster) -> FakeCluster:
+    cluster.tables = {"nodes": NODES, "endpoints": ENDPOINTS, "identities": IDENTITIES}
+    cluster.answers = {"request.recorder.flows": list_flows, "node.node1.flows": recall}
+    return cluster
+
+
+def chosen_by_nodes(cluster: FakeCluster, options: str, flows: list[Flow]) -> list[Flow]:
+    assert cluster.run("monitor", "--follow", "--timeout", "1", *shlex.split(options)).code == 0
+    return [*filter(Selection(cluster.observed[-1]).matches, flows)]
+
+
+@pytest.mark.parametrize("options", FILTERS | TIMES)
+@pytest.mark.parametrize("command", ["flows", "monitor --last 20"])
+def test_a_habit_chooses_flows_of_the_past(shop: FakeCluster, command: str, options: str) -> None:
+    run = shop.run(*shlex.split(f"{command} {options} -o jsonpb"))
+    headers = [header for line in run.out.splitlines() for header in json.loads(line)["flow"]["l4"].values()]
+    assert (run.code, [each["destination_port"] for each in headers]) == (0, (FILTERS | TIMES)[options])
+
+
+@pytest.mark.parametrize("options", FILTERS)
+def test_a_habit_has_the_nodes_choose_flows_as_they_happen(shop: FakeCluster, options: str) -> None:
+    assert [flow.destination_port for flow in chosen_by_nodes(shop, options, EVENTS)] == FILTERS[options]
+
+
+def test_replies_are_chosen_or_left_out(shop: FakeCluster) -> None:
+    reply = replace(EVENTS[0], kind=FlowKind.TRACE, is_reply=True)
+    assert chosen_by_nodes(shop, "--reply", [*EVENTS, reply]) == [reply]
+    assert chosen_by_nodes(shop, "--not --reply", [*EVENTS, reply]) == EVENTS
+
+
+def test_the_record_is_followed_and_what_is_new_is_shown_once(shop: FakeCluster) -> None:
+    shop.answers["request.recorder.flows"] = [FlowPage(RECORD[:2]), FlowPage(RECORD)]
+    shown = shop.run("flows", "--last", "1", "--follow", "--timeout", "9", "-o", "json").out
+    assert [json.loads(line)["port"] for line in shown.splitlines()] == [80, 443, 5432]
+
+
+def test_a_node_that_is_silent_is_said_to_be_missing(shop: FakeCluster) -> None:
+    run = shop.run("observe", "--last", "1", "-o", "table")
+    assert run.table[1][1:4] == ["node1", "shop/web", "shop/db:5432"]
+    assert run.err == "warning: no answer from node2: flows there are missing\n"
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ("monitor --node nod1", "no node 'nod1'; did you mean node1?"),
+        ("monitor --pod shop/wbe", "no endpoint 'shop/wbe'"),
+        ("flows --to shop/nobody", "no endpoint 'shop/nobody'"),
+        ("monitor --not", "--not: must stand before a filter"),
+        ("monitor --since 1m --until 2m", "--until: is before --since"),
+        ("flows --from-port 9", "--from-port: is not recorded"),
+    ],
+)
+def test_what_could_never_match_is_refused(shop: FakeCluster, line: str, said: str) -> None:
+    run = shop.run(*line.split())
+    assert run.code == 2
+    assert f"cilia: {said}" in run.err

@@ -1,0 +1,44 @@
+"""Screens: tables fit and lose nothing, folded commands can be pasted, terminals get colour."""
+
+import shlex
+from collections import Counter
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from cilia.commands.screen.tables import lay_out
+from cilia.commands.screen.terminal import NARROWEST, fold
+from laboratory.terminal import shell_environment, type_in
+
+CELLS = st.text("ab/, ", max_size=70)
+WIDTHS = st.integers(NARROWEST, 200)
+
+
+@given(st.lists(st.tuples(CELLS, CELLS, CELLS), max_size=4), WIDTHS)
+def test_any_table_fits_any_terminal_and_loses_nothing(rows: list[tuple[str, str, str]], width: int) -> None:
+    for row, shown in zip(rows, lay_out(("x", "y", "z"), rows, width)[1:], strict=True):
+        assert max(map(len, shown.split("\n"))) <= width
+        assert Counter("".join(shown.split())) == Counter("".join(row).replace(" ", ""))
+
+
+@pytest.mark.parametrize(("width", "heading"), [(None, "A B C"), (94, "A B C"), (80, "A C"), (40, "A")])
+def test_extra_columns_give_way_the_least_wanted_first(width: int | None, heading: str) -> None:
+    assert lay_out("abc", [["x" * 30] * 3], width, extra="cb")[0].split() == heading.split()
+
+
+@given(st.lists(st.text("a- ;$", max_size=12), max_size=20), WIDTHS)
+def test_a_folded_command_is_the_same_to_a_shell(words: list[str], width: int) -> None:
+    folded = fold(shlex.join(["cilia", *words]), width)
+    assert shlex.split(folded.replace("\\\n", "")) == ["cilia", *words]
+
+
+@pytest.mark.parametrize(
+    ("shape", "is_coloured"),
+    [("{}", True), ("NO_COLOR=1 {}", False), ("TERM=dumb {}", False), ("{} 2>&1 | cat", False)],
+)
+def test_only_terminals_that_want_it_get_colour(shape: str, is_coloured: bool) -> None:
+    line = shape.format("cilia policy validate -f <(echo kind: Pod)")
+    _, shown = type_in(line, 80, shell_environment())
+    assert ("\x1b[33mwarning\x1b[0m: " if is_coloured else "warning: ") in shown
+    assert ("\x1b" in shown) is is_coloured

@@ -1,0 +1,40 @@
+"""Commands of a user who isn't root: the first example of each, in a process of nobody's.
+
+He may read all files, since Python may be installed in root's home.
+"""
+
+import re
+import shlex
+import subprocess
+import sys
+from contextlib import redirect_stderr, redirect_stdout
+from io import StringIO
+
+from cilia.commands.cli import build_parser, main
+from laboratory.terminal import ROOT
+from tools.schema import every_parser
+
+NOBODY = ("setpriv", "--reuid=65534", "--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")
+ON_FILES_ALONE = {"completion", "version", "restore", "policy validate", "policy verdicts", "policy test"}
+
+
+def print_those_that_need_no_root() -> None:
+    for parser in every_parser(build_parser()):
+        if parser.get_default("run"):
+            example = re.findall(r"cilia ([^>&\n]*)", parser.epilog or "")[0]
+            with redirect_stdout(StringIO()), redirect_stderr(StringIO()) as said:
+                code = main(shlex.split(re.sub(r"\w+\.yaml", "examples/shop", example)))
+            if not (code and "needs root" in said.getvalue()):
+                print(parser.prog.removeprefix("cilia "))
+                print(said.getvalue(), file=sys.stderr)
+
+
+def test_every_command_that_needs_root_says_so() -> None:
+    command = (*NOBODY, sys.executable, "-m", __name__)
+    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    others = {name for name in run.stdout.splitlines() if not name.startswith("pki")}  # its files may be root's
+    assert (run.returncode, others) == (0, ON_FILES_ALONE), run.stderr
+
+
+if __name__ == "__main__":
+    print_those_that_need_no_root()
