@@ -1,0 +1,30 @@
+"""Fixtures of the tests in which commands meet a real cluster."""
+
+from pathlib import Path
+
+import pytest
+
+from laboratory.cluster import LocalCluster
+from laboratory.pod import Pod
+from laboratory.pool import Configuration
+from tests.cluster.commands.shell import Shell
+
+
+@pytest.fixture(scope="module")
+def configuration() -> Configuration:
+    return Configuration(secure=True)
+
+
+@pytest.fixture
+def cilia(cluster: LocalCluster, tmp_path: Path) -> Shell:
+    return Shell(cluster, tmp_path)
+
+
+@pytest.fixture
+def web(cluster: LocalCluster) -> Pod:
+    return cluster.pod("node1", "shop", "web-1", {"app": "web"})
+
+
+@pytest.fixture
+def db(cluster: LocalCluster) -> Pod:
+    return cluster.pod("node2", "shop", "db", {"app": "db"})

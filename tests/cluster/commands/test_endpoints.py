@@ -1,0 +1,48 @@
+"""Endpoints, their addresses and their entries in maps, as commands change and show them."""
+
+import pytest
+
+from laboratory.pod import Pod
+from tests.cluster.commands.shell import Shell, isolate, pings
+
+pytestmark = pytest.mark.cluster
+
+
+def test_a_label_more_takes_no_pod_out_of_its_policy(cilia: Shell, web: Pod, db: Pod) -> None:
+    cilia("apply -f - --wait", isolate("db"))
+    for words, labels, enforcement in (
+        ("-l tier=x,zone=a", "app=db,tier=x,zone=a", "ingress"),
+        ("tier- zone=b", "app=db,zone=b", "ingress"),
+        ("--replace -l tier=y", "tier=y", "none"),
+    ):
+        cilia(f"endpoint relabel shop/db {words}")
+        assert cilia("endpoint list shop/db").table[1][-3:] == [enforcement, "off", labels]
+        assert pings(web, db.ipv4) is (enforcement == "none")
+    cilia("endpoint audit shop/db on")
+    assert [each["audit"] for each in cilia("get ep -o json").json] == [True, False]
+
+
+def test_a_name_is_created_again_only_as_it_is(cilia: Shell, db: Pod) -> None:
+    create = f"endpoint create shop/db --netns {db.endpoint.netns}"
+    assert cilia(f"{create} --node node2 -l app=db -o json").json["ipv4"] == db.ipv4
+    assert "labels" in cilia(f"{create} --node node2 -l app=other", code=1).err
+    assert "already exists on node2" in cilia(f"{create} --node node1 -l app=db", code=1).err
+
+
+def test_any_address_has_an_owner(cilia: Shell, db: Pod) -> None:
+    rows = cilia(f"ip get {db.ipv6} {db.endpoint.gateway} 172.31.0.11 10.244.255.7 192.0.2.7").table[1:]
+    assert [row[2] for row in rows] == ["endpoint", "gateway", "node", "unassigned", "world"]
+    assert [row[1] for row in rows[:3]] == ["shop/db", "node2", "node1"]
+
+
+def test_every_map_is_counted_and_its_numbers_have_names(cilia: Shell, web: Pod, db: Pod) -> None:
+    rule = {"fromEndpoints": [{"matchLabels": {"app": "web"}}], "toPorts": [{"ports": [{"port": "80"}]}]}
+    cilia("apply -f - --wait", isolate("db", ingress=[rule]))
+    assert not pings(web, db.ipv4)
+    assert pings(db, web.ipv4)
+    maps = [each for each in cilia("map list --node node2 -o json").json if each["kind"] != "ringbuf"]
+    assert all(each["entries"] >= 0 for each in maps)
+    for each in maps:
+        cilia(f"map get --node node2 {each['name']} -o json")
+    cilia.until("map get --node node2 policy", f"{web.endpoint.identity} (shop", "TCP", "ingress", "shop/db")
+    cilia.until("map get --node node2 metrics", "policy-denied")

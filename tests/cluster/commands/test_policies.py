@@ -1,0 +1,93 @@
+"""Policies as commands tell of them: each state beside what packets do, and their history."""
+
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from laboratory.pod import Pod
+from tests.cluster.commands.shell import Shell, isolate, pings
+
+pytestmark = pytest.mark.cluster
+
+
+def test_the_state_of_a_policy_is_what_packets_meet(cilia: Shell, web: Pod, db: Pod) -> None:
+    by_name = isolate("db", egress=[{"toFQDNs": [{"matchName": "example.org"}]}])
+    for line, text, state, passes in (
+        ("apply -f - --shadow", isolate("db"), "in shadow", True),
+        ("policy promote shop/db", "", "in force", False),
+        ("policy audit on shop/db", "", "audited", True),
+        ("policy undo", "", "in force", False),
+        ("policy audit on", "", "audited", True),
+        ("policy undo", "", "in force", False),
+        ("policy mode never", "", "off (mode never)", True),
+        ("policy undo", "", "in force", False),
+        ("apply -f - --allow-unenforced", by_name, "partly enforced", False),
+    ):
+        assert cilia(f"{line} --wait -o json", text).json["realisation"]["complete"]
+        (shown,) = cilia("policy list -n shop -o json").json
+        assert (shown["selects"], shown["state"], pings(web, db.ipv4)) == (1, state, passes), line
+
+
+@pytest.mark.usefixtures("web")
+def test_a_policy_that_selects_nobody_is_told_whom_it_may_mean(cilia: Shell) -> None:
+    for options in ("--dry-run", ""):
+        warned = cilia(f"apply -f - {options}", isolate("webs")).err
+        assert "warning: shop/webs selects no endpoint: did you mean app=web?" in warned
+    assert cilia("policy list").table[1][2:4] == ["0", "selects nobody"]
+    for node in ("node1", "node3"):
+        cilia.cluster.pod(node, "shop", node, {"app": "webs"})
+    cilia.until("policy list", "2 in force")
+    assert cilia("policy selectors").table[1:] == [["shop/webs", "subject", "app=webs, namespace=shop", "1", "2"]]
+
+
+@pytest.mark.parametrize("revision", [1, -1, 10**9, 10**30])
+@pytest.mark.parametrize("verb", ["wait", "rollback", "history"])
+def test_a_revision_that_is_none_is_refused_by_name(cilia: Shell, verb: str, revision: int) -> None:
+    assert f"revision {revision}: is not in 'cilia policy history'" in cilia(f"policy {verb} {revision}", code=2).err
+
+
+def test_the_history_has_each_act_with_its_author_and_reason_and_all_is_undone(cilia: Shell, tmp_path: Path) -> None:
+    (tmp_path / "cart.json").write_text(isolate("cart"))
+    cilia("apply -f - --shadow -m 'to try'", isolate("vault"))
+    for line in ("promote shop/vault", "audit on shop/vault", "mode always", f"watch {tmp_path} --once --owner git"):
+        cilia(f"policy {line}")
+    assert "warning: shop/cart belongs to the watcher of git" in cilia(f"delete -f {tmp_path}").err
+    causes = ["delete", "watch git", "mode always", "audit on", "promote", "apply in shadow: to try"]
+    assert [row[2:4] for row in cilia("policy history --limit 6").table[1:]] == [["root", each] for each in causes]
+    cilia("policy rollback 0")
+    assert cilia("policy list -o json").json == []
+    assert [row[3] for row in cilia("policy history --policy shop/vault").table[2:5]] == causes[3:]
+
+
+def test_an_edit_is_stored_unless_another_came_between(cilia: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    cilia("apply -f -", isolate("db"))
+    monkeypatch.setenv("KUBE_EDITOR", "sed -i s/ingress/egress/")
+    cilia("edit cnp db -n shop")
+    other = f"{sys.executable} -m cilia.commands.cli policy audit on shop/db --cluster {cilia.cluster.layout.name}"
+    monkeypatch.setenv("KUBE_EDITOR", f"{other}; sed -i 's/app: db/app: mine/'")
+    kept = Path(re.findall(r"your text is kept in (\S+)", cilia("policy edit shop/db", code=1).err)[0])
+    assert "app: mine" in kept.read_text()
+    kept.unlink()
+    stored = cilia("get cnp shop/db -o json").json
+    assert stored["spec"] == {"endpointSelector": {"matchLabels": {"app": "db"}}, "egress": [{}]}
+
+
+def test_explain_and_blame_take_whatever_other_commands_print(cilia: Shell, web: Pod, db: Pod) -> None:
+    cilia("apply -f - --wait", isolate("db"))
+    for name in (
+        "shop/web-1",
+        "shop/web",
+        web.ipv4,
+        web.ipv6,
+        f"node1/{web.endpoint.id}",
+        web.endpoint.identity,
+        "world",
+    ):
+        cilia(f"explain --from {name} --to shop/db --port 80 --expect denied")
+        assert cilia(f"policy blame {name} shop/db 80/TCP -o json").json["origins"][0]["policy"].endswith("shop/db")
+    cilia("explain shop/web shop/db 8/ICMP --expect allowed", code=1)
+    cilia("apply -f - --wait", cilia("explain shop/web shop/db 8/ICMP --yaml").out)
+    cilia("explain shop/web shop/db 8/ICMP --expect allowed")
+    assert pings(web, db.ipv4)
