@@ -1,0 +1,82 @@
+"""Screens of the command line, taken from a real cluster in terminals of 80 and 200 columns.
+
+``python -m tools.screens`` writes docs/screens; ``--check`` compares. No line may be wider than its
+terminal. Numbers differ from run to run, and with them the folds; so the words are compared.
+"""
+
+import argparse
+import re
+import sys
+import tempfile
+from collections.abc import Iterator
+from itertools import zip_longest
+from pathlib import Path
+from typing import Final
+
+from cilia.commands.screen.terminal import fold
+from laboratory.cluster import remove
+from laboratory.layout import Layout
+from laboratory.terminal import ROOT, shell_environment, type_in
+
+SCRIPT: Final = Path(__file__).with_suffix(".sh")
+PAGES: Final = ROOT / "docs" / "screens"
+CLUSTER: Final = "screens"
+WIDTHS: Final = (80, 200)
+_PROGRESS: Final = re.compile(r"^(waiting|connecting|ending|restarting|trying|asking|reading|judging)\b.*\n", re.M)
+"""Remarks on what takes long, which a busy machine has more of."""
+_RANDOM: Final = re.compile(r"cilia-test-\w+|\S*\d\S*")
+
+
+def take_screens(columns: int) -> dict[str, str]:
+    """Play the script; return the pages by their files' names."""
+    pages, name = dict[str, str](), ""
+    environment = shell_environment(CILIA_CLUSTER=CLUSTER, NO_COLOR="1", TZ="UTC", LOGNAME="ann")
+    with tempfile.TemporaryDirectory() as room:
+        Path(room, "examples").symlink_to(ROOT / "examples")
+        try:
+            for line in SCRIPT.read_text().splitlines():
+                if line.startswith("## "):
+                    name = f"{line[3:]}-{columns}.txt"
+                    pages[name] = ""
+                    print(name, file=sys.stderr)
+                elif line and not line.startswith("#"):
+                    pages[name] += _screen(line, columns, *type_in(line, columns, environment, Path(room)))
+        finally:
+            remove(Layout(CLUSTER))
+    return {name: text.rstrip() + "\n" for name, text in pages.items()}
+
+
+def _screen(line: str, columns: int, code: int, shown: str) -> str:
+    if line.startswith(" ") and not code:
+        return ""
+    return f"$ {fold(line, columns - 2)}\n{_PROGRESS.sub('', shown)}" + (f"[exit code {code}]\n\n" if code else "\n")
+
+
+def faults(kept: str, taken: str, columns: int) -> Iterator[str]:
+    """Yield what is wrong with a page that was taken, beside the one that is kept."""
+    yield from (f"too wide: {line}" for line in taken.splitlines() if len(line) > columns)
+    for old, new in zip_longest(kept.split("\n$ "), taken.split("\n$ "), fillvalue=""):
+        if different := _words(old) ^ _words(new):
+            yield f"other words ({', '.join(sorted(different))}) in\n$ {new}"
+
+
+def _words(screen: str) -> set[str]:
+    return {*re.findall(r"[A-Za-z]+", _RANDOM.sub("", screen)), *re.findall(r"exit code \d+", screen)}
+
+
+def main() -> int:
+    """Write the pages, or compare them."""
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--check", action="store_true", help="exit 1 if docs/screens is not what is seen")
+    checks, found = parser.parse_args().check, list[str]()
+    for columns in WIDTHS:
+        for name, text in take_screens(columns).items():
+            if not checks:
+                (PAGES / name).write_text(text)
+            found += (f"{name}: {fault}" for fault in faults((PAGES / name).read_text(), text, columns))
+    print("\n".join(found) or "the screens are as in docs/screens")
+    return int(bool(found))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
