@@ -1,10 +1,11 @@
 """Identity of whoever runs a command: his certificate says it."""
 
+import _ssl
 import getpass
 import re
 from pathlib import Path
 
-from cilia.contracts.principals import ANONYMOUS, Principal, Role
+from cilia.contracts.principals import ANONYMOUS, Principal, Role, read_principal
 from cilia.errors import BadConfig
 from cilia.tls import CERTIFICATE
 
@@ -19,9 +20,11 @@ def identify(credentials: Path | None) -> Principal:
     if credentials is None:
         name = re.sub(r"[^a-z0-9]+", "-", getpass.getuser().lower()).strip("-")
         return Principal(Role.ADMIN, name[:63].strip("-") or ANONYMOUS)
-    from cilia.pki.authority import read_certificate  # takes a command 50 ms, which needs it with TLS only
-
     try:
-        return read_certificate((credentials / CERTIFICATE).read_bytes()).principal
+        (credentials / CERTIFICATE).open().close()  # OpenSSL wouldn't say why it can't
+        # the standard library's only reader of such files: cryptography's import takes a sixth
+        # of a command's time
+        subject = _ssl._test_decode_cert(str(credentials / CERTIFICATE))["subject"]  # type: ignore[attr-defined]
+        return read_principal(dict(part[0] for part in subject).get("commonName", ""))
     except (OSError, ValueError) as error:
-        raise BadConfig("tls", str(credentials), source="command line", reason=str(error)) from error
+        raise BadConfig("tls", str(credentials), source="command line", reason=str(error.args[-1])) from error
