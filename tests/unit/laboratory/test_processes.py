@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from itertools import pairwise
 from pathlib import Path
 
 import msgspec
@@ -100,5 +101,5 @@ def test_each_process_shows_its_own_certificate(tmp_path: Path) -> None:
 
 def test_settings_of_a_service_go_to_each_of_its_replicas() -> None:
     found = commands(LAYOUT, NODES, 2, "", {}, {"ipam": {"stale-seconds": "2"}}, None)
-    ours = {name for name, (_, command) in found.items() if command[-2:] == ("--stale-seconds", "2")}
+    ours = {name for name, (_, command) in found.items() if ("--stale-seconds", "2") in pairwise(command)}
     assert ours == {"service/ipam-1", "service/ipam-2"}

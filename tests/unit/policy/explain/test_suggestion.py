@@ -89,5 +89,5 @@ def test_nothing_is_suggested_where_the_language_has_no_words(packet: Packet) ->
 
 def test_a_policy_stands_in_its_subjects_namespace_and_has_a_name_that_tells_what_it_does() -> None:
     made = yaml.safe_load(suggest("lab/web", PACKETS[0], egress=True))
-    assert made["metadata"] == {"name": "allow-web-egress-80-tcp", "namespace": "shop"}
+    assert made["metadata"] == {"name": "allow-web-egress-80-tcp-18c5198f", "namespace": "shop"}
     assert made["spec"]["enableDefaultDeny"] == {"egress": False}
