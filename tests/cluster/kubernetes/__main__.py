@@ -12,6 +12,8 @@ import os
 import sys
 import time
 
+import pytest
+
 from laboratory.cluster import LocalCluster
 from tests.cluster.kubernetes.conformance import Stage, probes
 from tests.unit.policy.corpus import load
@@ -43,4 +45,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        sys.exit(main())
+    except pytest.skip.Exception as reason:
+        print(f"skipped: {reason}")
