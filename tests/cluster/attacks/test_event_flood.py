@@ -59,7 +59,9 @@ def send_one(pod: Pod, address: str) -> None:
 
 def unshown_events(policies: Policies) -> str:
     """Return what the status says of events that were not shown."""
-    return policies.cilia("status").stdout
+    run = policies.cilia("status", "--wait", "--timeout", "30")
+    assert run.returncode == 0, run.stdout
+    return run.stdout
 
 
 async def test_a_single_drop_of_one_pod_is_seen_while_another_floods(cluster: LocalCluster, policies: Policies) -> None:

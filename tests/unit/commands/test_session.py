@@ -93,6 +93,11 @@ async def test_an_owner_that_comes_late_is_waited_for() -> None:
         assert await reading == NODES
 
 
+def test_a_table_that_comes_in_time_is_not_announced(capsys: pytest.CaptureFixture[str]) -> None:
+    test_a_table_is_read_whole_from_all_of_its_shards()
+    assert capsys.readouterr().err == ""
+
+
 @pytest.mark.usefixtures("impatient")
 def test_a_table_that_takes_long_is_announced(capsys: pytest.CaptureFixture[str]) -> None:
     test_a_table_whose_owner_is_silent_is_given_up_after_five_seconds()
