@@ -39,6 +39,8 @@ class FlowKind(StrEnum):
     DROP = "drop"
     TRACE = "trace"
     """An established flow goes on, begins or ends."""
+    RECORD = "record"
+    """Account of a connection from conntrack, for those alone who ask for records."""
 
 
 class FlowVerdict(StrEnum):
@@ -48,6 +50,17 @@ class FlowVerdict(StrEnum):
     DROPPED = "dropped"
     AUDIT = "audit"
     """Forwarded by an audit; policy would have dropped it."""
+
+
+class Totals(Message, frozen=True, gc=False):
+    """Traffic of a connection since it began; bytes count from the Ethernet header on."""
+
+    packets: int
+    bytes: int
+    reply_packets: int
+    reply_bytes: int
+    duration_ns: int
+    has_ended: bool
 
 
 class Flow(Message, frozen=True, omit_defaults=True, gc=False):
@@ -76,6 +89,7 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     policy: str = ""
     """Key of the policy object that decided; empty for default deny."""
     bytes: int = 0
+    """Length of the packet; of a record, what both ends have sent since the record before it."""
     is_reply: bool = False
     """Sent by the end that did not begin the flow."""
     source_labels: tuple[str, ...] = ()
@@ -88,6 +102,14 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """Type of an ICMP error, perhaps a router's, that is told as a packet of the flow which it is
     about; 0: the packet is none.
     """
+    sequence: int = 0
+    """Place among the flows of its agent's life, from 1: their order, whatever the clock does."""
+    interface: int = 0
+    """Index of the node's device at which it was seen."""
+    hook: str = ""
+    """Program that saw it, such as ``from-pod``."""
+    totals: Totals | None = None
+    """Account of a record, whose source is the end that began."""
 
 
 class FlowBatch(Message, frozen=True):
@@ -155,16 +177,19 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
     """Further groups like ``filters``: one of each must match."""
     excluded: tuple[FlowFilter, ...] = ()
     """Flows that one of them matches are not sent."""
+    records_seconds: float = 0.0
+    """Time between two records of a connection that goes on; 0: no records are wanted."""
 
     @property
     def stream(self) -> str:
         """Name of what is sent for it; observers of the same flows share it."""
-        further = (self.required, self.excluded) if self.required or self.excluded else ()
+        rest = (self.required, self.excluded, self.records_seconds)
+        further = rest if any(rest) else ()
         return blake2s(msgspec.json.encode((self.filters, self.nodes, *further)), digest_size=8).hexdigest()
 
 
 class RecallFlows(Message, frozen=True, omit_defaults=True):
-    """``flows`` of an agent: tell the latest flows that it remembers, of those that are wanted."""
+    """``flows`` of an agent, or of hubble's history: tell wanted flows that it remembers."""
 
     wanted: ObserveFlows
     last: int
@@ -173,13 +198,15 @@ class RecallFlows(Message, frozen=True, omit_defaults=True):
     """Unix times in ns; 0: no limit."""
     before: int = 0
     """``next`` of the former answer."""
+    oldest_first: bool = False
+    """Begin with the oldest, not with the latest; ``last`` is the most in either case."""
 
 
 class RecalledFlows(Message, frozen=True):
-    """Answer to ``flows``, the newest first."""
+    """Answer to ``flows``, in the order that was asked for."""
 
     flows: tuple[Flow, ...]
     next: int = 0
-    """Place of older ones that are wanted too; 0: there are none."""
+    """Place of further ones that are wanted too; 0: there are none."""
     since_ns: int = 0
     """Unix time in ns before which it has forgotten flows; 0: none since it started."""

@@ -1,0 +1,41 @@
+"""Agent events: what has changed on a node, as its agent tells it."""
+
+from enum import StrEnum
+
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Message
+
+
+class AgentEventKind(StrEnum):
+    """Kind of a change."""
+
+    STARTED = "started"
+    ENDPOINT_CREATED = "endpoint-created"
+    ENDPOINT_RELABELLED = "endpoint-relabelled"
+    ENDPOINT_DELETED = "endpoint-deleted"
+    POLICY_REALISED = "policy-realised"
+    NODE_REACHABLE = "node-reachable"
+    NODE_UNREACHABLE = "node-unreachable"
+    DRIFT = "drift"
+
+
+class AgentEvent(Message, frozen=True, omit_defaults=True):
+    """One change."""
+
+    time_ns: int
+    """Unix time in ns."""
+    node: NodeName
+    kind: AgentEventKind
+    subject: str = ""
+    """Pod as ``namespace/name``, other node, or part of the kernel."""
+    number: int = 0
+    """Id of the endpoint, or revision of the policy."""
+    labels: tuple[str, ...] = ()
+    detail: str = ""
+
+
+class AgentEvents(Message, frozen=True):
+    """Events of one node, the oldest first: the answer to ``events``, and a message of new ones."""
+
+    node: NodeName
+    events: tuple[AgentEvent, ...]
