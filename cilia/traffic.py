@@ -1,0 +1,103 @@
+"""Traffic between workloads, added up from flows: for ``cilia top`` and the service map. Pure.
+
+A connection between pods of two nodes is seen by both. It counts where it arrives, so that one
+which is let out here and denied there is a drop and no flow, as it is between pods of one node.
+A packet is dropped only once.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final
+
+from cilia.abi.enums import TcpFlag
+from cilia.contracts.direction import Direction
+from cilia.contracts.flow_events import Flow, FlowKind
+from cilia.contracts.identities import is_pod
+from cilia.contracts.ids import Identity
+from cilia.contracts.names import workload_name
+
+Pair = tuple[str, str]
+"""End that began, and the other: ``namespace/workload``, or an entity such as ``world``."""
+
+MOST_PAIRS: Final = 10_000
+OTHERS: Final[Pair] = ("others", "others")
+"""Pair under which those are added up that find no room."""
+
+_workload = lru_cache(maxsize=4096)(workload_name)
+
+
+@dataclass(slots=True)
+class Traffic:
+    """Connections begun, packets dropped, and bytes of both directions, which only records tell."""
+
+    flows: int = 0
+    drops: int = 0
+    bytes: int = 0
+
+    def add(self, other: "Traffic") -> None:
+        """Count other traffic too."""
+        self.flows += other.flows
+        self.drops += other.drops
+        self.bytes += other.bytes
+
+
+class Tally:
+    """Traffic by pair, of at most ``limit`` pairs beside :data:`OTHERS`.
+
+    Args:
+        is_one_sided: No connection is told twice, since the flows are of one node or direction.
+    """
+
+    def __init__(self, limit: int = MOST_PAIRS, *, is_one_sided: bool = False) -> None:
+        self._limit = limit
+        self._is_one_sided = is_one_sided
+        self._pairs: dict[Pair, Traffic] = {}
+
+    def add(self, flows: Iterable[Flow]) -> None:
+        """Count flows of any kind."""
+        for flow in flows:
+            if flow.kind is FlowKind.DROP:
+                self._traffic_of(flow).drops += 1
+            elif self._is_one_sided or not _goes_on_to_a_pod(flow):
+                if flow.kind is FlowKind.RECORD and flow.bytes:
+                    self._traffic_of(flow).bytes += flow.bytes
+                elif _is_beginning(flow):
+                    self._traffic_of(flow).flows += 1
+
+    def take(self) -> dict[Pair, Traffic]:
+        """Return what was counted, and begin anew."""
+        pairs, self._pairs = self._pairs, {}
+        return pairs
+
+    def _traffic_of(self, flow: Flow) -> Traffic:
+        pair = pair_of(flow)
+        return self._pairs.get(pair) or self._pairs.setdefault(
+            pair if len(self._pairs) < self._limit else OTHERS, Traffic()
+        )
+
+
+def pair_of(flow: Flow) -> Pair:
+    """Return the workloads of a flow; a reply is of the pair that it answers."""
+    source = _name(flow.source_endpoint, flow.source_labels)
+    destination = _name(flow.destination_endpoint, flow.destination_labels)
+    return (destination, source) if flow.is_reply else (source, destination)
+
+
+def entity_of(labels: Iterable[str]) -> str:
+    """Return what an end is that is no known pod, such as ``world``; else an empty text."""
+    return next((label.removeprefix("reserved:") for label in labels if label.startswith("reserved:")), "")
+
+
+def _name(pod: str, labels: tuple[str, ...]) -> str:
+    return _workload(pod) if pod else entity_of(labels) or "unknown"
+
+
+def _goes_on_to_a_pod(flow: Flow) -> bool:
+    return flow.direction is Direction.EGRESS and is_pod(Identity(flow.destination_identity))
+
+
+def _is_beginning(flow: Flow) -> bool:
+    """Tell a first verdict from one after a change of policy, as far as its packet shows that."""
+    may_be_first = flow.protocol != "tcp" or bool(flow.tcp_flags & TcpFlag.SYN)
+    return flow.kind is FlowKind.VERDICT and not flow.is_reply and may_be_first
