@@ -39,6 +39,7 @@ from msgspec import Raw
 
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName, Revision
 from cilia.contracts.messages import Message
+from cilia.contracts.node_health import NodeHealth
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 
 
@@ -323,3 +324,5 @@ class AgentStatus(Message, frozen=True):
     ailment: str = ""
     """Reason why it can't do all of its work; empty: it can."""
     endpoints_audited: int = 0
+    health: NodeHealth | None = None
+    """Its row of the matrix of connectivity; None: it probes nobody."""
