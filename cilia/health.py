@@ -4,6 +4,7 @@ answer, close.
 
 import asyncio
 import logging
+import re
 from collections.abc import Callable
 from http import HTTPStatus
 
@@ -14,6 +15,7 @@ log = logging.getLogger(__name__)
 REQUEST_SECONDS = 5.0
 TEXT = "text/plain; charset=utf-8"
 PROMETHEUS = "text/plain; version=1.0.0; charset=utf-8; escaping=underscores"
+OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 
 
 async def serve_health(listen: str, metrics: Metrics, unhealthy: Callable[[], str]) -> None:
@@ -34,6 +36,7 @@ async def serve_health(listen: str, metrics: Metrics, unhealthy: Callable[[], st
                 await writer.drain()
         except (TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError, OSError) as error:
             log.debug("dropped a health request: %s", error)
+            writer.transport.abort()  # or an answer that nobody reads would be kept
         finally:
             writer.close()
 
@@ -46,6 +49,8 @@ def _respond(head: bytes, metrics: Metrics, unhealthy: Callable[[], str]) -> byt
     method, _, rest = head.partition(b" ")
     path = rest.partition(b" ")[0].partition(b"?")[0]
     match (method, path):
+        case (b"GET", b"/metrics") if _prefers_openmetrics(head):
+            return _response(HTTPStatus.OK, OPENMETRICS, metrics.openmetrics())
         case (b"GET", b"/metrics"):
             return _response(HTTPStatus.OK, PROMETHEUS, metrics.prometheus())
         case (b"GET", b"/healthz"):
@@ -56,6 +61,17 @@ def _respond(head: bytes, metrics: Metrics, unhealthy: Callable[[], str]) -> byt
             return _response(HTTPStatus.NOT_FOUND, TEXT, b"/metrics or /healthz\n")
         case _:
             return _response(HTTPStatus.METHOD_NOT_ALLOWED, TEXT, b"GET only\n")
+
+
+def _prefers_openmetrics(head: bytes) -> bool:
+    """Tell whether ``Accept`` weighs OpenMetrics no less than plain text (RFC 9110, 12.5.1)."""
+    offers = b",".join(re.findall(rb"\naccept:(.*)", head.lower())).replace(b" ", b"").split(b",")
+
+    def weight(kind: bytes) -> float:
+        weights = (re.search(rb";q=(\d\.?\d*)", offer) for offer in offers if offer.startswith(kind))
+        return max((float(each[1]) if each else 1.0 for each in weights), default=0.0)
+
+    return 0 < weight(b"application/openmetrics-text") >= weight(b"text/plain")
 
 
 def _response(status: HTTPStatus, kind: str, body: bytes) -> bytes:

@@ -1,17 +1,31 @@
 """Metrics: counters are plain ints in dataclasses, so that counting costs 0.06 us.
 
 A part of a process counts in a dataclass of its own, made with :func:`counter`; ``Metrics`` knows
-them all and shows them to Prometheus as text and to OpenTelemetry through observable callbacks.
+them all and reads them when somebody asks. Names begin with ``cilia_``, but for those that mean the
+same as one of Cilium's or Hubble's: they have its name.
 """
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, fields
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+import os
+import re
+import time
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import field, fields
+from enum import StrEnum
+from itertools import accumulate
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, TypeAlias
 
 if TYPE_CHECKING:
-    from opentelemetry.metrics import CallbackOptions, Meter, Observation
     from prometheus_client.metrics_core import Metric
+
+Labels: TypeAlias = Mapping[str, str]
+Series: TypeAlias = Iterable[tuple[Labels, float]]
+
+SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
+"""Upper bounds of the buckets of a delay."""
+_SAMPLED: Final = re.compile("00-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f][13579bdf]")
+"""W3C ``traceparent`` of a trace that is recorded."""
 
 
 def percentile(values: Sequence[float], share: int) -> float:
@@ -32,85 +46,144 @@ def counter(help_text: str) -> int:
     return field(default=0, metadata={"help": help_text})
 
 
-@dataclass(frozen=True, slots=True)
-class _Series:
+class Exemplar(NamedTuple):
+    """Observation with the span that tells more of it; ids are hexadecimal, the time is Unix's."""
+
+    value: float
+    time_ns: int
+    trace_id: str
+    span_id: str
+
+
+class Histogram:
+    """Observations by bucket, with the latest exemplar of each; the last bucket has no bound."""
+
+    def __init__(self, bounds: Sequence[float] = SECONDS) -> None:
+        self.bounds = bounds
+        self.counts = [0] * (len(bounds) + 1)
+        self.sum = 0.0
+        self.exemplars: dict[int, Exemplar] = {}
+
+    def observe(self, value: float, traceparent: str = "") -> None:
+        """Count a value; with the context of a trace that is recorded it is an exemplar, too."""
+        bucket = bisect_left(self.bounds, value)
+        self.counts[bucket] += 1
+        self.sum += value
+        if sampled := _SAMPLED.fullmatch(traceparent):
+            self.exemplars[bucket] = Exemplar(value, time.time_ns(), sampled[1], sampled[2])
+
+
+class Kind(StrEnum):
+    """Type of a metric."""
+
+    COUNTER = "counter"
+    GAUGE = "gauge"
+    HISTOGRAM = "histogram"
+
+
+class Family(NamedTuple):
+    """Series of one name, as they are now."""
+
     name: str
+    kind: Kind
     help: str
-    labels: Mapping[str, str]
-    read: Callable[[], float]
-    grows: bool
+    numbers: list[tuple[Labels, float]]
+    histograms: list[tuple[Labels, Histogram]]
 
 
 class Metrics:
     """All that a process counts and measures."""
 
     def __init__(self) -> None:
-        self._series: list[_Series] = []
+        self._sources: list[tuple[str, Kind, str, Callable[[], Iterable[tuple[Labels, float | Histogram]]]]] = []
 
     def count(self, part: str, counters: Counters, **labels: str) -> None:
-        """Show each int of ``counters`` as ``cilia_<part>_<field>_total``; call before the
-        exporters start.
-        """
+        """Show each int of ``counters`` as ``cilia_<part>_<field>_total``."""
         for each in fields(counters):
-            read = _reader(counters, each.name)
             text = str(each.metadata.get("help", each.name.replace("_", " ")))
-            self._series.append(_Series(f"cilia_{part}_{each.name}", text, labels, read, grows=True))
+            self.counters(f"cilia_{part}_{each.name}_total", text, _reader(counters, each.name, labels))
 
     def gauge(self, name: str, help_text: str, read: Callable[[], float], **labels: str) -> None:
         """Show what ``read`` returns, at each asking, as ``cilia_<name>``; the unit stands last in
         the name.
         """
-        self._series.append(_Series(f"cilia_{name}", help_text, labels, read, grows=False))
+        self.gauges(f"cilia_{name}", help_text, lambda: [(labels, read())])
+
+    def counters(self, name: str, help_text: str, read: Callable[[], Series]) -> None:
+        """Show series that only grow, and may come and go, under a full name with ``_total``."""
+        self._sources.append((name, Kind.COUNTER, help_text, read))
+
+    def gauges(self, name: str, help_text: str, read: Callable[[], Series]) -> None:
+        """Show series that rise and fall, and may come and go, under a full name."""
+        self._sources.append((name, Kind.GAUGE, help_text, read))
+
+    def histogram(self, name: str, help_text: str, histogram: Histogram, **labels: str) -> None:
+        """Show a histogram under a full name."""
+        self._sources.append((name, Kind.HISTOGRAM, help_text, lambda: [(labels, histogram)]))
+
+    def collect(self) -> list[Family]:
+        """Read all metrics, in the order of their names; call it on the loop that writes them."""
+        families: dict[str, Family] = {}
+        for name, kind, text, read in self._sources:
+            family = families.setdefault(name, Family(name, kind, text, [], []))
+            for labels, value in read():
+                if isinstance(value, Histogram):
+                    family.histograms.append((labels, value))
+                else:
+                    family.numbers.append((labels, float(value)))
+        return sorted(families.values())
 
     def prometheus(self) -> bytes:
         """Return all metrics in Prometheus' text format."""
-        from prometheus_client import CollectorRegistry, generate_latest
+        from prometheus_client import generate_latest
 
-        registry = CollectorRegistry(auto_describe=False)
-        registry.register(_Collector(self._families()))
-        return generate_latest(registry)
+        return generate_latest(_Collector(self.collect()))
 
-    def observe_with(self, meter: "Meter") -> None:
-        """Let OpenTelemetry read all metrics whenever it exports."""
-        for name, members in self._by_name().items():
-            make = meter.create_observable_counter if members[0].grows else meter.create_observable_gauge
-            make(name, callbacks=[_observer(members)], description=members[0].help)
+    def openmetrics(self) -> bytes:
+        """Return all metrics in the text format of OpenMetrics 1.0, which has exemplars."""
+        from prometheus_client.openmetrics.exposition import generate_latest
 
-    def _by_name(self) -> dict[str, list[_Series]]:
-        names: dict[str, list[_Series]] = {}
-        for series in self._series:
-            names.setdefault(series.name, []).append(series)
-        return names
-
-    def _families(self) -> "Iterator[Metric]":
-        from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
-
-        for name, members in self._by_name().items():
-            labels = tuple(members[0].labels)
-            family = (CounterMetricFamily if members[0].grows else GaugeMetricFamily)(
-                name, members[0].help, labels=labels
-            )
-            for series in members:
-                family.add_metric([series.labels[label] for label in labels], series.read())
-            yield family
+        return bytes(generate_latest(_Collector(self.collect())))  # type: ignore[no-untyped-call]
 
 
-@dataclass(frozen=True, slots=True)
-class _Collector:
-    families: "Iterable[Metric]"
+def measure_process(metrics: Metrics) -> None:
+    """Show memory and processor time of this process."""
+    metrics.gauges("cilium_process_resident_memory_bytes", "resident memory", lambda: [({}, rss_bytes())])
+    metrics.counters("cilium_process_cpu_seconds_total", "processor time", lambda: [({}, time.process_time())])
+
+
+def rss_bytes() -> int:
+    """Return the memory that this process has resident."""
+    with open("/proc/self/statm") as pages:
+        return int(pages.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+
+class _Collector(NamedTuple):
+    families: Sequence[Family]
 
     def collect(self) -> "Iterable[Metric]":
-        return self.families
+        from prometheus_client.metrics_core import Metric
+
+        for family in self.families:
+            metric = Metric(family.name.removesuffix("_total"), family.help, family.kind)
+            for labels, value in family.numbers:
+                metric.add_sample(family.name, dict(labels), value)
+            for labels, histogram in family.histograms:
+                _add_histogram(metric, dict(labels), histogram)
+            yield metric
 
 
-def _reader(counters: Counters, name: str) -> Callable[[], float]:
-    return lambda: float(getattr(counters, name))
+def _add_histogram(metric: "Metric", labels: dict[str, str], histogram: Histogram) -> None:
+    from prometheus_client import samples
+
+    bounds = [*(str(float(bound)) for bound in histogram.bounds), "+Inf"]
+    for bucket, count in enumerate(accumulate(histogram.counts)):
+        kept = histogram.exemplars.get(bucket)
+        exemplar = kept and samples.Exemplar({"trace_id": kept.trace_id}, kept.value, kept.time_ns / 1e9)
+        metric.add_sample(f"{metric.name}_bucket", {**labels, "le": bounds[bucket]}, count, exemplar=exemplar)
+    metric.add_sample(f"{metric.name}_count", labels, sum(histogram.counts))
+    metric.add_sample(f"{metric.name}_sum", labels, histogram.sum)
 
 
-def _observer(members: list[_Series]) -> "Callable[[CallbackOptions], Iterable[Observation]]":
-    def observe(_options: "CallbackOptions") -> "Iterable[Observation]":
-        from opentelemetry.metrics import Observation
-
-        return [Observation(series.read(), dict(series.labels)) for series in members]
-
-    return observe
+def _reader(counters: Counters, name: str, labels: Labels) -> Callable[[], Series]:
+    return lambda: [(labels, getattr(counters, name))]

@@ -6,17 +6,21 @@ one per row or packet.
 """
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
+from cilia.errors import BadConfig
 from cilia.metrics import Metrics
 
 if TYPE_CHECKING:
+    from opentelemetry.sdk.resources import Resource
     from opentelemetry.trace import Tracer
 
 TRACEPARENT: Final = "traceparent"
+EXPORT_SECONDS: Final = 5.0
+"""Longest wait for a collector, also of a process that ends."""
 
 
 class TelemetryConfig(Struct, frozen=True, kw_only=True):
@@ -32,6 +36,11 @@ class TelemetryConfig(Struct, frozen=True, kw_only=True):
     listen: str = ""
     """``host:port`` of /metrics and /healthz; empty: none."""
 
+    def __post_init__(self) -> None:
+        if not self.metrics_seconds > 0:
+            seconds = str(self.metrics_seconds)
+            raise BadConfig("telemetry.metrics_seconds", seconds, source="configuration", reason="seconds, above 0")
+
 
 class _Tracing:
     """The process's tracer; None while tracing is off."""
@@ -45,9 +54,13 @@ def tracing() -> bool:
 
 
 @contextmanager
-def open_telemetry(config: TelemetryConfig, service: str, metrics: Metrics | None = None) -> Iterator[None]:
-    """Export spans, and ``metrics`` if given, while the block runs; what is queued leaves at its
-    end.
+def open_telemetry(
+    config: TelemetryConfig, service: str, metrics: Metrics | None = None, instance: str = ""
+) -> Iterator[None]:
+    """Export spans, and ``metrics`` if given, while the block runs; queued spans leave at its end.
+
+    Args:
+        instance: Name of the node or replica, which tells its series from those of the others.
     """
     if not config.otlp_endpoint:
         yield
@@ -58,37 +71,27 @@ def open_telemetry(config: TelemetryConfig, service: str, metrics: Metrics | Non
     from opentelemetry.sdk.trace.export import BatchSpanProcessor
     from opentelemetry.sdk.trace.sampling import ParentBasedTraceIdRatio
 
-    resource = Resource.create({"service.name": f"cilia-{service}"})
+    named = {"service.instance.id": instance} if instance else {}
+    resource = Resource.create({"service.name": f"cilia-{service}", **named})
     provider = TracerProvider(sampler=ParentBasedTraceIdRatio(config.sample_ratio), resource=resource)
-    provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(f"{config.otlp_endpoint}/v1/traces")))
+    exporter = OTLPSpanExporter(f"{config.otlp_endpoint}/v1/traces", timeout=EXPORT_SECONDS)
+    provider.add_span_processor(BatchSpanProcessor(exporter))
     _Tracing.tracer = provider.get_tracer("cilia")
     try:
-        with _export_metrics(config, resource, metrics):
+        with _export_metrics(config, resource, metrics) if metrics else nullcontext():
             yield
     finally:
         _Tracing.tracer = None
         provider.shutdown()
 
 
-@contextmanager
-def _export_metrics(config: TelemetryConfig, resource: object, metrics: Metrics | None) -> Iterator[None]:
-    if metrics is None:
-        yield
-        return
+def _export_metrics(config: TelemetryConfig, resource: "Resource", metrics: Metrics) -> AbstractContextManager[None]:
     from opentelemetry.exporter.otlp.proto.http.metric_exporter import OTLPMetricExporter
-    from opentelemetry.sdk.metrics import MeterProvider
-    from opentelemetry.sdk.metrics.export import PeriodicExportingMetricReader
 
-    reader = PeriodicExportingMetricReader(
-        OTLPMetricExporter(f"{config.otlp_endpoint}/v1/metrics"),
-        export_interval_millis=config.metrics_seconds * 1000,
-    )
-    provider = MeterProvider([reader], resource=resource)  # type: ignore[arg-type]
-    metrics.observe_with(provider.get_meter("cilia"))
-    try:
-        yield
-    finally:
-        provider.shutdown()
+    from cilia.otlp import export_metrics
+
+    exporter = OTLPMetricExporter(f"{config.otlp_endpoint}/v1/metrics", timeout=EXPORT_SECONDS)
+    return export_metrics(metrics, exporter, resource, config.metrics_seconds)
 
 
 @contextmanager

@@ -31,10 +31,9 @@ from cilia.bus import BusConfig, open_bus
 from cilia.contracts.ids import Incarnation
 from cilia.lifecycle import supervise
 from cilia.logs import LogConfig, open_logs
-from cilia.metrics import Metrics
+from cilia.metrics import Metrics, rss_bytes
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.__main__ import open_rooms
-from services.agent.api.status import rss_bytes
 from services.agent.config import Config
 from services.agent.endpoint.room import EndpointRoom
 from services.agent.node.room import NodeRoom

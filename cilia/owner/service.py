@@ -10,7 +10,7 @@ from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.health import serve_health
 from cilia.lifecycle import Loop, supervise
-from cilia.metrics import Metrics
+from cilia.metrics import Metrics, measure_process
 from cilia.owner.config import OWN_SETTINGS
 from cilia.owner.leadership import publish_while_elected
 from cilia.owner.resources import Resources
@@ -47,8 +47,9 @@ class Owner:
         for publisher in self.publishers:
             self.metrics.count("publisher", publisher.counters, table=publisher.name)
         self.metrics.gauge("leading", "1 while this replica publishes the tables", lambda: election.leading)
+        measure_process(self.metrics)
         tables = {name: loop for publisher in self.publishers for name, loop in publisher.loops().items()}
-        with open_telemetry(telemetry, service, self.metrics):
+        with open_telemetry(telemetry, service, self.metrics, self.resources.config.replica):
             await supervise(
                 {
                     **self.loops,

@@ -53,7 +53,7 @@ async def run_over(kernel: Kernel, config: Config, stop: asyncio.Event) -> None:
         AsyncExitStack() as stack,
     ):
         rooms = await open_rooms(config, kernel, bus, metrics, stack)
-        stack.enter_context(open_telemetry(config.telemetry, "agent", metrics))
+        stack.enter_context(open_telemetry(config.telemetry, "agent", metrics, config.node))
         await supervise(join_loops(rooms), stop=stop)
 
 

@@ -35,7 +35,8 @@ async def run(config: Config) -> None:
     keys, metrics, collected = Keys(config.cluster), Metrics(), GCCounters()
     cache = IdentityCache(keys)
     metrics.count("identity_gc", collected)
-    metrics.gauge("identities", "identities allocated in this cluster", lambda: len(cache.identities))
+    text = "identities allocated in this cluster"
+    metrics.gauges("cilium_identity", text, lambda: [({"type": "cluster_local"}, len(cache.identities))])
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election
         tables = tuple(TablePublisher(bus, table) for table in (IDENTITIES, ENDPOINTS, ADDRESSES, PREFIXES))

@@ -34,7 +34,7 @@ async def run(config: Config) -> None:
     configured = keep_back(parse_pools(config.pools), reserved=config.reserved, excluded=config.excluded)
     keys, metrics = Keys(config.cluster), Metrics()
     cache = IpamCache(keys)
-    metrics.gauge("nodes", "nodes registered", lambda: len(cache.nodes))
+    metrics.gauges("cilium_nodes_all_num", "nodes registered", lambda: [({}, len(cache.nodes))])
     metrics.gauge("nodes_stale", "nodes whose agents are silent", lambda: len(cache.stale))
     async with open_resources("ipam", config) as resources:
         bus, etcd = resources.bus, resources.etcd

@@ -22,7 +22,7 @@ from services.policy.history.changelog import Changelog
 from services.policy.inspection.inspector import Inspector
 from services.policy.realisation.acknowledgements import hear_acknowledgements
 from services.policy.realisation.ledger import RealisationLedger
-from services.policy.realisation.metrics import NewestRevision, measure
+from services.policy.realisation.metrics import NewestRevision, Propagation, measure
 from services.policy.realisation.waiter import RevisionWaiter
 from services.policy.requests import Parse, Requests
 from services.policy.resolution.identity_nodes import IdentityNodes
@@ -52,12 +52,13 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
         waiter = RevisionWaiter(
             bus, ledger, reach=informer.reach, confirm=resources.mirror.confirm, progressed=progressed
         )
-        newest = NewestRevision(lambda: ledger.newest, waiter.progress, progressed)
+        propagation = Propagation(ledger.traceparent, lambda: resources.election.leading)
+        newest = NewestRevision(lambda: ledger.newest, waiter.progress, progressed, propagation.note)
         prefixes = PrefixReservation(bus, nodes, informer.named_prefixes, informer.reach)
         admission = Admission(resolver, turns, nodes, capacities.of)
         store = Store(etcd, keys, admission, prefixes.reserve, informer.stored)
         _measure(metrics, informer)
-        measure(metrics, lambda: newest.progress)
+        measure(metrics, lambda: newest.progress, propagation)
         measure_unreadable(metrics, informer.unreadable)
         metrics.count("policy", resolver.counters)
         requests = Requests(store, parse, history, waiter, informer.explain, informer.stored.keys())
@@ -91,6 +92,6 @@ def _publisher_of_resolved(
 
 def _measure(metrics: Metrics, informer: PolicyInformer) -> None:
     policies, resolved = informer.policies, informer.resolved
-    metrics.gauge("policies", "policies stored", lambda: len(policies.changelog.rows.get(ONE_SHARD, {})))
+    metrics.gauges("cilium_policy", "policies stored", lambda: [({}, len(policies.changelog.rows.get(ONE_SHARD, {})))])
     metrics.gauge("policy_subjects", "subject identities with resolved policy", lambda: len(resolved.changelog.rows))
     metrics.gauge("policy_resolved_revision", "revision that is resolved", lambda: resolved.changelog.sequence)

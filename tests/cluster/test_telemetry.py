@@ -131,7 +131,7 @@ def test_a_deletion_is_one_trace_likewise(traced: tuple[LocalCluster, Collector]
     [
         ("agent", "cilia_"),
         ("ipam", "cilia_"),
-        ("identity", "cilia_identities"),
+        ("identity", "cilium_identity"),
         ("policy", "cilia_"),
         ("recorder", "cilia_"),
         ("operator", "cilia_"),
@@ -143,7 +143,9 @@ def test_metrics_are_there_to_be_scraped(traced: tuple[LocalCluster, Collector],
     assert text.startswith("HTTP/1.1 200")
     names = [line.split("{")[0].split(" ")[0] for line in text.splitlines() if line.startswith(expected)]
     assert names
-    assert all(f"# HELP {name}" in text for name in names if not name.endswith(("_total", "_created"))), names
+    assert all(
+        f"# HELP {name}" in text for name in names if not name.endswith(("_total", "_bucket", "_sum", "_count"))
+    ), names
 
 
 @pytest.mark.parametrize("place", ["agent", "ipam", "identity", "policy", "recorder", "operator"])
@@ -153,7 +155,7 @@ def test_every_metric_is_documented_and_every_documented_one_exists(
     cluster, _ = traced
     page = (Path(__file__).parent.parent.parent / "docs" / "metrics.md").read_text()
     section = page.partition(f"## {place}\n")[2].partition("\n## ")[0]
-    exposed = re.findall(r"# HELP (cilia_\S+)", scrape(cluster, address_of(cluster, place)))
+    exposed = re.findall(r"# HELP (?!cilium_process)(\S+)", scrape(cluster, address_of(cluster, place)))
     assert sorted(exposed) == sorted(re.findall(r"^\| `(\S+)`", section, re.MULTILINE))
 
 

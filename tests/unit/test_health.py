@@ -83,3 +83,22 @@ async def test_without_an_address_it_serves_nothing_until_cancelled() -> None:
     await asyncio.sleep(0)
     assert not task.done()
     await end(task)
+
+
+@pytest.mark.parametrize(
+    ("header", "is_openmetrics"),
+    [
+        (b"Accept: application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1", True),
+        (b"accept: text/plain; q=0.2, Application/OpenMetrics-Text; q=0.5", True),
+        (b"Accept: application/openmetrics-text;q=0.3,text/plain", False),
+        (b"Accept: application/openmetrics-text;q=0", False),
+        (b"Accept: text/plain;q=...", False),
+        (b"Accept: */*", False),
+        (b"X-Accept: application/openmetrics-text", False),
+    ],
+)
+async def test_openmetrics_is_for_those_who_prefer_it(header: bytes, is_openmetrics: bool) -> None:
+    async with serving() as port:
+        answer = await send(port, b"GET /metrics HTTP/1.1\r\n" + header + b"\r\n\r\n")
+    assert "cilia_endpoints 7.0" in answer
+    assert ("Content-Type: application/openmetrics-text" in answer) == answer.endswith("# EOF\n") == is_openmetrics

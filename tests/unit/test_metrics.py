@@ -1,13 +1,13 @@
 """Metrics: plain counters, shown to Prometheus and to OpenTelemetry, and percentiles."""
 
-from collections.abc import Callable
 from dataclasses import dataclass
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
-from cilia.metrics import Metrics, counter, percentile
+from cilia.metrics import Histogram, Metrics, counter, percentile
 
 
 @dataclass(slots=True)
@@ -16,17 +16,7 @@ class Counters:
     sent: int = 0
 
 
-class Meter:
-    """Meter of OpenTelemetry that keeps what it is told."""
-
-    def __init__(self) -> None:
-        self.made: dict[str, tuple[str, Callable[[object], list[object]], str]] = {}
-
-    def create_observable_counter(self, name: str, callbacks: list[object], description: str) -> None:
-        self.made[name] = "counter", callbacks[0], description  # type: ignore[assignment]
-
-    def create_observable_gauge(self, name: str, callbacks: list[object], description: str) -> None:
-        self.made[name] = "gauge", callbacks[0], description  # type: ignore[assignment]
+TRACE, SPAN = "a" * 32, "b" * 16
 
 
 def lines(metrics: Metrics) -> list[str]:
@@ -61,22 +51,48 @@ def test_nothing_to_show_is_nothing() -> None:
     assert Metrics().prometheus() == b""
 
 
-def test_opentelemetry_reads_the_same_numbers() -> None:
-    pytest.importorskip("opentelemetry.metrics")
-    metrics, counters, meter = Metrics(), Counters(), Meter()
-    metrics.count("flows", counters, node="a")
-    metrics.gauge("endpoints", "endpoints here", lambda: 7)
-    metrics.observe_with(meter)  # type: ignore[arg-type]
-    counters.lost = 4
-    kind, observe, text = meter.made["cilia_flows_lost"]
-    [seen] = observe(None)
-    assert (kind, text, seen.value, seen.attributes) == (  # type: ignore[attr-defined]
-        "counter",
-        "events that found no room",
-        4,
-        {"node": "a"},
-    )
-    assert meter.made["cilia_endpoints"][0] == "gauge"
+def test_series_of_a_family_come_and_go() -> None:
+    metrics, drops = Metrics(), {"a": 1}
+    metrics.counters("hubble_drop_total", "drops", lambda: [({"pod": pod}, count) for pod, count in drops.items()])
+    assert lines(metrics)[2:] == ['hubble_drop_total{pod="a"} 1.0']
+    drops.clear()
+    assert lines(metrics) == ["# HELP hubble_drop_total drops", "# TYPE hubble_drop_total counter"]
+
+
+@given(st.lists(st.sampled_from([0.0, 0.5, 1.0, 1.5, 2.0, 99.0])))
+def test_a_bucket_counts_all_values_up_to_its_bound(values: list[float]) -> None:
+    metrics, histogram = Metrics(), Histogram((1, 2))
+    metrics.histogram("delay", "a delay", histogram)
+    for value in values:
+        histogram.observe(value)
+    assert lines(metrics)[2:] == [
+        f'delay_bucket{{le="1.0"}} {sum(value <= 1 for value in values)}.0',
+        f'delay_bucket{{le="2.0"}} {sum(value <= 2 for value in values)}.0',
+        f'delay_bucket{{le="+Inf"}} {len(values)}.0',
+        f"delay_count {len(values)}.0",
+        f"delay_sum {sum(values, 0.0)}",
+    ]
+
+
+def test_openmetrics_alone_has_the_latest_exemplar_of_each_bucket() -> None:
+    metrics, histogram = Metrics(), Histogram((1, 2))
+    metrics.histogram("delay", "a delay", histogram)
+    histogram.observe(1.2, f"00-{'c' * 32}-{SPAN}-01")
+    histogram.observe(1.5, f"00-{TRACE}-{SPAN}-03")
+    histogram.observe(1.7)
+    [family] = text_string_to_metric_families(metrics.openmetrics().decode())  # type: ignore[no-untyped-call]
+    found = [(each.labels, *each.exemplar[:2]) for each in family.samples if each.exemplar]
+    assert found == [({"le": "2.0"}, {"trace_id": TRACE}, 1.5)]
+    assert TRACE.encode() not in metrics.prometheus()
+
+
+@pytest.mark.parametrize(
+    "context", [f"00-{TRACE}-{SPAN}-00", f"00-{TRACE}-{SPAN}-02", f"00-{TRACE * 9}-{SPAN}-01", '"}']
+)
+def test_a_trace_that_nobody_could_look_up_is_no_exemplar(context: str) -> None:
+    histogram = Histogram()
+    histogram.observe(1, context)
+    assert (sum(histogram.counts), histogram.exemplars) == (1, {})
 
 
 @given(st.lists(st.floats(-1e6, 1e6), min_size=1), st.integers(1, 100))

@@ -10,7 +10,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "metrics.md").read_text()
-ROWS = re.findall(r"^\| `cilia_(\w+)` \| (\w+) \| [^|]* \| (.*) \|$", PAGE, re.MULTILINE)
+ROWS = re.findall(r"^\| `(\w+)` \| (\w+) \| [^|]* \| (.*) \|$", PAGE, re.MULTILINE)
+KINDS = {"gauge": "gauge", "gauges": "gauge", "counters": "counter", "histogram": "histogram"}
+"""Kind of metric by method of ``Metrics``."""
 SOURCES = [
     (path, ast.parse(path.read_text()))
     for room in ("cilia", "services")
@@ -27,12 +29,13 @@ def counters() -> Iterator[tuple[str, str]]:
                 yield node.target.id, _text(node.value.args[0])
 
 
-def gauges() -> Iterator[tuple[str, str]]:
-    """Yield name and help text, where it is a plain text, of every gauge in the code."""
+def named() -> Iterator[tuple[str, str, str]]:
+    """Yield name, kind and help text, where it is a plain text, of every other metric."""
     for _, tree in SOURCES:
         for node in ast.walk(tree):
-            if isinstance(node, ast.Call) and _name(node) == "gauge" and isinstance(node.args[0], ast.Constant):
-                yield _text(node.args[0]), _text(node.args[1])
+            if isinstance(node, ast.Call) and _name(node) in KINDS and node.args[2:] and _text(node.args[0]):
+                prefix = "cilia_" if _name(node) == "gauge" else ""
+                yield prefix + _text(node.args[0]), KINDS[_name(node)], _text(node.args[1])
 
 
 def _name(call: ast.Call) -> str:
@@ -43,10 +46,10 @@ def _text(node: ast.expr) -> str:
     return str(node.value) if isinstance(node, ast.Constant) else ""
 
 
-def test_there_are_metrics_of_both_kinds() -> None:
+def test_there_are_metrics_of_all_kinds() -> None:
     assert len(list(counters())) > 30
-    assert len(list(gauges())) > 25
-    assert {kind for _, kind, _ in ROWS} == {"counter", "gauge"}
+    assert len(list(named())) > 25
+    assert {kind for _, kind, _ in ROWS} == {"counter", "gauge", "histogram"}
 
 
 def test_every_counter_is_on_the_page_with_its_text() -> None:
@@ -59,22 +62,16 @@ def test_every_counter_is_on_the_page_with_its_text() -> None:
     assert missing == []
 
 
-def test_every_counter_of_the_page_is_in_the_code() -> None:
-    known = set(counters())
+def test_every_other_metric_is_on_the_page_with_its_kind_and_text() -> None:
+    documented = {*ROWS, *((name, kind, "") for name, kind, _ in ROWS)}
+    assert set(named()) - documented == set()
+
+
+def test_every_metric_of_the_page_is_in_the_code() -> None:
+    fields, names = set(counters()), {name for name, _, _ in named()}
     stale = [
-        (name, text)
-        for name, kind, text in ROWS
-        if kind == "counter" and not any(name.endswith(f"_{field}_total") and text == found for field, found in known)
+        name
+        for name, _, text in ROWS
+        if name not in names and not any(name.endswith(f"_{field}_total") and text == found for field, found in fields)
     ]
     assert stale == []
-
-
-def test_every_gauge_is_on_the_page_with_its_text() -> None:
-    documented = {name: text for name, kind, text in ROWS if kind == "gauge"}
-    assert [(name, text) for name, text in gauges() if text and documented.get(name) != text] == []
-    assert [name for name, _ in gauges() if name not in documented] == []
-
-
-def test_every_gauge_of_the_page_is_in_the_code() -> None:
-    known = {name for name, _ in gauges()} | {"forwarded_packets", "forwarded_bytes"}  # one name for two units
-    assert [name for name, kind, _ in ROWS if kind == "gauge" and name not in known] == []

@@ -39,3 +39,14 @@ async def test_a_report_names_settings_and_log_and_no_secret() -> None:
     assert report.settings["nats.urls"] == "nats://10.0.0.1:4222,tls://10.0.0.1:4222"
     assert report.settings["nats.tls"] == "/etc/cilia/pki/policy"
     assert "info policy cilia: connected" in report.log[-1]
+
+
+async def test_thousands_of_series_of_flows_neither_burst_a_report_nor_crowd_others_out() -> None:
+    metrics = Metrics()
+    metrics.counters("hubble_drop_total", "drops", lambda: [({"pod": f"{each:0250}"}, 1) for each in range(4096)])
+    metrics.gauge("routes", "routes", lambda: 7)
+    report = await report_calls("policy-1", RunningSettings("policy-1", CONFIG), metrics)["report"][1](Empty())
+    assert isinstance(report, Report)
+    assert len(report.metrics) < 300_000
+    assert "cilia_routes 7.0" in report.metrics
+    assert report.metrics.endswith("} 1.0\n")

@@ -3,12 +3,11 @@
 import os
 import time
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Final
 
 from cilia.contracts.agent import AgentState, AgentStatus, TableStatus
 from cilia.contracts.messages import OwnCertificate
-from cilia.metrics import Metrics
+from cilia.metrics import Metrics, measure_process, rss_bytes
 from cilia.settings import RunningSettings
 from cilia.tls import own_certificate
 from services.agent.config import Config
@@ -92,10 +91,10 @@ class Status:
         )
 
     def measure(self, metrics: Metrics) -> None:
-        """Show the rooms' counters and gauges, and the memory of the process."""
+        """Show the rooms' counters and gauges, and those of the process."""
         for room in self._rooms:
             room.measure(metrics)
-        metrics.gauge("resident_memory_bytes", "resident memory", rss_bytes)
+        measure_process(metrics)
 
 
 def state_of(degraded: str, uptime_seconds: float, tables: Sequence[TableStatus]) -> AgentState:
@@ -108,8 +107,3 @@ def state_of(degraded: str, uptime_seconds: float, tables: Sequence[TableStatus]
     if is_young and (degraded or not all(table.complete for table in tables)):
         return AgentState.STARTING
     return AgentState.DEGRADED if degraded else AgentState.READY
-
-
-def rss_bytes() -> int:
-    """Return the memory that this process has resident."""
-    return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")

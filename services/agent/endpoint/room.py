@@ -9,7 +9,7 @@ from typing import Self
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.lifecycle import Loop
-from cilia.metrics import Metrics
+from cilia.metrics import Metrics, Series
 from services.agent.address import number
 from services.agent.config import Config
 from services.agent.drift.loop import Look
@@ -172,7 +172,13 @@ class EndpointRoom(Room):
     def measure(self, metrics: Metrics) -> None:
         """Show how many endpoints there are, and how many records were damaged."""
         metrics.count("records", self._records.counters)
-        metrics.gauge("endpoints", "local endpoints", lambda: len(self.endpoints))
+        metrics.gauges("cilium_endpoint", "local endpoints", lambda: [({}, len(self.endpoints))])
+        metrics.gauges("cilium_endpoint_state", "local endpoints by state", self._states)
+
+    def _states(self) -> Series:
+        counts = {"ready": self.ready(), "disconnecting": sum(pod.disconnecting for pod in self.endpoints)}
+        counts["waiting-to-regenerate"] = len(self.endpoints) - sum(counts.values())
+        return (({"endpoint_state": state}, count) for state, count in counts.items())
 
     def close(self) -> None:
         """Give the map and the sockets of links back; links stay."""

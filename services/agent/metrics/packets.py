@@ -2,16 +2,30 @@
 
 import time
 from collections.abc import Callable
+from functools import partial
+from operator import attrgetter
 from typing import Final
 
 from cilia.abi import maps
 from cilia.abi.enums import DropReason, Hook, Outcome
 from cilia.abi.structs import Metric
 from cilia.datapath.objects import LoadedObject
-from cilia.metrics import Metrics
+from cilia.metrics import Metrics, Series
+from services.agent.metrics.reasons import WORDINGS
 
 FRESH_SECONDS: Final = 1.0
 HOOKS: Final = tuple(hook for hook in Hook if hook is not Hook.HOOKS)
+OUTWARD: Final = (Hook.FROM_POD, Hook.TO_OVERLAY, Hook.TO_UPLINK)
+LABELS: Final = {
+    hook: {"direction": "EGRESS" if hook in OUTWARD else "INGRESS", "hook": hook.name.lower().replace("_", "-")}
+    for hook in HOOKS
+}
+
+
+def measure_loss(metrics: Metrics, source: str, lost: Callable[[], int]) -> None:
+    """Show how many events were lost at a place, named as in Hubble's ``LostEventSource``."""
+    text = "events that found no room in the kernel's ring, or in the agent's queue"
+    metrics.counters("hubble_lost_events_total", text, lambda: [({"source": source}, lost())])
 
 
 class PacketCounters:
@@ -45,24 +59,31 @@ class PacketCounters:
         return sum(metric.packets for metric in found if metric)
 
     def measure(self, metrics: Metrics) -> None:
-        """Show packets and bytes forwarded by hook, and drops by reason and hook."""
-        for hook in HOOKS:
-            where = hook.name.lower().replace("_", "-")
-            for unit, read in (("packets", self._reader(hook, "packets")), ("bytes", self._reader(hook, "bytes_"))):
-                metrics.gauge(f"forwarded_{unit}", f"{unit} that were forwarded", read, hook=where)
-            read = self._reader(hook, "packets", Outcome.AUDITED)
-            text = "decisions to drop a packet that an audit let through; later packets of its flow are not counted"
-            metrics.gauge("audited_packets", text, read, hook=where)
-            for reason in DropReason:
-                name = reason.name.lower().replace("_", "-")
-                read = self._reader(hook, "packets", reason)
-                metrics.gauge("dropped_packets", "packets that were dropped", read, hook=where, reason=name)
-        metrics.gauge("lost_events", "reports of packets that found no room in the ring", self.lost_events)
-        limited = "reports of packets that were above the limit of their pod, or of the node"
-        metrics.gauge("limited_events", limited, self.limited_events)
+        """Show packets and bytes forwarded by hook, drops by reason too, and reports left out."""
+        packets, size = attrgetter("packets"), attrgetter("bytes_")
+        forwarded = partial(self._by_hook, Outcome.FORWARDED)
+        metrics.counters("cilium_forward_count_total", "packets that were forwarded", lambda: forwarded(packets))
+        metrics.counters("cilium_forward_bytes_total", "bytes that were forwarded", lambda: forwarded(size))
+        metrics.counters("cilium_drop_count_total", "packets that were dropped", lambda: self._dropped(packets))
+        metrics.counters("cilium_drop_bytes_total", "bytes that were dropped", lambda: self._dropped(size))
+        text = "decisions to drop a packet that an audit let through; later packets of its flow are not counted"
+        metrics.counters("cilia_audited_packets_total", text, lambda: self._by_hook(Outcome.AUDITED, packets))
+        measure_loss(metrics, "perf_event_ring_buffer", self.lost_events)
+        metrics.counters(
+            "cilium_bpf_ratelimit_dropped_total",
+            "reports of packets that were above the limit of their pod, or of the node",
+            lambda: [({"usage": "events"}, self.limited_events())],
+        )
 
-    def _reader(self, hook: Hook, field: str, outcome: int = Outcome.FORWARDED) -> Callable[[], float]:
-        return lambda: float(getattr(self._get(outcome, hook), field))
+    def _by_hook(self, outcome: int, unit: Callable[[Metric], int]) -> Series:
+        return ((labels, unit(self._get(outcome, hook))) for hook, labels in LABELS.items())
+
+    def _dropped(self, unit: Callable[[Metric], int]) -> Series:
+        """Yield the reasons that have occurred, and policy's from 0, so that its first shows."""
+        for reason, wording in WORDINGS.items():
+            for labels, count in self._by_hook(reason, unit):
+                if count or reason is DropReason.POLICY_DENIED:
+                    yield {**labels, "reason": wording}, count
 
     def _get(self, outcome: int, hook: Hook) -> Metric:
         now = self._clock()

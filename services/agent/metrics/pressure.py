@@ -10,7 +10,7 @@ from cilia.abi import maps
 from cilia.abi.codec import MapLayout
 from cilia.abi.kinds import MapKind
 from cilia.datapath.objects import LoadedObject
-from cilia.metrics import Metrics
+from cilia.metrics import Metrics, Series
 
 HOLDING: Final = frozenset({MapKind.HASH, MapKind.LRU_HASH, MapKind.LPM_TRIE})
 """Kinds that fill; an array always has all of its elements."""
@@ -35,11 +35,12 @@ class Pressure:
 
     def measure(self, metrics: Metrics) -> None:
         """Show each map's capacity, and which part of it is taken."""
-        for name, read in self._entries.items():
-            capacity = self.capacities[name]
-            capacity_of, pressure_of = _readers(read, capacity)
-            metrics.gauge("map_capacity_entries", "entries that a map can hold", capacity_of, map=name)
-            metrics.gauge("map_pressure_ratio", "part of a map that is taken, 0 to 1", pressure_of, map=name)
+        capacities = [({"map_group": name}, capacity) for name, capacity in self.capacities.items()]
+        metrics.gauges("cilium_bpf_map_capacity", "entries that a map can hold", lambda: capacities)
+        metrics.gauges("cilium_bpf_map_pressure", "part of a map that is taken, 0 to 1", self._pressures)
+
+    def _pressures(self) -> Series:
+        return (({"map_name": name}, read() / self.capacities[name]) for name, read in self._entries.items())
 
     def _counter(self, layout: MapLayout[Any, Any]) -> Callable[[], int]:
         def count() -> int:
@@ -47,7 +48,3 @@ class Pressure:
                 return sum(len(keys) // layout.key.size for keys, _ in opened.batches())
 
         return count
-
-
-def _readers(read: Callable[[], int], capacity: int) -> tuple[Callable[[], float], Callable[[], float]]:
-    return lambda: capacity, lambda: read() / capacity

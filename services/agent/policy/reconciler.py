@@ -10,7 +10,6 @@ others have gone.
 
 import asyncio
 import logging
-import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
@@ -26,6 +25,7 @@ from cilia.table.subscriber import TableSubscriber
 from cilia.telemetry import span
 from services.agent.errors import PolicyDoesNotFit
 from services.agent.policy.cleanup import Cleanups
+from services.agent.policy.delays import Delays
 from services.agent.policy.instructions import UNREALISED, PutEntries, RealisedPolicy
 from services.agent.policy.maps import PolicyMaps
 from services.agent.policy.peers import PeerAddresses, peers_told_apart
@@ -51,7 +51,6 @@ class PolicyCounters:
     hand_overs: int = counter("hand-overs of policy to the kernel")
     identities: int = counter("identities whose policy changed in the kernel")
     refused: int = counter("identities whose policy found no room")
-    visible_us: int = counter("microseconds from the start of hand-overs until their policy was in force")
 
 
 class PolicyReconciler:
@@ -91,6 +90,7 @@ class PolicyReconciler:
         self.refused: dict[Identity, PolicyDoesNotFit] = {}
         """Identities that keep an older policy since the newer one doesn't fit."""
         self.counters = PolicyCounters()
+        self.delays = Delays()
 
     # calls of others
 
@@ -217,6 +217,9 @@ class PolicyReconciler:
         """Take changes of resolved policy, until cancelled."""
         async for changes in self._resolved.changes():
             self._causes.update((Identity(int(each.shard)), each.traceparent) for each in changes if each.traceparent)
+            for change in changes:
+                if (change.upserts or change.removes) and (identity := Identity(int(change.shard))) in self.realised:
+                    self.delays.begin(identity)
             self._touch(Identity(int(change.shard)) for change in changes)
 
     async def run(self, peers: PeerAddresses) -> None:
@@ -266,7 +269,6 @@ class PolicyReconciler:
 
     async def _hand_over(self, identities: Iterable[Identity]) -> None:
         """Bring the policy of identities into force, as far as it is known and fits."""
-        started = time.perf_counter_ns()
         changes = [self._change(each) for each in sorted(identities) if self._resolved.shard_complete(str(each))]
         if not changes:
             return
@@ -284,7 +286,7 @@ class PolicyReconciler:
             self._peers.settle(identity)
         self.counters.hand_overs += 1
         self.counters.identities += len(steps.after)
-        self.counters.visible_us += (time.perf_counter_ns() - started) // 1000
+        self.delays.end(sequences)
         self._progress.notify()
         if steps.cleanup:
             self.cleanups.add(steps.after, steps.cleanup, self._retry_refused)
@@ -320,6 +322,7 @@ class PolicyReconciler:
         self._maps.perform(steps.visible)
         self._note(steps)
         self.realised.pop(identity, None)
+        self.delays.forget(identity)
         self.refused.pop(identity, None)
         self.cleanups.add([slot], steps.cleanup, lambda: self._given_up(identity, slot))
 

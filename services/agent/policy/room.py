@@ -66,12 +66,15 @@ class PolicyRoom(Room):
         return map(str, self.reconciler.refused.values())
 
     def measure(self, metrics: Metrics) -> None:
-        """Show counters and the room in cilia_policy."""
+        """Show counters, delays, the revision in force and the entries of cilia_policy."""
         policy = self.reconciler
         metrics.count("policy_reconciler", policy.counters)
         metrics.gauge("policy_entries", "entries of cilia_policy", lambda: policy.entries)
-        metrics.gauge("policy_capacity_entries", "room in cilia_policy", lambda: policy.capacity)
         metrics.gauge("policy_refused", "identities whose policy finds no room", lambda: len(policy.refused))
+        text = "seconds from the arrival of a change of policy at the agent until it was in force"
+        metrics.histogram("cilium_policy_implementation_delay", text, policy.delays.histogram)
+        text = "newest revision that is in force for some local identity"
+        metrics.gauges("cilium_policy_max_revision", text, lambda: [({}, max(policy.realised.values(), default=0))])
 
     def map_entries(self) -> Entries:
         """Return the entries that the reconciler keeps count of."""

@@ -51,6 +51,7 @@ class Changed:
     """Unix time in ns."""
     stored_ns: int = 0
     """Unix time at which this replica heard of it from the kvstore; 0: not known."""
+    traceparent: str = ""
 
 
 UNCHANGED: Final = Revision(0), Changed(Subjects(), 0)
@@ -111,9 +112,16 @@ class RealisationLedger:
         self._started = revision
         self._unproven = set(nodes)
 
-    def change(self, revision: Revision, subjects: Iterable[Identity], accepted_ns: int, stored_ns: int = 0) -> None:
+    def change(
+        self,
+        revision: Revision,
+        subjects: Iterable[Identity],
+        accepted_ns: int,
+        stored_ns: int = 0,
+        traceparent: str = "",
+    ) -> None:
         """Take note of the subjects whose resolved policy ``revision`` changed."""
-        changed = self._changes[revision] = Changed(Subjects(subjects), accepted_ns, stored_ns)
+        changed = self._changes[revision] = Changed(Subjects(subjects), accepted_ns, stored_ns, traceparent)
         for subject in changed.subjects:
             unsettled = self._unsettled.setdefault(subject, [])
             unsettled.append(revision)
@@ -123,6 +131,10 @@ class RealisationLedger:
             self._times.popitem(last=False)
         while len(self._changes) > REMEMBERED_CHANGES:
             self._changes.popitem(last=False)
+
+    def traceparent(self, revision: Revision) -> str:
+        """Return the trace context of the request behind a revision; empty if none is known."""
+        return self._changes[revision].traceparent if revision in self._changes else ""
 
     def change_identities(
         self, revision: Revision, identities: Iterable[Identity], subjects: frozenset[Identity], stored_ns: int

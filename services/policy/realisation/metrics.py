@@ -5,9 +5,9 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from cilia.contracts.ids import Revision
+from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.realisation import Realised
-from cilia.metrics import Metrics, percentile
+from cilia.metrics import Histogram, Metrics
 from cilia.notify import Broadcast
 
 PAUSE_SECONDS: Final = 1.0
@@ -23,17 +23,23 @@ class NewestRevision:
         number: Returns the newest revision.
         find: Finds how far the nodes are with a revision.
         progressed: News of revisions and acknowledgements.
+        found: Takes the result of each look.
 
     Attributes:
         progress: What was found last.
     """
 
     def __init__(
-        self, number: Callable[[], Revision], find: Callable[[Revision], Awaitable[Realised]], progressed: Broadcast
+        self,
+        number: Callable[[], Revision],
+        find: Callable[[Revision], Awaitable[Realised]],
+        progressed: Broadcast,
+        found: Callable[[Realised], None],
     ) -> None:
         self._number = number
         self._find = find
         self._progressed = progressed
+        self._found = found
         self.progress = Realised(Revision(0), complete=True)
 
     async def follow(self) -> None:
@@ -42,23 +48,46 @@ class NewestRevision:
             await self._progressed.wait_until(self._may_differ)
             started = time.monotonic()
             self.progress = await self._find(self._number())
+            self._found(self.progress)
             await asyncio.sleep(max(PAUSE_SECONDS, (time.monotonic() - started) / MOST_OF_THE_TIME))
 
     def _may_differ(self) -> bool:
         return not self.progress.complete or self.progress.revision != self._number()
 
 
-def measure(metrics: Metrics, newest: Callable[[], Realised]) -> None:
-    """Show nodes, stragglers and times of what ``newest`` gives at each asking."""
+class Propagation:
+    """Histogram of the times from the acceptance of a revision until a node had it in force.
 
-    def time_ms(share: int) -> Callable[[], float]:
-        return lambda: percentile(sorted(node.milliseconds for node in newest().nodes), share)
+    Args:
+        traceparent: Gives the trace context of a revision, for exemplars.
+        is_leading: Tells whether this replica observes: all hear the same nodes.
+    """
 
+    def __init__(self, traceparent: Callable[[Revision], str], is_leading: Callable[[], bool]) -> None:
+        self._traceparent = traceparent
+        self._is_leading = is_leading
+        self._revision = Revision(0)
+        self._awaited: set[NodeName] = set()
+        self.histogram = Histogram()
+
+    def note(self, progress: Realised) -> None:
+        """Observe each node once, of those that a revision concerned at first; a time of 0 is not
+        known.
+        """
+        if progress.revision != self._revision:
+            self._revision = progress.revision
+            self._awaited = {*progress.stragglers, *(each.node for each in progress.nodes)}
+        for each in progress.nodes:
+            if each.node in self._awaited and each.milliseconds and self._is_leading():
+                self.histogram.observe(each.milliseconds / 1000, self._traceparent(progress.revision))
+            self._awaited.discard(each.node)
+
+
+def measure(metrics: Metrics, newest: Callable[[], Realised], propagation: Propagation) -> None:
+    """Show nodes and stragglers of what ``newest`` gives at each asking, and times."""
     text = "nodes that have the newest revision of policies in force, of those that it concerns"
     metrics.gauge("policy_realised_nodes", text, lambda: len(newest().nodes))
     text = "nodes that the newest revision of policies concerns, and that don't have it in force"
     metrics.gauge("policy_stragglers", text, lambda: len(newest().stragglers))
-    text = "milliseconds until the newest revision of policies was in force: median of its nodes"
-    metrics.gauge("policy_realised_median_ms", text, time_ms(50))
-    metrics.gauge("policy_realised_p99_ms", "likewise: 99th percentile", time_ms(99))
-    metrics.gauge("policy_realised_slowest_ms", "likewise: slowest node", time_ms(100))
+    text = "seconds from the acceptance of a change of policies until a node had it in force"
+    metrics.histogram("cilia_policy_propagation_seconds", text, propagation.histogram)

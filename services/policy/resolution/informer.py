@@ -247,7 +247,7 @@ class PolicyInformer:
         self.policies.commit(revision, upserts, policies.keys() - upserts.keys(), traceparent=traceparent)
         if policies:
             accepted_ns = cause.accepted_ns if cause is not None else stored_ns
-            self.ledger.change(revision, resolved.subjects, accepted_ns, stored_ns)
+            self.ledger.change(revision, resolved.subjects, accepted_ns, stored_ns, traceparent)
         elif resolved.subjects:
             self.ledger.change_identities(revision, identities_of(events), resolved.subjects, stored_ns)
 

@@ -26,7 +26,7 @@ async def pressures(**wanted: float) -> dict[str, float]:
     async def look() -> dict[str, float]:
         with suppress(URLError):
             text = (await asyncio.to_thread(urlopen, f"http://{LISTEN}/metrics")).read().decode()
-            found = re.findall(r'^cilia_map_pressure_ratio\{map="(\w+)"\} (\S+)$', text, re.M)
+            found = re.findall(r'^cilium_bpf_map_pressure\{map_name="(\w+)"\} (\S+)$', text, re.M)
             seen = {name: float(value) for name, value in found}
             if wanted.items() <= seen.items():
                 return seen

@@ -7,9 +7,9 @@ import pytest
 
 from cilia.contracts.agent import AgentState, LoopName, LoopStatus, TableStatus
 from cilia.contracts.ids import NodeName
-from cilia.metrics import Metrics
+from cilia.metrics import Metrics, rss_bytes
 from cilia.settings import RunningSettings
-from services.agent.api.status import STARTING_SECONDS, Status, rss_bytes, state_of
+from services.agent.api.status import STARTING_SECONDS, Status, state_of
 from services.agent.config import Config
 from services.agent.endpoint.room import EndpointRoom
 from services.agent.endpoint.store import Endpoints
@@ -116,7 +116,7 @@ def test_metrics_are_those_of_the_rooms_and_of_the_process() -> None:
     text = metrics.prometheus().decode()
     for name in ("registration", "rows", "routes"):
         assert f"cilia_{name} 5.0" in text
-    assert "cilia_resident_memory_bytes" in text
+    assert "cilium_process_resident_memory_bytes" in text
     assert rss_bytes() > 0
 
 

@@ -109,7 +109,9 @@ async def test_the_number_of_endpoints_is_measured() -> None:
     setting, metrics = Setting(), Metrics()
     setting.room.measure(metrics)
     await setting.room.lifecycle.create(request("web"))
-    assert "cilia_endpoints 1.0" in metrics.prometheus().decode()
+    assert "cilium_endpoint 1.0" in metrics.prometheus().decode()
+    [states] = [family.numbers for family in metrics.collect() if family.name == "cilium_endpoint_state"]
+    assert [labels for labels, count in states if count] == [{"endpoint_state": "ready"}]
 
 
 def test_sockets_and_map_are_given_back() -> None:

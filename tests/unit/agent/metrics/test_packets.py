@@ -8,6 +8,7 @@ from cilia.abi.structs import Metric
 from cilia.datapath.objects import LoadedObject
 from cilia.metrics import Metrics
 from services.agent.metrics.packets import PacketCounters
+from services.agent.metrics.reasons import WORDINGS
 
 
 class FakeObjects:
@@ -53,9 +54,9 @@ def test_packets_and_bytes_are_shown_by_hook() -> None:
     setting = Setting()
     setting.objects.counts[Outcome.FORWARDED, Hook.FROM_POD] = Metric(3, 300)
     shown = setting.shown()
-    assert shown['cilia_forwarded_packets{hook="from-pod"}'] == 3
-    assert shown['cilia_forwarded_bytes{hook="from-pod"}'] == 300
-    assert shown['cilia_forwarded_packets{hook="to-pod"}'] == 0
+    assert shown['cilium_forward_count_total{direction="EGRESS",hook="from-pod"}'] == 3
+    assert shown['cilium_forward_bytes_total{direction="EGRESS",hook="from-pod"}'] == 300
+    assert shown['cilium_forward_count_total{direction="INGRESS",hook="to-pod"}'] == 0
 
 
 def test_drops_are_shown_by_reason_and_hook() -> None:
@@ -63,10 +64,26 @@ def test_drops_are_shown_by_reason_and_hook() -> None:
     setting.objects.counts[DropReason.POLICY_DENIED, Hook.TO_POD] = Metric(5, 500)
     setting.objects.counts[Outcome.AUDITED, Hook.TO_POD] = Metric(2, 200)
     shown = setting.shown()
-    assert shown['cilia_dropped_packets{hook="to-pod",reason="policy-denied"}'] == 5
-    assert shown['cilia_audited_packets{hook="to-pod"}'] == 2
-    dropped = [value for name, value in shown.items() if name.startswith("cilia_dropped")]
-    assert (sum(dropped), len(dropped)) == (5, len(DropReason) * 6)
+    assert shown['cilium_drop_count_total{direction="INGRESS",hook="to-pod",reason="Policy denied"}'] == 5
+    assert shown['cilia_audited_packets_total{direction="INGRESS",hook="to-pod"}'] == 2
+    dropped = [value for name, value in shown.items() if name.startswith("cilium_drop_count")]
+    assert (sum(dropped), len(dropped)) == (5, 6)
+
+
+def test_a_rare_reason_has_series_once_it_has_occurred_and_in_the_words_of_cilium() -> None:
+    setting = Setting()
+    before = setting.shown()
+    setting.objects.counts[DropReason.CT_CREATE, Hook.FROM_OVERLAY] = Metric(2, 120)
+    setting.now = 1.0
+    labels = '{direction="INGRESS",hook="from-overlay",reason="CT: Map insertion failed"}'
+    assert setting.shown().items() - before.items() == {
+        (f"cilium_drop_count_total{labels}", 2),
+        (f"cilium_drop_bytes_total{labels}", 120),
+    }
+
+
+def test_no_two_reasons_are_worded_alike() -> None:
+    assert len(set(WORDINGS.values())) == len(DropReason)
 
 
 def test_reports_without_room_and_above_the_limit_are_summed_over_hooks() -> None:
@@ -76,7 +93,8 @@ def test_reports_without_room_and_above_the_limit_are_summed_over_hooks() -> Non
     setting.objects.counts[Outcome.LIMITED_EVENT, Hook.TO_POD] = Metric(4, 0)
     assert setting.packets.lost_events() == 5
     assert setting.objects.reads == 0
-    assert (setting.shown()["cilia_lost_events"], setting.shown()["cilia_limited_events"]) == (5, 4)
+    assert setting.shown()['hubble_lost_events_total{source="perf_event_ring_buffer"}'] == 5
+    assert setting.shown()['cilium_bpf_ratelimit_dropped_total{usage="events"}'] == 4
 
 
 def test_the_map_is_read_once_a_second_however_often_it_is_asked_for() -> None:

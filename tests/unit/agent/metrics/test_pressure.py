@@ -25,23 +25,23 @@ def shown(pressure: Pressure) -> dict[str, float]:
 def test_a_room_that_knows_its_entries_is_asked(objects: FakeObjects) -> None:
     entries = [25]
     pressure = Pressure(objects.loaded, {maps.IPCACHE.name: lambda: entries[0]})
-    assert shown(pressure)['cilia_map_pressure_ratio{map="cilia_ipcache"}'] == 0.25
+    assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_ipcache"}'] == 0.25
     entries[0] = 100
-    assert shown(pressure)['cilia_map_pressure_ratio{map="cilia_ipcache"}'] == 1
-    assert shown(pressure)['cilia_map_capacity_entries{map="cilia_ipcache"}'] == 100
+    assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_ipcache"}'] == 1
+    assert shown(pressure)['cilium_bpf_map_capacity{map_group="cilia_ipcache"}'] == 100
 
 
 def test_other_maps_are_counted_when_asked_for(objects: FakeObjects) -> None:
     pressure = Pressure(objects.loaded, {})
-    assert shown(pressure)['cilia_map_pressure_ratio{map="cilia_endpoints"}'] == 0
+    assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_endpoints"}'] == 0
     objects.map(maps.ENDPOINTS).update(EndpointKey(bytes(16)), EndpointValue(1, 2, 3, 4, bytes(6), 0))
-    assert shown(pressure)['cilia_map_pressure_ratio{map="cilia_endpoints"}'] == 1 / 8
+    assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_endpoints"}'] == 1 / 8
 
 
 def test_an_array_is_shown_only_where_a_room_counts_its_use(objects: FakeObjects) -> None:
     assert not any("policy_slots" in name for name in shown(Pressure(objects.loaded, {})))
     pressure = Pressure(objects.loaded, {maps.POLICY_SLOTS.name: lambda: 4})
-    assert shown(pressure)['cilia_map_pressure_ratio{map="cilia_policy_slots"}'] == 0.5
+    assert shown(pressure)['cilium_bpf_map_pressure{map_name="cilia_policy_slots"}'] == 0.5
 
 
 def test_every_map_that_can_fill_is_shown(objects: FakeObjects) -> None:
@@ -49,4 +49,4 @@ def test_every_map_that_can_fill_is_shown(objects: FakeObjects) -> None:
     assert {maps.CT4.name, maps.CT6.name, maps.NAT.name, maps.POLICY.name, maps.IPCACHE.name} <= names
     entries = {layout.name: (lambda: 1) for layout in LAYOUTS}
     found = shown(Pressure(objects.loaded, entries))
-    assert {f'cilia_map_pressure_ratio{{map="{name}"}}' for name in names} <= found.keys()
+    assert {f'cilium_bpf_map_pressure{{map_name="{name}"}}' for name in names} <= found.keys()

@@ -7,30 +7,49 @@ from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.realisation import NodeRealised, Realised
 from cilia.metrics import Metrics
 from cilia.notify import Broadcast
-from services.policy.realisation.metrics import NewestRevision, measure
+from services.policy.realisation.metrics import NewestRevision, Propagation, measure
 from tests.fakes.clock import in_fake_time, settle
 
 
-def shown(newest: Realised) -> dict[str, float]:
-    metrics = Metrics()
-    measure(metrics, lambda: newest)
-    text = metrics.prometheus().decode()
-    return {name: float(value) for name, value in re.findall(r"^cilia_policy_(\w+) (\S+)$", text, re.MULTILINE)}
+def progress(revision: int, *stragglers: str, **milliseconds: float) -> Realised:
+    nodes = tuple(NodeRealised(NodeName(node), 1, time) for node, time in milliseconds.items())
+    return Realised(Revision(revision), not stragglers, nodes, tuple(map(NodeName, stragglers)))
 
 
-def test_nodes_stragglers_and_times_are_those_of_the_newest_revision() -> None:
-    nodes = tuple(NodeRealised(NodeName(f"n{number}"), 1, float(number)) for number in range(100, 0, -1))
-    assert shown(Realised(Revision(7), False, nodes, (NodeName("x"), NodeName("y")))) == {
-        "realised_nodes": 100,
-        "stragglers": 2,
-        "realised_median_ms": 50,
-        "realised_p99_ms": 99,
-        "realised_slowest_ms": 100,
+def after(*looks: Realised, is_leading: bool = True) -> Propagation:
+    propagation = Propagation(lambda revision: f"00-{revision:032x}-{1:016x}-01", lambda: is_leading)
+    for look in looks:
+        propagation.note(look)
+    return propagation
+
+
+def test_nodes_and_stragglers_are_those_of_the_newest_revision() -> None:
+    metrics, newest = Metrics(), progress(7, "x", a=250, b=500)
+    measure(metrics, lambda: newest, after(newest))
+    assert dict(re.findall(r"^cilia_policy_(\w+) (\S+)$", metrics.prometheus().decode(), re.MULTILINE)) == {
+        "realised_nodes": "2.0",
+        "stragglers": "1.0",
+        "propagation_seconds_count": "2.0",
+        "propagation_seconds_sum": "0.75",
     }
 
 
-def test_a_revision_that_nobody_has_taken_yet_shows_no_time() -> None:
-    assert set(shown(Realised(Revision(7), False)).values()) == {0}
+def test_a_node_is_observed_once_for_a_revision_and_with_its_trace() -> None:
+    histogram = after(progress(7, "b", a=250), progress(7, a=250, b=4000), progress(8, a=500)).histogram
+    assert (sum(histogram.counts), histogram.sum) == (3, 4.75)
+    assert {each.value: int(each.trace_id, 16) for each in histogram.exemplars.values()} == {0.25: 7, 4: 7, 0.5: 8}
+
+
+def test_a_node_whose_first_pod_comes_an_hour_after_a_revision_was_not_slow() -> None:
+    assert after(progress(7, "b", a=250), progress(7, "b", a=250, c=3_600_000)).histogram.sum == 0.25
+
+
+def test_a_time_that_a_restart_has_lost_is_not_observed() -> None:
+    assert not any(after(progress(7, a=0)).histogram.counts)
+
+
+def test_only_the_leader_observes() -> None:
+    assert not any(after(progress(7, a=250), is_leading=False).histogram.counts)
 
 
 @in_fake_time
@@ -41,7 +60,8 @@ async def test_nodes_are_looked_at_after_news_and_until_all_have_the_revision() 
         looks.append(asked)
         return Realised(asked, not late, stragglers=tuple(map(NodeName, late)))
 
-    newest = NewestRevision(lambda: revision, find, progressed)
+    found = list[Realised]()
+    newest = NewestRevision(lambda: revision, find, progressed, found.append)
     following = asyncio.create_task(newest.follow())
     await settle()
     assert newest.progress.stragglers == ("n1",)
@@ -55,4 +75,5 @@ async def test_nodes_are_looked_at_after_news_and_until_all_have_the_revision() 
     progressed.notify()
     await settle()
     assert newest.progress.revision == 8
+    assert [each.revision for each in found] == [7, 7, 8]
     following.cancel()

@@ -1,0 +1,27 @@
+"""Drop reasons as Cilium's metrics word them, so that its dashboards and alerts select ours."""
+
+from typing import Final
+
+from cilia.abi.enums import DropReason
+
+WORDINGS: Final = {reason: reason.name.replace("_", " ").capitalize() for reason in DropReason} | {
+    DropReason.INVALID_MAC: "Invalid source mac",
+    DropReason.INVALID_SOURCE: "Invalid source ip",
+    DropReason.CT_INVALID: "CT: Truncated or invalid header",
+    DropReason.UNKNOWN_L3: "Unsupported L3 protocol",
+    DropReason.UNKNOWN_L4: "Unknown L4 protocol",
+    DropReason.UNKNOWN_ICMP_TYPE: "Unknown ICMPv4 type",
+    DropReason.NO_TUNNEL_KEY: "Error retrieving tunnel key",
+    DropReason.UNKNOWN_TARGET: "Unknown L3 target address",
+    DropReason.NO_ENDPOINT: "No matching local container found",
+    DropReason.CT_CREATE: "CT: Map insertion failed",
+    DropReason.INVALID_EXTENSION: "Invalid IPv6 extension header",
+    DropReason.FRAGMENT: "IP fragmentation not supported",
+    DropReason.NO_OVERLAY: "No tunnel/encapsulation endpoint (datapath BUG!)",
+    DropReason.NAT_NO_PORT: "No mapping for NAT masquerade",
+    DropReason.NAT_PROTOCOL: "Unsupported protocol for NAT masquerade",
+    DropReason.ENCAP_PROHIBITED: "Encapsulation traffic is prohibited",
+    DropReason.FRAGMENT_UNKNOWN: "First logical datagram fragment not found",
+    DropReason.DENIED_BY_RULE: "Policy denied by denylist",
+}
+"""Values of the label ``reason``: our name as a phrase, unless Cilium has another."""
