@@ -30,6 +30,7 @@ KINDS: Final = {
 """Names that kubectl has for kinds of policies; as nouns they mean ``policy``, of that kind."""
 NOUNS: Final = {
     "status": Noun("health of the whole cluster"),
+    "events": Noun("what has changed on the nodes"),
     "node": Noun("the nodes of the cluster", ("nodes", "no")),
     "endpoint": Noun("the pods that are connected", ("endpoints", "ep", "cep", "pod", "pods", "po")),
     "identity": Noun("security identities: label sets and their numbers", ("identities", "id")),
@@ -110,6 +111,6 @@ def _put_noun_first(verb: str, word: str = "") -> list[str]:
     noun, _, name = word.partition("/")
     if noun.lower() not in MEANINGS and VERBS_FIRST[verb]:
         noun, name = VERBS_FIRST[verb], word
-    if noun in ("flows", "status") and verb in ("get", "list"):
+    if noun in ("events", "flows", "status") and verb in ("get", "list"):
         verb = ""
     return [*filter(None, (noun.lower(), verb, name))] if noun else []

@@ -1,6 +1,9 @@
 """Agent events: what has changed on a node, as its agent tells it."""
 
 from enum import StrEnum
+from typing import Annotated
+
+from msgspec import Meta
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
@@ -39,3 +42,13 @@ class AgentEvents(Message, frozen=True):
 
     node: NodeName
     events: tuple[AgentEvent, ...]
+    lost: int = 0
+    """Events since the former message that the agent had forgotten before it could send them."""
+
+
+class RecallEvents(Message, frozen=True):
+    """``events``: ask an agent for the events that it remembers; without fields, for all."""
+
+    last: Annotated[int, Meta(ge=0)] = 0
+    """Number of the latest that are wanted; 0: all."""
+    since_ns: int = 0

@@ -48,6 +48,6 @@ class NodeHealth(Message, frozen=True):
 
     period_seconds: float
     """Time in which it probes each of them once."""
-    counts: dict[Reachability, int]
-    """Numbers of all its peers, listed or not."""
+    counts: dict[str, int]
+    """Numbers of all its peers, listed or not, by :class:`Reachability`."""
     peers: tuple[PeerHealth, ...]

@@ -126,6 +126,7 @@ def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
             subjects.ack(node),
             subjects.flow("*", node),
             subjects.drift(node),
+            subjects.events(node),
             answers_of(node),
         ),
         subscribe=(
@@ -199,7 +200,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
             subjects.request("ipam", "usage"),
             subjects.request("recorder", "flows"),
             *(subjects.request(service, call) for service in TABLES for call in ("status", "settings-get")),
-            *(subjects.node(NodeName("*"), call) for call in shown),
+            *(subjects.node(NodeName("*"), call) for call in (*shown, "events")),
             subjects.every("snapshot"),
             subjects.observe(),
         ),
@@ -209,4 +210,11 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
 
 def _seen(subjects: Subjects, person: Principal) -> tuple[str, ...]:
     tables = (subjects.every("delta"), subjects.every("beacon"))
-    return (*tables, subjects.flow("*"), subjects.drift(), subjects.shadow(), f"{inbox(str(person))}.>")
+    return (
+        *tables,
+        subjects.flow("*"),
+        subjects.drift(),
+        subjects.events(),
+        subjects.shadow(),
+        f"{inbox(str(person))}.>",
+    )

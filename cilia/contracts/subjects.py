@@ -19,6 +19,7 @@ subject                               payload                                   
 ``<root>.flow.<node>.<stream>``       JSON :class:`~.flow_events.FlowBatch`, or    agents
                                       compressed by zlib
 ``<root>.drift.<node>``               JSON :class:`~.drift.ForeignChange`          agents
+``<root>.events.<node>``              JSON :class:`~.agent_events.AgentEvents`     agents
 ``<root>.shadow``                     JSON :class:`~.flows.ShadowVerdicts`         recorder
 ====================================  ===========================================  ================
 """
@@ -77,6 +78,10 @@ class Subjects:
     def drift(self, node: str = "*") -> str:
         """Subject of the changes by others that a node's agent finds in its kernel."""
         return f"{self._prefix}.drift.{node}"
+
+    def events(self, node: str = "*") -> str:
+        """Subject of the events of a node's agent."""
+        return f"{self._prefix}.events.{node}"
 
     def observe(self) -> str:
         """Subject on which observers announce which flows they want."""

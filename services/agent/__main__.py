@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from signal import SIGINT, SIGTERM
 from typing import TypeVar
@@ -17,9 +18,12 @@ from services.agent.cni.deletions import Deletions
 from services.agent.cni.room import CniRoom
 from services.agent.config import OWN_SETTINGS, Config
 from services.agent.conntrack.room import ConntrackRoom
+from services.agent.drift.loop import Look
 from services.agent.drift.reporter import DriftReporter
 from services.agent.drift.room import DriftRoom, LookGroup
 from services.agent.endpoint.room import EndpointRoom, PodStore
+from services.agent.events.room import EventRoom
+from services.agent.events.sources import note_drift, note_endpoint, note_policy
 from services.agent.flows.room import FlowRoom
 from services.agent.host.room import HostRoom
 from services.agent.ipcache.room import IpcacheRoom
@@ -68,7 +72,9 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
         stack.callback(room.close)
         return room
 
+    events = EventRoom(bus, config.node)
     store = PodStore(config)
+    store.endpoints.listeners.append(partial(note_endpoint, events.log))
     deletions = Deletions(Path(config.cni_deletions))
     deletions.mark(store.endpoints)
     node = opened(NodeRoom(config, kernel, bus))
@@ -85,22 +91,18 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     )
     flows = opened(FlowRoom(config, kernel, node, store.endpoints, policy.reconciler))
     addresses = {**ipcache.looks(), **host.looks(), **endpoints.looks(), **node.looks(), **nat.looks()}
-    looks = {
-        "policy": LookGroup(policy.looks(), config.drift_seconds),
-        "address": LookGroup(addresses, config.drift_seconds),
-        "link": LookGroup(endpoints.link_watch.looks(), config.drift_seconds, endpoints.link_watch.pause),
-        "program": LookGroup(kernel.looks(store.endpoints.devices), config.drift_seconds),
-        "route": LookGroup(routes.looks(), config.routes_refresh_seconds, routes.pause),
-    }
+    looks = _group_looks(config, kernel, policy, endpoints, routes, addresses)
     drift = opened(DriftRoom(DriftReporter(bus, config.node), looks))
 
+    policy.acknowledgements.listeners.append(partial(note_policy, events.log))
+    drift.reporter.listeners.append(partial(note_drift, events.log))
     node.feeds += [ipcache.feed_nodes, routes.reconciler.feed, nat.reconciler.feed]
     node.registered += [ipcache.registered, routes.registered, host.registered]
     node.comparisons.append(endpoints.compare)
     cni = opened(CniRoom(config, kernel, node, endpoints, deletions))
     probes = opened(ProbeRoom(kernel, endpoints))
     rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]
-    rooms.append(probes)
+    rooms += [probes, events]
     status = Status(
         config,
         node,
@@ -114,8 +116,25 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     status.measure(metrics)
     entries = {name: read for room in rooms for name, read in room.map_entries().items()}
     Pressure(kernel.objects, entries).measure(metrics)
-    calls = {**probes.calls(), **flows.calls()}
+    calls = {**probes.calls(), **flows.calls(), **events.calls()}
     return [*rooms, ApiRoom(config, kernel, node, endpoints, policy, ipcache, status, metrics, calls)]
+
+
+def _group_looks(
+    config: Config,
+    kernel: Kernel,
+    policy: PolicyRoom,
+    pods: EndpointRoom,
+    routes: RouteRoom,
+    addresses: dict[str, Look],
+) -> dict[str, LookGroup]:
+    return {
+        "policy": LookGroup(policy.looks(), config.drift_seconds),
+        "address": LookGroup(addresses, config.drift_seconds),
+        "link": LookGroup(pods.link_watch.looks(), config.drift_seconds, pods.link_watch.pause),
+        "program": LookGroup(kernel.looks(pods.endpoints.devices), config.drift_seconds),
+        "route": LookGroup(routes.looks(), config.routes_refresh_seconds, routes.pause),
+    }
 
 
 def main() -> None:

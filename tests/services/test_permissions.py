@@ -260,6 +260,7 @@ async def test_an_agent_publishes_no_table_and_answers_nobody_who_did_not_ask(se
             subjects.ack(N2),
             subjects.flow("stream", N2),
             subjects.drift(N2),
+            subjects.events(N2),
             subjects.shadow(),
             subjects.node(N2, "endpoint-delete"),
             "_INBOX.agent.n2.snapshot",

@@ -64,6 +64,7 @@ class DriftReporter:
         self.last = ""
         """Description of the latest difference; empty if there was none."""
         self.counters = DriftCounters()
+        self.listeners: list[Callable[[Drift], None]] = []
 
     def report(self, drift: Drift) -> None:
         """Report differences that were repaired; nothing if there are none."""
@@ -73,6 +74,8 @@ class DriftReporter:
         self.counters.foreign += drift.total
         self.last = f"{part}: {found[0]}"
         log.error("somebody else changed the %s; it is repaired: %s", part, "; ".join(found[:MOST_REPORTED]))
+        for listener in self.listeners:
+            listener(drift)
         if not self._unpublished.full():
             change = ForeignChange(self._node, self._unix_ns(), part, found[:MOST_REPORTED], drift.total)
             self._unpublished.put_nowait(change)

@@ -26,7 +26,7 @@ class DriftRoom(Room):
     """Loops that look for drift, one for each group of looks: a long look delays no other group."""
 
     def __init__(self, reporter: DriftReporter, groups: Mapping[str, LookGroup]) -> None:
-        self._reporter = reporter
+        self.reporter = reporter
         self._loops = {
             name: DriftLoop(group.looks, reporter, seconds=group.seconds, sleep=group.sleep)
             for name, group in groups.items()
@@ -35,13 +35,13 @@ class DriftRoom(Room):
     def loops(self) -> dict[str, Loop]:
         """Return the loops that look, and the one that publishes reports."""
         loops: dict[str, Loop] = {f"{group} drift": loop.run for group, loop in self._loops.items()}
-        return loops | {"drift reports": self._reporter.run}
+        return loops | {"drift reports": self.reporter.run}
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the number of looks, and the latest difference."""
-        counters = self._reporter.counters
-        yield LoopStatus(LoopName.DRIFT, counters.looks, 0, counters.foreign, self._reporter.last)
+        counters = self.reporter.counters
+        yield LoopStatus(LoopName.DRIFT, counters.looks, 0, counters.foreign, self.reporter.last)
 
     def measure(self, metrics: Metrics) -> None:
         """Show the counters of drift."""
-        metrics.count("drift", self._reporter.counters)
+        metrics.count("drift", self.reporter.counters)

@@ -5,7 +5,7 @@ cleaned, so that a restarted agent knows of every link that may exist. Owner: th
 others read.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from msgspec import Struct
@@ -93,6 +93,8 @@ class Endpoints:
         self._ids = {pod.key: pod.id for pod in self._pods.values()}
         self._last_id = last_id or max(self._pods, default=0)
         self._reserved: set[EndpointId] = set()
+        self.listeners: list[Callable[[Pod | None, Pod], None]] = []
+        """Listeners to :meth:`put`: they get what was known of the pod, and what is."""
 
     def __len__(self) -> int:
         return len(self._pods)
@@ -177,6 +179,8 @@ class Endpoints:
         other = self._ids.get(pod.key)
         if other is not None and other != pod.id:
             raise NameTaken(pod.key, self._pods[other].netns)
+        for listener in self.listeners:
+            listener(self._pods.get(pod.id), pod)
         self._pods[pod.id] = pod
         self._ids[pod.key] = pod.id
 

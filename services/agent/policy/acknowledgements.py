@@ -27,9 +27,12 @@ class Acknowledgements:
         self._node = node
         self._count_endpoints = count_endpoints
         self._capacity = capacity
+        self.listeners: list[Callable[[Mapping[Identity, Revision]], None]] = []
 
     async def publish(self, sequences: Mapping[Identity, Revision]) -> None:
         """Say at which sequences identities are realised."""
+        for listener in self.listeners:
+            listener(sequences)
         if not self._bus.connected:
             return
         concerned = sum(map(self._count_endpoints, sequences))

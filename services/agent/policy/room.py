@@ -34,11 +34,11 @@ class PolicyRoom(Room):
         self, config: Config, kernel: Kernel, bus: Bus, tables: Tables, count_endpoints: Callable[[Identity], int]
     ) -> None:
         self._maps = PolicyMaps(kernel.objects)
-        acknowledgements = Acknowledgements(bus, config.node, count_endpoints, self._maps.capacity)
+        self.acknowledgements = Acknowledgements(bus, config.node, count_endpoints, self._maps.capacity)
         self.reconciler = PolicyReconciler(
             self._maps,
             tables.resolved,
-            acknowledge=acknowledgements.publish,
+            acknowledge=self.acknowledgements.publish,
             synchronize_rcu=lambda: kernel.readers.run(synchronize_rcu),
         )
         self._drift = PolicyDrift(self._maps, self.reconciler, kernel.readers.run)

@@ -1,0 +1,67 @@
+"""Log of the agent's events: a ring for each kind, so that a frequent kind displaces no rare one.
+
+Rings are bounded in bytes, and all together fit into one message of the bus.
+"""
+
+import time
+from collections import deque
+from collections.abc import Callable
+from itertools import accumulate, takewhile
+from typing import Final, NamedTuple
+
+import msgspec
+
+from cilia.contracts.agent_events import AgentEvent, AgentEventKind
+from cilia.contracts.ids import NodeName
+from cilia.notify import Wakeup
+
+RING_BYTES: Final = 32_768
+"""JSON that is kept of each kind: 100 to 250 events."""
+LONGEST_TEXT: Final = 2048
+"""Characters that an event keeps of its detail, and of its labels together."""
+
+
+class _Entry(NamedTuple):
+    sequence: int
+    size_bytes: int
+    event: AgentEvent
+
+
+class EventLog:
+    """Latest events of this node, numbered from 1."""
+
+    def __init__(self, node: NodeName, unix_ns: Callable[[], int] = time.time_ns) -> None:
+        self.node = node
+        self._unix_ns = unix_ns
+        self._rings = {kind: deque[_Entry]() for kind in AgentEventKind}
+        self._bytes = dict.fromkeys(AgentEventKind, 0)
+        self.sequence = 0
+        """Number of the latest event."""
+        self.news = Wakeup()
+
+    def add(
+        self,
+        kind: AgentEventKind,
+        subject: str = "",
+        *,
+        number: int = 0,
+        labels: tuple[str, ...] = (),
+        detail: str = "",
+    ) -> None:
+        """Note what has happened just now."""
+        fitting = sum(length <= LONGEST_TEXT for length in accumulate(map(len, labels)))
+        if fitting < len(labels):
+            detail += f" (labels left out: {len(labels) - fitting})"
+        event = AgentEvent(self._unix_ns(), self.node, kind, subject, number, labels[:fitting], detail[:LONGEST_TEXT])
+        self.sequence += 1
+        ring = self._rings[kind]
+        ring.append(_Entry(self.sequence, len(msgspec.json.encode(event)), event))
+        self._bytes[kind] += ring[-1].size_bytes
+        while self._bytes[kind] > RING_BYTES:
+            self._bytes[kind] -= ring.popleft().size_bytes
+        self.news.set()
+
+    def after(self, sequence: int) -> tuple[AgentEvent, ...]:
+        """Return what is left of the events after the one with this number, the oldest first."""
+        tails = (takewhile(lambda entry: entry.sequence > sequence, reversed(ring)) for ring in self._rings.values())
+        return tuple(entry.event for entry in sorted(entry for tail in tails for entry in tail))

@@ -1,0 +1,71 @@
+"""``cilia events``: the nodes' events in one order, and what is missing of them."""
+
+import json
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from cilia.contracts.agent_events import AgentEvent, AgentEventKind, AgentEvents
+from cilia.contracts.ids import NodeName
+from tests.unit.commands.fake_cluster import FakeCluster, FakeSession, Run
+from tests.unit.commands.samples import NODE1, NODE2, NODES
+
+
+def events(node: NodeName, *seconds: int) -> tuple[AgentEvent, ...]:
+    kind = AgentEventKind.ENDPOINT_CREATED
+    return tuple(AgentEvent(at * 10**9, node, kind, "shop/web", at, ("app=web",), "identity 300") for at in seconds)
+
+
+def numbers(run: Run) -> list[int]:
+    return [json.loads(line)["number"] for line in run.out.splitlines()]
+
+
+@pytest.fixture(autouse=True)
+def past(cluster: FakeCluster) -> None:
+    cluster.tables["nodes"] = NODES
+    cluster.answers["node.node1.events"] = AgentEvents(NODE1, events(NODE1, 2, 4))
+    cluster.answers["node.node2.events"] = AgentEvents(NODE2, events(NODE2, 3, 5))
+
+
+@pytest.mark.parametrize(
+    ("line", "shown"), [("get events", [2, 3, 4, 5]), ("events --last 3", [3, 4, 5]), ("events --node node2", [3, 5])]
+)
+def test_nodes_are_merged_by_time(cluster: FakeCluster, line: str, shown: list[int]) -> None:
+    assert numbers(cluster.run(*line.split(), "-o", "json")) == shown
+
+
+def test_people_get_a_line_each_and_labels_if_they_ask(cluster: FakeCluster) -> None:
+    assert cluster.run("events").table[0][1:] == ["node1", "endpoint-created", "shop/web: identity 300"]
+    assert cluster.run("events", "-o", "wide").table[0][-1] == "app=web"
+
+
+def test_silent_and_unknown_nodes_are_named(cluster: FakeCluster) -> None:
+    del cluster.answers["node.node2.events"]
+    assert cluster.run("events").err == "warning: no answer from node2: events there are missing\n"
+    assert cluster.run("events", "--node", "node2").code == 3
+    assert "did you mean node1" in cluster.run("events", "--node", "nod1").err
+
+
+def test_no_node_speaks_for_another(cluster: FakeCluster) -> None:
+    cluster.answers["node.node2.events"] = AgentEvents(NODE1, events(NODE1, 9))
+    assert numbers(cluster.run("events", "-o", "json")) == [2, 4]
+
+
+def test_many_nodes_are_asked_for_fewer_each(cluster: FakeCluster) -> None:
+    cluster.monkeypatch.setattr("cilia.commands.events.MOST_RECALLED", 4)
+    assert "of each node only the latest 2" in cluster.run("events", "--since", "1h").err
+    (request,) = cluster.messages("node.node1.events")
+    assert (request.last, request.since_ns > 0) == (2, True)
+
+
+def test_following_repeats_nothing_of_the_past_and_tells_losses(cluster: FakeCluster) -> None:
+    async def listen(*_: object, listening: Any) -> AsyncIterator[AgentEvents]:
+        await listening()
+        yield AgentEvents(NODE1, events(NODE1, 1, 2, 4, 6))
+        yield AgentEvents(NODE2, events(NODE2, 7))
+        yield AgentEvents(NODE1, events(NODE2, 8) + events(NODE1, 9), lost=3)
+
+    cluster.monkeypatch.setattr(FakeSession, "listen", listen)
+    run = cluster.run("events", "--node", "node1", "--last", "2", "-f", "-o", "json")
+    assert (numbers(run), run.err) == ([2, 4, 6, 9], "listening; ^C ends\nnode1: 3 events lost\n")
