@@ -2,8 +2,10 @@
 remember, and in the command line, for what was recorded. Pure.
 """
 
+from collections.abc import Sequence
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
+from itertools import chain
 from typing import NamedTuple
 
 from cilia.contracts.flow_events import ANY_PEER, Flow, FlowFilter, ObserveFlows, PeerFilter
@@ -66,20 +68,25 @@ class _Filter:
         self._protocols = {protocol_name(number).lower() for number in wanted.protocols}
         peers = (wanted.source, wanted.destination, wanted.either)
         self._source, self._destination, self._either = map(PeerSelection, peers)
+        self._names_ends = any(peer != ANY_PEER for peer in peers)
 
-    def matches(self, flow: Flow, source: End, destination: End) -> bool:
+    def matches(self, flow: Flow) -> bool:
         wanted = self._wanted
         return (
             (not wanted.verdicts or flow.verdict in wanted.verdicts)
             and (not wanted.kinds or flow.kind in wanted.kinds)
             and (not wanted.nodes or flow.node in wanted.nodes)
+            and (not wanted.reasons or flow.reason in wanted.reasons)
+            and (not wanted.tcp_flags or any(flow.tcp_flags & each == each for each in wanted.tcp_flags))
             and (not self._protocols or flow.protocol in self._protocols)
             and wanted.is_reply in (None, flow.is_reply)
             and wanted.direction in (None, flow.direction)
-            and self._source.matches(source)
-            and self._destination.matches(destination)
-            and (self._either.matches(source) or self._either.matches(destination))
+            and (not self._names_ends or self._has_ends(*ends_of(flow)))
         )
+
+    def _has_ends(self, source: End, destination: End) -> bool:
+        has_both = self._source.matches(source) and self._destination.matches(destination)
+        return has_both and (self._either.matches(source) or self._either.matches(destination))
 
 
 class Selection:
@@ -90,14 +97,25 @@ class Selection:
     """
 
     def __init__(self, wanted: ObserveFlows) -> None:
-        self._groups = [[*map(_Filter, group)] for group in (wanted.filters, *wanted.required)]
+        groups = [group for group in (wanted.filters, *wanted.required) if FlowFilter() not in group]
+        self._groups = [[*map(_Filter, group)] for group in groups]
         self._excluded = [*map(_Filter, wanted.excluded)]
+        self.needs = frozenset(
+            field
+            for each in chain(*groups, wanted.excluded)
+            for field, peer in (("source_port", each.source), ("destination_port", each.destination))
+            if peer.ports or each.either.ports
+        )
+        """Fields of ports that it looks at; at times, sequences and lengths it never does."""
 
     def matches(self, flow: Flow) -> bool:
         """Tell whether a flow is wanted."""
-        ends = ends_of(flow)
-        is_wanted = all(any(each.matches(flow, *ends) for each in group) for group in self._groups)
-        return is_wanted and not any(each.matches(flow, *ends) for each in self._excluded)
+        is_wanted = all(any(each.matches(flow) for each in group) for group in self._groups)
+        return is_wanted and not any(each.matches(flow) for each in self._excluded)
+
+    def select(self, flows: Sequence[Flow]) -> Sequence[Flow]:
+        """Return the flows that are wanted."""
+        return [*filter(self.matches, flows)] if self._groups or self._excluded else flows
 
 
 def _is_pod(wanted: str, name: str) -> bool:

@@ -90,6 +90,7 @@ class LocalCluster:
         bars_hub: bool = False,
         agent_settings: Mapping[str, str] = NO_SETTINGS,
         service_settings: processes.ServiceSettings = NO_SERVICE_SETTINGS,
+        hubble: Mapping[str, str] | None = None,
         forks: bool = False,
         progress: Callable[[str], None] = lambda _: None,
         timeout_seconds: float = STARTUP_SECONDS,
@@ -105,6 +106,7 @@ class LocalCluster:
             agent_settings: Flag without its dashes -> value, for every agent
                 (services/agent/config.py).
             service_settings: Likewise for the replicas of services, by service.
+            hubble: Likewise for hubble; None: there is none.
             forks: Services and agents are forked from processes that have imported them.
 
         Raises:
@@ -119,6 +121,8 @@ class LocalCluster:
         if bars_hub:
             agent_settings = BARRED | agent_settings
             service_settings = {**service_settings, "policy": BARRED | dict(service_settings.get("policy", {}))}
+        if hubble is not None:
+            service_settings = {**service_settings, "hubble": hubble}
         _claim(layout)
         cluster = cls(ClusterState(name, layout.nats, layout.hub, layout.etcd, members), forks=forks)
         try:

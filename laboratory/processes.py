@@ -23,6 +23,7 @@ from laboratory.state import StartedProcess, UnderlayNode
 GRACE_SECONDS: Final = 3.0
 FIRST_HEALTH_PORT: Final = 9100
 AGENT_METRICS_PORT: Final = 9099
+HUBBLE_METRICS_PORT: Final = 9966
 HEALTH_FLAG: Final = "--telemetry-listen"
 SERVICES: Final = ("ipam", "identity", "policy", "recorder", "operator")
 MAX_TXN_OPS: Final = 10_000
@@ -85,6 +86,11 @@ def commands(
         if replicas > 1:
             settings["expected-replicas"] = str(replicas)
         found[f"service/{name}"] = (hub, _service(layout, service, name, FIRST_HEALTH_PORT + number, settings))
+    if "hubble" in service_settings:
+        found["service/hubble-1"] = (
+            hub,
+            _hubble(layout, _credentials(pki, "hubble", "nats") | {**service_settings["hubble"]}),
+        )
     for node in nodes:
         settings = _credentials(pki, f"agent.{node.name}", "nats") | dict(agent_settings)
         found[f"agent/{node.name}"] = (layout.namespace(node.name), _agent(layout, node, settings))
@@ -260,6 +266,12 @@ def _service(layout: Layout, service: str, replica: str, port: int, settings: Ma
         command += ["--pools", ",".join(POOLS)]
     command += [part for name, value in settings.items() for part in (f"--{name}", value)]
     return tuple(command)
+
+
+def _hubble(layout: Layout, settings: Mapping[str, str]) -> tuple[str, ...]:
+    command = [sys.executable, "-m", "services.hubble", "--cluster", layout.name, "--replica", "hubble-1"]
+    command += ["--nats-urls", layout.nats, HEALTH_FLAG, f"{HUB_ADDRESS}:{HUBBLE_METRICS_PORT}"]
+    return (*command, *(part for name, value in settings.items() for part in (f"--{name}", value)))
 
 
 def _agent(layout: Layout, node: UnderlayNode, settings: Mapping[str, str]) -> tuple[str, ...]:

@@ -26,7 +26,7 @@ from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table
 from cilia.errors import BadInput, Failure, Refused, Unavailable, Unknown
 from cilia.netns import enter
-from cilia.observation import announce, decode_batch
+from cilia.relay.live import meanwhile, observe
 from cilia.table.subscriber import ALL, TableSubscriber
 
 K = TypeVar("K")
@@ -43,8 +43,6 @@ LAST_SECONDS = 0.02
 """Time for further answers of replicas once all have come that were expected."""
 CHANGE_SECONDS = 60.0
 """Time for a change of policies: some thousand take seconds to read, more on a busy machine."""
-FLOWS_PER_SECOND: Final = 20_000
-"""Flows that a command takes from all nodes together."""
 _PENDING: Final = 64
 """Messages that may wait to be printed; the bus keeps the next ones, and drops them at last."""
 
@@ -218,18 +216,19 @@ class Session:
         await self.bus.subscribe(subject, deliver)
         await self.bus.flush()
         await listening()
+        async with meanwhile(self.watch_bus()):
+            while True:
+                yield await arrived.get()
+
+    async def watch_bus(self) -> None:
+        """Tell people when the bus goes and returns, until cancelled."""
         self.bus.on_reconnect(lambda: note("the bus is back; what happened meanwhile was not shown"))
         was_connected = True
         while True:
-            try:
-                async with asyncio.timeout(SILENCE_SECONDS):
-                    message = await arrived.get()
-            except TimeoutError:
-                if was_connected and not self.bus.connected:
-                    warn("the bus doesn't answer: nothing is shown until it is back")
-                was_connected = self.bus.connected
-            else:
-                yield message
+            await asyncio.sleep(SILENCE_SECONDS)
+            if was_connected and not self.bus.connected:
+                warn("the bus doesn't answer: nothing is shown until it is back")
+            was_connected = self.bus.connected
 
     async def observe(
         self, wanted: ObserveFlows, listening: Callable[[], Awaitable[None]] = note_listening
@@ -239,23 +238,12 @@ class Session:
 
         The more nodes send some, the fewer each may send.
         """
-        heard: set[NodeName] = set()
-
-        def announcement() -> ObserveFlows:
-            rate = max(1, min(wanted.rate, FLOWS_PER_SECOND // max(1, len(heard))))
-            heard.clear()
-            return msgspec.structs.replace(wanted, rate=rate)
-
-        announcing = asyncio.create_task(announce(self.bus, announcement), name="announce interest in flows")
-        try:
-            await asyncio.sleep(0)  # the announcement precedes "listening"
-            subject = self.bus.subjects.flow(wanted.stream)
-            async for batch in self.listen(subject, FlowBatch, decode=decode_batch, listening=listening):
-                heard.add(batch.node)
-                yield batch
-        finally:
-            announcing.cancel()
-            await asyncio.gather(announcing, return_exceptions=True)
+        async with observe(self.bus, wanted) as backlog, meanwhile(self.watch_bus()):
+            await self.bus.flush()
+            await listening()
+            while True:
+                if (batch := await backlog.get()) is not None:
+                    yield batch
 
     async def read(self, table: Table[K, V], timeout: float = READ_SECONDS) -> dict[K, V]:
         """Return a table as it is now.

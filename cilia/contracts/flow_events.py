@@ -106,6 +106,10 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """Place among the flows of its agent's life, from 1: their order, whatever the clock does."""
     interface: int = 0
     """Index of the node's device at which it was seen."""
+    interface_name: str = ""
+    source_id: int = 0
+    """Id of the sender among the node's endpoints; 0: it is none of them."""
+    destination_id: int = 0
     hook: str = ""
     """Program that saw it, such as ``from-pod``."""
     totals: Totals | None = None
@@ -123,6 +127,10 @@ class FlowBatch(Message, frozen=True):
     """Events above the limit of their pod, or of the node, since the last batch."""
     skipped: int = 0
     """Flows above the rate that the observers asked for, since the last batch."""
+    offset: int = 0
+    """Flows of the stream's batches before it: a gap shows what the bus has lost."""
+    is_refused: bool = False
+    """The agent serves as many streams as it will, and this is none of them."""
 
 
 class PeerFilter(Message, frozen=True, omit_defaults=True):
@@ -157,6 +165,9 @@ class FlowFilter(Message, frozen=True, omit_defaults=True):
     direction: Direction | None = None
     is_reply: bool | None = None
     nodes: tuple[str, ...] = ()
+    reasons: tuple[str, ...] = ()
+    tcp_flags: tuple[int, ...] = ()
+    """Sets of flags, as bits; a packet may have further ones."""
 
 
 class ObserveFlows(Message, frozen=True, omit_defaults=True):
@@ -202,6 +213,34 @@ class RecallFlows(Message, frozen=True, omit_defaults=True):
     """Begin with the oldest, not with the latest; ``last`` is the most in either case."""
 
 
+class RingState(Message, frozen=True):
+    """State of an agent's ring of recent flows; times are Unix times in ns, by its own clock."""
+
+    seen: int = 0
+    """Flows since it started, and so the ``sequence`` of the latest."""
+    kept: int = 0
+    capacity: int = 0
+    oldest_ns: int = 0
+    now_ns: int = 0
+
+    @property
+    def overwritten(self) -> int:
+        """Flows that have made room."""
+        return self.seen - self.kept
+
+
+class FlowStatus(Message, frozen=True):
+    """Answer to ``flow-status`` of an agent."""
+
+    ring: RingState
+    version: str
+    uptime_ns: int
+    per_second: float
+    """Flows of the last minute."""
+    namespaces: tuple[str, ...]
+    """Namespaces of the last hour's flows."""
+
+
 class RecalledFlows(Message, frozen=True):
     """Answer to ``flows``, in the order that was asked for."""
 
@@ -210,3 +249,4 @@ class RecalledFlows(Message, frozen=True):
     """Place of further ones that are wanted too; 0: there are none."""
     since_ns: int = 0
     """Unix time in ns before which it has forgotten flows; 0: none since it started."""
+    ring: RingState = RingState()

@@ -89,6 +89,8 @@ def on_the_bus(subjects: Subjects, principal: Principal) -> Permissions | None:
             return of_admin(subjects, principal.name)
         case Role.OBSERVER:
             return of_observer(subjects, principal.name)
+        case Role.HUBBLE:
+            return of_hubble(subjects)
         case role if role in SERVICES:
             return of_service(subjects, role)
         case _:
@@ -176,7 +178,7 @@ def of_admin(subjects: Subjects, name: str) -> Permissions:
     """Return what a person may who runs the cluster: changes of policies bear his name."""
     return Permissions(
         publish=(
-            *(subjects.request(service) for service in TABLES),
+            *(subjects.request(service) for service in (*TABLES, "hubble")),
             f"{subjects.request('ipam')}.*",
             f"{subjects.request('identity')}.*",
             f"{subjects.request('policy')}.{name}",
@@ -196,6 +198,8 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
     return Permissions(
         publish=(
             *asked,
+            *(subjects.request("hubble", call) for call in ("flows", "status", "settings-get")),
+            subjects.node(NodeName("*"), "flow-status"),
             subjects.request("identity", "locate"),
             subjects.request("ipam", "usage"),
             subjects.request("recorder", "flows"),
@@ -205,6 +209,15 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
             subjects.observe(),
         ),
         subscribe=_seen(subjects, Principal(Role.OBSERVER, name)),
+    )
+
+
+def of_hubble(subjects: Subjects) -> Permissions:
+    """Return what the replicas of hubble may: look, and answer those who may ask them."""
+    askers = (Role.ADMIN, Role.OBSERVER, Role.HUBBLE, Role.OPERATOR)
+    return Permissions(
+        publish=(*of_observer(subjects, "*").publish, *(f"{inbox(f'{role}.*')}.>" for role in askers)),
+        subscribe=(*_seen(subjects, Principal(Role.HUBBLE, "*")), subjects.request("hubble")),
     )
 
 

@@ -19,6 +19,8 @@ class Role(StrEnum):
     POLICY = "policy"
     RECORDER = "recorder"
     OPERATOR = "operator"
+    HUBBLE = "hubble"
+    """Relay of flows: an observer to the bus, and a server to people."""
     AGENT = "agent"
     """Agent of the node that its name says."""
     ADMIN = "admin"
@@ -35,6 +37,8 @@ SERVICES: Final = (Role.IPAM, Role.IDENTITY, Role.POLICY, Role.RECORDER, Role.OP
 SERVERS: Final = (Role.NATS, Role.ETCD)
 PEOPLE: Final = (Role.ADMIN, Role.OBSERVER)
 _NAMED: Final = (Role.AGENT, *PEOPLE)
+HUBBLE_HOST: Final = "hubble.localhost"
+"""Name in hubble's certificate; browsers find it on the loopback (RFC 6761)."""
 LONGEST_NAME: Final = 64
 """Characters that a certificate's common name may have (RFC 5280)."""
 ANONYMOUS: Final = "nobody"

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from cilia.contracts.principals import SERVERS, SERVICES, Principal, Role, read_principal
+from cilia.contracts.principals import HUBBLE_HOST, SERVERS, SERVICES, Principal, Role, read_principal
 
 AUTHORITY_LIFE: Final = timedelta(days=3650)
 LIFE: Final = timedelta(days=365)
@@ -73,14 +73,16 @@ def issue(
     end = min(now + LIFE, signer.not_valid_after_utc)
     builder = _builder(_name(str(principal), generation), signer.subject, key, now, end, signing)
     serves = principal.role in SERVERS
-    purpose = ExtendedKeyUsageOID.SERVER_AUTH if serves else ExtendedKeyUsageOID.CLIENT_AUTH
-    if not serves:
+    purposes = [ExtendedKeyUsageOID.SERVER_AUTH if serves else ExtendedKeyUsageOID.CLIENT_AUTH]
+    if principal.role is Role.HUBBLE:  # under a name of its own: it must not pass for NATS or etcd
+        hosts, purposes = (HUBBLE_HOST,), [*purposes, ExtendedKeyUsageOID.SERVER_AUTH]
+    elif not serves:
         hosts = (ETCD_CLIENT,) if principal.role in (*SERVICES, Role.KEEPER) else ()
     if hosts:
         builder = builder.add_extension(x509.SubjectAlternativeName([_host(host) for host in hosts]), critical=False)
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
     builder = builder.add_extension(_usage("digital_signature"), critical=True)
-    return _sign(builder.add_extension(x509.ExtendedKeyUsage([purpose]), critical=False), key, signing)
+    return _sign(builder.add_extension(x509.ExtendedKeyUsage(purposes), critical=False), key, signing)
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,7 +43,7 @@ from cilia.pki.authority import (
 from cilia.pki.errors import AuthorityExpired, BadPrincipal, DamagedCertificate, NoAuthority, NotRevocable, WrongPhase
 from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
 
-EVERYWHERE: Final = tuple(Principal(role) for role in (*SERVERS, *SERVICES, Role.KEEPER))
+EVERYWHERE: Final = tuple(Principal(role) for role in (*SERVERS, *SERVICES, Role.HUBBLE, Role.KEEPER))
 """Principals that every cluster has."""
 _NATS: Final = Principal(Role.NATS)
 NATS_CONFIG: Final = "nats.conf"

@@ -182,6 +182,8 @@ class Config(Struct, frozen=True, kw_only=True):
     """
     node_event_limit: int = 4000
     """Reports per second of all pods that have spent half of what they may save up; 0: no limit."""
+    event_share: float = 0.1
+    """Part of a core that events may take in a flood; what that doesn't do is counted as lost."""
     distinct_flows: int = 8192
     """Most distinct flows that are remembered and exported to the recorder; 0: none."""
     recent_flows: int = 4096
@@ -209,6 +211,8 @@ class Config(Struct, frozen=True, kw_only=True):
         for name in ("conntrack_sweep_seconds", "drift_seconds", "routes_refresh_seconds"):
             if not 0 < getattr(self, name) <= LONGEST_PAUSE_SECONDS:
                 _refuse(name, getattr(self, name), f"seconds, above 0 and up to {LONGEST_PAUSE_SECONDS}")
+        if not 0 < self.event_share <= 1:
+            _refuse("event_share", self.event_share, "a part of a core, above 0 and up to 1")
         for name in ("event_limit", "node_event_limit"):
             if not 0 <= getattr(self, name) <= MOST_EVENTS:
                 _refuse(name, getattr(self, name), f"reports per second, 0 to {MOST_EVENTS}")

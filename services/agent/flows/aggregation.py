@@ -9,6 +9,7 @@ push out what the cluster's own workloads do.
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from cilia.abi.enums import DropReason, EventKind
@@ -149,6 +150,7 @@ def key_of(event: Event, flow: Flow) -> Key | None:
     return source, destination, event.protocol, port, verdict, flow.direction is Direction.EGRESS, flow.policy
 
 
+@lru_cache(maxsize=4096)
 def _end(identity: int, pod: str, address: str) -> FlowPeer:
     if is_remote_node(Identity(identity)):
         return FlowPeer(identity, "")

@@ -1,6 +1,7 @@
 """Lookups of the names behind numbers: endpoints, addresses, policies, and pods' named ports."""
 
 import asyncio
+import socket
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Final
@@ -74,10 +75,10 @@ class Lookup:
         identity, address = event.identity[end], _address(event, end)
         if not end and event.hook == Hook.FROM_POD and (pod := self._behind.get(event.ifindex)):
             is_own = self._at.get(address) is pod  # it sent it, whatever address it gave
-            return Peer(identity if is_own and identity else pod.identity, pod.full_name, _labels(pod.labels))
+            return Peer(identity if is_own and identity else pod.identity, pod.full_name, _labels(pod.labels), pod.id)
         pod = self._local.get(EndpointId(event.endpoint[end])) if event.endpoint[end] else self._at.get(address)
         if pod is not None:
-            return Peer(identity or pod.identity, pod.full_name, _labels(pod.labels))
+            return Peer(identity or pod.identity, pod.full_name, _labels(pod.labels), pod.id)
         return self._remote(identity, address) or Peer(identity, "", self._reserved(identity, address))
 
     def _remote(self, identity: int, address: int) -> Peer | None:
@@ -120,12 +121,24 @@ class Lookup:
         subject = self._isolated(event)
         return (subject and self._directory.isolating.get(subject)) or ()
 
+    def device(self, index: int) -> str:
+        """Return the name of a device of the node; empty if it is gone."""
+        return _device(index)
+
     def _isolated(self, event: Event) -> Subject | None:
         if event.reason != DropReason.POLICY_DENIED:
             return None
         egress = event.direction == PolicyDirection.EGRESS
         identity = Identity(event.identity[egress == bool(event.is_reply)])  # egress is the initiator's
         return Subject(identity, egress, self._in_force(identity))
+
+
+@lru_cache(maxsize=4096)  # the kernel doesn't give an index twice
+def _device(index: int) -> str:
+    try:
+        return socket.if_indextoname(index)
+    except OSError:
+        return ""
 
 
 def _address(event: Event, end: int) -> int:

@@ -1,10 +1,14 @@
-"""Naming of events: what the programs report by number, as a flow that people can read. Pure."""
+"""Naming of events: what the programs report by number, as a flow that people can read."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import cache, lru_cache
 from ipaddress import IPv4Address, IPv6Address
+from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
-from cilia.abi.enums import DropReason, EventKind, PolicyDirection
+from msgspec.structs import replace
+
+from cilia.abi.enums import DropReason, EventKind, Hook, PolicyDirection
 from cilia.abi.structs import Event
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
@@ -12,15 +16,20 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.protocols import protocol_name
 from cilia.datapath.clock import UnixClock
 
-KINDS: Final = {
+KINDS: Final[dict[int, FlowKind]] = {
     EventKind.VERDICT: FlowKind.VERDICT,
     EventKind.DROP: FlowKind.DROP,
     EventKind.TRACE: FlowKind.TRACE,
 }
 
-
+HOOKS: Final = {int(each): each.name.lower().replace("_", "-") for each in Hook}
+FRESH_SECONDS: Final = 0.2
+"""Time for which events of one shape are given the same names."""
 JUDGED: Final = (DropReason.POLICY_DENIED, DropReason.DENIED_BY_RULE, DropReason.POLICY_NOT_READY)
 """Drops that the policy of one side is behind."""
+_shape: Final = attrgetter(
+    *(field for field in Event._fields if field not in ("time_ns", "port", "tcp_flags", "length"))
+)
 
 
 class Peer(NamedTuple):
@@ -29,6 +38,8 @@ class Peer(NamedTuple):
     identity: int
     pod: str = ""
     labels: tuple[str, ...] = ()
+    id: int = 0
+    """Id of a local endpoint."""
 
 
 class Names(Protocol):
@@ -50,6 +61,47 @@ class Names(Protocol):
         """Return the keys of the policies behind an event, if it is a default deny."""
         ...
 
+    def device(self, index: int) -> str:
+        """Return the name of a device of the node; empty if it is gone."""
+        ...
+
+
+class Namer:
+    """Naming in bulk. Events that differ only in time, ports, flags and length have one *shape*,
+    whose names are looked up once.
+
+    Args:
+        clock: Seconds.
+    """
+
+    def __init__(self, node: NodeName, names: Names, clock: Callable[[], float]) -> None:
+        self._node = node
+        self._names = names
+        self._clock = clock
+        self._named: dict[tuple[object, ...], Flow] = {}
+        self._expires = 0.0
+
+    async def name(self, events: Sequence[Event], sequences: Iterable[int]) -> list[Flow]:
+        """Return events as flows, each with the next of some numbers."""
+        if self._clock() >= self._expires:
+            self._named, self._expires = {}, self._clock() + FRESH_SECONDS
+        named, shapes, clock = self._named, [*map(_shape, events)], UnixClock.now()
+        if new := {shape: event for shape, event in zip(shapes, events, strict=True) if shape not in named}:
+            await self._names.learn([*new.values()])
+            named |= {shape: flow_of(event, self._node, clock, self._names) for shape, event in new.items()}
+        return [
+            replace(
+                named[shape],
+                time_ns=event.time_ns + clock.offset_ns,
+                source_port=event.port[0],
+                destination_port=event.port[1],
+                bytes=event.length,
+                tcp_flags=0 if event.icmp_error else event.tcp_flags,
+                sequence=sequence,
+            )
+            for shape, event, sequence in zip(shapes, events, sequences, strict=False)
+        ]
+
 
 def flow_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flow:
     """Name what an event is about."""
@@ -59,7 +111,7 @@ def flow_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flo
     return Flow(
         time_ns=clock.unix_ns(event.time_ns),
         node=node,
-        kind=KINDS[EventKind(event.kind)],
+        kind=KINDS[event.kind],
         verdict=verdict_of(event),
         protocol=protocol_name(event.protocol).lower(),
         source=_address(event.source, event.family),
@@ -80,6 +132,11 @@ def flow_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flo
         isolated_by=names.isolating(event),
         tcp_flags=0 if event.icmp_error else event.tcp_flags,
         icmp_error=event.icmp_error,
+        interface=event.ifindex,
+        interface_name=names.device(event.ifindex),
+        source_id=source.id,
+        destination_id=destination.id,
+        hook=HOOKS.get(event.hook, ""),
     )
 
 
@@ -90,6 +147,7 @@ def verdict_of(event: Event) -> FlowVerdict:
     return FlowVerdict.AUDIT if event.audited else FlowVerdict.FORWARDED
 
 
+@cache
 def reason_name(reason: int) -> str:
     """Return the name of a drop's reason in lower case with dashes."""
     try:
@@ -98,6 +156,7 @@ def reason_name(reason: int) -> str:
         return f"reason-{reason}"
 
 
+@lru_cache(maxsize=4096)
 def _address(data: bytes, family: int) -> str:
     """Return an address as text; empty where the packet has none that we know to read."""
     match family:

@@ -1,4 +1,4 @@
-"""Reading of events: from the ring, by name, to observers and to the aggregation.
+"""Reading of events: from the ring, by name, to observers and to sinks.
 
 Events are taken from the ring in bounded drains on the event loop and queue up, packed, in bounded
 memory; they are decoded and named only if someone wants them, and in a share of the loop's time:
@@ -6,10 +6,11 @@ policy comes first. What finds no room is counted, never waited for.
 """
 
 import asyncio
+import itertools
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
@@ -19,13 +20,12 @@ from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import NodeName
-from cilia.datapath.clock import UnixClock
 from cilia.datapath.ring import Drained
 from cilia.errors import Unavailable
 from cilia.metrics import counter
 from cilia.notify import Broadcast
 from cilia.observation import encode_batch
-from services.agent.flows.naming import Names, flow_of
+from services.agent.flows.naming import Namer, Names
 from services.agent.flows.observers import Observers
 
 log = logging.getLogger(__name__)
@@ -34,12 +34,13 @@ DRAIN: Final = 256
 """Events taken at a time; the loop's other work runs in between."""
 QUEUE_EVENTS: Final = 32768
 """Events that wait, some 2.6 MB."""
-SHARE: Final = 0.1
-"""Part of the loop's time in which events are named and sent while more of them wait."""
 PUBLISH_SECONDS: Final = 0.2
 """Pause between two looks at the ring while flows are observed or aggregated."""
 IDLE_SECONDS: Final = 0.5
 """Pause while events are only counted."""
+
+Sink = Callable[[Sequence[Event], Sequence[Flow]], None]
+"""Taker of events, and of the same as flows."""
 
 
 class Ring(Protocol):
@@ -81,7 +82,7 @@ class EventReader:
 
     Args:
         unreported: Gives how many events have not come into the ring so far.
-        aggregate: Takes each event with its flow; None: nobody aggregates.
+        share: Part of the loop's time in which events are named and sent while more of them wait.
     """
 
     def __init__(
@@ -92,15 +93,17 @@ class EventReader:
         names: Names,
         unreported: Unreported,
         *,
-        aggregate: Callable[[Event, Flow], None] | None,
+        share: float,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._ring = ring
         self._bus = bus
         self._node = node
-        self._names = names
+        self._namer = Namer(node, names, clock)
+        self._sequences = itertools.count(1)
         self._unreported = unreported
-        self._aggregate = aggregate
+        self._share = share
+        self.sinks: list[Sink] = []
         self.observers = Observers(bus, node, self._unshown, clock)
         self._queue: deque[bytes] = deque()
         self._clock = clock
@@ -136,7 +139,7 @@ class EventReader:
 
     @property
     def _wanted(self) -> bool:
-        return self._aggregate is not None or bool(self.observers.streams())
+        return bool(self.sinks or self.observers.streams())
 
     def drain(self) -> int:
         """Take events from the ring, at most DRAIN; return how many they were."""
@@ -152,15 +155,22 @@ class EventReader:
     async def hand_on(self) -> None:
         """Name what is queued, and send what observers want of it."""
         while self._queue:
-            began = self._clock()
+            began = time.thread_time()  # waiting for names is no work
             events = tuple(Event.unpack_each(self._queue[0]))
-            await self._names.learn(events)
+            flows = await self._namer.name(events, self._sequences)
             self._queue.popleft()
-            self._name_each(events, UnixClock.now())
+            for sink in self.sinks:
+                sink(events, flows)
+            for stream in self.observers.streams().values():
+                stream.offer(flows)
             await self._send_batches()
-            rest = (self._clock() - began) * (1 / SHARE - 1)
+            rest = (time.thread_time() - began) * (1 / self._share - 1)
             await asyncio.sleep(rest if self._queue else 0)
         await self._send_batches()
+
+    async def name(self, events: Sequence[Event]) -> list[Flow]:
+        """Return events as flows that have no place in the ring."""
+        return await self._namer.name(events, itertools.repeat(0))
 
     def _unshown(self) -> tuple[int, int]:
         return self.counters.dropped + self._unreported.lost(), self._unreported.limited()
@@ -176,21 +186,14 @@ class EventReader:
         waiting = len(self._queue) * DRAIN
         return LoopStatus(LoopName.FLOWS, desired=0, pending=waiting, failures=sum(counts.values()), last_error=why)
 
-    def _name_each(self, events: Iterable[Event], clock: UnixClock) -> None:
-        """Hand events on to whoever wants them."""
-        streams = tuple(self.observers.streams().values())
-        for event in events:
-            flow = flow_of(event, self._node, clock, self._names)
-            if self._aggregate is not None:
-                self._aggregate(event, flow)
-            for stream in streams:
-                stream.offer(flow)
-
     async def _send_batches(self) -> None:
-        if not self._bus.connected:
-            return
         for stream, batch in self.observers.batches():
             payload = encode_batch(batch)
+            if (take := self.observers.local.get(stream)) is not None:
+                take(payload)
+                continue
+            if not self._bus.connected:
+                continue  # the offset of a later batch tells of it
             try:
                 await self._bus.publish(self._bus.subjects.flow(stream, self._node), payload)
                 self.counters.published += len(batch.flows)

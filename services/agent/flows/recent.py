@@ -3,34 +3,71 @@
 They are kept with the names that they had: their pods may be gone by then.
 """
 
-from collections import deque
+import time
+from collections import OrderedDict, deque
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
 
-from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows
+from cilia.contracts.flow_events import Flow, FlowStatus, RecalledFlows, RecallFlows, RingState
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
 from cilia.pace import Steps
 from cilia.selection import Selection
 
 ANSWER_BYTES: Final = 256 << 10
+RATE_SECONDS: Final = 60
+NAMESPACE_SECONDS: Final = 3600
+MOST_NAMESPACES: Final = 4096
 
 
 class RecentFlows:
-    """Ring of the latest flows, at most ``limit``."""
+    """Ring of the latest flows, at most ``limit``.
 
-    def __init__(self, limit: int) -> None:
+    Args:
+        clock: Seconds.
+    """
+
+    def __init__(self, limit: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._flows: deque[Flow] = deque(maxlen=limit)
         self._seen = 0
+        self._clock = clock
+        self._started = clock()
+        self._marks: deque[tuple[int, int]] = deque(maxlen=RATE_SECONDS)
+        """Seconds that had flows, each with the flows before it."""
+        self._namespaces: OrderedDict[str, int] = OrderedDict()
 
-    def add(self, flow: Flow) -> None:
-        """Remember a flow, perhaps in place of the oldest."""
-        self._flows.append(flow)
-        self._seen += 1
+    def add(self, flows: Sequence[Flow]) -> None:
+        """Remember flows, perhaps in place of the oldest."""
+        second = int(self._clock())
+        if not self._marks or self._marks[-1][0] != second:
+            self._marks.append((second, self._seen))
+        self._flows += flows
+        self._seen += len(flows)
+        pods = {flow.source_endpoint for flow in flows} | {flow.destination_endpoint for flow in flows}
+        for namespace in {pod.partition("/")[0] for pod in pods if pod}:
+            self._namespaces[namespace] = second
+            self._namespaces.move_to_end(namespace)
+        while len(self._namespaces) > MOST_NAMESPACES:
+            self._namespaces.popitem(last=False)
+
+    def state(self) -> RingState:
+        """Return how much it has, and since when."""
+        flows, now_ns = self._flows, time.time_ns()
+        return RingState(self._seen, len(flows), flows.maxlen or 0, flows[0].time_ns if flows else now_ns, now_ns)
+
+    def status(self, version: str) -> FlowStatus:
+        """Return its state, and what has gone through it lately."""
+        now = self._clock()
+        uptime = now - self._started
+        before = next((seen for second, seen in self._marks if now - second <= RATE_SECONDS), self._seen)
+        namespaces = tuple(name for name, second in self._namespaces.items() if now - second <= NAMESPACE_SECONDS)
+        rate = (self._seen - before) / max(1, min(uptime, RATE_SECONDS))
+        return FlowStatus(self.state(), version, int(uptime * 1e9), rate, namespaces)
 
     def recall(self, request: RecallFlows) -> Steps[RecalledFlows]:
-        """Return the latest flows that are wanted, as many as an answer holds.
+        """Return the latest or the oldest flows that are wanted, as many as an answer holds.
 
         Raises:
             Refused: A filter makes no sense.
@@ -39,14 +76,16 @@ class RecentFlows:
             selection = Selection(request.wanted)
         except ValueError as error:
             raise Refused(Problem(ProblemCode.INVALID, str(error), "wanted")) from error
-        flows, found, room = [*self._flows], list[Flow](), ANSWER_BYTES
-        since_ns = flows[0].time_ns if 0 < len(flows) < self._seen else 0
-        for place, flow in zip(range(self._seen, 0, -1), reversed(flows), strict=False):
-            is_in_time = request.since_ns <= flow.time_ns <= (request.until_ns or flow.time_ns)
-            if place <= (request.before or place) and is_in_time and selection.matches(flow):
+        flows, ring, found, room = [*self._flows], self.state(), list[Flow](), ANSWER_BYTES
+        first, since_ns = ring.overwritten + 1, ring.oldest_ns if ring.overwritten else 0
+        forwards = range(max(first, request.before), ring.seen + 1)
+        backwards = range(min(ring.seen, request.before or ring.seen), first - 1, -1)
+        for place in forwards if request.oldest_first else backwards:
+            flow = flows[place - first]
+            if request.since_ns <= flow.time_ns <= (request.until_ns or flow.time_ns) and selection.matches(flow):
                 if len(found) >= request.last or room <= 0:
-                    return RecalledFlows(tuple(found), place, since_ns)
+                    return RecalledFlows(tuple(found), place, since_ns, ring)
                 found.append(flow)
                 room -= len(msgspec.json.encode(flow))
             yield
-        return RecalledFlows(tuple(found), 0, since_ns)
+        return RecalledFlows(tuple(found), 0, since_ns, ring)

@@ -1,10 +1,14 @@
 """Flows of the node: events read, named, sent to observers, and aggregated for the recorder."""
 
+from collections.abc import Sequence
+from importlib import metadata
+
 from cilia.abi.maps import EVENTS
 from cilia.abi.structs import EVENT, Event
 from cilia.calls import Calls
 from cilia.contracts.agent import LoopStatus
-from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows
+from cilia.contracts.flow_events import Flow, FlowStatus, RecalledFlows, RecallFlows
+from cilia.contracts.messages import Empty
 from cilia.contracts.tables import ONE_SHARD
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
@@ -45,17 +49,24 @@ class FlowRoom(Room):
             config.node,
             lookup,
             Unreported(kernel.packets.lost_events, kernel.packets.limited_events),
-            aggregate=self._keep if config.distinct_flows or config.recent_flows else None,
+            share=config.event_share,
         )
+        self.observers = self._reader.observers
+        if config.distinct_flows or config.recent_flows:
+            self._reader.sinks.append(self._keep)
 
-    def _keep(self, event: Event, flow: Flow) -> None:
-        self._recent.add(flow)
+    def _keep(self, events: Sequence[Event], flows: Sequence[Flow]) -> None:
+        self._recent.add(flows)
         if self._records:
-            self._distinct.add(event, flow)
+            for event, flow in zip(events, flows, strict=True):
+                self._distinct.add(event, flow)
 
     def calls(self) -> Calls:
-        """Return the call that tells the latest flows."""
-        return {"flows": (RecallFlows, self._recall)}
+        """Return the calls that tell the latest flows, and how many there were."""
+        return {"flows": (RecallFlows, self._recall), "flow-status": (Empty, self._status)}
+
+    async def _status(self, _: Empty) -> FlowStatus:
+        return self._recent.status(metadata.version("cilia"))
 
     async def _recall(self, request: RecallFlows) -> RecalledFlows:
         if not request.before:

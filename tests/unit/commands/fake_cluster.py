@@ -107,6 +107,9 @@ class FakeBus:
     async def subscribe(self, subject: str, deliver: Callable[[Any], Any]) -> None:
         self._listeners.append((subject, deliver))
 
+    async def unsubscribe(self, subscription: None) -> None:
+        """Do nothing: all was delivered at once."""
+
     @property
     def connected(self) -> bool:
         return self._cluster.connected
@@ -119,7 +122,7 @@ class FakeBus:
             for heard, messages in self._cluster.published.items():
                 for message in messages if f"{subject}.".startswith(f"{heard}.") else ():
                     sender = getattr(message, "node", "")
-                    await deliver(_Delivered(f"{heard}.{sender}", msgspec.json.encode(message)))
+                    await deliver(_Delivered(subject.replace("*", sender), msgspec.json.encode(message)))
 
     async def publish(self, subject: str, payload: bytes) -> None:
         assert subject == self.subjects.observe()

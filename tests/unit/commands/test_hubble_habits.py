@@ -71,7 +71,7 @@ TIMES = {"--last 1": [5432], "--since 96h": [443, 5432], "--until 4d": [53, 80],
 
 def recall(asked: RecallFlows) -> RecalledFlows:
     flows = [each for each in EVENTS if asked.since_ns <= each.time_ns <= (asked.until_ns or each.time_ns)]
-    return RecalledFlows(tuple(filter(Selection(asked.wanted).matches, reversed(flows))))
+    return RecalledFlows(tuple(filter(Selection(asked.wanted).matches, flows if asked.oldest_first else flows[::-1])))
 
 
 def list_flows(asked: ListFlows) -> FlowPage:

@@ -7,11 +7,11 @@ import msgspec
 import pytest
 
 from cilia.commands.output import format_time
-from cilia.commands.session import FLOWS_PER_SECOND
 from cilia.contracts.flow_events import Flow, FlowBatch, FlowFilter, FlowKind, FlowVerdict, PeerFilter
 from cilia.contracts.flows import FlowPage, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
 from cilia.contracts.ids import NodeName
 from cilia.errors import Unavailable
+from cilia.relay.live import FLOWS_PER_SECOND
 from tests.unit.commands.fake_cluster import FakeCluster
 from tests.unit.commands.samples import DROP, ENDPOINTS, IDENTITIES, NODE1, NODE2, NODES
 
@@ -20,7 +20,7 @@ PASS = msgspec.structs.replace(
     DROP, kind=FlowKind.VERDICT, verdict=FlowVerdict.FORWARDED, reason="", policy="NetworkPolicy/shop/db"
 )
 AUDITED = msgspec.structs.replace(PASS, verdict=FlowVerdict.AUDIT)
-STRANGER = Flow(0, NODE2, FlowKind.DROP, FlowVerdict.DROPPED, "icmpv6", "fd00:66::9", "fd00:10::2")
+STRANGER = Flow(DROP.time_ns + 10**9, NODE2, FlowKind.DROP, FlowVerdict.DROPPED, "icmpv6", "fd00:66::9", "fd00:10::2")
 
 
 def lines(out: str) -> list[str]:
@@ -29,7 +29,7 @@ def lines(out: str) -> list[str]:
 
 
 def test_flows_are_printed_as_they_come_until_there_are_enough(cluster: FakeCluster) -> None:
-    cluster.published[SUBJECT] = [FlowBatch(NODE1, (PASS, DROP)), FlowBatch(NODE2, (STRANGER, DROP))]
+    cluster.published[SUBJECT] = [FlowBatch(NODE1, (PASS, DROP)), FlowBatch(NODE2, (STRANGER, STRANGER))]
     run = cluster.run("monitor", "--count", "3")
     assert (run.code, run.err) == (0, "listening; ^C ends\n")
     assert lines(run.out) == [
@@ -75,7 +75,7 @@ def test_a_program_gets_a_line_of_json_a_flow(cluster: FakeCluster) -> None:
 
 
 def test_events_that_were_lost_are_said(cluster: FakeCluster) -> None:
-    cluster.published[SUBJECT] = [FlowBatch(NODE1, (), lost=17), FlowBatch(NODE2, (DROP,))]
+    cluster.published[SUBJECT] = [FlowBatch(NODE1, (), lost=17), FlowBatch(NODE2, (STRANGER,))]
     assert cluster.run("monitor", "--count", "1").err == "listening; ^C ends\nnode1: 17 events lost\n"
 
 
@@ -117,9 +117,9 @@ def test_only_the_flows_of_one_node_are_asked_for(cluster: FakeCluster) -> None:
 
 
 def test_the_more_nodes_send_the_fewer_flows_each_may_send(cluster: FakeCluster) -> None:
-    cluster.published[SUBJECT] = [FlowBatch(NodeName(f"node{number}"), (DROP,)) for number in range(40)]
+    cluster.published[SUBJECT] = [FlowBatch(NodeName(f"node{number}"), ()) for number in range(100)]
     cluster.run("monitor", "--timeout", "1.5")
-    assert [wanted.rate for wanted in cluster.observed] == [1000, FLOWS_PER_SECOND // 40]
+    assert [wanted.rate for wanted in cluster.observed] == [1000, FLOWS_PER_SECOND // 100]
 
 
 @pytest.mark.parametrize(("count", "code"), [((), 0), (("--count", "2"), 3), (("--count", "1"), 0)])

@@ -55,7 +55,7 @@ async def lookup(*events: Event) -> Lookup:
 )
 async def test_an_end_is_who_has_its_address(address: str, seen_as: int, expected: object) -> None:
     seen = event()._replace(destination=packed(number(address)), identity=(300, seen_as))
-    assert (await lookup(seen)).peer(seen, 1) == expected
+    assert (await lookup(seen)).peer(seen, 1)[:3] == expected
 
 
 async def test_a_forged_packet_is_told_as_its_senders_and_not_its_victims() -> None:

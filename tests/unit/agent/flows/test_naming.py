@@ -27,6 +27,9 @@ class PlainNames:
     def isolating(self, event: Event) -> tuple[str, ...]:
         return ()
 
+    def device(self, index: int) -> str:
+        return f"eth{index}"
+
 
 NAMES = PlainNames()
 

@@ -25,7 +25,7 @@ class Setting:
     def see(self, *events: Event) -> dict[str, FlowBatch]:
         for each in events:
             for stream in self.observers.streams().values():
-                stream.offer(named(each))
+                stream.offer([named(each)])
         return dict(self.observers.batches())
 
 

@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 import pytest
 
@@ -17,7 +17,6 @@ from services.agent.flows.reader import (
     IDLE_SECONDS,
     PUBLISH_SECONDS,
     QUEUE_EVENTS,
-    SHARE,
     EventReader,
     Unreported,
 )
@@ -25,6 +24,7 @@ from tests.fakes.clock import in_fake_time
 from tests.unit.agent.flows.test_naming import NAMES, event
 from tests.unit.agent.scripted_bus import ScriptedBus
 
+SHARE = 0.1
 EVERYTHING = ObserveFlows(rate=1_000_000)
 
 
@@ -70,9 +70,16 @@ class Setting:
             NodeName("node1"),
             NAMES,
             Unreported(lambda: self.lost_in_kernel, lambda: self.limited),
-            aggregate=aggregate,
+            share=SHARE,
             clock=lambda: self.now,
         )
+
+        def sink(events: Sequence[Event], flows: Sequence[Flow]) -> None:
+            assert aggregate is not None
+            for pair in zip(events, flows, strict=True):
+                aggregate(*pair)
+
+        reader.sinks += [sink] if aggregate else []
         if observed:
             reader.observers.hear(EVERYTHING)
         return reader
@@ -142,7 +149,11 @@ async def test_what_was_lost_before_the_agent_began_is_not_told(setting: Setting
 
 
 @in_fake_time
-async def test_while_more_events_wait_the_loop_is_others_for_nine_tenths_of_the_time(setting: Setting) -> None:
+async def test_while_more_events_wait_the_loop_is_others_for_nine_tenths_of_the_time(
+    setting: Setting, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("time.thread_time", lambda: setting.now)
+
     def name_slowly(*_: object) -> None:
         setting.now += 1 / DRAIN
 

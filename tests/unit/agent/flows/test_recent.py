@@ -15,7 +15,7 @@ ALL = ObserveFlows()
 def ring(limit: int, seen: int) -> RecentFlows:
     recent = RecentFlows(limit)
     for number in range(1, seen + 1):
-        recent.add(replace(DROP, time_ns=number))
+        recent.add([replace(DROP, time_ns=number)])
     return recent
 
 
@@ -30,7 +30,7 @@ async def test_pages_miss_and_repeat_nothing_while_more_flows_come() -> None:
     recent = ring(4096, 3000)
     pages = [await in_steps(recent.recall(RecallFlows(ALL, 9999)))]
     while pages[-1].next:
-        recent.add(DROP)
+        recent.add([DROP])
         pages.append(await in_steps(recent.recall(RecallFlows(ALL, 9999, before=pages[-1].next))))
     assert len(pages) > 1
     assert [flow.time_ns for page in pages for flow in page.flows] == [*range(3000, 0, -1)]

@@ -1,0 +1,34 @@
+"""Reasons of drops as Hubble calls them; their numbers are the same."""
+
+from typing import Final
+
+from cilia.abi.enums import DropReason
+
+DROP_REASONS: Final[dict[int, str]] = {
+    DropReason.INVALID_MAC: "INVALID_SOURCE_MAC",
+    DropReason.INVALID_SOURCE: "INVALID_SOURCE_IP",
+    DropReason.POLICY_DENIED: "POLICY_DENIED",
+    DropReason.INVALID_PACKET: "INVALID_PACKET_DROPPED",
+    DropReason.CT_INVALID: "CT_TRUNCATED_OR_INVALID_HEADER",
+    DropReason.UNKNOWN_L3: "UNSUPPORTED_L3_PROTOCOL",
+    DropReason.UNKNOWN_L4: "UNKNOWN_L4_PROTOCOL",
+    DropReason.UNKNOWN_ICMP_TYPE: "UNKNOWN_ICMPV4_TYPE",
+    DropReason.NO_TUNNEL_KEY: "ERROR_RETRIEVING_TUNNEL_KEY",
+    DropReason.UNKNOWN_TARGET: "UNKNOWN_L3_TARGET_ADDRESS",
+    DropReason.NO_ENDPOINT: "NO_MATCHING_LOCAL_CONTAINER_FOUND",
+    DropReason.CT_CREATE: "CT_MAP_INSERTION_FAILED",
+    DropReason.INVALID_EXTENSION: "INVALID_IPV6_EXTENSION_HEADER",
+    DropReason.FRAGMENT: "IP_FRAGMENTATION_NOT_SUPPORTED",
+    DropReason.NO_OVERLAY: "NO_TUNNEL_OR_ENCAPSULATION_ENDPOINT",
+    DropReason.NAT_NO_PORT: "NO_MAPPING_FOR_NAT_MASQUERADE",
+    DropReason.NAT_PROTOCOL: "UNSUPPORTED_PROTOCOL_FOR_NAT_MASQUERADE",
+    DropReason.ENCAP_PROHIBITED: "ENCAPSULATION_TRAFFIC_IS_PROHIBITED",
+    DropReason.INVALID_IDENTITY: "INVALID_IDENTITY",
+    DropReason.UNKNOWN_SENDER: "UNKNOWN_SENDER",
+    DropReason.FRAGMENT_UNKNOWN: "FIRST_LOGICAL_DATAGRAM_FRAGMENT_NOT_FOUND",
+    DropReason.DENIED_BY_RULE: "POLICY_DENY",
+    DropReason.POLICY_NOT_READY: "DROP_EP_NOT_READY",
+}
+"""Hubble's names of the reasons that it has too; the others go by their numbers alone."""
+REASON_NUMBERS: Final = {each.name.lower().replace("_", "-"): int(each) for each in DropReason}
+"""Reason as a flow has it -> its number."""

@@ -1,0 +1,93 @@
+"""Agents as a relay reaches them: all of a cluster by the bus, or one from within."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import dataclass
+from typing import Final, Protocol, TypeVar
+
+from cilia.bus import Bus
+from cilia.contracts.flow_events import ObserveFlows, RecalledFlows, RecallFlows
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty, Message
+from cilia.contracts.tables import Node
+from cilia.errors import Refused, Unavailable
+from cilia.relay.live import Backlog, observe
+
+R = TypeVar("R")
+ANSWER_SECONDS: Final = 3.0
+STALE_ANSWER_SECONDS: Final = 0.5
+"""Time for a node that is said to be silent; it is asked all the same, since it may be back."""
+HISTORY_SECONDS: Final = 30.0
+
+
+class Agents(Protocol):
+    """Sources of flows."""
+
+    def nodes(self) -> Mapping[NodeName, Node]:
+        """Return the nodes that there are."""
+        ...
+
+    def silent(self) -> Collection[NodeName]:
+        """Return those of them that are not heard."""
+        ...
+
+    async def ask(self, node: NodeName, call: str, request: Message, reply: type[R]) -> R | None:
+        """Ask an agent; None: it doesn't tell."""
+        ...
+
+    async def history(self, request: RecallFlows) -> RecalledFlows | None:
+        """Ask for flows beyond the rings; None: nobody tells."""
+        ...
+
+    def observe(self, wanted: ObserveFlows) -> AbstractAsyncContextManager[Backlog]:
+        """Have flows sent for the block."""
+        ...
+
+
+async def ask_all(agents: Agents, call: str, reply: type[R]) -> dict[NodeName, R | None]:
+    """Return the answers of all agents to a call without arguments, by name."""
+    nodes = sorted(agents.nodes())
+    answers = await asyncio.gather(*(agents.ask(node, call, Empty(), reply) for node in nodes))
+    return dict(zip(nodes, answers, strict=True))
+
+
+@dataclass(frozen=True)
+class ClusterAgents:
+    """Agents of a cluster (:class:`Agents`); ``nodes`` and ``stale`` give ipam's tables."""
+
+    bus: Bus
+    nodes: Callable[[], Mapping[NodeName, Node]]
+    stale: Callable[[], Collection[NodeName]]
+
+    def silent(self) -> Collection[NodeName]:
+        """Return the nodes that are not heard: without the bus, all."""
+        return self.stale() if self.bus.connected else self.nodes()
+
+    async def ask(self, node: NodeName, call: str, request: Message, reply: type[R]) -> R | None:
+        """Ask an agent; None: it doesn't tell."""
+        timeout = STALE_ANSWER_SECONDS if node in self.silent() else ANSWER_SECONDS
+        return await self._request(self.bus.subjects.node(node, call), request, reply, timeout)
+
+    async def history(self, request: RecallFlows) -> RecalledFlows | None:
+        """Ask a replica of hubble; None: none tells."""
+        return await self._request(
+            self.bus.subjects.request("hubble", "flows"), request, RecalledFlows, HISTORY_SECONDS
+        )
+
+    @asynccontextmanager
+    async def observe(self, wanted: ObserveFlows) -> AsyncIterator[Backlog]:
+        """Have flows sent for the block.
+
+        Raises:
+            Unavailable: The bus is away.
+        """
+        async with observe(self.bus, wanted) as backlog:
+            await self.bus.flush()
+            yield backlog
+
+    async def _request(self, subject: str, request: Message, reply: type[R], timeout: float) -> R | None:
+        try:
+            return await self.bus.request(subject, request, reply, timeout=timeout)
+        except (Refused, Unavailable):
+            return None

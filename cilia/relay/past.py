@@ -1,0 +1,162 @@
+"""Flows of the past: the rings of all nodes and the history, merged page by page.
+
+A ring's first answer says what it holds. That is the seam on both sides: the history gives only
+what was before, and the live stream only what comes after.
+"""
+
+import asyncio
+import heapq
+import time
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import AsyncExitStack, aclosing
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows, RingState
+from cilia.contracts.ids import NodeName
+from cilia.errors import Unavailable
+from cilia.pace import Pace
+from cilia.relay.agents import Agents
+from cilia.relay.notices import Horizon, Item, Loss, LossCause, NodeNotice, NodeState
+from cilia.relay.query import FlowQuery
+
+MOST_LAST: Final = 100_000
+"""Latest flows that one query gets: they are held, to be given the oldest first."""
+PAGES_FLOWS: Final = 20_000
+"""Flows in one page of each node, all together."""
+CHUNK: Final = 256
+DISORDER_NS: Final = 50_000_000
+"""Time by which a flow may be older than one before it: processors report side by side."""
+
+
+class Past:
+    """Past of one query; ``silent`` are the nodes that didn't tell theirs."""
+
+    def __init__(self, agents: Agents, query: FlowQuery) -> None:
+        self._agents = agents
+        self._query = query
+        self._nodes = sorted(set(query.wanted.nodes or agents.nodes()))
+        page = max(1, PAGES_FLOWS // max(1, len(self._nodes)))
+        page = min(page, query.number) if query.number and query.keeps is None else page
+        self._request = RecallFlows(query.wanted, page, query.since_ns, query.until_ns, 0, not query.is_backwards)
+        self._rings: dict[NodeName, RingState] = {}
+        self._history_ns = 0
+        self._notices: list[Item] = []
+        self.silent: set[NodeName] = set()
+
+    def covers(self, flow: Flow) -> bool:
+        """Tell whether a live flow was there already when its ring was asked."""
+        ring = self._rings.get(flow.node)
+        return ring is not None and 0 < flow.sequence <= ring.seen and flow.time_ns <= ring.now_ns
+
+    async def items(self) -> AsyncGenerator[Item, None]:
+        """Yield the flows, the oldest first, and what is missing of them.
+
+        Raises:
+            Unavailable: The history fell silent midway.
+        """
+        query, found, count = self._query, list[Flow](), 0
+        number = min(query.number, MOST_LAST) if query.is_backwards else query.number
+        sources = await self._open()
+        if self.silent:
+            yield NodeNotice(NodeState.UNAVAILABLE, tuple(sorted(self.silent)))
+        async with aclosing(_merge(sources, -1 if query.is_backwards else 1)) as merged:
+            async for flow in merged:
+                if query.keeps is None or query.keeps(flow):
+                    found.append(flow)
+                    if (count := count + 1) == number:
+                        break
+                if len(found) == CHUNK and not query.is_backwards:
+                    yield found
+                    found = []
+        if query.is_backwards:
+            found.reverse()
+        if count == number < query.number:
+            self._notices.append(Horizon(found[0].time_ns, tuple(self._nodes), 0))
+        elif not query.is_backwards or count < number:
+            self._note_horizon()
+        for item in (*(found[at : at + CHUNK] for at in range(0, len(found), CHUNK)), *self._notices):
+            yield item
+
+    async def _open(self) -> list[AsyncGenerator[Flow, None]]:
+        asked = (self._agents.ask(node, "flows", self._request, RecalledFlows) for node in self._nodes)
+        pages = {node: page for node, page in zip(self._nodes, await asyncio.gather(*asked), strict=True) if page}
+        self._rings = {node: page.ring for node, page in pages.items()}
+        self.silent = set(self._nodes) - pages.keys()
+        history = [self._read_history()] if self._query.since_ns or self._query.until_ns else []
+        return [*history, *(self._read_ring(node, page) for node, page in pages.items())]
+
+    async def _read_ring(self, node: NodeName, page: RecalledFlows) -> AsyncGenerator[Flow, None]:
+        ring, request, room = page.ring, self._request, page.ring.kept or MOST_LAST
+        while True:
+            for flow in page.flows:
+                if flow.sequence <= ring.seen:
+                    yield replace(flow, node=node)  # none speaks for another
+            room -= len(page.flows)
+            if not (page.flows and page.next and room > 0) or page.next > ring.seen > 0:
+                return
+            request = replace(request, before=page.next)
+            following = await self._agents.ask(node, "flows", request, RecalledFlows)
+            if following is None or following.ring.seen < ring.seen:  # the latter has started anew
+                self.silent.add(node)
+                self._notices.append(NodeNotice(NodeState.UNAVAILABLE, (node,)))
+                return
+            page = following
+            if (count := _overwritten(ring, request, page)) > 0:
+                self._notices.append(Loss(node, LossCause.OVERWRITTEN, count))
+
+    async def _read_history(self) -> AsyncGenerator[Flow, None]:
+        request = replace(self._request, last=PAGES_FLOWS, until_ns=self._query.until_ns or time.time_ns())
+        while (page := await self._agents.history(request)) is not None:
+            self._history_ns = page.since_ns
+            for flow in page.flows:
+                ring = self._rings.get(flow.node)
+                if ring is None or flow.sequence <= ring.overwritten or flow.time_ns < ring.oldest_ns - DISORDER_NS:
+                    yield flow
+            if not page.next:
+                return
+            request = replace(request, before=page.next)
+        if request.before:
+            raise Unavailable("hubble", "the history stopped answering")
+
+    def _note_horizon(self) -> None:
+        """Note the rings that were asked for more than they, and the history, still have."""
+        query = self._query
+        short = {
+            node: known_ns
+            for node, ring in self._rings.items()
+            if query.since_ns < (known_ns := min(ring.oldest_ns, self._history_ns or ring.oldest_ns))
+            and (ring.overwritten or (query.since_ns and self._history_ns))
+            and (query.since_ns or not 0 < query.number <= ring.capacity)
+        }
+        if short:
+            overwritten = 0 if self._history_ns else sum(self._rings[node].overwritten for node in short)
+            self._notices.append(Horizon(max(short.values()), tuple(short), overwritten))
+
+
+def _overwritten(ring: RingState, request: RecallFlows, page: RecalledFlows) -> int:
+    """Return how many flows of a ring as it was are gone that a later page was to go through."""
+    if request.oldest_first:
+        return min(page.ring.overwritten, ring.seen) - request.before + 1
+    return 0 if page.next else min(page.ring.overwritten, request.before) - ring.overwritten
+
+
+async def _merge(sources: Sequence[AsyncGenerator[Flow, None]], sign: int) -> AsyncGenerator[Flow, None]:
+    """Yield flows by ``sign`` times their time; the order within each source stays."""
+    heads: list[tuple[int, int, Flow]] = []
+
+    async def advance(index: int) -> None:
+        if (flow := await anext(sources[index], None)) is not None:
+            heapq.heappush(heads, (sign * flow.time_ns, index, flow))
+
+    pace = Pace()
+    async with AsyncExitStack() as stack:
+        for index, source in enumerate(sources):
+            stack.push_async_callback(source.aclose)
+            await advance(index)
+        while heads:
+            _, index, flow = heapq.heappop(heads)
+            yield flow
+            await advance(index)
+            await pace.keep()

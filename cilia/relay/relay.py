@@ -1,0 +1,127 @@
+"""Relay: the flows of all nodes as one stream in the order of time, past and live.
+
+It keeps nothing between queries and no connection to a node, so none that comes back has to be
+found again. The command line, Hubble's API and the web page all read flows here.
+"""
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, Callable, Collection
+from contextlib import AsyncExitStack, aclosing
+from dataclasses import dataclass
+from typing import Final
+
+from cilia.contracts.flow_events import Flow
+from cilia.contracts.ids import NodeName
+from cilia.metrics import Metrics, counter
+from cilia.pace import Pace
+from cilia.relay.agents import Agents
+from cilia.relay.live import Backlog
+from cilia.relay.notices import Item, Listening, Loss
+from cilia.relay.past import Past
+from cilia.relay.query import FlowQuery
+from cilia.relay.reports import Reports
+from cilia.relay.sort_buffer import CAPACITY, HOLD_NS, SortBuffer
+
+SORT_SECONDS: Final = 0.05
+REPORT_SECONDS: Final = 1.0
+"""Pause between two reports of losses and of nodes."""
+
+
+@dataclass(slots=True)
+class RelayCounters:
+    """Counts over all queries."""
+
+    flows: int = counter("flows given to observers")
+    lost: int = counter("flows that observers were told to be lost on their way")
+    limited: int = counter("events that observers were told to be above the limit of a pod or node")
+    skipped: int = counter("flows that observers were told to be above their rate")
+    overwritten: int = counter("flows that left a ring while an observer read it")
+
+
+class Relay:
+    """Relay over some agents; ``queries`` are under way.
+
+    Args:
+        unix_ns: Gives the time.
+    """
+
+    def __init__(self, agents: Agents, unix_ns: Callable[[], int] = time.time_ns) -> None:
+        self.agents = agents
+        self._unix_ns = unix_ns
+        self.queries = 0
+        self.counters = RelayCounters()
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show its counters and queries."""
+        metrics.count("relay", self.counters)
+        metrics.gauge("relay_queries", "queries of flows that are under way", lambda: self.queries)
+
+    async def flows(self, query: FlowQuery) -> AsyncGenerator[Item, None]:
+        """Yield flows, and notices between them. It must be closed (``aclosing``).
+
+        Raises:
+            Unavailable: The bus is away at the beginning, or the history fell silent midway.
+        """
+        past = Past(self.agents, query)
+        parts = [past.items()] if query.looks_back else []
+        self.queries += 1
+        try:
+            async with AsyncExitStack() as stack:
+                if query.follow:  # before the rings are asked, so that nothing falls between
+                    backlog = await stack.enter_async_context(self.agents.observe(query.wanted))
+                    parts.append(self._follow(query, backlog, past))
+                for part in parts:
+                    async for item in await stack.enter_async_context(aclosing(part)):
+                        self._count(item)
+                        yield item
+        finally:
+            self.queries -= 1
+
+    async def _follow(self, query: FlowQuery, backlog: Backlog, past: Past) -> AsyncGenerator[Item, None]:
+        waiting, reports = SortBuffer(), Reports(self._nodes(query), past.silent)
+        clock = asyncio.get_running_loop().time
+        sort_at = nodes_at = losses_at = clock()
+        yield Listening()
+        while waiting or not 0 < query.until_ns < self._unix_ns() - HOLD_NS:
+            batch = await backlog.get(SORT_SECONDS if waiting else max(SORT_SECONDS, nodes_at - clock()))
+            if batch is not None:
+                reports.hear(batch)
+                flows = await _keep(query, [flow for flow in batch.flows if not past.covers(flow)])
+                waiting.add(batch.node, flows, int(clock() * 1e9), self._unix_ns())
+            if clock() >= nodes_at:
+                nodes_at = clock() + REPORT_SECONDS
+                for notice in reports.changes(self._nodes(query), self.agents.silent()):
+                    yield notice
+            for loss in reports.losses() if clock() >= losses_at else ():
+                losses_at = clock() + REPORT_SECONDS
+                yield loss
+            if clock() >= sort_at or len(waiting) >= CAPACITY:
+                sort_at = clock() + SORT_SECONDS
+                if flows := waiting.take(int(clock() * 1e9)):
+                    yield flows
+
+    def _nodes(self, query: FlowQuery) -> Collection[NodeName]:
+        nodes = self.agents.nodes().keys()
+        return nodes & query.wanted.nodes if query.wanted.nodes else nodes
+
+    def _count(self, item: Item) -> None:
+        if isinstance(item, list):
+            self.counters.flows += len(item)
+        elif isinstance(item, Loss):
+            field = item.cause.name.lower()
+            setattr(self.counters, field, getattr(self.counters, field) + item.count)
+
+
+async def _keep(query: FlowQuery, flows: list[Flow]) -> list[Flow]:
+    """Return the live flows that pass what agents don't look at."""
+    if query.since_ns or query.until_ns:
+        flows = [flow for flow in flows if query.since_ns <= flow.time_ns <= (query.until_ns or flow.time_ns)]
+    if query.keeps is None:
+        return flows
+    kept, pace = list[Flow](), Pace()
+    for flow in flows:
+        if query.keeps(flow):
+            kept.append(flow)
+        await pace.keep()
+    return kept

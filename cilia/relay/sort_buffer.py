@@ -1,0 +1,52 @@
+"""Sort buffer: live flows of many nodes wait a moment, and leave in the order of time. Pure.
+
+No clock is believed further than ``SKEW_NS``: a flow from the future leaves as if it were of now,
+and one that is late leaves at once. The order of one node's flows always stays.
+"""
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from operator import itemgetter
+from typing import Final
+
+from cilia.contracts.flow_events import Flow
+
+SKEW_NS: Final = 250_000_000
+HOLD_NS: Final = 500_000_000
+"""Age at which a flow leaves: the pause between an agent's batches, and the skew."""
+STEP_NS: Final = 50_000_000
+"""Change of our wall clock that is a step, and no error of reading it."""
+CAPACITY: Final = 8192
+_due = itemgetter(0)
+
+
+class SortBuffer:
+    """Flows that wait; ``now_ns`` is of a monotonic clock."""
+
+    def __init__(self) -> None:
+        self._waiting: list[tuple[int, Flow]] = []
+        self._latest: dict[str, int] = {}
+        self._offset_ns = 0
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def add(self, node: str, flows: Sequence[Flow], now_ns: int, unix_ns: int) -> None:
+        """Take the next flows of a node."""
+        if abs(unix_ns - now_ns - self._offset_ns) > STEP_NS:
+            self._offset_ns = unix_ns - now_ns
+        latest, most = self._latest.get(node, -self._offset_ns), now_ns + SKEW_NS
+        for flow in flows:
+            latest = max(latest, min(flow.time_ns - self._offset_ns, most))
+            self._waiting.append((latest, flow))
+        self._latest[node] = latest
+
+    def take(self, now_ns: int) -> list[Flow]:
+        """Return the flows that have waited enough; of a full buffer, a quarter at least."""
+        self._waiting.sort(key=_due)
+        excess = len(self) - CAPACITY * 3 // 4 if len(self) >= CAPACITY else 0
+        count = max(excess, bisect_right(self._waiting, now_ns - HOLD_NS, key=_due))
+        taken, self._waiting = self._waiting[:count], self._waiting[count:]
+        if not self._waiting:
+            self._latest.clear()
+        return [flow for _, flow in taken]

@@ -1,0 +1,77 @@
+"""Hubble: the relay of all nodes' flows, with Hubble's API, the web page, and the history.
+
+It only looks: it has an observer's permissions and no access to etcd. Replicas know nothing of each
+other, and a cluster works without any.
+"""
+
+from collections.abc import Callable
+from signal import SIGINT, SIGTERM
+from typing import Any, NoReturn
+
+from cilia.bus import connect_bus
+from cilia.calls import Answer, Calls, serve, serve_alone
+from cilia.contracts.messages import Empty, OwnCertificate
+from cilia.contracts.replicas import ReplicaStatus
+from cilia.contracts.tables import NODES, ONE_SHARD, STALE_NODES
+from cilia.health import serve_health
+from cilia.lifecycle import Loop, run_service, stop_on_signals, supervise
+from cilia.metrics import Metrics
+from cilia.relay.agents import ClusterAgents
+from cilia.relay.relay import Relay
+from cilia.reports import report_calls
+from cilia.settings import RunningSettings
+from cilia.table.subscriber import TableSubscriber
+from cilia.telemetry import open_telemetry
+from cilia.tls import own_certificate
+from services.hubble.config import Config
+
+
+async def run(config: Config) -> None:
+    """Serve until told to stop."""
+    async with (
+        stop_on_signals(SIGTERM, SIGINT) as stop,
+        connect_bus(config.nats, cluster=config.cluster, name=f"hubble.{config.replica}") as bus,
+    ):
+        metrics = Metrics()
+        nodes, stale = TableSubscriber(bus, NODES, [ONE_SHARD]), TableSubscriber(bus, STALE_NODES, [ONE_SHARD])
+        relay = Relay(ClusterAgents(bus, lambda: nodes.rows(ONE_SHARD), lambda: stale.rows(ONE_SHARD)))
+        relay.measure(metrics)
+
+        def ailment() -> str:
+            if not bus.connected:
+                return "the bus is away"
+            return "" if nodes.complete or relay.agents.nodes() else "the nodes are not known yet"
+
+        calls: dict[str, tuple[type[Any], Answer]] = {}
+        loops: dict[str, Loop] = {
+            "nodes": nodes.run,
+            "stale nodes": stale.run,
+            "requests": lambda: serve(bus, "hubble", calls),
+            "own calls": lambda: serve_alone(bus, "hubble", _own_calls(config, metrics, ailment)),
+            "health": lambda: serve_health(config.telemetry.listen, metrics, ailment),
+        }
+        with open_telemetry(config.telemetry, "hubble", metrics):
+            await supervise(loops, stop=stop)
+
+
+def _own_calls(config: Config, metrics: Metrics, ailment: Callable[[], str]) -> Calls:
+    """Return the calls that each replica answers for itself."""
+
+    async def status(_: Empty) -> ReplicaStatus:
+        return ReplicaStatus(config.replica, leading=True, ailment=ailment())
+
+    async def certificate(_: Empty) -> OwnCertificate:
+        return own_certificate(config.nats.tls)
+
+    settings = RunningSettings(config.replica, config, own=("replica", "telemetry.listen"))
+    reports = report_calls(config.replica, settings, metrics)
+    return {"status": (Empty, status), "certificate": (Empty, certificate), **settings.calls(), **reports}
+
+
+def main() -> NoReturn:
+    """Run the service as a process."""
+    run_service("hubble", Config, run)
+
+
+if __name__ == "__main__":
+    main()

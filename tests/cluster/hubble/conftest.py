@@ -1,0 +1,36 @@
+"""Fixtures of the tests in which hubble meets a real cluster.
+
+A module may set ``HUBBLE`` and ``AGENTS``: flag -> value, in which ``{room}`` is a directory.
+"""
+
+import os
+from collections.abc import Iterator
+
+import pytest
+
+from laboratory.cluster import LocalCluster
+from tests.cluster.commands.conftest import cilia, db, web
+
+__all__ = ["cilia", "db", "web"]
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    room = str(tmp_path_factory.mktemp("hubble"))
+    hubble, agents = (
+        {flag: value.replace("{room}", room) for flag, value in getattr(request.module, name, {}).items()}
+        for name in ("HUBBLE", "AGENTS")
+    )
+    services = getattr(request.module, "SERVICE_SETTINGS", {})
+    cluster = LocalCluster.up(
+        f"hubble-{os.getpid()}",
+        secure=True,
+        hubble=hubble,
+        agent_settings=agents,
+        service_settings=services,
+        forks=True,
+    )
+    try:
+        yield cluster
+    finally:
+        cluster.down()
