@@ -146,7 +146,7 @@ def check(records: Records, measured: Records) -> int:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Cost of the data plane's programs for the verifier and the CPU.")
-    parser.add_argument("--check", action="store_true", help=f"exit 1 on growth beyond {TOLERANCE:.0%} of the records")
+    parser.add_argument("--check", action="store_true", help=f"exit 1 on growth beyond {TOLERANCE:.0%}% of the records")
     parser.add_argument("--record", action="store_true", help=f"write {RECORDS.relative_to(ROOT)}")
     options = parser.parse_args()
     records = parse(RECORDS.read_text()) if RECORDS.exists() else {}

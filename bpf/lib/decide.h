@@ -226,6 +226,9 @@ static __always_inline void fill_flow(const struct packet *packet, const union c
 	if (former) {
 		entry->side[0] = former->side[0];
 		entry->side[1] = former->side[1];
+		entry->started = former->started;
+	} else {
+		entry->started = coarse_now();
 	}
 	entry->generation = decision->generation ^ tag;
 	entry->stamp = stamp_of(decision->word, tag);

@@ -81,7 +81,7 @@ struct ct_entry {
 	__u8 pad;
 	__u32 born;     /* number of the agent's sweep in which it was created */
 	__u16 owner[2]; /* number of the pod of each end; 0: not known, or no pod */
-	__u8 pad2[4];
+	__u32 started;  /* time of its first packet, as last_seen counts; 0: not known */
 	struct ct_side side[2];
 };
 

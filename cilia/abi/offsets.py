@@ -40,6 +40,7 @@ class CtEntryOffset(IntEnum):
     IS_OUTGOING = 42
     BORN = 44
     OWNER = 48
+    STARTED = 52
     SIDE = 56
 
 

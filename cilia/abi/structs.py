@@ -131,7 +131,7 @@ class CtSide(NamedTuple):
 CT_SIDE: Final = Codec("struct ct_side", 48, CtSide.pack, CtSide.unpack)
 
 
-_CT_ENTRY = Struct("=IHHIIIIIIIHBBBBB1xIHH4xQQIIII6sBBIIQQIIII6sBBII")
+_CT_ENTRY = Struct("=IHHIIIIIIIHBBBBB1xIHHIQQIIII6sBBIIQQIIII6sBBII")
 
 
 class CtEntry(NamedTuple):
@@ -152,6 +152,7 @@ class CtEntry(NamedTuple):
     is_outgoing: int  # __u8
     born: int  # __u32
     owner: tuple[int, int]  # __u16[2]
+    started: int  # __u32
     side: tuple[CtSide, CtSide]  # struct ct_side[2]
 
     def pack(self) -> bytes:
@@ -175,6 +176,7 @@ class CtEntry(NamedTuple):
             self.born,
             self.owner[0],
             self.owner[1],
+            self.started,
             self.side[0].packets,
             self.side[0].bytes_,
             self.side[0].source_ifindex,
@@ -218,9 +220,10 @@ class CtEntry(NamedTuple):
             v[15],
             v[16],
             (v[17], v[18]),
+            v[19],
             (
-                CtSide(v[19], v[20], v[21], v[22], ntohl(v[23]), v[24], v[25], v[26], v[27], v[28], v[29]),
-                CtSide(v[30], v[31], v[32], v[33], ntohl(v[34]), v[35], v[36], v[37], v[38], v[39], v[40]),
+                CtSide(v[20], v[21], v[22], v[23], ntohl(v[24]), v[25], v[26], v[27], v[28], v[29], v[30]),
+                CtSide(v[31], v[32], v[33], v[34], ntohl(v[35]), v[36], v[37], v[38], v[39], v[40], v[41]),
             ),
         )
 

@@ -2,6 +2,8 @@
 
 import time
 
+import pytest
+
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP, CoarseClock
 from tests.bpf.datapath.packets import tcp
 from tests.bpf.datapath.rig import EGRESS, INGRESS, A, B, Node
@@ -31,3 +33,21 @@ def test_a_flow_is_stamped_by_the_clock_that_the_agent_reads(here: Node) -> None
     here.run("from_pod", tcp(A, B), "lxc1")
     after = clock.now()
     assert (here.flow()[1].last_seen - before) % TICKS_WRAP <= (after - before) % TICKS_WRAP
+    assert (here.flow()[1].started - before) % TICKS_WRAP <= (after - before) % TICKS_WRAP
+
+
+@pytest.mark.parametrize("started", [7, 0], ids=["long ago", "by a version that didn't note it"])
+def test_a_flow_keeps_its_start_through_a_change_of_policy_and_its_successor_has_its_own(
+    here: Node, started: int
+) -> None:
+    here.allow(A, EGRESS)
+    here.allow(B, INGRESS)
+    here.run("from_pod", tcp(A, B), "lxc1")
+    key, entry = here.flow()
+    here.flows.update(key, entry._replace(started=started))
+    here.realise(B.slot, 9)
+    here.run("from_pod", tcp(A, B, flags="R"), "lxc1")
+    assert here.flow()[1].generation != entry.generation
+    assert here.flow()[1].started == started
+    here.run("from_pod", tcp(A, B), "lxc1")
+    assert here.flow()[1].started != started

@@ -173,7 +173,7 @@ def carry_out(here: Node, calls: list[tuple[str, tuple[object, ...]]]) -> None:
 
 def timeless(entry: CtEntry) -> CtEntry:
     sides = tuple(side._replace(traced=0) for side in entry.side)
-    return entry._replace(last_seen=0, side=sides)  # type: ignore[arg-type]
+    return entry._replace(last_seen=0, started=0, side=sides)  # type: ignore[arg-type]
 
 
 def seen(event: Event) -> Event:
