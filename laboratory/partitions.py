@@ -42,7 +42,7 @@ class RulesRefused(Failure):
 
 
 @contextmanager
-def partition(cluster: LocalCluster, one: str, other: str, way: Way = Way.BOTH) -> Iterator[None]:
+def partition(cluster: LocalCluster, one: str, other: str, way: Way = Way.BOTH, *, only: str = "") -> Iterator[None]:
     """Drop what ``one`` sends to ``other`` (there), what it hears from it (back), or both, for the
     block.
 
@@ -50,13 +50,14 @@ def partition(cluster: LocalCluster, one: str, other: str, way: Way = Way.BOTH) 
         one: A node, an agent such as ``agent/node1``, or a service such as ``service/policy-1``; a
             service that is started again during the block is not concerned any more.
         other: Another node for a node; otherwise ``nats`` or ``etcd``.
+        only: Match of nft, such as ``udp dport 53``, for the packets between nodes that are meant.
 
     Raises:
         RulesRefused: nft or the kernel can't.
     """
     kind, _, name = one.partition("/")
     if not name:
-        with _dropped(cluster, "bridge", way, *_between_nodes(one, other)):
+        with _dropped(cluster, "bridge", way, *_between_nodes(one, other, only)):
             yield
     elif kind == "agent":
         with _dropped(cluster, "inet", way, *_from_node(cluster.host(name).ipv4, PORTS[other])):
@@ -71,8 +72,8 @@ def partition(cluster: LocalCluster, one: str, other: str, way: Way = Way.BOTH) 
             yield
 
 
-def _between_nodes(one: str, other: str) -> tuple[Chains, Chains]:
-    there, back = (f'iifname "to-{a}" oifname "to-{b}"' for a, b in ((one, other), (other, one)))
+def _between_nodes(one: str, other: str, only: str) -> tuple[Chains, Chains]:
+    there, back = (f'iifname "to-{a}" oifname "to-{b}" {only}' for a, b in ((one, other), (other, one)))
     return {"forward": [there]}, {"forward": [back]}
 
 

@@ -79,6 +79,7 @@ def start_cluster(name: str, configuration: Configuration) -> LocalCluster:
             "routing": configuration.routing,
             "maps-conntrack": str(configuration.flows),
             "conntrack-sweep-seconds": str(configuration.sweep_seconds),
+            "health-period-seconds": "0",  # tests count packets, and hand on what they have just mended
         },
         forks=True,
     )

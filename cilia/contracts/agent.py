@@ -26,6 +26,8 @@ call                  arguments                    answer
 ``map-get``           :class:`MapQuery`            :class:`MapContents`
 ``flows``             :class:`~.flow_events.       :class:`~.flow_events.RecalledFlows`
                       RecallFlows`
+``events``            :class:`~.agent_events.      :class:`~.agent_events.AgentEvents`
+                      RecallEvents`
 ``report``            :class:`~.messages.Empty`    :class:`~.reports.Report`
 ``settings-get``      :class:`~.messages.Empty`    :class:`~.settings.Settings`
 ``settings-set``      :class:`~.settings.          :class:`~.settings.Settings`

@@ -32,9 +32,9 @@ async def try_udp(client: Client, address: str, port: int, *, seconds: float, si
     return await _try_exchange(client, socket.SOCK_DGRAM, (address, port), size, seconds)
 
 
-async def try_icmp(client: Client, address: str, *, seconds: float) -> Outcome:
-    """Have an echo request answered."""
-    identifier = os.getpid() & 0xFFFF
+async def try_icmp(client: Client, address: str, *, seconds: float, identifier: int = 0) -> Outcome:
+    """Have an echo request answered; without an identifier it has the process's."""
+    identifier = identifier or os.getpid() & 0xFFFF
     echo = _ECHO_IPV6 if ":" in address else _ECHO_IPV4
     with closing(client.open_socket(socket.SOCK_RAW, echo.protocol, to=address)) as opened:
         loop = asyncio.get_running_loop()

@@ -33,6 +33,7 @@ from laboratory.simulation.servers.etcd import Disk, EtcdServer
 from laboratory.simulation.servers.nats import PORT, NatsServer
 from services.agent import __main__ as agent
 from services.agent.config import Config as AgentConfig
+from services.agent.config import HealthConfig
 from services.identity import __main__ as identity
 from services.identity.config import Config as IdentityConfig
 from services.ipam import __main__ as ipam
@@ -193,6 +194,7 @@ class Cluster:
             state_directory=str(directory),
             socket=str(directory / "agent.sock"),
             distinct_flows=0,  # no packet reports any
+            health=HealthConfig(period_seconds=0),  # nor is there one to probe with
             **settings,
         )
         self.programs[name] = lambda: run_agent(node, config)

@@ -23,8 +23,9 @@ from services.agent.drift.reporter import DriftReporter
 from services.agent.drift.room import DriftRoom, LookGroup
 from services.agent.endpoint.room import EndpointRoom, PodStore
 from services.agent.events.room import EventRoom
-from services.agent.events.sources import note_drift, note_endpoint, note_policy
+from services.agent.events.sources import note_drift, note_endpoint, note_peer, note_policy
 from services.agent.flows.room import FlowRoom
+from services.agent.health.room import HealthRoom
 from services.agent.host.room import HostRoom
 from services.agent.ipcache.room import IpcacheRoom
 from services.agent.kernel import Kernel, open_kernel
@@ -93,16 +94,17 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     addresses = {**ipcache.looks(), **host.looks(), **endpoints.looks(), **node.looks(), **nat.looks()}
     looks = _group_looks(config, kernel, policy, endpoints, routes, addresses)
     drift = opened(DriftRoom(DriftReporter(bus, config.node), looks))
+    health = HealthRoom(config, partial(note_peer, events.log))
 
     policy.acknowledgements.listeners.append(partial(note_policy, events.log))
     drift.reporter.listeners.append(partial(note_drift, events.log))
-    node.feeds += [ipcache.feed_nodes, routes.reconciler.feed, nat.reconciler.feed]
+    node.feeds += [ipcache.feed_nodes, routes.reconciler.feed, nat.reconciler.feed, health.feed]
     node.registered += [ipcache.registered, routes.registered, host.registered]
     node.comparisons.append(endpoints.compare)
     cni = opened(CniRoom(config, kernel, node, endpoints, deletions))
     probes = opened(ProbeRoom(kernel, endpoints))
     rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]
-    rooms += [probes, events]
+    rooms += [probes, events, health]
     status = Status(
         config,
         node,
@@ -112,6 +114,7 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
         missing_features=kernel.missing_features(),
         defences_off=kernel.defences_off(),
         unprotected=cni.unprotected,
+        health=health.summarize,
     )
     status.measure(metrics)
     entries = {name: read for room in rooms for name, read in room.map_entries().items()}

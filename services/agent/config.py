@@ -99,6 +99,24 @@ class TimeoutConfig(Struct, frozen=True, kw_only=True):
                 _refuse(f"timeouts.{name}", getattr(self, name), "seconds, 1 or more")
 
 
+class HealthConfig(Struct, frozen=True, kw_only=True):
+    """Probes of the other nodes (docs/health.md)."""
+
+    period_seconds: float = 10.0
+    """Time in which up to ten nodes are probed, and more take longer; 0: no probes."""
+    timeout_seconds: float = 1.0
+    port: int = 4240
+    """TCP port of the other nodes that is tried; nobody has to listen there."""
+
+    def __post_init__(self) -> None:
+        if self.period_seconds and not 0.1 <= self.period_seconds <= LONGEST_PAUSE_SECONDS:
+            _refuse("health.period_seconds", self.period_seconds, f"seconds, 0.1 to {LONGEST_PAUSE_SECONDS}, or 0")
+        if not 0.01 <= self.timeout_seconds <= 60:
+            _refuse("health.timeout_seconds", self.timeout_seconds, "seconds, 0.01 to 60")
+        if not 0 < self.port <= 65_535:
+            _refuse("health.port", self.port, "a port, 1 to 65535")
+
+
 class CniConfig(Struct, frozen=True, kw_only=True):
     """Installation of the CNI plugin, by which runtimes have their containers connected."""
 
@@ -190,6 +208,7 @@ class Config(Struct, frozen=True, kw_only=True):
     """Latest flow events that are kept for ``cilia monitor --last``, some 0.5 kB each."""
     nats: BusConfig = BusConfig()
     cni: CniConfig = CniConfig()
+    health: HealthConfig = HealthConfig()
     maps: MapSizes = MapSizes()
     timeouts: TimeoutConfig = TimeoutConfig()
     telemetry: TelemetryConfig = TelemetryConfig()

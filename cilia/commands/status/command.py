@@ -2,15 +2,18 @@
 
 import argparse
 import asyncio
+import sys
 import time
 from typing import Final
 
 from cilia.commands.arguments import Nouns, add_output, add_seconds, sole_command
 from cilia.commands.cluster import look_at_machine
 from cilia.commands.output import Output, count, format_age, format_bytes, join_addresses, note, note_if_slow, say
+from cilia.commands.screen import terminal
 from cilia.commands.session import open_session
 from cilia.commands.status.agents import check_agents
 from cilia.commands.status.checks import check_control_plane
+from cilia.commands.status.connectivity import check_connectivity, draw_matrix, find_faults
 from cilia.commands.status.report import Check, Level, StatusReport, Verdict, conclude
 from cilia.commands.status.survey import take_survey
 from cilia.contracts.agent import AgentStatus
@@ -65,7 +68,7 @@ async def _examine(arguments: argparse.Namespace) -> StatusReport:
         return StatusReport(Verdict.UNREACHABLE, "the bus doesn't answer, so nothing else is known", checks)
     agents = [each for each in survey.agents.values() if isinstance(each, AgentStatus)]
     sizes = (count(len(agents), "node"), count(sum(each.endpoints for each in agents), "endpoint"))
-    found = [*check_control_plane(survey), *check_agents(survey, time.time_ns()), *local]
+    found = [*check_control_plane(survey), *check_agents(survey, time.time_ns()), *check_connectivity(agents), *local]
     return conclude(
         [Check("bus", Level.OK, "connected"), *found], agents, f"cluster {session.cluster}, {', '.join(sizes)}"
     )
@@ -80,7 +83,14 @@ def _print(output: Output, report: StatusReport) -> None:
         say()
         columns = ("node", "state", "endpoints", "tables", "memory", "up", "address", "pod cidrs")
         output.table(columns, [*map(_row, report.agents[:most])], empty="", extra=columns[-2:])
-    if most and max(len(report.checks), len(report.agents)) > most:
+    if matrix := draw_matrix(report.agents, None if most is None else terminal.width_of(sys.stdout)):
+        say()
+        terminal.show(matrix[0], sys.stdout, bold=True)
+        terminal.show("\n".join(matrix[1:]), sys.stdout)
+    if faults := find_faults(report.agents):
+        say()
+        output.table(("node", "is", "from", "probes"), faults[:most], empty="")
+    if most and max(len(report.checks), len(report.agents), len(faults)) > most:
         note(f"of each table the first {most} rows; -o wide has all")
 
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from cilia.contracts.agent import AgentState, AgentStatus, TableStatus
 from cilia.contracts.messages import OwnCertificate
+from cilia.contracts.node_health import NodeHealth
 from cilia.metrics import Metrics, measure_process, rss_bytes
 from cilia.settings import RunningSettings
 from cilia.tls import own_certificate
@@ -29,6 +30,7 @@ class Status:
         missing_features: Kernel features that the agent does without.
         defences_off: Defences that the kernel has no means for.
         unprotected: Returns the machine's containers that have no policy.
+        health: Returns what the node's probes of the others find.
     """
 
     def __init__(
@@ -42,6 +44,7 @@ class Status:
         missing_features: tuple[str, ...],
         defences_off: tuple[str, ...] = (),
         unprotected: Callable[[], tuple[str, ...]] = tuple,
+        health: Callable[[], NodeHealth | None] = lambda: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._config = config
@@ -52,6 +55,7 @@ class Status:
         self._missing_features = missing_features
         self._defences_off = defences_off
         self._unprotected = unprotected
+        self._health = health
         self._clock = clock
         self._started = clock()
 
@@ -86,6 +90,7 @@ class Status:
             ipv6=self._config.ipv6,
             settings=self.settings.digest,
             unprotected_containers=self._unprotected()[:MOST_NAMED],
+            health=self._health(),
             ailment=self.degraded(),
             endpoints_audited=sum(pod.audit for pod in self._endpoints.endpoints),
         )

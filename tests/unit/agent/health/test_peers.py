@@ -1,0 +1,48 @@
+"""Turns of peers, and the size of a row."""
+
+from collections import Counter
+from random import Random
+
+import msgspec
+
+from cilia.contracts.ids import NodeName
+from cilia.contracts.node_health import MOST_AILING, PeerHealth, Reachability
+from cilia.contracts.tables import Node
+from services.agent.health.peers import Member, Peers
+from tests.unit.agent.health.nodes import table
+
+
+def peers_of(name: str, rows: dict[NodeName, Node]) -> Peers:
+    peers = Peers(NodeName(name), Random(name))
+    peers.feed(rows, (), 0)
+    return peers
+
+
+def one_round(peers: Peers) -> list[Member]:
+    return [peer for _ in range(len(peers)) if (peer := peers.take_turn())]
+
+
+def test_a_round_has_each_other_node_once_however_often_it_is_heard_of() -> None:
+    peers = peers_of("n1", table(4))
+    peers.feed(table(5), (), 1)
+    peers.feed({}, (NodeName("n3"), NodeName("unknown")), 2)
+    assert sorted((peer.row.name, peer.known_since) for peer in one_round(peers)) == [("n2", 0), ("n4", 0), ("n5", 1)]
+
+
+def test_agents_that_begin_together_cover_all_nodes_soon_and_crowd_none() -> None:
+    rows = table(200)
+    steps = [*zip(*(one_round(peers_of(name, rows))[:12] for name in rows), strict=True)]
+    assert max(max(Counter(peer.row.name for peer in step).values()) for step in steps) < 10
+    assert {peer.row.name for step in steps for peer in step} == rows.keys()
+
+
+def test_of_5000_nodes_a_row_counts_all_and_lists_a_few_with_the_worst() -> None:
+    peers = peers_of("n1", table(5000))
+    assert peers.summarize(1).peers == ()
+    for peer in one_round(peers):
+        state = Reachability.UNREACHABLE if peer.row.name == "n999" else Reachability.IMPAIRED
+        peer.health = PeerHealth(peer.row.name, state, ("pods/tcp/ipv4",) * 8)
+    row = peers.summarize(1)
+    assert row.counts == {"pending": 0, "reachable": 0, "impaired": 4998, "unreachable": 1}
+    assert (len(row.peers), row.peers[-1].node) == (MOST_AILING, "n999")
+    assert len(msgspec.json.encode(row)) < 2500
