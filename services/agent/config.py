@@ -24,6 +24,11 @@ LONGEST_PAUSE_SECONDS = 86_400
 """Pauses are counted in 32 bits, in ticks of a thousandth of a second or more."""
 MOST_EVENTS = 1_000_000
 """Reports per second; the programs count seconds of them, times ticks per second, in 32 bits."""
+MOST_SERIES = 16_384
+"""Series of flow metrics; the agent does nothing else while it writes them for a scrape."""
+CONTEXT_LABELS: Final = tuple(
+    f"{side}_{part}" for side in ("source", "destination") for part in ("namespace", "workload", "pod")
+)
 
 
 OWN_SETTINGS: Final = frozenset(
@@ -115,6 +120,28 @@ class HealthConfig(Struct, frozen=True, kw_only=True):
             _refuse("health.timeout_seconds", self.timeout_seconds, "seconds, 0.01 to 60")
         if not 0 < self.port <= 65_535:
             _refuse("health.port", self.port, "a port, 1 to 65535")
+
+
+class FlowMetricsConfig(Struct, frozen=True, kw_only=True):
+    """Hubble's metrics of flows (docs/metrics.md)."""
+
+    enabled: bool = True
+    """Count flows, if ``telemetry`` names a listener or a collector."""
+    context: tuple[str, ...] = ()
+    """Labels that tell the ends of flows, such as ``source_workload``."""
+    most_series: int = 2048
+    """Most series that have such labels."""
+    sweep_seconds: float = 60.0
+    """Pause between two looks for series whose pods have gone."""
+
+    def __post_init__(self) -> None:
+        for label in self.context:
+            if label not in CONTEXT_LABELS:
+                _refuse("flow_metrics.context", label, f"one of {', '.join(CONTEXT_LABELS)}")
+        if not 0 <= self.most_series <= MOST_SERIES:
+            _refuse("flow_metrics.most_series", self.most_series, f"series, 0 to {MOST_SERIES}")
+        if not self.sweep_seconds > 0:
+            _refuse("flow_metrics.sweep_seconds", self.sweep_seconds, "seconds, above 0")
 
 
 class CniConfig(Struct, frozen=True, kw_only=True):
@@ -209,6 +236,7 @@ class Config(Struct, frozen=True, kw_only=True):
     nats: BusConfig = BusConfig()
     cni: CniConfig = CniConfig()
     health: HealthConfig = HealthConfig()
+    flow_metrics: FlowMetricsConfig = FlowMetricsConfig()
     maps: MapSizes = MapSizes()
     timeouts: TimeoutConfig = TimeoutConfig()
     telemetry: TelemetryConfig = TelemetryConfig()

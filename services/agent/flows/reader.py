@@ -72,7 +72,6 @@ class FlowCounters:
     """Counts of events and flows that went by."""
 
     events: int = counter("events taken from the ring")
-    dropped: int = counter("events that found no room in the agent")
     published: int = counter("flows sent to observers")
     published_bytes: int = counter("bytes of flows sent to observers")
 
@@ -109,6 +108,8 @@ class EventReader:
         self._clock = clock
         self._handed_on = Broadcast()
         self.counters = FlowCounters()
+        self.dropped = 0
+        """Events that found no room in the queue."""
 
     async def run(self) -> None:
         """Take events, and hand flows on, until cancelled.
@@ -149,7 +150,7 @@ class EventReader:
             if len(self._queue) * DRAIN < QUEUE_EVENTS:
                 self._queue.append(bytes(drained.records))
             else:
-                self.counters.dropped += drained.taken
+                self.dropped += drained.taken
         return drained.taken
 
     async def hand_on(self) -> None:
@@ -173,14 +174,14 @@ class EventReader:
         return await self._namer.name(events, itertools.repeat(0))
 
     def _unshown(self) -> tuple[int, int]:
-        return self.counters.dropped + self._unreported.lost(), self._unreported.limited()
+        return self.dropped + self._unreported.lost(), self._unreported.limited()
 
     def status(self) -> LoopStatus:
         """Return how many events were not shown, and why."""
         counts = {
             "above the limit of their pod or node": self._unreported.limited(),
             "no room in the ring": self._unreported.lost(),
-            "no room in the agent": self.counters.dropped,
+            "no room in the agent": self.dropped,
         }
         why = ", ".join(f"{count} {reason}" for reason, count in counts.items() if count)
         waiting = len(self._queue) * DRAIN

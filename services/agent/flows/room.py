@@ -18,9 +18,11 @@ from services.agent.endpoint.store import Endpoints
 from services.agent.flows.aggregation import DistinctFlows
 from services.agent.flows.export import FlowExport
 from services.agent.flows.lookups import Lookup
+from services.agent.flows.metrics import FlowMetrics
 from services.agent.flows.reader import DRAIN, EventReader, Unreported
 from services.agent.flows.recent import RecentFlows
 from services.agent.kernel import Kernel
+from services.agent.metrics.packets import measure_loss
 from services.agent.node.room import NodeRoom
 from services.agent.policy.reconciler import PolicyReconciler
 from services.agent.room import Room
@@ -54,6 +56,11 @@ class FlowRoom(Room):
         self.observers = self._reader.observers
         if config.distinct_flows or config.recent_flows:
             self._reader.sinks.append(self._keep)
+        self._metrics = FlowMetrics(
+            config.flow_metrics, lambda: (pod.full_name for pod in endpoints), node.directory.pods_at
+        )
+        if config.flow_metrics.enabled and (config.telemetry.listen or config.telemetry.otlp_endpoint):
+            self._reader.sinks.append(self._metrics.add)
 
     def _keep(self, events: Sequence[Event], flows: Sequence[Flow]) -> None:
         self._recent.add(flows)
@@ -77,6 +84,7 @@ class FlowRoom(Room):
         """Return the loops that read events, hear observers and export flows."""
         return {
             "flows": self._reader.run,
+            "flow metrics": self._metrics.run,
             "flow observers": self._reader.observers.run,
             "flow export": self._export.run,
         }
@@ -87,6 +95,8 @@ class FlowRoom(Room):
 
     def measure(self, metrics: Metrics) -> None:
         """Show counters of events and of distinct flows."""
+        self._metrics.measure(metrics)
+        measure_loss(metrics, "observer_events_queue", lambda: self._reader.dropped)
         metrics.count("flows", self._reader.counters)
         metrics.count("distinct_flows", self._distinct.counters)
         text = "distinct flows that the agent remembers"

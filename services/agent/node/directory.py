@@ -39,6 +39,11 @@ class Directory:
         self.policies: Asked[int, str] = Asked("names of policies", self._name)
         self.isolating: Asked[Subject, tuple[str, ...]] = Asked("policies that isolate", self._find_isolating)
 
+    async def pods_at(self, addresses: Sequence[str]) -> set[str]:
+        """Return ``namespace/name`` of the pods that have some addresses now, not from memory."""
+        found = await self._locate([*map(number, addresses)])
+        return {f"{pod.row.namespace}/{pod.row.name}" for pod in found.values()}
+
     async def _locate(self, addresses: Sequence[int]) -> Mapping[int, RemotePod]:
         request = LocatePods(tuple(map(text, addresses)))
         subject = self._bus.subjects.request("identity", "locate")

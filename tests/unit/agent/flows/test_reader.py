@@ -109,7 +109,7 @@ async def test_events_are_published_in_order_as_flows_with_names(setting: Settin
     (batch,) = setting.batches()
     assert [flow.source_port for flow in batch.flows] == [1, 2, 3]
     assert batch.flows[0].source_endpoint == "default/pod7"
-    assert (reader.counters.events, reader.counters.published, reader.counters.dropped) == (3, 3, 0)
+    assert (reader.counters.events, reader.counters.published, reader.dropped) == (3, 3, 0)
 
 
 @in_fake_time
@@ -127,7 +127,7 @@ async def test_what_finds_no_room_is_counted_and_told_with_the_next_batch(settin
     setting.ring.events.extend(events(*range(QUEUE_EVENTS + 2 * DRAIN)))
     while reader.drain():
         pass
-    assert reader.counters.dropped == 2 * DRAIN
+    assert reader.dropped == 2 * DRAIN
     setting.lost_in_kernel = 7
     await reader.hand_on()
     batches = setting.batches()

@@ -1,0 +1,52 @@
+"""Labels of Hubble's flow metrics, in its words. Pure."""
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from cilia.abi.enums import TcpFlag
+from cilia.contracts.direction import Direction
+from cilia.contracts.flow_events import FlowKind, FlowVerdict
+from cilia.contracts.names import workload_name
+from cilia.hubble.reasons import DROP_REASONS, REASON_NUMBERS
+from services.agent.flows.series import Pairs
+
+PROTOCOLS: Final = {"tcp": "TCP", "udp": "UDP", "sctp": "SCTP", "icmp": "ICMPv4", "icmpv6": "ICMPv6"}
+"""Protocols with series of their own: a pod may send any of 256."""
+TYPES: Final = {FlowKind.VERDICT: "PolicyVerdict", FlowKind.DROP: "Drop", FlowKind.TRACE: "Trace"}
+
+
+class Traits(NamedTuple):
+    """Fields of a flow on which its series depend, but for its ends."""
+
+    kind: FlowKind
+    verdict: FlowVerdict
+    protocol: str
+    reason: str
+    direction: Direction | None
+    tcp_flags: int
+    hook: str
+    is_ipv6: bool
+
+
+def series_of(flow: Traits) -> Iterator[tuple[str, Pairs]]:
+    """Yield metric and labels of each series that a flow counts in."""
+    protocol = "protocol", PROTOCOLS.get(flow.protocol, "Unknown L4")
+    point = flow.hook.replace("pod", "endpoint").replace("uplink", "network") if flow.kind is FlowKind.TRACE else ""
+    yield "flow", (protocol, ("type", TYPES[flow.kind]), ("subtype", point), ("verdict", flow.verdict.upper()))
+    if flow.direction is not None:
+        yield "policy", (("direction", flow.direction.value), ("action", flow.verdict.value))
+    if flow.verdict is FlowVerdict.DROPPED:
+        reason = DROP_REASONS.get(REASON_NUMBERS.get(flow.reason, 0), flow.reason.upper().replace("-", "_"))
+        yield "drop", (protocol, ("reason", reason))
+    elif flow.protocol == "tcp":
+        for flag in (TcpFlag.FIN, TcpFlag.SYN, TcpFlag.RST):
+            if flow.tcp_flags & flag:
+                name = "SYN-ACK" if flag is TcpFlag.SYN and flow.tcp_flags & TcpFlag.ACK else flag.name
+                yield "tcp", (("flag", name), ("family", "IPv6" if flow.is_ipv6 else "IPv4"))
+
+
+def context_of(wanted: Sequence[str], side: str, pod: str) -> Pairs:
+    """Return the wanted labels of a pod, ``namespace/name``, as ``source`` or ``destination``."""
+    namespace, _, name = pod.partition("/")
+    known = {f"{side}_namespace": namespace, f"{side}_workload": workload_name(name), f"{side}_pod": name}
+    return tuple((label, value) for label, value in known.items() if value and label in wanted)
