@@ -15,7 +15,7 @@ from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import NODES, ONE_SHARD, STALE_NODES
 from cilia.health import serve_health
 from cilia.lifecycle import Loop, run_service, stop_on_signals, supervise
-from cilia.metrics import Metrics
+from cilia.metrics import Metrics, measure_process
 from cilia.relay.agents import ClusterAgents
 from cilia.relay.relay import Relay
 from cilia.reports import report_calls
@@ -24,6 +24,7 @@ from cilia.table.subscriber import TableSubscriber
 from cilia.telemetry import open_telemetry
 from cilia.tls import own_certificate
 from services.hubble.config import Config
+from services.hubble.otlp.export import FlowExport
 
 
 async def run(config: Config) -> None:
@@ -33,6 +34,8 @@ async def run(config: Config) -> None:
         connect_bus(config.nats, cluster=config.cluster, name=f"hubble.{config.replica}") as bus,
     ):
         metrics = Metrics()
+        measure_process(metrics)
+        otlp = FlowExport(config.otlp, config.cluster, metrics)
         nodes, stale = TableSubscriber(bus, NODES, [ONE_SHARD]), TableSubscriber(bus, STALE_NODES, [ONE_SHARD])
         relay = Relay(ClusterAgents(bus, lambda: nodes.rows(ONE_SHARD), lambda: stale.rows(ONE_SHARD)))
         relay.measure(metrics)
@@ -46,11 +49,12 @@ async def run(config: Config) -> None:
         loops: dict[str, Loop] = {
             "nodes": nodes.run,
             "stale nodes": stale.run,
+            "otlp": lambda: otlp.run(bus),
             "requests": lambda: serve(bus, "hubble", calls),
             "own calls": lambda: serve_alone(bus, "hubble", _own_calls(config, metrics, ailment)),
             "health": lambda: serve_health(config.telemetry.listen, metrics, ailment),
         }
-        with open_telemetry(config.telemetry, "hubble", metrics):
+        with open_telemetry(config.telemetry, "hubble", metrics, config.replica):
             await supervise(loops, stop=stop)
 
 

@@ -10,6 +10,7 @@ from cilia.bus import BusConfig
 from cilia.config import Sources
 from cilia.logs import LogConfig
 from cilia.telemetry import TelemetryConfig
+from services.hubble.otlp.config import OtlpConfig
 
 
 class Config(Struct, frozen=True, kw_only=True):
@@ -22,5 +23,6 @@ class Config(Struct, frozen=True, kw_only=True):
     """Directory of the credentials that its listeners show, and of the authorities of clients."""
     nats: BusConfig = BusConfig()
     log: LogConfig = LogConfig()
+    otlp: OtlpConfig = OtlpConfig()
     telemetry: TelemetryConfig = TelemetryConfig()
     sources: Sources = Sources()

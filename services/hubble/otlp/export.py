@@ -1,0 +1,124 @@
+"""Export of flows to an OpenTelemetry collector, as logs over OTLP/HTTP.
+
+One request is under way at a time. While a collector hangs, flows wait in the bounded backlog that
+every observer has, and the oldest are lost and counted.
+"""
+
+import asyncio
+import logging
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from aiohttp import ClientError, ClientResponse, ClientSession, ClientTimeout
+from google.protobuf.message import DecodeError
+from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceResponse
+
+from cilia.backoff import Backoff
+from cilia.bus import Bus
+from cilia.contracts.flow_events import Flow
+from cilia.metrics import Metrics, counter
+from cilia.relay.live import Backlog, observe
+from services.hubble.otlp.config import OtlpConfig
+from services.hubble.otlp.records import record_of, request_of
+
+log = logging.getLogger(__name__)
+
+BATCH: Final = 256
+"""Most flows of a request."""
+GATHER_SECONDS: Final = 0.5
+"""Longest wait for a request to fill."""
+ATTEMPTS: Final = 5
+RETRY_SECONDS: Final = 0.5
+RETRYABLE: Final = (429, 502, 503, 504)
+"""Statuses after which OTLP has a request sent again."""
+ANSWER_BYTES: Final = 65536
+
+
+@dataclass(slots=True)
+class ExportCounters:
+    """Fates of the flows that were wanted."""
+
+    exported: int = counter("flows that the collector took")
+    failed: int = counter("flows that the collector refused, or never answered for")
+    lost: int = counter("flows that never reached the export: no room on their way, or above its rate")
+
+
+class FlowExport:
+    """Sender of flows to the collector. ``run`` goes to the supervisor."""
+
+    def __init__(self, config: OtlpConfig, cluster: str, metrics: Metrics) -> None:
+        self._config = config
+        self._cluster = cluster
+        self._failure = ""
+        self.counters = ExportCounters()
+        metrics.count("otlp_flows", self.counters)
+
+    async def run(self, bus: Bus) -> None:
+        """Export flows until cancelled; without a collector none are asked for."""
+        if not self._config.endpoint:
+            await asyncio.Event().wait()
+        async with observe(bus, self._config.wanted) as backlog:
+            await self.drain(backlog)
+
+    async def drain(self, backlog: Backlog) -> None:
+        """Export what comes into a backlog, until cancelled."""
+        headers = {"Content-Type": "application/x-protobuf"}
+        if self._config.authorization:
+            headers["Authorization"] = self._config.authorization
+        async with ClientSession(headers=headers, timeout=ClientTimeout(self._config.timeout_seconds)) as session:
+            while True:
+                flows = await self._gather(backlog)
+                for first in range(0, len(flows), BATCH):
+                    await self._export(session, flows[first : first + BATCH])
+
+    async def _gather(self, backlog: Backlog) -> list[Flow]:
+        flows: list[Flow] = []
+        with suppress(TimeoutError):
+            async with asyncio.timeout(GATHER_SECONDS):
+                while len(flows) < BATCH:
+                    if (batch := await backlog.get()) is not None:
+                        flows += batch.flows
+                        self.counters.lost += min(max(0, batch.lost + batch.skipped), 1 << 32)  # a node may lie
+        return flows
+
+    async def _export(self, session: ClientSession, flows: list[Flow]) -> None:
+        records, now_ns = [], time.time_ns()
+        for flow in flows:
+            with suppress(ValueError):  # counted as failed
+                records.append(record_of(flow, now_ns))
+        rejected = await self._post(session, request_of(records, self._cluster))
+        taken = 0 if rejected is None else max(0, len(records) - rejected)
+        self.counters.exported += taken
+        self.counters.failed += len(flows) - taken
+
+    async def _post(self, session: ClientSession, body: bytes) -> int | None:
+        """Return how many records of a request the collector rejected; None: it took none."""
+        url, backoff = f"{self._config.endpoint.rstrip('/')}/v1/logs", Backoff(RETRY_SECONDS, 10 * RETRY_SECONDS)
+        for _ in range(ATTEMPTS):
+            try:
+                async with session.post(url, data=body, allow_redirects=False) as answer:
+                    if answer.status // 100 == 2:
+                        self._note("")
+                        return await _rejected(answer)
+                    self._note(f"status {answer.status}")
+                    if answer.status not in RETRYABLE:
+                        break
+            except (ClientError, TimeoutError) as error:
+                self._note(type(error).__name__)
+            await backoff.pause()
+        return None
+
+    def _note(self, failure: str) -> None:
+        if failure and failure != self._failure:
+            log.warning("the collector of otlp.endpoint takes no flows: %s", failure)
+        self._failure = failure
+
+
+async def _rejected(answer: ClientResponse) -> int:
+    try:
+        said = ExportLogsServiceResponse.FromString(await answer.content.read(ANSWER_BYTES))
+    except DecodeError:
+        return 0
+    return max(0, said.partial_success.rejected_log_records)

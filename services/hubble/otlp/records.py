@@ -1,0 +1,68 @@
+"""Flows as log records, named by OpenTelemetry's semantic conventions where there is one. Pure."""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
+from opentelemetry.proto.logs.v1.logs_pb2 import SEVERITY_NUMBER_INFO, SEVERITY_NUMBER_WARN, LogRecord
+
+from cilia.contracts.flow_events import Flow, FlowVerdict
+from cilia.contracts.names import workload_name
+from cilia.contracts.protocols import TRANSPORTS
+from cilia.selection import ends_of
+
+EVENT: Final = "cilia.flow"
+
+
+def record_of(flow: Flow, observed_ns: int) -> LogRecord:
+    """Return a flow's record; a drop, or one that an audit let through, is a warning.
+
+    Raises:
+        ValueError: It has a number that the protocol has no room for.
+    """
+    severity = SEVERITY_NUMBER_INFO if flow.verdict is FlowVerdict.FORWARDED else SEVERITY_NUMBER_WARN
+    record = LogRecord(
+        time_unix_nano=flow.time_ns, observed_time_unix_nano=observed_ns, severity_number=severity, event_name=EVENT
+    )
+    ends = " -> ".join(end.pod or end.address for end in ends_of(flow))
+    record.body.string_value = f"{ends} {flow.protocol} {flow.verdict} {flow.reason}".rstrip()
+    record.attributes.add(key="cilia.flow.is_reply").value.bool_value = flow.is_reply
+    for key, value in _attributes(flow):
+        if not value:
+            continue
+        held = record.attributes.add(key=key).value
+        if isinstance(value, str):
+            held.string_value = value
+        elif isinstance(value, int):
+            held.int_value = value
+        else:
+            for each in value:
+                held.array_value.values.add(string_value=each)
+    return record
+
+
+def request_of(records: Iterable[LogRecord], cluster: str) -> bytes:
+    """Return the body of a request that exports records."""
+    request = ExportLogsServiceRequest()
+    logs = request.resource_logs.add()
+    for key, value in (("service.name", "cilia-hubble"), ("k8s.cluster.name", cluster)):
+        logs.resource.attributes.add(key=key).value.string_value = value
+    logs.scope_logs.add(log_records=records).scope.name = "cilia"
+    return request.SerializeToString()
+
+
+def _attributes(flow: Flow) -> Iterator[tuple[str, str | int | tuple[str, ...] | None]]:
+    yield "k8s.node.name", flow.node
+    yield "network.transport", flow.protocol
+    yield "network.type", flow.source and ("ipv6" if ":" in flow.source else "ipv4")
+    for field in ("kind", "verdict", "direction", "reason", "policy", "isolated_by", "bytes", "tcp_flags", "sequence"):
+        yield f"{EVENT}.{field}", getattr(flow, field)
+    for side, end in zip(("source", "destination"), ends_of(flow), strict=True):
+        namespace, _, name = end.pod.partition("/")
+        yield f"{side}.address", end.address
+        yield f"{side}.port", end.port if flow.protocol.upper() in TRANSPORTS else None
+        yield f"cilia.{side}.identity", end.identity
+        yield f"cilia.{side}.namespace", namespace
+        yield f"cilia.{side}.workload", workload_name(name)
+        yield f"cilia.{side}.pod", name
+        yield f"cilia.{side}.labels", end.labels

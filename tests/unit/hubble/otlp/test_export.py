@@ -1,0 +1,131 @@
+"""Export of flows to a collector that works, refuses, hangs or is away."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from dataclasses import astuple
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsPartialSuccess, ExportLogsServiceResponse
+
+from cilia.contracts.flow_events import Flow, FlowBatch
+from cilia.metrics import Metrics
+from cilia.observation import encode_batch
+from cilia.relay import live
+from laboratory.servers import free_port
+from laboratory.wait import wait_until
+from services.hubble.otlp import export
+from services.hubble.otlp.config import OtlpConfig
+from tests.fakes.clock import end
+from tests.fakes.collector import Collector
+from tests.unit.hubble.otlp.test_records import DROP
+
+
+@pytest.fixture
+def collector(monkeypatch: pytest.MonkeyPatch) -> Iterator[Collector]:
+    monkeypatch.setattr(export, "GATHER_SECONDS", 0.02)
+    monkeypatch.setattr(export, "RETRY_SECONDS", 0.001)
+    with Collector() as opened:
+        yield opened
+
+
+class Line:
+    """An export, and the node that sends to it."""
+
+    def __init__(self, config: OtlpConfig) -> None:
+        self.export = export.FlowExport(config, "local", Metrics())
+        self.backlog = live.Backlog()
+        self.sent = 0
+
+    def send(self, *flows: Flow) -> None:
+        self.backlog.put(DROP.node, encode_batch(FlowBatch(DROP.node, flows)))
+        self.sent += len(flows)
+
+    async def fates(self) -> tuple[int, ...]:
+        """Return how many flows were exported, failed and lost, once each has its fate."""
+        await wait_until(lambda: sum(astuple(self.export.counters)) == self.sent)
+        return astuple(self.export.counters)
+
+
+@asynccontextmanager
+async def exporting(url: str, timeout_seconds: float = 60, **settings: Any) -> AsyncIterator[Line]:
+    line = Line(OtlpConfig(endpoint=url, timeout_seconds=timeout_seconds, **settings))
+    draining = asyncio.create_task(line.export.drain(line.backlog))
+    try:
+        yield line
+    finally:
+        await end(draining)
+
+
+async def test_flows_arrive_in_order_in_requests_of_bounded_size(collector: Collector) -> None:
+    async with exporting(collector.url + "/", authorization="Bearer x") as line:
+        line.send(*(replace(DROP, time_ns=each) for each in range(600)))
+        assert await line.fates() == (600, 0, 0)
+    assert [record.time_unix_nano for record in collector.logs] == [*range(600)]
+    assert [request["Authorization"] for request in collector.requests] == ["Bearer x"] * 3
+
+
+@pytest.mark.parametrize(("statuses", "requests", "taken"), [([503, 429], 3, 1), ([400], 1, 0), ([503] * 9, 5, 0)])
+async def test_a_request_is_repeated_where_the_protocol_says_so(
+    collector: Collector, statuses: list[int], requests: int, taken: int
+) -> None:
+    collector.answers.extend((status, b"") for status in statuses)
+    async with exporting(collector.url) as line:
+        line.send(DROP)
+        assert await line.fates() == (taken, 1 - taken, 0)
+    assert (len(collector.requests), len(collector.logs)) == (requests, taken)
+
+
+@pytest.mark.parametrize(("rejected", "taken"), [(1, 2), (99, 0), (-5, 3)])
+async def test_records_that_a_collector_rejects_have_failed(collector: Collector, rejected: int, taken: int) -> None:
+    answer = ExportLogsServiceResponse(partial_success=ExportLogsPartialSuccess(rejected_log_records=rejected))
+    collector.answers.append((200, answer.SerializeToString()))
+    async with exporting(collector.url) as line:
+        line.send(DROP, DROP, DROP)
+        assert await line.fates() == (taken, 3 - taken, 0)
+
+
+async def test_nonsense_of_a_node_or_of_the_collector_stops_nothing(collector: Collector) -> None:
+    collector.answers.append((200, b"<html>"))
+    async with exporting(collector.url) as line:
+        line.send(replace(DROP, time_ns=-1), replace(DROP, bytes=1 << 63), DROP)
+        assert await line.fates() == (1, 2, 0)
+
+
+async def test_behind_a_collector_that_hangs_the_oldest_flows_are_lost_and_counted(
+    collector: Collector, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(live, "BACKLOG_BYTES", 4096)
+    collector.awake.clear()
+    async with exporting(collector.url) as line:
+        line.send(DROP)
+        await wait_until(lambda: collector.requests)
+        for each in range(1000):
+            line.send(replace(DROP, time_ns=each))
+            await asyncio.sleep(0)
+        assert len(collector.requests) == 1
+        collector.awake.set()
+        exported, failed, lost = await line.fates()
+    assert (exported, failed, lost > 950) == (len(collector.logs), 0, True)
+    assert collector.logs[-1].time_unix_nano == 999
+
+
+@pytest.mark.parametrize("is_away", [False, True])
+async def test_a_collector_that_never_answers_is_given_up_and_logged_once(
+    collector: Collector, caplog: pytest.LogCaptureFixture, is_away: bool
+) -> None:
+    collector.awake.clear()
+    url, seconds = (f"http://127.0.0.1:{free_port()}", 60) if is_away else (collector.url, 0.03)
+    async with exporting(url, seconds) as line:
+        line.send(DROP)
+        assert await line.fates() == (0, 1, 0)
+    assert caplog.text.count("takes no flows") == 1
+
+
+async def test_without_a_collector_the_bus_is_left_alone() -> None:
+    running = asyncio.create_task(Line(OtlpConfig()).export.run(None))  # type: ignore[arg-type]
+    await asyncio.sleep(0)
+    assert not running.done()
+    await end(running)
