@@ -1,28 +1,25 @@
-"""A change of policy is one trace from the command line to every kernel; metrics are there to be
-scraped.
-"""
+"""A cluster as Prometheus and a collector see it: metrics, flows, and a trace for each change."""
 
 import os
-import re
 import socket
-import threading
 from collections.abc import Iterator
-from contextlib import closing
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from functools import partial
 from pathlib import Path
 
+import promql_parser as promql
 import pytest
-from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
-from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.messages import Empty
-from cilia.netns import inside
 from laboratory.cluster import LocalCluster
-from laboratory.layout import HUB_ADDRESS, netns_path
+from laboratory.layout import HUB_ADDRESS
+from laboratory.pod import Pod
 from laboratory.policies import Policies
-from laboratory.processes import AGENT_METRICS_PORT, FIRST_HEALTH_PORT, SERVICES
 from laboratory.wait import block_until
+from services.agent.config import CONTEXT_LABELS
+from tests.cluster.prometheus import PLACES, ask, run_prometheus, scrape, total
+from tests.fakes.collector import Collector, Span, attributes
+from tests.unit.deploy.monitoring import QUERIES, RULES, documented, needs_prometheus
 
 pytestmark = pytest.mark.cluster
 
@@ -36,57 +33,43 @@ spec:
   endpointSelector: {matchLabels: {app: web}}
   ingress: [{fromEndpoints: [{matchLabels: {app: client}}]}]
 """
-
-
-class Collector:
-    """An OTLP/HTTP collector that keeps what it gets: (service, span name, trace id, span id,
-    parent id).
-    """
-
-    def __init__(self) -> None:
-        self.spans: list[tuple[str, str, bytes, bytes, bytes]] = []
-        self.metrics: set[tuple[str, str]] = set()
-
-    def take(self, path: str, body: bytes) -> None:
-        if path == "/v1/traces":
-            for resource in ExportTraceServiceRequest.FromString(body).resource_spans:
-                service = next(a.value.string_value for a in resource.resource.attributes if a.key == "service.name")
-                for scope in resource.scope_spans:
-                    self.spans += [(service, s.name, s.trace_id, s.span_id, s.parent_span_id) for s in scope.spans]
-        else:
-            for group in ExportMetricsServiceRequest.FromString(body).resource_metrics:
-                service = next(a.value.string_value for a in group.resource.attributes if a.key == "service.name")
-                self.metrics |= {(service, metric.name) for scope in group.scope_metrics for metric in scope.metrics}
+AGENTS = {
+    "flow-metrics-context": ",".join(CONTEXT_LABELS),
+    "flow-metrics-sweep-seconds": "0.2",
+    "telemetry-metrics-seconds": "2",
+}
+HUBBLE = {"otlp-endpoint": URL, "otlp-filter-verdicts": "dropped"}
 
 
 @pytest.fixture(scope="module")
-def traced() -> Iterator[tuple[LocalCluster, Collector]]:
-    """A cluster that reports to a collector in its hub."""
-    cluster = LocalCluster.up(f"traced-{os.getpid()}", nodes=2, otlp=URL)
-    collector = Collector()
-
-    class Take(BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            collector.take(self.path, self.rfile.read(int(self.headers["Content-Length"])))
-            self.send_response(200)
-            self.end_headers()
-
-        def log_message(self, *_: object) -> None:
-            return
-
+def traced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalCluster, Collector]]:
+    """A cluster with a collector and Prometheus in its hub, and traffic allowed and denied."""
+    room = tmp_path_factory.mktemp("telemetry")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("OTEL_BSP_SCHEDULE_DELAY", "200")
+        cluster = LocalCluster.up(f"traced-{os.getpid()}", nodes=2, otlp=URL, agent_settings=AGENTS, hubble=HUBBLE)
     try:
-        with inside(netns_path(cluster.layout.hub)):
-            server = HTTPServer((str(HUB_ADDRESS), PORT), Take)
-        thread = threading.Thread(target=server.serve_forever)
-        thread.start()
-        try:
+        with cluster.entered():
+            collector = Collector((str(HUB_ADDRESS), PORT))
+        with collector, run_prometheus(cluster, room):
+            db = cluster.pod("node2", "shop", "db", {"app": "db"})
+            client = cluster.pod("node1", "shop", "client", {"app": "client"})
+            Policies(cluster).apply(POLICY.replace("web", "db"))
+            with db.listen(80), client.open_socket(socket.SOCK_STREAM) as connection:
+                connection.settimeout(30)
+                connection.connect((db.ipv4, 80))
+            knock(cluster.pod("node1", "lab", "intruder", {"app": "intruder"}), db, 1, 2, 3)
+            block_until(lambda: total(cluster, "hubble_drop_total", source_pod="intruder") == 3)
             yield cluster, collector
-        finally:
-            server.shutdown()
-            thread.join()
-            server.server_close()
+            cluster.down()  # while the collector takes their last spans
     finally:
         cluster.down()
+
+
+def knock(sender: Pod, receiver: Pod, *ports: int) -> None:
+    with sender.open_socket(socket.SOCK_DGRAM) as opened:
+        for port in ports:
+            opened.sendto(bytes(58), (receiver.ipv4, port))
 
 
 def test_a_policy_is_one_trace_from_apply_to_realised_on_each_agent(traced: tuple[LocalCluster, Collector]) -> None:
@@ -96,7 +79,7 @@ def test_a_policy_is_one_trace_from_apply_to_realised_on_each_agent(traced: tupl
     run = Policies(cluster).cilia("policy", "apply", "-f", "-", "--wait", "--otlp", URL, text=POLICY)
     assert run.returncode == 0, run.stderr
 
-    def trace() -> list[tuple[str, str, bytes, bytes, bytes]]:
+    def trace() -> list[Span]:
         root = [each for each in collector.spans if each[:2] == ("cilia-cli", "policy apply")]
         return [each for each in collector.spans if root and each[2] == root[0][2]]
 
@@ -109,6 +92,12 @@ def test_a_policy_is_one_trace_from_apply_to_realised_on_each_agent(traced: tupl
     block_until(lambda: sorted(each[:2] for each in trace() if each[:2] in expected) == expected)
     ids = {each[3] for each in trace()}
     assert [each for each in trace() if each[4] and each[4] not in ids] == []
+
+    def exemplars(place: str, name: str) -> list[str]:
+        return [each.exemplar.labels["trace_id"] for each in scrape(cluster, place)[name].samples if each.exemplar]
+
+    assert trace()[0].trace_id.hex() in exemplars("agent", "cilium_policy_implementation_delay")
+    block_until(lambda: trace()[0].trace_id.hex() in exemplars("policy", "cilia_policy_propagation_seconds"))
 
 
 def test_a_deletion_is_one_trace_likewise(traced: tuple[LocalCluster, Collector]) -> None:
@@ -126,37 +115,79 @@ def test_a_deletion_is_one_trace_likewise(traced: tuple[LocalCluster, Collector]
     block_until(is_complete)
 
 
-@pytest.mark.parametrize(
-    ("place", "expected"),
-    [
-        ("agent", "cilia_"),
-        ("ipam", "cilia_"),
-        ("identity", "cilium_identity"),
-        ("policy", "cilia_"),
-        ("recorder", "cilia_"),
-        ("operator", "cilia_"),
-    ],
-)
-def test_metrics_are_there_to_be_scraped(traced: tuple[LocalCluster, Collector], place: str, expected: str) -> None:
-    cluster, _ = traced
-    text = scrape(cluster, address_of(cluster, place))
-    assert text.startswith("HTTP/1.1 200")
-    names = [line.split("{")[0].split(" ")[0] for line in text.splitlines() if line.startswith(expected)]
-    assert names
-    assert all(
-        f"# HELP {name}" in text for name in names if not name.endswith(("_total", "_bucket", "_sum", "_count"))
-    ), names
-
-
-@pytest.mark.parametrize("place", ["agent", "ipam", "identity", "policy", "recorder", "operator"])
-def test_every_metric_is_documented_and_every_documented_one_exists(
+@pytest.mark.parametrize("place", PLACES)
+def test_names_kinds_labels_and_cardinality_are_as_documented(
     traced: tuple[LocalCluster, Collector], place: str
 ) -> None:
+    families = scrape(traced[0], place)
+    exposed = {
+        name: (family.type, {label for each in family.samples for label in each.labels} - {"le"})
+        for name, family in families.items()
+    }
+    assert exposed == documented(place, "every process")
+    fixed = [family for name, family in families.items() if not name.startswith(("hubble_", "cilium_drop"))]
+    assert sum(len(family.samples) for family in fixed) < (250 if place == "agent" else 100)
+
+
+def test_counters_say_what_was_sent(traced: tuple[LocalCluster, Collector]) -> None:
+    cluster, collector = traced
+    count = partial(total, cluster, destination_pod="db")
+    assert count("hubble_drop_total", reason="POLICY_DENIED", protocol="UDP", source_namespace="lab") == 3
+    assert count("hubble_policy_verdicts_total", direction="ingress", action="dropped") == 3
+    assert count("hubble_policy_verdicts_total", direction="ingress", action="forwarded", source_pod="client") == 1
+    assert count("hubble_tcp_flags_total", flag="SYN", family="IPv4") == 1
+    denied = partial(total, cluster, reason="Policy denied", direction="INGRESS")
+    block_until(lambda: denied("cilium_drop_bytes_total") == 100 * denied("cilium_drop_count_total") >= 300)
+    assert total(cluster, "cilium_policy_max_revision") > 0
+    block_until(lambda: "hubble_drop" in collector.metrics.get("node2", ()))
+
+
+def test_series_of_a_deleted_pod_go_and_those_of_a_silent_one_stay(traced: tuple[LocalCluster, Collector]) -> None:
     cluster, _ = traced
-    page = (Path(__file__).parent.parent.parent / "docs" / "metrics.md").read_text()
-    section = page.partition(f"## {place}\n")[2].partition("\n## ")[0]
-    exposed = re.findall(r"# HELP (?!cilium_process)(\S+)", scrape(cluster, address_of(cluster, place)))
-    assert sorted(exposed) == sorted(re.findall(r"^\| `(\S+)`", section, re.MULTILINE))
+    job, queue = cluster.pod("node1", "lab", "job", {"app": "job"}), cluster.pod("node2", "lab", "queue", {"app": "q"})
+    knock(job, queue, 9)
+    knock(queue, job, 9)
+    flows = partial(total, cluster, "hubble_flows_processed_total")
+    block_until(lambda: flows(source_pod="job") and flows(destination_pod="job"))
+    job.delete()
+    block_until(lambda: not flows(source_pod="job") and not flows(destination_pod="job"))
+    assert total(cluster, "hubble_drop_total", source_pod="intruder") == 3
+
+
+def test_the_collector_gets_the_flows_that_were_chosen(traced: tuple[LocalCluster, Collector]) -> None:
+    cluster, collector = traced
+    thief, vault = (
+        cluster.pod("node1", "lab", "thief", {"app": "t"}),
+        cluster.pod("node2", "shop", "vault", {"app": "db"}),
+    )
+
+    def exported() -> list[dict[str, object]]:
+        knock(thief, vault, 7)
+        return [attributes(each.attributes) for each in collector.logs if "lab/thief ->" in each.body.string_value]
+
+    expected = {"k8s.node.name": "node2", "source.address": thief.ipv4, "cilia.destination.pod": "vault"}
+    assert block_until(exported)[0].items() >= expected.items()
+    assert {attributes(each.attributes)["cilia.flow.verdict"] for each in collector.logs} == {"dropped"}
+
+
+@needs_prometheus
+def test_prometheus_has_data_for_every_panel_and_alert_and_keeps_exemplars(
+    traced: tuple[LocalCluster, Collector],
+) -> None:
+    cluster, _ = traced
+    queries = [query for query, _ in QUERIES]
+
+    def note_selector(part: promql.Expr) -> None:
+        selector = getattr(part, "vector_selector", part)
+        if isinstance(selector, promql.VectorSelector):
+            queries.append(str(selector.name if "reason=~" in str(selector) else selector))  # no table is full here
+
+    for rule in RULES.values():
+        promql.walk(promql.parse(rule["expr"]), note_selector)
+    for query in queries:
+        block_until(partial(ask, cluster, "query", query))
+    assert ask(cluster, "query", 'ALERTS{alertstate="firing"}') == []
+    block_until(partial(ask, cluster, "query_exemplars", "cilium_policy_implementation_delay_bucket"))
 
 
 def test_an_agent_that_reports_to_nobody_is_small(traced: tuple[LocalCluster, Collector]) -> None:
@@ -168,22 +199,3 @@ def test_an_agent_that_reports_to_nobody_is_small(traced: tuple[LocalCluster, Co
         quiet.down()
     assert status.rss_bytes < 80e6
     assert "_upb" not in mapped  # protobuf, which the exporter would bring along
-
-
-def address_of(cluster: LocalCluster, place: str) -> tuple[str, int]:
-    if place == "agent":
-        return cluster.state.nodes[0].ipv4, AGENT_METRICS_PORT
-    return str(HUB_ADDRESS), FIRST_HEALTH_PORT + SERVICES.index(place)
-
-
-def scrape(cluster: LocalCluster, address: tuple[str, int]) -> str:
-    with inside(netns_path(cluster.layout.hub)):
-        opened = socket.socket()
-    with closing(opened):
-        opened.settimeout(5)
-        opened.connect(address)
-        opened.sendall(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
-        received = b""
-        while part := opened.recv(65536):
-            received += part
-    return received.decode()

@@ -1,0 +1,53 @@
+# Half an hour of series for each alert, a value a minute, in promtool's notation: [quiet, firing].
+CiliaProcessDown:
+  up{job="cilia-agent"}: ["1+0x27 0 0 0", "0+0x30"]
+  up{job="other"}: ["0+0x30", "0+0x30"]
+CiliaNoLeader:
+  cilia_leading{job="a",instance="1"}: ["1+0x30", "0+0x30"]
+  cilia_leading{job="a",instance="2"}: ["0+0x30", "0+0x30"]
+  cilia_leading{job="b"}: ["1+0x30", "1+0x30"]
+CiliaServiceDown:
+  up{job="cilia-policy",instance="1"}: ["1+0x30", "0+0x30"]
+  up{job="cilia-policy",instance="2"}: ["0+0x30", "0+0x30"]
+CiliaNodesSilent:
+  cilia_nodes_stale: ["0+0x29 1", "1+0x30"]
+CiliaFindings:
+  cilia_findings: ["0+0x30", "1+0x30"]
+CiliaCertificateEnds:
+  cilia_certificate_seconds: ["700000-60x30", "600000-60x30"]
+CiliaUnreadableValues:
+  cilia_unreadable_values: ["0+0x30", "1+0x30"]
+CiliaPolicyStragglers:
+  cilia_policy_stragglers{instance="1"}: ["0+0x29 5", "1+0x30"]
+  cilia_policy_stragglers{instance="2"}: ["9+0x30", "9+0x30"]
+CiliaPolicySlow:
+  cilia_policy_propagation_seconds_bucket{le="1.0"}: ["0+995x30", "0+950x30"]
+  cilia_policy_propagation_seconds_bucket{le="2.5"}: ["0+1000x30", "0+1000x30"]
+  cilia_policy_propagation_seconds_bucket{le="+Inf"}: ["0+1000x30", "0+1000x30"]
+CiliaPolicyRefused:
+  cilia_policy_refused: ["0+0x30", "1+0x30"]
+CiliaMapNearlyFull:
+  cilium_bpf_map_pressure{map_name="cilia_ct4"}: ["0.89+0x30", "0.91+0x30"]
+CiliaEndpointsNotReady:
+  cilium_endpoint_state{endpoint_state="waiting-to-regenerate"}: ["0+0x25 1+0x4", "1+0x30"]
+  cilium_endpoint_state{endpoint_state="ready"}: ["9+0x30", "9+0x30"]
+CiliaNoPodAddresses:
+  cilia_pod_addresses_free: ["0+0x30", "5+0x10 0+0x19"]
+CiliaDropsForLackOfRoom:
+  cilium_drop_count_total{reason="Nat quota"}: ["7+0x30", "0+1x30"]
+  cilium_drop_count_total{reason="Policy denied"}: ["0+999x30", "0+999x30"]
+CiliaForeignChanges:
+  cilia_drift_foreign_total: ["3+0x25 0+0x4", "0+0x25 1+0x4"]
+CiliaBusRefusals:
+  cilia_bus_refusals_total: ["3+0x30", "0+1x30"]
+CiliaRecordsDamaged:
+  cilia_records_damaged_total: ["0+0x30", "1+0x30"]
+CiliaUnprotectedContainers:
+  cilia_unprotected_containers: ["0+0x30", "1+0x30"]
+CiliaEventsLost:
+  hubble_lost_events_total: ["0+0x27 900+0x2", "0+9x30"]
+CiliaFlowSeriesFull:
+  cilia_flow_series_refused_total: ["9+0x30", "0+9x30"]
+CiliaFlowExportFails:
+  cilia_otlp_flows_failed_total: ["9+0x30", "9+0x30"]
+  cilia_otlp_flows_lost_total: ["0+0x30", "0+9x30"]

@@ -1,0 +1,91 @@
+"""Dashboards and alerts name what docs/metrics.md has, and alerts fire when they should.
+
+tests/cluster/test_telemetry.py holds that page, and every expression, against a real cluster.
+"""
+
+import re
+import subprocess
+from itertools import product
+from pathlib import Path
+
+import pytest
+import yaml
+from promql_parser import parse
+
+from services.agent.metrics.reasons import WORDINGS
+from tests.unit.deploy.monitoring import ALERTS, DASHBOARDS, QUERIES, RULES, labels_of, needs_prometheus
+from tools.dashboards import TARGET, render
+
+
+def promtool(*arguments: str | Path) -> None:
+    run = subprocess.run(["promtool", *arguments], capture_output=True, text=True, check=False)
+    assert run.returncode == 0, run.stdout + run.stderr
+
+
+def test_dashboards_are_what_their_source_gives() -> None:
+    assert {path: path.read_text() for path in TARGET.iterdir()} == render(), "python -m tools.dashboards"
+
+
+def test_panels_fill_the_grid_without_overlap() -> None:
+    for dashboard in DASHBOARDS:
+        places = [panel["gridPos"] for panel in dashboard["panels"]]
+        cells = [(at["y"] + y, at["x"] + x) for at in places for y in range(at["h"]) for x in range(at["w"])]
+        assert sorted(cells) == [*product(range(len(cells) // 24), range(24))]
+
+
+@pytest.mark.parametrize(("query", "legend"), QUERIES)
+def test_a_panel_names_what_exists_and_its_legend_tells_its_lines_apart(query: str, legend: str) -> None:
+    labels = labels_of(parse(query))
+    assert labels - {"job"} <= set(re.findall(r"{{(\w+)}}", legend)) <= labels
+    assert "instance" not in labels or query.startswith("topk")
+
+
+@pytest.mark.parametrize("name", RULES)
+def test_an_alert_names_what_exists(name: str) -> None:
+    rule = RULES[name]
+    assert set(re.findall(r"\$labels\.(\w+)", str(rule["annotations"]))) <= labels_of(parse(rule["expr"]))
+    for reasons in re.findall(r'reason=~"(.*?)"', rule["expr"]):
+        assert set(reasons.split("|")) <= set(WORDINGS.values())
+
+
+@pytest.mark.parametrize(
+    ("query", "fault"),
+    [
+        ("rate(hubble_drops_total[1m])", "no metric"),
+        ('cilium_bpf_map_pressure{map="x"} > 1', "no label"),
+        ("max by (reason) (sum by (protocol) (hubble_drop_total))", "no label"),
+        ("histogram_quantile(0.5, sum(cilium_policy_implementation_delay_bucket))", "no label"),
+        ("rate(cilium_endpoint[1m])", "rate of a gauge"),
+        ("cilium_drop_count_total / cilium_forward_count_total", "never match"),
+    ],
+)
+def test_an_expression_that_would_show_nothing_is_found(query: str, fault: str) -> None:
+    with pytest.raises(AssertionError, match=fault):
+        labels_of(parse(query))
+
+
+@needs_prometheus
+def test_prometheus_takes_the_configuration_with_its_rules() -> None:
+    promtool("check", "config", "--lint-fatal", ALERTS.with_name("prometheus.yaml"))
+
+
+@needs_prometheus
+def test_each_alert_is_quiet_in_one_case_and_fires_once_in_another(tmp_path: Path) -> None:
+    cases = yaml.safe_load(Path(__file__).with_name("alert_cases.yaml").read_text())
+    assert cases.keys() == RULES.keys()
+    tests = [
+        {
+            "interval": "1m",
+            "input_series": [{"series": series, "values": values[firing]} for series, values in cases[name].items()],
+            "promql_expr_test": [
+                {
+                    "expr": f'count(ALERTS{{alertname="{name}", alertstate="firing"}}) or vector(0)',
+                    "eval_time": "30m",
+                    "exp_samples": [{"labels": "{}", "value": firing}],
+                }
+            ],
+        }
+        for name, firing in product(RULES, (0, 1))
+    ]
+    (tmp_path / "tests.yaml").write_text(yaml.safe_dump({"rule_files": [str(ALERTS)], "tests": tests}))
+    promtool("test", "rules", tmp_path / "tests.yaml")

@@ -1,0 +1,116 @@
+# Source of deploy/grafana: python -m tools.dashboards. AGENT selects the chosen agents, [] is
+# Grafana's interval for rates. No panel has a line for each node: there may be 5,000.
+cilia-cluster:
+  title: Cilia / Cluster
+  rows:
+    At a glance:
+      - {title: Nodes, type: stat, queries: {nodes: max(cilium_nodes_all_num)}}
+      - {title: Silent nodes, type: stat, alarming: 1, queries: {nodes: max(cilia_nodes_stale)}}
+      - {title: Identities, type: stat, queries: {identities: max(cilium_identity)}}
+      - {title: Policies, type: stat, queries: {policies: max(cilium_policy)}}
+      - {title: Nodes without the newest policy, type: stat, alarming: 1, queries: {nodes: min(cilia_policy_stragglers)}}
+      - {title: Findings, type: stat, alarming: 1, queries: {findings: max(cilia_findings)}}
+    Policy:
+      - title: From a change until it is in force on a node
+        description: Dots are exemplars, which lead to the trace of the change.
+        unit: s
+        queries:
+          median: histogram_quantile(0.5, sum by (le) (rate(cilia_policy_propagation_seconds_bucket[])))
+          99 %: histogram_quantile(0.99, sum by (le) (rate(cilia_policy_propagation_seconds_bucket[])))
+      - title: Of that, in the agent
+        unit: s
+        queries:
+          median: histogram_quantile(0.5, sum by (le) (rate(cilium_policy_implementation_delay_bucket{AGENT}[])))
+          99 %: histogram_quantile(0.99, sum by (le) (rate(cilium_policy_implementation_delay_bucket{AGENT}[])))
+      - title: Endpoints
+        queries:
+          "{{endpoint_state}}": sum by (endpoint_state) (cilium_endpoint_state{AGENT})
+    Data plane:
+      - title: Forwarded
+        unit: Bps
+        queries:
+          "{{hook}}": sum by (hook) (rate(cilium_forward_bytes_total{AGENT}[]))
+      - title: Dropped
+        unit: pps
+        queries:
+          "{{reason}}": sum by (reason) (rate(cilium_drop_count_total{AGENT}[]))
+      - title: Map pressure, on the fullest node
+        unit: percentunit
+        queries:
+          "{{map_name}}": max by (map_name) (cilium_bpf_map_pressure{AGENT})
+    Processes:
+      - title: Processor, of the busiest
+        unit: percentunit
+        queries:
+          "{{job}}": max by (job) (rate(cilium_process_cpu_seconds_total[]))
+      - title: Memory, of the largest
+        unit: bytes
+        queries:
+          "{{job}}": max by (job) (cilium_process_resident_memory_bytes)
+      - title: Disturbances of agents
+        unit: cps
+        queries:
+          bus lost: sum(rate(cilia_bus_disconnects_total{AGENT}[]))
+          messages dropped: sum(rate(cilia_table_dropped_total{AGENT}[]))
+          kernel repaired: sum(rate(cilia_drift_foreign_total{AGENT}[]))
+
+cilia-flows:
+  title: Cilia / Flows
+  rows:
+    Flows:
+      - title: Events by verdict
+        unit: cps
+        queries:
+          "{{verdict}}": sum by (verdict) (rate(hubble_flows_processed_total{AGENT}[]))
+      - title: Verdicts of policy
+        unit: cps
+        queries:
+          "{{direction}} {{action}}": sum by (direction, action) (rate(hubble_policy_verdicts_total{AGENT}[]))
+      - title: TCP flags
+        unit: cps
+        queries:
+          "{{flag}}": sum by (flag) (rate(hubble_tcp_flags_total{AGENT}[]))
+    Drops:
+      - title: By reason
+        unit: cps
+        queries:
+          "{{reason}} {{protocol}}": sum by (reason, protocol) (rate(hubble_drop_total{AGENT}[]))
+      - title: Top sources
+        description: Needs source_namespace and source_workload in the agents' flow_metrics.context.
+        unit: cps
+        queries:
+          "{{source_namespace}}/{{source_workload}}":
+            topk(10, sum by (source_namespace, source_workload)
+            (rate(hubble_drop_total{AGENT, source_namespace!=""}[])))
+      - title: Top destinations
+        description: Needs destination_namespace and destination_workload in the agents' flow_metrics.context.
+        unit: cps
+        queries:
+          "{{destination_namespace}}/{{destination_workload}}":
+            topk(10, sum by (destination_namespace, destination_workload)
+            (rate(hubble_drop_total{AGENT, destination_namespace!=""}[])))
+    Limits of agents:
+      - title: Events that nobody saw
+        unit: cps
+        queries:
+          "no room: {{source}}": sum by (source) (rate(hubble_lost_events_total{AGENT}[]))
+          above a limit: sum(rate(cilium_bpf_ratelimit_dropped_total{AGENT}[]))
+      - title: Series with context labels
+        queries:
+          "{{instance}}": topk(5, cilia_flow_series{AGENT})
+    Hubble:
+      - title: Flows to observers
+        unit: cps
+        queries:
+          relayed: sum(rate(cilia_relay_flows_total[]))
+          lost: sum(rate(cilia_relay_lost_total[]))
+          above their rate: sum(rate(cilia_relay_skipped_total[]))
+      - title: Observers
+        queries:
+          queries: sum(cilia_relay_queries)
+      - title: Flows to OpenTelemetry
+        unit: cps
+        queries:
+          exported: sum(rate(cilia_otlp_flows_exported_total[]))
+          failed: sum(rate(cilia_otlp_flows_failed_total[]))
+          lost: sum(rate(cilia_otlp_flows_lost_total[]))
