@@ -5,7 +5,9 @@ answer, close.
 import asyncio
 import logging
 import re
-from collections.abc import Callable
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, nullcontext
 from http import HTTPStatus
 
 from cilia.metrics import Metrics
@@ -13,9 +15,27 @@ from cilia.metrics import Metrics
 log = logging.getLogger(__name__)
 
 REQUEST_SECONDS = 5.0
+SCRAPE_SHARE = 0.25
+"""Part of the loop's time that scrapes may take, however many ask."""
 TEXT = "text/plain; charset=utf-8"
 PROMETHEUS = "text/plain; version=1.0.0; charset=utf-8; escaping=underscores"
 OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
+
+
+class _Turns:
+    """Turns of scrapes: one at a time, each after a rest that goes by the former one's cost."""
+
+    def __init__(self) -> None:
+        self._lock = asyncio.Lock()
+        self._rested_at = 0.0
+
+    @asynccontextmanager
+    async def take(self) -> AsyncIterator[None]:
+        async with self._lock:
+            await asyncio.sleep(self._rested_at - time.monotonic())
+            began = time.thread_time()
+            yield
+            self._rested_at = time.monotonic() + (time.thread_time() - began) * (1 / SCRAPE_SHARE - 1)
 
 
 async def serve_health(listen: str, metrics: Metrics, unhealthy: Callable[[], str]) -> None:
@@ -27,12 +47,14 @@ async def serve_health(listen: str, metrics: Metrics, unhealthy: Callable[[], st
     if not listen:
         await asyncio.Event().wait()
     host, _, port = listen.rpartition(":")
+    scrapes = _Turns()
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             async with asyncio.timeout(REQUEST_SECONDS):
                 head = await reader.readuntil(b"\r\n\r\n")
-                writer.write(_respond(head, metrics, unhealthy))
+                async with scrapes.take() if head.startswith(b"GET /metrics") else nullcontext():
+                    writer.write(_respond(head, metrics, unhealthy))
                 await writer.drain()
         except (TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError, OSError) as error:
             log.debug("dropped a health request: %s", error)

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from cilia import health
 from cilia.health import serve_health
 from cilia.metrics import Metrics
 from laboratory.servers import free_port
@@ -102,3 +103,14 @@ async def test_openmetrics_is_for_those_who_prefer_it(header: bytes, is_openmetr
         answer = await send(port, b"GET /metrics HTTP/1.1\r\n" + header + b"\r\n\r\n")
     assert "cilia_endpoints 7.0" in answer
     assert ("Content-Type: application/openmetrics-text" in answer) == answer.endswith("# EOF\n") == is_openmetrics
+
+
+async def test_scrapes_beyond_their_share_of_time_wait_and_health_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    Metrics().prometheus()  # its imports take their time
+    monkeypatch.setattr(health, "SCRAPE_SHARE", 1e-9)
+    monkeypatch.setattr(health, "REQUEST_SECONDS", 1.0)
+    async with serving() as port:
+        paths = (b"metrics",) * 20 + (b"healthz",)
+        *scrapes, probe = await asyncio.gather(*(send(port, b"GET /%b HTTP/1.1\r\n\r\n" % path) for path in paths))
+    assert sum("200 OK" in answer for answer in scrapes) == 1
+    assert "200 OK" in probe
