@@ -31,6 +31,7 @@ def export_metrics(
     """
     loop, start_ns = asyncio.get_running_loop(), time.time_ns()
     sending: Future[sdk.MetricExportResult] | None = None
+    timer: asyncio.TimerHandle
 
     def send() -> None:
         nonlocal sending, timer

@@ -38,6 +38,18 @@ cilia-cluster:
         unit: percentunit
         queries:
           "{{map_name}}": max by (map_name) (cilium_bpf_map_pressure{AGENT})
+    Health:
+      - title: Pairs of nodes
+        queries:
+          "{{status}}": sum by (status) (cilium_node_health_connectivity_status{AGENT})
+      - title: Unreachable nodes, by who probes
+        queries:
+          "{{instance}}": topk(5, cilium_node_health_connectivity_status{AGENT, status="unreachable"})
+      - title: Probes
+        unit: cps
+        queries:
+          answered: sum(rate(cilia_health_probes_answered_total{AGENT}[]))
+          unanswered: sum(rate(cilia_health_probes_unanswered_total{AGENT}[]))
     Processes:
       - title: Processor, of the busiest
         unit: percentunit

@@ -129,6 +129,13 @@ groups:
         annotations:
           summary: "Containers on {{ $labels.instance }} are on networks of others, without policy."
           description: Run 'cilia status', which names them.
+      - alert: CiliaNodesUnreachable
+        expr: count(cilium_node_health_connectivity_status{status="unreachable"} > 0)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Pods of {{ $value }} nodes can't reach those of some other node."
+          description: Run 'cilia status', which shows between which.
   - name: cilia-hubble
     rules:
       - alert: CiliaEventsLost

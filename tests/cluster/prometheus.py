@@ -28,8 +28,8 @@ LISTEN = f"{HUB_ADDRESS}:9090"
 
 
 def scrape(cluster: LocalCluster, place: str) -> dict[str, Metric]:
-    """Return the metrics of a service, or of the last node's agent, read by the strict parser."""
-    agent = f"{cluster.state.nodes[-1].ipv4}:{AGENT_METRICS_PORT}"
+    """Return the metrics of a service, or of the first node's agent, read by the strict parser."""
+    agent = f"{cluster.state.nodes[0].ipv4}:{AGENT_METRICS_PORT}"
     text = _get(cluster, (agent if place == "agent" else f"{HUB_ADDRESS}:{PORTS[place]}") + "/metrics")
     families = text_string_to_metric_families(text)  # type: ignore[no-untyped-call]
     return {family.name + "_total" * (family.type == "counter"): family for family in families}

@@ -3,7 +3,6 @@ switch.
 """
 
 import asyncio
-import re
 
 import pytest
 
@@ -12,7 +11,7 @@ from laboratory.echo_servers import serve_udp
 from laboratory.policies import Policies
 from laboratory.streams import steady_udp
 from tests.cluster.convergence import converge
-from tests.cluster.test_telemetry import address_of, scrape
+from tests.cluster.prometheus import scrape
 
 pytestmark = pytest.mark.cluster
 
@@ -60,8 +59,8 @@ spec: {endpointSelector: {matchLabels: {app: web}}, ingress: [{toPorts: [{ports:
 
 
 def count(cluster: LocalCluster, name: str) -> int:
-    text = scrape(cluster, address_of(cluster, "agent"))
-    return int(float(re.findall(rf"^cilia_{name}_total(?:{{table=\"resolved\"}})? (\S+)", text, re.MULTILINE)[0]))
+    samples = scrape(cluster, "agent")[f"cilia_{name}_total"].samples
+    return int(next(each.value for each in samples if each.labels in ({}, {"table": "resolved"})))
 
 
 async def test_both_ends_of_a_flow_change_by_one_hand_over(cluster: LocalCluster, policies: Policies) -> None:

@@ -52,13 +52,13 @@ def traced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalClus
         with cluster.entered():
             collector = Collector((str(HUB_ADDRESS), PORT))
         with collector, run_prometheus(cluster, room):
-            db = cluster.pod("node2", "shop", "db", {"app": "db"})
-            client = cluster.pod("node1", "shop", "client", {"app": "client"})
+            db = cluster.pod("node1", "shop", "db", {"app": "db"})
+            client = cluster.pod("node2", "shop", "client", {"app": "client"})
             Policies(cluster).apply(POLICY.replace("web", "db"))
             with db.listen(80), client.open_socket(socket.SOCK_STREAM) as connection:
                 connection.settimeout(30)
                 connection.connect((db.ipv4, 80))
-            knock(cluster.pod("node1", "lab", "intruder", {"app": "intruder"}), db, 1, 2, 3)
+            knock(cluster.pod("node2", "lab", "intruder", {"app": "intruder"}), db, 1, 2, 3)
             block_until(lambda: total(cluster, "hubble_drop_total", source_pod="intruder") == 3)
             yield cluster, collector
             cluster.down()  # while the collector takes their last spans
@@ -74,8 +74,8 @@ def knock(sender: Pod, receiver: Pod, *ports: int) -> None:
 
 def test_a_policy_is_one_trace_from_apply_to_realised_on_each_agent(traced: tuple[LocalCluster, Collector]) -> None:
     cluster, collector = traced
-    cluster.pod("node1", "shop", "web1", {"app": "web"})
-    cluster.pod("node2", "shop", "web2", {"app": "web"})
+    cluster.pod("node2", "shop", "web1", {"app": "web"})
+    cluster.pod("node1", "shop", "web2", {"app": "web"})
     run = Policies(cluster).cilia("policy", "apply", "-f", "-", "--wait", "--otlp", URL, text=POLICY)
     assert run.returncode == 0, run.stderr
 
@@ -139,12 +139,12 @@ def test_counters_say_what_was_sent(traced: tuple[LocalCluster, Collector]) -> N
     denied = partial(total, cluster, reason="Policy denied", direction="INGRESS")
     block_until(lambda: denied("cilium_drop_bytes_total") == 100 * denied("cilium_drop_count_total") >= 300)
     assert total(cluster, "cilium_policy_max_revision") > 0
-    block_until(lambda: "hubble_drop" in collector.metrics.get("node2", ()))
+    block_until(lambda: "hubble_drop" in collector.metrics.get("node1", ()))
 
 
 def test_series_of_a_deleted_pod_go_and_those_of_a_silent_one_stay(traced: tuple[LocalCluster, Collector]) -> None:
     cluster, _ = traced
-    job, queue = cluster.pod("node1", "lab", "job", {"app": "job"}), cluster.pod("node2", "lab", "queue", {"app": "q"})
+    job, queue = cluster.pod("node2", "lab", "job", {"app": "job"}), cluster.pod("node1", "lab", "queue", {"app": "q"})
     knock(job, queue, 9)
     knock(queue, job, 9)
     flows = partial(total, cluster, "hubble_flows_processed_total")
@@ -157,15 +157,15 @@ def test_series_of_a_deleted_pod_go_and_those_of_a_silent_one_stay(traced: tuple
 def test_the_collector_gets_the_flows_that_were_chosen(traced: tuple[LocalCluster, Collector]) -> None:
     cluster, collector = traced
     thief, vault = (
-        cluster.pod("node1", "lab", "thief", {"app": "t"}),
-        cluster.pod("node2", "shop", "vault", {"app": "db"}),
+        cluster.pod("node2", "lab", "thief", {"app": "t"}),
+        cluster.pod("node1", "shop", "vault", {"app": "db"}),
     )
 
     def exported() -> list[dict[str, object]]:
         knock(thief, vault, 7)
         return [attributes(each.attributes) for each in collector.logs if "lab/thief ->" in each.body.string_value]
 
-    expected = {"k8s.node.name": "node2", "source.address": thief.ipv4, "cilia.destination.pod": "vault"}
+    expected = {"k8s.node.name": "node1", "source.address": thief.ipv4, "cilia.destination.pod": "vault"}
     assert block_until(exported)[0].items() >= expected.items()
     assert {attributes(each.attributes)["cilia.flow.verdict"] for each in collector.logs} == {"dropped"}
 

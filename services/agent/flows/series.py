@@ -77,8 +77,8 @@ class SeriesTable:
         """Return the series of a metric; a scrape reads all metrics at once."""
         for life in self._lives.values():
             life.is_read = True
-        both = (*self._plain.items(), *self._named.items())
-        return [(dict(sum(labels, ())), count) for (name, *labels), count in both if name == metric]
+        plain = [(dict(labels), count) for (name, labels), count in self._plain.items() if name == metric]
+        return plain + [(dict(sum(key[1:], ())), count) for key, count in self._named.items() if key[0] == metric]
 
     def doubted(self, local: Set[Pairs]) -> dict[str, str]:
         """Return addresses by pod, for the contexts that are silent and not of local pods."""

@@ -47,8 +47,11 @@ class HealthRoom(Room):
     def measure(self, metrics: Metrics) -> None:
         """Show the counters, and how many peers are in each state; no series names one."""
         metrics.count("health_probes", self._prober.counters)
-        metrics.gauges("cilia_health_peers", "other nodes, by what this one's probes find", self._count_peers)
+        metrics.gauges(
+            "cilium_node_health_connectivity_status", "other nodes, by what this one's probes find", self._count_peers
+        )
 
     def _count_peers(self) -> Series:
         row = self.summarize()
-        return [({"state": state}, number) for state, number in row.counts.items()] if row else []
+        for state, number in row.counts.items() if row else ():
+            yield {"type": "node", "status": state.replace("pending", "unknown")}, number

@@ -44,6 +44,10 @@ CiliaRecordsDamaged:
   cilia_records_damaged_total: ["0+0x30", "1+0x30"]
 CiliaUnprotectedContainers:
   cilia_unprotected_containers: ["0+0x30", "1+0x30"]
+CiliaNodesUnreachable:
+  cilium_node_health_connectivity_status{status="unreachable",instance="1"}: ["0+0x28 1 1", "1+0x30"]
+  cilium_node_health_connectivity_status{status="unreachable",instance="2"}: ["0+0x30", "1+0x30"]
+  cilium_node_health_connectivity_status{status="reachable",instance="1"}: ["9+0x30", "9+0x30"]
 CiliaEventsLost:
   hubble_lost_events_total: ["0+0x27 900+0x2", "0+9x30"]
 CiliaFlowSeriesFull:

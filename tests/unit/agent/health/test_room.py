@@ -74,7 +74,7 @@ async def test_a_failure_and_its_end_are_told_once_each_and_measured() -> None:
         network.room.measure(metrics := Metrics())
         network.loses = plan_probes(node(1), node(3)).__contains__
         await sleep(100)
-        assert b'cilia_health_peers{state="unreachable"} 1.0' in metrics.prometheus()
+        assert b'cilium_node_health_connectivity_status{status="unreachable",type="node"} 1.0' in metrics.prometheus()
         network.loses = lambda _: False
         await sleep(3.1)
     assert network.told == ["n3 unreachable", "n3 reachable"]
