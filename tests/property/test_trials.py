@@ -12,7 +12,8 @@ from cilia.contracts.tables import EndpointKey, PolicyEntry, PolicyObject, Subje
 from cilia.policy.engine.options import Mode
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT
 from cilia.policy.language.enforcement import Enforcement
-from services.policy.resolution.events import EndpointEvent, Event, IdentityEvent, PolicyEvent
+from cilia.policy.stored.identity_endpoints import EndpointEvent
+from services.policy.resolution.events import Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.resolver import EngineResolver
 from services.policy.resolution.trial import DesiredPolicies
 from tests.property.examples import examples

@@ -10,6 +10,7 @@ from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.keys import Cause, Keys
 from cilia.contracts.labels import Labels, from_canonical
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
+from cilia.policy.stored.identity_endpoints import EndpointEvent
 
 _ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
 _POLICY: Final = msgspec.json.Decoder(PolicyObject)
@@ -30,14 +31,6 @@ class IdentityEvent:
 
     identity: Identity
     labels: Labels | None
-
-
-@dataclass(frozen=True, slots=True)
-class EndpointEvent:
-    """An endpoint appeared or changed (``row``), or went (None)."""
-
-    key: EndpointKey
-    row: Endpoint | None
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Set
 
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.tables import EndpointKey
-from services.policy.resolution.events import EndpointEvent
+from cilia.policy.stored.identity_endpoints import EndpointEvent
 
 
 class IdentityNodes:

@@ -29,17 +29,10 @@ from cilia.owner.unreadable import Unreadable
 from cilia.pace import Pace
 from cilia.policy.engine.engine import Engine
 from cilia.policy.explain.parties import ENTITIES
+from cilia.policy.stored.identity_endpoints import EndpointEvent
 from cilia.table.publisher import TablePublisher
 from services.policy.realisation.ledger import RealisationLedger
-from services.policy.resolution.events import (
-    CauseEvent,
-    EndpointEvent,
-    Event,
-    IdentityEvent,
-    PolicyEvent,
-    identities_of,
-    read_event,
-)
+from services.policy.resolution.events import CauseEvent, Event, IdentityEvent, PolicyEvent, identities_of, read_event
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.stored import StoredPolicy
 from services.policy.resolution.subject_changes import ResolvedChanges

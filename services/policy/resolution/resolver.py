@@ -10,7 +10,6 @@ provisional one, so that its entries count. Such a trial is never put in force.
 """
 
 import gc
-import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -27,18 +26,17 @@ from cilia.policy.engine import events as engine
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.reserved import labels_of_prefix
-from cilia.policy.engine.rules import Policy, parse_prefix
-from cilia.policy.errors import BadPolicy, PolicyError
+from cilia.policy.engine.rules import parse_prefix
+from cilia.policy.errors import PolicyError
 from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
-from services.policy.resolution.directory import ClusterDirectory
-from services.policy.resolution.events import CauseEvent, EndpointEvent, Event, IdentityEvent, PolicyEvent
-from services.policy.resolution.identity_endpoints import IdentityEndpoints
+from cilia.policy.stored.directory import ClusterDirectory
+from cilia.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
+from cilia.policy.stored.policies import put_policy
+from services.policy.resolution.events import CauseEvent, Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.subject_changes import NO_CHANGES, Differences, ResolvedChanges, resolved_changes
 from services.policy.resolution.trial import DesiredPolicies, Sizes
-
-log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
@@ -259,11 +257,4 @@ class EngineResolver:
     def _put(self, key: str, row: PolicyObject | None) -> engine.Event:
         if row is None:
             return engine.ModeSet(self._options.mode) if key == ENFORCEMENT_KEY else engine.PolicyRemoved(key)
-        try:
-            parsed = self._parsed.read(row)
-        except BadPolicy as error:  # another version accepted it: no rule of ours, so nothing opens
-            log.error("policy %s can't be enforced: %s", key, error)
-            return engine.PolicyPut(Policy(key, ()))
-        if parsed.enforcement is not None:
-            return engine.ModeSet(parsed.enforcement.mode, parsed.enforcement.audit)
-        return engine.PolicyPut(parsed.policy)
+        return put_policy(key, row, self._parsed.read)

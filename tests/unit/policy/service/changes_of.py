@@ -12,7 +12,8 @@ from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.reserved import labels_of_prefix
 from cilia.policy.engine.rules import parse_prefix
-from services.policy.resolution.events import EndpointEvent, IdentityEvent
+from cilia.policy.stored.identity_endpoints import EndpointEvent
+from services.policy.resolution.events import IdentityEvent
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.resolver import EngineResolver
 

@@ -13,11 +13,12 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import POLICIES, RESOLVED, PolicyEntry, SubjectKey
 from cilia.notify import Broadcast
 from cilia.owner.mirror import Mirror
+from cilia.policy.stored.identity_endpoints import EndpointEvent
 from cilia.table.publisher import TablePublisher
 from services.policy.changes.capacity import Admission
 from services.policy.changes.store import Store
 from services.policy.realisation.ledger import RealisationLedger
-from services.policy.resolution.events import EndpointEvent, IdentityEvent
+from services.policy.resolution.events import IdentityEvent
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.informer import PolicyInformer
 from services.policy.resolution.resolver import EngineResolver

@@ -12,9 +12,10 @@ from cilia.contracts.labels import parse_labels
 from cilia.contracts.messages import ProblemCode
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
 from cilia.policy.engine.options import Options
+from cilia.policy.stored.identity_endpoints import EndpointEvent
 from services.policy.changes.capacity import Admission
 from services.policy.changes.errors import TooManyEntries
-from services.policy.resolution.events import EndpointEvent, IdentityEvent, PolicyEvent
+from services.policy.resolution.events import IdentityEvent, PolicyEvent
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.resolver import EngineResolver

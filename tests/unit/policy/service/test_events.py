@@ -4,7 +4,8 @@ from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.keys import Cause, Keys
 from cilia.contracts.labels import parse_labels
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
-from services.policy.resolution.events import CauseEvent, EndpointEvent, IdentityEvent, PolicyEvent, read_event
+from cilia.policy.stored.identity_endpoints import EndpointEvent
+from services.policy.resolution.events import CauseEvent, IdentityEvent, PolicyEvent, read_event
 
 KEYS = Keys("test")
 N1, N2 = NodeName("n1"), NodeName("n2")

@@ -1,6 +1,6 @@
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.tables import Endpoint, EndpointKey
-from services.policy.resolution.events import EndpointEvent
+from cilia.policy.stored.identity_endpoints import EndpointEvent
 from services.policy.resolution.identity_nodes import IdentityNodes
 
 N1, N2 = NodeName("n1"), NodeName("n2")

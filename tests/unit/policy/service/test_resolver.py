@@ -12,7 +12,8 @@ from cilia.errors import Refused
 from cilia.policy.engine.options import Mode
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT
 from cilia.policy.language.enforcement import Enforcement
-from services.policy.resolution.events import CauseEvent, EndpointEvent, IdentityEvent, PolicyEvent
+from cilia.policy.stored.identity_endpoints import EndpointEvent
+from services.policy.resolution.events import CauseEvent, IdentityEvent, PolicyEvent
 from services.policy.resolution.resolver import EngineResolver
 from services.policy.resolution.subject_changes import NO_CHANGES
 from services.policy.resolution.trial import DesiredPolicies

@@ -7,7 +7,7 @@ from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.labels import Labels, node
 from cilia.contracts.tables import Endpoint, Node
 from cilia.policy.explain.parties import Owner, UnknownParty
-from services.policy.resolution.directory import ClusterDirectory
+from cilia.policy.stored.directory import ClusterDirectory
 
 N1, N2, ZONED = NodeName("n1"), NodeName("n2"), Identity(NODE_SCOPE + 1)
 LABELS: dict[Identity, Labels] = {ZONED: node(["zone=a"])}

@@ -7,8 +7,7 @@ from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.tables import Endpoint, EndpointKey
 from cilia.policy.engine.events import EndpointsChanged
 from cilia.policy.engine.selectors import ContainerPort
-from services.policy.resolution.events import EndpointEvent
-from services.policy.resolution.identity_endpoints import IdentityEndpoints
+from cilia.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
 from tests.property.examples import examples
 
 WEB = Identity(300)

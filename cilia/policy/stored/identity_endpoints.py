@@ -12,9 +12,16 @@ from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.tables import Endpoint, EndpointKey
 from cilia.policy.engine.events import EndpointsChanged
 from cilia.policy.engine.selectors import ContainerPort
-from services.policy.resolution.events import EndpointEvent
 
 T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class EndpointEvent:
+    """An endpoint appeared or changed (``row``), or went (None)."""
+
+    key: EndpointKey
+    row: Endpoint | None
 
 
 @dataclass(slots=True)

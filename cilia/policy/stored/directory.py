@@ -16,7 +16,7 @@ from cilia.policy.explain.parties import Owner, UnknownParty
 
 @dataclass(frozen=True, slots=True)
 class ClusterDirectory:
-    """Endpoints and nodes as they are now; a :class:`~cilia.policy.explain.parties.Directory`."""
+    """Endpoints and nodes of one moment; a :class:`~cilia.policy.explain.parties.Directory`."""
 
     endpoints: Collection[Endpoint]
     nodes: Sequence[Node]

@@ -1,0 +1,1 @@
+"""Rows of the cluster's tables, as the engine and explanations take them."""

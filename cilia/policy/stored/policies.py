@@ -1,0 +1,24 @@
+"""Stored policies as events of the engine."""
+
+import logging
+from collections.abc import Callable
+
+from cilia.contracts.tables import PolicyObject
+from cilia.policy.engine.events import ModeSet, PolicyPut
+from cilia.policy.engine.rules import Policy
+from cilia.policy.errors import BadPolicy
+from cilia.policy.language.parse import ParsedPolicy
+
+log = logging.getLogger(__name__)
+
+
+def put_policy(key: str, row: PolicyObject, read: Callable[[PolicyObject], ParsedPolicy]) -> PolicyPut | ModeSet:
+    """Return the event that puts a row in force."""
+    try:
+        parsed = read(row)
+    except BadPolicy as error:  # another version accepted it: no rule of ours, so nothing opens
+        log.error("policy %s can't be enforced: %s", key, error)
+        return PolicyPut(Policy(key, ()))
+    if parsed.enforcement is not None:
+        return ModeSet(parsed.enforcement.mode, parsed.enforcement.audit)
+    return PolicyPut(parsed.policy)
