@@ -12,8 +12,8 @@ import msgspec
 from msgspec import Struct
 
 from cilia.contracts.ids import NodeName
+from cilia.disk import replace_file, set_aside
 from services.agent.config import Config
-from services.agent.disk import replace_file, set_aside
 from services.agent.errors import ForeignState
 
 log = logging.getLogger(__name__)

@@ -14,10 +14,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cilia.disk import set_aside
 from services.agent.cni.errors import CniError
 from services.agent.cni.request import Command, Request, read_request
 from services.agent.cni.socket import read_message
-from services.agent.disk import set_aside
 from services.agent.endpoint.store import Endpoints
 
 log = logging.getLogger(__name__)

@@ -13,9 +13,9 @@ import msgspec
 from msgspec import Struct
 
 import cilia
+from cilia.disk import set_aside, sync_files
 from services.agent.cni.request import ANNOTATIONS, HOOK, PLUGIN, VERSIONS
 from services.agent.config import CniConfig
-from services.agent.disk import set_aside, sync_files
 
 log = logging.getLogger(__name__)
 

@@ -17,9 +17,9 @@ from typing import Final
 import msgspec
 
 from cilia.contracts.ids import EndpointId
+from cilia.disk import replace_file, set_aside, sync_files
 from cilia.metrics import counter
 from cilia.notify import Wakeup
-from services.agent.disk import replace_file, set_aside, sync_files
 from services.agent.endpoint.store import Pod
 from services.agent.errors import NotRecorded
 

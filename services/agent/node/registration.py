@@ -20,9 +20,9 @@ from cilia.bus import Bus
 from cilia.contracts.ids import Incarnation, NodeName, Revision, history_of
 from cilia.contracts.ipam import Granted, GrowBlocks, Registered, RegisterNode, ShrinkBlocks
 from cilia.contracts.messages import Empty, ProblemCode, Revised
+from cilia.disk import replace_file, set_aside, sync_files
 from cilia.errors import Refused, Unavailable
 from cilia.notify import Broadcast, Wakeup
-from services.agent.disk import replace_file, set_aside, sync_files
 from services.agent.errors import AddressTaken, NodeDrains, PoolExhausted
 from services.agent.node.membership import LONGEST_PAUSE_SECONDS, Action, Membership
 from services.agent.node.pool import ANY, Addresses, AddressPool, Wish
