@@ -37,6 +37,7 @@ TABLES: Final[Mapping[str, tuple[Table[Any, Any], ...]]] = {
 }
 """Service -> the tables that it publishes."""
 INBOXES: Final = "_INBOX.>"
+TIMELINE_CALLS: Final = ("timeline", "policies-at", "identities-at", "endpoints-at", "verdict-at")
 _READ_BY_AGENTS: Final = (NODES, POOLS, PREFIXES, ADDRESSES, RESOLVED)
 
 
@@ -194,6 +195,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
     """Return what a person may who looks."""
     asked = [subjects.request("policy", call) for call in ("explain", "blame", "history", "wait", "known")]
     asked += [subjects.request("policy", call) for call in ("states", "summary", "selectors", "isolation")]
+    asked += [subjects.request("hubble", call) for call in TIMELINE_CALLS]
     shown = ("status", "endpoint-list", "endpoint-get", "policy-get", "map-list", "map-get", "settings-get", "flows")
     return Permissions(
         publish=(

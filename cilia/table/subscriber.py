@@ -102,6 +102,11 @@ class TableSubscriber(Generic[K, V]):
         """Tell whether every shard of interest is known whole, so that others may prune by it."""
         return self._interest <= ({"*"} | self._shards.shards.keys()) and self._shards.complete
 
+    @property
+    def is_current(self) -> bool:
+        """Tell whether the rows are whole, and nothing suggests that a change was missed."""
+        return self._bus.connected and self.complete and {*self._shards.stale().values()} <= {ResyncReason.UNPROVEN}
+
     def shard_complete(self, shard: str) -> bool:
         """Tell whether one shard is known whole."""
         return self._shards.sequence(shard) > 0

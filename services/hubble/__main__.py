@@ -24,16 +24,18 @@ from cilia.table.subscriber import TableSubscriber
 from cilia.telemetry import open_telemetry
 from cilia.tls import own_certificate
 from services.hubble.config import Config
+from services.hubble.history.part import open_history
 from services.hubble.otlp.export import FlowExport
 
 
 async def run(config: Config) -> None:
     """Serve until told to stop."""
+    metrics = Metrics()
     async with (
         stop_on_signals(SIGTERM, SIGINT) as stop,
         connect_bus(config.nats, cluster=config.cluster, name=f"hubble.{config.replica}") as bus,
+        open_history(bus, config.history, metrics) as history,
     ):
-        metrics = Metrics()
         measure_process(metrics)
         otlp = FlowExport(config.otlp, config.cluster, metrics)
         nodes, stale = TableSubscriber(bus, NODES, [ONE_SHARD]), TableSubscriber(bus, STALE_NODES, [ONE_SHARD])
@@ -45,11 +47,12 @@ async def run(config: Config) -> None:
                 return "the bus is away"
             return "" if nodes.complete or relay.agents.nodes() else "the nodes are not known yet"
 
-        calls: dict[str, tuple[type[Any], Answer]] = {}
+        calls: dict[str, tuple[type[Any], Answer]] = {**history.calls}
         loops: dict[str, Loop] = {
             "nodes": nodes.run,
             "stale nodes": stale.run,
             "otlp": lambda: otlp.run(bus),
+            **history.loops,
             "requests": lambda: serve(bus, "hubble", calls),
             "own calls": lambda: serve_alone(bus, "hubble", _own_calls(config, metrics, ailment)),
             "health": lambda: serve_health(config.telemetry.listen, metrics, ailment),

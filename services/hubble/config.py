@@ -10,6 +10,7 @@ from cilia.bus import BusConfig
 from cilia.config import Sources
 from cilia.logs import LogConfig
 from cilia.telemetry import TelemetryConfig
+from services.hubble.history.config import HistoryConfig
 from services.hubble.otlp.config import OtlpConfig
 
 
@@ -21,6 +22,7 @@ class Config(Struct, frozen=True, kw_only=True):
     """Name of this process among the service's replicas."""
     tls: Path | None = None
     """Directory of the credentials that its listeners show, and of the authorities of clients."""
+    history: HistoryConfig = HistoryConfig()
     nats: BusConfig = BusConfig()
     log: LogConfig = LogConfig()
     otlp: OtlpConfig = OtlpConfig()

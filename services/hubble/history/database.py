@@ -1,0 +1,174 @@
+"""SQLite database in a thread of its own, on a disk that may be full, slow, damaged or emptied.
+
+Many rows pass as one JSON value (``json_each``, ``json_group_array``): sqlite3 gives the GIL away
+for each row, and beside a busy loop it takes 5 ms to get it back.
+"""
+
+import asyncio
+import logging
+import shutil
+import sqlite3
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from sqlite3 import Connection
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from cilia.deadline import require_time
+from cilia.disk import set_aside
+from cilia.errors import Unavailable
+from cilia.metrics import counter
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+FOREVER: Final = 2**63 - 1
+"""Greatest integer of SQLite."""
+PAGE_BYTES: Final = 256 << 10
+"""Size from which on an answer is continued in another."""
+LOG_BYTES: Final = 8 << 20
+"""Room that is left on the disk for the write-ahead log: deletions need it too."""
+_SETTINGS: Final = f"""
+PRAGMA locking_mode = EXCLUSIVE;
+PRAGMA journal_mode = WAL;
+PRAGMA journal_size_limit = {LOG_BYTES};
+PRAGMA synchronous = FULL;
+PRAGMA temp_store = MEMORY;
+PRAGMA cache_size = -16384;
+"""
+
+
+@dataclass(slots=True)
+class DatabaseCounters:
+    """Trouble with a file."""
+
+    failures: int = counter("transactions of history that the disk refused")
+    resets: int = counter("files of history that were deleted or damaged, and begun anew")
+
+
+class Database:
+    """Database that is opened when it is needed, and made anew when it is gone."""
+
+    def __init__(self, path: Path, schema: str) -> None:
+        self._path = path
+        self._schema = schema
+        self._thread = ThreadPoolExecutor(1, path.stem)
+        self._readers = asyncio.Lock()
+        self._connection: Connection | None = None
+        self._inode = 0
+        self._trouble = ""
+        self.counters = DatabaseCounters()
+        self.used_bytes = 0
+
+    async def transact(self, work: Callable[[Connection], T]) -> T:
+        """Do work in one transaction, which is on the disk when this returns.
+
+        Raises:
+            Unavailable: Nothing of it was done.
+        """
+        return await asyncio.wrap_future(self._thread.submit(self._transact, work))
+
+    async def read(self, work: Callable[[Connection], T]) -> T:
+        """Do likewise for a caller: the writer waits for one of them at most."""
+        async with self._readers:
+            require_time()
+            return await self.transact(work)
+
+    async def close(self) -> None:
+        """Close the file, after the work that was handed in."""
+        closed = self._thread.submit(self._disconnect)
+        self._thread.shutdown(wait=False)
+        await asyncio.wrap_future(closed)
+
+    def _transact(self, work: Callable[[Connection], T]) -> T:
+        try:
+            with self._connect() as sql:
+                changes = sql.total_changes
+                result = work(sql)
+            self.used_bytes = used_bytes(sql)
+        except (OSError, sqlite3.DatabaseError, msgspec.DecodeError) as error:
+            self._fail(error)
+            raise Unavailable("history", f"{self._path.name}: {error}") from error
+        if self._trouble and sql.total_changes > changes:
+            log.info("%s is written again", self._path)
+            self._trouble = ""
+        return result
+
+    def _fail(self, error: Exception) -> None:
+        self.counters.failures += 1
+        if self._trouble != str(error):
+            self._trouble = str(error)
+            log.error("%s: %s", self._path, error)
+        if getattr(error, "sqlite_errorname", "").startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
+            self._disconnect()
+            self.counters.resets += 1
+            set_aside(self._path, error)
+
+    def _connect(self) -> Connection:
+        if self._connection is not None and not (self._path.exists() and self._path.stat().st_ino == self._inode):
+            log.error("%s is gone; its history begins anew", self._path)
+            self.counters.resets += 1
+            self._disconnect()
+        if self._connection is None:
+            self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._path.touch(mode=0o600)
+            self._connection = sqlite3.connect(self._path, timeout=0)
+            try:
+                self._inode = self._path.stat().st_ino
+                self._connection.executescript(f"{_SETTINGS} BEGIN; {self._schema} COMMIT;")
+            except (OSError, sqlite3.DatabaseError):
+                self._disconnect()
+                raise
+        return self._connection
+
+    def _disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+
+def to_json(value: object) -> str:
+    """Return a value as text for SQLite's functions of JSON."""
+    return msgspec.json.encode(value).decode()
+
+
+def scalar(sql: Connection, query: str, *parameters: object) -> Any:
+    """Return the first value that a query gives; None if it gives none."""
+    row = sql.execute(query, parameters).fetchone()
+    return row[0] if row else None
+
+
+def select(sql: Connection, columns: str, rest: str, *parameters: object) -> list[Any]:
+    """Return the rows of ``SELECT columns FROM rest``, sorted, fetched in one step."""
+    query = f"SELECT json_group_array(json_array({columns})) FROM (SELECT {columns} FROM {rest})"
+    return sorted(msgspec.json.decode(scalar(sql, query, *parameters)))
+
+
+def used_bytes(sql: Connection) -> int:
+    """Return the size of a database without its free pages."""
+    pages = scalar(sql, "PRAGMA page_count") - scalar(sql, "PRAGMA freelist_count")
+    return int(pages * scalar(sql, "PRAGMA page_size"))
+
+
+def excess_bytes(sql: Connection, limit_bytes: int) -> int:
+    """Return by how much a database is above 9/10 of its limit, or of what its disk has room for.
+
+    Pages that the file has stay its own: whoever else fills the disk doesn't wipe history out.
+    """
+    path = scalar(sql, "SELECT file FROM pragma_database_list")
+    own = scalar(sql, "PRAGMA page_count") * scalar(sql, "PRAGMA page_size")
+    room = max(own + max(shutil.disk_usage(path).free - 2 * LOG_BYTES, 0), 1 << 20)
+    return max(used_bytes(sql) - int(min(limit_bytes, room) * 0.9), 0)
+
+
+def find_cut(oldest: Iterable[tuple[int, int]], size_bytes: int) -> int:
+    """Return the time up to which rows, each a time and a size, must go to free so much."""
+    cut_ns = 0
+    for time_ns, size in oldest:
+        if size_bytes > 0:
+            cut_ns, size_bytes = time_ns, size_bytes - size
+    return cut_ns

@@ -1,0 +1,1 @@
+"""Archive of flows: what the rings of agents have forgotten."""

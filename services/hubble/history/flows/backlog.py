@@ -1,0 +1,74 @@
+"""Backlog of flows that wait for the disk: bounded, and fair to nodes. Pure."""
+
+from collections import Counter
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from cilia.contracts.flow_events import Flow, FlowBatch
+from cilia.metrics import counter
+from services.hubble.history.flows.rows import MOST_SHIFT_NS
+from services.hubble.history.flows.writing import Placed
+
+BACKLOG_BYTES: Final = 16 << 20
+"""Size, as JSON, of the flows that may wait: some 25,000."""
+FLOW_BYTES: Final = 32 << 10
+AHEAD_NS: Final = 3600 * 10**9
+"""Most by which a node's clock may be ahead; flows of a far future would never age."""
+_PORTS: Final = range(1 << 16)
+
+
+@dataclass(slots=True)
+class FlowCounters:
+    """Fates of flows on their way through the archive."""
+
+    written: int = counter("flows that were archived")
+    missed: int = counter("flows that were lost, limited or skipped before they reached the archive")
+    refusals: int = counter("times that an agent had no stream left for the archive")
+    dropped: int = counter("flows that the archive's disk was too slow for, or refused")
+    invalid: int = counter("flows that were not archived for their time, ports or size")
+    removed: int = counter("flows that left the archive for their age or for room")
+
+
+class Backlog:
+    """Flows with their places, in the order of their arrival."""
+
+    def __init__(self, age_ns: int, counters: FlowCounters, limit_bytes: int = BACKLOG_BYTES) -> None:
+        self._age_ns, self._counters, self._limit_bytes = age_ns, counters, limit_bytes
+        self._flows: list[Placed] = []
+        self._room = limit_bytes
+        self._held = Counter[str]()
+        self._latest: dict[str, tuple[int, int]] = {}  # node -> time and place of its last flow
+
+    def offer(self, batch: FlowBatch, now_ns: int) -> None:
+        """Take what there is room for. No node holds more than is left for the others."""
+        self._counters.missed += max(batch.lost + batch.limited + batch.skipped, 0)
+        self._counters.refusals += batch.is_refused
+        times = range(max(now_ns - self._age_ns, 1), now_ns + AHEAD_NS)
+        for flow in batch.flows:
+            size = len(msgspec.json.encode(flow))
+            has_ports = flow.source_port in _PORTS and flow.destination_port in _PORTS
+            if not (has_ports and flow.time_ns in times and size <= FLOW_BYTES):
+                self._counters.invalid += 1
+            elif self._held[flow.node] + size > self._room:
+                self._counters.dropped += 1
+            else:
+                self._held[flow.node] += size
+                self._room -= size
+                self._flows.append((self._place(flow), flow))
+
+    def take(self) -> list[Placed]:
+        """Remove and return all."""
+        flows, self._flows, self._room = self._flows, [], self._limit_bytes
+        if flows:
+            self._latest = {node: self._latest[node] for node in self._held}
+        self._held.clear()
+        return flows
+
+    def _place(self, flow: Flow) -> int:
+        """Spread a node's flows of one time, as records are, so that a page can end among them."""
+        time_ns, place = self._latest.get(flow.node, (0, 0))
+        place = place + 1 if time_ns <= flow.time_ns <= place < flow.time_ns + MOST_SHIFT_NS else flow.time_ns
+        self._latest[flow.node] = flow.time_ns, place
+        return place

@@ -1,0 +1,96 @@
+"""Predicate pushdown: a condition in SQL that every wanted flow meets, and few others.
+
+What a filter means is :mod:`cilia.selection`'s to say. It is asked here about each distinct end
+and context, and afterwards about each flow that is left; so a field that isn't named here is
+slow, and never wrong. Pure.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, TypeVar
+
+from cilia.contracts.flow_events import ANY_PEER, FlowFilter, ObserveFlows, PeerFilter
+from cilia.selection import End, PeerSelection, Selection
+
+F = TypeVar("F", FlowFilter, PeerFilter)
+Terms = Callable[[str], Mapping[int, Any]]
+"""Gives at least the terms, by id, that a column has among the rows in question."""
+
+MOST_FILTERS: Final = 64
+"""Filters beyond which none is pushed down."""
+_OF_CONTEXT: Final = ("verdicts", "kinds", "protocols", "direction", "is_reply", "nodes", "reasons", "tcp_flags")
+_OF_PEER: Final = ("pods", "identities", "prefixes", "workloads", "labels")
+_ENDS: Final = ("source", "destination", "either")
+
+
+class Pushdown:
+    """Conditions for one query; it remembers which terms match.
+
+    Args:
+        check_time: Raises if the query has taken too long.
+    """
+
+    def __init__(self, wanted: ObserveFlows, check_time: Callable[[], None]) -> None:
+        self._check_time = check_time
+        self._groups = [wanted.filters, *wanted.required]
+        self._excluded = [*filter(_is_exact, wanted.excluded)]
+        if sum(len(group) or 1 for group in self._groups) + len(self._excluded) > MOST_FILTERS:
+            self._groups, self._excluded = [], []
+        self._matches: dict[FlowFilter | PeerFilter, dict[int, bool]] = {}
+
+    def condition(self, terms: Terms) -> str:
+        """Return the condition for some rows; it has numbers only, no text of the caller's."""
+        groups = (_any(self._filter(each, terms) for each in group) for group in self._groups)
+        return _all((*groups, *(f"NOT {self._filter(each, terms)}" for each in self._excluded)))
+
+    def _filter(self, wanted: FlowFilter, terms: Terms) -> str:
+        return _all(
+            (
+                self._term(_only(wanted, _OF_CONTEXT), "context", terms),
+                self._end(wanted.source, "source", terms),
+                self._end(wanted.destination, "destination", terms),
+                _any(self._end(wanted.either, end, terms) for end in ("source", "destination")),
+            )
+        )
+
+    def _end(self, wanted: PeerFilter, column: str, terms: Terms) -> str:
+        ports = _among(f"{column}_port", wanted.ports) if wanted.ports else "1"
+        return _all((ports, self._term(_only(wanted, _OF_PEER), column, terms)))
+
+    def _term(self, wanted: FlowFilter | PeerFilter, column: str, terms: Terms) -> str:
+        if wanted in (ANY_PEER, FlowFilter()):
+            return "1"
+        known, present, matches = self._matches.setdefault(wanted, {}), terms(column), _matcher(wanted)
+        for term in present.keys() - known.keys():
+            self._check_time()
+            known[term] = matches(present[term])
+        return _among(column, filter(known.get, present))
+
+
+def _matcher(wanted: FlowFilter | PeerFilter) -> Callable[[Any], bool]:
+    if isinstance(wanted, FlowFilter):
+        return Selection(ObserveFlows((wanted,))).matches
+    selection = PeerSelection(wanted)
+    return lambda peer: selection.matches(End(port=0, **peer._asdict()))
+
+
+def _is_exact(wanted: FlowFilter) -> bool:
+    """Tell whether all of a filter is pushed down, as it must be to be negated."""
+    ends = [getattr(wanted, end) for end in _ENDS]
+    is_known = wanted == _only(wanted, (*_OF_CONTEXT, *_ENDS))
+    return is_known and all(end == _only(end, (*_OF_PEER, "ports")) for end in ends)
+
+
+def _only(wanted: F, fields: Iterable[str]) -> F:
+    return type(wanted)(**{field: getattr(wanted, field) for field in fields})
+
+
+def _among(column: str, numbers: Iterable[int]) -> str:
+    return f"{column} IN ({','.join(map(str, numbers))})"
+
+
+def _all(conditions: Iterable[str]) -> str:
+    return f"({' AND '.join(conditions) or 1})"
+
+
+def _any(conditions: Iterable[str]) -> str:
+    return f"({' OR '.join(conditions) or 0})"

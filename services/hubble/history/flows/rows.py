@@ -1,0 +1,116 @@
+"""Flows as rows: what repeats, both ends and the context, stands once in a dictionary. Pure."""
+
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from cilia.contracts.flow_events import Flow, Totals
+from services.hubble.history.database import to_json
+
+SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS archive (since INTEGER, serial INTEGER);  -- one row
+CREATE TABLE IF NOT EXISTS terms (id INTEGER PRIMARY KEY, json TEXT UNIQUE, uses INTEGER DEFAULT 0);
+CREATE TABLE IF NOT EXISTS nodes (
+    id INTEGER PRIMARY KEY, name TEXT UNIQUE,
+    weight INTEGER DEFAULT 0,  -- of its flows
+    since INTEGER DEFAULT 0    -- older flows of it had to make room
+);
+CREATE TABLE IF NOT EXISTS flows (
+    place INTEGER,   -- its time, or a few ns more where a node gave several flows the same
+    serial INTEGER, node INTEGER, is_record INTEGER,
+    context INTEGER, source INTEGER, destination INTEGER,  -- terms
+    source_port INTEGER, destination_port INTEGER,
+    weight INTEGER,  -- bytes, roughly, with those of the terms that it brought
+    numbers TEXT,
+    PRIMARY KEY (place, serial)
+) WITHOUT ROWID;
+CREATE TRIGGER IF NOT EXISTS added AFTER INSERT ON flows BEGIN
+    UPDATE terms SET uses = uses + 1 WHERE id IN (new.context, new.source, new.destination);
+    UPDATE nodes SET weight = weight + new.weight WHERE id = new.node;
+END;
+CREATE TRIGGER IF NOT EXISTS removed AFTER DELETE ON flows BEGIN
+    UPDATE terms SET uses = uses - 1 WHERE id IN (old.context, old.source, old.destination);
+    UPDATE nodes SET weight = weight - old.weight WHERE id = old.node;
+END;
+CREATE TRIGGER IF NOT EXISTS unused AFTER UPDATE ON terms WHEN new.uses = 0 BEGIN
+    DELETE FROM terms WHERE id = new.id;
+END;
+"""
+CONTEXTS: Final = "terms WHERE json >= '{'"
+PEERS: Final = "terms WHERE json < '{'"
+"""Kinds of terms: objects and arrays."""
+MOST_SHIFT_NS: Final = 1_000_000
+"""Greatest distance of a flow's place from its time."""
+
+
+class Peer(NamedTuple):
+    """End of a flow without its port."""
+
+    address: str = ""
+    identity: int = 0
+    pod: str = ""
+    labels: tuple[str, ...] = ()
+
+
+class Row(NamedTuple):
+    """Columns that a flow is made of."""
+
+    place: int
+    serial: int
+    context: int
+    source: int
+    destination: int
+    source_port: int
+    destination_port: int
+    numbers: str
+
+
+decode_term: Final = msgspec.json.Decoder(Flow | Peer).decode
+_decode_numbers: Final = msgspec.json.Decoder(tuple[int, int, int, tuple[int, int, int, int, int, bool] | None]).decode
+_NOBODY: Final = Peer()
+
+
+def encode_terms(flow: Flow) -> tuple[str, str, str]:
+    """Return a flow's context, which is every field that has no other column, and its ends."""
+    context = replace(flow, time_ns=0, source_port=0, destination_port=0, sequence=0, bytes=0, totals=None)
+    return (
+        to_json(between(context, _NOBODY, _NOBODY)),
+        to_json((flow.source, flow.source_identity, flow.source_endpoint, flow.source_labels)),
+        to_json((flow.destination, flow.destination_identity, flow.destination_endpoint, flow.destination_labels)),
+    )
+
+
+def encode_numbers(flow: Flow, place: int) -> str:
+    """Return what is a flow's own and is not searched by."""
+    totals = flow.totals and msgspec.structs.astuple(flow.totals)
+    return to_json((place - flow.time_ns, flow.sequence, flow.bytes, totals))
+
+
+def decode_flow(row: Row, context: Flow, source: Peer, destination: Peer) -> Flow:
+    """Return the flow of a row and its terms."""
+    shift, sequence, size, totals = _decode_numbers(row.numbers)
+    return replace(
+        between(context, source, destination),
+        time_ns=row.place - shift,
+        source_port=row.source_port,
+        destination_port=row.destination_port,
+        sequence=sequence,
+        bytes=size,
+        totals=totals and Totals(*totals),
+    )
+
+
+def between(flow: Flow, source: Peer, destination: Peer) -> Flow:
+    """Return a flow with other ends."""
+    return replace(
+        flow,
+        source=source.address,
+        source_identity=source.identity,
+        source_endpoint=source.pod,
+        source_labels=source.labels,
+        destination=destination.address,
+        destination_identity=destination.identity,
+        destination_endpoint=destination.pod,
+        destination_labels=destination.labels,
+    )

@@ -1,0 +1,119 @@
+"""Search of the archive for one page of flows, window by window: bounded in time and memory."""
+
+import time
+from collections.abc import Callable, Iterator
+from functools import cache, partial
+from itertools import groupby
+from operator import attrgetter
+from sqlite3 import Connection
+from typing import Any, Final
+
+import msgspec
+
+from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.errors import Refused
+from cilia.selection import Selection
+from services.hubble.history.database import FOREVER, PAGE_BYTES, scalar, select, to_json
+from services.hubble.history.flows.pushdown import Pushdown
+from services.hubble.history.flows.rows import CONTEXTS, MOST_SHIFT_NS, PEERS, Row, decode_flow, decode_term
+
+PAGE_SECONDS: Final = 1.0
+"""Time after which a page ends, even an empty one: the writer and other callers wait."""
+MOST_SECONDS: Final = 4.0
+"""Time after which a page that finds no end is refused."""
+FIRST_WINDOW: Final = 512
+LARGEST_WINDOW: Final = 32_768
+"""Rows that are filtered at once."""
+
+
+class Search:
+    """Search for the answer to one request.
+
+    Raises:
+        Refused: A filter makes no sense.
+    """
+
+    def __init__(self, sql: Connection, request: RecallFlows, clock: Callable[[], float] = time.monotonic) -> None:
+        try:
+            self._selection = Selection(request.wanted)
+        except ValueError as error:
+            raise Refused(Problem(ProblemCode.INVALID, str(error), "wanted")) from error
+        self._sql, self._request, self._clock = sql, request, clock
+        self._pushdown = Pushdown(request.wanted, self._check_time)
+        self._began = clock()
+        self._terms: dict[int, Any] = {}
+        self._dictionaries: dict[str, dict[int, Any]] = {}
+        self._step = 1 if request.oldest_first else -1
+        named = "nodes WHERE ?1 = '[]' OR name IN (SELECT value FROM json_each(?1))"
+        self._nodes = dict(select(sql, "id, since", named, to_json(request.wanted.nodes)))
+
+    def page(self) -> RecalledFlows:
+        """Return the next flows. A page ends between two places, so that any replica can go on."""
+        found, room = list[Flow](), PAGE_BYTES
+        for place, flows in self._places():
+            if found and len(found) + len(flows) > self._request.last:
+                return self._answer(found, place)
+            for flow in flows[: max(self._request.last, 0)]:
+                if room > -PAGE_BYTES:  # only forged times crowd one place so
+                    found.append(flow)
+                    room -= len(msgspec.json.encode(flow))
+            if room <= 0 or len(found) >= self._request.last or self._clock() > self._began + PAGE_SECONDS:
+                return self._answer(found, place + self._step)
+        return self._answer(found, 0)
+
+    def _check_time(self) -> None:
+        if self._clock() > self._began + MOST_SECONDS:
+            raise Refused(Problem(ProblemCode.EXHAUSTED, f"the filters take more than {MOST_SECONDS:g} s", "wanted"))
+
+    def _answer(self, flows: list[Flow], following: int) -> RecalledFlows:
+        flows.sort(key=attrgetter("time_ns"), reverse=not self._request.oldest_first)
+        began_ns = scalar(self._sql, "SELECT since FROM archive") or time.time_ns()
+        return RecalledFlows(tuple(flows), following, max((began_ns, *self._nodes.values())))
+
+    def _places(self) -> Iterator[tuple[int, list[Flow]]]:
+        """Yield places up to which all was searched, each with the wanted flows that it has."""
+        request, size = self._request, FIRST_WINDOW
+        limits = (request.since_ns, (request.until_ns or FOREVER) + MOST_SHIFT_NS)
+        start, stop = limits[:: self._step]
+        start, stop = (min(max(each, 0), FOREVER) for each in (request.before or start, stop))
+        order = "ASC" if request.oldest_first else "DESC"
+        query = f"SELECT place FROM flows WHERE place BETWEEN ? AND ? ORDER BY place {order} LIMIT 1 OFFSET ?"
+        while (end := scalar(self._sql, query, *(start, stop)[:: self._step], size)) is not None:
+            yield from self._window(start, end, size)
+            yield end, []
+            start, size = end + self._step, min(2 * size, LARGEST_WINDOW)
+        yield from self._window(start, stop, size)
+
+    def _window(self, start: int, end: int, size: int) -> Iterator[tuple[int, list[Flow]]]:
+        window = "flows WHERE place BETWEEN {} AND {}".format(*(start, end)[:: self._step])
+        if not self._request.wanted.records_seconds:
+            window += " AND NOT is_record"
+        if self._request.wanted.nodes:
+            window += f" AND node IN ({','.join(map(str, self._nodes))})"
+        condition = self._pushdown.condition(cache(partial(self._terms_in, window, size)))
+        rows = [*map(Row._make, select(self._sql, ", ".join(Row._fields), f"{window} AND {condition}"))]
+        terms = self._load({term for row in rows for term in (row.context, row.source, row.destination)})
+        for place, alike in groupby(rows[:: self._step], attrgetter("place")):
+            flows = (decode_flow(row, terms[row.context], terms[row.source], terms[row.destination]) for row in alike)
+            yield place, [*filter(self._is_wanted, flows)]
+
+    def _is_wanted(self, flow: Flow) -> bool:
+        is_in_time = self._request.since_ns <= flow.time_ns <= (self._request.until_ns or FOREVER)
+        return is_in_time and self._selection.matches(flow)
+
+    def _terms_in(self, window: str, size: int, column: str) -> dict[int, Any]:
+        """Return a column's terms in a window; all of their kind, if they are fewer than rows."""
+        kind = CONTEXTS if column == "context" else PEERS
+        if kind not in self._dictionaries and not scalar(self._sql, f"SELECT 1 FROM {kind} LIMIT 1 OFFSET ?", size):
+            self._dictionaries[kind] = self._load({term for (term,) in select(self._sql, "id", kind)})
+        if kind in self._dictionaries:
+            return self._dictionaries[kind]
+        listed = scalar(self._sql, f"SELECT json_group_array({column}) FROM {window}")
+        return self._load(msgspec.json.decode(listed, type=set[int]))  # faster than DISTINCT
+
+    def _load(self, terms: set[int]) -> dict[int, Any]:
+        missing = to_json(terms - self._terms.keys())
+        found = select(self._sql, "id, json", "terms WHERE id IN (SELECT value FROM json_each(?))", missing)
+        self._terms.update((term, decode_term(text)) for term, text in found)
+        return {term: self._terms[term] for term in terms}

@@ -1,0 +1,72 @@
+"""Transactions that add flows to the archive, and that make room in it."""
+
+from collections.abc import Collection, Sequence
+from itertools import chain
+from sqlite3 import Connection
+from typing import Final
+
+from cilia.contracts.flow_events import Flow, FlowKind
+from services.hubble.history.config import Retention
+from services.hubble.history.database import excess_bytes, find_cut, scalar, select, to_json
+from services.hubble.history.flows.rows import encode_numbers, encode_terms
+
+ROWS: Final = 2000
+"""Rows of one statement, which takes 32,766 values at most."""
+ROW_BYTES: Final = 40
+Placed = tuple[int, Flow]
+
+
+def append(sql: Connection, flows: Sequence[Placed], since_ns: int) -> None:
+    """Add flows at their places; an archive that is new begins at ``since_ns``."""
+    if scalar(sql, "SELECT since FROM archive") is None:
+        sql.execute("INSERT INTO archive VALUES (?, 0)", (since_ns,))
+    for first in range(0, len(flows), ROWS):
+        _insert(sql, flows[first : first + ROWS])
+
+
+def _insert(sql: Connection, flows: Sequence[Placed]) -> None:
+    texts = [encode_terms(flow) for _, flow in flows]
+    newest = scalar(sql, "SELECT max(id) FROM terms") or 0
+    terms = _intern(sql, "terms", "json", {*chain.from_iterable(texts)})
+    nodes = _intern(sql, "nodes", "name", {flow.node for _, flow in flows})
+    unpaid = {text: 2 * len(text) for text, term in terms.items() if term > newest}  # with the index
+    serial, values = scalar(sql, "SELECT serial FROM archive"), list[object]()
+    for (place, flow), own in zip(flows, texts, strict=True):
+        serial += 1
+        numbers = encode_numbers(flow, place)
+        weight = ROW_BYTES + len(numbers) + sum(unpaid.pop(text, 0) for text in own)
+        values += place, serial, nodes[flow.node], flow.kind is FlowKind.RECORD, *map(terms.get, own)
+        values += flow.source_port, flow.destination_port, weight, numbers
+    sql.execute(f"INSERT INTO flows VALUES {','.join(['(?,?,?,?,?,?,?,?,?,?,?)'] * len(flows))}", values)
+    sql.execute("UPDATE archive SET serial = ?", (serial,))
+
+
+def _intern(sql: Connection, table: str, column: str, texts: Collection[str]) -> dict[str, int]:
+    listed = to_json(texts)
+    sql.execute(f"INSERT OR IGNORE INTO {table} ({column}) SELECT value FROM json_each(?)", (listed,))
+    return dict(select(sql, f"{column}, id", f"{table} WHERE {column} IN (SELECT value FROM json_each(?))", listed))
+
+
+def trim(sql: Connection, retention: Retention, now_ns: int) -> int:
+    """Remove some of what is too old, or else too much; returns how many flows, 0 when done."""
+    horizon = now_ns - retention.age_ns
+    if expired := select(sql, "place", "flows WHERE place < ? ORDER BY place LIMIT ?", horizon, ROWS):
+        removed = sql.execute("DELETE FROM flows WHERE place <= ?", expired[-1]).rowcount
+        sql.execute("UPDATE archive SET since = max(since, ? + 1)", expired[-1])
+        sql.execute("DELETE FROM nodes WHERE weight = 0 AND since < ?", (horizon,))
+        return removed
+    excess = excess_bytes(sql, retention.size_bytes)
+    return _evict(sql, excess) if excess else 0
+
+
+def _evict(sql: Connection, size_bytes: int) -> int:
+    """Remove the oldest flows of the nodes that take most room: a flood displaces itself."""
+    heavy = select(sql, "since, id", "nodes WHERE 2 * weight > (SELECT max(weight) FROM nodes)")
+    among = f"IN ({','.join(str(node) for _, node in heavy)})"
+    theirs = f"flows WHERE node {among} AND place >= ?"
+    for first in (*(since for since, _ in heavy[:1]), 0):  # from 0 only for flows that came late
+        if oldest := select(sql, "place, weight", f"{theirs} ORDER BY place LIMIT {ROWS}", first):
+            last = find_cut(oldest, size_bytes)
+            sql.execute(f"UPDATE nodes SET since = max(since, ?) WHERE id {among}", (last + 1,))
+            return sql.execute(f"DELETE FROM {theirs} AND place <= ?", (first, last)).rowcount
+    return 0

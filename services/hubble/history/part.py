@@ -1,0 +1,71 @@
+"""History as a part of hubble: its loops, calls and metrics."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Mapping
+from contextlib import aclosing, asynccontextmanager
+from functools import partial
+from ipaddress import ip_network
+from pathlib import Path
+from typing import NamedTuple
+
+from cilia.bus import Bus
+from cilia.calls import Calls
+from cilia.contracts.flow_events import ObserveFlows, RecallFlows
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from cilia.policy.engine.options import Options
+from cilia.relay.live import follow_batches
+from services.hubble.history.config import HistoryConfig
+from services.hubble.history.flows.archive import FlowArchive
+from services.hubble.history.timeline.recorder import TimelineRecorder
+from services.hubble.history.timeline.requests import TimelineRequests
+
+
+class History(NamedTuple):
+    """Work of history; none where it is off."""
+
+    loops: Mapping[str, Loop]
+    calls: Calls
+
+
+@asynccontextmanager
+async def open_history(bus: Bus, config: HistoryConfig, metrics: Metrics) -> AsyncIterator[History]:
+    """Keep history for the block; at its end the flows that wait are written."""
+    if not config.directory:
+        yield History({}, {})
+        return
+    directory = Path(config.directory)
+    archive = FlowArchive(directory, config.retention(config.flows_mebibytes))
+    recorder = TimelineRecorder(bus, directory, config.retention(config.timeline_mebibytes))
+    options = Options(barred=frozenset(map(ip_network, config.barred)))
+    wanted = ObserveFlows(rate=config.rate, records_seconds=config.records_seconds)
+    _measure(metrics, archive, recorder)
+    try:
+        yield History(
+            {"archive-feed": partial(_feed, bus, wanted, archive), "archive-write": archive.run, **recorder.loops},
+            {
+                "flows": (RecallFlows, archive.recall),
+                **TimelineRequests(recorder.database, recorder.reach, options).calls,
+            },
+        )
+    finally:
+        await asyncio.gather(archive.close(), recorder.database.close())
+
+
+async def _feed(bus: Bus, wanted: ObserveFlows, archive: FlowArchive) -> None:
+    await bus.wait_connected()
+    async with aclosing(follow_batches(bus, wanted)) as batches:
+        async for batch in batches:
+            archive.offer(batch)
+
+
+def _measure(metrics: Metrics, archive: FlowArchive, recorder: TimelineRecorder) -> None:
+    metrics.count("history_flows", archive.counters)
+    for name, database in (("flows", archive.database), ("timeline", recorder.database)):
+        metrics.count("history", database.counters, file=name)
+        metrics.gauge(
+            "history_bytes", "bytes of a file that are in use", partial(getattr, database, "used_bytes"), file=name
+        )
+    text = "time since the end of the timeline"
+    metrics.gauge("history_lag_seconds", text, lambda: (time.time_ns() - recorder.written_ns) / 1e9)

@@ -1,0 +1,1 @@
+"""Timeline: every version of the rows that verdicts depend on, and when it held."""

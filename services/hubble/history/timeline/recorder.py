@@ -1,0 +1,101 @@
+"""Recorder of the timeline: it follows the tables, and writes their changes twice a second."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from cilia.bus import Bus
+from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, Table
+from cilia.errors import Unavailable
+from cilia.lifecycle import Loop
+from cilia.notify import Broadcast, Wakeup
+from cilia.table.subscriber import ALL, TableSubscriber
+from services.hubble.history.config import Retention
+from services.hubble.history.database import Database
+from services.hubble.history.timeline.journal import SILENCE_NS, Entry, Journal, RowChange, State
+from services.hubble.history.timeline.writing import SCHEMA, append, trim
+
+log = logging.getLogger(__name__)
+
+TABLES: Final[tuple[Table[Any, Any], ...]] = (POLICIES, IDENTITIES, ENDPOINTS, NODES)
+TICK_SECONDS: Final = 0.5
+
+
+class TimelineRecorder:
+    """Only writer of the timeline."""
+
+    def __init__(self, bus: Bus, directory: Path, retention: Retention) -> None:
+        self._retention = retention
+        self.database = Database(directory / "timeline-v1.sqlite", SCHEMA)
+        self._tables = {table.name: TableSubscriber(bus, table, ALL) for table in TABLES}
+        self._journal = Journal(self._copy_state)
+        self._confirmed = Wakeup()
+        self._written = Broadcast()
+        self.written_ns = time.time_ns()
+        """End of what was written, or the time of the start."""
+
+    @property
+    def loops(self) -> Mapping[str, Loop]:
+        """Loops for the supervisor."""
+        return {
+            **{f"timeline-table-{name}": table.run for name, table in self._tables.items()},
+            **{f"timeline-changes-{name}": partial(self._follow, name) for name in self._tables},
+            "timeline-confirm": self._confirm,
+            "timeline-write": self._write,
+        }
+
+    async def reach(self, time_ns: int) -> None:
+        """Wait, bounded, until a time that has just passed is written."""
+        if time_ns < time.time_ns() + SILENCE_NS:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SILENCE_NS / 1e9):
+                    await self._written.wait_until(lambda: self.written_ns >= time_ns)
+
+    def _copy_state(self) -> State:
+        state: dict[str, dict[Any, Any]] = {name: {} for name in self._tables}
+        for name, table in self._tables.items():
+            for shard in table.shards:
+                state[name].update(table.rows(shard))
+        return state
+
+    async def _follow(self, name: str) -> None:
+        async for changes in self._tables[name].changes():
+            now_ns = time.time_ns()
+            for change in changes:
+                for key in (*change.removes, *change.upserts):
+                    self._journal.add(RowChange(now_ns, name, key, change.upserts.get(key)))
+
+    async def _confirm(self) -> None:
+        while True:
+            if all(table.is_current for table in self._tables.values()):
+                self._journal.confirm(time.time_ns())
+                self._confirmed.set()
+            await asyncio.sleep(TICK_SECONDS)
+
+    async def _write(self) -> None:
+        is_recording = True
+        while True:
+            await self._confirmed.wait()
+            if entry := self._journal.take():
+                was_recording, is_recording = is_recording, await self._append(entry)
+                if was_recording and not is_recording:
+                    log.warning("the timeline has a gap: its file failed, or is ahead of the clock")
+            with suppress(Unavailable):
+                while await self.database.transact(lambda sql: trim(sql, self._retention, time.time_ns())):
+                    pass
+
+    async def _append(self, entry: Entry) -> bool:
+        began = time.monotonic()
+        with suppress(Unavailable):
+            if await self.database.transact(lambda sql: append(sql, entry)):
+                self.written_ns = entry.span.until_ns
+                self._written.notify()
+                return True
+        self._journal.interrupt()
+        await asyncio.sleep(min(4 * (time.monotonic() - began), 60))  # a checkpoint may be much work
+        return False

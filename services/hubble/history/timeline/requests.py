@@ -1,0 +1,83 @@
+"""Calls about the timeline (:mod:`cilia.contracts.timeline`)."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, TypeVar
+
+import msgspec
+
+from cilia.calls import Calls
+from cilia.contracts.explanations import Explained
+from cilia.contracts.messages import Empty, Problem, ProblemCode
+from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, Table
+from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastEndpoint, PastIdentity, PastPolicy
+from cilia.contracts.times import format_rfc3339
+from cilia.errors import Refused
+from cilia.policy.engine.options import Options
+from cilia.policy.errors import PolicyError
+from cilia.policy.stored.state import StoredState
+from services.hubble.history.database import Database
+from services.hubble.history.timeline.reading import read_page, read_timeline
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class TimelineRequests:
+    """Answers from a timeline's database.
+
+    Args:
+        reach: Waits until a time is written, if it soon will be.
+    """
+
+    def __init__(self, database: Database, reach: Callable[[int], Awaitable[None]], options: Options) -> None:
+        self._database, self._reach, self._options = database, reach, options
+        self._judging = asyncio.Lock()  # a verdict holds a whole state in memory
+
+    @property
+    def calls(self) -> Calls:
+        """The calls, for :func:`cilia.calls.serve`."""
+        return {
+            "timeline": (Empty, lambda _: self._database.read(read_timeline)),
+            "policies-at": (ListAt, partial(self._list, POLICIES, _view_as(PastPolicy))),
+            "identities-at": (ListAt, partial(self._list, IDENTITIES, lambda key, row: PastIdentity(key, row.labels))),
+            "endpoints-at": (ListAt, partial(self._list, ENDPOINTS, _view_as(PastEndpoint))),
+            "verdict-at": (ExplainAt, self._explain),
+        }
+
+    async def _list(self, table: Table[Any, Any], view: Callable[[Any, Any], object], request: ListAt) -> Page[object]:
+        await self._reach(request.time_ns)
+        page = await self._page(table, request)
+        return Page(tuple(view(*item) for item in page.items), page.next)
+
+    async def _explain(self, request: ExplainAt) -> Explained:
+        await self._reach(request.time_ns)
+        async with self._judging:
+            state = StoredState(
+                await self._rows(POLICIES, request.time_ns),
+                await self._rows(IDENTITIES, request.time_ns),
+                await self._rows(ENDPOINTS, request.time_ns),
+                await self._rows(NODES, request.time_ns),
+            )
+            try:
+                return await asyncio.to_thread(state.explain, request.flow, self._options)
+            except PolicyError as error:
+                raise Refused(
+                    Problem(ProblemCode.NOT_FOUND, f"at {format_rfc3339(request.time_ns)}, {error}")
+                ) from error
+
+    async def _page(self, table: Table[K, V], request: ListAt) -> Page[tuple[K, V]]:
+        return await self._database.read(lambda sql: read_page(sql, table, request))
+
+    async def _rows(self, table: Table[K, V], time_ns: int) -> dict[K, V]:
+        page = await self._page(table, ListAt(time_ns))
+        rows = dict(page.items)
+        while page.next:
+            page = await self._page(table, ListAt(time_ns, page.next))
+            rows.update(page.items)
+        return rows
+
+
+def _view_as(item: type) -> Callable[[object, object], object]:
+    return lambda _, row: msgspec.convert(row, item, from_attributes=True)

@@ -1,0 +1,87 @@
+"""Limits of the archive (trap S15): age, size, floods, wild clocks."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.config import load
+from cilia.contracts.flow_events import ObserveFlows
+from cilia.contracts.ids import NodeName
+from cilia.errors import BadConfig
+from services.hubble.config import Config
+from services.hubble.history.database import scalar
+from services.hubble.history.flows.backlog import Backlog, FlowCounters
+from tests.unit.hubble.history.archives import ALL, HOUR, NOW, Clock, batch, bulky, flow, kept, opened, write
+
+
+async def test_old_flows_go_with_all_that_only_they_used(tmp_path: Path) -> None:
+    async with opened(tmp_path, clock=(clock := Clock())) as archive:
+        await write(archive, [*bulky(range(9)), flow(9, source="10.0.0.2")])  # the last one to itself
+        clock.now_ns = flow(7).time_ns + HOUR
+        assert flow(6).time_ns < (await archive.recall(ALL)).since_ns <= flow(7).time_ns
+        assert await kept(archive) == [7, 8, 9]
+        clock.now_ns += HOUR
+        await archive.flush()
+        left = "SELECT (SELECT count() FROM terms) + (SELECT count() FROM nodes)"
+        assert await archive.database.read(lambda sql: scalar(sql, left)) == 0
+        assert archive.counters == FlowCounters(written=10, removed=10)
+
+
+async def test_a_flood_displaces_its_own_oldest_flows_and_says_so(tmp_path: Path) -> None:
+    async with opened(tmp_path, mebibytes=1) as archive:
+        await write(archive, [flow(0, node="quiet")])
+        for first in range(1, 1000, 25):
+            await write(archive, bulky(range(first, first + 25)))
+        quiet, *rest = await kept(archive)
+        assert (quiet, rest) == (0, [*range(rest[0], 1001)])
+        assert len(rest) > 200, "no more goes than must"
+        assert flow(rest[0] - 1).time_ns < (await archive.recall(ALL)).since_ns <= flow(rest[0]).time_ns
+        assert (await archive.recall(replace(ALL, wanted=ObserveFlows(nodes=(NodeName("quiet"),))))).since_ns == NOW
+    assert (tmp_path / "flows-v1.sqlite").stat().st_size <= 1 << 20
+
+
+async def test_a_flood_whose_clock_runs_backwards_is_bounded_too(tmp_path: Path) -> None:
+    async with opened(tmp_path, mebibytes=1) as archive:
+        for first in range(1500, 0, -250):
+            await write(archive, bulky(range(first, first + 250)))
+        assert archive.database.used_bytes <= 1 << 20
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"time_ns": NOW + 2 * HOUR},
+        {"time_ns": 2**64},
+        {"time_ns": -1},
+        {"source_port": 2**63},
+        {"policy": "x" * 40_000},
+    ],
+)
+async def test_an_absurd_flow_is_counted_and_harms_no_other(tmp_path: Path, fields: dict[str, Any]) -> None:
+    async with opened(tmp_path) as archive:
+        await write(archive, [flow(1), flow(2, **fields), flow(3)])
+        assert await kept(archive) == [1, 3]
+        assert archive.counters == FlowCounters(written=2, invalid=1)
+
+
+def test_a_flood_leaves_room_in_the_backlog() -> None:
+    backlog = Backlog(HOUR, counters := FlowCounters(), limit_bytes=20_000)
+    for _ in range(2):
+        backlog.offer(batch(bulky(range(100))), NOW)
+        backlog.offer(batch(bulky([100], node="quiet")), NOW)
+        assert [each.sequence for _, each in backlog.take()] == [*range(10), 100]
+    assert counters.dropped == 180
+
+
+def test_losses_on_the_way_are_counted() -> None:
+    backlog = Backlog(HOUR, counters := FlowCounters())
+    backlog.offer(replace(batch([]), lost=1, limited=2, skipped=4, is_refused=True), NOW)
+    assert counters == FlowCounters(missed=7, refusals=1)
+
+
+@pytest.mark.parametrize(("flag", "value"), [("hours", "0"), ("hours", "inf"), ("rate", "-1"), ("barred", "nowhere")])
+def test_a_bad_setting_is_named(flag: str, value: str) -> None:
+    with pytest.raises(BadConfig, match=f"'history.{flag}' = '{value}'"):
+        load(Config, [f"--history-{flag}={value}"], {})
