@@ -50,7 +50,9 @@ def build_schema() -> Schema:
         if (result := parser.get_default("result")) is not None:
             kinds = get_args(result) if isinstance(result, UnionType) else (result,)
             found = [_describe(inspect.type_info(kind), types) for kind in kinds]
-            commands[parser.prog.replace(" ", ".")] = found[0] if len(found) == 1 else {"anyOf": found}
+            commands[parser.prog.replace(" TIME", "").replace(" ", ".")] = (
+                found[0] if len(found) == 1 else {"anyOf": found}
+            )
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "Results of cilia -o json, by command; of a stream, each line. Written by 'make screens'.",

@@ -40,6 +40,7 @@ NOUNS: Final = {
     "map": Noun("BPF maps of a node", ("maps",)),
     "monitor": Noun("flows as they happen: verdicts and drops"),
     "flows": Noun("the distinct flows that were recorded, with counts"),
+    "at": Noun("policies, identities, endpoints and verdicts of a past time"),
     "connectivity": Noun("what gets through between the nodes"),
     "sysdump": Noun("write what support needs into an archive, without secrets"),
     "backup": Noun("write a snapshot of etcd"),
@@ -82,7 +83,7 @@ def arrange(argv: Sequence[str]) -> CommandLine:
     if rest[:1] == ["help"]:
         rest = [*rest[1:], "--help"]
     head, options = list[str](), list[str]()
-    while rest and len(head) < 2:
+    while rest and len(head) < (3 if head[:1] == ["at"] else 2):  # its verb follows a time
         if not rest[0].startswith("-"):
             head.append(rest.pop(0))
         elif length := _length_of_option(rest[0]):

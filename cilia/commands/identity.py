@@ -55,10 +55,15 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
     for name in arguments.names:
         if name not in known:
             raise Unknown("identity", name)
+    print_identities(arguments, [known[name] for name in arguments.names or known])
+
+
+def print_identities(arguments: argparse.Namespace, views: list[IdentityView]) -> None:
+    """Print those of some identities that ``-n`` and ``-l`` mean."""
     views = [
-        view
-        for view in map(known.__getitem__, arguments.names or known)
-        if arguments.namespace in (None, view.namespace) and arguments.selector.selects(view.labels)
+        each
+        for each in views
+        if arguments.namespace in (None, each.namespace) and arguments.selector.selects(each.labels)
     ]
     if arguments.output.is_data:
         arguments.output.data(one_or_all(arguments, views))

@@ -40,9 +40,14 @@ def add_verbs(verbs: Nouns) -> None:
         "  # without a cluster:\n  cilia policy explain -f cluster.yaml --from host --to shop/db --port 8/ICMP\n",
     )
     add_flow(parser)
+    add_report(parser)
+    add_description(parser, required=False)
+
+
+def add_report(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of :func:`report`."""
     parser.add_argument("--expect", choices=("allowed", "denied"), help="exit code 1 if the verdict is the other")
     parser.add_argument("--yaml", action="store_true", help="only the smallest policies that allow it")
-    add_description(parser, required=False)
     add_output(parser, Explained)
 
 
@@ -90,17 +95,18 @@ def run(arguments: argparse.Namespace) -> int:
     request = flow_request(arguments)
     if arguments.file:
         cluster = read_cluster(arguments)
-        return _report(arguments, explain_flow(cluster.engine, request, cluster))
+        return report(arguments, explain_flow(cluster.engine, request, cluster))
     if arguments.policies:
         raise BadInput("--policies", "belongs to a described cluster: name one by -f")
 
     async def ask(arguments: argparse.Namespace, session: Session) -> int:
-        return _report(arguments, await session.request("policy", "explain", request, Explained))
+        return report(arguments, await session.request("policy", "explain", request, Explained))
 
     return with_session(ask)(arguments)
 
 
-def _report(arguments: argparse.Namespace, explained: Explained) -> int:
+def report(arguments: argparse.Namespace, explained: Explained) -> int:
+    """Print an explanation; returns the exit code."""
     if arguments.yaml:
         suggestions = [side.suggestion for side in (explained.egress, explained.ingress) if not side.allowed]
         if not suggestions or not all(suggestions):

@@ -16,7 +16,8 @@ def check_result(words: Sequence[str], printed: str) -> None:
     """Assert that what a command line has printed is as docs/cli.schema.json says."""
     if ("-o", "json") not in pairwise(words) or not printed:
         return
-    noun, verb, *_ = arrange(words).words
+    noun, verb, *rest = arrange(words).words
+    verb = rest[0] if noun == "at" else verb
     name = f"cilia.{noun}" if f"cilia.{noun}" in SCHEMA["$defs"] else f"cilia.{noun}.{verb}"
     validator = Draft202012Validator({**SCHEMA, "$ref": f"#/$defs/{name}"})
     for text in printed.splitlines() if printed.startswith('{"') else [printed]:

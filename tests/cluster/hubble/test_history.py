@@ -1,0 +1,81 @@
+"""History on a real cluster: what it says of the past is what packets met then."""
+
+import asyncio
+import json
+import time
+from typing import Any
+
+import pytest
+
+from cilia.contracts.times import format_rfc3339
+from laboratory.cluster import LocalCluster
+from laboratory.connectivity import HTTP, OTHER, reaches, serving
+from laboratory.pod import Pod
+from laboratory.wait import block_until, wait_while
+from tests.cluster.commands.shell import Shell, isolate
+
+pytestmark = pytest.mark.cluster
+
+HUBBLE = {"history-directory": "{room}/history"}
+AGENTS = {"recent-flows": "4"}
+FROM_WEB = {"fromEndpoints": [{"matchLabels": {"app": "web"}}], "toPorts": [{"ports": [{"port": str(HTTP)}]}]}
+
+
+def now() -> str:
+    return format_rfc3339(time.time_ns())
+
+
+async def test_past_verdicts_are_what_traffic_met(cluster: LocalCluster, cilia: Shell, web: Pod, db: Pod) -> None:
+    met: dict[str, list[bool]] = {}
+
+    async def probe() -> None:
+        reached = await asyncio.gather(*(reaches(web, db.addresses[0], "tcp", port) for port in (HTTP, OTHER)))
+        met[now()] = reached
+
+    async with serving([db]):
+        cilia.until("at now endpoints", "shop/web-1", "shop/db")
+        await probe()
+        cilia("policy apply -f - --wait", isolate("db", ingress=[FROM_WEB]))
+        await probe()
+        web.relabel({"app": "other"})
+        await wait_while(lambda: reaches(web, db.addresses[0], "tcp", HTTP))
+        cilia.until("at now endpoints -l app=other", "shop/web-1")
+        await probe()
+    assert [*met.values()] == [[True, True], [True, False], [False, False]]
+    assert "app=other" in cilia("at now identities -n shop").out
+
+    cluster.kill("service/hubble-1")
+    away = now()
+    web.delete()
+    cilia("policy delete shop/db")
+    cluster.start("service/hubble-1")
+    assert "web-1" not in cilia.until("at now endpoints", "shop/db").out
+
+    for then, reached in met.items():
+        told = [
+            cilia(f"at {then} verdict --from shop/web-1 --to shop/db --port {port} -o json") for port in (HTTP, OTHER)
+        ]
+        assert [each.json["allowed"] for each in told] == reached
+    assert "app: web" in cilia(f"at {max(met)} policy shop/db").out
+    assert "history has a gap from" in cilia(f"at {away} policy", code=2).err
+    assert "history begins at" in cilia("at 24h policy", code=2).err
+
+
+async def test_flows_outlive_rings_agents_and_hubble(cluster: LocalCluster, cilia: Shell, web: Pod, db: Pod) -> None:
+    def observe(options: str) -> list[Any]:
+        line = f"observe --verdict DROPPED --protocol udp --to-pod shop/db {options} -o json"
+        return [*map(json.loads, cilia(line).out.splitlines())]
+
+    cilia("policy apply -f - --wait", isolate("db"))
+    ports = range(7000, 7020)
+    await asyncio.gather(*(reaches(web, db.addresses[0], "udp", port) for port in ports))
+    block_until(lambda: {flow["destination_port"] for flow in observe("--since 24h")} == {*ports})
+    flows, in_rings = observe("--since 24h"), observe("--last 100")
+    assert len(in_rings) <= 4
+    assert len({flow["sequence"] for flow in flows}) == len(flows), "none is told by both ring and history"
+
+    cluster.restart("service/hubble-1")
+    cluster.restart("agent/node2")
+    assert observe("--last 100") == []
+    assert observe("--since 24h") == flows
+    assert {flow["destination_port"] for flow in observe("--since 24h --port 7003")} == {7003}
