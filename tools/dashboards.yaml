@@ -44,7 +44,7 @@ cilia-cluster:
           "{{status}}": sum by (status) (cilium_node_health_connectivity_status{AGENT})
       - title: Unreachable nodes, by who probes
         queries:
-          "{{instance}}": topk(5, cilium_node_health_connectivity_status{AGENT, status="unreachable"})
+          "{{instance}}": topk(5, sum by (instance) (cilium_node_health_connectivity_status{AGENT, status="unreachable"}))
       - title: Probes
         unit: cps
         queries:
