@@ -34,7 +34,7 @@ from cilia.logs import LogConfig, open_logs
 from cilia.metrics import Metrics, rss_bytes
 from laboratory.simulation.kernel.node import MemoryNode
 from services.agent.__main__ import open_rooms
-from services.agent.config import Config
+from services.agent.config import Config, HealthConfig
 from services.agent.endpoint.room import EndpointRoom
 from services.agent.node.room import NodeRoom
 from services.agent.room import Room, join_loops
@@ -69,6 +69,7 @@ class SimulatedAgent:
             state_directory=str(directory),
             socket=str(directory / "agent.sock"),
             nats=BusConfig(urls=(nodes.url,)),
+            health=HealthConfig(period_seconds=0),  # probes would take this machine's real network
         )
         self.kernel = MemoryNode(self._config.ipv4, time.monotonic)
         write_state(directory, self.kernel, number, nodes.incarnations[number], nodes.pods[number])
