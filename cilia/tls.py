@@ -10,6 +10,7 @@ import os
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -31,13 +32,15 @@ class Pair(NamedTuple):
     certificate: bytes
     key: bytes
 
-    def context(self) -> ssl.SSLContext:
-        """Return what a client's handshake needs.
+    def context(self, *, serves: bool = False) -> ssl.SSLContext:
+        """Return what a client's handshake needs, or a server's that also takes strangers.
 
         Raises:
             OSError, ValueError: One is damaged, or they don't fit together.
         """
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # the default one would trust the system's, given none
+        # the default one would trust the system's authorities, given none
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if serves else ssl.PROTOCOL_TLS_CLIENT)
+        context.verify_mode = ssl.CERT_OPTIONAL if serves else ssl.CERT_REQUIRED
         context.load_verify_locations(cadata=self.authorities.decode())
         with _in_memory(self.certificate + b"\n" + self.key) as path:
             context.load_cert_chain(path, password=_refuse_password)
@@ -61,6 +64,17 @@ class Credentials:
         """
         self.pair()
         return self._context
+
+    def server_context(self) -> ssl.SSLContext:
+        """Return what a listener needs; each of its handshakes takes the newest pair.
+
+        Raises:
+            Unavailable: There are no good credentials.
+        """
+        context_of = lru_cache(maxsize=1)(partial(Pair.context, serves=True))
+        first = context_of(self.pair())
+        first.sni_callback = lambda connection, *_: setattr(connection, "context", context_of(self.pair()))
+        return first
 
     def pair(self) -> Pair:
         """Return the newest good pair.
