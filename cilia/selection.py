@@ -56,7 +56,7 @@ class PeerSelection:
             (not wanted.ports or end.port in wanted.ports)
             and (not wanted.identities or end.identity in wanted.identities)
             and (not wanted.pods or any(_is_pod(each, end.pod) for each in wanted.pods))
-            and (not wanted.workloads or workload_name(end.pod) in wanted.workloads)
+            and (not wanted.workloads or any(_is_pod(each, workload_name(end.pod)) for each in wanted.workloads))
             and (not self._prefixes or any(end.address and _address(end.address) in each for each in self._prefixes))
             and (not self._selectors or any(each.selects(end.labels) for each in self._selectors))
         )
@@ -76,6 +76,8 @@ class _Filter:
             (not wanted.verdicts or flow.verdict in wanted.verdicts)
             and (not wanted.kinds or flow.kind in wanted.kinds)
             and (not wanted.nodes or flow.node in wanted.nodes)
+            and (not wanted.families or (bool(flow.source or flow.destination) and flow.family in wanted.families))
+            and (not wanted.headers or flow.header in wanted.headers)
             and (not wanted.reasons or flow.reason in wanted.reasons)
             and (not wanted.tcp_flags or any(flow.tcp_flags & each == each for each in wanted.tcp_flags))
             and (not self._protocols or flow.protocol in self._protocols)
@@ -119,4 +121,6 @@ class Selection:
 
 
 def _is_pod(wanted: str, name: str) -> bool:
+    if wanted.startswith("/"):
+        name = name[name.find("/") :]
     return name.startswith(wanted[:-1]) if wanted.endswith("*") else name == wanted

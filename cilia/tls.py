@@ -10,7 +10,7 @@ import os
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import lru_cache, partial
+from functools import lru_cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -65,13 +65,19 @@ class Credentials:
         self.pair()
         return self._context
 
-    def server_context(self) -> ssl.SSLContext:
-        """Return what a listener needs; each of its handshakes takes the newest pair.
+    def server_context(self, protocol: str = "http/1.1") -> ssl.SSLContext:
+        """Return what a listener of a protocol (ALPN) needs; each handshake takes the newest pair.
 
         Raises:
             Unavailable: There are no good credentials.
         """
-        context_of = lru_cache(maxsize=1)(partial(Pair.context, serves=True))
+
+        @lru_cache(maxsize=1)
+        def context_of(pair: Pair) -> ssl.SSLContext:
+            context = pair.context(serves=True)
+            context.set_alpn_protocols([protocol])
+            return context
+
         first = context_of(self.pair())
         first.sni_callback = lambda connection, *_: setattr(connection, "context", context_of(self.pair()))
         return first

@@ -17,6 +17,8 @@ from cilia.contracts.messages import Message
 
 UNASSIGNED: Final = "reserved:unassigned"
 """Label, in flows alone, of an address that is for pods and that none has."""
+TCP_FLAGS: Final = ("FIN", "SYN", "RST", "PSH", "ACK", "URG", "ECE", "CWR")
+"""Flags from the lowest bit on (RFC 9293, 3.1)."""
 LABEL_CHARACTERS: Final = 1500
 """Characters of the labels of a flow's end: no pod's may fill the messages that tell of others."""
 
@@ -115,6 +117,21 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     totals: Totals | None = None
     """Account of a record, whose source is the end that began."""
 
+    @property
+    def family(self) -> int:
+        """Version of IP."""
+        return 6 if ":" in self.source or ":" in self.destination or self.protocol == "icmpv6" else 4
+
+    @property
+    def header(self) -> str:
+        """Protocol of the packet itself, which for an ICMP error isn't that of its flow."""
+        return f"icmpv{self.family}" if self.icmp_error or self.protocol.startswith("icmp") else self.protocol
+
+    @property
+    def flags(self) -> list[str]:
+        """Names of the TCP flags."""
+        return [name for bit, name in enumerate(TCP_FLAGS) if self.tcp_flags >> bit & 1]
+
 
 class FlowBatch(Message, frozen=True):
     """Flow events of one node, in the order in which its kernel saw them."""
@@ -137,7 +154,7 @@ class PeerFilter(Message, frozen=True, omit_defaults=True):
     """Choice of an end of a flow. Each field that is set must match, with one of its values."""
 
     pods: tuple[str, ...] = ()
-    """``namespace/name``; with a ``*`` behind it, what begins so."""
+    """``namespace/name``; with a ``*`` behind it, what begins so. ``/name``: of any namespace."""
     identities: tuple[int, ...] = ()
     prefixes: tuple[str, ...] = ()
     """Networks such as ``10.0.0.0/8``, or addresses."""
@@ -166,6 +183,9 @@ class FlowFilter(Message, frozen=True, omit_defaults=True):
     is_reply: bool | None = None
     nodes: tuple[str, ...] = ()
     reasons: tuple[str, ...] = ()
+    families: tuple[int, ...] = ()
+    headers: tuple[str, ...] = ()
+    """Protocols as :attr:`Flow.header` has them."""
     tcp_flags: tuple[int, ...] = ()
     """Sets of flags, as bits; a packet may have further ones."""
 

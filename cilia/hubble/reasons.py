@@ -30,5 +30,5 @@ DROP_REASONS: Final[dict[int, str]] = {
     DropReason.POLICY_NOT_READY: "DROP_EP_NOT_READY",
 }
 """Hubble's names of the reasons that it has too; the others go by their numbers alone."""
-REASON_NUMBERS: Final = {each.name.lower().replace("_", "-"): int(each) for each in DropReason}
-"""Reason as a flow has it -> its number."""
+REASON_NUMBERS: Final = {each.name.lower().replace("_", "-"): int(each) for each in DropReason} | {"too-big": 136}
+"""Reason as a flow has it -> its number for Hubble, whose "Fragmentation needed" has another."""

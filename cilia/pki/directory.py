@@ -8,7 +8,7 @@
     authority/issued     serial number and principal of each certificate that was ever issued
     <principal>/         ca.crt, tls.crt, tls.key: all that a process needs (cilia.tls)
     nats/nats.conf       for nats-server to include: TLS, and what each principal may do
-    etcd/revoked.crl     for etcd: certificates that it refuses
+    etcd/revoked.crl     for etcd: certificates that it refuses; hubble has a copy
 
 nats-server reads all of its own when it is told to, etcd ``ca.crt`` when it starts, and the rest at
 each handshake. So ``nats.conf`` is written after everything else, and with it nats-server's
@@ -90,7 +90,7 @@ class PkiDirectory:
             self._make_authority(self._current, now)
         missing = [each for each in (*EVERYWHERE, *principals) if not (self.of(each) / CERTIFICATE).exists()]
         self.issue(missing, hosts, now)
-        if not self._revoked.exists():
+        if not self._revoked.exists() or Principal(Role.HUBBLE) in missing:
             self._revoke((), now)
         return missing
 
@@ -215,7 +215,9 @@ class PkiDirectory:
 
     def _revoke(self, serials: Iterable[int], now: datetime) -> None:
         former = read_revoked(self._revoked.read_bytes()) if self._revoked.exists() else set()
-        _write(self._revoked.parent, {REVOKED: revoke(self._read_authority(now), former | set(serials), now)})
+        revoked = revoke(self._read_authority(now), former | set(serials), now)
+        for role in (Role.HUBBLE, Role.ETCD):
+            _write(self.of(Principal(role)), {REVOKED: revoked})
 
     def _write_permissions(self) -> None:
         config = nats_config(self.of(_NATS), self._subjects, self.holders().values())

@@ -1,15 +1,21 @@
 """Agents as a relay reaches them: all of a cluster by the bus, or one from within."""
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Final, Protocol, TypeVar
 
+import msgspec
+from msgspec.structs import replace
+from nats.aio.msg import Msg
+
 from cilia.bus import Bus
+from cilia.contracts.agent_events import AgentEvents
 from cilia.contracts.flow_events import ObserveFlows, RecalledFlows, RecallFlows
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Empty, Message
+from cilia.contracts.messages import Message
 from cilia.contracts.tables import Node
 from cilia.errors import Refused, Unavailable
 from cilia.relay.live import Backlog, observe
@@ -19,6 +25,8 @@ ANSWER_SECONDS: Final = 3.0
 STALE_ANSWER_SECONDS: Final = 0.5
 """Time for a node that is said to be silent; it is asked all the same, since it may be back."""
 HISTORY_SECONDS: Final = 30.0
+WAITING_BATCHES: Final = 5000
+"""Batches of events that wait for a reader: a change of policy brings one from each node."""
 
 
 class Agents(Protocol):
@@ -44,11 +52,17 @@ class Agents(Protocol):
         """Have flows sent for the block."""
         ...
 
+    def events(self) -> AbstractAsyncContextManager["asyncio.Queue[AgentEvents]"]:
+        """Have events sent for the block."""
+        ...
 
-async def ask_all(agents: Agents, call: str, reply: type[R]) -> dict[NodeName, R | None]:
-    """Return the answers of all agents to a call without arguments, by name."""
-    nodes = sorted(agents.nodes())
-    answers = await asyncio.gather(*(agents.ask(node, call, Empty(), reply) for node in nodes))
+
+async def ask_all(
+    agents: Agents, call: str, request: Message, reply: type[R], nodes: Collection[NodeName] = ()
+) -> dict[NodeName, R | None]:
+    """Return the answers of some agents, or of all, by name."""
+    nodes = sorted({*(nodes or agents.nodes())})
+    answers = await asyncio.gather(*(agents.ask(node, call, request, reply) for node in nodes))
     return dict(zip(nodes, answers, strict=True))
 
 
@@ -85,6 +99,32 @@ class ClusterAgents:
         async with observe(self.bus, wanted) as backlog:
             await self.bus.flush()
             yield backlog
+
+    @asynccontextmanager
+    async def events(self) -> AsyncIterator["asyncio.Queue[AgentEvents]"]:
+        """Have events sent for the block; a node's next batch counts those that found no room.
+
+        Raises:
+            Unavailable: The bus is away.
+        """
+        waiting, lost = asyncio.Queue[AgentEvents](WAITING_BATCHES), Counter[NodeName]()
+
+        async def deliver(message: Msg) -> None:
+            with suppress(msgspec.DecodeError):
+                batch = msgspec.json.decode(message.data, type=AgentEvents)
+                if message.subject != self.bus.subjects.events(batch.node):
+                    return  # none speaks for another
+                if waiting.full():
+                    lost[batch.node] += batch.lost + len(batch.events)
+                else:
+                    waiting.put_nowait(replace(batch, lost=batch.lost + lost.pop(batch.node, 0)))
+
+        subscription = await self.bus.subscribe(self.bus.subjects.events(), deliver)
+        try:
+            await self.bus.flush()
+            yield waiting
+        finally:
+            await self.bus.unsubscribe(subscription)
 
     async def _request(self, subject: str, request: Message, reply: type[R], timeout: float) -> R | None:
         try:

@@ -55,7 +55,10 @@ class Horizon:
 
 @dataclass(frozen=True, slots=True)
 class Listening:
-    """End of the past: what follows is live."""
+    """End of the past: what follows is live, of these nodes as far as they are known."""
+
+    nodes: tuple[NodeName, ...] = ()
 
 
-Item = list[Flow] | Loss | NodeNotice | Horizon | Listening
+Notice = Loss | NodeNotice | Horizon | Listening
+Item = list[Flow] | Notice

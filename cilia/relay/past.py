@@ -4,7 +4,6 @@ A ring's first answer says what it holds. That is the seam on both sides: the hi
 what was before, and the live stream only what comes after.
 """
 
-import asyncio
 import heapq
 import time
 from collections.abc import AsyncGenerator, Sequence
@@ -17,7 +16,7 @@ from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows, RingSt
 from cilia.contracts.ids import NodeName
 from cilia.errors import Unavailable
 from cilia.pace import Pace
-from cilia.relay.agents import Agents
+from cilia.relay.agents import Agents, ask_all
 from cilia.relay.notices import Horizon, Item, Loss, LossCause, NodeNotice, NodeState
 from cilia.relay.query import FlowQuery
 
@@ -80,8 +79,8 @@ class Past:
             yield item
 
     async def _open(self) -> list[AsyncGenerator[Flow, None]]:
-        asked = (self._agents.ask(node, "flows", self._request, RecalledFlows) for node in self._nodes)
-        pages = {node: page for node, page in zip(self._nodes, await asyncio.gather(*asked), strict=True) if page}
+        asked = await ask_all(self._agents, "flows", self._request, RecalledFlows, self._nodes)
+        pages = {node: page for node, page in asked.items() if page}
         self._rings = {node: page.ring for node, page in pages.items()}
         self.silent = set(self._nodes) - pages.keys()
         history = [self._read_history()] if self._query.since_ns or self._query.until_ns else []

@@ -29,3 +29,7 @@ class FlowQuery:
     def is_backwards(self) -> bool:
         """Tell whether the past is searched from its end."""
         return bool(self.number) and not self.oldest_first
+
+    def spans(self, time_ns: int) -> bool:
+        """Tell whether a time is wanted."""
+        return self.since_ns <= time_ns <= (self.until_ns or time_ns)

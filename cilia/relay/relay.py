@@ -82,7 +82,7 @@ class Relay:
         waiting, reports = SortBuffer(), Reports(self._nodes(query), past.silent)
         clock = asyncio.get_running_loop().time
         sort_at = nodes_at = losses_at = clock()
-        yield Listening()
+        yield Listening(tuple(sorted({*self._nodes(query)}.difference(past.silent, self.agents.silent()))))
         while waiting or not 0 < query.until_ns < self._unix_ns() - HOLD_NS:
             batch = await backlog.get(SORT_SECONDS if waiting else max(SORT_SECONDS, nodes_at - clock()))
             if batch is not None:
@@ -116,7 +116,7 @@ class Relay:
 async def _keep(query: FlowQuery, flows: list[Flow]) -> list[Flow]:
     """Return the live flows that pass what agents don't look at."""
     if query.since_ns or query.until_ns:
-        flows = [flow for flow in flows if query.since_ns <= flow.time_ns <= (query.until_ns or flow.time_ns)]
+        flows = [flow for flow in flows if query.spans(flow.time_ns)]
     if query.keeps is None:
         return flows
     kept, pace = list[Flow](), Pace()

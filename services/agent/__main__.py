@@ -1,6 +1,7 @@
 """Agent of one node: opens the kernel, the bus and the rooms, and supervises their loops."""
 
 import asyncio
+from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -105,6 +106,7 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     probes = opened(ProbeRoom(kernel, endpoints))
     rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]
     rooms += [probes, events, health]
+    rooms += map(opened, _optional_rooms(config, flows, events))
     status = Status(
         config,
         node,
@@ -121,6 +123,14 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     Pressure(kernel.objects, entries).measure(metrics)
     calls = {**probes.calls(), **flows.calls(), **events.calls()}
     return [*rooms, ApiRoom(config, kernel, node, endpoints, policy, ipcache, status, metrics, calls)]
+
+
+def _optional_rooms(config: Config, flows: FlowRoom, events: EventRoom) -> Iterator[Room]:
+    """Yield the rooms whose imports a node pays for only if it wants them."""
+    if config.hubble_socket:
+        from services.agent.hubble.room import HubbleRoom
+
+        yield HubbleRoom(config, flows, events)
 
 
 def _group_looks(

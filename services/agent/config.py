@@ -233,6 +233,8 @@ class Config(Struct, frozen=True, kw_only=True):
     """Most distinct flows that are remembered and exported to the recorder; 0: none."""
     recent_flows: int = 4096
     """Latest flow events that are kept for ``cilia monitor --last``, some 0.5 kB each."""
+    hubble_socket: str = ""
+    """Unix socket for Hubble's API, such as ``hubble.sock`` beside ``socket``; empty: none."""
     nats: BusConfig = BusConfig()
     cni: CniConfig = CniConfig()
     health: HealthConfig = HealthConfig()

@@ -14,6 +14,7 @@ from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import NODES, ONE_SHARD, STALE_NODES
 from cilia.health import serve_health
+from cilia.hubble.api import hubble_api
 from cilia.lifecycle import Loop, run_service, stop_on_signals, supervise
 from cilia.metrics import Metrics, measure_process
 from cilia.relay.agents import ClusterAgents
@@ -23,6 +24,7 @@ from cilia.settings import RunningSettings
 from cilia.table.subscriber import TableSubscriber
 from cilia.telemetry import open_telemetry
 from cilia.tls import own_certificate
+from services.hubble.api import api_loops
 from services.hubble.config import Config
 from services.hubble.history.part import open_history
 from services.hubble.otlp.export import FlowExport
@@ -48,7 +50,9 @@ async def run(config: Config) -> None:
             return "" if nodes.complete or relay.agents.nodes() else "the nodes are not known yet"
 
         calls: dict[str, tuple[type[Any], Answer]] = {**history.calls}
+        api = hubble_api(relay, config.cluster, ailment, is_secure=bool(config.nats.tls))
         loops: dict[str, Loop] = {
+            **api_loops(config.api, api, metrics),
             "nodes": nodes.run,
             "stale nodes": stale.run,
             "otlp": lambda: otlp.run(bus),

@@ -2,7 +2,6 @@
 
 import os
 import socket
-from pathlib import Path
 
 from msgspec import Struct
 
@@ -10,6 +9,7 @@ from cilia.bus import BusConfig
 from cilia.config import Sources
 from cilia.logs import LogConfig
 from cilia.telemetry import TelemetryConfig
+from services.hubble.api import ApiConfig
 from services.hubble.history.config import HistoryConfig
 from services.hubble.otlp.config import OtlpConfig
 
@@ -20,9 +20,8 @@ class Config(Struct, frozen=True, kw_only=True):
     cluster: str = "local"
     replica: str = f"{socket.gethostname()}-{os.getpid()}"
     """Name of this process among the service's replicas."""
-    tls: Path | None = None
-    """Directory of the credentials that its listeners show, and of the authorities of clients."""
     history: HistoryConfig = HistoryConfig()
+    api: ApiConfig = ApiConfig()
     nats: BusConfig = BusConfig()
     log: LogConfig = LogConfig()
     otlp: OtlpConfig = OtlpConfig()

@@ -9,7 +9,6 @@ from collections.abc import Awaitable
 from typing import Final
 
 from cilia.commands.observe import words
-from cilia.commands.observe.hubble import as_hubble
 from cilia.commands.output import say
 from cilia.commands.screen.tables import GAP, format_row
 from cilia.commands.screen.terminal import show, width_of
@@ -66,6 +65,8 @@ class FlowPrinter:
         """
         output = self._arguments.output
         if output.form == "jsonpb":
+            from cilia.hubble.flows import as_hubble  # protobuf is slow to import
+
             output.item(as_hubble(flow, self._session.cluster))
         elif output.is_data:
             output.item(data or flow)

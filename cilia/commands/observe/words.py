@@ -9,24 +9,12 @@ from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS, protocol_number
 from cilia.contracts.tables import policy_name
 from cilia.selection import End, ends_of
 
-TCP_FLAGS: Final = ("FIN", "SYN", "RST", "PSH", "ACK", "URG", "ECE", "CWR")
-"""Flags from the lowest bit on (RFC 9293, 3.1)."""
 BY_DEFAULT: Final = "policy-denied"
 BY_RULE: Final = "denied-by-rule"
 _ICMP: Final = {
     4: {0: "echo reply", 3: "unreachable", 8: "echo", 11: "time exceeded", 12: "parameter problem"},
     6: {1: "unreachable", 2: "too big", 3: "time exceeded", 4: "parameter problem", 128: "echo", 129: "echo reply"},
 }
-
-
-def family_of(flow: Flow) -> int:
-    """Return a flow's version of IP."""
-    return 6 if ":" in flow.source + flow.destination or flow.protocol == "icmpv6" else 4
-
-
-def flags_of(flow: Flow) -> list[str]:
-    """Return the names of a packet's TCP flags."""
-    return [name for bit, name in enumerate(TCP_FLAGS) if flow.tcp_flags >> bit & 1]
 
 
 def format_clock(flow: Flow) -> str:
@@ -67,12 +55,12 @@ def _by_role(flow: Flow) -> tuple[End, End]:
 
 def describe_packet(flow: Flow) -> str:
     """Return the kind of a packet."""
-    protocol, types = flow.protocol.upper(), _ICMP[family_of(flow)]
+    protocol, types = flow.protocol.upper(), _ICMP[flow.family]
     if flow.icmp_error:
         return f"ICMP error '{types.get(flow.icmp_error, flow.icmp_error)}' about {protocol}"
     if protocol.startswith("ICMP"):
         return f"{protocol} {types.get(flow.destination_port, f'type {flow.destination_port}')}"
-    return " ".join(filter(None, (protocol, ",".join(flags_of(flow)), "reply" if flow.is_reply else "")))
+    return " ".join(filter(None, (protocol, ",".join(flow.flags), "reply" if flow.is_reply else "")))
 
 
 def describe_verdict(flow: Flow) -> str:

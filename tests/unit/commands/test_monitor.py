@@ -62,7 +62,7 @@ def test_hubbles_readers_get_hubbles_fields(cluster: FakeCluster) -> None:
         "event_type": {"type": 1, "sub_type": 133},
         "traffic_direction": "INGRESS",
         "is_reply": False,
-        "Summary": "TCP SYN",
+        "Summary": "TCP Flags: SYN",
         "ingress_denied_by": [{"name": "all", "namespace": "shop", "kind": "NetworkPolicy"}],
     }
     assert cluster.run("monitor", "--count", "1", "-o", "jsonpb").json == {"flow": flow | seen, **seen}

@@ -1,0 +1,100 @@
+"""Connections of gRPC clients: grpclib's, but nothing of them outlives its use.
+
+Its own server keeps calls that have ended, with all that they held, until ten more have come; waits
+for ever to write to a client that doesn't answer pings; and answers the pings of one who never
+reads into memory.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from grpclib import const, server
+from grpclib.config import Configuration
+from grpclib.protocol import H2Protocol
+
+MOST_CONNECTIONS: Final = 512
+
+
+class _Calls(server.Handler):
+    def accept(self, stream: Any, headers: Any, release_stream: Callable[[], Any]) -> None:
+        def forget(_: object) -> None:
+            self._tasks.pop(stream, None)
+            release_stream()  # also of a call that was reset before it began
+
+        super().accept(stream, headers, lambda: None)
+        self._tasks[stream].add_done_callback(forget)
+
+    def cancel(self, stream: Any) -> None:
+        if (task := self._tasks.pop(stream, None)) is not None:
+            task.cancel()
+
+    def close(self) -> None:
+        for stream in [*self._tasks]:
+            self.cancel(stream)
+
+
+class _Connection(H2Protocol):
+    transports: set[asyncio.Transport]
+
+    def connection_made(self, transport: Any) -> None:
+        super().connection_made(transport)
+        self._transport, close = transport, self.connection.close
+
+        def abort() -> None:
+            transport.abort()
+            close()
+
+        self.connection.close = abort  # type: ignore[method-assign]
+        self.transports.add(transport)
+        if len(self.transports) > MOST_CONNECTIONS:
+            transport.abort()
+
+    def pause_writing(self) -> None:
+        super().pause_writing()
+        self._transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        self._transport.resume_reading()
+        super().resume_writing()
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self.transports.discard(self._transport)
+        del self.connection.close
+        super().connection_lost(exc)
+
+
+class Listener(server.Server):
+    """Server of some methods, by path.
+
+    Args:
+        keepalive_seconds: Pause between our pings, and time for the answer. Clients may ping as
+            often as they like.
+    """
+
+    def __init__(self, methods: Mapping[str, const.Handler], keepalive_seconds: float) -> None:
+        pings = Configuration(
+            _keepalive_time=keepalive_seconds,
+            _keepalive_timeout=keepalive_seconds,
+            _keepalive_permit_without_calls=True,
+            _http2_max_pings_without_data=0,
+            _http2_min_sent_ping_interval_without_data=keepalive_seconds / 2,
+            http2_connection_window_size=1 << 18,
+            http2_stream_window_size=1 << 16,
+        )
+        super().__init__((), config=pings)
+        self._mapping = dict(methods)
+        self._transports: set[asyncio.Transport] = set()
+
+    def close(self) -> None:
+        """Stop listening, and cut all connections."""
+        super().close()
+        for transport in [*self._transports]:
+            transport.abort()
+
+    def _protocol_factory(self) -> H2Protocol:
+        connection = _Connection(
+            _Calls(self._mapping, self._codec, None, self.__dispatch__), self._config, self._h2_config
+        )
+        connection.transports = self._transports
+        return connection

@@ -1,0 +1,61 @@
+"""Notices of the relay and events of agents as Hubble's messages. Pure."""
+
+from typing import Any, Final
+
+from cilia.contracts.agent_events import AgentEvent, AgentEventKind
+from cilia.contracts.times import format_rfc3339
+from cilia.hubble.flows import Response
+from cilia.hubble.schema import Proto, message_class, timestamp
+from cilia.relay.notices import Horizon, Loss, LossCause, NodeNotice, NodeState
+
+LOSS_SOURCES: Final = {
+    LossCause.LOST: "OBSERVER_EVENTS_QUEUE",
+    LossCause.SKIPPED: "OBSERVER_EVENTS_QUEUE",
+    LossCause.LIMITED: "PERF_EVENT_RING_BUFFER",
+    LossCause.OVERWRITTEN: "HUBBLE_RING_BUFFER",
+}
+
+
+def encode_notice(notice: Loss | NodeNotice | Horizon, cluster: str, now_ns: int) -> Proto:
+    """Return a notice as a response of GetFlows."""
+    time = timestamp(now_ns)
+    match notice:
+        case Loss(node, cause, count):
+            lost = {"source": LOSS_SOURCES[cause], "num_events_lost": min(count, 1 << 63)}
+            return Response(lost_events=lost, node_name=f"{cluster}/{node}", time=time)
+        case Horizon(since_ns, _, overwritten) if overwritten > 0:
+            lost = {"source": "HUBBLE_RING_BUFFER", "num_events_lost": overwritten}
+            return Response(lost_events=lost, node_name=cluster, time=timestamp(since_ns))
+        case Horizon(since_ns):
+            state, text = "NODE_ERROR", f"flows before {format_rfc3339(since_ns)} are not available"
+        case NodeNotice(NodeState.BUSY):
+            state, text = "NODE_UNAVAILABLE", "too many observers"
+        case NodeNotice():
+            state, text = f"NODE_{notice.state.upper()}", ""
+    status = {"state_change": state, "node_names": [f"{cluster}/{node}" for node in notice.nodes], "message": text}
+    return Response(node_status=status, node_name=cluster, time=time)
+
+
+def encode_event(event: AgentEvent, cluster: str) -> Proto:
+    """Return an event as a response of GetAgentEvents."""
+    response = message_class("observer.GetAgentEventsResponse")
+    return response(
+        agent_event=_notification(event), node_name=f"{cluster}/{event.node}", time=timestamp(event.time_ns)
+    )
+
+
+def _notification(event: AgentEvent) -> dict[str, Any]:
+    namespace, _, name = event.subject.partition("/")
+    endpoint = {"id": event.number, "labels": event.labels}
+    match event.kind:
+        case AgentEventKind.STARTED:
+            return {"type": "AGENT_STARTED", "agent_start": {"time": timestamp(event.time_ns)}}
+        case AgentEventKind.POLICY_REALISED:
+            return {"type": "POLICY_UPDATED", "policy_update": {"revision": event.number}}
+        case AgentEventKind.ENDPOINT_RELABELLED:
+            return {"type": "ENDPOINT_REGENERATE_SUCCESS", "endpoint_regenerate": endpoint}
+        case AgentEventKind.ENDPOINT_CREATED | AgentEventKind.ENDPOINT_DELETED:
+            return {"type": event.kind.name, "endpoint_update": {**endpoint, "namespace": namespace, "pod_name": name}}
+        case _:
+            text = ": ".join(filter(None, (event.subject, event.detail)))
+            return {"unknown": {"type": event.kind.value, "notification": text}}

@@ -1,0 +1,135 @@
+"""The service ``observer.Observer``, over a relay."""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import aclosing
+from importlib import metadata
+from typing import Any, Final
+
+from cilia.contracts.flow_events import Flow, FlowStatus
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty
+from cilia.hubble.flows import FlowEncoder
+from cilia.hubble.masks import read_mask
+from cilia.hubble.notices import encode_event, encode_notice
+from cilia.hubble.requests import read_query, read_span
+from cilia.hubble.schema import Proto, message_class
+from cilia.hubble.transport import Method, Replies
+from cilia.relay.agents import ask_all
+from cilia.relay.events import agent_events
+from cilia.relay.notices import Listening, Loss, LossCause, NodeNotice, NodeState
+from cilia.relay.past import CHUNK
+from cilia.relay.relay import Relay
+
+NAMED_NODES: Final = 10
+"""Nodes that a status names of those that are away."""
+
+
+class Observer:
+    """Answers to Hubble's clients.
+
+    Args:
+        is_secure: Nodes are reached by TLS.
+    """
+
+    def __init__(self, relay: Relay, cluster: str, *, is_secure: bool) -> None:
+        self._relay = relay
+        self._agents = relay.agents
+        self._cluster = cluster
+        self._is_secure = is_secure
+
+    def methods(self) -> dict[str, Method]:
+        """Return its methods by their names in the API."""
+        return {
+            "GetFlows": self._flows,
+            "GetAgentEvents": self._agent_events,
+            "GetDebugEvents": self._debug_events,
+            "GetNodes": self._nodes,
+            "GetNamespaces": self._namespaces,
+            "ServerStatus": self._status,
+        }
+
+    async def _flows(self, request: Proto) -> Replies:
+        mask = read_mask(request.field_mask.paths or request.experimental.field_mask.paths)
+        query = read_query(request, self._agents.nodes(), FlowEncoder(self._cluster, self._labels_of))
+        encoder = FlowEncoder(self._cluster, self._labels_of, mask)
+        async with aclosing(self._relay.flows(query)) as items:
+            async for item in items:
+                if isinstance(item, list):
+                    for at in range(0, len(item), CHUNK):
+                        yield self._encode(encoder, item[at : at + CHUNK])
+                else:
+                    notice = NodeNotice(NodeState.CONNECTED, item.nodes) if isinstance(item, Listening) else item
+                    yield [encode_notice(notice, self._cluster, time.time_ns())]
+
+    def _encode(self, encoder: FlowEncoder, flows: Sequence[Flow]) -> list[Proto]:
+        """Return flows as responses; a node that sends nonsense ends nobody's stream."""
+        responses, unfit = [], Counter[NodeName]()
+        for flow in flows:
+            try:
+                responses.append(encoder.encode(flow))
+            except ValueError:
+                unfit[flow.node] += 1
+        losses = (Loss(node, LossCause.LOST, count) for node, count in unfit.items())
+        return [*responses, *(encode_notice(loss, self._cluster, time.time_ns()) for loss in losses)]
+
+    def _labels_of(self, node: NodeName) -> tuple[str, ...]:
+        return row.labels if (row := self._agents.nodes().get(node)) else ()
+
+    async def _agent_events(self, request: Proto) -> Replies:
+        async with aclosing(agent_events(self._agents, read_span(request))) as items:
+            async for item in items:
+                yield [encode_event(event, self._cluster) for event in item] if isinstance(item, list) else []
+
+    async def _debug_events(self, request: Proto) -> Replies:
+        """Yield nothing, as the peer does unless its data plane is compiled to be debugged."""
+        follows = read_span(request).follow
+        yield []
+        if follows:
+            await asyncio.Event().wait()
+
+    async def _nodes(self, _: Proto) -> Replies:
+        rows = {**self._agents.nodes()}
+        nodes = [
+            {"name": f"{self._cluster}/{name}", "address": rows[name].ipv4, "tls": {"enabled": self._is_secure}}
+            | (
+                {"state": "NODE_CONNECTED", **_figures([status], status.version)}
+                if status
+                else {"state": "NODE_UNAVAILABLE"}
+            )
+            for name, status in (await self._census()).items()
+        ]
+        yield [message_class("observer.GetNodesResponse")(nodes=nodes)]
+
+    async def _namespaces(self, _: Proto) -> Replies:
+        names = {name for status in (await self._census()).values() if status for name in status.namespaces}
+        namespaces = [{"cluster": self._cluster, "namespace": name} for name in sorted(names)]
+        yield [message_class("observer.GetNamespacesResponse")(namespaces=namespaces)]
+
+    async def _status(self, _: Proto) -> Replies:
+        census = await self._census()
+        present = [status for status in census.values() if status]
+        away = [f"{self._cluster}/{name}" for name, status in census.items() if not status]
+        status = message_class("observer.ServerStatusResponse")(
+            **_figures(present, metadata.version("cilia")),
+            num_connected_nodes={"value": len(present)},
+            num_unavailable_nodes={"value": len(away)},
+            unavailable_nodes=away[:NAMED_NODES],
+            flows_rate=sum(status.per_second for status in present),
+        )
+        yield [status]
+
+    async def _census(self) -> dict[NodeName, FlowStatus | None]:
+        return await ask_all(self._agents, "flow-status", Empty(), FlowStatus)
+
+
+def _figures(statuses: Sequence[FlowStatus], version: str) -> dict[str, Any]:
+    return {
+        "version": f"cilia v{version}",
+        "num_flows": sum(status.ring.kept for status in statuses),
+        "max_flows": sum(status.ring.capacity for status in statuses),
+        "seen_flows": sum(status.ring.seen for status in statuses),
+        "uptime_ns": max((status.uptime_ns for status in statuses), default=0),
+    }

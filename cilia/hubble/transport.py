@@ -1,0 +1,125 @@
+"""Transport of gRPC calls, by grpclib.
+
+grpcio, which etcd's client uses, hands each message to a thread and back, some 100 us. Here many
+leave in one write. That, and the limit of a request's size, reach below grpclib's public names,
+which is why its version is held.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError
+from grpclib.const import Cardinality, Handler, Status
+from grpclib.exceptions import GRPCError
+from grpclib.reflection.service import ServerReflection
+
+from cilia.errors import BadInput, Unavailable, Unknown
+from cilia.hubble.connections import Listener
+from cilia.hubble.schema import POOL, Proto, message_class
+
+Replies = AsyncGenerator[Sequence[Proto], None]
+"""Answer of a method: its messages, some at a time."""
+Method = Callable[[Proto], Replies]
+Services = Mapping[str, Mapping[str, Method]]
+
+MOST_CALLS: Final = 256
+LARGEST_REQUEST_BYTES: Final = 32 << 10
+STATUSES: Final[dict[type[Exception], Status]] = {
+    BadInput: Status.INVALID_ARGUMENT,
+    DecodeError: Status.INVALID_ARGUMENT,
+    Unknown: Status.NOT_FOUND,
+    Unavailable: Status.UNAVAILABLE,
+}
+
+
+@dataclass(frozen=True)
+class _Service:
+    handlers: Mapping[str, Handler]
+
+    def __mapping__(self) -> Mapping[str, Handler]:
+        return self.handlers
+
+
+class GrpcServer:
+    """Server of some services and of reflection; ``calls`` are under way.
+
+    Args:
+        refusal: Returns why a client with a certificate, or None, is not served, or an empty text.
+            It is asked again while a stream goes on.
+        keepalive_seconds: Pause between pings.
+    """
+
+    def __init__(
+        self, services: Services, refusal: Callable[[Any], str] = lambda _: "", keepalive_seconds: float = 30.0
+    ) -> None:
+        self._services = services
+        self._refusal = refusal
+        self._keepalive_seconds = keepalive_seconds
+        self.calls = 0
+
+    async def serve(self, **listener: Any) -> None:
+        """Serve until cancelled; ``listener`` is as asyncio's ``create_server`` takes it."""
+        logging.getLogger("grpclib").setLevel(logging.WARNING)  # it tells of every client that leaves
+        ours = [
+            _Service(dict(self._handler(name, *each) for each in some.items())) for name, some in self._services.items()
+        ]
+        guarded = {
+            path: handler._replace(func=partial(self._guard, handler.func))
+            for service in ServerReflection.extend(ours, pool=POOL)
+            for path, handler in service.__mapping__().items()
+        }
+        server = Listener(guarded, self._keepalive_seconds)
+        await server.start(**listener)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            server.close()
+
+    def _handler(self, service: str, name: str, method: Method) -> tuple[str, Handler]:
+        declared = POOL.FindServiceByName(service).methods_by_name[name]
+        request, reply = message_class(declared.input_type.full_name), message_class(declared.output_type.full_name)
+        # On the wire a single answer is a stream of one.
+        return f"/{service}/{name}", Handler(partial(self._answer, method), Cardinality.UNARY_STREAM, request, reply)
+
+    async def _guard(self, answer: Callable[[Any], Awaitable[None]], stream: Any) -> None:
+        self._admit(stream)
+        if self.calls >= MOST_CALLS:
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, f"{MOST_CALLS} calls are under way")
+        stream._stream.recv_data = partial(_receive, stream._stream.recv_data)
+        self.calls += 1
+        try:
+            await answer(stream)
+        except tuple(STATUSES) as error:
+            status = next(status for kind, status in STATUSES.items() if isinstance(error, kind))
+            raise GRPCError(status, str(error)[:1000]) from error
+        finally:
+            self.calls -= 1
+            del stream._stream.recv_data
+
+    def _admit(self, stream: Any) -> None:
+        if reason := self._refusal(stream.peer.cert()):
+            raise GRPCError(Status.PERMISSION_DENIED, reason)
+
+    async def _answer(self, method: Method, stream: Any) -> None:
+        request = await stream.recv_message()
+        if request is None:
+            raise BadInput("request", "there is none")
+        await stream.send_initial_metadata()  # the client waits for it, to compare versions
+        async with aclosing(method(request)) as replies:
+            async for messages in replies:
+                self._admit(stream)
+                if messages:
+                    packed = (message.SerializeToString() for message in messages)
+                    await stream._stream.send_data(b"".join(len(each).to_bytes(5) + each for each in packed))
+                await asyncio.sleep(0)
+
+
+async def _receive(receive: Callable[[int], Awaitable[bytes]], size: int) -> bytes:
+    if size > LARGEST_REQUEST_BYTES:
+        raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a request of {size} bytes; the most is {LARGEST_REQUEST_BYTES}")
+    return await receive(size)

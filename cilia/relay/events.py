@@ -1,0 +1,61 @@
+"""Events of all agents as one stream: those that they remember, then those that come."""
+
+from collections.abc import AsyncGenerator, Iterator, Mapping
+from contextlib import AsyncExitStack
+from heapq import merge
+from typing import Final
+
+from cilia.contracts.agent_events import AgentEvent, AgentEvents, RecallEvents
+from cilia.contracts.ids import NodeName
+from cilia.relay.agents import Agents, ask_all
+from cilia.relay.notices import Horizon, Listening, Loss, LossCause, NodeNotice, NodeState, Notice
+from cilia.relay.past import CHUNK
+from cilia.relay.query import FlowQuery
+
+MOST_RECALLED: Final = 100_000
+"""Events that are asked of all nodes together."""
+
+
+async def agent_events(agents: Agents, query: FlowQuery) -> AsyncGenerator[list[AgentEvent] | Notice, None]:
+    """Yield events, the oldest first; of a query's filters only the nodes count.
+
+    Raises:
+        Unavailable: The bus is away at the beginning.
+    """
+    nodes = query.wanted.nodes
+    async with AsyncExitStack() as stack:
+        coming = await stack.enter_async_context(agents.events()) if query.follow else None
+        most = MOST_RECALLED // max(1, len(nodes or agents.nodes()))
+        last = min(most, query.number) if query.is_backwards and not query.until_ns else most
+        request = RecallEvents(last, query.since_ns)
+        answers = await ask_all(agents, "events", request, AgentEvents, nodes) if query.looks_back else {}
+        for item in _past(answers, query, most):
+            yield item
+        if coming is None:
+            return
+        yield Listening()
+        known = {event for answer in answers.values() if answer for event in answer.events}
+        while True:
+            batch = await coming.get()
+            if nodes and batch.node not in nodes:
+                continue
+            if batch.lost:
+                yield Loss(batch.node, LossCause.LOST, batch.lost)
+            told = max((at for at, event in enumerate(batch.events, 1) if event in known), default=0)
+            yield [event for event in batch.events[told:] if event.node == batch.node and query.spans(event.time_ns)]
+
+
+def _past(
+    answers: Mapping[NodeName, AgentEvents | None], query: FlowQuery, most: int
+) -> Iterator[list[AgentEvent] | Notice]:
+    told = {node: answer.events for node, answer in answers.items() if answer}
+    if silent := tuple(node for node in answers if node not in told):
+        yield NodeNotice(NodeState.UNAVAILABLE, silent)
+    if cut := {node: events[0].time_ns for node, events in told.items() if len(events) == most != query.number}:
+        yield Horizon(max(cut.values()), tuple(cut), 0)
+    own = (
+        [each for each in events if each.node == node and query.spans(each.time_ns)] for node, events in told.items()
+    )
+    events = [*merge(*own, key=lambda event: event.time_ns)]
+    events = events[-query.number :] if query.is_backwards else events[: query.number or None]
+    yield from (events[at : at + CHUNK] for at in range(0, len(events), CHUNK))

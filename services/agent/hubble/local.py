@@ -1,0 +1,80 @@
+"""This agent as the only one of a relay: no bus is needed to see the node's flows."""
+
+import asyncio
+import itertools
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TypeVar, cast
+
+from cilia.calls import Calls
+from cilia.contracts.agent_events import AgentEvents
+from cilia.contracts.flow_events import ObserveFlows, RecallFlows
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Message
+from cilia.contracts.tables import Node
+from cilia.observation import ANNOUNCE_SECONDS
+from cilia.relay.live import Backlog, meanwhile
+from services.agent.events.log import EventLog
+from services.agent.flows.observers import Observers
+from services.agent.flows.reader import PUBLISH_SECONDS
+
+R = TypeVar("R")
+
+
+class LocalAgent:
+    """One node (:class:`cilia.relay.agents.Agents`)."""
+
+    def __init__(self, node: Node, calls: Calls, observers: Observers, log: EventLog) -> None:
+        self._node = node
+        self._calls = calls
+        self._observers = observers
+        self._log = log
+        self._streams = (f"local-{number}" for number in itertools.count())
+
+    def nodes(self) -> Mapping[NodeName, Node]:
+        """Return this node."""
+        return {self._node.name: self._node}
+
+    def silent(self) -> Collection[NodeName]:
+        """Return none."""
+        return ()
+
+    async def ask(self, node: NodeName, call: str, request: Message, reply: type[R]) -> R:
+        """Answer as the bus would be answered."""
+        return cast(R, await self._calls[call][1](request))
+
+    async def history(self, request: RecallFlows) -> None:
+        """Tell nothing: a node has only its ring."""
+
+    @asynccontextmanager
+    async def observe(self, wanted: ObserveFlows) -> AsyncIterator[Backlog]:
+        """Have flows sent for the block."""
+        backlog, stream = Backlog(), next(self._streams)
+
+        async def announce() -> None:
+            while True:
+                self._observers.hear(wanted, stream)
+                await asyncio.sleep(ANNOUNCE_SECONDS)
+
+        self._observers.local[stream] = partial(backlog.put, self._node.name)
+        try:
+            async with meanwhile(announce()):
+                yield backlog
+        finally:
+            self._observers.forget(stream)
+
+    @asynccontextmanager
+    async def events(self) -> AsyncIterator["asyncio.Queue[AgentEvents]"]:
+        """Have events sent for the block; those of a slow reader wait in the log."""
+        waiting = asyncio.Queue[AgentEvents](1)
+
+        async def follow(told: int) -> None:
+            while True:
+                await asyncio.sleep(PUBLISH_SECONDS)
+                events, told = self._log.after(told), self._log.sequence
+                if events:
+                    await waiting.put(AgentEvents(self._node.name, events))
+
+        async with meanwhile(follow(self._log.sequence)):
+            yield waiting

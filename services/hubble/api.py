@@ -1,0 +1,56 @@
+"""Listener of Hubble's API (:mod:`cilia.hubble`), for all nodes."""
+
+from ipaddress import ip_address
+from pathlib import Path
+
+from msgspec import Struct
+
+from cilia.errors import BadConfig
+from cilia.hubble.transport import GrpcServer, Services
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from cilia.tls import Credentials
+from services.hubble.clients import Clients
+
+
+class ApiConfig(Struct, frozen=True, kw_only=True):
+    """Settings of Hubble's API."""
+
+    listen: str = "127.0.0.1:4245"
+    """``address:port``; empty: there is none."""
+    tls: Path | None = None
+    """Directory of its credentials, and of the authorities of clients; None: plain text."""
+    anonymous: bool = False
+    """Serve clients without a certificate, as plain text on the loopback does anyway."""
+    keepalive_seconds: float = 30.0
+    """Pause between pings; a client that has vanished is forgotten after two."""
+
+    def __post_init__(self) -> None:
+        if self.keepalive_seconds <= 0:
+            raise ValueError(f"keepalive_seconds is {self.keepalive_seconds:g}, not above 0")
+        if self.listen and not (ip_address(self.address[0]).is_loopback or self.tls or self.anonymous):
+            raise ValueError(f"listen is {self.listen!r}, where everybody would see all flows; set tls, or anonymous")
+
+    @property
+    def address(self) -> tuple[str, int]:
+        """Address and port to listen on."""
+        host, _, port = self.listen.rpartition(":")
+        if not (host and port.isdecimal() and int(port) < 1 << 16):
+            raise ValueError(f"listen is {self.listen!r}, not address:port")
+        return host.strip("[]"), int(port)
+
+
+def api_loops(config: ApiConfig, services: Services, metrics: Metrics) -> dict[str, Loop]:
+    """Return the loop that serves, if one is wanted."""
+    refusal = Clients(config.tls).refusal if config.tls and not config.anonymous else lambda _: ""
+    server = GrpcServer(services, refusal, config.keepalive_seconds)
+    metrics.gauge("api_calls", "calls of Hubble's API that are under way", lambda: server.calls)
+
+    async def serve() -> None:
+        host, port = config.address
+        try:
+            await server.serve(host=host, port=port, ssl=config.tls and Credentials(config.tls).server_context("h2"))
+        except OSError as error:
+            raise BadConfig("api.listen", config.listen, source="configuration", reason=str(error)) from error
+
+    return {"api": serve} if config.listen else {}

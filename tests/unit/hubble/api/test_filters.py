@@ -1,0 +1,137 @@
+"""Every field of Hubble's FlowFilter, allowing and denying, and how filters combine."""
+
+from itertools import product
+from typing import Any
+
+import grpc
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from cilia.hubble.flows import FlowEncoder, uuid_of
+from cilia.hubble.requests import read_query
+from cilia.hubble.schema import message_class
+from cilia.selection import Selection
+from laboratory.hubble_client import HubbleClient, Json
+from tests.unit.commands.samples import NODE1, NODE2
+from tests.unit.hubble.api.samples import ALLOWED, FLOWS, see_samples
+from tests.unit.relay.nodes import Nodes
+
+Request = message_class("observer.GetFlowsRequest")
+CASES: dict[str, list[tuple[Any, str]]] = {
+    "uuid": [(uuid_of(replace(ALLOWED, sequence=1)), "a")],
+    "source_ip": [("10.0.0.2", "atde"), ("10.0.1.9/24", "r"), ("fd00::/64", "p")],
+    "destination_ip": [("10.0.0.0/8", "atrde"), ("fd00:0::2", "p")],
+    "source_pod": [("shop/", "atde"), ("shop/we", "atde"), ("/web", "atde"), ("web", ""), ("d", "r"), ("sho/", "")],
+    "destination_pod": [("db", "atde"), ("/web-1", "r")],
+    "source_label": [
+        ("app=web,tier", "atde"),
+        ("k8s:app in (db)", ""),
+        ("app!=web", "rpx"),
+        ("any:tier=front", "atde"),
+    ],
+    "destination_label": [("app=db", "atde"), ("!app", "rpx")],
+    "source_port": [("80", "r"), ("40000", "atd")],
+    "destination_port": [("80", "at"), ("53", "d"), ("128", "")],
+    "source_identity": [(2, "p"), (400, "r")],
+    "destination_identity": [(300, "r")],
+    "source_workload": [({"name": "web", "kind": "Deployment"}, "atde"), ({"name": "we"}, ""), ({"kind": "Job"}, "")],
+    "destination_workload": [({"name": "web"}, "r")],
+    "source_cluster_name": [("east", "atrde"), ("west", "")],
+    "destination_cluster_name": [("east", "atrde")],
+    "verdict": [("FORWARDED", "atre"), ("DROPPED", "dx"), ("AUDIT", "p"), ("REDIRECTED", "")],
+    "drop_reason_desc": [("POLICY_DENIED", "d"), ("POLICY_DENY", ""), (247, "x")],
+    "traffic_direction": [("INGRESS", "dp"), ("EGRESS", "a"), ("TRAFFIC_DIRECTION_UNKNOWN", "trex")],
+    "event_type": [
+        *(({"type": 1}, "dx"), ({"type": 4}, "tre"), ({"type": 5}, "adp"), ({"type": 129}, "")),
+        ({"type": 4, "match_sub_type": True}, "r"),
+        ({"type": 4, "match_sub_type": True, "sub_type": 5}, "te"),
+        ({"type": 1, "match_sub_type": True, "sub_type": 133}, "d"),
+    ],
+    "protocol": [("TCP", "atr"), ("udp", "d"), ("icmp", "pe"), ("icmpv4", "e"), ("icmpv6", "p"), ("http", "")],
+    "reply": [(True, "r"), (False, "atdpex")],
+    "tcp_flags": [({"SYN": True}, "ar"), ({"SYN": True, "ACK": True}, "r"), ({"FIN": True}, "t"), ({"NS": True}, "")],
+    "node_name": [("node2", "dpx"), ("east/*1", "atre"), ("east/", "atrdpex"), ("west/node1", ""), ("node9", "")],
+    "node_labels": [("zone=2", "dpx"), ("rack", "")],
+    "ip_version": [("IPv4", "atrde"), ("IPv6", "p")],
+    "interface": [({"index": 4}, "d"), ({"name": "lxc7", "index": 9}, "ate")],
+    "encrypted": [(True, ""), (False, "atrdpex")],
+    "experimental": [("_flow.verdict == Verdict.DROPPED", "dx"), ("_flow.l4.TCP.destination_port == 80u", "at")],
+    "http_header": [({"key": "a"}, "")],
+    "ip_trace_id": [(1, "")],
+    **{f"{side}_{field}": [("db", "")] for side, field in product(("source", "destination"), ("fqdn", "service"))},
+    **{f"http_{field}": [("5+", "")] for field in ("status_code", "method", "path", "url")},
+    **{field: [("10.0.0.2", "")] for field in ("source_ip_xlated", "dns_query", "trace_id")},
+}
+Chosen = dict[str, list[tuple[Any, str]]]
+
+
+def as_filter(chosen: Chosen) -> Json:
+    values = {field: [value for value, _ in cases] for field, cases in chosen.items()}
+    return {field: {"cel_expression": some} if field == "experimental" else some for field, some in values.items()}
+
+
+def letters(flows: list[Json]) -> str:
+    return "".join([*FLOWS][int(flow["time"][-2]) - 1] for flow in flows)
+
+
+def test_no_field_is_without_a_case() -> None:
+    assert CASES.keys() == {*message_class("flow.FlowFilter").DESCRIPTOR.fields_by_name}
+
+
+async def test_each_field_allows_and_denies_what_it_names(nodes: Nodes, client: HubbleClient) -> None:
+    see_samples(nodes)
+    for field, case in ((field, case) for field, cases in CASES.items() for case in cases):
+        filters = [as_filter({field: [case]})]
+        assert letters(await client.flows(whitelist=filters)) == case[1], filters
+        assert {*letters(await client.flows(blacklist=filters))} == FLOWS.keys() - case[1], filters
+
+
+fields = st.sets(st.sampled_from([field for field, cases in CASES.items() if len(cases) > 1]), max_size=3)
+filters = fields.flatmap(
+    lambda some: st.fixed_dictionaries(
+        {each: st.lists(st.sampled_from(CASES[each]), min_size=1, max_size=3) for each in sorted(some)}
+    )
+)
+
+
+@given(st.lists(filters, max_size=2), st.lists(filters, max_size=2))
+def test_values_are_alternatives_fields_all_hold_and_deny_wins(allowing: list[Chosen], denying: list[Chosen]) -> None:
+    def matches(some: list[Chosen], letter: str) -> bool:
+        return any(all(any(letter in named for _, named in cases) for cases in each.values()) for each in some)
+
+    request = Request(whitelist=map(as_filter, allowing), blacklist=map(as_filter, denying))
+    query = read_query(request, (NODE1, NODE2), FlowEncoder("east", lambda node: (f"node:zone={node[-1]}",)))
+    for letter, flow in FLOWS.items():
+        is_sent = flow.node in (query.wanted.nodes or (flow.node,)) and Selection(query.wanted).matches(flow)
+        is_wanted = (not allowing or matches(allowing, letter)) and not matches(denying, letter)
+        assert (is_sent and (query.keeps is None or query.keeps(flow))) == is_wanted, letter
+
+
+BAD = {
+    "source_ip": "10.0.0.300",
+    "destination_port": "65536",
+    "source_port": "http",
+    "source_pod": "/",
+    "destination_label": "a in b",
+    "node_labels": "=",
+    "node_name": "a/b/c",
+    "protocol": "quic",
+    "experimental": "_flow.sorce",
+}
+
+
+async def test_a_value_that_is_none_is_refused_with_its_field(client: HubbleClient) -> None:
+    for field, value in (*BAD.items(), ("experimental", "1 + 1")):
+        with pytest.raises(grpc.aio.AioRpcError) as raised:
+            await client.flows(blacklist=[as_filter({field: [(value, "")]})])
+        assert raised.value.code() is grpc.StatusCode.INVALID_ARGUMENT
+        assert raised.value.details().startswith(field.replace("experimental", "cel_expression"))
+        assert value in raised.value.details()
+
+
+async def test_an_expression_cannot_run_for_ever(nodes: Nodes, client: HubbleClient) -> None:
+    see_samples(nodes)
+    endless = f"{[*range(100)]}.all(x, " * 6 + "true" + ")" * 6
+    assert not await client.flows(whitelist=[{"experimental": {"cel_expression": [endless]}}])

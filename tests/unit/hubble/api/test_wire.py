@@ -1,0 +1,110 @@
+"""The wire, by the numbers of the published protocol alone: our .proto is not asked."""
+
+from collections import defaultdict
+from pathlib import Path
+from typing import Any
+
+import pytest
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.unknown_fields import UnknownFieldSet
+from msgspec.structs import replace
+
+from cilia.contracts.flow_events import Flow
+from cilia.hubble.flows import FlowEncoder, response_of
+from cilia.hubble.reasons import DROP_REASONS
+from cilia.hubble.schema import POOL
+from laboratory.hubble_client import HubbleClient
+from tests.unit.hubble.api.samples import ALLOWED, FLOWS, see_samples
+from tests.unit.relay.nodes import Nodes
+from tools.proto import DESCRIPTORS, compile_descriptors
+
+FILTER_FIELDS = """source_ip source_pod destination_ip destination_pod verdict event_type source_fqdn destination_fqdn
+    http_status_code source_label destination_label protocol source_port destination_port reply source_service
+    destination_service dns_query source_identity destination_identity http_method http_path tcp_flags node_name
+    ip_version source_workload destination_workload trace_id uuid traffic_direction http_url http_header
+    drop_reason_desc source_ip_xlated interface node_labels source_cluster_name destination_cluster_name ip_trace_id
+    encrypted"""
+"""Fields of FlowFilter by number, from 1."""
+
+
+def read(data: Any, like: Any) -> Any:
+    """Return a message as number -> value, nested as deeply as what is expected."""
+    if not isinstance(like, dict):
+        return data.decode() if isinstance(like, str) else data
+    fields = defaultdict(list)
+    for field in iter(UnknownFieldSet(Empty.FromString(data))):
+        fields[field.field_number].append(read(field.data, like.get(field.field_number)))
+    return {number: values if len(values) > 1 else values[0] for number, values in fields.items()}
+
+
+async def test_the_first_flow_has_each_field_under_its_number(nodes: Nodes, client: HubbleClient) -> None:
+    see_samples(nodes)
+    time = {1: 1_700_000_000, 2: 1}
+    flow = {
+        1: time,
+        2: 1,
+        5: {1: "10.0.0.2", 2: "10.0.1.3", 3: 1},
+        6: {1: {1: 40000, 2: 80, 3: {2: 1}}},
+        8: {1: 7, 2: 300, 3: "shop", 4: [b"k8s:app=web", b"k8s:tier=front"], 5: "web-1", 6: {1: "web"}, 7: "east"},
+        9: {2: 400, 3: "default", 4: "k8s:app=db", 5: "db", 6: {1: "db"}, 7: "east"},
+        10: 1,
+        11: "east/node1",
+        19: {1: 5},
+        22: 2,
+        26: {},
+        28: {1: 9, 2: "lxc7"},
+        37: "zone=1",
+        34: "17979cfe-362a-8000-8185-ef2540000001",
+        21001: {1: "out", 2: "shop", 5: "CiliumNetworkPolicy"},
+        100000: "TCP Flags: SYN",
+    }
+    expected = {1: flow, 1000: "east/node1", 1001: time}
+    first_one = bytes((1 << 3, 1, 9 << 3, 1))
+    assert [read(answer, expected) async for answer in client.raw("GetFlows", first_one)] == [expected]
+
+
+@pytest.mark.parametrize(
+    ("flow", "expected"),
+    [
+        (FLOWS["r"], {16: 1, 26: {1: 1}, 19: {1: 4}, 24: 101, 36: 3, 6: {1: {1: 80, 2: 40000, 3: {2: 1, 5: 1}}}}),
+        (FLOWS["t"], {19: {1: 4, 2: 5}, 24: 5, 36: 2, 100000: "TCP Flags: FIN, ACK"}),
+        (FLOWS["d"], {2: 2, 3: 133, 25: 133, 19: {1: 1, 2: 133}, 22: 1, 6: {2: {1: 40000, 2: 53}}}),
+        (FLOWS["p"], {2: 4, 5: {1: "fd00::9", 2: "fd00::2", 3: 2}, 6: {4: {1: 128}}, 100000: "ICMPv6 EchoRequest"}),
+        (FLOWS["e"], {6: {3: {1: 3}}, 36: 4}),
+        (FLOWS["x"], {3: 247, 5: None, 6: None, 25: None, 100000: "0; invalid-offload"}),
+        (replace(FLOWS["d"], protocol="sctp"), {6: {5: {1: 40000, 2: 53}}}),
+        (replace(FLOWS["d"], isolated_by=("K/n/p",)), {21005: {1: "p", 2: "n", 5: "K"}}),
+        (replace(ALLOWED, direction=FLOWS["d"].direction, policy="K//p"), {21002: {1: "p", 5: "K"}}),
+        (replace(ALLOWED, reason="denied-by-rule", policy="K//p"), {21004: {1: "p", 5: "K"}}),
+    ],
+)
+def test_other_flows_have_their_fields_under_their_numbers(flow: Flow, expected: dict[int, Any]) -> None:
+    response = FlowEncoder("east", lambda _: ()).encode(flow)
+    assert response == response_of(flow, "east"), "the short way and the long one"
+    found = read(response.flow.SerializeToString(), expected)
+    assert {number: found.get(number) for number in expected} == expected
+
+
+async def test_the_status_has_its_fields_under_their_numbers(nodes: Nodes, client: HubbleClient) -> None:
+    nodes[0].see(130)
+    nodes[2].bus.disconnect()
+    nodes.stale.add(nodes[2].name)
+    expected = {1: 100, 2: 200, 3: 130, 5: {1: 2}, 6: {1: 1}, 7: "east/node3"}
+    found = read(await client.channel.unary_unary("/observer.Observer/ServerStatus")(b""), expected)
+    assert all(found.pop(number) for number in (4, 8, 9)), "uptime, version, rate"
+    assert found == expected
+
+
+def test_filters_and_reasons_have_the_published_numbers() -> None:
+    fields = POOL.FindMessageTypeByName("flow.FlowFilter").fields
+    assert {each.number: each.name for each in fields} == dict(enumerate(FILTER_FIELDS.split(), 1)) | {
+        999: "experimental"
+    }
+    assert {
+        each.number: each.name for each in POOL.FindEnumTypeByName("flow.DropReason").values if each.number
+    } == DROP_REASONS
+
+
+def test_the_descriptors_are_those_of_the_proto_files(tmp_path: Path) -> None:
+    compile_descriptors(tmp_path / "fresh")
+    assert (tmp_path / "fresh").read_bytes() == DESCRIPTORS.read_bytes(), "python -m tools.proto"

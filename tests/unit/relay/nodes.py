@@ -1,0 +1,149 @@
+"""Nodes for a relay: the agents' own rings, observers and logs, on a bus in memory."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from cilia.calls import Calls, serve, serve_node
+from cilia.contracts.flow_events import Flow, FlowStatus, ObserveFlows, RecalledFlows, RecallFlows
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty
+from cilia.contracts.tables import Node
+from cilia.observation import encode_batch
+from cilia.pace import in_steps
+from cilia.relay.agents import ClusterAgents
+from cilia.relay.live import meanwhile
+from cilia.relay.notices import Item
+from cilia.relay.query import FlowQuery
+from cilia.relay.relay import Relay
+from services.agent.events.room import EventRoom
+from services.agent.flows.observers import Observers
+from services.agent.flows.recent import RecentFlows
+from tests.fakes.bus import Broker
+from tests.fakes.clock import now, settle
+from tests.unit.commands.samples import DROP
+
+T = TypeVar("T")
+START = 1_700_000_000 * 10**9
+ALL = ObserveFlows(rate=50_000)
+
+
+def unix_ns() -> int:
+    return START + int(now() * 1e9)
+
+
+class FakeNode:
+    """Agent without a kernel; ``meanwhile`` flows come after each answer about the past."""
+
+    def __init__(self, broker: Broker, name: str, capacity: int) -> None:
+        self.name, self.bus = NodeName(name), broker.bus()
+        self.recent = RecentFlows(capacity, now)
+        self.observers = Observers(self.bus, self.name, lambda: (0, 0), now)
+        self.events = EventRoom(self.bus, self.name)
+        self.seen: list[Flow] = []
+        self.skew_ns = self.meanwhile = 0
+        self.hangs = False
+        self.pause_seconds = 0.2
+
+    def see(self, count: int = 1, like: Flow = DROP, **fields: Any) -> list[Flow]:
+        first = self.recent.state().seen + 1
+        flows = [
+            replace(like, **{"node": self.name, "time_ns": unix_ns() + self.skew_ns + at, "sequence": at, **fields})
+            for at in range(first, first + count)
+        ]
+        self.seen += flows
+        self.recent.add(flows)
+        for stream in self.observers.streams().values():
+            stream.offer(flows)
+        return flows
+
+    async def run(self) -> None:
+        calls: Calls = {
+            "flows": (RecallFlows, self._recall),
+            "flow-status": (Empty, self._status),
+            **self.events.calls(),
+        }
+        loops = (loop() for loop in self.events.loops().values())
+        await asyncio.gather(serve_node(self.bus, self.name, calls), self.observers.run(), self._publish(), *loops)
+
+    async def _publish(self) -> None:
+        while True:
+            await asyncio.sleep(self.pause_seconds)
+            for stream, batch in self.observers.batches():
+                if not self.hangs:
+                    await self.bus.publish(self.bus.subjects.flow(stream, self.name), encode_batch(batch))
+
+    async def _recall(self, request: RecallFlows) -> RecalledFlows:
+        await asyncio.sleep(3600 if self.hangs else 0.001)
+        answer = await in_steps(self.recent.recall(request))
+        self.see(self.meanwhile)
+        return answer
+
+    async def _status(self, _: Empty) -> FlowStatus:
+        return self.recent.status("1.2.3")
+
+
+class Nodes(list[FakeNode]):
+    """Three nodes, ipam's tables of them, and a relay."""
+
+    def __init__(self, capacity: int) -> None:
+        self.broker = Broker()
+        super().__init__(FakeNode(self.broker, f"node{number}", capacity) for number in (1, 2, 3))
+        self.rows = {
+            node.name: Node(node.name, f"192.0.2.{at}", labels=(f"node:zone={at}",)) for at, node in enumerate(self, 1)
+        }
+        self.stale: set[NodeName] = set()
+        self.bus = self.broker.bus()
+        self.relay = Relay(ClusterAgents(self.bus, lambda: self.rows, lambda: self.stale), unix_ns)
+
+    async def ask(self, wanted: ObserveFlows = ALL, **query: Any) -> list[Item]:
+        return [item async for item in self.relay.flows(FlowQuery(wanted, **query))]
+
+    @asynccontextmanager
+    async def following(self, wanted: ObserveFlows = ALL, **query: Any) -> AsyncIterator[list[Item]]:
+        """Yield a list to which items are added as they come."""
+        found: list[Item] = []
+
+        async def collect() -> None:
+            async with aclosing(self.relay.flows(FlowQuery(wanted, follow=True, **query))) as items:
+                async for item in items:
+                    found.append(item)
+
+        async with meanwhile(collect()):
+            await settle()
+            yield found
+
+    async def serve_history(self, since_ns: int = 1) -> None:
+        """Answer as a history that has all flows."""
+
+        async def recall(request: RecallFlows) -> RecalledFlows:
+            archive = RecentFlows(10**6)
+            archive.add(by_time(flow for node in self for flow in node.seen if flow.time_ns >= since_ns))
+            return replace(await in_steps(archive.recall(replace(request, last=7))), since_ns=since_ns)
+
+        await serve(self.broker.bus(), "hubble", {"flows": (RecallFlows, recall)})
+
+
+@asynccontextmanager
+async def running_nodes(capacity: int = 4096) -> AsyncIterator[Nodes]:
+    nodes = Nodes(capacity)
+    async with AsyncExitStack() as stack:
+        for node in nodes:
+            await stack.enter_async_context(meanwhile(node.run()))
+        await settle()
+        yield nodes
+
+
+def flows_of(items: Iterable[Item]) -> list[Flow]:
+    return [flow for item in items if isinstance(item, list) for flow in item]
+
+
+def only(kind: type[T], items: Iterable[object]) -> list[T]:
+    return [item for item in items if isinstance(item, kind)]
+
+
+def by_time(flows: Iterable[Flow]) -> list[Flow]:
+    return sorted(flows, key=lambda flow: flow.time_ns)

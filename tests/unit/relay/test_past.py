@@ -1,0 +1,125 @@
+"""The past: all that is still there, in order, once, and what isn't is said."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows, PeerFilter
+from cilia.relay.agents import STALE_ANSWER_SECONDS
+from cilia.relay.live import meanwhile
+from cilia.relay.notices import Horizon, Loss, NodeNotice, NodeState
+from services.agent.flows.recent import RecentFlows
+from tests.fakes.clock import in_fake_time, now
+from tests.unit.relay.nodes import START, Nodes, flows_of, only, running_nodes
+
+RARE = ObserveFlows((FlowFilter(destination=PeerFilter(ports=(7,))),))
+
+
+async def by_turns(nodes: Nodes, count: int, **fields: Any) -> list[Flow]:
+    flows = []
+    for number in range(count):
+        await asyncio.sleep(0.1)
+        flows += nodes[number % 3].see(**fields)
+    return flows
+
+
+@in_fake_time
+async def test_the_latest_the_first_and_those_of_a_time_are_of_all_nodes_together() -> None:
+    async with running_nodes() as nodes:
+        flows = await by_turns(nodes, 20)
+        span: dict[str, Any] = {"since_ns": flows[4].time_ns, "until_ns": flows[11].time_ns}
+        assert await nodes.ask() == [flows]
+        assert await nodes.ask(number=7) == [flows[-7:]]
+        assert await nodes.ask(number=7, oldest_first=True) == [flows[:7]]
+        assert await nodes.ask(**span) == [flows[4:12]]
+        assert await nodes.ask(number=2, **span) == [flows[10:12]]
+
+
+@in_fake_time
+async def test_a_few_old_flows_are_found_behind_ten_thousand_others() -> None:
+    async with running_nodes() as nodes:
+        rare = await by_turns(nodes, 5, destination_port=7)
+        for node in nodes:
+            node.see(3333)
+        assert await nodes.ask(RARE, number=5) == [rare]
+        assert await nodes.ask(number=5, keeps=lambda flow: flow.destination_port == 7) == [rare]
+
+
+@pytest.mark.parametrize("query", [{}, {"number": 9000}, {"since_ns": START - 1}], ids=str)
+@pytest.mark.parametrize("meanwhile", [1, 1000, 5000])
+@in_fake_time
+async def test_a_full_ring_under_a_writer_gives_what_is_there_and_counts_the_rest(
+    query: dict[str, Any], meanwhile: int
+) -> None:
+    async with running_nodes(3000) as nodes:
+        nodes[0].see(4000)
+        nodes[0].meanwhile = meanwhile
+        items = await nodes.ask(**query)
+    places = [flow.sequence for flow in flows_of(items)]
+    assert places == sorted(set(places))
+    assert len(places) > 500
+    assert len(places) + sum(loss.count for loss in only(Loss, items)) == 3000
+    assert [horizon.overwritten for horizon in only(Horizon, items)] == [1000]
+
+
+@in_fake_time
+async def test_a_node_that_hangs_is_named_once_and_is_seen_again_at_once_after_an_hour() -> None:
+    async with running_nodes() as nodes:
+        flows = await by_turns(nodes, 3)
+        nodes[1].hangs = nodes[2].hangs = True
+        without = [NodeNotice(NodeState.UNAVAILABLE, (nodes[1].name, nodes[2].name)), flows[:1]]
+        assert await nodes.ask() == without
+        nodes.stale, began = {nodes[1].name, nodes[2].name}, now()
+        assert await nodes.ask() == without
+        assert now() - began == pytest.approx(STALE_ANSWER_SECONDS, abs=0.01)
+        for node in nodes:
+            node.pause_seconds = 600
+        await asyncio.sleep(3600)
+        nodes[1].hangs = nodes[2].hangs = False
+        assert await nodes.ask() == [flows]
+
+
+@in_fake_time
+async def test_a_clock_that_steps_back_does_not_reverse_the_flows_of_its_node() -> None:
+    async with running_nodes() as nodes:
+        for hours in (0, 1, 0):
+            nodes[0].skew_ns = hours * 3600 * 10**9
+            await by_turns(nodes, 6)
+        for items in (await nodes.ask(), await nodes.ask(number=99)):
+            assert [flow for flow in flows_of(items) if flow.node == "node1"] == nodes[0].seen
+
+
+@in_fake_time
+async def test_the_history_gives_what_rings_have_lost_and_nothing_twice() -> None:
+    async with running_nodes(4) as nodes, meanwhile(nodes.serve_history()):
+        flows = await by_turns(nodes, 30)
+        nodes[1].recent = RecentFlows(4)  # its agent starts anew
+        flows += await by_turns(nodes, 6)
+        del nodes.rows[nodes[2].name]
+        assert await nodes.ask(since_ns=START) == [flows]
+        assert await nodes.ask(since_ns=START, number=25) == [flows[-25:]]
+        assert len(flows_of(await nodes.ask(number=25))) == 6, "without a time, only rings"
+
+
+@in_fake_time
+async def test_the_beginning_of_the_history_is_said_to_who_asks_for_more() -> None:
+    async with running_nodes(2) as nodes:
+        flows = await by_turns(nodes, 30)
+        async with meanwhile(nodes.serve_history(flows[9].time_ns)):
+            assert await nodes.ask(since_ns=START) == [flows[9:], Horizon(flows[9].time_ns, tuple(nodes.rows), 0)]
+
+
+@in_fake_time
+async def test_more_of_the_latest_than_are_held_are_cut_and_that_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cilia.relay.past.MOST_LAST", 5)
+    async with running_nodes() as nodes:
+        flows = await by_turns(nodes, 9)
+        assert await nodes.ask(number=8) == [flows[4:], Horizon(flows[4].time_ns, tuple(nodes.rows), 0)]
+
+
+@in_fake_time
+async def test_no_node_speaks_for_another() -> None:
+    async with running_nodes() as nodes:
+        nodes[0].see(node="node2")
+        assert [flow.node for flow in flows_of(await nodes.ask())] == ["node1"]
