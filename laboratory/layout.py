@@ -127,6 +127,11 @@ class Layout:
         """Log of a process such as ``agent/node1``."""
         return self.directory / "logs" / f"{process.replace('/', '-')}.log"
 
+    @property
+    def hubble_api(self) -> str:
+        """Hubble's API, as ``hubble --server`` takes it; no node's name has a dot."""
+        return f"unix://{self.directory}/hubble.api.sock"
+
     def agent_socket(self, node: str) -> Path:
         """Socket of an agent's API."""
         return self.directory / f"{node}.sock"

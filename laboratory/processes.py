@@ -271,6 +271,7 @@ def _service(layout: Layout, service: str, replica: str, port: int, settings: Ma
 def _hubble(layout: Layout, settings: Mapping[str, str]) -> tuple[str, ...]:
     command = [sys.executable, "-m", "services.hubble", "--cluster", layout.name, "--replica", "hubble-1"]
     command += ["--nats-urls", layout.nats, HEALTH_FLAG, f"{HUB_ADDRESS}:{HUBBLE_METRICS_PORT}"]
+    command += ["--api-listen", layout.hubble_api]
     return (*command, *(part for name, value in settings.items() for part in (f"--{name}", value)))
 
 

@@ -1,5 +1,6 @@
 """Processes in /proc, told apart by start time and by the mark of their cluster."""
 
+import os
 from contextlib import suppress
 from pathlib import Path
 
@@ -52,3 +53,13 @@ def tcp_ports(pid: int) -> tuple[int, ...]:
         return ()
     rows = (line.split() for line in lines)
     return tuple(sorted({int(row[1].rpartition(":")[2], 16) for row in rows if row[9] in inodes}))
+
+
+def cpu_seconds(pid: int) -> float:
+    """Return the processor time of a process's threads, to the nanosecond."""
+    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e9
+
+
+def resident_bytes(pid: int) -> int:
+    """Return the memory that a process has now."""
+    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")

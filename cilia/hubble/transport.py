@@ -7,10 +7,13 @@ which is why its version is held.
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
-from contextlib import aclosing
+import socket
+import ssl
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import aclosing, contextmanager
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
@@ -80,6 +83,11 @@ class GrpcServer:
         finally:
             server.close()
 
+    async def serve_unix(self, path: Path, tls: ssl.SSLContext | None = None) -> None:
+        """Serve the owner of a unix socket until cancelled; it replaces one that was left."""
+        with _private_socket(path) as bound:
+            await self.serve(sock=bound, ssl=tls)
+
     def _handler(self, service: str, name: str, method: Method) -> tuple[str, Handler]:
         declared = POOL.FindServiceByName(service).methods_by_name[name]
         request, reply = message_class(declared.input_type.full_name), message_class(declared.output_type.full_name)
@@ -117,6 +125,20 @@ class GrpcServer:
                     packed = (message.SerializeToString() for message in messages)
                     await stream._stream.send_data(b"".join(len(each).to_bytes(5) + each for each in packed))
                 await asyncio.sleep(0)
+
+
+@contextmanager
+def _private_socket(path: Path) -> Iterator[socket.socket]:
+    path.parent.mkdir(0o700, parents=True, exist_ok=True)
+    if path.is_socket():
+        path.unlink()
+    with socket.socket(socket.AF_UNIX) as bound:
+        bound.bind(str(path))
+        try:
+            path.chmod(0o600)  # nobody can connect before it listens
+            yield bound
+        finally:
+            path.unlink(missing_ok=True)
 
 
 async def _receive(receive: Callable[[int], Awaitable[bytes]], size: int) -> bytes:

@@ -2,6 +2,7 @@
 
 from ipaddress import ip_address
 from pathlib import Path
+from typing import Final
 
 from msgspec import Struct
 
@@ -12,12 +13,14 @@ from cilia.metrics import Metrics
 from cilia.tls import Credentials
 from services.hubble.clients import Clients
 
+UNIX: Final = "unix:"
+
 
 class ApiConfig(Struct, frozen=True, kw_only=True):
     """Settings of Hubble's API."""
 
     listen: str = "127.0.0.1:4245"
-    """``address:port``; empty: there is none."""
+    """``address:port`` or ``unix:PATH``; empty: there is none."""
     tls: Path | None = None
     """Directory of its credentials, and of the authorities of clients; None: plain text."""
     anonymous: bool = False
@@ -28,7 +31,8 @@ class ApiConfig(Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if self.keepalive_seconds <= 0:
             raise ValueError(f"keepalive_seconds is {self.keepalive_seconds:g}, not above 0")
-        if self.listen and not (ip_address(self.address[0]).is_loopback or self.tls or self.anonymous):
+        is_tcp = self.listen and not self.listen.startswith(UNIX)
+        if is_tcp and not (ip_address(self.address[0]).is_loopback or self.tls or self.anonymous):
             raise ValueError(f"listen is {self.listen!r}, where everybody would see all flows; set tls, or anonymous")
 
     @property
@@ -47,9 +51,12 @@ def api_loops(config: ApiConfig, services: Services, metrics: Metrics) -> dict[s
     metrics.gauge("api_calls", "calls of Hubble's API that are under way", lambda: server.calls)
 
     async def serve() -> None:
-        host, port = config.address
+        tls = Credentials(config.tls).server_context("h2") if config.tls else None
         try:
-            await server.serve(host=host, port=port, ssl=config.tls and Credentials(config.tls).server_context("h2"))
+            if config.listen.startswith(UNIX):
+                await server.serve_unix(Path(config.listen.removeprefix(UNIX)), tls)
+            else:
+                await server.serve(host=config.address[0], port=config.address[1], ssl=tls)
         except OSError as error:
             raise BadConfig("api.listen", config.listen, source="configuration", reason=str(error)) from error
 

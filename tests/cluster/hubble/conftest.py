@@ -4,11 +4,12 @@ A module may set ``HUBBLE`` and ``AGENTS``: flag -> value, in which ``{room}`` i
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
 from laboratory.cluster import LocalCluster
+from laboratory.hubble_client import HubbleClient, open_client
 from tests.cluster.commands.conftest import cilia, db, web
 
 __all__ = ["cilia", "db", "web"]
@@ -34,3 +35,9 @@ def shared_cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.Temp
         yield cluster
     finally:
         cluster.down()
+
+
+@pytest.fixture
+async def hubble(cluster: LocalCluster) -> AsyncIterator[HubbleClient]:
+    async with open_client(cluster.layout.hubble_api) as client:
+        yield client

@@ -1,0 +1,25 @@
+"""Flows from the kernel to a subscriber: how many, at what cost, and how fast they are found."""
+
+import argparse
+import sys
+from itertools import chain
+
+from bench.flows import history, overhead, pipeline
+from bench.report import report_until_interrupted
+
+PARTS = {"pipeline": pipeline.measure, "overhead": overhead.measure, "history": history.measure}
+
+
+def main() -> int:
+    """Measure and print."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--json", action="store_true", help="a line of JSON for each figure")
+    parser.add_argument("--quick", action="store_true", help="few rounds, and a tenth of the history")
+    parser.add_argument("--only", choices=PARTS, help="one part")
+    arguments = parser.parse_args()
+    parts = (measure(arguments.quick) for name, measure in PARTS.items() if arguments.only in (None, name))
+    return report_until_interrupted(chain.from_iterable(parts), as_json=arguments.json)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
