@@ -259,13 +259,15 @@ static __always_inline int enter_flow(const struct packet *packet, const union c
 /* Let a flow pass from now on. Returns 0 or a verdict. */
 static __always_inline int admit_flow(struct __sk_buff *ctx, const struct packet *packet,
 				      const union ct_key *key, __u32 from,
-				      const struct decision *decision, struct ct_entry *entry)
+				      struct decision *decision, struct ct_entry *entry)
 {
 	struct ct_side *side = side_of(entry, from);
 
 	if (needs_care(entry, packet))
 		follow_ending(ctx, packet, entry, from);
-	ct_account(entry, side, packet->tcp_flags, packet->acknowledged, ctx->len);
+	if (ct_account(entry, side, packet->tcp_flags, packet->acknowledged, ctx->len) &&
+	    !decision->event)
+		decision->event = EVENT_TRACE;
 	side->traced = entry->last_seen; /* its verdict is reported */
 	if (!packet->is_known)
 		return enter_flow(packet, key, decision, entry);
@@ -383,7 +385,8 @@ static __always_inline int decide_flow(struct __sk_buff *ctx, const struct packe
 		return -DROP_CT_REUSED;
 	if (verdict)
 		return deny_flow(packet, key, decision, entry, verdict);
-	decision->is_known = former && !(former->state & CT_DENIED) && is_as_before(former, entry);
+	if (!former || former->state & CT_DENIED || !is_as_before(former, entry))
+		decision->event = EVENT_VERDICT;
 	return admit_flow(ctx, packet, key, from, decision, entry);
 }
 
@@ -404,8 +407,8 @@ static __noinline int conclude(struct __sk_buff *ctx, const struct packet *packe
 			remember_denial(ctx, packet, findings, decision->word, -verdict);
 	if (verdict < 0)
 		return drop_of_flow(ctx, packet, findings, verdict);
-	if (!decision->is_known)
-		report(ctx, packet, findings, EVENT_VERDICT, 0);
+	if (decision->event)
+		report(ctx, packet, findings, decision->event, 0);
 	if (findings->audited)
 		count(AUDITED, packet->hook, ctx->len);
 	return forwarded(ctx, packet, verdict);

@@ -21,7 +21,7 @@ struct decision {
 	__u32 word;     /* cilia_change, read before anything else */
 	__u8 initiator; /* side of the flow */
 	__u8 state;     /* that the flow keeps or gets, enum ct_state */
-	bool is_known;  /* the flow passed before, under the same policies: no news */
+	__u8 event;     /* enum event_kind of its report; 0: as before, and no trace is due */
 	__u8 pad;
 };
 
