@@ -86,7 +86,7 @@ class {name}(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls({", ".join(unpacked)})
+        return tuple.__new__(cls, [{", ".join(unpacked)}])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:

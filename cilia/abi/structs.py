@@ -31,7 +31,7 @@ class Ct4Key(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls((ntohl(v[0]), ntohl(v[1])), (ntohs(v[2]), ntohs(v[3])), v[4])
+        return tuple.__new__(cls, [(ntohl(v[0]), ntohl(v[1])), (ntohs(v[2]), ntohs(v[3])), v[4]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -67,7 +67,7 @@ class Ct6Key(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls((v[0], v[1]), (ntohs(v[2]), ntohs(v[3])), v[4])
+        return tuple.__new__(cls, [(v[0], v[1]), (ntohs(v[2]), ntohs(v[3])), v[4]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -117,7 +117,7 @@ class CtSide(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1], v[2], v[3], ntohl(v[4]), v[5], v[6], v[7], v[8], v[9], v[10])
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], ntohl(v[4]), v[5], v[6], v[7], v[8], v[9], v[10]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -204,27 +204,30 @@ class CtEntry(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(
-            v[0],
-            (v[1], v[2]),
-            (v[3], v[4]),
-            (v[5], v[6]),
-            v[7],
-            v[8],
-            v[9],
-            v[10],
-            v[11],
-            v[12],
-            v[13],
-            v[14],
-            v[15],
-            v[16],
-            (v[17], v[18]),
-            v[19],
-            (
-                CtSide(v[20], v[21], v[22], v[23], ntohl(v[24]), v[25], v[26], v[27], v[28], v[29], v[30]),
-                CtSide(v[31], v[32], v[33], v[34], ntohl(v[35]), v[36], v[37], v[38], v[39], v[40], v[41]),
-            ),
+        return tuple.__new__(
+            cls,
+            [
+                v[0],
+                (v[1], v[2]),
+                (v[3], v[4]),
+                (v[5], v[6]),
+                v[7],
+                v[8],
+                v[9],
+                v[10],
+                v[11],
+                v[12],
+                v[13],
+                v[14],
+                v[15],
+                v[16],
+                (v[17], v[18]),
+                v[19],
+                (
+                    CtSide(v[20], v[21], v[22], v[23], ntohl(v[24]), v[25], v[26], v[27], v[28], v[29], v[30]),
+                    CtSide(v[31], v[32], v[33], v[34], ntohl(v[35]), v[36], v[37], v[38], v[39], v[40], v[41]),
+                ),
+            ],
         )
 
     @classmethod
@@ -258,7 +261,7 @@ class Endpoint(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1], v[2], v[3], v[4], v[5])
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], v[4], v[5]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -286,7 +289,7 @@ class EndpointKey(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0])
+        return tuple.__new__(cls, [v[0]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -355,26 +358,29 @@ class Event(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(
-            v[0],
-            v[1],
-            v[2],
-            v[3],
-            v[4],
-            v[5],
-            v[6],
-            v[7],
-            v[8],
-            v[9],
-            v[10],
-            (v[11], v[12]),
-            (v[13], v[14]),
-            (ntohs(v[15]), ntohs(v[16])),
-            v[17],
-            v[18],
-            v[19],
-            v[20],
-            v[21],
+        return tuple.__new__(
+            cls,
+            [
+                v[0],
+                v[1],
+                v[2],
+                v[3],
+                v[4],
+                v[5],
+                v[6],
+                v[7],
+                v[8],
+                v[9],
+                v[10],
+                (v[11], v[12]),
+                (v[13], v[14]),
+                (ntohs(v[15]), ntohs(v[16])),
+                v[17],
+                v[18],
+                v[19],
+                v[20],
+                v[21],
+            ],
         )
 
     @classmethod
@@ -404,7 +410,7 @@ class EventBudget(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1])
+        return tuple.__new__(cls, [v[0], v[1]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -451,7 +457,7 @@ class FlowAccount(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls((v[0], v[1]), (v[2], v[3]), (v[4], v[5]), v[6], v[7], v[8], v[9], v[10])
+        return tuple.__new__(cls, [(v[0], v[1]), (v[2], v[3]), (v[4], v[5]), v[6], v[7], v[8], v[9], v[10]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -480,7 +486,7 @@ class FlowShare(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1])
+        return tuple.__new__(cls, [v[0], v[1]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -525,7 +531,7 @@ class Fragment(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1], ntohl(v[2]), v[3], (ntohs(v[4]), ntohs(v[5])), v[6], v[7], v[8])
+        return tuple.__new__(cls, [v[0], v[1], ntohl(v[2]), v[3], (ntohs(v[4]), ntohs(v[5])), v[6], v[7], v[8]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -553,7 +559,7 @@ class HostAddressKey(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0])
+        return tuple.__new__(cls, [v[0]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -584,7 +590,7 @@ class IpcacheEntry(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], ntohl(v[1]), v[2], v[3])
+        return tuple.__new__(cls, [v[0], ntohl(v[1]), v[2], v[3]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -613,7 +619,7 @@ class IpcacheKey(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1])
+        return tuple.__new__(cls, [v[0], v[1]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -642,7 +648,7 @@ class Metric(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1])
+        return tuple.__new__(cls, [v[0], v[1]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -678,7 +684,7 @@ class NatEntry(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1], v[2], v[3], ntohs(v[4]), v[5], v[6])
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], ntohs(v[4]), v[5], v[6]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -718,7 +724,7 @@ class NatKey(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1], ntohs(v[2]), ntohs(v[3]), v[4], v[5])
+        return tuple.__new__(cls, [v[0], v[1], ntohs(v[2]), ntohs(v[3]), v[4], v[5]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -749,7 +755,7 @@ class NatPorts(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1], v[2], v[3])
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -778,7 +784,7 @@ class NatTurn(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1])
+        return tuple.__new__(cls, [v[0], v[1]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -807,7 +813,7 @@ class NatUsage(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1])
+        return tuple.__new__(cls, [v[0], v[1]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -871,25 +877,28 @@ class Packet(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(
-            v[0],
-            v[1],
-            ntohs(v[2]),
-            ntohs(v[3]),
-            v[4],
-            v[5],
-            v[6],
-            v[7],
-            v[8],
-            v[9],
-            v[10],
-            v[11],
-            v[12],
-            v[13],
-            ntohl(v[14]),
-            v[15],
-            ntohl(v[16]),
-            ntohl(v[17]),
+        return tuple.__new__(
+            cls,
+            [
+                v[0],
+                v[1],
+                ntohs(v[2]),
+                ntohs(v[3]),
+                v[4],
+                v[5],
+                v[6],
+                v[7],
+                v[8],
+                v[9],
+                v[10],
+                v[11],
+                v[12],
+                v[13],
+                ntohl(v[14]),
+                v[15],
+                ntohl(v[16]),
+                ntohl(v[17]),
+            ],
         )
 
     @classmethod
@@ -922,7 +931,7 @@ class PolicyEntry(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1], v[2], v[3], v[4])
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], v[4]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -958,7 +967,7 @@ class PolicyKey(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1], v[2], v[3], ntohs(v[4]), v[5], v[6])
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], ntohs(v[4]), v[5], v[6]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -998,7 +1007,9 @@ class PolicyVersion(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(v[0], v[1] & 0x1, v[1] >> 1 & 0x1, v[1] >> 2 & 0x3, v[1] >> 4 & 0x3, v[1] >> 14 & 0x3FFFF)
+        return tuple.__new__(
+            cls, [v[0], v[1] & 0x1, v[1] >> 1 & 0x1, v[1] >> 2 & 0x3, v[1] >> 4 & 0x3, v[1] >> 14 & 0x3FFFF]
+        )
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -1044,11 +1055,18 @@ class PolicySlot(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return cls(
-            PolicyVersion(v[0], v[1] & 0x1, v[1] >> 1 & 0x1, v[1] >> 2 & 0x3, v[1] >> 4 & 0x3, v[1] >> 14 & 0x3FFFF),
-            PolicyVersion(v[2], v[3] & 0x1, v[3] >> 1 & 0x1, v[3] >> 2 & 0x3, v[3] >> 4 & 0x3, v[3] >> 14 & 0x3FFFF),
-            v[4],
-            v[5],
+        return tuple.__new__(
+            cls,
+            [
+                PolicyVersion(
+                    v[0], v[1] & 0x1, v[1] >> 1 & 0x1, v[1] >> 2 & 0x3, v[1] >> 4 & 0x3, v[1] >> 14 & 0x3FFFF
+                ),
+                PolicyVersion(
+                    v[2], v[3] & 0x1, v[3] >> 1 & 0x1, v[3] >> 2 & 0x3, v[3] >> 4 & 0x3, v[3] >> 14 & 0x3FFFF
+                ),
+                v[4],
+                v[5],
+            ],
         )
 
     @classmethod

@@ -23,8 +23,13 @@ from cilia.contracts.names import workload_name
 from cilia.contracts.protocols import ICMP_ANSWERS
 from cilia.metrics import counter
 
-BY_POLICY: Final = (DropReason.POLICY_DENIED, DropReason.DENIED_BY_RULE)
-"""Drops that are verdicts of policy; the others are none of its business."""
+VERDICTS: Final[dict[tuple[int, int], PolicyVerdict]] = {
+    (EventKind.VERDICT, False): PolicyVerdict.ALLOWED,
+    (EventKind.VERDICT, True): PolicyVerdict.AUDITED,
+    (EventKind.DROP, DropReason.POLICY_DENIED): PolicyVerdict.DENIED,
+    (EventKind.DROP, DropReason.DENIED_BY_RULE): PolicyVerdict.DENIED,
+}
+"""Kind, and the reason or whether it is audited -> verdict; other drops are not policy's."""
 LAST_POD: Final = (1 << 24) - 1
 """Identities above it stand for prefixes."""
 WORLD: Final = (Reserved.WORLD, Reserved.WORLD_IPV4, Reserved.WORLD_IPV6)
@@ -133,13 +138,8 @@ def key_of(event: Event, flow: Flow) -> Key | None:
 
     An answer counts as its question.
     """
-    if event.kind == EventKind.DROP:
-        if event.reason not in BY_POLICY or event.icmp_error:
-            return None
-        verdict = PolicyVerdict.DENIED
-    elif event.kind == EventKind.VERDICT:
-        verdict = PolicyVerdict.AUDITED if event.audited else PolicyVerdict.ALLOWED
-    else:
+    verdict = VERDICTS.get((event.kind, event.reason or event.audited))
+    if verdict is None or (event.reason and event.icmp_error):
         return None
     source = _end(flow.source_identity, flow.source_endpoint, flow.source)
     destination = _end(flow.destination_identity, flow.destination_endpoint, flow.destination)

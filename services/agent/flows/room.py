@@ -1,6 +1,7 @@
 """Flows of the node: events read, named, sent to observers, and aggregated for the recorder."""
 
 from collections.abc import Sequence
+from functools import cache
 from importlib import metadata
 
 from cilia.abi.maps import EVENTS
@@ -26,6 +27,8 @@ from services.agent.metrics.packets import measure_loss
 from services.agent.node.room import NodeRoom
 from services.agent.policy.reconciler import PolicyReconciler
 from services.agent.room import Room
+
+_version = cache(metadata.version)
 
 
 class FlowRoom(Room):
@@ -73,7 +76,7 @@ class FlowRoom(Room):
         return {"flows": (RecallFlows, self._recall), "flow-status": (Empty, self._status)}
 
     async def _status(self, _: Empty) -> FlowStatus:
-        return self._recent.status(metadata.version("cilia"))
+        return self._recent.status(_version("cilia"))
 
     async def _recall(self, request: RecallFlows) -> RecalledFlows:
         if not request.before:
