@@ -120,9 +120,25 @@ cilia-flows:
       - title: Observers
         queries:
           queries: sum(cilia_relay_queries)
+          calls of the API: sum(cilia_api_calls)
       - title: Flows to OpenTelemetry
         unit: cps
         queries:
           exported: sum(rate(cilia_otlp_flows_exported_total[]))
           failed: sum(rate(cilia_otlp_flows_failed_total[]))
           lost: sum(rate(cilia_otlp_flows_lost_total[]))
+    History:
+      - title: Flows to the archive
+        unit: cps
+        queries:
+          written: max(rate(cilia_history_flows_written_total[]))
+          missed on their way: max(rate(cilia_history_flows_missed_total[]))
+          dropped at the disk: max(rate(cilia_history_flows_dropped_total[]))
+      - title: Size
+        unit: bytes
+        queries:
+          "{{file}}": max by (file) (cilia_history_bytes)
+      - title: Lag of the timeline
+        unit: s
+        queries:
+          lag: max(cilia_history_lag_seconds)

@@ -159,3 +159,17 @@ groups:
         annotations:
           summary: "Flows of {{ $labels.instance }} don't reach the collector."
           description: Its log says what the collector answers. If that is only slow, narrow otlp.filter.
+      - alert: CiliaHistoryNotWritten
+        expr: rate(cilia_history_failures_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} refuses the history of {{ $labels.file }}."
+          description: Live flows go on. Make room in history.directory.
+      - alert: CiliaHistoryLags
+        expr: cilia_history_lag_seconds > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The timeline of {{ $labels.instance }} ended {{ $value | humanizeDuration }} ago."
+          description: Nothing later is known to 'cilia at'. Look at its disk, and at 'cilia status'.

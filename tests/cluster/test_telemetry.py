@@ -45,9 +45,10 @@ HUBBLE = {"otlp-endpoint": URL, "otlp-filter-verdicts": "dropped"}
 def traced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalCluster, Collector]]:
     """A cluster with a collector and Prometheus in its hub, and traffic allowed and denied."""
     room = tmp_path_factory.mktemp("telemetry")
+    hubble = {**HUBBLE, "history-directory": str(room / "history")}
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("OTEL_BSP_SCHEDULE_DELAY", "200")
-        cluster = LocalCluster.up(f"traced-{os.getpid()}", nodes=2, otlp=URL, agent_settings=AGENTS, hubble=HUBBLE)
+        cluster = LocalCluster.up(f"traced-{os.getpid()}", nodes=2, otlp=URL, agent_settings=AGENTS, hubble=hubble)
     try:
         with cluster.entered():
             collector = Collector((str(HUB_ADDRESS), PORT))
@@ -124,7 +125,7 @@ def test_names_kinds_labels_and_cardinality_are_as_documented(
         name: (family.type, {label for each in family.samples for label in each.labels} - {"le"})
         for name, family in families.items()
     }
-    assert exposed == documented(place, "every process")
+    assert exposed == documented(place, f"{place}, with history", "every process")
     fixed = [family for name, family in families.items() if not name.startswith(("hubble_", "cilium_drop"))]
     assert sum(len(family.samples) for family in fixed) < (250 if place == "agent" else 100)
 

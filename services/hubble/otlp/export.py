@@ -43,6 +43,7 @@ class ExportCounters:
     exported: int = counter("flows that the collector took")
     failed: int = counter("flows that the collector refused, or never answered for")
     lost: int = counter("flows that never reached the export: no room on their way, or above its rate")
+    refusals: int = counter("times that an agent had no stream left for the export")
 
 
 class FlowExport:
@@ -80,6 +81,7 @@ class FlowExport:
                 while len(flows) < BATCH:
                     if (batch := await backlog.get()) is not None:
                         flows += batch.flows
+                        self.counters.refusals += batch.is_refused
                         self.counters.lost += min(max(0, batch.lost + batch.skipped), 1 << 32)  # a node may lie
         return flows
 

@@ -55,3 +55,7 @@ CiliaFlowSeriesFull:
 CiliaFlowExportFails:
   cilia_otlp_flows_failed_total: ["9+0x30", "9+0x30"]
   cilia_otlp_flows_lost_total: ["0+0x30", "0+9x30"]
+CiliaHistoryNotWritten:
+  cilia_history_failures_total: ["0+0x22 1+0x7", "0+1x30"]
+CiliaHistoryLags:
+  cilia_history_lag_seconds: ["60+0x30", "0+60x30"]

@@ -45,8 +45,8 @@ class Line:
 
     async def fates(self) -> tuple[int, ...]:
         """Return how many flows were exported, failed and lost, once each has its fate."""
-        await wait_until(lambda: sum(astuple(self.export.counters)) == self.sent)
-        return astuple(self.export.counters)
+        await wait_until(lambda: sum(astuple(self.export.counters)[:3]) == self.sent)
+        return astuple(self.export.counters)[:3]
 
 
 @asynccontextmanager
@@ -129,3 +129,10 @@ async def test_without_a_collector_the_bus_is_left_alone() -> None:
     await asyncio.sleep(0)
     assert not running.done()
     await end(running)
+
+
+async def test_an_agent_that_refuses_the_stream_is_counted(collector: Collector) -> None:
+    async with exporting(collector.url) as line:
+        line.backlog.put(DROP.node, encode_batch(FlowBatch(DROP.node, (), is_refused=True)))
+        await wait_until(lambda: line.export.counters.refusals == 1)
+    assert collector.requests == []
