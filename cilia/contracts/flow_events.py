@@ -61,7 +61,7 @@ class Totals(Message, frozen=True, gc=False):
     bytes: int
     reply_packets: int
     reply_bytes: int
-    duration_ns: int
+    duration_ms: int
     has_ended: bool
 
 
@@ -85,7 +85,9 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """Sender as ``namespace/name`` where the node knows it."""
     destination_endpoint: str = ""
     direction: Direction | None = None
-    """Side whose policy decided; None: no policy was asked about this packet."""
+    """Side whose policy decided; None: no policy was asked about this packet. Of a record: ingress
+    if the node has the end that didn't begin.
+    """
     reason: str = ""
     """Drop reason: its name in bpf/lib/drop_reasons.h, in lower case with dashes."""
     policy: str = ""

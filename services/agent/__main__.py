@@ -91,7 +91,7 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     endpoints = opened(
         await EndpointRoom.open(config, kernel, store, node, policy.reconciler, ipcache, conntrack.gc.purge)
     )
-    flows = opened(FlowRoom(config, kernel, node, store.endpoints, policy.reconciler))
+    flows = opened(FlowRoom(config, kernel, node, store.endpoints, policy.reconciler, conntrack=conntrack))
     addresses = {**ipcache.looks(), **host.looks(), **endpoints.looks(), **node.looks(), **nat.looks()}
     looks = _group_looks(config, kernel, policy, endpoints, routes, addresses)
     drift = opened(DriftRoom(DriftReporter(bus, config.node), looks))

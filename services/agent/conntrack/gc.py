@@ -60,6 +60,11 @@ def is_answered(protocol: int, entry: CtEntry) -> bool:
     return bool(one.tcp_flags & other.tcp_flags & TcpFlag.ACK if protocol == TCP else one.packets and other.packets)
 
 
+def is_closed(state: int) -> bool:
+    """Tell whether a connection of TCP was reset, or both ends have sent their last."""
+    return bool(state and (state & CtState.RESET or state & CtState.ENDED == CtState.ENDED))
+
+
 def is_query(key: Ct4Key | Ct6Key) -> bool:
     """Tell whether a flow is a query of DNS, which is over once it has its answer."""
     return key.protocol == UDP and DNS_PORT in key.port
@@ -81,7 +86,7 @@ def lifetime_seconds(
     Args:
         is_brief: Nothing comes after its first answer.
     """
-    if protocol == TCP and (entry.state & CtState.RESET or entry.state & CtState.ENDED == CtState.ENDED):
+    if protocol == TCP and is_closed(entry.state):
         return timeouts.closing_seconds
     if entry.state & CtState.DENIED:
         return timeouts.tcp_seconds
@@ -166,6 +171,11 @@ class Conntrack:
         """Give the maps back."""
         for table in self._tables:
             table.map.close()
+
+    def batches(self) -> Iterator[tuple[Buffer, Buffer]]:
+        """Yield the packed keys and entries of all flows, a step at a time."""
+        for table in self._tables:
+            yield from table.map.batches(STEP)
 
     def purge(self, address: int) -> None:
         """Forget the flows of an address, soon."""

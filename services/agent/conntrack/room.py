@@ -19,10 +19,10 @@ class ConntrackRoom(Room):
     """cilia_ct4 and cilia_ct6."""
 
     def __init__(self, config: Config, kernel: Kernel) -> None:
-        clock = CoarseClock(kernel.objects.program("read_clock"))
+        self.clock = CoarseClock(kernel.objects.program("read_clock"))
         sweep_seconds = config.conntrack_sweep_seconds
         self.quota = FlowQuota(kernel.objects, share=config.maps.flow_share, sweep_seconds=sweep_seconds)
-        self.gc = Conntrack(kernel.objects, self.quota, config.timeouts, sweep_seconds, clock.now)
+        self.gc = Conntrack(kernel.objects, self.quota, config.timeouts, sweep_seconds, self.clock.now)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop of sweeps."""

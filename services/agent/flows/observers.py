@@ -11,6 +11,7 @@ from nats.aio.msg import Msg
 from cilia.bus import Bus
 from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
+from cilia.notify import Wakeup
 from cilia.selection import Selection
 
 log = logging.getLogger(__name__)
@@ -42,7 +43,7 @@ class Stream:
         self._room = float(wanted.rate)
         self._refilled = self._rated = now
         self.rate = wanted.rate
-        self.ends = now
+        self.began = self.ends = now
 
     def renew(self, wanted: ObserveFlows, now: float) -> None:
         """Go on for as long as an announcement says."""
@@ -57,6 +58,10 @@ class Stream:
         self._flows += taken
         self._room -= len(taken)
         self._skipped += len(wanted) - len(taken)
+
+    def skip(self, count: int) -> None:
+        """Count flows that there was no room to make."""
+        self._skipped += count
 
     def take(self, node: NodeName, now: float, unshown: tuple[int, int]) -> FlowBatch | None:
         """Return what there is to send, if anything."""
@@ -88,6 +93,8 @@ class Observers:
         self._clock = clock
         self._streams: dict[str, Stream] = {}
         self._refused: set[str] = set()
+        self.wants_records = Wakeup()
+        """Set when a stream begins that wants records."""
         self.local: dict[str, Callable[[bytes], None]] = {}
         """Stream -> taker of its batches in this process, in place of the bus."""
 
@@ -122,6 +129,8 @@ class Observers:
                 self._refused.add(name)
                 return
             stream = self._streams[name] = Stream(wanted, now, self._unshown())
+            if wanted.records_seconds:
+                self.wants_records.set()
         stream.renew(wanted, now)
 
     def forget(self, local: str) -> None:

@@ -15,6 +15,7 @@ from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from cilia.pace import in_steps
 from services.agent.config import Config
+from services.agent.conntrack.room import ConntrackRoom
 from services.agent.endpoint.store import Endpoints
 from services.agent.flows.aggregation import DistinctFlows
 from services.agent.flows.export import FlowExport
@@ -22,6 +23,7 @@ from services.agent.flows.lookups import Lookup
 from services.agent.flows.metrics import FlowMetrics
 from services.agent.flows.reader import DRAIN, EventReader, Unreported
 from services.agent.flows.recent import RecentFlows
+from services.agent.flows.records.exporter import RecordExporter
 from services.agent.kernel import Kernel
 from services.agent.metrics.packets import measure_loss
 from services.agent.node.room import NodeRoom
@@ -35,7 +37,14 @@ class FlowRoom(Room):
     """The ring of events and what becomes of them."""
 
     def __init__(
-        self, config: Config, kernel: Kernel, node: NodeRoom, endpoints: Endpoints, policy: PolicyReconciler
+        self,
+        config: Config,
+        kernel: Kernel,
+        node: NodeRoom,
+        endpoints: Endpoints,
+        policy: PolicyReconciler,
+        *,
+        conntrack: ConntrackRoom,
     ) -> None:
         self._ring = kernel.objects.ring(EVENTS, record_size=EVENT.size, limit=DRAIN)
         lookup = Lookup(
@@ -57,6 +66,9 @@ class FlowRoom(Room):
             share=config.event_share,
         )
         self.observers = self._reader.observers
+        self._exporter = RecordExporter(
+            self._reader.observers, self._reader.name, batches=conntrack.gc.batches, clock_ticks=conntrack.clock.now
+        )
         if config.distinct_flows or config.recent_flows:
             self._reader.sinks.append(self._keep)
         self._metrics = FlowMetrics(
@@ -89,6 +101,7 @@ class FlowRoom(Room):
             "flows": self._reader.run,
             "flow metrics": self._metrics.run,
             "flow observers": self._reader.observers.run,
+            "flow records": self._exporter.run,
             "flow export": self._export.run,
         }
 

@@ -1,0 +1,1 @@
+"""Records of connections from conntrack, for the observers that ask for them."""

@@ -1,0 +1,108 @@
+"""Export of records: scans of conntrack for as long as a stream wants them, in a share of the time.
+
+Periods end at multiples of themselves on the wall clock: streams share their scans, and a reader
+who adds up whole periods gets each connection's once.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from cilia.abi.codec import Buffer
+from cilia.datapath.clock import TICKS_PER_SECOND
+from cilia.datapath.errors import MapError
+from services.agent.conntrack.gc import STEP
+from services.agent.flows.observers import Observers, Stream
+from services.agent.flows.records.backlog import Backlog
+from services.agent.flows.records.meter import Meter, Reading
+from services.agent.flows.records.naming import NameEvents, name_records
+
+log = logging.getLogger(__name__)
+
+SHARE: Final = 0.1
+"""Part of a processor that scans and records take at most; periods get longer for it."""
+SCAN_SECONDS: Final = 5.0
+"""Longest pause between two scans: a closed connection stays for ``timeouts.closing_seconds``."""
+EARLY_SECONDS: Final = 0.05
+"""Time by which a period may end early; timers and clocks differ a little."""
+
+
+class RecordExporter:
+    """Source of the records of all streams. ``run`` goes to the supervisor.
+
+    Args:
+        batches: Gives the packed keys and entries of conntrack.
+        clock_ticks: The coarse clock of the programs.
+    """
+
+    def __init__(
+        self,
+        observers: Observers,
+        name: NameEvents,
+        *,
+        batches: Callable[[], Iterable[tuple[Buffer, Buffer]]],
+        clock_ticks: Callable[[], int],
+    ) -> None:
+        self._observers = observers
+        self._name = name
+        self._batches = batches
+        self._clock_ticks = clock_ticks
+        self._backlogs: dict[Stream, Backlog] = {}
+        self._rested = 0.0
+
+    async def run(self) -> None:
+        """Sleep while nobody wants records, and remember nothing then. Until cancelled."""
+        while True:
+            await self._observers.wants_records.wait()
+            await self._export()
+
+    async def _export(self) -> None:
+        loop, meter = asyncio.get_running_loop(), None
+        while backlogs := self._follow_streams():
+            if meter is None:
+                meter = Meter(backlogs[0].began)
+            self._rested, began, unix = time.thread_time(), loop.time(), time.time()
+            await self._scan(meter)
+            for stream, backlog in self._backlogs.items():
+                if is_due := backlog.due <= began + EARLY_SECONDS:
+                    backlog.due = began + EARLY_SECONDS + backlog.period - (unix + EARLY_SECONDS) % backlog.period
+                await self._send(stream, backlog.take(everything=is_due))
+            due = min(began + SCAN_SECONDS, *(backlog.due for backlog in backlogs))
+            await self._observers.wants_records.wait(max(due - loop.time(), 0))
+
+    def _follow_streams(self) -> list[Backlog]:
+        """Keep a backlog for each stream that wants records; return them, the oldest first."""
+        now, ticks = time.monotonic(), self._clock_ticks()
+        self._backlogs = {
+            stream: self._backlogs.get(stream)
+            or Backlog(seconds, ticks - round((now - stream.began + EARLY_SECONDS) * TICKS_PER_SECOND))
+            for stream in self._observers.streams().values()
+            if (seconds := stream.wanted.records_seconds) > 0
+        }
+        return [*self._backlogs.values()]
+
+    async def _scan(self, meter: Meter) -> None:
+        lost = meter.lost
+        try:
+            for readings in meter.scan(self._batches(), self._clock_ticks()):
+                for stream, backlog in self._backlogs.items():
+                    backlog.add(readings)
+                    if backlog.is_full:
+                        await self._send(stream, backlog.take(everything=True))
+                await self._rest()
+        except MapError as error:
+            log.warning("the scan for records ended early: %s", error)
+        for stream, backlog in self._backlogs.items():
+            stream.skip(meter.lost - lost)
+            backlog.is_new = False
+
+    async def _send(self, stream: Stream, readings: list[Reading]) -> None:
+        for first in range(0, len(readings), STEP):
+            stream.offer(await name_records(readings[first : first + STEP], self._name))
+            await self._rest()
+
+    async def _rest(self) -> None:
+        await asyncio.sleep((time.thread_time() - self._rested) * (1 / SHARE - 1))
+        self._rested = time.thread_time()

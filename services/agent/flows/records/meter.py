@@ -1,0 +1,128 @@
+"""Meter of connections: what each has sent between two scans of conntrack, and which have ended.
+
+It remembers entries as the kernel gave them, so that one which hasn't changed costs a comparison,
+and one which is gone can still be told. Pure but for the batches that it is given.
+"""
+
+import sys
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from cilia.abi.codec import Buffer
+from cilia.abi.offsets import CtEntryOffset
+from cilia.abi.structs import CT_ENTRY, CtEntry
+from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
+from services.agent.conntrack.gc import STEP, is_closed
+
+MOST_CONNECTIONS: Final = 65_536
+"""Connections that are remembered, some 20 MB. Those that idle get half: they blind nobody."""
+SETTLE_TICKS: Final = TICKS_PER_SECOND // 10
+"""Silence after which a closed connection has ended: it is closed before its last ACK."""
+_LAST_SEEN: Final = slice(int(CtEntryOffset.LAST_SEEN), CtEntryOffset.LAST_SEEN + 4)
+
+
+class Reading(NamedTuple):
+    """News of a connection: its packed key and entry, and the bytes since the reading before."""
+
+    key: bytes
+    entry: bytes
+    started: int
+    sent_bytes: int
+    has_ended: bool
+
+
+def is_since(ticks: int, since: int) -> bool:
+    """Tell whether a time of the coarse clock is known, and within a day from another on."""
+    return bool(ticks) and (ticks - since) % TICKS_WRAP < 86_400 * TICKS_PER_SECOND
+
+
+def has_moved(entry: bytes, since: int) -> bool:
+    """Tell whether a packed entry has had a packet since a time of the coarse clock."""
+    return is_since(int.from_bytes(entry[_LAST_SEEN], sys.byteorder), since)
+
+
+class Meter:
+    """Meter from a time of the coarse clock on.
+
+    Attributes:
+        lost: Readings that were missed, or lack their bytes, since there was no room.
+    """
+
+    def __init__(self, since: int, limit: int = MOST_CONNECTIONS) -> None:
+        self._since = self._now = since
+        self._limit = limit
+        self._seen: dict[bytes, bytes] = {}
+        self._unseen: dict[bytes, bytes] = {}
+        self._closing: set[bytes] = set()
+        self._idle = 0
+        self._is_first = True
+        self.lost = 0
+
+    def __len__(self) -> int:
+        return len(self._seen) + len(self._unseen)
+
+    def scan(self, batches: Iterable[tuple[Buffer, Buffer]], now: int) -> Iterator[list[Reading]]:
+        """Yield the news of all entries, a batch at a time; a scan that breaks off loses none."""
+        self._seen.update(self._unseen)
+        self._seen, self._unseen, self._idle, self._now = {}, self._seen, 0, now
+        for keys, entries in batches:
+            yield [*self._read_batch(bytes(keys), bytes(entries))]
+        while self._unseen:
+            gone = [self._unseen.popitem() for _ in range(min(STEP, len(self._unseen)))]
+            yield [reading for key, entry in gone for reading in self._end(key, entry)]
+        self._since, self._is_first = now, False
+
+    def _read_batch(self, keys: bytes, entries: bytes) -> Iterator[Reading]:
+        size = CT_ENTRY.size
+        count = len(entries) // size
+        key_size = count and len(keys) // count
+        for at in range(count):
+            key, entry = keys[at * key_size : (at + 1) * key_size], entries[at * size : (at + 1) * size]
+            former = self._unseen.pop(key, None)
+            if (entry == former and key not in self._closing) or not (former or has_moved(entry, self._since)):
+                self._keep_idle(key, entry, was_known=bool(former))
+            elif len(self) < self._limit:
+                self._seen[key] = entry
+                yield from self._compare(key, entry, former)
+            else:
+                self.lost += 1
+
+    def _keep_idle(self, key: bytes, entry: bytes, *, was_known: bool) -> None:
+        if 2 * self._idle >= self._limit or len(self) >= self._limit:
+            self.lost += was_known and not _is_closed(entry)
+        elif not _is_closed(entry) or has_moved(entry, self._since):  # else it would be news again
+            self._seen[key] = entry
+            self._idle += 1
+
+    def _compare(self, key: bytes, packed: bytes, former: bytes | None) -> Iterator[Reading]:
+        entry = CtEntry.unpack(packed)
+        sent = _bytes_of(entry)
+        if former:
+            before = CtEntry.unpack(former)
+            if before.started != entry.started or _bytes_of(before) > sent:  # its ports are used again
+                yield from self._end(key, former)
+            elif not (sent := sent - _bytes_of(before)) and key not in self._closing:
+                return
+        elif not is_since(entry.started, self._since):
+            sent = 0
+            self.lost += not self._is_first
+        has_ended = is_closed(entry.state) and not is_since(entry.last_seen, self._now - SETTLE_TICKS)
+        self._closing.discard(key)
+        if is_closed(entry.state) and not has_ended:
+            self._closing.add(key)
+        if sent or has_ended:
+            yield Reading(key, packed, entry.started, sent, has_ended)
+
+    def _end(self, key: bytes, entry: bytes) -> Iterator[Reading]:
+        """Yield the end of a connection that is no more, unless that has been told."""
+        if key in self._closing or not _is_closed(entry):
+            self._closing.discard(key)
+            yield Reading(key, entry, CtEntry.unpack(entry).started, 0, has_ended=True)
+
+
+def _is_closed(entry: bytes) -> bool:
+    return is_closed(entry[CtEntryOffset.STATE])
+
+
+def _bytes_of(entry: CtEntry) -> int:
+    return entry.side[0].bytes_ + entry.side[1].bytes_
