@@ -59,7 +59,13 @@ def netns_cookie(path: str | Path) -> int:
     Raises:
         NoNetworkNamespace: There is none at ``path``, or root is missing.
     """
-    with inside(path), socket.socket(socket.AF_UNIX) as probe:
+    with inside(path):
+        return own_netns_cookie()
+
+
+def own_netns_cookie() -> int:
+    """Return that number of the calling thread's network namespace."""
+    with socket.socket(socket.AF_UNIX) as probe:
         return int.from_bytes(probe.getsockopt(socket.SOL_SOCKET, _SO_NETNS_COOKIE, 8), sys.byteorder)
 
 

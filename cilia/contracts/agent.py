@@ -17,6 +17,7 @@ call                  arguments                    answer
 ``endpoint-audit``    :class:`AuditEndpoint`       :class:`LocalEndpoint`
 ``endpoint-list``     :class:`~.messages.Empty`    :class:`LocalEndpoints`
 ``endpoint-get``      :class:`EndpointReference`   :class:`LocalEndpoint`
+``endpoint-place``    :class:`EndpointReference`   :class:`~.kernel_drops.EndpointPlace`
 ``policy-get``        :class:`EndpointReference`   :class:`EndpointPolicy`
 ``prefixes-wait``     :class:`AwaitPrefixes`       :class:`~.messages.Empty`, once the ipcache has
                                                    them

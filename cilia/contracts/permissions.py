@@ -206,7 +206,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
             subjects.request("ipam", "usage"),
             subjects.request("recorder", "flows"),
             *(subjects.request(service, call) for service in TABLES for call in ("status", "settings-get")),
-            *(subjects.node(NodeName("*"), call) for call in (*shown, "events")),
+            *(subjects.node(NodeName("*"), call) for call in (*shown, "events", "endpoint-place")),
             subjects.every("snapshot"),
             subjects.observe(),
         ),

@@ -22,9 +22,11 @@ from cilia.contracts.agent import (
     RelabelEndpoint,
 )
 from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.kernel_drops import EndpointPlace
 from cilia.contracts.messages import Empty, OwnCertificate, Problem, ProblemCode
 from cilia.datapath.objects import LoadedObject
 from cilia.errors import Refused
+from cilia.netns import boot_id, own_netns_cookie
 from services.agent.api.mapview import LAYOUTS, contents, summarise
 from services.agent.api.problems import refusing
 from services.agent.api.status import Status
@@ -78,6 +80,7 @@ class Api:
             "endpoint-audit": (AuditEndpoint, refusing(self._audit)),
             "endpoint-list": (Empty, self._list),
             "endpoint-get": (EndpointReference, refusing(self._get)),
+            "endpoint-place": (EndpointReference, refusing(self._place)),
             "policy-get": (EndpointReference, refusing(self._policy_of)),
             "prefixes-wait": (AwaitPrefixes, refusing(self._await_prefixes)),
             "addresses-wait": (AwaitAddresses, refusing(self._await_addresses)),
@@ -111,6 +114,10 @@ class Api:
 
     async def _get(self, request: EndpointReference) -> LocalEndpoint:
         return self._describe(self._endpoints.find(request))
+
+    async def _place(self, request: EndpointReference) -> EndpointPlace:
+        pod = self._endpoints.find(request)
+        return EndpointPlace(boot_id(), pod.netns_cookie, own_netns_cookie(), pod.ifindex, pod.ipv4, pod.ipv6)
 
     async def _policy_of(self, request: EndpointReference) -> EndpointPolicy:
         pod = self._endpoints.find(request)

@@ -127,7 +127,7 @@ async def test_the_policy_of_an_endpoint_is_what_the_kernel_holds() -> None:
     assert [(rule.key, rule.entry) for rule in found.rules] == [(KEY, ENTRY)]
 
 
-@pytest.mark.parametrize("call", ["endpoint-get", "policy-get"])
+@pytest.mark.parametrize("call", ["endpoint-get", "endpoint-place", "policy-get"])
 @in_fake_time
 async def test_an_endpoint_that_there_is_not_is_named(call: str) -> None:
     assert await Setting().refused(call, named("db")) == (ProblemCode.NOT_FOUND, "name")
