@@ -41,6 +41,8 @@ NOUNS: Final = {
     "monitor": Noun("flows as they happen: verdicts and drops"),
     "flows": Noun("the distinct flows that were recorded, with counts"),
     "at": Noun("policies, identities, endpoints and verdicts of a past time"),
+    "top": Noun("flows, drops and bytes a second by workload, live"),
+    "trace": Noun("where in the kernel a pod's packets are dropped"),
     "connectivity": Noun("what gets through between the nodes"),
     "sysdump": Noun("write what support needs into an archive, without secrets"),
     "backup": Noun("write a snapshot of etcd"),

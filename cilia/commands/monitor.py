@@ -85,7 +85,10 @@ def read_query(arguments: argparse.Namespace) -> FlowQuery:
             raise BadInput(f"--{one}", f"can't be with --{other}")
     number, oldest_first = arguments.first or arguments.last or 0, bool(arguments.first or arguments.all)
     follow = arguments.follow or not (number or oldest_first or arguments.since or arguments.until)
-    return FlowQuery(wanted_flows(arguments), number, oldest_first, arguments.since, arguments.until, follow)
+    wanted = wanted_flows(arguments)
+    if wanted.records_seconds and arguments.output.form == "jsonpb":
+        raise BadInput("--type record", "Hubble's flows have no records; -o json shows them")
+    return FlowQuery(wanted, number, oldest_first, arguments.since, arguments.until, follow)
 
 
 async def _find_agents(session: Session, query: FlowQuery) -> ClusterAgents:

@@ -137,3 +137,11 @@ def format_age(seconds: float) -> str:
 def format_bytes(size: int) -> str:
     """Return a size in MB or GB."""
     return f"{size / 1e9:.1f} GB" if size >= 1e9 else f"{size / 1e6:.1f} MB"
+
+
+def format_volume(size: float) -> str:
+    """Return bytes of traffic to three digits: ``74 B``, ``1.25 MB``."""
+    units = ["B", "kB", "MB", "GB", "TB"]
+    while size >= 999.5 and units[1:]:
+        size, units = size / 1000, units[1:]
+    return f"{size:.3g} {units[0]}"

@@ -10,7 +10,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-SYSTEM_PYTHON = "/usr/bin/python3"
+from cilia.commands.trace.tracer import SYSTEM_PYTHON
+from cilia.datapath.drops.child import make_headers
 
 MEASURE = """
 import time; start = time.perf_counter()
@@ -47,40 +48,6 @@ TELLING = ("error:", "ERROR", "LLVM", "invalid", "expected=", "unknown", "Except
 """Words of lines that name an error."""
 LONGEST = 120
 """Characters of an error that are shown."""
-
-CONFIG_HEADER = """#define __LINUX_KCONFIG_H
-#define CONFIG_BPF_SYSCALL 1
-#include <asm/types.h>
-typedef __s8 s8; typedef __u8 u8; typedef __s16 s16; typedef __u16 u16;
-typedef __s32 s32; typedef __u32 u32; typedef __s64 s64; typedef __u64 u64;
-typedef __SIZE_TYPE__ size_t; typedef __UINTPTR_TYPE__ uintptr_t;
-"""
-
-
-def make_headers(directory: Path) -> None:
-    """Lay out user-space headers as bcc wants a kernel's, for machines without those."""
-    for stub, text in {
-        "include/linux/kconfig.h": CONFIG_HEADER,
-        "include/linux/log2.h": "",
-        "include/asm/page.h": "#define PAGE_SIZE 4096\n",
-        "include/uapi/linux/bpf.h": "",
-    }.items():
-        path = directory / stub
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text)
-    multiarch = subprocess.run(["cc", "-print-multiarch"], capture_output=True, text=True, check=True).stdout.strip()
-    (directory / "include/linux/byteorder").symlink_to("/usr/include/linux/byteorder")
-    for name in Path("/usr/include/linux").glob("*.h"):
-        for place in ("include/linux", "include/uapi/linux"):
-            copy = directory / place / name.name
-            if not copy.exists() and name.name != "bpf.h":
-                copy.symlink_to(name)
-    for source in (Path("/usr/include") / multiarch / "asm", Path("/usr/include/asm-generic")):
-        for name in source.glob("*.h"):
-            copy = directory / "include" / source.name / name.name
-            copy.parent.mkdir(parents=True, exist_ok=True)
-            if not copy.exists():
-                copy.symlink_to(name)
 
 
 def attempt(text: str, headers: Path) -> str:

@@ -30,6 +30,7 @@ VERDICTS: Final = {each.value: each for each in FlowVerdict} | {
 }
 TYPES: Final = {each.value: each for each in FlowKind} | {"policy-verdict": FlowKind.VERDICT}
 ENTITIES: Final = ("world", "host", "remote-node", "unassigned")
+RECORDS_SECONDS: Final = 1.0
 SIDES: Final = {"either": "--", "source": "--from-", "destination": "--to-"}
 
 
@@ -141,6 +142,11 @@ def add_filters(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-f", "--follow", action="store_true", help="go on with those that come")
     parser.add_argument("--count", type=parse_count, metavar="N", help="end after so many")
     add_seconds(parser, "--timeout", None, "end after so long; exit code 3 if --count is not reached")
+    add_terms(parser)
+
+
+def add_terms(parser: argparse.ArgumentParser) -> None:
+    """Add the options that choose flows."""
     group = parser.add_argument_group("filters", "All must hold; of one that is given several times, one value.")
     group.add_argument("--not", dest="negates", action="store_true", help="leave out what the next filter matches")
     add = partial(group.add_argument, dest="terms", default=[], action=_AddTerm)
@@ -162,7 +168,7 @@ def add_filters(parser: argparse.ArgumentParser) -> None:
     add("--verdict", const=Term("verdict", "", ""), metavar="VERDICT", help="FORWARDED, DROPPED, AUDIT")
     add("--drops", const=Term("verdict", "", "dropped"), nargs=0, help="--verdict DROPPED")
     add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="--verdict AUDIT")
-    add("-t", "--type", const=Term("type", "", ""), metavar="TYPE", help="policy-verdict, drop, trace")
+    add("-t", "--type", const=Term("type", "", ""), metavar="TYPE", help="policy-verdict, drop, trace, record")
     add("--protocol", const=Term("protocol", "", ""), metavar="NAME", help="tcp, udp, icmp, icmpv6, ...")
     add("--traffic-direction", const=Term("traffic-direction", "", ""), metavar="SIDE", help="ingress, egress")
     add("--reply", const=Term("reply", "", ""), nargs=0, help="packets of the end that didn't begin")
@@ -197,4 +203,6 @@ def wanted_flows(
         (excluded if term.is_negated else groups[term.option]).extend(read(term, namespaces_of(arguments.terms)))
     first, *others = [*map(tuple, groups.values())] or [(FlowFilter(),)]
     nodes = tuple(map(NodeName, values_of(arguments.terms, "node")))
-    return ObserveFlows(first, nodes, required=tuple(others), excluded=tuple(excluded))
+    types = ",".join(values_of(arguments.terms, "type")).lower().split(",")
+    period = RECORDS_SECONDS if FlowKind.RECORD in types else 0.0
+    return ObserveFlows(first, nodes, required=tuple(others), excluded=tuple(excluded), records_seconds=period)

@@ -4,10 +4,12 @@ from datetime import datetime
 from typing import Final
 
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import Flow, FlowVerdict
+from cilia.contracts.flow_events import Flow, FlowVerdict, Totals
+from cilia.contracts.kernel_drops import KernelDrop
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS, protocol_number
 from cilia.contracts.tables import policy_name
 from cilia.selection import End, ends_of
+from cilia.traffic import entity_of
 
 BY_DEFAULT: Final = "policy-denied"
 BY_RULE: Final = "denied-by-rule"
@@ -17,7 +19,7 @@ _ICMP: Final = {
 }
 
 
-def format_clock(flow: Flow) -> str:
+def format_clock(flow: Flow | KernelDrop) -> str:
     """Return the local time of a flow, to the millisecond."""
     return datetime.fromtimestamp(flow.time_ns / 1e9).strftime("%H:%M:%S.%f")[:-3]
 
@@ -32,19 +34,22 @@ def describe_flow(flow: Flow) -> str:
 
 def describe_end(flow: Flow, end: End) -> str:
     """Return an end with its port; what an address is stands behind it."""
-    name, entity = name_end(end), _entity(end)
-    if end.port and flow.protocol.upper() in TRANSPORTS:
-        name = f"[{name}]:{end.port}" if ":" in name else f"{name}:{end.port}"
+    name, entity = name_end(end), entity_of(end.labels)
+    if flow.protocol.upper() in TRANSPORTS:
+        name = with_port(name, end.port)
     return f"{name} ({entity})" if entity and end.address and not end.pod else name
 
 
 def name_end(end: End) -> str:
     """Return an end as ``cilia policy explain`` takes it."""
-    return end.pod or end.address or _entity(end) or str(end.identity or "unknown")
+    return end.pod or end.address or entity_of(end.labels) or str(end.identity or "unknown")
 
 
-def _entity(end: End) -> str:
-    return next((label.removeprefix("reserved:") for label in end.labels if label.startswith("reserved:")), "")
+def with_port(name: str, port: int) -> str:
+    """Return a name or an address with a port, if there is one."""
+    if not port:
+        return name
+    return f"[{name}]:{port}" if ":" in name else f"{name}:{port}"
 
 
 def _by_role(flow: Flow) -> tuple[End, End]:
@@ -64,7 +69,9 @@ def describe_packet(flow: Flow) -> str:
 
 
 def describe_verdict(flow: Flow) -> str:
-    """Return what became of a packet, at whose side, and why."""
+    """Return what became of a packet, at whose side, and why; of a record, its account."""
+    if flow.totals is not None:
+        return _describe_totals(flow.totals)
     if flow.verdict is FlowVerdict.AUDIT:
         return "AUDIT: policy would deny it"
     if flow.direction is None:
@@ -72,6 +79,11 @@ def describe_verdict(flow: Flow) -> str:
         return f"{verdict}: {flow.reason}" if flow.reason else verdict
     subject = name_end(_by_role(flow)[flow.direction is Direction.INGRESS])
     return f"{flow.verdict.upper()} at {flow.direction} of {subject}: {describe_cause(flow)}"
+
+
+def _describe_totals(totals: Totals) -> str:
+    state = f"{'ENDED after' if totals.has_ended else 'OPEN for'} {totals.duration_ms / 1000:.3f}s"
+    return f"{state}: {totals.packets}+{totals.reply_packets} packets, {totals.bytes}+{totals.reply_bytes} bytes"
 
 
 def describe_cause(flow: Flow) -> str:

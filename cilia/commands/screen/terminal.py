@@ -65,6 +65,14 @@ def show(text: str, stream: TextIO, *, bold: bool = False) -> None:
         print(text, file=stream, flush=True)
 
 
+def clear_screen(stream: TextIO) -> bool:
+    """Begin at the top of an empty screen; tell whether there is one."""
+    if not isinstance(stream, Terminal) or os.environ.get("TERM") == "dumb":
+        return False
+    stream.buffer.write(b"\x1b[H\x1b[J")
+    return True
+
+
 def fold(text: str, width: int | None) -> str:
     """Return a text whose long lines go on indented below; a command can still be pasted."""
     if width is None:

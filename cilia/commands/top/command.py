@@ -1,0 +1,99 @@
+"""Command ``top``: listens to verdicts, drops and records, and shows a frame each interval."""
+
+import argparse
+import itertools
+import os
+import sys
+import time
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.commands.arguments import Nouns, add_output, parse_count, sole_command
+from cilia.commands.observe.filters import RECORDS_SECONDS, add_terms, wanted_flows
+from cilia.commands.observe.pods import require_pods
+from cilia.commands.output import name_some, warn
+from cilia.commands.screen.terminal import clear_screen, show
+from cilia.commands.session import Session, if_known, note_listening, with_session
+from cilia.commands.top.frames import GROUPS, ORDERS, TrafficFrame, lay_out_frame, rates_of
+from cilia.contracts.flow_events import FlowFilter, FlowKind
+from cilia.relay.live import Backlog, observe
+from cilia.traffic import Tally
+
+RATE: Final = 10_000
+"""Flows a second that a node may send."""
+LAG_SECONDS: Final = 0.75
+"""Time after a whole second at which a frame ends: agents send records on the second."""
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    parser = sole_command(
+        nouns,
+        "top",
+        with_session(top),
+        "  cilia top\n  cilia top --by pair --sort drops -n shop\n  cilia top --interval 10 --count 1 -o json\n",
+    )
+    parser.add_argument("--by", choices=[*GROUPS], default="workload", help="rows (default workload)")
+    parser.add_argument("--sort", choices=ORDERS, default="bytes", help="order (default bytes)")
+    parser.add_argument("--interval", type=parse_count, default=2, metavar="SECONDS", help="of a frame (default 2)")
+    parser.add_argument("--count", type=parse_count, metavar="N", help="end after so many frames")
+    parser.set_defaults(until=0)
+    add_terms(parser)
+    add_output(parser, TrafficFrame)
+
+
+async def top(arguments: argparse.Namespace, session: Session) -> None:
+    """Show frames until told to stop."""
+    wanted = wanted_flows(arguments)
+    if wanted.nodes:
+        await session.require_nodes(wanted.nodes)
+    await require_pods(session, arguments.terms)
+    stale = await if_known("which nodes are silent", session.stale_nodes())
+    silent = name_some(node for node in stale or () if not wanted.nodes or node in wanted.nodes)
+    directions = {term.text for term in arguments.terms if term.subject == "traffic-direction"}
+    tally = Tally(is_one_sided=1 in (len(set(wanted.nodes)), len(directions)))
+    excluded = (*wanted.excluded, FlowFilter(kinds=(FlowKind.TRACE,)))
+    wanted = replace(wanted, excluded=excluded, records_seconds=RECORDS_SECONDS, rate=RATE)
+    async with observe(session.bus, wanted) as backlog:
+        await _collect(backlog, Tally(), 1 + LAG_SECONDS - time.time() % 1)  # records of a part of a second
+        await note_listening()
+        began = time.monotonic()
+        for _ in itertools.islice(itertools.count(), arguments.count):
+            late = (time.time() - LAG_SECONDS + 0.5) % 1 - 0.5
+            missed, busy = await _collect(backlog, tally, arguments.interval - late)
+            seconds, began = max(round(time.monotonic() - began), 1), time.monotonic()
+            rates = rates_of(tally.take(), seconds, by=arguments.by, order=arguments.sort)
+            _print(arguments, TrafficFrame(time.time_ns(), seconds, missed, *rates))
+            if not session.bus.connected:
+                warn("the bus doesn't answer: this says nothing of traffic")
+            elif busy:
+                warn(f"nothing is shown of {name_some(sorted(busy))}: too many observe it")
+            elif silent:
+                warn(f"no agent was heard at the start on {silent}")
+
+
+async def _collect(backlog: Backlog, tally: Tally, seconds: float) -> tuple[int, set[str]]:
+    """Count flows for a time; return how many were missed, and the nodes that refuse to tell."""
+    missed, busy, end = 0, set[str](), time.monotonic() + seconds
+    while (left := end - time.monotonic()) > 0:
+        if (batch := await backlog.get(left)) is not None:
+            tally.add(batch.flows)
+            missed += batch.lost + batch.limited + batch.skipped
+            if batch.is_refused:
+                busy.add(batch.node)
+    return missed, busy
+
+
+def _print(arguments: argparse.Namespace, frame: TrafficFrame) -> None:
+    if arguments.output.is_data:
+        arguments.output.item(frame)
+        return
+    size = None
+    if arguments.output.form != "wide" and clear_screen(sys.stdout):
+        columns, lines = os.get_terminal_size(sys.stdout.fileno())
+        size = (columns or 80, (lines or 24) - 1)  # room for a warning
+    summary, heading, rest = lay_out_frame(frame, arguments.by, size)
+    show(summary, sys.stdout)
+    show(heading, sys.stdout, bold=True)
+    show("\n".join(rest) + ("" if size else "\n"), sys.stdout)

@@ -1,0 +1,91 @@
+"""Frames of ``cilia top``: the traffic of an interval as rates, grouped, sorted, laid out. Pure."""
+
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from msgspec import Struct
+
+from cilia.commands.output import count, format_time, format_volume
+from cilia.commands.screen.tables import GAP
+from cilia.traffic import Pair, Traffic
+
+GROUPS: Final[Mapping[str, Callable[[Pair], set[Pair]]]] = {
+    "workload": lambda pair: {(end, "") for end in pair},
+    "namespace": lambda pair: {(end.partition("/")[0] if "/" in end else f"({end})", "") for end in pair},
+    "pair": lambda pair: {pair},
+}
+"""Values of ``--by`` -> the rows in which a pair's traffic counts."""
+ORDERS: Final = ("bytes", "flows", "drops", "name")
+NUMBER_WIDTH: Final = 8
+
+
+class TrafficRate(Struct, frozen=True):
+    """Traffic a second of which a workload or namespace is either end; or that with a ``peer``."""
+
+    name: str
+    peer: str
+    flows: float
+    drops: float
+    bytes: float
+
+
+class TrafficFrame(Struct, frozen=True):
+    """Rates of an interval; they are too low if events or records were ``missed``."""
+
+    time_ns: int
+    seconds: float
+    missed: int
+    total: TrafficRate
+    rows: list[TrafficRate]
+
+
+def rates_of(
+    pairs: Mapping[Pair, Traffic], seconds: float, *, by: str, order: str
+) -> tuple[TrafficRate, list[TrafficRate]]:
+    """Return the rates of all traffic, and those of each row."""
+
+    def rate(names: Pair, traffic: Traffic) -> TrafficRate:
+        return TrafficRate(*names, traffic.flows / seconds, traffic.drops / seconds, traffic.bytes / seconds)
+
+    total, groups = Traffic(), defaultdict[Pair, Traffic](Traffic)
+    for pair, traffic in pairs.items():
+        total.add(traffic)
+        for group in GROUPS[by](pair):
+            groups[group].add(traffic)
+    rows = [rate(names, groups[names]) for names in sorted(groups)]
+    if order != "name":
+        rows.sort(key=lambda row: (getattr(row, order), row.drops, row.flows), reverse=True)
+    return rate(("", ""), total), rows
+
+
+def lay_out_frame(frame: TrafficFrame, by: str, size: tuple[int, int] | None) -> tuple[str, str, list[str]]:
+    """Return summary, heading and further lines, within a screen's columns and lines if given."""
+    summary = "{}  {} flows/s  {} drops/s  {}/s".format(format_time(frame.time_ns), *_numbers(frame.total))
+    notes = [f"warning: rates are too low, {count(frame.missed, 'event')} missed"] if frame.missed else []
+    rows = frame.rows
+    if size and len(rows) > (room := max(size[1] - 3 - len(notes), 1)):  # the cursor has a line too
+        rows, notes = rows[: room - 1], [f"and {len(rows) - room + 1:,} more", *notes]
+    titles = ("SOURCE", "DESTINATION") if by == "pair" else (by.upper(),)
+    names = [titles, *((row.name, row.peer)[: len(titles)] for row in rows)]
+    numbers = [("FLOWS/S", "DROPS/S", "BYTES/S"), *map(_numbers, rows)]
+    widths = [max(map(len, column)) for column in zip(*names, strict=True)]
+    while size and sum(widths) + len(GAP) * (len(widths) + 2) + 3 * NUMBER_WIDTH > size[0] and max(widths) > 1:
+        widths[widths.index(max(widths))] -= 1
+    heading, *lines = (
+        GAP.join((*map(_fit, left, widths), *(number.rjust(NUMBER_WIDTH) for number in right)))
+        for left, right in zip(names, numbers, strict=True)
+    )
+    cut = slice(size[0] if size else None)
+    return summary[cut], heading[cut], [line[cut] for line in (*(lines if frame.rows else ["no traffic"]), *notes)]
+
+
+def _numbers(rate: TrafficRate) -> tuple[str, str, str]:
+    return f"{rate.flows:.1f}", f"{rate.drops:.1f}", format_volume(rate.bytes)
+
+
+def _fit(name: str, width: int) -> str:
+    """Return a name in a width; a long one keeps both its ends."""
+    if len(name) <= width:
+        return name.ljust(width)
+    return f"{name[: (width - 1) // 2]}~{name[len(name) - width // 2 :]}"

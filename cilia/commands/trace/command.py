@@ -1,0 +1,85 @@
+"""``cilia trace``: where in the kernel the packets of a pod are dropped, by whomever."""
+
+import argparse
+import asyncio
+import os
+from contextlib import aclosing
+from typing import Final
+
+from cilia.commands.arguments import Nouns, add_namespace, add_output, add_seconds, parse_count, qualify, sole_command
+from cilia.commands.observe.words import format_clock, with_port
+from cilia.commands.output import count, note, note_if_slow, say
+from cilia.commands.session import Session, note_listening, with_session
+from cilia.commands.trace.tracer import trace_drops
+from cilia.contracts.kernel_drops import EndpointPlace, KernelDrop
+from cilia.errors import BadInput, Failure
+from cilia.netns import boot_id
+
+BY_PROGRAMS: Final = ("TC_INGRESS", "TC_EGRESS")
+"""Reasons that the kernel gives for what the data plane drops."""
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    parser = sole_command(
+        nouns,
+        "trace",
+        with_session(trace),
+        "  cilia trace shop/db\n  cilia trace -n shop db --count 1 --timeout 30 -o json\n\n"
+        "It runs on the pod's node, as root, and needs bcc (python3-bpfcc).\n",
+    )
+    parser.add_argument("name", metavar="POD", help="[namespace/]name")
+    add_namespace(parser)
+    parser.add_argument("--count", type=parse_count, metavar="N", help="end after so many lines")
+    add_seconds(parser, "--timeout", None, "end after so long; exit code 3 if --count is not reached")
+    add_output(parser, KernelDrop)
+
+
+async def trace(arguments: argparse.Namespace, session: Session) -> int:
+    """Print drops until told to stop."""
+    pod = qualify(arguments, arguments.name)
+    printed, has_hinted = 0, False
+    async with aclosing(trace_drops(await _locate(session, pod))) as looks:
+        with note_if_slow("compiling the probe"):
+            await anext(looks)
+        await note_listening()
+        try:
+            async with asyncio.timeout(arguments.timeout):
+                async for drop in (drop async for drops in looks for drop in drops):
+                    if arguments.output.is_data:
+                        arguments.output.item(drop)
+                    else:
+                        say(describe_drop(drop))
+                    if drop.reason in BY_PROGRAMS and not (drop.is_in_pod or has_hinted):
+                        note(
+                            f"{drop.reason} is the data plane, which tells why:\n    cilia monitor --drops --pod {pod}"
+                        )
+                        has_hinted = True
+                    if (printed := printed + 1) == arguments.count:
+                        break
+        except TimeoutError:
+            return 3 if arguments.count else 0
+    return 0
+
+
+async def _locate(session: Session, pod: str) -> EndpointPlace:
+    """Return where a pod is in this kernel.
+
+    Raises:
+        Failure: It is in another, or root is missing.
+    """
+    node, reference = await session.find_endpoint(pod)
+    place = await session.ask_node(node, "endpoint-place", reference, EndpointPlace)
+    if place.boot_id != boot_id():
+        raise BadInput(pod, f"is on {node}, which is another machine; run 'cilia trace' there")
+    if os.geteuid():
+        raise Failure("tracing the kernel needs root")
+    return place
+
+
+def describe_drop(drop: KernelDrop) -> str:
+    """Return drops that are alike as one line."""
+    where = f"{drop.reason} in {drop.function} ({'pod' if drop.is_in_pod else 'node'})"
+    ends = f" {with_port(drop.source, drop.source_port)} -> {with_port(drop.destination, drop.destination_port)}"
+    packets = count(drop.packets, f"{drop.protocol.upper() or 'other'} packet")
+    return f"{format_clock(drop)} {where}: {packets}{ends if drop.protocol else ''}"

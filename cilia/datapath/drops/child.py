@@ -1,0 +1,78 @@
+"""Process in which bcc runs probe.c: a script for the system's Python, which has nothing of ours.
+
+Its arguments are the compiler's. It prints a line of JSON once it is attached, and one for each
+look; it ends when its input does, which is when its parent has gone, by whatever death.
+"""
+
+import json
+import os
+import select
+import struct
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+NO_BCC: Final = 69
+"""Exit code without bcc (EX_UNAVAILABLE)."""
+LOOK_SECONDS: Final = 0.5
+_SITE: Final = struct.Struct("=QII")
+_TYPES: Final = """\
+#define CONFIG_BPF_SYSCALL 1
+#define LINUX_VERSION_CODE 0
+#define KERNEL_VERSION(...) 0
+#define PAGE_SIZE 4096
+#define NULL ((void *)0)
+#define __always_inline inline __attribute__((always_inline))
+#define __aligned_u64 __u64 __attribute__((aligned(8)))
+typedef __SIZE_TYPE__ size_t, uintptr_t;
+typedef unsigned __wsum;
+""" + "".join(
+    f"typedef __INT{bits}_TYPE__ s{bits}, __s{bits}; typedef __UINT{bits}_TYPE__ u{bits}, __u{bits}, __be{bits};\n"
+    for bits in (8, 16, 32, 64)
+)
+_INCLUDED: Final = (
+    *(f"linux/{name}" for name in ("bpf_common", "log2", "types", "version")),
+    *(f"uapi/linux/{name}" for name in ("bpf", "if_packet")),
+    "asm/page",
+)
+
+
+def make_headers(directory: Path) -> None:
+    """Lay out the little that bcc's own headers want of a kernel's."""
+    for name, text in {"linux/kconfig": _TYPES, **dict.fromkeys(_INCLUDED, "")}.items():
+        path = directory / "include" / f"{name}.h"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+
+
+def _look(probe: Any, told: Counter[bytes]) -> Iterator[tuple[str, int, bool, str, int]]:
+    """Yield function, reason, place, headers and number of the drops since the last look."""
+    counted = Counter({bytes(site): count.value for site, count in probe["overflow"].items()}) - told
+    told += counted
+    for drop, count in (Counter(map(bytes, probe["drops"].values())) + counted).items():
+        location, reason, is_in_pod = _SITE.unpack_from(drop)
+        yield probe.ksym(location).decode(), reason, bool(is_in_pod), drop[_SITE.size :].hex(), count
+
+
+def main() -> int:
+    """Trace until the input ends; return the exit code."""
+    try:
+        from bcc import BPF
+    except ImportError:
+        return NO_BCC
+    with tempfile.TemporaryDirectory() as headers:
+        make_headers(Path(headers))
+        os.environ["BCC_KERNEL_SOURCE"] = headers
+        probe = BPF(text=Path(__file__).with_name("probe.c").read_text(), cflags=["-w", *sys.argv[1:]])
+    print("[]", flush=True)
+    told = Counter[bytes]()
+    while not select.select([sys.stdin], [], [], LOOK_SECONDS)[0]:
+        print(json.dumps([*_look(probe, told)]), flush=True)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

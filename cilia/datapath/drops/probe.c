@@ -1,0 +1,106 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Probe of the tracepoint kfree_skb, in bcc's dialect: the drops of one pod's packets.
+ *
+ * It needs no headers: offsets in the kernel's structs and the pod come as macros from
+ * cilia/commands/trace. Drops that find the queue full are counted by their site: sums hold.
+ */
+#define ETH_P_IP        0x0800
+#define ETH_P_IPV6      0x86dd
+#define FRAGMENT_OFFSET 0x1fff
+#define IPV6_BYTES      40
+
+struct site {
+	u64 location; /* address of the code that freed the packet */
+	u32 reason;
+	u32 is_in_pod;
+};
+
+struct drop {
+	struct site site;
+	u32 source[4]; /* IPv4 is mapped; zeros: no IP */
+	u32 destination[4];
+	u8 transport[4]; /* first bytes behind IP */
+	u32 protocol;
+};
+
+BPF_QUEUE(drops, struct drop, 64);
+BPF_HASH(overflow, struct site, u64, 4096);
+
+/* Number of `bytes` at an address of the kernel, on a little-endian machine; 0 if none is there. */
+static inline u64 peek(u64 base, u32 offset, u32 bytes)
+{
+	u64 value = 0;
+
+	bpf_probe_read_kernel(&value, bytes, (void *)(base + offset));
+	return value;
+}
+
+/* Cookie of the network namespace of a device or a socket; 0: it is neither. */
+static inline u64 netns_of(u64 holder, u32 offset)
+{
+	return holder ? peek(peek(holder, offset, 8), NET_NET_COOKIE, 8) : 0;
+}
+
+static inline void read_headers(struct drop *drop, u64 skb, u16 ethertype)
+{
+	u64 ip = peek(skb, SK_BUFF_HEAD, 8) + peek(skb, SK_BUFF_NETWORK_HEADER, 2);
+	u8 first = peek(ip, 0, 1);
+
+	if (ethertype == ETH_P_IP && first >> 4 == 4) {
+		drop->protocol = peek(ip, 9, 1);
+		drop->source[2] = drop->destination[2] = bpf_htonl(0xffff);
+		drop->source[3] = peek(ip, 12, 4);
+		drop->destination[3] = peek(ip, 16, 4);
+		if (!(bpf_ntohs(peek(ip, 6, 2)) & FRAGMENT_OFFSET))
+			bpf_probe_read_kernel(drop->transport, 4, (void *)(ip + (first & 0xf) * 4));
+	} else if (ethertype == ETH_P_IPV6 && first >> 4 == 6) {
+		drop->protocol = peek(ip, 6, 1);
+		bpf_probe_read_kernel(drop->source, 16, (void *)(ip + 8));
+		bpf_probe_read_kernel(drop->destination, 16, (void *)(ip + 24));
+		bpf_probe_read_kernel(drop->transport, 4, (void *)(ip + IPV6_BYTES));
+	}
+}
+
+static inline int is_address(const u32 *address, u32 a, u32 b, u32 c, u32 d)
+{
+	return (a | b | c | d) && address[0] == a && address[1] == b && address[2] == c &&
+	       address[3] == d;
+}
+
+static inline int is_pod(const u32 *address)
+{
+	return is_address(address, POD_IPV4) || is_address(address, POD_IPV6);
+}
+
+RAW_TRACEPOINT_PROBE(kfree_skb)
+{
+	u64 skb = ctx->args[0], device = peek(skb, SK_BUFF_DEV, 8);
+	u16 ethertype = bpf_ntohs(peek(skb, SK_BUFF_PROTOCOL, 2));
+	struct drop drop = {};
+	struct site site = {};
+	int is_at_link;
+	u64 netns;
+
+	if (!ethertype) /* no packet: a message of netlink, or of a unix socket */
+		return 0;
+	netns = netns_of(device, NET_DEVICE_ND_NET);
+	is_at_link = netns == NODE_NETNS && peek(device, NET_DEVICE_IFINDEX, 4) == POD_LINK;
+	if (!netns)
+		netns = netns_of(peek(skb, SK_BUFF_SK, 8), SOCK_COMMON_SKC_NET);
+#if TRACEPOINT_ARGUMENTS > 3 /* Linux 6.11: the socket that was to receive it */
+	if (!netns)
+		netns = netns_of(ctx->args[3], SOCK_COMMON_SKC_NET);
+#endif
+	if (!netns || (netns != POD_NETNS && netns != NODE_NETNS))
+		return 0;
+	read_headers(&drop, skb, ethertype);
+	if (netns == NODE_NETNS && !is_at_link && !is_pod(drop.source) && !is_pod(drop.destination))
+		return 0;
+	site.location = ctx->args[1];
+	site.reason = ctx->args[2];
+	site.is_in_pod = netns == POD_NETNS;
+	drop.site = site;
+	if (drops.push(&drop, 0))
+		overflow.atomic_increment(site);
+	return 0;
+}
