@@ -59,7 +59,7 @@ class Tally:
         for flow in flows:
             if flow.kind is FlowKind.DROP:
                 self._traffic_of(flow).drops += 1
-            elif self._is_one_sided or not _goes_on_to_a_pod(flow):
+            elif self._is_one_sided or not goes_on_to_a_pod(flow):
                 if flow.kind is FlowKind.RECORD and flow.bytes:
                     self._traffic_of(flow).bytes += flow.bytes
                 elif _is_beginning(flow):
@@ -93,7 +93,8 @@ def _name(pod: str, labels: tuple[str, ...]) -> str:
     return _workload(pod) if pod else entity_of(labels) or "unknown"
 
 
-def _goes_on_to_a_pod(flow: Flow) -> bool:
+def goes_on_to_a_pod(flow: Flow) -> bool:
+    """Tell whether another node has the last word on a flow."""
     return flow.direction is Direction.EGRESS and is_pod(Identity(flow.destination_identity))
 
 

@@ -26,7 +26,7 @@ def format_clock(flow: Flow | KernelDrop) -> str:
 
 def describe_flow(flow: Flow) -> str:
     """Return a flow as one line. Who began it stands first, so a reply's arrow points back."""
-    first, second = (describe_end(flow, end) for end in _by_role(flow))
+    first, second = (describe_end(flow, end) for end in by_role(flow))
     seen = f"{format_clock(flow)} {flow.node}".strip()
     line = f"{seen}: {first} {'<-' if flow.is_reply else '->'} {second} {describe_packet(flow)}"
     return f"{line} {describe_verdict(flow)}"
@@ -52,7 +52,7 @@ def with_port(name: str, port: int) -> str:
     return f"[{name}]:{port}" if ":" in name else f"{name}:{port}"
 
 
-def _by_role(flow: Flow) -> tuple[End, End]:
+def by_role(flow: Flow) -> tuple[End, End]:
     """Return the end that began a flow, and the other."""
     source, destination = ends_of(flow)
     return (destination, source) if flow.is_reply else (source, destination)
@@ -77,7 +77,7 @@ def describe_verdict(flow: Flow) -> str:
     if flow.direction is None:
         verdict = "RELATED" if flow.icmp_error and not flow.reason else flow.verdict.upper()
         return f"{verdict}: {flow.reason}" if flow.reason else verdict
-    subject = name_end(_by_role(flow)[flow.direction is Direction.INGRESS])
+    subject = name_end(by_role(flow)[flow.direction is Direction.INGRESS])
     return f"{flow.verdict.upper()} at {flow.direction} of {subject}: {describe_cause(flow)}"
 
 
@@ -101,8 +101,13 @@ def explain_arguments(flow: Flow) -> list[str]:
     """Return the options by which ``explain`` is asked about a denial; none for other flows."""
     if flow.icmp_error or not (flow.reason in (BY_DEFAULT, BY_RULE) or flow.verdict is FlowVerdict.AUDIT):
         return []
-    initiator, responder = _by_role(flow)
-    port = responder.port
+    initiator, responder = by_role(flow)
+    return ["--from", name_end(initiator), "--to", name_end(responder), "--port", name_port(flow)]
+
+
+def name_port(flow: Flow) -> str:
+    """Return the port that a flow was begun to, as ``cilia policy explain`` takes it."""
+    port = flow.source_port if flow.is_reply else flow.destination_port
     if flow.is_reply:
         port = ICMP_ANSWERS.get(protocol_number(flow.protocol), {}).get(flow.destination_port, port)
-    return ["--from", name_end(initiator), "--to", name_end(responder), "--port", f"{port}/{flow.protocol.upper()}"]
+    return f"{port}/{flow.protocol.upper()}"

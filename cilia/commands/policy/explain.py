@@ -129,7 +129,7 @@ def describe_explanation(explained: Explained) -> Iterator[str]:
 
 def _describe_side(side: Side) -> Iterator[str]:
     verdict = "denied, but let through by an audit" if side.audited else "allowed" if side.allowed else "denied"
-    yield f"{side.direction} of {side.subject}: {verdict}{_describe_reason(side)}"
+    yield f"{side.direction} of {side.subject}: {verdict}{describe_reason(side)}"
     yield from (f"    {path.policy}  {path.rule}" for path in side.rules)
     yield from (f"    {key}" for key in side.isolated_by)
     if side.allowed and not side.audited:
@@ -140,13 +140,14 @@ def _describe_side(side: Side) -> Iterator[str]:
         yield "  the rules that come nearest:"
     for near in side.nearest:
         yield f"    {near.policy}  {near.rule}"
-        yield from (f"      {_describe_mismatch(item)}" for item in near.mismatches)
+        yield from (f"      {describe_mismatch(item)}" for item in near.mismatches)
     if side.suggestion:
         yield "  the smallest policy that allows it on this side:"
         yield from (f"    {line}" for line in side.suggestion.splitlines())
 
 
-def _describe_mismatch(item: Mismatch) -> str:
+def describe_mismatch(item: Mismatch) -> str:
+    """Return how a flow differs from a rule."""
     difference = f"{item.kind.replace('-', ' ')}: wants {item.wanted}; here {item.found}"
     match item.criterion:
         case Criterion.SUBJECT | Criterion.PEER:
@@ -157,7 +158,8 @@ def _describe_mismatch(item: Mismatch) -> str:
             assert_never(item.criterion)
 
 
-def _describe_reason(side: Side) -> str:
+def describe_reason(side: Side) -> str:
+    """Return the words that follow a side's verdict; policies may follow them."""
     match side.because:
         case VerdictReason.RULE:
             return " by"

@@ -4,6 +4,7 @@ import argparse
 import asyncio
 import sys
 import time
+from collections.abc import Sequence
 from typing import Final
 
 from cilia.commands.arguments import Nouns, add_output, add_seconds, sole_command
@@ -15,7 +16,7 @@ from cilia.commands.status.agents import check_agents
 from cilia.commands.status.checks import check_control_plane
 from cilia.commands.status.connectivity import check_connectivity, draw_matrix, find_faults
 from cilia.commands.status.report import Check, Level, StatusReport, Verdict, conclude
-from cilia.commands.status.survey import take_survey
+from cilia.commands.status.survey import Survey, take_survey
 from cilia.contracts.agent import AgentStatus
 from cilia.errors import Unavailable
 
@@ -66,12 +67,15 @@ async def _examine(arguments: argparse.Namespace) -> StatusReport:
     except Unavailable as error:
         checks = (Check("bus", Level.ERROR, error.reason), *local)
         return StatusReport(Verdict.UNREACHABLE, "the bus doesn't answer, so nothing else is known", checks)
+    return report_on(survey, session.cluster, local)
+
+
+def report_on(survey: Survey, cluster: str, local: Sequence[Check] = ()) -> StatusReport:
+    """Return the report on a survey, with checks of this machine."""
     agents = [each for each in survey.agents.values() if isinstance(each, AgentStatus)]
     sizes = (count(len(agents), "node"), count(sum(each.endpoints for each in agents), "endpoint"))
     found = [*check_control_plane(survey), *check_agents(survey, time.time_ns()), *check_connectivity(agents), *local]
-    return conclude(
-        [Check("bus", Level.OK, "connected"), *found], agents, f"cluster {session.cluster}, {', '.join(sizes)}"
-    )
+    return conclude([Check("bus", Level.OK, "connected"), *found], agents, f"cluster {cluster}, {', '.join(sizes)}")
 
 
 def _print(output: Output, report: StatusReport) -> None:
