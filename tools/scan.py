@@ -20,6 +20,7 @@ from contextlib import nullcontext
 from functools import cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
+from urllib.parse import quote
 
 from tools.osv import read_database, serve
 from tools.tree import ROOT
@@ -60,6 +61,15 @@ def locked_packages() -> Sequence[Package]:
     return [
         Package(name, version, f"{PROGRAMS.get(name, f'{PYPI}{name}@')}{version}") for name, version in sorted(found)
     ]
+
+
+def page_packages() -> list[Package]:
+    """Return npm's packages of which the web page is bundled."""
+    locked = json.loads((ROOT / "web/package-lock.json").read_text())["packages"]
+    found = [
+        (path.rpartition("node_modules/")[2], each) for path, each in locked.items() if path and not each.get("dev")
+    ]
+    return [Package(name, each["version"], f"pkg:npm/{quote(name)}@{each['version']}") for name, each in found]
 
 
 def debian_packages() -> list[Package]:
@@ -115,7 +125,7 @@ def main(words: Sequence[str] | None = None) -> int:
     parser.add_argument("--sbom", type=Path, metavar="FILE", help="write all packages there, as CycloneDX JSON")
     arguments = parser.parse_args(words)
     ours, debian = locked_packages(), debian_packages()
-    packages = (*ours, *debian)
+    packages = (*ours, *page_packages(), *debian)
     if arguments.sbom:
         arguments.sbom.write_text(json.dumps(bill_of_materials(packages), indent=1))
     for package in packages:
@@ -135,7 +145,7 @@ def main(words: Sequence[str] | None = None) -> int:
         better = ", ".join(each["fix_versions"]) or "no version yet"
         print(f"VULNERABLE {answer['name']} {answer['version']}: {each['id']}, mended in {better}")
     print(f"{len(known)} known vulnerabilities in {len(answers)} packages of Python")
-    print("Nobody was asked about nats-server and Debian's packages: give what --sbom writes to a scanner of images")
+    print("Nobody was asked about nats-server, npm's and Debian's packages: give what --sbom writes to a scanner")
     return int(bool(known))
 
 

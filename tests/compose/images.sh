@@ -13,10 +13,11 @@ if [ ! -e "$debian" ]; then
 		bookworm "$debian.new" http://deb.debian.org/debian
 	mv "$debian.new" "$debian"
 fi
-docker import "$debian" debian:bookworm-slim
+docker import --change "ENV NODE_EXTRA_CA_CERTS=/etc/pip-authorities.pem" "$debian" debian:bookworm-slim
 
 # What a build fetches must be within a container's reach.
-for url in http://deb.debian.org/debian/dists/bookworm/InRelease https://pypi.org/simple/msgspec/; do
+for url in http://deb.debian.org/debian/dists/bookworm/InRelease https://pypi.org/simple/msgspec/ \
+	https://registry.npmjs.org/d3-zoom; do
 	docker run --rm debian:bookworm-slim /usr/lib/apt/apt-helper download-file "$url" /tmp/file \
 		-o Acquire::https::CaInfo=/etc/pip-authorities.pem -o Acquire::Retries=3
 done

@@ -129,6 +129,7 @@ def test_the_command_prints_what_it_compiled_and_nothing_when_all_is_new(
     monkeypatch.setattr(build, "build_objects", objects)
     monkeypatch.setattr(build, "build_extension", lambda *, force: [])
     monkeypatch.setattr(build, "build_plugin", lambda *, force: [])
+    monkeypatch.setattr(build, "build_page", lambda *, force: [])
     monkeypatch.setattr(sys, "argv", ["build.py"])
     assert (build.main(), capsys.readouterr().out) == (0, "")
     monkeypatch.setattr(sys, "argv", ["build.py", "--force"])
@@ -156,11 +157,12 @@ def test_a_wheel_is_bound_to_the_platform_and_carries_the_laboratory_if_asked(
     monkeypatch.setattr(build, "build_objects", built.append)
     monkeypatch.setattr(build, "build_extension", built.append)
     monkeypatch.setattr(build, "build_plugin", built.append)
+    monkeypatch.setattr(build, "build_page", built.append)
     monkeypatch.setenv("CILIA_LABORATORY", asked)
     data: dict[str, Any] = {"force_include": {}}
     hook = build.CustomBuildHook(str(tmp_path), {}, None, None, str(tmp_path), "wheel")  # type: ignore[arg-type]
     hook.initialize("standard", data)
-    assert built == [tmp_path] * 3
+    assert built == [tmp_path] * 4
     assert (data["pure_python"], data["infer_tag"]) == (False, True)
     assert data["force_include"] == ({str(tmp_path / "laboratory"): "laboratory"} if asked else {})
 

@@ -59,6 +59,7 @@ def test_what_a_database_knows_is_named(database: Path, tmp_path: Path, capsys: 
     assert "1 known vulnerabilities" in said
     urls = {each["purl"] for each in json.loads((tmp_path / "sbom.json").read_text())["components"]}
     assert "pkg:pypi/pyyaml@6.0.3" in urls
+    assert {url.partition("@")[0] for url in urls} & {"pkg:npm/preact", "pkg:npm/vite"} == {"pkg:npm/preact"}
     assert any(url.startswith("pkg:golang/github.com/nats-io/nats-server/v2@v2.") for url in urls)
 
 

@@ -1,0 +1,72 @@
+/** Requests to the service. The token is no cookie: those would go to every port of the host. */
+import { useEffect, useState } from "preact/hooks";
+
+const TOKEN = "cilia.token";
+
+/** Error of a request that would be refused again. */
+export class Refusal extends Error {}
+
+export function keepToken(token: string) {
+  localStorage.setItem(TOKEN, token.replace(/[^!-~]/g, ""));
+}
+
+/** Take the token out of the address, which may then be shared; tell whether it had one. */
+export function takeToken(): boolean {
+  const token = new URLSearchParams(location.hash.slice(1)).get("token");
+  if (!token) return false;
+  keepToken(token);
+  history.replaceState(null, "", location.pathname + location.search);
+  return true;
+}
+
+export function path(call: string, query: Record<string, string>): string {
+  return `${call}?${new URLSearchParams(query)}`;
+}
+
+export async function request(call: string, options: RequestInit = {}): Promise<Response> {
+  const headers = { Authorization: `Bearer ${localStorage.getItem(TOKEN) ?? ""}` };
+  const response = await fetch(`api/${call}`, { ...options, headers }).catch(() => {
+    throw new Error("Hubble doesn't answer");
+  });
+  if (response.status === 401) dispatchEvent(new Event("unauthorized"));
+  if (!response.ok) throw new (response.status < 500 ? Refusal : Error)(await response.text());
+  return response;
+}
+
+/** Yield the messages of a response that has one on each line. */
+export async function* messagesOf<T>(response: Response): AsyncGenerator<T> {
+  const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  for (let piece = await reader.read(); !piece.done; piece = await reader.read()) {
+    const lines = (rest + piece.value).split("\n");
+    rest = lines.pop()!;
+    for (const line of lines) yield JSON.parse(line);
+  }
+}
+
+export interface Answer<T> {
+  value?: T;
+  error?: string;
+}
+
+/** Ask, and again after each period if there is one; the last value outlives an error. */
+export function useAnswer<T>(call: string, periodMs = 0): Answer<T> {
+  const [answer, setAnswer] = useState<Answer<T>>({});
+  useEffect(() => {
+    const stop = new AbortController();
+    async function ask() {
+      if (stop.signal.aborted) return;
+      try {
+        if (!periodMs || !document.hidden)
+          setAnswer({ value: await (await request(call, { signal: stop.signal })).json() });
+      } catch (error) {
+        if (!stop.signal.aborted) setAnswer(({ value }) => ({ value, error: (error as Error).message }));
+      }
+      if (periodMs) setTimeout(ask, periodMs);
+    }
+    setAnswer({});
+    ask();
+    return () => stop.abort();
+  }, [call]);
+  return answer;
+}

@@ -1,0 +1,65 @@
+import "./flows.css";
+import { useLayoutEffect, useMemo, useState } from "preact/hooks";
+import { type Address, go, useKey } from "../address.ts";
+import { concerns, endsOf, fold } from "../map/graph.ts";
+import { ServiceMap } from "../map/ServiceMap.tsx";
+import type { Row } from "../messages.ts";
+import { Problem } from "../shell/parts.tsx";
+import { EdgeDetails, RowDetails } from "./Details.tsx";
+import { FilterBar } from "./FilterBar.tsx";
+import { FlowTable } from "./FlowTable.tsx";
+import { Slider } from "./Slider.tsx";
+import { useFeed } from "./useFeed.ts";
+
+const TABLE_ROWS = 50;
+
+/** The main view: map and table of the same flows, and details of what is chosen in either. */
+export function Flows({ address, onTry }: { address: Address; onTry: (policy: string) => void }) {
+  const { filter, at, focus, toggled } = address;
+  const feed = useFeed(filter, at);
+  const [row, setRow] = useState<Row>();
+  const graph = useMemo(() => fold(feed.links, feed.volumes, focus, toggled.split(",")), [feed, focus, toggled]);
+  const rows = feed.rows.filter((each) => concerns(focus, each.source.workload, each.destination.workload));
+  const edge = graph.edges.find(({ source, target }) => source === address.from && target === address.to);
+  const ifEmpty = feed.isLoaded
+    ? `No ${filter || focus ? "such " : ""}flows ${at ? "at this time" : "yet"}.`
+    : feed.error
+      ? ""
+      : "Loading…";
+
+  function choose(chosen?: Row) {
+    setRow(chosen);
+    go({ from: "", to: "" });
+  }
+  useKey("Escape", choose);
+  useLayoutEffect(() => setRow(undefined), [filter, at]);
+
+  const shared = { at, onTry, onClose: () => choose() };
+  return (
+    <main class="flows">
+      <div class="stage">
+        <FilterBar filter={filter} />
+        <Problem text={feed.error} />
+        <div role="status">
+          {feed.notices.map((text) => (
+            <p class="notice warning">{text}</p>
+          ))}
+        </div>
+        <ServiceMap graph={graph} names={endsOf(feed.links)} address={address} ifEmpty={ifEmpty} />
+        <Slider at={at} />
+        <FlowTable
+          key={filter + at + focus}
+          rows={rows.slice(0, TABLE_ROWS)}
+          chosen={edge ? undefined : row}
+          onChoose={choose}
+          ifEmpty={ifEmpty}
+        />
+      </div>
+      {edge ? (
+        <EdgeDetails key={edge.id} edge={edge} {...shared} />
+      ) : (
+        row && <RowDetails key={row.number} row={row} {...shared} />
+      )}
+    </main>
+  );
+}

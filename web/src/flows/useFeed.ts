@@ -1,0 +1,75 @@
+/** Stream of a view's links and rows. However fast it comes, the page is drawn a few times a second. */
+import { useLayoutEffect, useState } from "preact/hooks";
+import { useEvent } from "../address.ts";
+import { messagesOf, path, Refusal, request } from "../api.ts";
+import type { Link, Row, Update, Volume } from "../messages.ts";
+
+/** Rows that are kept, for a focus to choose from. */
+const MOST_ROWS = 2000;
+const DRAW_MS = 300;
+const RETRY_MS = 2000;
+/** Silence after which a stream is taken for dead; the service speaks every few seconds. */
+const SILENCE_MS = 30_000;
+
+export interface Feed {
+  links: Link[];
+  rows: Row[];
+  volumes: Volume[];
+  notices: string[];
+  isLoaded: boolean;
+  error?: string;
+}
+
+const NOTHING: Feed = { links: [], rows: [], volumes: [], notices: [], isLoaded: false };
+
+async function read(call: string, signal: AbortSignal, show: (feed: Feed) => void) {
+  const links = new Map<string, Link>();
+  const silence = new AbortController();
+  let { rows, volumes, notices } = NOTHING;
+  let [timer, watchdog, drawn] = [0, 0, -Infinity];
+  function draw() {
+    clearTimeout(timer);
+    [timer, drawn] = [0, performance.now()];
+    if (!signal.aborted) show({ links: [...links.values()], rows, volumes, notices, isLoaded: true });
+  }
+  try {
+    for await (const update of messagesOf<Update>(
+      await request(call, { signal: AbortSignal.any([signal, silence.signal]) }),
+    )) {
+      for (const link of update.links) links.set(`${link.source} ${link.destination} ${link.port}`, link);
+      rows = [...update.rows.reverse(), ...rows].slice(0, MOST_ROWS);
+      volumes = update.volumes ?? volumes;
+      notices = update.notices;
+      timer ||= window.setTimeout(draw, Math.max(0, drawn + DRAW_MS - performance.now()));
+      clearTimeout(watchdog);
+      watchdog = window.setTimeout(() => silence.abort(), SILENCE_MS);
+    }
+  } finally {
+    if (timer) draw();
+  }
+}
+
+/** Follow a view, or read that of a past time. A tab that nobody sees costs the cluster nothing. */
+export function useFeed(filter: string, at: string): Feed {
+  const [feed, setFeed] = useState(NOTHING);
+  const [isHidden, setHidden] = useState(document.hidden);
+  useEvent("visibilitychange", () => setHidden(document.hidden));
+  useLayoutEffect(() => setFeed(NOTHING), [filter, at]);
+  useLayoutEffect(() => {
+    const stop = new AbortController();
+    async function follow() {
+      try {
+        await read(path("flows", { filter, at }), stop.signal, setFeed);
+        if (!at) throw new Error("hubble has ended the stream");
+      } catch (error) {
+        if (stop.signal.aborted) return;
+        if (error instanceof Refusal) return setFeed({ ...NOTHING, error: error.message });
+        setFeed((last) => ({ ...last, error: `Not up to date, trying again: ${(error as Error).message}` }));
+        setTimeout(follow, RETRY_MS * (0.5 + Math.random()));
+      }
+    }
+    if (!isHidden) follow();
+    return () => stop.abort();
+  }, [filter, at, isHidden]);
+  return feed;
+}

@@ -1,0 +1,132 @@
+import "./map.css";
+import "./shapes.css";
+import { useState } from "preact/hooks";
+import { type Address, go, useEvent } from "../address.ts";
+import { Icon, IconButton } from "../shell/parts.tsx";
+import { count, shorten } from "../words.ts";
+import type { Layout } from "./geometry.ts";
+import { type Card, type Edge, type Graph, worstFirst } from "./graph.ts";
+import { beginSearch, Search } from "./Search.tsx";
+import { CardShape, Frame, Wire } from "./shapes.tsx";
+import { useLayout } from "./useLayout.ts";
+import { useViewport } from "./useViewport.ts";
+
+const VERDICTS = ["forwarded", "dropped", "audit"];
+const UPRIGHT = matchMedia("(width < 900px) and (orientation: portrait)");
+
+export function ServiceMap(props: { graph: Graph; names: string[]; address: Address; ifEmpty: string }) {
+  const { graph, names, address } = props;
+  const [isUpright, setUpright] = useState(UPRIGHT.matches);
+  const { value: layout, error } = useLayout(graph, isUpright);
+  const viewport = useViewport(layout, address.filter + address.focus + address.toggled);
+  useEvent("resize", () => setUpright(UPRIGHT.matches));
+  return (
+    <section class="map" aria-label="Service map">
+      <div class="tools line">
+        <Search names={names} />
+        {address.focus && (
+          <button
+            class="primary"
+            aria-label={`End the focus on ${address.focus}`}
+            onClick={() => go({ focus: "", toggled: "" })}
+          >
+            {shorten(address.focus, 32)}
+            <Icon name="close" />
+          </button>
+        )}
+        <span class="grows" />
+        <IconButton icon="plus" label="Zoom in" onClick={() => viewport.scale(1.4)} />
+        <IconButton icon="minus" label="Zoom out" onClick={() => viewport.scale(1 / 1.4)} />
+        <IconButton icon="fit" label="Fit the map" onClick={viewport.refit} />
+      </div>
+      <svg
+        ref={viewport.svg}
+        class="canvas"
+        role="group"
+        aria-label="Workloads and links; arrow keys pan"
+        onKeyDown={viewport.pan}
+      >
+        {VERDICTS.map((id) => (
+          <marker id={id} class={id} markerUnits="userSpaceOnUse" orient="auto" overflow="visible">
+            <path d="M-1-5L8 0-1 5z" />
+          </marker>
+        ))}
+        <g class="scene">
+          {layout && graph.cards.length > 0 && <Scene graph={graph} layout={layout} address={address} />}
+        </g>
+      </svg>
+      {(error || !graph.cards.length) && <p class="empty">{error ?? props.ifEmpty}</p>}
+      <p class="legend line">
+        {VERDICTS.map((verdict) => (
+          <span class={`key ${verdict}`}>{verdict}</span>
+        ))}
+        <span class="grows" />
+        {count(names.filter((name) => name.includes("/")).length, "workload")}
+        {graph.hiddenEdges > 0 && `, ${count(graph.hiddenEdges, "link")} not drawn: focus or filter`}
+      </p>
+    </section>
+  );
+}
+
+function Scene({ graph, layout, address }: { graph: Graph; layout: Layout; address: Address }) {
+  const [hovered, setHovered] = useState("");
+
+  function toggle(namespace: string) {
+    const toggled = new Set(address.toggled.split(",").filter(Boolean));
+    if (!toggled.delete(namespace)) toggled.add(namespace);
+    go({ toggled: [...toggled].join(",") });
+  }
+
+  function press(card: Card) {
+    setHovered("");
+    if (card.kind === "namespace" && address.toggled.split(",").includes(card.title)) toggle(card.title);
+    else if (card.kind === "rest") beginSearch();
+    else go({ focus: card.id === address.focus ? "" : card.id, toggled: "" });
+  }
+
+  function emphasis({ source, target }: Edge): string {
+    if (source === address.from && target === address.to) return "chosen";
+    return layout.cards.has(hovered) && hovered !== source && hovered !== target ? "faint" : "";
+  }
+
+  return (
+    <>
+      {[...layout.groups].map(([name, box]) => (
+        <Frame key={name} name={name} box={box} onPress={() => toggle(name)} />
+      ))}
+      {graph.edges
+        .toSorted(worstFirst)
+        .reverse()
+        .map((edge) => {
+          const route = layout.routes.get(edge.id);
+          return (
+            route && (
+              <Wire
+                key={edge.id}
+                edge={edge}
+                route={route}
+                isRoomy={layout.isRoomy}
+                emphasis={emphasis(edge)}
+                onPress={() => go({ from: edge.source, to: edge.target })}
+              />
+            )
+          );
+        })}
+      {graph.cards.map((card) => {
+        const box = layout.cards.get(card.id);
+        return (
+          box && (
+            <CardShape
+              key={card.id}
+              card={card}
+              box={box}
+              isChosen={card.id === address.focus}
+              onPress={() => press(card)}
+              onHover={setHovered}
+            />
+          )
+        );
+      })}
+    </>
+  );
+}

@@ -1,0 +1,38 @@
+/** Words between the map and its layout, which runs in a worker. */
+
+export const CARD = { width: 176, height: 48 };
+export const LABEL = { width: 62, height: 20 };
+
+export interface Point {
+  x: number;
+  y: number;
+}
+
+/** Rectangle by its upper left corner. */
+export type Box = Point & Size;
+
+export interface Size {
+  width: number;
+  height: number;
+}
+
+export interface Shape {
+  cards: [id: string, group: string][];
+  edges: [id: string, source: string, target: string][];
+  isUpright: boolean;
+}
+
+export interface Route {
+  path: string;
+  label: Point;
+}
+
+export interface Layout {
+  width: number;
+  height: number;
+  /** Cards have room for an icon, and wires for a text. */
+  isRoomy: boolean;
+  cards: Map<string, Box>;
+  groups: Map<string, Box>;
+  routes: Map<string, Route>;
+}

@@ -1,0 +1,104 @@
+/** Links between workloads, folded into a picture that stays readable however many they are. Pure. */
+import type { Link, Verdict, Volume } from "../messages.ts";
+import { split } from "../words.ts";
+
+/** Workloads up to which namespaces begin unfolded. */
+const FEW = 24;
+export const MOST_IN_GROUP = 20;
+export const MOST_NAMESPACES = 24;
+export const MOST_EDGES = 100;
+
+export interface Card {
+  id: string;
+  /** `rest` stands for those that have no room. */
+  kind: "workload" | "entity" | "namespace" | "rest";
+  title: string;
+  /** Namespace whose frame it is in, if it is in one. */
+  group: string;
+  members: number;
+  /** Links towards it that are dropped. */
+  denied: number;
+  /** Ports at which it takes connections. */
+  ports: Set<string>;
+  rate: number;
+}
+
+export interface Edge {
+  id: string;
+  source: string;
+  target: string;
+  verdict: Verdict;
+  rate: number;
+  links: Link[];
+}
+
+export interface Graph {
+  cards: Card[];
+  edges: Edge[];
+  hiddenEdges: number;
+}
+
+const SEVERITY = { forwarded: 0, audit: 1, dropped: 2 };
+export const worstFirst = (a: { verdict: Verdict }, b: { verdict: Verdict }) =>
+  SEVERITY[b.verdict] - SEVERITY[a.verdict];
+const byId = (a: { id: string }, b: { id: string }) => (a.id < b.id ? -1 : 1);
+
+export function concerns(focus: string, ...ends: string[]): boolean {
+  return !focus || ends.some((end) => (focus.endsWith("/") ? end.startsWith(focus) : end === focus));
+}
+
+export function endsOf(links: Link[]): string[] {
+  return [...new Set(links.flatMap((link) => [link.source, link.destination]))];
+}
+
+/** Return the card of each end; those that come first keep a card of their own. */
+function deal(ends: string[], focus: string, toggled: string[]): Map<string, Card> {
+  const dealt = new Map<string, Card>();
+  function add(members: string[], id: string, kind: Card["kind"], title: string, group = "") {
+    const card = { id, kind, title, group, members: members.length, denied: 0, ports: new Set<string>(), rate: 0 };
+    for (const member of members) dealt.set(member, card);
+  }
+  const groups = Map.groupBy(ends, (end) => split(end)[0]);
+  for (const end of groups.get("") ?? []) add([end], end, "entity", end);
+  groups.delete("");
+  for (const [namespace, members] of [...groups].slice(0, MOST_NAMESPACES)) {
+    const isFew = ends.length <= FEW && !focus.endsWith("/");
+    const beginsOpen = isFew || groups.size === 1 || namespace === split(focus)[0];
+    if (beginsOpen === toggled.includes(namespace)) {
+      add(members, `${namespace}/`, "namespace", namespace);
+      continue;
+    }
+    for (const end of members.slice(0, MOST_IN_GROUP)) add([end], end, "workload", split(end)[1], namespace);
+    add(members.slice(MOST_IN_GROUP), `${namespace}/*`, "rest", "others", namespace);
+  }
+  add([...groups.values()].slice(MOST_NAMESPACES).flat(), "*/*", "rest", "elsewhere");
+  return dealt;
+}
+
+/** Fold links; with a focus, only those of that workload or `namespace/`. Drops are the last to be left out. */
+export function fold(all: Link[], volumes: Volume[], focus: string, toggled: string[]): Graph {
+  const isShown = (pair: Link | Volume) => concerns(focus, pair.source, pair.destination);
+  const links = all.filter(isShown).sort(worstFirst);
+  const cards = deal(endsOf(links), focus, toggled);
+  const edges = new Map<string, Edge>();
+  for (const link of links) {
+    const [source, target] = [cards.get(link.source)!, cards.get(link.destination)!];
+    target.denied += Number(link.verdict === "dropped");
+    if (link.verdict !== "dropped") target.ports.add(link.port);
+    if (source === target && source.kind !== "workload") continue;
+    const id = `${source.id} ${target.id}`;
+    if (!edges.has(id))
+      edges.set(id, { id, source: source.id, target: target.id, verdict: link.verdict, rate: 0, links: [] });
+    edges.get(id)!.links.push(link);
+  }
+  for (const volume of volumes.filter(isShown)) {
+    const [source, target] = [cards.get(volume.source), cards.get(volume.destination)];
+    for (const each of new Set([source, target, edges.get(`${source?.id} ${target?.id}`)]))
+      if (each) each.rate += volume.bytes_per_second;
+  }
+  return {
+    cards: [...new Set(cards.values())].sort(byId),
+    edges: [...edges.values()].slice(0, MOST_EDGES).sort(byId),
+    hiddenEdges: Math.max(0, edges.size - MOST_EDGES),
+  };
+}

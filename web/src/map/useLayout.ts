@@ -1,0 +1,31 @@
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import type { Answer } from "../api.ts";
+import type { Layout, Shape } from "./geometry.ts";
+import type { Graph } from "./graph.ts";
+
+const worker = new Worker(new URL("./worker.ts", import.meta.url), { type: "module" });
+
+/** Lay a graph out when its shape changes; of the shapes that come meanwhile, only the last. */
+export function useLayout(graph: Graph, isUpright: boolean): Answer<Layout> {
+  const [answer, setAnswer] = useState<Answer<Layout>>({});
+  const job = useRef({ shape: "", isDone: true });
+  const shape = JSON.stringify({
+    cards: graph.cards.map((card) => [card.id, card.group]),
+    edges: graph.edges.map((edge) => [edge.id, edge.source, edge.target]),
+    isUpright,
+  } satisfies Shape);
+
+  function finish(result: Answer<Layout>) {
+    job.current.isDone = true;
+    setAnswer(result);
+  }
+
+  useLayoutEffect(() => {
+    if (!job.current.isDone || job.current.shape === shape || !graph.cards.length) return;
+    job.current = { shape, isDone: false };
+    worker.onmessage = ({ data }) => finish({ value: data });
+    worker.onerror = () => finish({ error: "This map could not be laid out. A filter or a focus gives another." });
+    worker.postMessage(shape);
+  });
+  return answer;
+}

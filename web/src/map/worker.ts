@@ -1,0 +1,3 @@
+import { layOut } from "./layout.ts";
+
+onmessage = ({ data }) => postMessage(layOut(JSON.parse(data)));

@@ -1,0 +1,141 @@
+import { useEffect, useState } from "preact/hooks";
+import { type Answer, request } from "../api.ts";
+import type { FlowChange, Trial } from "../messages.ts";
+import { Name, Problem, Table } from "../shell/parts.tsx";
+import { policyName } from "../words.ts";
+
+const MOST_ROWS = 200;
+const EXAMPLE = `apiVersion: cilium.io/v2
+kind: CiliumNetworkPolicy
+metadata: {name: db, namespace: shop}
+spec:
+  endpointSelector:
+    matchLabels: {app: db}
+  ingress:
+    - fromEndpoints:
+        - matchLabels: {app: cart}`;
+
+/** Trial of policies on the recorded flows, as `cilia policy diff` makes it. */
+export function WhatIf({ draft, onDraft }: { draft: string; onDraft: (text: string) => void }) {
+  const [answer, setAnswer] = useState<Answer<Trial> & { text?: string }>({});
+  const [isBusy, setBusy] = useState(false);
+
+  async function judge() {
+    if (isBusy || !draft.trim()) return;
+    setBusy(true);
+    try {
+      setAnswer({ value: await (await request("what-if", { method: "POST", body: draft })).json(), text: draft });
+    } catch (error) {
+      setAnswer({ error: (error as Error).message });
+    }
+    setBusy(false);
+  }
+  useEffect(() => void judge(), []);
+
+  return (
+    <main class="sheet columns what-if">
+      <section class="card">
+        <div>
+          <h2>What if this policy were applied?</h2>
+          <p class="muted">
+            It is tried on all recorded flows, beside the policies in force; one of the same name is replaced. Nothing
+            in the cluster changes.
+          </p>
+        </div>
+        <textarea
+          aria-label="Policy"
+          rows={30}
+          spellcheck={false}
+          placeholder={EXAMPLE}
+          value={draft}
+          onInput={(event) => onDraft(event.currentTarget.value)}
+          onKeyDown={(event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && judge()}
+        />
+        <p class="line">
+          <button class="primary" disabled={!draft.trim()} onClick={judge}>
+            {isBusy ? "Judging…" : "Judge recorded flows"}
+          </button>
+          <span class="muted">Ctrl+Enter</span>
+        </p>
+      </section>
+      <section class="card" aria-label="Outcome" aria-live="polite" aria-busy={isBusy}>
+        <Problem text={answer.error} />
+        {answer.value && answer.text !== draft && (
+          <p class="notice warning">This is the outcome of the text before your changes.</p>
+        )}
+        {answer.value ? (
+          <Outcome {...answer.value} />
+        ) : (
+          !answer.error && (
+            <p class="empty">Paste a policy to see which flows it would cut, and which it would let through.</p>
+          )
+        )}
+      </section>
+    </main>
+  );
+}
+
+function Outcome({ diff, notes }: Trial) {
+  return (
+    <>
+      <ul class="figures">
+        <li class={diff.newly_denied.length ? "close" : ""}>
+          <b>{diff.newly_denied.length}</b> would be cut
+        </li>
+        <li class={diff.newly_allowed.length ? "check" : ""}>
+          <b>{diff.newly_allowed.length}</b> newly allowed
+        </li>
+        <li>
+          <b>{diff.still_allowed.flows}</b> still allowed
+        </li>
+        <li>
+          <b>{diff.still_denied.flows}</b> still denied
+        </li>
+      </ul>
+      {notes.map((note) => (
+        <p class="muted">{note}</p>
+      ))}
+      <Changes title="Flows that would be cut" changes={diff.newly_denied} />
+      <Changes title="Flows that would be let through" changes={diff.newly_allowed} />
+      {!diff.newly_denied.length && !diff.newly_allowed.length && (
+        <p class="empty">No recorded flow changes its verdict.</p>
+      )}
+    </>
+  );
+}
+
+function because({ rules, isolated_by }: FlowChange): string {
+  if (rules.length) return rules.map(({ policy, rule }) => `${policyName(policy)} ${rule}`).join(", ");
+  return isolated_by.length ? `default deny: ${isolated_by.map(policyName).join(", ")}` : "no policy isolates";
+}
+
+function Changes({ title, changes }: { title: string; changes: FlowChange[] }) {
+  if (!changes.length) return null;
+  return (
+    <>
+      <h2>{title}</h2>
+      <Table label={title} columns={["Source", "Destination", "Port", "Seen", "Because of"]}>
+        {changes.slice(0, MOST_ROWS).map((change) => (
+          <tr>
+            <td>
+              <Name name={change.source} />
+            </td>
+            <td>
+              <Name name={change.destination} />
+            </td>
+            <td>
+              {change.port}/{change.protocol}
+            </td>
+            <td>{change.count}×</td>
+            <td class="because">{because(change)}</td>
+          </tr>
+        ))}
+      </Table>
+      {changes.length > MOST_ROWS && (
+        <p class="muted">
+          These are the {MOST_ROWS} most frequent; <code>cilia policy diff</code> lists all.
+        </p>
+      )}
+    </>
+  );
+}

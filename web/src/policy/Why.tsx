@@ -1,0 +1,90 @@
+import "./policy.css";
+import { useState } from "preact/hooks";
+import { path, useAnswer } from "../api.ts";
+import type { Citation, Explanation, Question } from "../messages.ts";
+import { Badge, Name, Problem } from "../shell/parts.tsx";
+import { policyName } from "../words.ts";
+
+const STATES = { forwarded: "allowed", dropped: "denied", audit: "audit" };
+
+/** Explanation of a flow by the policies of now, or of the slider's time. */
+export function Why(props: { question: Question; at: string; onTry: (policy: string) => void }) {
+  const [question] = useState(props.question); // a link's changes with each pod that uses it
+  const { value, error } = useAnswer<Explanation>(path("explain", { ...question, at: props.at }));
+  if (!value) return error ? <Problem text={error} /> : <p class="muted">Asking the policies…</p>;
+  const stopping = value.sides.filter((side) => side.verdict !== "forwarded");
+  const suggestion = stopping.every((side) => side.suggestion) && stopping.map((side) => side.suggestion).join("---\n");
+  const nearest = stopping.flatMap((side) => side.nearest);
+  const cite = (each: Citation) => <Cited citation={each} text={value.documents[each.policy]} />;
+  return (
+    <>
+      <div class="part stack">
+        <h3>
+          {value.allowed ? "Allowed" : "Denied"} by the policies {props.at ? "of that time" : "in force now"}
+        </h3>
+        {value.sides.map((side) => (
+          <div class={`ruling ${side.verdict}`}>
+            <h4 class="line">
+              <span class="grows">
+                {side.direction === "egress" ? "Leaving" : "Entering"} <Name name={side.subject} />
+              </span>
+              <Badge state={STATES[side.verdict]} />
+            </h4>
+            <p class="muted">{side.reason}</p>
+            {side.deciding.map(cite)}
+          </div>
+        ))}
+      </div>
+      {suggestion && <Suggestion text={suggestion} onTry={props.onTry} />}
+      {!suggestion && !value.allowed && <p>No further policy can allow it.</p>}
+      {nearest.length > 0 && (
+        <div class="part stack">
+          <h3>Rules that come nearest</h3>
+          {nearest.map(cite)}
+        </div>
+      )}
+    </>
+  );
+}
+
+function Cited({ citation, text }: { citation: Citation; text?: string }) {
+  return (
+    <div>
+      <details>
+        <summary>
+          {policyName(citation.policy)} <code class="muted">{citation.rule}</code>
+        </summary>
+        {text ? <Yaml text={text} /> : <p class="muted">Its text is not at hand.</p>}
+      </details>
+      {citation.differences.map((difference) => (
+        <p class="muted">{difference}</p>
+      ))}
+    </div>
+  );
+}
+
+function Suggestion({ text, onTry }: { text: string; onTry: (policy: string) => void }) {
+  const [isCopied, setCopied] = useState(false);
+  return (
+    <div class="part stack suggestion">
+      <div class="line">
+        <h3 class="grows">Smallest policy that allows it</h3>
+        {navigator.clipboard && (
+          <button onClick={() => navigator.clipboard.writeText(text).then(() => setCopied(true))}>
+            {isCopied ? "Copied" : "Copy"}
+          </button>
+        )}
+        <button class="primary" onClick={() => onTry(text)}>
+          Try it
+        </button>
+      </div>
+      <Yaml text={text} />
+    </div>
+  );
+}
+
+function Yaml({ text }: { text: string }) {
+  return (
+    <pre>{text.split(/(^[ -]*\S+:(?=\s))/m).map((piece, index) => (index % 2 ? <span>{piece}</span> : piece))}</pre>
+  );
+}

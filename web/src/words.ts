@@ -1,0 +1,43 @@
+/** Numbers, times and names as people read them. */
+
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact" });
+
+export function count(number: number, noun: string): string {
+  return `${COMPACT.format(number)} ${noun}${number === 1 ? "" : "s"}`;
+}
+
+export function bytes(number: number): string {
+  const rounded = Number(Math.round(number).toPrecision(3));
+  const power = Math.min(4, Math.floor(Math.log10(Math.max(1, rounded)) / 3));
+  return `${rounded / 1000 ** power} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+}
+
+export function age(seconds: number): string {
+  if (seconds < 120) return `${Math.round(seconds)} s`;
+  if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
+  return seconds < 172_800 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86_400)} d`;
+}
+
+export function clock(ms: number): string {
+  return new Date(ms).toTimeString().slice(0, 8);
+}
+
+export function moment(ms: number): string {
+  return `${new Date(ms).toDateString().slice(4, 10)}, ${clock(ms)}`;
+}
+
+/** Split `namespace/name`; what is no pod has no namespace. */
+export function split(name: string): [namespace: string, own: string] {
+  const slash = name.indexOf("/");
+  return [name.slice(0, Math.max(0, slash)), name.slice(slash + 1)];
+}
+
+/** Return a policy's key without its kind. */
+export function policyName(key: string): string {
+  return split(key)[1].replace(/^\//, "");
+}
+
+/** Shorten in the middle: names of one family differ at their ends. */
+export function shorten(text: string, most: number): string {
+  return text.length <= most ? text : `${text.slice(0, most - 7)}…${text.slice(-6)}`;
+}

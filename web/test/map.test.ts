@@ -1,0 +1,70 @@
+import assert from "node:assert/strict";
+import test from "node:test";
+import type { Box } from "../src/map/geometry.ts";
+import { fold, type Graph, MOST_EDGES, MOST_IN_GROUP, MOST_NAMESPACES } from "../src/map/graph.ts";
+import { layOut } from "../src/map/layout.ts";
+import type { Link, Verdict } from "../src/messages.ts";
+import { bytes } from "../src/words.ts";
+
+function link(source: string, destination: string, verdict: Verdict = "forwarded"): Link {
+  return { source, destination, verdict, port: "80/TCP", cause: "", flows: 1, drops: 0, question: null };
+}
+const times = <T>(length: number, make: (index: number) => T) => Array.from({ length }, (_, index) => make(index));
+const ids = (graph: Graph) => graph.cards.map((card) => card.id);
+const MANY = [...times(100, (n) => link(`a/w${n}`, `b/w${n}`)), link("a/late", "b/w99", "dropped")];
+
+test("many workloads fold into namespaces, with their drops and volumes", () => {
+  const volumes = times(3, (n) => ({ source: `a/w${n}`, destination: `b/w${n}`, bytes_per_second: 5 }));
+  const graph = fold(MANY, volumes, "", []);
+  assert.deepEqual(ids(graph), ["a/", "b/"]);
+  assert.deepEqual([graph.edges[0]!.verdict, graph.edges[0]!.rate, graph.cards[1]!.denied], ["dropped", 15, 1]);
+});
+
+test("in a big namespace a workload with drops keeps its card, and the rest is counted", () => {
+  const graph = fold(MANY, [], "a/", []);
+  assert.ok(ids(graph).includes("a/late"));
+  assert.equal(graph.cards.find((card) => card.kind === "rest")!.members, 101 - MOST_IN_GROUP);
+});
+
+test("a focus leaves a workload and its neighbours", () => {
+  assert.deepEqual(ids(fold(MANY, [], "b/w9", [])), ["a/w9", "b/w9"]);
+  assert.deepEqual(ids(fold(MANY, [], "b/w9", ["a"])), ["a/", "b/w9"]);
+});
+
+test("a mesh of many namespaces is bounded, and says so", () => {
+  const graph = fold(
+    times(4900, (n) => link(`n${n % 70}/a`, `n${Math.floor(n / 70)}/b`)),
+    [],
+    "",
+    [],
+  );
+  assert.deepEqual([graph.cards.length, graph.edges.length, graph.hiddenEdges], [MOST_NAMESPACES + 1, MOST_EDGES, 500]);
+});
+
+test("random graphs with cycles and loops are laid out without overlaps", () => {
+  let seed = 1;
+  const draw = (below: number) => (seed = (seed * 48_271) % 2_147_483_647) % below;
+  const end = () => (draw(9) ? `${["a", "b", "constructor"][draw(3)]}/w${draw(6)}` : "world");
+  const meet = (a: Box, b: Box) =>
+    a.x < b.x + b.width && b.x < a.x + a.width && a.y < b.y + b.height && b.y < a.y + a.height;
+  for (let round = 0; round < 100; round++) {
+    const { cards, edges } = fold(
+      times(1 + draw(20), () => link(end(), end())),
+      [],
+      "",
+      [],
+    );
+    const layout = layOut({
+      cards: cards.map((card) => [card.id, card.group]),
+      edges: edges.map((edge) => [edge.id, edge.source, edge.target]),
+      isUpright: round % 2 === 0,
+    });
+    for (const boxes of [[...layout.cards.values()], [...layout.groups.values()]])
+      for (const box of boxes) assert.equal(boxes.filter((other) => meet(box, other)).length, 1, `round ${round}`);
+    for (const edge of edges) assert.doesNotMatch(layout.routes.get(edge.id)!.path, /NaN/);
+  }
+});
+
+test("bytes have three digits", () => {
+  assert.deepEqual([0, 999, 1234, 999_999].map(bytes), ["0 B", "999 B", "1.23 kB", "1 MB"]);
+});
