@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 import cilia
+from cilia.commands.local_clusters import token_file
 from cilia.errors import Failure
 from cilia.pki.directory import NATS_CONFIG, PkiDirectory
 from laboratory.forked import Forked, fork
@@ -272,6 +273,7 @@ def _hubble(layout: Layout, settings: Mapping[str, str]) -> tuple[str, ...]:
     command = [sys.executable, "-m", "services.hubble", "--cluster", layout.name, "--replica", "hubble-1"]
     command += ["--nats-urls", layout.nats, HEALTH_FLAG, f"{HUB_ADDRESS}:{HUBBLE_METRICS_PORT}"]
     command += ["--api-listen", layout.hubble_api]
+    command += ["--web-token-file", str(token_file(layout.name))]
     return (*command, *(part for name, value in settings.items() for part in (f"--{name}", value)))
 
 

@@ -118,6 +118,11 @@ def credentials_directory(name: str) -> Path:
     return state_directory(name) / "pki"
 
 
+def token_file(name: str) -> Path:
+    """Return the file in which a cluster's hubble keeps the token of its page."""
+    return state_directory(name) / "web-token"
+
+
 def cluster_names() -> tuple[str, ...]:
     """Return the names of the clusters on this machine."""
     return tuple(sorted(path.parent.name for path in STATE_DIRECTORY.glob(f"*/{STATE_FILE}")))

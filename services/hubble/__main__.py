@@ -10,6 +10,7 @@ from typing import Any, NoReturn
 
 from cilia.bus import connect_bus
 from cilia.calls import Answer, Calls, serve, serve_alone
+from cilia.commands.session import Session
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import NODES, ONE_SHARD, STALE_NODES
@@ -28,6 +29,7 @@ from services.hubble.api import api_loops
 from services.hubble.config import Config
 from services.hubble.history.part import open_history
 from services.hubble.otlp.export import FlowExport
+from services.hubble.web.server import page_loops
 
 
 async def run(config: Config) -> None:
@@ -61,6 +63,7 @@ async def run(config: Config) -> None:
             "own calls": lambda: serve_alone(bus, "hubble", _own_calls(config, metrics, ailment)),
             "health": lambda: serve_health(config.telemetry.listen, metrics, ailment),
         }
+        loops |= page_loops(config.web, Session(bus, config.cluster), relay, config.nats)
         with open_telemetry(config.telemetry, "hubble", metrics, config.replica):
             await supervise(loops, stop=stop)
 

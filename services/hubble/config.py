@@ -12,6 +12,7 @@ from cilia.telemetry import TelemetryConfig
 from services.hubble.api import ApiConfig
 from services.hubble.history.config import HistoryConfig
 from services.hubble.otlp.config import OtlpConfig
+from services.hubble.web.config import WebConfig
 
 
 class Config(Struct, frozen=True, kw_only=True):
@@ -26,4 +27,5 @@ class Config(Struct, frozen=True, kw_only=True):
     log: LogConfig = LogConfig()
     otlp: OtlpConfig = OtlpConfig()
     telemetry: TelemetryConfig = TelemetryConfig()
+    web: WebConfig = WebConfig()
     sources: Sources = Sources()

@@ -247,6 +247,7 @@ def test_every_verb_that_prints_a_result_prints_json_too() -> None:
         "cilia cluster logs",
         "cilia cluster restart",
         "cilia completion",
+        "cilia ui",
         "cilia config set",
         "cilia endpoint delete",
         "cilia endpoint join",

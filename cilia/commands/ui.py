@@ -1,0 +1,60 @@
+"""``cilia ui``: hubble's web page of a local cluster, whose network no browser reaches."""
+
+import argparse
+import asyncio
+import socket
+from contextlib import closing, suppress
+from typing import Final
+
+from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.local_clusters import find_cluster, token_file
+from cilia.commands.output import note
+from cilia.errors import BadInput, Unavailable
+from cilia.netns import enter
+
+LOOPBACK: Final = "127.0.0.1"
+PORT: Final = 12000
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    parser = sole_command(nouns, "ui", run, "  cilia ui\n  cilia ui --port 8080\n")
+    parser.add_argument("--port", type=int, default=PORT, help="of this machine; 0: any (default %(default)s)")
+
+
+def run(arguments: argparse.Namespace) -> None:
+    """Print the link, and forward its port until interrupted."""
+    if arguments.nats:
+        raise BadInput("--nats", f"ui is for local clusters; elsewhere hubble serves the page itself, at port {PORT}")
+    cluster = find_cluster(arguments.cluster)
+    if not 0 <= arguments.port < 1 << 16:
+        raise BadInput("--port", f"{arguments.port} is no number from 0 to 65535")
+    if not token_file(cluster.name).exists():
+        raise Unavailable("the page", f"cluster {cluster.name} has no hubble that serves it")
+    try:
+        listening = socket.create_server((LOOPBACK, arguments.port))
+    except OSError as error:
+        raise BadInput("--port", f"{error.strerror}; 0 takes a free one") from error
+    enter(cluster.hub_path)
+    token = token_file(cluster.name).read_text().strip()
+    print(f"http://{LOOPBACK}:{listening.getsockname()[1]}/#token={token}", flush=True)
+    note("open this link; ^C ends")
+    asyncio.run(_serve(listening))
+
+
+async def _serve(listening: socket.socket) -> None:
+    await (await asyncio.start_server(_forward, sock=listening)).serve_forever()
+
+
+async def _forward(from_browser: asyncio.StreamReader, to_browser: asyncio.StreamWriter) -> None:
+    # asyncio prints a traceback for each connection whose task ends by the cancellation of ^C
+    with closing(to_browser), suppress(OSError, asyncio.CancelledError):
+        from_hubble, to_hubble = await asyncio.open_connection(LOOPBACK, PORT)
+        await asyncio.gather(_copy(from_browser, to_hubble), _copy(from_hubble, to_browser))
+
+
+async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with closing(writer), suppress(OSError):
+        while data := await reader.read(1 << 16):
+            writer.write(data)
+            await writer.drain()

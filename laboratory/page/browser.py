@@ -1,0 +1,42 @@
+"""Debian's Chromium, and the link by which people reach the page of a local cluster."""
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from urllib.parse import urlencode
+
+from playwright.sync_api import Browser, sync_playwright
+
+from cilia.errors import Unavailable
+from laboratory.cluster import LocalCluster
+from laboratory.command_line import PROGRAM
+
+
+@contextmanager
+def open_browser() -> Iterator[Browser]:
+    """Run it without a window for the block; ``tools/bootstrap browser`` installs it."""
+    flags = ("--disable-gpu", "--disable-lcd-text")
+    with (
+        sync_playwright() as driver,
+        driver.chromium.launch(executable_path="/usr/bin/chromium", args=flags) as browser,
+    ):
+        yield browser
+
+
+@contextmanager
+def forward_page(cluster: LocalCluster) -> Iterator[str]:
+    """Run ``cilia ui`` for the block, and yield its link."""
+    command = (sys.executable, "-m", PROGRAM, "ui", "--port", "0", "--cluster", cluster.layout.name)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            if not (link := process.stdout and process.stdout.readline().strip()):
+                raise Unavailable("the page", process.communicate()[1])
+            yield link
+        finally:
+            process.kill()
+
+
+def with_query(link: str, **query: str) -> str:
+    """Return a link to another state of the page."""
+    return link.replace("#", f"?{urlencode(query)}#")

@@ -1,0 +1,97 @@
+"""Scenes: pods, policies and steady traffic on a cluster with hubble."""
+
+import asyncio
+import itertools
+import os
+import socket
+import threading
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from laboratory.cluster import LocalCluster
+from laboratory.demo.shop import EXAMPLES, HTTP, PODS, REQUESTS
+from laboratory.echo_servers import echoing
+from laboratory.pod import Pod
+from laboratory.policies import Policies
+
+Request = tuple[Pod, Pod]
+
+TEAMS: Final = ("portal", "orders", "search", "accounts", "payments", "shipping", "ranking", "media", "mail", "audit")
+PARTS: Final = (
+    *("api", "auth", "query", "worker", "session", "tokens", "limits", "index", "cache", "reader"),
+    *("queue", "export", "writer", "store", "replica", "backup", "vault", "keys", "signer", "quota"),
+)
+CLOSED: Final = """\
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: vault, namespace: payments}
+spec: {podSelector: {matchLabels: {app: vault}}, policyTypes: [Ingress]}
+"""
+
+
+@contextmanager
+def observed_cluster() -> Iterator[LocalCluster]:
+    """Run three nodes and a hubble with history for the block."""
+    with TemporaryDirectory() as history:
+        cluster = LocalCluster.up(f"web-{os.getpid()}", secure=True, hubble={"history-directory": history}, forks=True)
+        try:
+            yield cluster
+        finally:
+            cluster.down()
+
+
+def build_shop(cluster: LocalCluster) -> list[Request]:
+    """Make the demo's shop; return its requests, of which policy denies four."""
+    pods = {pod.name: pod for pod in itertools.starmap(cluster.pod, PODS)}
+    Policies(cluster).apply("---\n".join(file.read_text() for file in sorted((EXAMPLES / "shop").iterdir())))
+    return [(pods[client], pods[server]) for client, server in REQUESTS]
+
+
+def build_company(cluster: LocalCluster) -> list[Request]:
+    """Make 200 workloads in ten namespaces; return their requests, some 300."""
+    nodes = itertools.cycle(node.name for node in cluster.state.nodes)
+    teams = [[cluster.pod(next(nodes), team, part, {"app": part}) for part in PARTS] for team in TEAMS]
+    Policies(cluster).apply(CLOSED)
+    requests = [(teams[1][3], teams[4][PARTS.index("vault")])]
+    for number, pods in enumerate(teams):
+        requests += [(pods[(at - 1) // 3], pods[at]) for at in range(1, len(pods))]
+        requests += [(pods[(at - 1) // 3 + 1], pods[at]) for at in range(5, len(pods), 2)]
+        requests += [(pods[3], other[0]) for other in teams[2 * number + 1 : 2 * number + 4]]
+    return requests
+
+
+@contextmanager
+def traffic(requests: Sequence[Request], per_second: float) -> Iterator[None]:
+    """Make the requests in turns for the block, each on a new connection."""
+    stop = threading.Event()
+
+    async def run() -> None:
+        servers = {server.name: server for _, server in requests}
+        async with echoing(servers.values(), tcp=[HTTP]), asyncio.TaskGroup() as group:
+            turns = itertools.cycle(enumerate(requests))
+            while not stop.is_set():
+                number, (client, server) = next(turns)
+                group.create_task(_request(client, server, 50_000 // (1 + number % 6) ** 2))
+                await asyncio.sleep(1 / per_second)
+
+    with ThreadPoolExecutor(1) as thread:
+        running = thread.submit(asyncio.run, run())
+        try:
+            yield
+        finally:
+            stop.set()
+            running.result()
+
+
+async def _request(client: Pod, server: Pod, size_bytes: int) -> None:
+    loop = asyncio.get_running_loop()
+    with client.open_socket(socket.SOCK_STREAM, to=server.ipv4) as opened, suppress(OSError):
+        async with asyncio.timeout(0.5):
+            await loop.sock_connect(opened, (server.ipv4, HTTP))
+            await loop.sock_sendall(opened, bytes(size_bytes))
+            opened.shutdown(socket.SHUT_WR)
+            while await loop.sock_recv(opened, size_bytes):
+                pass

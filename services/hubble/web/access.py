@@ -1,0 +1,90 @@
+"""Access to the page: who is let in, and what a browser may do with the answers.
+
+A page elsewhere must not read flows through its visitor's browser: neither by asking across
+origins, nor by pointing a name of its own at our address.
+"""
+
+import os
+import re
+import secrets
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from aiohttp import web
+
+from cilia.contracts.principals import HUBBLE_HOST
+from cilia.errors import BadConfig
+from services.hubble.clients import Clients
+from services.hubble.web.config import WebConfig
+
+HEADERS: Final = {
+    "Content-Security-Policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; font-src 'self'; "
+        "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+    ),
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "same-origin",
+    "X-Content-Type-Options": "nosniff",
+    "Cache-Control": "no-store",
+    "Server": "cilia",
+}
+_TOKEN: Final = re.compile(rb"[!-~]{16,512}")
+
+
+def read_token(file: Path) -> str:
+    """Return the token of a file; a missing file is made, for its owner alone.
+
+    Raises:
+        BadConfig: It can't be made or read, or what it holds could be guessed.
+    """
+    try:
+        with suppress(FileExistsError), open(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as new:
+            print(secrets.token_urlsafe(24), file=new)
+        if found := _TOKEN.fullmatch(file.read_bytes().strip()):
+            return found[0].decode()
+        reason = "a token is 16 to 512 characters of ASCII, without spaces"
+    except OSError as error:
+        reason = error.strerror or str(error)
+    raise BadConfig("web.token_file", str(file), source="file", reason=reason)
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Gate:
+    """Checks that requests pass; each raises the ``web.HTTPClientError`` of a refusal."""
+
+    config: WebConfig
+    token: str
+    clients: Clients | None
+
+    def check_site(self, request: web.Request) -> None:
+        """Refuse a request under a foreign name, or from a foreign origin."""
+        host = request.headers.get("Host", "")
+        if not self._is_ours(host):
+            raise web.HTTPForbidden(text=f"Host {host!a} is not among the setting web.hosts")
+        if (origin := request.headers.get("Origin")) not in (None, f"{request.scheme}://{host}", f"https://{host}"):
+            raise web.HTTPForbidden(text=f"Origin {origin!a} is not this page")
+
+    def check_viewer(self, request: web.Request) -> None:
+        """Refuse a request without the token or a person's certificate."""
+        if request.headers.get("Sec-Fetch-Site", "none") not in ("none", "same-origin"):
+            raise web.HTTPForbidden(text="another site asks")  # by <img>: with certificate, without Origin
+        if not self.admits(request):
+            raise web.HTTPUnauthorized(text="the token is missing or wrong", headers={"WWW-Authenticate": "Bearer"})
+
+    def admits(self, request: web.Request) -> bool:
+        """Tell whether the credentials of a request are good now."""
+        if self.clients and not self.clients.refusal(request.get_extra_info("peercert")):
+            return True
+        shown = request.headers.get("Authorization", "")
+        return shown.isascii() and secrets.compare_digest(shown, f"Bearer {self.token}")
+
+    def _is_ours(self, host: str) -> bool:
+        try:
+            name = urlsplit(f"//{host}").hostname or ""
+            return name in ("localhost", HUBBLE_HOST, *map(str.lower, self.config.hosts)) or bool(ip_address(name))
+        except ValueError:
+            return False

@@ -1,0 +1,102 @@
+"""Calls of the page, below ``/api``: each reads its request, and takes one of a few places."""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from cilia.commands.endings import EXIT_CODES, describe_problem
+from cilia.errors import BadInput, Refused, Unavailable
+from services.hubble.web.choice import read_filter, read_time
+from services.hubble.web.feed import Feed
+from services.hubble.web.messages import Question, Update
+from services.hubble.web.overview import Surveyor
+from services.hubble.web.policies import explain, read_timeline
+from services.hubble.web.what_if import judge
+
+PATIENCE_SECONDS: Final = 20.0
+"""Time for a browser to take an update, or to send a body."""
+MOST_EXPLANATIONS: Final = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Api:
+    """Calls, and what they ask."""
+
+    feed: Feed
+    surveyor: Surveyor
+    diff_command: Sequence[str]
+
+    def routes(self, viewers: int) -> list[web.RouteDef]:
+        """Return the calls, for so many viewers at once."""
+        return [
+            web.get("/api/flows", _bounded(self._flows, viewers), allow_head=False),
+            web.get("/api/timeline", _bounded(self._timeline, viewers)),
+            web.get("/api/cluster", _bounded(self._cluster, viewers)),
+            web.get("/api/explain", _bounded(self._explain, MOST_EXPLANATIONS)),
+            web.post("/api/what-if", _bounded(self._what_if, 1)),
+        ]
+
+    async def _flows(self, request: web.Request) -> web.StreamResponse:
+        choice = read_filter(request.query.get("filter", ""))
+        if time_ns := read_time(request.query.get("at", "")):
+            return _answer(await self.feed.recall(choice, time_ns))
+        response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "X-Accel-Buffering": "no"})
+
+        async def send(update: Update) -> None:
+            async with asyncio.timeout(PATIENCE_SECONDS):
+                await response.prepare(request)
+                await response.write(msgspec.json.encode(update) + b"\n")
+
+        try:
+            await self.feed.follow(choice, send)
+        except* (TimeoutError, ConnectionError, Unavailable) as errors:
+            if not response.prepared:
+                response = web.Response(status=503, text=str(errors.exceptions[0]))
+            elif request.transport:
+                request.transport.abort()  # or what nobody reads would be kept
+        return response
+
+    async def _timeline(self, request: web.Request) -> web.Response:
+        return _answer(await read_timeline(self.feed.session))
+
+    async def _cluster(self, request: web.Request) -> web.Response:
+        return _answer(await self.surveyor.overview())
+
+    async def _explain(self, request: web.Request) -> web.Response:
+        question = msgspec.convert(dict(request.query), Question)
+        return _answer(await explain(self.feed.session, question, read_time(request.query.get("at", ""))))
+
+    async def _what_if(self, request: web.Request) -> web.Response:
+        async with asyncio.timeout(PATIENCE_SECONDS):
+            text = await request.read()
+        return _answer(await judge(self.diff_command, text))
+
+
+def _answer(message: object) -> web.Response:
+    return web.Response(body=msgspec.json.encode(message) + b"\n", content_type="application/json")
+
+
+def _bounded(call: Handler, most: int) -> Handler:
+    """Have a call serve so many at once, and answer a failure with a sentence."""
+    places = asyncio.Semaphore(most)
+
+    async def answer(request: web.Request) -> web.StreamResponse:
+        if places.locked():
+            return web.Response(status=503, text=f"hubble is busy: {request.path} serves {most} at a time")
+        try:
+            async with places:
+                return await call(request)
+        except (BadInput, msgspec.ValidationError) as error:
+            return web.Response(status=400, text=str(error))
+        except Unavailable as error:
+            return web.Response(status=503, text=str(error))
+        except Refused as refused:
+            is_wrong = EXIT_CODES.get(refused.problem.code) == BadInput.exit_code
+            return web.Response(status=400 if is_wrong else 503, text=describe_problem(refused.problem))
+
+    return answer

@@ -1,0 +1,71 @@
+"""Links of one viewer's service map, added up from recorded and from single flows. Pure."""
+
+from collections import Counter
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
+from cilia.traffic import Pair, goes_on_to_a_pod, pair_of
+from services.hubble.web.messages import Link
+from services.hubble.web.rows import cause_of, port_of, question_of
+
+MOST_LINKS: Final = 5000
+MOST_PORTS: Final = 16
+"""Ports of a pair that are links of their own: a scan must not fill the map."""
+OTHER_PORTS: Final = "others"
+WEIGHT_NS: Final = 10**9
+"""Time for which an audit or a drop outweighs a consent, such as the receiver's that follows."""
+
+Key = tuple[str, str, str]
+
+
+class Links:
+    """Links with the verdict of their latest flow, in whatever order flows come.
+
+    As in :mod:`cilia.traffic`, a flow that is let out towards a pod counts where it arrives.
+    """
+
+    def __init__(self, *, is_one_sided: bool) -> None:
+        self._is_one_sided = is_one_sided
+        self._links: dict[Key, tuple[int, Link]] = {}
+        self._ports = Counter[Pair]()
+        self._changed: dict[Key, Link] = {}
+        self.refused = 0
+        """Flows whose link found no room."""
+
+    def add(self, flow: Flow, count: int) -> None:
+        """Note a flow that was seen so often; 0: it is counted otherwise."""
+        goes_on = not self._is_one_sided and goes_on_to_a_pod(flow)
+        if goes_on and flow.verdict is FlowVerdict.FORWARDED:
+            return
+        if (key := self._place(flow)) is None:
+            self.refused += 1
+            return
+        latest_ns, link = self._links.get(key) or (-1, Link(*key, flow.verdict, "", 0, 0, None))
+        is_drop, is_verdict = flow.kind is FlowKind.DROP, flow.kind is FlowKind.VERDICT
+        time_ns = flow.time_ns + WEIGHT_NS * (flow.verdict is not FlowVerdict.FORWARDED) if is_drop or is_verdict else 0
+        changed = replace(
+            link, flows=link.flows + count * (is_verdict and not goes_on), drops=link.drops + count * is_drop
+        )
+        if time_ns > latest_ns:
+            changed = replace(changed, verdict=flow.verdict, cause=cause_of(flow), question=question_of(flow))
+        self._links[key] = max(time_ns, latest_ns), changed
+        if changed != link or latest_ns < 0:
+            self._changed[key] = changed
+
+    def take(self) -> list[Link]:
+        """Return the links that have changed since the last time."""
+        changed, self._changed = self._changed, {}
+        return [*changed.values()]
+
+    def _place(self, flow: Flow) -> Key | None:
+        pair = pair_of(flow)
+        key = (*pair, port_of(flow))
+        if key not in self._links and self._ports[pair] >= MOST_PORTS:
+            key = (*pair, OTHER_PORTS)
+        if key not in self._links:
+            if len(self._links) >= MOST_LINKS:
+                return None
+            self._ports[pair] += 1
+        return key

@@ -1,0 +1,90 @@
+"""Overview of the cluster: the survey of ``cilia status``, taken once for all viewers."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final
+
+from cilia.commands.session import Session
+from cilia.commands.status.command import report_on
+from cilia.commands.status.report import Level, StatusReport
+from cilia.commands.status.survey import ANSWER_SECONDS, take_survey
+from cilia.contracts.agent import AgentState, AgentStatus
+from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.node_health import PeerHealth, Reachability
+from cilia.contracts.realisation import Realised, WaitRealised
+from cilia.errors import Failure, Refused, Unavailable
+from cilia.notify import Broadcast, Wakeup
+from services.hubble.web.messages import NodeRow, Overview, Path
+
+MOST_ROWS: Final = 32
+NODES_PER_SECOND: Final = 200
+"""Agents that are asked, in the long run: the bigger a cluster, the longer an overview stands."""
+PROPAGATION_SECONDS: Final = 1.0
+"""Time that a node gets before it is called a straggler."""
+
+
+class Surveyor:
+    """Keeper of the latest overview; it asks nobody while nobody looks."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._latest: Overview | None = None
+        self._wanted, self._taken = Wakeup(), Broadcast()
+
+    async def overview(self) -> Overview:
+        """Return an overview that is fresh enough."""
+        while self._latest is None:
+            self._wanted.set()
+            await self._taken.wait()
+        return self._latest
+
+    async def run(self) -> None:
+        """Take surveys as they are wanted, until cancelled."""
+        while await self._wanted.wait():
+            survey = await take_survey(self._session)
+            propagation = await self._propagation(survey.policies.revision) if survey.policies else None
+            self._latest = summarize(report_on(survey, self._session.cluster), survey.agents, propagation)
+            self._taken.notify()
+            await asyncio.sleep(max(1.0, len(survey.agents) / NODES_PER_SECOND))
+            self._latest = None
+
+    async def _propagation(self, revision: Revision) -> Realised | None:
+        request = WaitRealised(revision, PROPAGATION_SECONDS)
+        try:
+            return await self._session.request("policy", "wait", request, Realised, timeout=ANSWER_SECONDS)
+        except (Refused, Unavailable):
+            return None
+
+
+def summarize(
+    report: StatusReport, agents: Mapping[NodeName, AgentStatus | Failure], propagation: Realised | None
+) -> Overview:
+    """Return what the page shows of a survey. Pure."""
+    probed = [(agent.node, peer) for agent in report.agents if agent.health for peer in agent.health.peers]
+    paths = [_path(node, peer) for node, peer in probed if peer.state is not Reachability.PENDING]
+    failures = Counter(node for path in paths if not path.is_well for node in (path.source, path.destination))
+    rows = [_row(name, agent) for name, agent in agents.items()]
+    rows = sorted(rows, key=lambda row: (row.state == AgentState.READY, -failures[row.name], row.name))[:MOST_ROWS]
+    shown = {row.name for row in rows}
+    return Overview(
+        verdict=report.verdict,
+        summary=report.summary,
+        checks=sorted(report.checks, key=lambda check: -[*Level].index(check.level))[:MOST_ROWS],
+        node_count=len(agents),
+        nodes=rows,
+        paths=[path for path in paths if {path.source, path.destination} <= shown],
+        propagation=propagation,
+    )
+
+
+def _row(name: str, agent: AgentStatus | Failure) -> NodeRow:
+    if isinstance(agent, Failure):
+        return NodeRow(name)
+    sizes = (agent.endpoints, agent.endpoints_ready, agent.rss_bytes, agent.uptime_seconds)
+    return NodeRow(name, agent.state, agent.ipv4 or agent.ipv6, *sizes)
+
+
+def _path(node: str, peer: PeerHealth) -> Path:
+    milliseconds = None if peer.state is Reachability.UNREACHABLE else peer.round_trip_ms
+    return Path(node, peer.node, peer.state is Reachability.REACHABLE, milliseconds, peer.detail)

@@ -1,0 +1,84 @@
+"""Policies for the page: why a flow has its verdict, now or in the past, and when they changed."""
+
+import time
+from collections.abc import Collection
+from typing import Final
+
+import msgspec
+
+from cilia.commands.policy.explain import describe_mismatch, describe_reason
+from cilia.commands.screen.data import dump_yaml
+from cilia.commands.session import Session
+from cilia.contracts import timeline
+from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector, Side
+from cilia.contracts.flow_events import FlowVerdict
+from cilia.contracts.messages import Empty
+from cilia.contracts.tables import POLICIES, policy_name, policy_object_key
+from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastPolicy
+from cilia.errors import Refused, Unavailable
+from services.hubble.web.messages import Change, Citation, Explanation, Question, Ruling, Timeline
+
+MOST_DOCUMENTS: Final = 16
+LONGEST_DOCUMENT: Final = 1 << 14
+"""Characters of a policy that is still shown: the loop waits while YAML is written."""
+MOST_CHANGES: Final = 100
+
+
+async def explain(session: Session, question: Question, time_ns: int) -> Explanation:
+    """Explain a flow by the policies of a time; 0: now.
+
+    Raises:
+        Refused, Unavailable: The question makes no sense, or nobody answers it.
+    """
+    flow = ExplainFlow(PeerSelector(question.source), PeerSelector(question.destination), question.port)
+    if time_ns:
+        explained = await session.request("hubble", "verdict-at", ExplainAt(time_ns, flow), Explained)
+    else:
+        explained = await session.request("policy", "explain", flow, Explained)
+    sides = [ruling_of(explained.egress), ruling_of(explained.ingress)]
+    cited = [*dict.fromkeys(each.policy for side in sides for each in (*side.deciding, *side.nearest))]
+    documents = await _read_documents(session, cited[:MOST_DOCUMENTS], time_ns) if cited else {}
+    texts = {
+        key: dump_yaml(msgspec.json.decode(each)) for key, each in documents.items() if len(each) <= LONGEST_DOCUMENT
+    }
+    return Explanation(explained.allowed, sides, texts)
+
+
+def ruling_of(side: Side) -> Ruling:
+    """Return one side's verdict in the words of ``cilia policy explain``."""
+    reason = describe_reason(side).strip(": ")
+    return Ruling(
+        direction=side.direction,
+        subject=side.subject,
+        verdict=FlowVerdict.AUDIT if side.audited else FlowVerdict.FORWARDED if side.allowed else FlowVerdict.DROPPED,
+        reason="by a rule of" if side.rules else reason,
+        deciding=[*(Citation(path.policy, path.rule) for path in side.rules), *map(Citation, side.isolated_by)],
+        nearest=[
+            Citation(near.policy, near.rule, (*map(describe_mismatch, near.mismatches),)) for near in side.nearest
+        ],
+        suggestion=side.suggestion,
+    )
+
+
+async def _read_documents(session: Session, keys: Collection[str], time_ns: int) -> dict[str, str]:
+    if not time_ns:
+        return {key: row.document for key, row in (await session.read(POLICIES)).items() if key in keys}
+    found, after = dict[str, str](), ""
+    while True:
+        page = await session.request("hubble", "policies-at", ListAt(time_ns, after), Page[PastPolicy])
+        for each in page.items:
+            if (key := policy_object_key(each.kind, each.namespace, each.name)) in keys:
+                found[key] = each.document
+        if not (after := page.next):
+            return found
+
+
+async def read_timeline(session: Session) -> Timeline | None:
+    """Return how far the history reaches, with the latest changes; None: there is no history."""
+    try:
+        kept = await session.request("hubble", "timeline", Empty(), timeline.Timeline)
+    except (Refused, Unavailable):
+        return None
+    moments = kept.moments[-MOST_CHANGES:]
+    changes = [Change(each.time_ns // 10**6, f"{policy_name(each.key)} {each.change}") for each in moments]
+    return Timeline(kept.spans[0].since_ns // 10**6 + 1, time.time_ns() // 10**6, changes) if kept.spans else None

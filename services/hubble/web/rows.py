@@ -1,0 +1,58 @@
+"""Flows as rows of the table, in the words of the command line. Pure."""
+
+from cilia.commands.observe.words import (
+    BY_DEFAULT,
+    BY_RULE,
+    by_role,
+    describe_cause,
+    describe_packet,
+    name_end,
+    name_port,
+)
+from cilia.contracts.flow_events import Flow, FlowKind
+from cilia.contracts.protocols import TRANSPORTS
+from cilia.selection import End
+from cilia.traffic import pair_of
+from services.hubble.web.messages import Party, Question, Row
+
+
+def row_of(number: int, flow: Flow) -> Row:
+    """Return the row of a flow."""
+    source, destination = (_party(flow, *each) for each in zip(by_role(flow), pair_of(flow), strict=True))
+    return Row(
+        number=number,
+        time_ms=flow.time_ns // 10**6,
+        node=flow.node,
+        source=source,
+        destination=destination,
+        port=port_of(flow),
+        packet=describe_packet(flow),
+        verdict=flow.verdict,
+        side=flow.direction or "",
+        cause=cause_of(flow),
+        question=question_of(flow),
+    )
+
+
+def port_of(flow: Flow) -> str:
+    """Return the port that a flow was begun to; of a protocol without ports, its name."""
+    return name_port(flow) if flow.protocol.upper() in TRANSPORTS else flow.protocol.upper()
+
+
+def cause_of(flow: Flow) -> str:
+    """Return why a packet had its fate; nothing for one that merely followed its flow."""
+    return describe_cause(flow) if flow.direction and flow.kind is not FlowKind.RECORD else flow.reason
+
+
+def question_of(flow: Flow) -> Question | None:
+    """Return what to ask the policies about a flow; None if its fate wasn't up to them."""
+    if flow.icmp_error or flow.reason not in ("", BY_DEFAULT, BY_RULE):
+        return None
+    source, destination = map(name_end, by_role(flow))
+    return Question(source, destination, name_port(flow))
+
+
+def _party(flow: Flow, end: End, workload: str) -> Party:
+    host = f"[{end.address}]" if ":" in end.address else end.address
+    address = f"{host}:{end.port}" if flow.protocol.upper() in TRANSPORTS else end.address
+    return Party(name_end(end), workload, address, end.identity, end.labels)

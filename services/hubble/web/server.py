@@ -1,0 +1,108 @@
+"""Server of the page. Its files say nothing of a cluster, and are for all; calls are not."""
+
+import asyncio
+import logging
+from contextlib import AsyncExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from cilia.bus import BusConfig
+from cilia.commands.session import Session
+from cilia.errors import BadConfig
+from cilia.lifecycle import Loop
+from cilia.relay.relay import Relay
+from cilia.tls import Credentials
+from services.hubble.clients import Clients
+from services.hubble.web.access import HEADERS, Gate, read_token
+from services.hubble.web.api import Api
+from services.hubble.web.config import WebConfig
+from services.hubble.web.feed import Feed
+from services.hubble.web.overview import Surveyor
+from services.hubble.web.what_if import diff_command
+
+log = logging.getLogger(__name__)
+
+STATIC: Final = Path(__file__).with_name("static")
+MOST_BODY_BYTES: Final = 1 << 18
+MOST_STRANGERS: Final = 128
+EVICTION_SECONDS: Final = 1.0
+
+Admitted = dict[web.RequestHandler, web.Request]
+"""Connection -> its latest request that showed credentials."""
+
+
+def page_loops(config: WebConfig, session: Session, relay: Relay, nats: BusConfig) -> dict[str, Loop]:
+    """Return the loops of the page; none if it is off."""
+    if not config.listen:
+        return {}
+    api = Api(Feed(session, relay), Surveyor(session), diff_command(session.cluster, nats))
+    return {"page": lambda: serve_page(config, api), "overview": api.surveyor.run}
+
+
+async def serve_page(config: WebConfig, api: Api) -> None:
+    """Serve until cancelled.
+
+    Raises:
+        BadConfig: The token's file or the address can't be used.
+    """
+    host, _, port = config.listen.rpartition(":")
+    async with AsyncExitStack() as stack:
+        file = config.token_file or Path(stack.enter_context(TemporaryDirectory(prefix="hubble-"))) / "token"
+        gate, admitted = Gate(config, read_token(file), Clients(config.tls) if config.tls else None), Admitted()
+        application = _application(gate, api, admitted)
+        runner = web.AppRunner(
+            application,
+            access_log=None,
+            handler_cancellation=True,
+            shutdown_timeout=0.1,
+            keepalive_timeout=30,
+            auto_decompress=False,
+        )
+        await runner.setup()
+        stack.push_async_callback(runner.cleanup)
+        tls = Credentials(config.tls).server_context() if config.tls else None
+        try:
+            await web.TCPSite(runner, host.strip("[]"), int(port), ssl_context=tls).start()
+        except OSError as error:
+            raise BadConfig("web.listen", config.listen, source="listening", reason=str(error)) from error
+        log.info("the page is at %s://%s/ and its token in %s", "https" if tls else "http", config.listen, file)
+        while runner.server:
+            _evict(gate, runner.server.connections, admitted)
+            await asyncio.sleep(EVICTION_SECONDS)
+
+
+def _evict(gate: Gate, connections: list[web.RequestHandler], admitted: Admitted) -> None:
+    """End the connections of who was revoked since, and the oldest of too many strangers."""
+    for gone in admitted.keys() - connections:
+        del admitted[gone]
+    revoked = [each for each, request in admitted.items() if not gate.admits(request)]
+    for stranger in revoked + [each for each in connections if each not in admitted][:-MOST_STRANGERS]:
+        if stranger.transport:
+            stranger.transport.abort()
+
+
+def _application(gate: Gate, api: Api, admitted: Admitted) -> web.Application:
+    files = {f"/{file.relative_to(STATIC)}": file for file in STATIC.rglob("*.*")} | {"/": STATIC / "index.html"}
+
+    @web.middleware
+    async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
+        gate.check_site(request)
+        if request.path in files:
+            return web.FileResponse(files[request.path])
+        gate.check_viewer(request)
+        admitted[request.protocol] = request
+        return await handler(request)
+
+    async def add_headers(request: web.Request, response: web.StreamResponse) -> None:
+        response.headers.update(HEADERS)
+        if request.path.startswith("/assets/") and response.status == 200:  # named by their content
+            response.headers["Cache-Control"] = "max-age=31536000, immutable"
+
+    application = web.Application(middlewares=[guard], client_max_size=MOST_BODY_BYTES)
+    application.on_response_prepare.append(add_headers)
+    application.add_routes(api.routes(gate.config.viewers))
+    return application

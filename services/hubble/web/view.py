@@ -1,0 +1,89 @@
+"""View of one viewer: what has come since his last update. Pure.
+
+A viewer who reads slowly gets fewer updates, and nothing piles up for him.
+"""
+
+import itertools
+from collections import Counter, deque
+from typing import Final
+
+from cilia.commands.output import name_some
+from cilia.contracts.flow_events import Flow, FlowKind
+from cilia.contracts.ids import NodeName
+from cilia.relay.notices import Horizon, Item, Listening, Loss, LossCause, NodeNotice, NodeState
+from cilia.traffic import Pair, Tally
+from services.hubble.web.choice import Choice
+from services.hubble.web.links import MOST_LINKS, Links
+from services.hubble.web.messages import Update, Volume
+from services.hubble.web.rows import row_of
+
+MOST_ROWS: Final = 100
+RECORDS_SECONDS: Final = 2.0
+PERIODS: Final = 5
+"""Periods of records over which a volume is the mean."""
+_AILMENTS: Final = {NodeState.UNAVAILABLE: "no agent is heard there", NodeState.BUSY: "too many observe there"}
+
+
+class View:
+    """View that begins at ``now`` (monotonic seconds); ``remarks`` are shown for all its life.
+
+    Args:
+        counts_past: Flows of the past are counted, since the recorder isn't asked for them.
+    """
+
+    def __init__(self, choice: Choice, now: float, *, counts_past: bool) -> None:
+        self.links = Links(is_one_sided=choice.is_one_sided)
+        self.remarks: list[str] = []
+        self._counts = counts_past
+        self._rows = deque[Flow](maxlen=MOST_ROWS)
+        self._lists_records = choice.lists_records
+        self._numbers = itertools.count()
+        self._tally = Tally(MOST_LINKS, is_one_sided=choice.is_one_sided)
+        self._periods = deque[tuple[float, dict[Pair, int]]](maxlen=PERIODS)
+        self._period_began = now
+        self._losses = Counter[LossCause]()
+        self._ailing: dict[NodeName, NodeState] = {}
+
+    def hear(self, item: Item) -> None:
+        """Take what the relay says."""
+        match item:
+            case list():
+                self._tally.add(flow for flow in item if flow.kind is FlowKind.RECORD)
+                self._rows.extend(flow for flow in item if self._lists_records or flow.kind is not FlowKind.RECORD)
+                for flow in item:
+                    self.links.add(flow, int(self._counts))
+            case Listening():
+                self._counts = True
+            case Loss(_, cause, count):
+                self._losses[cause] += count
+            case NodeNotice(state, nodes):
+                states = self._ailing | dict.fromkeys(nodes, state)
+                self._ailing = {node: each for node, each in states.items() if each in _AILMENTS}
+            case Horizon(_, nodes):
+                self.remarks.append(f"Earlier flows of {name_some(nodes)} are not kept.")
+
+    def take(self, now: float) -> Update:
+        """Return the next update."""
+        rows = [row_of(next(self._numbers), flow) for flow in self._rows]
+        self._rows.clear()
+        return Update(self.links.take(), rows, self._volumes(now), self._notices())
+
+    def _volumes(self, now: float) -> list[Volume] | None:
+        if now - self._period_began < RECORDS_SECONDS:
+            return None
+        self._periods.append((self._period_began, {pair: each.bytes for pair, each in self._tally.take().items()}))
+        self._period_began, total = now, Counter[Pair]()
+        for _, sizes in self._periods:
+            total.update(sizes)
+        return [Volume(*pair, round(size / (now - self._periods[0][0]))) for pair, size in total.items()]
+
+    def _notices(self) -> list[str]:
+        notices = [*self.remarks]
+        for state, ailment in _AILMENTS.items():
+            if nodes := [node for node, each in self._ailing.items() if each is state]:
+                notices.append(f"Nothing is shown of {name_some(nodes)}: {ailment}.")
+        if self._losses:
+            notices.append(f"Not shown: {', '.join(f'{count:,} {cause}' for cause, count in self._losses.items())}.")
+        if self.links.refused:
+            notices.append(f"The map is full at {MOST_LINKS:,} links; a filter shows the others.")
+        return notices

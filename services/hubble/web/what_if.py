@@ -1,0 +1,62 @@
+"""Trial of policies: ``cilia policy diff`` on a pasted text, as a process of its own.
+
+It reads all recorded flows, policies and endpoints, and resolves a stranger's rules against them.
+A thread would share the interpreter with Hubble's API, and could be neither bounded nor ended.
+"""
+
+import asyncio
+import os
+import resource
+import sys
+from asyncio.subprocess import PIPE
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from msgspec import Raw, json
+
+from cilia.bus import BusConfig
+from cilia.errors import BadInput, Unavailable
+from services.hubble.web.messages import Trial
+
+SECONDS: Final = 120.0
+MEMORY_BYTES: Final = 2 << 30
+NICENESS: Final = 5
+_PROGRESS: Final = ("connecting", "waiting", "reading", "judging")
+
+
+def diff_command(cluster: str, nats: BusConfig) -> tuple[str, ...]:
+    """Return the command that judges its input, with hubble's own permissions."""
+    bus = ("--cluster", cluster, "--nats", ",".join(nats.urls), *(("--tls", str(nats.tls)) if nats.tls else ()))
+    diff = ("policy", "diff", "--file=-", "--fail-on=never", "--output=json")
+    return (sys.executable, "-m", "cilia.commands.cli", *diff, *bus)
+
+
+async def judge(command: Sequence[str], text: bytes) -> Trial:
+    """Try policies on the recorded flows.
+
+    Raises:
+        BadInput: They have mistakes; says where.
+        Unavailable: A service doesn't answer, or time or memory don't suffice.
+    """
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("CILIA_", "COLUMNS"))}
+    process = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=environment)
+    try:
+        with suppress(ProcessLookupError, PermissionError):  # it has ended, or has stricter bounds
+            resource.prlimit(process.pid, resource.RLIMIT_DATA, (MEMORY_BYTES, MEMORY_BYTES))
+            os.setpriority(os.PRIO_PROCESS, process.pid, NICENESS)
+        async with asyncio.timeout(SECONDS):
+            result, said = await process.communicate(text)
+    except TimeoutError:
+        raise Unavailable("what-if", f"it takes longer than {SECONDS:g} s; 'cilia policy diff' has no limit") from None
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.communicate()
+    lines = [line.removeprefix("cilia: ") for line in said.decode(errors="replace").splitlines()]
+    if not process.returncode:
+        return Trial(Raw(json.format(result, indent=-1)), [line for line in lines if not line.startswith(_PROGRESS)])
+    if process.returncode == BadInput.exit_code:
+        mistakes = [line.removeprefix("<stdin>:").strip() for line in lines if line.startswith("<stdin>:")]
+        raise BadInput("policy", "\n".join(mistakes or lines[-1:]))
+    raise Unavailable("what-if", lines[-1] if lines else "it was killed")

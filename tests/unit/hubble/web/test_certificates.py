@@ -1,0 +1,67 @@
+"""HTTPS: a person's certificate stands for the token, and new credentials need no restart."""
+
+import shutil
+import ssl
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+from aiohttp import ClientError, ClientSession
+
+from cilia.contracts.principals import HUBBLE_HOST
+from cilia.pki.directory import PkiDirectory, read_principals
+from cilia.tls import Credentials
+from laboratory.secured import make_credentials
+from laboratory.wait import wait_until
+from tests.unit.hubble.web.conftest import TOKEN, Sources
+
+
+@pytest.fixture
+def settings(tmp_path: Path) -> dict[str, Any]:
+    for authority in ("ours", "theirs"):
+        make_credentials(tmp_path / authority, "test", "observer.ann", "agent.node1")
+    return {"tls": tmp_path / "ours/hubble"}
+
+
+async def ask(port: int, trusted: Path, shown: Path | None, **headers: str) -> int:
+    context = ssl.create_default_context(cafile=trusted / "hubble/ca.crt")
+    if shown:
+        context.load_cert_chain(shown / "tls.crt", shown / "tls.key")
+    async with (
+        ClientSession(f"https://127.0.0.1:{port}", headers=headers) as client,
+        client.get("/api/timeline", ssl=context, server_hostname=HUBBLE_HOST) as answer,
+    ):
+        return answer.status
+
+
+async def test_only_peoples_certificates_of_the_authority_need_no_token(port: int, tmp_path: Path) -> None:
+    ours = tmp_path / "ours"
+    assert await ask(port, ours, ours / "observer.ann") == 200
+    assert await ask(port, ours, ours / "observer.ann", Origin="https://evil.example") == 403
+    assert await ask(port, ours, ours / "agent.node1") == 401
+    assert await ask(port, ours, None) == 401
+    assert await ask(port, ours, None, Authorization=f"Bearer {TOKEN}") == 200
+    with pytest.raises(ClientError):
+        await ask(port, ours, tmp_path / "theirs/observer.ann")
+
+
+async def test_a_new_authority_counts_from_the_next_handshake(port: int, tmp_path: Path) -> None:
+    ours, theirs = tmp_path / "ours", tmp_path / "theirs"
+    shutil.copytree(theirs / "hubble", ours / "hubble", dirs_exist_ok=True)
+    assert await ask(port, theirs, theirs / "observer.ann") == 200
+    with pytest.raises(ClientError):
+        await ask(port, theirs, ours / "observer.ann")
+
+
+async def test_a_revocation_ends_a_stream_that_is_under_way(port: int, tmp_path: Path, sources: Sources) -> None:
+    ours = tmp_path / "ours"
+    context = Credentials(shutil.copytree(ours / "observer.ann", tmp_path / "stolen")).context()
+    async with (
+        ClientSession(f"https://127.0.0.1:{port}") as client,
+        client.get("/api/flows", ssl=context, server_hostname=HUBBLE_HOST),
+    ):
+        assert sources.open
+        PkiDirectory(ours, "test").revoke(read_principals(["observer.ann"]), datetime.now(UTC))
+        await wait_until(lambda: not sources.open)
+    assert await ask(port, ours, tmp_path / "stolen") == 401

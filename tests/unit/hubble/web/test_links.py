@@ -1,0 +1,66 @@
+"""Links of the map: one verdict of what two nodes tell, in bounded room."""
+
+from collections.abc import Iterable
+from itertools import permutations
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
+from services.hubble.web.links import MOST_PORTS, OTHER_PORTS, Links
+from services.hubble.web.messages import Link, Question
+from services.hubble.web.rows import row_of
+from tests.unit.hubble.web.samples import DENIED, LET_IN, LET_OUT, RECORD
+
+LATER_NS = 99 * 10**9
+
+
+def links_of(flows: Iterable[Flow], *, is_one_sided: bool = False) -> list[Link]:
+    links = Links(is_one_sided=is_one_sided)
+    for flow in flows:
+        links.add(flow, 1)
+    return links.take()
+
+
+@pytest.mark.parametrize(
+    ("flows", "expected"),
+    [
+        ([LET_OUT, LET_IN, RECORD], ("forwarded", 1, 0)),
+        ([LET_IN, DENIED, RECORD, replace(LET_OUT, time_ns=LATER_NS)], ("dropped", 1, 1)),
+        ([DENIED, replace(LET_IN, time_ns=LATER_NS)], ("forwarded", 1, 1)),
+        ([replace(LET_OUT, verdict=FlowVerdict.AUDIT, time_ns=LET_IN.time_ns - 1000), LET_IN], ("audit", 1, 0)),
+        ([RECORD], ("forwarded", 0, 0)),
+    ],
+)
+def test_the_last_word_counts_in_whatever_order_it_comes(flows: list[Flow], expected: tuple[str, int, int]) -> None:
+    for order in permutations(flows):
+        assert [(link.verdict, link.flows, link.drops) for link in links_of(order)] == [expected]
+
+
+def test_what_was_only_let_out_is_no_link_unless_nobody_else_is_heard() -> None:
+    assert not links_of([LET_OUT])
+    assert links_of([LET_OUT], is_one_sided=True)
+    to_world = replace(LET_OUT, destination_identity=2, destination_endpoint="", destination_labels=("reserved:world",))
+    (link,) = links_of([to_world])
+    assert (link.destination, link.question) == ("world", Question("shop/web-1", "10.0.1.1", "5432/TCP"))
+
+
+def test_a_scan_takes_few_links_and_all_of_it_is_counted() -> None:
+    links = links_of(replace(DENIED, destination_port=port) for port in range(1000))
+    assert (len(links), links[-1].port, sum(link.drops for link in links)) == (MOST_PORTS + 1, OTHER_PORTS, 1000)
+
+
+def test_a_reply_is_told_from_the_end_that_began() -> None:
+    row = row_of(0, replace(LET_IN, kind=FlowKind.TRACE, direction=None, is_reply=True, destination="fd00::1"))
+    assert (row.source.name, row.source.address, row.port, row.cause) == (
+        "shop/db-0",
+        "[fd00::1]:5432",
+        "40000/TCP",
+        "",
+    )
+
+
+def test_policies_are_not_asked_about_a_drop_that_was_not_theirs() -> None:
+    row = row_of(0, replace(DENIED, reason="invalid-source", direction=None))
+    assert (row.cause, row.question) == ("invalid-source", None)
+    assert row_of(0, DENIED).cause == "denied by default (shop/db)"

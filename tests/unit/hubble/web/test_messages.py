@@ -1,0 +1,22 @@
+"""The page and the service are written in two languages, and must speak of the same."""
+
+import json
+import re
+
+from cilia.contracts import realisation
+from cilia.policy.observed import comparison
+from services.hubble.web import messages
+from tools.tree import ROOT
+
+
+def test_every_field_that_the_page_reads_is_sent() -> None:
+    structs = vars(realisation) | vars(comparison) | vars(messages)
+    interfaces = dict(re.findall(r"interface (\w+) \{(.*?)\}", (ROOT / "web/src/messages.ts").read_text(), re.S))
+    assert "Update" in interfaces
+    for name, body in interfaces.items():
+        assert {*re.findall(r"(\w+):", body)} <= {*structs[name].__struct_fields__}, name
+
+
+def test_every_package_is_pinned_by_its_hash_and_to_no_registry() -> None:
+    _, *packages = json.loads((ROOT / "web/package-lock.json").read_text())["packages"].values()
+    assert {("integrity" in each, "resolved" in each) for each in packages} == {(True, False)}

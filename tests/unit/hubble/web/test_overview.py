@@ -1,0 +1,44 @@
+"""Overview of a cluster: small at any size, with the trouble in it."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.commands.status.report import Check, Level, conclude
+from cilia.commands.status.survey import Survey
+from cilia.contracts.ids import NodeName
+from cilia.contracts.node_health import NodeHealth, PeerHealth, Reachability
+from cilia.errors import Unavailable
+from cilia.relay.live import meanwhile
+from services.hubble.web import overview
+from services.hubble.web.messages import Path
+from tests.unit.commands.samples import status
+from tests.unit.hubble.web.samples import NODE
+
+
+def test_of_five_thousand_nodes_those_in_trouble_are_shown() -> None:
+    agents = [replace(status(NODE), node=f"n{number}") for number in range(5000)]
+    peers = (PeerHealth(NodeName("n999"), Reachability.UNREACHABLE, detail="no answer"), PeerHealth(NodeName("n0")))
+    agents[998] = replace(agents[998], health=NodeHealth(1.0, {}, peers))
+    checks = [*(Check(agent.node, Level.WARNING, "") for agent in agents), Check("z", Level.ERROR, "silent")]
+    answers = {agent.node: agent for agent in agents} | {NodeName("z"): Unavailable("z", "silent")}
+    found = overview.summarize(conclude(checks, agents, ""), answers, None)
+    assert [row.name for row in found.nodes[:3]] == ["z", "n998", "n999"]
+    assert (found.node_count, found.nodes[0].state, found.checks[0].part) == (5001, "silent", "z")
+    assert len(found.nodes) == len(found.checks) == overview.MOST_ROWS
+    assert found.paths == [Path("n998", "n999", False, None, "no answer")]
+
+
+async def test_all_viewers_share_one_survey(monkeypatch: pytest.MonkeyPatch) -> None:
+    surveys = [Survey(replicas={}, policies=None, nodes={}, agents={}, stale={}, findings={})]
+    monkeypatch.setattr(overview, "take_survey", lambda _: asyncio.sleep(0, surveys.pop()))
+    monkeypatch.setattr(overview, "report_on", lambda *_: conclude([], [], "well"))
+    session: Any = SimpleNamespace(cluster="test")
+    surveyor = overview.Surveyor(session)
+    async with asyncio.timeout(30), meanwhile(surveyor.run()):
+        assert surveys
+        answers = await asyncio.gather(*(surveyor.overview() for _ in range(9)))
+    assert {answer.summary for answer in answers} == {"well"}

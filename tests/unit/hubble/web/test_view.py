@@ -1,0 +1,62 @@
+"""A viewer's updates: bounded however seldom they are taken, and frank about what is missing."""
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.contracts.direction import Direction
+from cilia.contracts.flow_events import FlowKind
+from cilia.relay.notices import Loss, LossCause, NodeNotice, NodeState
+from cilia.selection import Selection
+from services.hubble.web.choice import read_filter
+from services.hubble.web.links import MOST_LINKS
+from services.hubble.web.messages import Update, Volume
+from services.hubble.web.view import MOST_ROWS, View
+from tests.unit.hubble.web.samples import DENIED, LET_IN, NODE, RECORD
+
+
+@pytest.fixture
+def view() -> View:
+    return View(read_filter(""), 0.0, counts_past=True)
+
+
+def test_of_a_flood_the_latest_rows_and_a_full_map_are_left(view: View) -> None:
+    view.hear([replace(DENIED, source_endpoint=f"shop/w{number}") for number in range(MOST_LINKS + 1)])
+    update = view.take(0.0)
+    assert (len(update.links), len(update.rows)) == (MOST_LINKS, MOST_ROWS)
+    assert update.rows[-1].source.name == f"shop/w{MOST_LINKS}"
+    assert "map is full" in update.notices[0]
+    assert view.take(0.0) == Update([], [], None, update.notices)
+
+
+def test_a_volume_counts_one_of_two_nodes_and_fades(view: View) -> None:
+    view.hear([RECORD, replace(RECORD, direction=Direction.EGRESS)])
+    assert view.take(1.0).rows == []
+    assert view.take(2.0).volumes == [Volume("shop/web", "shop/db", 2000)]
+    assert view.take(4.0).volumes == [Volume("shop/web", "shop/db", 1000)]
+    assert [bool(view.take(now).volumes) for now in (6.0, 8.0, 10.0, 12.0)] == [True, True, True, False]
+
+
+def test_losses_add_up_and_a_node_is_missed_until_it_is_back(view: View) -> None:
+    view.hear(NodeNotice(NodeState.UNAVAILABLE, (NODE,)))
+    assert view.take(0.0).notices == ["Nothing is shown of node1: no agent is heard there."]
+    view.hear(NodeNotice(NodeState.CONNECTED, (NODE,)))
+    view.hear(Loss(NODE, LossCause.LOST, 600))
+    view.hear(Loss(NODE, LossCause.LOST, 600))
+    assert view.take(0.0).notices == ["Not shown: 1,200 events lost."]
+
+
+@pytest.mark.parametrize(
+    ("text", "is_recorded", "is_one_sided", "has_traces"),
+    [
+        ("", True, False, False),
+        ("-n shop --to-port 5432", True, False, False),
+        ("--not --pod shop/web-2", False, False, False),
+        ("--from-port 40000", False, False, False),
+        ("--node node1", False, True, False),
+        ("--type trace", False, False, True),
+    ],
+)
+def test_a_filter_decides_about_sources(text: str, is_recorded: bool, is_one_sided: bool, has_traces: bool) -> None:
+    choice = read_filter(text)
+    assert (choice.is_recorded, choice.is_one_sided) == (is_recorded, is_one_sided)
+    assert Selection(choice.wanted).matches(replace(LET_IN, kind=FlowKind.TRACE)) == has_traces

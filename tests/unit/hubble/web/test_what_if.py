@@ -1,0 +1,53 @@
+"""Process of a what-if: its words become the answer, and it ends with whoever asked."""
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+from aiohttp import ClientSession
+
+from cilia.errors import BadInput, Unavailable
+from cilia.relay.live import meanwhile
+from laboratory.wait import wait_until
+from services.hubble.web import what_if
+from services.hubble.web.server import MOST_BODY_BYTES
+from services.hubble.web.what_if import judge
+
+
+async def test_a_body_is_bounded(client: ClientSession) -> None:
+    assert await (await client.post("/api/what-if", data=b"[1]")).json() == {"diff": [1], "notes": []}
+    async with client.post("/api/what-if", data=bytes(MOST_BODY_BYTES + 1)) as answer:
+        assert answer.status == 413
+
+
+async def test_warnings_are_kept_and_our_settings_are_not_inherited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CILIA_TLS", "/listeners")
+    trial = await judge(["sh"], b'echo "[$CILIA_TLS]"; echo judging 9 flows >&2; echo warning: skipped >&2')
+    assert (bytes(trial.diff), trial.notes) == (b"[]", ["warning: skipped"])
+
+
+async def test_a_mistake_is_the_users_and_any_other_end_is_not() -> None:
+    with pytest.raises(BadInput, match=r"^policy: 3:1: wrong$"):
+        await judge(["sh"], b"echo '<stdin>:3:1: wrong' >&2; echo 'cilia: 1 error' >&2; exit 2")
+    with pytest.raises(Unavailable, match="killed"):
+        await judge(["sh"], b"kill -9 $$")
+
+
+async def test_memory_and_time_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(Unavailable, match="MemoryError"):
+        await judge([sys.executable], b"bytes(3 << 30)")
+    monkeypatch.setattr(what_if, "SECONDS", 0.05)
+    with pytest.raises(Unavailable, match="takes longer"):
+        await judge(["sleep", "1000"], b"")
+
+
+async def test_it_ends_when_its_viewer_leaves(tmp_path: Path) -> None:
+    async def ask() -> None:
+        await judge(["sh"], f"echo $$ >{tmp_path}/pid; exec sleep 1000".encode())
+
+    (tmp_path / "pid").touch()
+    async with meanwhile(ask()):
+        pid = int(await wait_until((tmp_path / "pid").read_text))
+    with pytest.raises(ProcessLookupError):
+        os.kill(pid, 0)
