@@ -9,7 +9,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Tests mostly wait, for processes and for the kernel: more of them at a time than processors.
 PARALLEL := -n 4 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help setup build demo test test-cluster compose scan simulation screens abi complexity kernels format figures check bench proofs clean
+.PHONY: help setup build demo test test-cluster test-page pictures compose scan simulation screens abi complexity kernels format figures check bench proofs clean
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  \1\t/'
@@ -27,6 +27,14 @@ test: setup ## all tests, on real kernels, brokers and kvstores
 
 test-cluster: setup ## only the tests that start clusters or agents
 	@$(PYTHON) -m pytest $(PARALLEL) tests/cluster
+
+test-page: ## the web page in Chromium, on a cluster with traffic
+	@tools/bootstrap browser
+	@$(PYTHON) -m pytest tests/page
+
+pictures: ## take docs/web from the page, in both themes and three widths
+	@tools/bootstrap browser
+	@$(PYTHON) -m tests.page.pictures
 
 compose: setup ## compose.yaml from end to end, on a Docker engine of its own; some ten minutes
 	@$(PYTHON) -m tests.compose
@@ -50,9 +58,10 @@ complexity: setup ## record what the programs cost the verifier, after a change 
 kernels: setup ## the data plane on Debian's kernels 6.1 and 6.12, in QEMU; some ten minutes
 	@$(PYTHON) -m tools.kernels
 
-format: setup ## format Python and C
+format: setup ## format Python, C and the page
 	@.venv/bin/ruff format $(SOURCES)
 	@clang-format -i $(BPF_SOURCES)
+	@$(PYTHON) tools/build.py --npm format
 
 figures: ## sizes, layers, prose, tests and copies, beside those of a revision (BASE=REV)
 	@$(PYTHON) -m tools.figures $(if $(BASE),--base $(BASE))
@@ -62,6 +71,7 @@ check: setup ## lint, types, layers, generated files, what the programs cost the
 	.venv/bin/ruff format --check $(SOURCES)
 	.venv/bin/mypy
 	.venv/bin/lint-imports
+	$(PYTHON) tools/build.py --npm check
 	$(PYTHON) -m tools.bpf_access
 	clang-format --dry-run -Werror $(BPF_SOURCES)
 	$(PYTHON) -m tools.abi --check

@@ -58,6 +58,8 @@ def test_the_stages_come_in_order_and_leftovers_are_looked_for_after_each(tree: 
         "leftovers 1",
         "make check",
         "leftovers 1",
+        "make test-page",
+        "leftovers 1",
         "python -m tools.screens --check",
         "leftovers 1",
         "python -m bench.simulation --quick --seconds 420",

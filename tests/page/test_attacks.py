@@ -1,0 +1,50 @@
+"""The page in a hostile world: no token, a foreign site, markup in names."""
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+from playwright.sync_api import Browser, Error, Page, expect
+
+from laboratory.page.browser import with_query
+from services.hubble.web.choice import read_filter
+from services.hubble.web.view import View
+from tests.page.conftest import button, violations
+from tests.unit.hubble.web.samples import DENIED
+
+MARKUP = "<img src=x onerror=alert(1)><script>alert(2)</script>"
+
+
+def test_without_the_token_it_is_asked_for(page: Page, link: str, tolerated: list[str]) -> None:
+    tolerated.append("401")
+    address, _, token = link.partition("#token=")
+    page.goto(address)
+    page.get_by_label("Token").fill(token)
+    assert violations(page) == []
+    button(page, "Sign in").click()
+    expect(button(page, "Focus on shop/db")).to_be_visible()
+
+
+def test_another_origin_reads_nothing_even_with_the_token(browser: Browser, link: str) -> None:
+    address, _, token = link.partition("#token=")
+    read = "([url, token]) => fetch(url, {headers: {Authorization: `Bearer ${token}`}}).then((answer) => answer.status)"
+    with browser.new_page(bypass_csp=True) as page:
+        page.goto(address.replace("127.0.0.1", "localhost"))
+        assert page.evaluate(read, ["api/flows", token]) == 200
+        with pytest.raises(Error, match="Failed to fetch"):
+            page.evaluate(read, [f"{address}api/flows", token])
+
+
+def test_markup_is_shown_as_text_and_would_not_run_anyway(page: Page, link: str, tolerated: list[str]) -> None:
+    """No pod gets such a name, so the flow is one that a node in foreign hands might send."""
+    view = View(read_filter(""), 0.0, counts_past=True)
+    view.hear([replace(DENIED, source_endpoint=f"a/{MARKUP}", source_labels=(MARKUP,), node=MARKUP, reason=MARKUP)])
+    update = msgspec.json.encode(view.take(0.0)) + b"\n"
+    page.route("**/api/flows?*", lambda route: route.fulfill(body=update))
+    page.goto(with_query(link, at=MARKUP, filter=MARKUP, focus=f"a/{MARKUP}"))
+    expect(page.locator(".workload.chosen")).to_contain_text(MARKUP)
+    page.locator("tbody tr", has_text=MARKUP).click()
+    expect(page.locator(".labels li")).to_have_text(MARKUP)
+    expect(page.locator("main img, main script")).to_have_count(0)
+    tolerated.append("Content Security Policy")
+    page.evaluate("document.body.append(Object.assign(document.createElement('script'), {text: 'window.ran = 1'}))")
+    assert page.evaluate("window.ran") is None

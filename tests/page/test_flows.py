@@ -1,0 +1,90 @@
+"""Map, table, explanation, what-if and history, against the traffic that the shop has."""
+
+import re
+
+from playwright.sync_api import Page, expect
+
+from cilia.contracts.names import workload_name
+from laboratory.cluster import LocalCluster
+from laboratory.demo.shop import ALLOWED, REQUESTS
+from laboratory.page.browser import with_query
+from laboratory.policies import Policies
+from tests.page.conftest import button
+from tests.page.pictures import DROP, WITHOUT_CART
+
+SCRAPE = "edge/monitoring to shop/catalog, 80/TCP"
+
+
+def test_the_map_has_each_request_with_its_verdict_and_nothing_else(page: Page, link: str) -> None:
+    page.goto(link)
+    wires = {
+        f"{' to '.join(map(workload_name, each))}, 80/TCP: {'forwarded' if each in ALLOWED else 'dropped'}"
+        for each in REQUESTS
+    }
+    for wire in wires:
+        expect(button(page, wire)).to_be_visible()
+    expect(page.locator(".wire")).to_have_count(len(wires))
+    expect(button(page, "Focus on shop/db, 2 links to it dropped")).to_contain_text("kB/s")
+    button(page, "Fold namespace shop").click()
+    expect(button(page, "edge/gateway to shop/, 1 of 2: dropped")).to_be_visible()
+    button(page, "Unfold namespace shop").click()
+    expect(page.locator(".wire")).to_have_count(len(wires))
+
+
+def test_a_filter_is_in_the_address_and_the_token_is_not(page: Page, link: str, tolerated: list[str]) -> None:
+    page.goto(link)
+    page.get_by_label("Filter").fill("--to-workload shop/db")
+    page.get_by_role("button", name="Dropped", exact=True).click()
+    assert page.url.endswith("/?filter=--to-workload+shop/db+--verdict+dropped")
+    page.reload()
+    expect(page.locator(".wire")).to_have_count(2)
+    expect(page.locator("tbody tr").first).to_be_visible()
+    assert all("shop/db80/TCPdropped" in row for row in page.locator("tbody tr").all_text_contents())
+    tolerated.append("400")
+    page.get_by_label("Filter").fill("--port http")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("--port: 'http' is no number")
+    page.go_back()
+    expect(page.locator(".wire")).to_have_count(2)
+
+
+def test_what_if_names_the_flows_that_would_be_cut_or_the_mistake(page: Page, link: str, tolerated: list[str]) -> None:
+    page.goto(with_query(link, view="what-if"))
+    page.get_by_label("Policy").fill(WITHOUT_CART)
+    button(page, "Judge").click()
+    expect(page.get_by_role("table", name="would be cut").locator("tbody tr")).to_contain_text(
+        "shop/frontendshop/cart80/TCP"
+    )
+    tolerated.append("400")
+    page.get_by_label("Policy").fill(WITHOUT_CART.replace("egress:", "egres:"))
+    button(page, "Judge").click()
+    expect(page.get_by_role("alert")).to_contain_text(re.compile(r"\d+:\d+: .*egres"))
+
+
+def test_a_suggestion_mends_its_drop_and_the_slider_shows_how_it_was(
+    page: Page, link: str, cluster: LocalCluster
+) -> None:
+    page.goto(with_query(link, **DROP))
+    details = page.get_by_role("region", name="Details")
+    details.locator("summary", has_text="shop/default-deny").click()
+    expect(details.get_by_text("podSelector: {}")).to_be_visible()
+    button(page, "Try it").click()
+    expect(page.get_by_role("table", name="let through")).to_contain_text("edge/monitoringshop/catalog")
+    suggestion = page.get_by_label("Policy").input_value()
+    page.go_back()
+    expect(button(page, f"{SCRAPE}: dropped")).to_be_visible()
+    name = "shop/" + re.findall(r"name: (\S+)", suggestion)[0]
+    Policies(cluster).apply(suggestion)
+    try:
+        expect(button(page, f"{SCRAPE}: forwarded")).to_be_visible()
+        expect(details).to_contain_text("Allowed by the policies in force now")
+        mark = page.get_by_title(f"{name} created").last.bounding_box()
+        assert mark
+        page.mouse.click(mark["x"] - 20, mark["y"] + 16)
+        expect(button(page, f"{SCRAPE}: dropped")).to_be_visible()
+        expect(details).to_contain_text("Denied by the policies of that time")
+        button(page, "Live").click()
+        expect(button(page, f"{SCRAPE}: forwarded")).to_be_visible()
+    finally:
+        Policies(cluster).delete(name)
+    expect(button(page, f"{SCRAPE}: dropped")).to_be_visible()
