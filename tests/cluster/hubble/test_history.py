@@ -10,13 +10,14 @@ import pytest
 from cilia.contracts.times import format_rfc3339
 from laboratory.cluster import LocalCluster
 from laboratory.connectivity import HTTP, OTHER, reaches, serving
+from laboratory.hubble_client import open_client
 from laboratory.pod import Pod
 from laboratory.wait import block_until, wait_while
 from tests.cluster.commands.shell import Shell, isolate
 
 pytestmark = pytest.mark.cluster
 
-HUBBLE = {"history-directory": "{room}/history"}
+HUBBLE = {"history-directory": "{room}/history", "history-records-seconds": "1"}
 AGENTS = {"recent-flows": "4"}
 FROM_WEB = {"fromEndpoints": [{"matchLabels": {"app": "web"}}], "toPorts": [{"ports": [{"port": str(HTTP)}]}]}
 
@@ -43,6 +44,8 @@ async def test_past_verdicts_are_what_traffic_met(cluster: LocalCluster, cilia: 
         await probe()
     assert [*met.values()] == [[True, True], [True, False], [False, False]]
     assert "app=other" in cilia("at now identities -n shop").out
+    cilia.until(f"observe --since 24h --type record --port {HTTP} -o json", '"kind":"record"', "shop/web-1")
+    assert '"kind":"record"' not in cilia("observe --since 24h -o json").out
 
     cluster.kill("service/hubble-1")
     away = now()
@@ -67,7 +70,7 @@ async def test_flows_outlive_rings_agents_and_hubble(cluster: LocalCluster, cili
         return [*map(json.loads, cilia(line).out.splitlines())]
 
     cilia("policy apply -f - --wait", isolate("db"))
-    ports = range(7000, 7020)
+    began, ports = now(), range(7000, 7020)
     await asyncio.gather(*(reaches(web, db.addresses[0], "udp", port) for port in ports))
     block_until(lambda: {flow["destination_port"] for flow in observe("--since 24h")} == {*ports})
     flows, in_rings = observe("--since 24h"), observe("--last 100")
@@ -79,3 +82,6 @@ async def test_flows_outlive_rings_agents_and_hubble(cluster: LocalCluster, cili
     assert observe("--last 100") == []
     assert observe("--since 24h") == flows
     assert {flow["destination_port"] for flow in observe("--since 24h --port 7003")} == {7003}
+    async with open_client(cluster.layout.hubble_api) as hubble:
+        told = await hubble.flows(since=began, whitelist=[{"verdict": ["DROPPED"], "protocol": ["udp"]}])
+    assert [flow["l4"]["UDP"]["destination_port"] for flow in told] == [flow["destination_port"] for flow in flows]

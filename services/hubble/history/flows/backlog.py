@@ -2,6 +2,7 @@
 
 from collections import Counter
 from dataclasses import dataclass
+from socket import AF_INET, AF_INET6, inet_pton
 from typing import Final
 
 import msgspec
@@ -16,7 +17,6 @@ BACKLOG_BYTES: Final = 16 << 20
 FLOW_BYTES: Final = 32 << 10
 AHEAD_NS: Final = 3600 * 10**9
 """Most by which a node's clock may be ahead; flows of a far future would never age."""
-_PORTS: Final = range(1 << 16)
 
 
 @dataclass(slots=True)
@@ -27,7 +27,7 @@ class FlowCounters:
     missed: int = counter("flows that were lost, limited or skipped before they reached the archive")
     refusals: int = counter("times that an agent had no stream left for the archive")
     dropped: int = counter("flows that the archive's disk was too slow for, or refused")
-    invalid: int = counter("flows that were not archived for their time, ports or size")
+    invalid: int = counter("flows that were not archived for their time, addresses, ports or size")
     removed: int = counter("flows that left the archive for their age or for room")
 
 
@@ -48,8 +48,8 @@ class Backlog:
         times = range(max(now_ns - self._age_ns, 1), now_ns + AHEAD_NS)
         for flow in batch.flows:
             size = len(msgspec.json.encode(flow))
-            has_ports = flow.source_port in _PORTS and flow.destination_port in _PORTS
-            if not (has_ports and flow.time_ns in times and size <= FLOW_BYTES):
+            has_ends = _is_end(flow.source, flow.source_port) and _is_end(flow.destination, flow.destination_port)
+            if not (has_ends and flow.time_ns in times and size <= FLOW_BYTES):
                 self._counters.invalid += 1
             elif self._held[flow.node] + size > self._room:
                 self._counters.dropped += 1
@@ -72,3 +72,12 @@ class Backlog:
         place = place + 1 if time_ns <= flow.time_ns <= place < flow.time_ns + MOST_SHIFT_NS else flow.time_ns
         self._latest[flow.node] = flow.time_ns, place
         return place
+
+
+def _is_end(address: str, port: int) -> bool:
+    """Tell whether filters can read an end: one that is forged would fail queries for a week."""
+    try:
+        inet_pton(AF_INET6 if ":" in address else AF_INET, address or "0.0.0.0")
+    except (OSError, ValueError):
+        return False
+    return 0 <= port < 1 << 16

@@ -17,7 +17,18 @@ Terms = Callable[[str], Mapping[int, Any]]
 
 MOST_FILTERS: Final = 64
 """Filters beyond which none is pushed down."""
-_OF_CONTEXT: Final = ("verdicts", "kinds", "protocols", "direction", "is_reply", "nodes", "reasons", "tcp_flags")
+_OF_CONTEXT: Final = (
+    "verdicts",
+    "kinds",
+    "protocols",
+    "direction",
+    "is_reply",
+    "nodes",
+    "reasons",
+    "tcp_flags",
+    "families",
+    "headers",
+)
 _OF_PEER: Final = ("pods", "identities", "prefixes", "workloads", "labels")
 _ENDS: Final = ("source", "destination", "either")
 

@@ -69,13 +69,15 @@ class Row(NamedTuple):
 decode_term: Final = msgspec.json.Decoder(Flow | Peer).decode
 _decode_numbers: Final = msgspec.json.Decoder(tuple[int, int, int, tuple[int, int, int, int, int, bool] | None]).decode
 _NOBODY: Final = Peer()
+_UNSPECIFIED: Final = {4: Peer("0.0.0.0"), 6: Peer("::")}
+"""Sources of contexts, which thus have the family of their flows."""
 
 
 def encode_terms(flow: Flow) -> tuple[str, str, str]:
     """Return a flow's context, which is every field that has no other column, and its ends."""
     context = replace(flow, time_ns=0, source_port=0, destination_port=0, sequence=0, bytes=0, totals=None)
     return (
-        to_json(between(context, _NOBODY, _NOBODY)),
+        to_json(between(context, _UNSPECIFIED[flow.family] if flow.source or flow.destination else _NOBODY, _NOBODY)),
         to_json((flow.source, flow.source_identity, flow.source_endpoint, flow.source_labels)),
         to_json((flow.destination, flow.destination_identity, flow.destination_endpoint, flow.destination_labels)),
     )

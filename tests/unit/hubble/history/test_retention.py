@@ -55,6 +55,7 @@ async def test_a_flood_whose_clock_runs_backwards_is_bounded_too(tmp_path: Path)
         {"time_ns": NOW + 2 * HOUR},
         {"time_ns": 2**64},
         {"time_ns": -1},
+        {"source": "nowhere"},
         {"source_port": 2**63},
         {"policy": "x" * 40_000},
     ],

@@ -40,6 +40,8 @@ OF_FLOWS: dict[str, list[Any]] = {
     "protocols": [6, 17],
     "nodes": ["node1", "node2"],
     "reasons": ["", "policy-denied"],
+    "families": [4, 6],
+    "headers": ["tcp", "icmpv4", "icmpv6"],
     "tcp_flags": [2, 16, 18],
 }
 
@@ -48,9 +50,14 @@ def some_flow(random: Random, number: int) -> Flow:
     ends: dict[str, Any] = {}
     for end in ("source", "destination"):
         pod = random.randrange(3)
-        ends |= {end: f"10.0.0.{pod}", f"{end}_identity": 300 + pod, f"{end}_endpoint": f"shop/app{pod}"}
+        ends |= {
+            end: ("10.0.0.1", "fd00::1", "")[pod],
+            f"{end}_identity": 300 + pod,
+            f"{end}_endpoint": f"shop/app{pod}",
+        }
         ends |= {f"{end}_labels": (f"k8s:app={pod}",), f"{end}_port": random.choice((80, 443, 40_000))}
     rest = {field: random.choice(OF_FLOWS[f"{field}s"]) for field in ("verdict", "kind", "node", "reason")}
+    rest["icmp_error"] = random.choice((0, 3))
     return flow(number, tcp_flags=random.choice((2, 18)), is_reply=random.random() < 0.5, **ends, **rest)
 
 
@@ -102,6 +109,7 @@ def test_any_query_gives_what_selection_gives(monkeypatch: pytest.MonkeyPatch, i
 
 def test_every_field_comes_back() -> None:
     values: dict[str, Any] = {"direction": Direction.INGRESS, "totals": Totals(1, 2**64 - 1, 3, 4, 5, True)}
+    values |= {"source": "fd00::1", "destination": "fd00::2"}
     for number, field in enumerate(msgspec.structs.fields(Flow)[4:], start=1):
         by_type = {int: number, bool: True, str: f"'\"\0ü{number}", tuple[str, ...]: (str(number), "\\")}
         values[field.name] = values.get(field.name) or by_type[field.type]
