@@ -18,7 +18,7 @@ import msgspec
 
 from cilia.commands.trace.kernel import VMLINUX, read_facts
 from cilia.contracts.kernel_drops import EndpointPlace, KernelDrop
-from cilia.contracts.protocols import TRANSPORTS, protocol_name
+from cilia.contracts.protocols import protocol_name
 from cilia.datapath.btf import Btf
 from cilia.datapath.drops import child
 from cilia.errors import Unavailable
@@ -85,11 +85,10 @@ def drop_of(row: _Row, reasons: Mapping[int, str]) -> KernelDrop:
         return drop
     *addresses, transport, number = _HEADERS.unpack(packed)
     source, destination = (str(each.ipv4_mapped or each) for each in map(IPv6Address, addresses))
-    protocol = protocol_name(number)
-    ports = struct.unpack("!HH", transport) if protocol in TRANSPORTS else (0, 0)
+    ports = struct.unpack("!HH", transport)
     return msgspec.structs.replace(
         drop,
-        protocol=protocol.lower(),
+        protocol=protocol_name(number).lower(),
         source=source,
         destination=destination,
         source_port=ports[0],

@@ -9,6 +9,8 @@
 #define FRAGMENT_OFFSET 0x1fff
 #define IPV6_BYTES      40
 
+enum { TCP = 6, UDP = 17, SCTP = 132 };
+
 struct site {
 	u64 location; /* address of the code that freed the packet */
 	u32 reason;
@@ -19,7 +21,7 @@ struct drop {
 	struct site site;
 	u32 source[4]; /* IPv4 is mapped; zeros: no IP */
 	u32 destination[4];
-	u8 transport[4]; /* first bytes behind IP */
+	u32 ports;
 	u32 protocol;
 };
 
@@ -41,6 +43,11 @@ static inline u64 netns_of(u64 holder, u32 offset)
 	return holder ? peek(peek(holder, offset, 8), NET_NET_COOKIE, 8) : 0;
 }
 
+static inline u32 ports_at(u64 header, u32 protocol)
+{
+	return protocol == TCP || protocol == UDP || protocol == SCTP ? peek(header, 0, 4) : 0;
+}
+
 static inline void read_headers(struct drop *drop, u64 skb, u16 ethertype)
 {
 	u64 ip = peek(skb, SK_BUFF_HEAD, 8) + peek(skb, SK_BUFF_NETWORK_HEADER, 2);
@@ -52,12 +59,12 @@ static inline void read_headers(struct drop *drop, u64 skb, u16 ethertype)
 		drop->source[3] = peek(ip, 12, 4);
 		drop->destination[3] = peek(ip, 16, 4);
 		if (!(bpf_ntohs(peek(ip, 6, 2)) & FRAGMENT_OFFSET))
-			bpf_probe_read_kernel(drop->transport, 4, (void *)(ip + (first & 0xf) * 4));
+			drop->ports = ports_at(ip + (first & 0xf) * 4, drop->protocol);
 	} else if (ethertype == ETH_P_IPV6 && first >> 4 == 6) {
 		drop->protocol = peek(ip, 6, 1);
 		bpf_probe_read_kernel(drop->source, 16, (void *)(ip + 8));
 		bpf_probe_read_kernel(drop->destination, 16, (void *)(ip + 24));
-		bpf_probe_read_kernel(drop->transport, 4, (void *)(ip + IPV6_BYTES));
+		drop->ports = ports_at(ip + IPV6_BYTES, drop->protocol);
 	}
 }
 

@@ -15,7 +15,7 @@ from laboratory.layout import netns_path
 from laboratory.pod import Pod
 from laboratory.policies import Policies
 from laboratory.wait import block_until
-from tests.cluster.commands.shell import isolate
+from tests.cluster.commands.shell import isolate, pings
 from tests.cluster.conftest import shared_cluster
 from tests.cluster.hubble.follower import following
 
@@ -68,6 +68,8 @@ def test_drops_of_a_pod_are_told_with_reason_and_function(
         send(db, neighbour.ipv4, 7005)
         assert told(7004, 1) == {("TC_INGRESS", False, web.ipv6, db.ipv6)}
         assert told(7005, 1) == {("TC_INGRESS", False, db.ipv4, neighbour.ipv4)}
+        assert not pings(web, db.ipv4)
+        block_until(lambda: ("icmp", 0) in {(d.protocol, d.destination_port) for d in trace.items() if not d.is_in_pod})
         assert not told(7000, 0), "the neighbour's, in it and at the node"
 
         before = len(trace.items())

@@ -25,7 +25,7 @@ Script = Callable[[str], object]
 
 
 def headers(source: str, destination: str, protocol: int) -> str:
-    ports = struct.pack("!HH", 4000, 53)
+    ports = struct.pack("!HH", 4000, 53) if protocol == 17 else b""
     return struct.pack("=16s16s4sI", IPv6Address(source).packed, IPv6Address(destination).packed, ports, protocol).hex()
 
 

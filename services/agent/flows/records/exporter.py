@@ -84,18 +84,18 @@ class RecordExporter:
         return [*self._backlogs.values()]
 
     async def _scan(self, meter: Meter) -> None:
-        lost = meter.lost
         try:
             for readings in meter.scan(self._batches(), self._clock_ticks()):
+                lost, meter.lost = meter.lost, 0
                 for stream, backlog in self._backlogs.items():
+                    stream.skip(lost)
                     backlog.add(readings)
                     if backlog.is_full:
                         await self._send(stream, backlog.take(everything=True))
                 await self._rest()
         except MapError as error:
             log.warning("the scan for records ended early: %s", error)
-        for stream, backlog in self._backlogs.items():
-            stream.skip(meter.lost - lost)
+        for backlog in self._backlogs.values():
             backlog.is_new = False
 
     async def _send(self, stream: Stream, readings: list[Reading]) -> None:
