@@ -3,21 +3,16 @@ those that they, or hubble's history, remember.
 """
 
 import argparse
-from contextlib import aclosing
 
 from cilia.commands.arguments import Nouns, add_output, parse_count, sole_command
 from cilia.commands.observe.filters import add_filters, wanted_flows
 from cilia.commands.observe.pods import require_pods
 from cilia.commands.observe.printer import FlowPrinter
-from cilia.commands.output import format_time, name_some, note, warn
-from cilia.commands.session import Session, if_known, note_listening, with_session
+from cilia.commands.observe.stream import find_agents, print_stream
+from cilia.commands.output import note
+from cilia.commands.session import Session, with_session
 from cilia.contracts.flow_events import Flow
-from cilia.contracts.ids import NodeName
-from cilia.contracts.tables import NODES, Node
-from cilia.errors import BadInput, Unavailable
-from cilia.relay.agents import ClusterAgents
-from cilia.relay.live import meanwhile
-from cilia.relay.notices import Horizon, Listening, Loss, NodeNotice, NodeState
+from cilia.errors import BadInput
 from cilia.relay.query import FlowQuery
 from cilia.relay.relay import Relay
 
@@ -41,34 +36,11 @@ def add_parser(nouns: Nouns) -> None:
 async def show(arguments: argparse.Namespace, session: Session) -> int:
     """Print flows of the past, and those that come until told to stop."""
     query, printer = read_query(arguments), FlowPrinter(arguments, session)
-    if query.wanted.nodes:
-        await session.require_nodes(query.wanted.nodes)
-    agents, missing = await _find_agents(session, query), set[NodeName]()
-
-    async def print_flows() -> None:
-        is_live = False
-        async with aclosing(Relay(agents).flows(query)) as items, meanwhile(session.watch_bus()):
-            async for item in items:
-                match item:
-                    case list():
-                        for flow in item:
-                            printer.print(flow)
-                    case Listening():
-                        is_live = True
-                        await note_listening()
-                    case NodeNotice(nodes=nodes) if not is_live:
-                        missing.update(nodes)
-                        warn(f"no answer from {name_some(nodes)}: flows there are missing")
-                    case _ if session.bus.connected:
-                        _tell(item)
-
+    agents = await find_agents(session, query)
     if query.follow:
         await require_pods(session, arguments.terms)
-        return await printer.run(print_flows())
-    code = await printer.run(print_flows())
-    if not printer.printed:
-        if missing and missing >= {*(query.wanted.nodes or agents.nodes())}:
-            raise Unavailable(name_some(missing), "no agent tells its flows")
+    code = await printer.run(print_stream(session, agents, Relay(agents).flows(query), "flows", printer.print))
+    if not (printer.printed or query.follow):
         await require_pods(session, arguments.terms)  # only now: one that is gone may have flows
         note("no flows")
     return code
@@ -89,25 +61,3 @@ def read_query(arguments: argparse.Namespace) -> FlowQuery:
     if wanted.records_seconds and arguments.output.form == "jsonpb":
         raise BadInput("--type record", "Hubble's flows have no records; -o json shows them")
     return FlowQuery(wanted, number, oldest_first, arguments.since, arguments.until, follow)
-
-
-async def _find_agents(session: Session, query: FlowQuery) -> ClusterAgents:
-    """Return the agents, as far as a query has to know them: it may follow without ipam."""
-    stale = await if_known("which nodes are silent", session.stale_nodes()) or {}
-    if query.looks_back and not query.wanted.nodes:
-        nodes = await session.read(NODES)
-    else:
-        nodes = {name: Node(name, "") for name in query.wanted.nodes or stale}
-    return ClusterAgents(session.bus, lambda: nodes, lambda: stale)
-
-
-def _tell(notice: Loss | Horizon | NodeNotice) -> None:
-    match notice:
-        case Loss(node, cause, count):
-            note(f"{node}: {count} {cause}")
-        case Horizon(since_ns, nodes):
-            warn(f"flows of {name_some(nodes)} before {format_time(since_ns)} are only in 'cilia flows'")
-        case NodeNotice(NodeState.UNAVAILABLE, nodes):
-            warn(f"nothing is shown of {name_some(nodes)}: no agent is heard there")
-        case NodeNotice(NodeState.BUSY, nodes):
-            warn(f"nothing is shown of {name_some(nodes)} yet: too many observe it")

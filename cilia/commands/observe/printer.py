@@ -40,7 +40,7 @@ class FlowPrinter:
         self._explained: deque[str] = deque(maxlen=REMEMBERED)
         self.printed = 0
 
-    async def run(self, printing: Awaitable[None]) -> int:
+    async def run(self, printing: Awaitable[object]) -> int:
         """Have flows printed until there are enough, or the time is up. Returns the exit code.
 
         Raises:

@@ -1,8 +1,7 @@
 """``cilia events``: the nodes' events in one order, and what is missing of them."""
 
+import asyncio
 import json
-from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
 
@@ -53,19 +52,22 @@ def test_no_node_speaks_for_another(cluster: FakeCluster) -> None:
 
 
 def test_many_nodes_are_asked_for_fewer_each(cluster: FakeCluster) -> None:
-    cluster.monkeypatch.setattr("cilia.commands.events.MOST_RECALLED", 4)
-    assert "of each node only the latest 2" in cluster.run("events", "--since", "1h").err
+    cluster.monkeypatch.setattr("cilia.relay.events.MOST_RECALLED", 4)
+    assert "events of node1, node2 are shown only from" in cluster.run("events", "--since", "1h").err
     (request,) = cluster.messages("node.node1.events")
     assert (request.last, request.since_ns > 0) == (2, True)
 
 
 def test_following_repeats_nothing_of_the_past_and_tells_losses(cluster: FakeCluster) -> None:
-    async def listen(*_: object, listening: Any) -> AsyncIterator[AgentEvents]:
-        await listening()
-        yield AgentEvents(NODE1, events(NODE1, 1, 2, 4, 6))
-        yield AgentEvents(NODE2, events(NODE2, 7))
-        yield AgentEvents(NODE1, events(NODE2, 8) + events(NODE1, 9), lost=3)
+    async def interrupt(*_: object) -> None:
+        await asyncio.sleep(9)
+        raise KeyboardInterrupt
 
-    cluster.monkeypatch.setattr(FakeSession, "listen", listen)
+    cluster.published["cilia.v1.shop.events.*"] = [
+        AgentEvents(NODE1, events(NODE1, 1, 2, 4, 6)),
+        AgentEvents(NODE2, events(NODE2, 7)),
+        AgentEvents(NODE1, events(NODE2, 8) + events(NODE1, 9), lost=3),
+    ]
+    cluster.monkeypatch.setattr(FakeSession, "watch_bus", interrupt)
     run = cluster.run("events", "--node", "node1", "--last", "2", "-f", "-o", "json")
     assert (numbers(run), run.err) == ([2, 4, 6, 9], "listening; ^C ends\nnode1: 3 events lost\n")

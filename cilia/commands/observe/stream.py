@@ -1,0 +1,79 @@
+"""Streams of the relay for people: flows or events to be printed, and notices in words."""
+
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from typing import TypeVar
+
+from cilia.commands.output import format_time, name_some, note, warn
+from cilia.commands.session import Session, if_known, note_listening
+from cilia.contracts.ids import NodeName
+from cilia.contracts.names import is_label
+from cilia.contracts.tables import NODES, Node
+from cilia.errors import Unavailable, Unknown
+from cilia.relay.agents import ClusterAgents
+from cilia.relay.live import meanwhile
+from cilia.relay.notices import Horizon, Listening, Loss, NodeNotice, NodeState, Notice
+from cilia.relay.query import FlowQuery
+
+T = TypeVar("T")
+
+
+async def find_agents(session: Session, query: FlowQuery) -> ClusterAgents:
+    """Return the agents that a query is about, as far as it must know: it may follow without ipam.
+
+    Raises:
+        Unknown: It names a node that there isn't.
+    """
+    if named := query.wanted.nodes:
+        await session.require_nodes(named)
+    if impossible := [name for name in named if not is_label(name)]:
+        raise Unknown("node", impossible[0])
+    stale = await if_known("which nodes are silent", session.stale_nodes()) or {}
+    needs_all = query.looks_back and not named
+    nodes = await session.read(NODES) if needs_all else {name: Node(name, "") for name in named or stale}
+    return ClusterAgents(session.bus, lambda: nodes, lambda: stale)
+
+
+async def print_stream(
+    session: Session,
+    agents: ClusterAgents,
+    items: AsyncGenerator[list[T] | Notice, None],
+    noun: str,
+    show: Callable[[T], None],
+) -> int:
+    """Print a stream of ``flows`` or ``events``; return how many they were.
+
+    Raises:
+        Unavailable: It has ended with nothing, and no node has answered.
+    """
+    is_live, missing, count = False, set[NodeName](), 0
+    async with aclosing(items), meanwhile(session.watch_bus()):
+        async for item in items:
+            match item:
+                case list():
+                    count += len(item)
+                    for each in item:
+                        show(each)
+                case Listening():
+                    is_live = True
+                    await note_listening()
+                case NodeNotice(nodes=nodes) if not is_live:
+                    missing.update(nodes)
+                    warn(f"no answer from {name_some(nodes)}: {noun} there are missing")
+                case _ if session.bus.connected:
+                    _tell(item, noun)
+    if missing and not count and missing >= agents.nodes().keys():
+        raise Unavailable(name_some(missing), f"no agent tells its {noun}")
+    return count
+
+
+def _tell(notice: Loss | Horizon | NodeNotice, noun: str) -> None:
+    match notice:
+        case Loss(node, cause, count):
+            note(f"{node}: {count} {cause}")
+        case Horizon(since_ns, nodes):
+            warn(f"{noun} of {name_some(nodes)} are shown only from {format_time(since_ns)} on")
+        case NodeNotice(NodeState.UNAVAILABLE, nodes):
+            warn(f"nothing is shown of {name_some(nodes)}: no agent is heard there")
+        case NodeNotice(NodeState.BUSY, nodes):
+            warn(f"nothing is shown of {name_some(nodes)} yet: too many observe it")
