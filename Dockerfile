@@ -40,7 +40,7 @@ CMD ["etcd"]
 
 FROM debian:bookworm-slim AS cilia
 RUN apt-get update && apt-get install -y --no-install-recommends libbpf1 python3 \
-    && rm -rf /var/lib/apt/lists/* && install -d -o nobody -g nogroup -m 700 /pki
+    && rm -rf /var/lib/apt/lists/* && install -d -o nobody -g nogroup -m 700 /pki /hubble
 COPY --from=build /opt/cilia /opt/cilia
 ENV PATH=/opt/cilia/bin:$PATH PYTHONUNBUFFERED=1
 USER nobody

@@ -118,6 +118,15 @@ services:
   operator: {<<: *replicas, command: cilia-operator, volumes: [{<<: *tls, volume: {subpath: operator}}]}
   policy: {<<: *replicas, command: cilia-policy, volumes: [{<<: *tls, volume: {subpath: policy}}]}
   recorder: {<<: *replicas, command: cilia-recorder, volumes: [{<<: *tls, volume: {subpath: recorder}}]}
+  # The web page, by the token in /hubble/token, and Hubble's API, by certificate: docs/hubble.md.
+  hubble:
+    <<: *service
+    command: >-
+      cilia-hubble --api-listen 0.0.0.0:4245 --api-tls /tls --history-directory /hubble/history
+      --web-listen 0.0.0.0:12000 --web-token-file /hubble/token
+    ports: ["127.0.0.1:4245:4245", "127.0.0.1:12000:12000"]
+    tmpfs: /tmp
+    volumes: ["hubble:/hubble", {<<: *tls, volume: {subpath: hubble}}]
 
   node1: {<<: *node, hostname: node1, volumes: ["pins1:/sys/fs/bpf"]}
   node2: {<<: *node, hostname: node2, volumes: ["pins2:/sys/fs/bpf"]}
@@ -155,6 +164,7 @@ services:
 volumes:
   pki:
   etcd:
+  hubble:
   state1:
   state2:
   state3:

@@ -323,6 +323,12 @@ class LocalCluster:
         remove(self.layout)
 
 
+def hubble_with_history(name: str) -> dict[str, str]:
+    """Return the settings of hubble in a cluster for people; its directory may be in memory."""
+    sizes = {"history-flows-mebibytes": "64", "history-timeline-mebibytes": "16"}
+    return {"history-directory": str(Layout(name).directory / "history"), "history-barred": BARRED["barred"], **sizes}
+
+
 def _members(count: int) -> tuple[UnderlayNode, ...]:
     return tuple(UnderlayNode(node, *map(str, node_addresses(index))) for index, node in enumerate(node_names(count)))
 

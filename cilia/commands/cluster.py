@@ -87,7 +87,7 @@ def _add_verbs_of_processes(verbs: Nouns) -> None:
 def up(arguments: argparse.Namespace) -> None:
     """Start a cluster."""
     with needs_laboratory():
-        from laboratory.cluster import LocalCluster
+        from laboratory.cluster import LocalCluster, hubble_with_history
         from laboratory.layout import Families
     name = arguments.name or arguments.cluster or "local"
     cluster = LocalCluster.up(
@@ -99,6 +99,7 @@ def up(arguments: argparse.Namespace) -> None:
         external_host=arguments.external_host,
         secure=not arguments.insecure,
         bars_hub=True,
+        hubble=hubble_with_history(name),
         agent_settings={"routing": arguments.routing},
         progress=lambda name: note(f"  {name}"),
     )

@@ -99,8 +99,9 @@ async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[
                     return None
             return answer.pem == (directory.of(principal) / CERTIFICATE).read_text()
 
-        asked = [each for each in directory.holders() if each.role in (Role.AGENT, *SERVICES)]
-        return dict(zip(asked, await asyncio.gather(*map(has_newest, asked)), strict=True))
+        asked = [each for each in directory.holders() if each.role in (Role.AGENT, Role.HUBBLE, *SERVICES)]
+        answers = zip(asked, await asyncio.gather(*map(has_newest, asked)), strict=True)
+        return {each: has for each, has in answers if has is not None or each.role is not Role.HUBBLE}  # optional
 
 
 def _shown_by(url: str) -> list[str]:

@@ -12,7 +12,7 @@ import time
 from collections.abc import Sequence
 
 from cilia.errors import Failure
-from laboratory.cluster import LocalCluster
+from laboratory.cluster import LocalCluster, hubble_with_history
 from laboratory.demo.changes import apply_policies, change_live, kill_agent
 from laboratory.demo.commands import show_command
 from laboratory.demo.requests import try_requests
@@ -56,7 +56,7 @@ def _run(keep: bool) -> int:
 def _start(figures: Figures) -> LocalCluster:
     print_title("A cluster of three nodes on this machine")
     started = time.monotonic()
-    cluster = LocalCluster.up(NAME, nodes=3, secure=True, bars_hub=True)
+    cluster = LocalCluster.up(NAME, nodes=3, secure=True, bars_hub=True, hubble=hubble_with_history(NAME))
     took = f"{time.monotonic() - started:.1f} s"
     figures["cluster of three nodes, healthy"] = took
     services = sum(name.startswith("service/") for name in cluster.state.processes)
@@ -95,6 +95,7 @@ async def _connect(cluster: LocalCluster, figures: Figures) -> dict[str, Pod]:
 def _explain_what_is_kept() -> None:
     print_title("The cluster stays up; try")
     for line in (
+        "cilia ui",
         "cilia status",
         "cilia endpoint list",
         "cilia policy list",

@@ -59,7 +59,7 @@ class Certificates:
         """Return how to learn the certificate of each principal."""
         subjects = self._bus.subjects
         agents = {str(Principal(Role.AGENT, node)): subjects.node(NodeName(node), "certificate") for node in nodes}
-        services = {str(role): subjects.request(role, "certificate") for role in SERVICES}
+        services = {str(role): subjects.request(role, "certificate") for role in (*SERVICES, Role.HUBBLE)}
         return {
             **{name: partial(self._ask, subject) for name, subject in {**services, **agents}.items()},
             Role.NATS: partial(self._shake_hands, self._config.nats.urls[0]),

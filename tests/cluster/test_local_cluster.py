@@ -75,7 +75,9 @@ def test_a_cluster_comes_up_healthy_and_goes_without_a_trace(name: str) -> None:
     states = {row["process"]: row["state"] for row in json.loads(shown.stdout)}
     services = {f"service/{service}-{replica}" for service in SERVICES for replica in (1, 2)}
     assert load_state(name).credentials, "with TLS, unless told --insecure"
-    assert states == dict.fromkeys({"etcd", "nats", "agent/node1", "agent/node2"} | services, "healthy")
+    assert states == dict.fromkeys(
+        {"etcd", "nats", "agent/node1", "agent/node2", "service/hubble-1"} | services, "healthy"
+    )
     assert cilia("cluster", "down", "--name", name).returncode == 0
     assert traces_of(name) == {}
 

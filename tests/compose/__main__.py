@@ -24,7 +24,7 @@ from tools.kernels.images import CannotPrepare
 from tools.tree import ROOT
 
 NODES: Final = (1, 2, 3)
-SERVICES: Final = {"identity", "ipam", "operator", "policy", "recorder"}
+SERVICES: Final = {"hubble", "identity", "ipam", "operator", "policy", "recorder"}
 RESTARTS: Final = (("etcd",), ("nats",), ("node1", "node2", "node3"), ("frontend", "catalog"))
 """Containers that are restarted together; the others are replaced by other steps."""
 README_COMMANDS: Final = (
@@ -78,6 +78,15 @@ def record(cluster: ComposeCluster) -> None:
     """flows are recorded with their verdicts"""
     wanted = {("shop/cilia-frontend", "allowed"), ("shop/cilia-catalog", "denied")}
     block_until(lambda: wanted <= {(each["source"]["workload"], each["verdict"]) for each in cluster.json("flows")})
+
+
+def observe(cluster: ComposeCluster) -> None:
+    """hubble has them too, at the machine's ports: its API by certificate, its page, its history"""
+    tls = f"{cluster.engine.room}/tls"
+    cluster.compose("cp", "cilia:/tls", tls)
+    token = cluster.compose("exec", "-T", "hubble", "cat", "/hubble/token").strip()
+    cluster.engine.run(sys.executable, str(Path(__file__).with_name("viewer.py")), tls, token)
+    block_until(lambda: "cilia-catalog" in cluster.cilia("at", "2s", "endpoints"))
 
 
 def confine(cluster: ComposeCluster) -> None:
@@ -219,6 +228,7 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     start,
     enforce,
     record,
+    observe,
     confine,
     collect_archive,
     connect_by_name,

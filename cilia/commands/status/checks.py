@@ -23,7 +23,12 @@ WITHOUT: Final = {
 def check_control_plane(survey: Survey) -> Iterator[Check]:
     """Yield the checks, of what others stand on first."""
     yield check_kvstore(member for some in survey.replicas.values() for each in some for member in each.kvstore)
-    yield from (check_service(service, replicas) for service, replicas in survey.replicas.items())
+    yield from (check_service(service, replicas) for service, replicas in survey.replicas.items() if service in WITHOUT)
+    if relays := survey.replicas.get("hubble"):  # a cluster may have none
+        ailments = sorted(f"{each.replica}: {each.ailment}" for each in relays if each.ailment)
+        yield Check(
+            "hubble", Level.WARNING if ailments else Level.OK, "; ".join((*ailments, count(len(relays), "replica")))
+        )
     yield from check_policies(survey.policies)
     if survey.findings is None and survey.replicas["operator"]:
         yield Check("operator", Level.WARNING, "its findings are not known")

@@ -7,6 +7,7 @@ reads is taken, and logs are redacted.
 import asyncio
 import shutil
 from collections.abc import Awaitable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -22,6 +23,7 @@ from cilia.contracts.messages import Empty, Message
 from cilia.contracts.permissions import TABLES
 from cilia.contracts.reports import Report
 from cilia.contracts.tables import ENDPOINTS, FINDINGS, IDENTITIES, NODES, POLICIES, POOLS, PREFIXES, STALE_NODES, Table
+from cilia.errors import Refused, Unavailable
 
 R = TypeVar("R")
 SHOWN: Final = (NODES, STALE_NODES, FINDINGS, POOLS, IDENTITIES, PREFIXES, ENDPOINTS)
@@ -40,6 +42,7 @@ async def collect_cluster(session: Session, collection: Collection) -> None:
     parts = [collection.add(f"tables/{table.name}.json", _rows(session, table)) for table in SHOWN]
     parts.append(collection.add("tables/policies.json", _policies(session)))
     parts.append(collection.add("policy-history.json", _history(session)))
+    parts.append(_collect_hubble(session, collection))
     await asyncio.gather(*parts, *(_collect_service(session, collection, service) for service in TABLES))
 
 
@@ -65,6 +68,12 @@ async def _collect_service(session: Session, collection: Collection, service: st
     asking = session.ask_replicas(service, "report", Empty(), Report)
     for report in await collection.read(f"services/{service}", asking) or ():
         _put_report(collection, f"services/{service}/{report.name}", report)
+
+
+async def _collect_hubble(session: Session, collection: Collection) -> None:
+    with suppress(Refused, Unavailable):  # a cluster may have none
+        for report in await session.ask_replicas("hubble", "report", Empty(), Report):
+            _put_report(collection, f"services/hubble/{report.name}", report)
 
 
 def _put_report(collection: Collection, folder: str, report: Report) -> None:
