@@ -22,7 +22,7 @@ from cilia.contracts.names import workload_name
 from cilia.errors import BadInput
 from cilia.selection import Selection, ends_of
 
-NOT_RECORDED: Final = ("--node", "--from-port")
+NOT_RECORDED: Final = ("--node", "--from-port", "--tcp-flags", "--ip-version")
 BY_POD: Final = ("pod", "ip", "endpoint")
 """Subjects that may mean single pods, of which the record has the workloads."""
 POLL_SECONDS: Final = 1.0

@@ -30,7 +30,7 @@ def add_parser(nouns: Nouns) -> None:
     add_filters(parser)
     parser.add_argument("--first", type=parse_count, metavar="N", help="only the oldest so many")
     parser.add_argument("--all", action="store_true", help="all that the nodes remember")
-    add_output(parser, Flow, "compact", "jsonpb", default="compact")
+    add_output(parser, Flow, "compact", "dict", "jsonpb", default="compact")
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> int:

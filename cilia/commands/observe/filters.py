@@ -16,11 +16,12 @@ from msgspec.structs import replace
 
 from cilia.commands.arguments import add_seconds, add_since, parse_count, parse_namespace, parse_selector, parse_since
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import FlowFilter, FlowKind, FlowVerdict, ObserveFlows, PeerFilter
+from cilia.contracts.flow_events import TCP_FLAGS, FlowFilter, FlowKind, FlowVerdict, ObserveFlows, PeerFilter
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import suggest
 from cilia.contracts.protocols import protocol_number
 from cilia.errors import BadInput
+from cilia.hubble.reasons import DROP_REASONS, REASON_NUMBERS
 
 T = TypeVar("T")
 VERDICTS: Final = {each.value: each for each in FlowVerdict} | {
@@ -29,6 +30,14 @@ VERDICTS: Final = {each.value: each for each in FlowVerdict} | {
     "audited": FlowVerdict.AUDIT,
 }
 TYPES: Final = {each.value: each for each in FlowKind} | {"policy-verdict": FlowKind.VERDICT}
+FLAGS: Final = {name.lower(): 1 << bit for bit, name in enumerate(TCP_FLAGS)}
+FAMILIES: Final = {"4": 4, "v4": 4, "6": 6, "v6": 6}
+REASONS: Final = {
+    name.lower().replace("_", "-"): ours
+    for ours, number in REASON_NUMBERS.items()
+    for name in (ours, DROP_REASONS.get(number, ours))
+}
+"""Reason by our name or by Hubble's -> ours."""
 ENTITIES: Final = ("world", "host", "remote-node", "unassigned")
 RECORDS_SECONDS: Final = 1.0
 SIDES: Final = {"either": "--", "source": "--from-", "destination": "--to-"}
@@ -116,6 +125,12 @@ def read_term(term: Term, namespaces: Sequence[str] = ("default",)) -> list[Flow
             return [FlowFilter(direction=_choose({each.value: each for each in Direction}, term.text))]
         case "node":
             return [FlowFilter(nodes=(term.text,))]
+        case "tcp-flags":
+            return [FlowFilter(tcp_flags=(sum({_choose(FLAGS, each) for each in values}),))]
+        case "drop-reason-desc":
+            return [FlowFilter(reasons=tuple(_choose(REASONS, each.replace("_", "-")) for each in values))]
+        case "ip-version":
+            return [FlowFilter(families=(_choose(FAMILIES, term.text),))]
         case "reply":
             return [FlowFilter(is_reply=True)]
     protocols = tuple(map(_protocol, term.text.split("/")[1:])) if term.subject == "port" else ()
@@ -170,6 +185,9 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
     add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="--verdict AUDIT")
     add("-t", "--type", const=Term("type", "", ""), metavar="TYPE", help="policy-verdict, drop, trace, record")
     add("--protocol", const=Term("protocol", "", ""), metavar="NAME", help="tcp, udp, icmp, icmpv6, ...")
+    add("--tcp-flags", const=Term("tcp-flags", "", ""), metavar="FLAGS", help="packets with all of them: SYN,ACK")
+    add("--drop-reason-desc", const=Term("drop-reason-desc", "", ""), metavar="REASON", help="such as POLICY_DENIED")
+    add("--ip-version", const=Term("ip-version", "", ""), metavar="4|6", help="only this family")
     add("--traffic-direction", const=Term("traffic-direction", "", ""), metavar="SIDE", help="ingress, egress")
     add("--reply", const=Term("reply", "", ""), nargs=0, help="packets of the end that didn't begin")
     add("--node", "--node-name", const=Term("node", "", ""), metavar="NAME", help="seen by this node")

@@ -75,6 +75,10 @@ class FlowPrinter:
             if (command := self.explain_command(flow)) and command not in self._explained:
                 self._explained.append(command)
                 say(f"    {command}")
+        elif output.form == "dict":
+            for column, text in zip(COLUMNS, _cells(flow), strict=True):
+                say(f"{column:>11}: {text}")
+            say("-" * 12)
         else:
             self._print_row(flow, None if output.form == "wide" else width_of(sys.stdout))
         self.printed += 1
@@ -89,14 +93,7 @@ class FlowPrinter:
 
     def _print_row(self, flow: Flow, width: int | None) -> None:
         columns = NARROW_COLUMNS if width and width < NARROW else COLUMNS
-        ends = (words.describe_end(flow, end) for end in ends_of(flow))
-        texts = (
-            words.format_clock(flow),
-            flow.node or "-",
-            *ends,
-            words.describe_packet(flow),
-            words.describe_verdict(flow),
-        )
+        texts = _cells(flow)
         cells = [text for column, text in zip(COLUMNS, texts, strict=True) if column in columns]
         if "PACKET" not in columns:
             cells[-1] = " ".join(texts[-2:])
@@ -108,3 +105,8 @@ class FlowPrinter:
         if not self.printed:
             show(format_row([*columns], widths), sys.stdout, bold=True)
         show(format_row(cells, widths), sys.stdout)
+
+
+def _cells(flow: Flow) -> tuple[str, ...]:
+    ends = (words.describe_end(flow, end) for end in ends_of(flow))
+    return words.format_clock(flow), flow.node or "-", *ends, words.describe_packet(flow), words.describe_verdict(flow)

@@ -60,6 +60,8 @@ FILTERS = {
     "--verdict DROPPED": [80],
     "--verdict FORWARDED --verdict AUDIT": [53, 443, 5432],
     "--type drop": [80],
+    "--drop-reason-desc POLICY_DENIED": [80],
+    "--drop-reason-desc POLICY_DENY,barred": [],
     "-t policy-verdict": [53, 80, 443, 5432],
     "--traffic-direction egress": [53, 443],
     "--not --namespace shop": [53],
@@ -107,6 +109,18 @@ def test_replies_are_chosen_or_left_out(shop: FakeCluster) -> None:
     reply = replace(EVENTS[0], kind=FlowKind.TRACE, is_reply=True)
     assert chosen_by_nodes(shop, "--reply", [*EVENTS, reply]) == [reply]
     assert chosen_by_nodes(shop, "--not --reply", [*EVENTS, reply]) == EVENTS
+
+
+def test_packets_are_chosen_by_flags_and_family(shop: FakeCluster) -> None:
+    syn, answer = (replace(EVENTS[1], tcp_flags=flags) for flags in (0x02, 0x12))
+    assert chosen_by_nodes(shop, "--tcp-flags syn,ACK", [syn, answer]) == [answer]
+    assert chosen_by_nodes(shop, "--ip-version 6", EVENTS) == EVENTS[:1]
+
+
+def test_the_first_and_all_are_shown_also_as_dictionaries(shop: FakeCluster) -> None:
+    assert "\nDESTINATION: 192.0.2.9:53 (world)\n" in shop.run("observe", "--first", "1", "-o", "dict").out
+    assert shop.run("observe", "--all", "-o", "dict").out.count("VERDICT:") == len(EVENTS)
+    assert "--first: can't be with --follow" in shop.run("observe", "--first", "1", "-f").err
 
 
 def test_the_record_is_followed_and_what_is_new_is_shown_once(shop: FakeCluster) -> None:
