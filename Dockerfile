@@ -9,7 +9,7 @@ WORKDIR /src
 # What we depend on changes less often than what we write.
 COPY pyproject.toml requirements.lock ./
 RUN python3 -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"], sep="\n")' \
-        >dependencies && pip install -r dependencies -c requirements.lock
+        >dependencies && pip install -r dependencies cel-expr-python -c requirements.lock
 
 FROM dependencies AS build
 COPY . .
