@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from cilia.bus import Bus
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows
@@ -25,12 +26,15 @@ _decoder = msgspec.json.Decoder(FlowBatch)
 
 async def announce(bus: Bus, wanted: Callable[[], ObserveFlows]) -> None:
     """Tell all agents which flows are wanted, until cancelled; a while later they forget it."""
+    clock = asyncio.get_running_loop().time
+    began = now = clock()
     while True:
         try:
-            await bus.publish(bus.subjects.observe(), msgspec.json.encode(wanted()))
+            await bus.publish(bus.subjects.observe(), msgspec.json.encode(replace(wanted(), age_seconds=now - began)))
         except Unavailable as error:
             log.debug("interest in flows is not announced: %s", error)
         await asyncio.sleep(ANNOUNCE_SECONDS)
+        now = clock()
 
 
 def encode_batch(batch: FlowBatch) -> bytes:

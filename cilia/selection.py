@@ -5,7 +5,6 @@ remember, and in the command line, for what was recorded. Pure.
 from collections.abc import Sequence
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
-from itertools import chain
 from typing import NamedTuple
 
 from cilia.contracts.flow_events import ANY_PEER, Flow, FlowFilter, ObserveFlows, PeerFilter
@@ -102,13 +101,6 @@ class Selection:
         groups = [group for group in (wanted.filters, *wanted.required) if FlowFilter() not in group]
         self._groups = [[*map(_Filter, group)] for group in groups]
         self._excluded = [*map(_Filter, wanted.excluded)]
-        self.needs = frozenset(
-            field
-            for each in chain(*groups, wanted.excluded)
-            for field, peer in (("source_port", each.source), ("destination_port", each.destination))
-            if peer.ports or each.either.ports
-        )
-        """Fields of ports that it looks at; at times, sequences and lengths it never does."""
 
     def matches(self, flow: Flow) -> bool:
         """Tell whether a flow is wanted."""

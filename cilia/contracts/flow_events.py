@@ -212,6 +212,8 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
     """Flows that one of them matches are not sent."""
     records_seconds: float = 0.0
     """Time between two records of a connection that goes on; 0: no records are wanted."""
+    age_seconds: float = 0.0
+    """Time for which the observer has listened: an agent that didn't hear it makes up for it."""
 
     @property
     def stream(self) -> str:

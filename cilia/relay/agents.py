@@ -24,6 +24,9 @@ R = TypeVar("R")
 ANSWER_SECONDS: Final = 3.0
 STALE_ANSWER_SECONDS: Final = 0.5
 """Time for a node that is said to be silent; it is asked all the same, since it may be back."""
+AT_ONCE: Final = 512
+"""Agents that are asked at a time: the answers of thousands would not be read before they are due.
+"""
 HISTORY_SECONDS: Final = 30.0
 WAITING_BATCHES: Final = 5000
 """Batches of events that wait for a reader: a change of policy brings one from each node."""
@@ -62,8 +65,14 @@ async def ask_all(
 ) -> dict[NodeName, R | None]:
     """Return the answers of some agents, or of all, by name."""
     nodes = sorted({*(nodes or agents.nodes())})
-    answers = await asyncio.gather(*(agents.ask(node, call, request, reply) for node in nodes))
-    return dict(zip(nodes, answers, strict=True))
+    answers, waiting = dict[NodeName, R | None].fromkeys(nodes), iter(nodes)
+
+    async def ask_next() -> None:
+        for node in waiting:
+            answers[node] = await agents.ask(node, call, request, reply)
+
+    await asyncio.gather(*(ask_next() for _ in range(min(len(nodes), AT_ONCE))))
+    return answers
 
 
 @dataclass(frozen=True)

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -12,68 +13,15 @@ from cilia.bus import Bus
 from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.notify import Wakeup
-from cilia.selection import Selection
+from cilia.pace import Steps
+from services.agent.flows.stream import Stream
 
 log = logging.getLogger(__name__)
 
 MOST_STREAMS: Final = 32
 """Streams that are served at once; who finds no room is told so, and heard again a second later."""
-RATE_SECONDS: Final = 2.5
-"""Time for which a rate holds against lower ones: observers share streams."""
-LONGEST_SECONDS: Final = 30.0
-"""Time after which an observer is forgotten in any case unless he repeats himself."""
-COUNTS_SECONDS: Final = 1.0
-"""Pause between two batches that only tell what was lost."""
-
-
-class Stream:
-    """Flows that some observers want, until ``ends``.
-
-    Args:
-        unshown: Events lost, and those above a limit, until now.
-    """
-
-    def __init__(self, wanted: ObserveFlows, now: float, unshown: tuple[int, int]) -> None:
-        self.wanted = wanted
-        self._selection = Selection(wanted)
-        self._told = unshown
-        self._told_at = now
-        self._flows: list[Flow] = []
-        self._skipped = self._sent = 0
-        self._room = float(wanted.rate)
-        self._refilled = self._rated = now
-        self.rate = wanted.rate
-        self.began = self.ends = now
-
-    def renew(self, wanted: ObserveFlows, now: float) -> None:
-        """Go on for as long as an announcement says."""
-        self.ends = max(self.ends, now + min(wanted.seconds, LONGEST_SECONDS))
-        if wanted.rate >= self.rate or now - self._rated > RATE_SECONDS:
-            self.rate, self._rated = wanted.rate, now
-
-    def offer(self, flows: Sequence[Flow]) -> None:
-        """Take the flows that are wanted, as far as there is room."""
-        wanted = self._selection.select(flows)
-        taken = wanted[: max(0, int(self._room))]
-        self._flows += taken
-        self._room -= len(taken)
-        self._skipped += len(wanted) - len(taken)
-
-    def skip(self, count: int) -> None:
-        """Count flows that there was no room to make."""
-        self._skipped += count
-
-    def take(self, node: NodeName, now: float, unshown: tuple[int, int]) -> FlowBatch | None:
-        """Return what there is to send, if anything."""
-        self._room = min(self.rate, self._room + self.rate * (now - self._refilled))
-        self._refilled = now
-        lost, limited = unshown[0] - self._told[0], unshown[1] - self._told[1]
-        if not self._flows and not ((lost or limited or self._skipped) and now - self._told_at >= COUNTS_SECONDS):
-            return None
-        batch = FlowBatch(node, tuple(self._flows), lost, limited, self._skipped, self._sent)
-        self._sent += len(batch.flows)
-        self._flows, self._skipped, self._told, self._told_at = [], 0, unshown, now
-        return batch
+LARGEST_BYTES: Final = 256 << 10
+"""Size of an announcement beyond which it is not read: its filters would take too long."""
 
 
 class Observers:
@@ -85,14 +33,23 @@ class Observers:
     """
 
     def __init__(
-        self, bus: Bus, node: NodeName, unshown: Callable[[], tuple[int, int]], clock: Callable[[], float]
+        self,
+        bus: Bus,
+        node: NodeName,
+        unshown: Callable[[], tuple[int, int]],
+        clock: Callable[[], float],
+        unix_ns: Callable[[], int] = time.time_ns,
     ) -> None:
+        self._unix_ns = unix_ns
         self._bus = bus
         self._node = node
         self._unshown = unshown
         self._clock = clock
         self._streams: dict[str, Stream] = {}
+        self._lapsed: dict[str, Stream] = {}
         self._refused: set[str] = set()
+        self.recent: Sequence[Flow] = ()
+        """The node's ring, for observers who listened while they weren't heard."""
         self.wants_records = Wakeup()
         """Set when a stream begins that wants records."""
         self.local: dict[str, Callable[[bytes], None]] = {}
@@ -104,6 +61,8 @@ class Observers:
 
         async def deliver(message: Msg) -> None:
             try:
+                if len(message.data) > LARGEST_BYTES:
+                    raise ValueError(f"{len(message.data)} bytes are too many")
                 self.hear(decoder.decode(message.data))
             except (msgspec.DecodeError, ValueError) as error:
                 log.warning("an observer of flows is not understood: %s", error)
@@ -128,10 +87,24 @@ class Observers:
             if len(self._streams) == MOST_STREAMS:
                 self._refused.add(name)
                 return
-            stream = self._streams[name] = Stream(wanted, now, self._unshown())
+            stream = self._streams[name] = self._begin(name, wanted, now)
             if wanted.records_seconds:
                 self.wants_records.set()
         stream.renew(wanted, now)
+
+    def _begin(self, name: str, wanted: ObserveFlows, now: float) -> Stream:
+        """Return a new stream, or the former one of an observer who has never left."""
+        stream, age = self._lapsed.pop(name, None), min(wanted.age_seconds, 1e9)
+        if stream is None or now - age > stream.ends:
+            stream = Stream(wanted, now, self._unshown())
+        stream.began = now
+        stream.resume(self.recent, self._unix_ns() - int(age * 1e9) if age > 0 else 1 << 63)
+        return stream
+
+    def offer(self, flows: Sequence[Flow]) -> Steps[None]:
+        """Offer the node's next flows to all streams."""
+        for stream in [*self.streams().values()]:
+            yield from stream.follow(flows)
 
     def forget(self, local: str) -> None:
         """End a stream of this process."""
@@ -142,8 +115,9 @@ class Observers:
     def streams(self) -> dict[str, Stream]:
         """Return the streams that somebody wants now."""
         now = self._clock()
-        if any(stream.ends < now for stream in self._streams.values()):
-            self._streams = {name: stream for name, stream in self._streams.items() if stream.ends >= now}
+        if lapsed := {name: stream for name, stream in self._streams.items() if stream.ends < now}:
+            self._streams = {name: stream for name, stream in self._streams.items() if name not in lapsed}
+            self._lapsed = dict([*self._lapsed.items(), *lapsed.items()][-MOST_STREAMS:])
         return self._streams
 
     def batches(self) -> list[tuple[str, FlowBatch]]:

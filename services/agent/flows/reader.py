@@ -25,6 +25,7 @@ from cilia.errors import Unavailable
 from cilia.metrics import counter
 from cilia.notify import Broadcast
 from cilia.observation import encode_batch
+from cilia.pace import in_steps
 from services.agent.flows.naming import Namer, Names
 from services.agent.flows.observers import Observers
 
@@ -162,11 +163,11 @@ class EventReader:
             self._queue.popleft()
             for sink in self.sinks:
                 sink(events, flows)
-            for stream in self.observers.streams().values():
-                stream.offer(flows)
+            await in_steps(self.observers.offer(flows))
             await self._send_batches()
             rest = (time.thread_time() - began) * (1 / self._share - 1)
             await asyncio.sleep(rest if self._queue else 0)
+        await in_steps(self.observers.offer(()))
         await self._send_batches()
 
     async def name(self, events: Sequence[Event]) -> list[Flow]:

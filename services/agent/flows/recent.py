@@ -52,6 +52,11 @@ class RecentFlows:
         while len(self._namespaces) > MOST_NAMESPACES:
             self._namespaces.popitem(last=False)
 
+    @property
+    def flows(self) -> Sequence[Flow]:
+        """Flows, the oldest first; a live view."""
+        return self._flows
+
     def state(self) -> RingState:
         """Return how much it has, and since when."""
         flows, now_ns = self._flows, time.time_ns()

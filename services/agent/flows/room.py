@@ -66,6 +66,7 @@ class FlowRoom(Room):
             share=config.event_share,
         )
         self.observers = self._reader.observers
+        self.observers.recent = self._recent.flows
         self._exporter = RecordExporter(
             self._reader.observers, self._reader.name, batches=conntrack.gc.batches, clock_ticks=conntrack.clock.now
         )

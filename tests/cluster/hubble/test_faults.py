@@ -54,6 +54,9 @@ async def test_one_stream_outlives_a_node_that_hangs_and_dies_and_the_bus(
                 await until_said(other, "node2", "NODE_CONNECTED")
         finally:
             cluster.thaw("agent/node2")
+        while not (flow := await next_of("flow", coming))["node_name"].endswith("node2"):
+            pass
+        assert flow["l4"]["UDP"]["destination_port"] == 1, "it has waited in the kernel"
         await until_seen(coming, web, db, 2, "node2")
         cluster.restart("nats")
         await until_seen(coming, web, db, 3, "node2")

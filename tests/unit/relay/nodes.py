@@ -41,7 +41,8 @@ class FakeNode:
     def __init__(self, broker: Broker, name: str, capacity: int) -> None:
         self.name, self.bus = NodeName(name), broker.bus()
         self.recent = RecentFlows(capacity, now)
-        self.observers = Observers(self.bus, self.name, lambda: (0, 0), now)
+        self.observers = Observers(self.bus, self.name, lambda: (0, 0), now, unix_ns)
+        self.observers.recent = self.recent.flows
         self.events = EventRoom(self.bus, self.name)
         self.seen: list[Flow] = []
         self.skew_ns = self.meanwhile = 0
@@ -56,8 +57,7 @@ class FakeNode:
         ]
         self.seen += flows
         self.recent.add(flows)
-        for stream in self.observers.streams().values():
-            stream.offer(flows)
+        list(self.observers.offer(flows))
         return flows
 
     async def run(self) -> None:
@@ -72,8 +72,9 @@ class FakeNode:
     async def _publish(self) -> None:
         while True:
             await asyncio.sleep(self.pause_seconds)
+            self.see(0)
             for stream, batch in self.observers.batches():
-                if not self.hangs:
+                if self.bus.connected and not self.hangs:
                     await self.bus.publish(self.bus.subjects.flow(stream, self.name), encode_batch(batch))
 
     async def _recall(self, request: RecallFlows) -> RecalledFlows:

@@ -142,3 +142,33 @@ async def test_following_until_a_time_ends_then() -> None:
             nodes[0].see()
             await asyncio.sleep(0.6)
         assert (flows_of(items), nodes.relay.queries) == (nodes[0].seen[:2], 0)
+
+
+@pytest.mark.parametrize(("capacity", "lost"), [(100, 0), (10, 20)])
+@in_fake_time
+async def test_a_node_that_was_cut_off_makes_up_from_its_ring_and_counts_the_rest(capacity: int, lost: int) -> None:
+    async with running_nodes(capacity) as nodes, nodes.following() as items:
+        nodes[0].see(3)
+        await asyncio.sleep(1)
+        nodes[0].bus.disconnect()
+        nodes[0].see(4)  # sent into the void
+        await asyncio.sleep(20)
+        nodes[0].see(30)  # its observers are forgotten by now
+        nodes[0].bus.reconnect()
+        await asyncio.sleep(3)
+    assert flows_of(items) == nodes[0].seen[:3] + nodes[0].seen[7 + lost :]
+    assert sum(loss.count for loss in only(Loss, items)) == 4 + lost
+
+
+@in_fake_time
+async def test_a_node_that_hears_of_an_observer_late_sends_what_came_since_he_began() -> None:
+    async with running_nodes() as nodes:
+        nodes[0].bus.disconnect()
+        nodes[0].see(3)
+        await asyncio.sleep(1)
+        async with nodes.following() as items:
+            await asyncio.sleep(0.5)
+            meanwhile = nodes[0].see(5)
+            nodes[0].bus.reconnect()
+            await asyncio.sleep(2)
+    assert items[1:] == [meanwhile]

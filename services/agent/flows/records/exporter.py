@@ -14,10 +14,11 @@ from cilia.abi.codec import Buffer
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.errors import MapError
 from services.agent.conntrack.gc import STEP
-from services.agent.flows.observers import Observers, Stream
+from services.agent.flows.observers import Observers
 from services.agent.flows.records.backlog import Backlog
 from services.agent.flows.records.meter import Meter, Reading
 from services.agent.flows.records.naming import NameEvents, name_records
+from services.agent.flows.stream import Stream
 
 log = logging.getLogger(__name__)
 

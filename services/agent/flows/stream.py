@@ -1,0 +1,84 @@
+"""Stream: the flows that some observers want, within their rate, and counts of all others."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows
+from cilia.contracts.ids import NodeName
+from cilia.pace import Steps
+from cilia.selection import Selection
+
+STEP: Final = 32
+RATE_SECONDS: Final = 2.5
+"""Time for which a rate holds against lower ones: observers share streams."""
+LONGEST_SECONDS: Final = 30.0
+"""Time after which an observer is forgotten in any case unless he repeats himself."""
+COUNTS_SECONDS: Final = 1.0
+"""Pause between two batches that only tell what was lost."""
+
+
+class Stream:
+    """Flows that some observers want, until ``ends``.
+
+    Args:
+        unshown: Events lost, and those above a limit, until now.
+    """
+
+    def __init__(self, wanted: ObserveFlows, now: float, unshown: tuple[int, int]) -> None:
+        self.wanted = wanted
+        self._selection = Selection(wanted)
+        self._told = unshown
+        self._told_at = now
+        self._flows: list[Flow] = []
+        self._owed: list[Flow] = []
+        self._skipped = self._sent = self._latest = 0
+        self._room = float(wanted.rate)
+        self._refilled = self._rated = now
+        self.rate = wanted.rate
+        self.began = self.ends = now
+
+    def renew(self, wanted: ObserveFlows, now: float) -> None:
+        """Go on for as long as an announcement says."""
+        self.ends = max(self.ends, now + min(wanted.seconds, LONGEST_SECONDS))
+        if wanted.rate >= self.rate or now - self._rated > RATE_SECONDS:
+            self.rate, self._rated = wanted.rate, now
+
+    def resume(self, recent: Sequence[Flow], since_ns: int) -> None:
+        """Owe the recent flows since a Unix time that it hasn't had; count those that are gone."""
+        self._owed += (flow for flow in recent if flow.sequence > self._latest and flow.time_ns >= since_ns)
+        if self._owed and self._owed[0] is recent[0]:
+            self._told = (self._told[0] - (recent[0].sequence - self._latest - 1), self._told[1])
+        self._room = float(max(self.rate, len(self._owed)))
+        self._latest = recent[-1].sequence if recent else 0
+
+    def follow(self, flows: Sequence[Flow]) -> Steps[None]:
+        """Offer it what it is owed and the node's next flows: in steps, for filters may be slow."""
+        due, self._owed = [*self._owed, *flows], []
+        self._latest = flows[-1].sequence if flows else self._latest
+        for at in range(0, len(due), STEP):
+            self.offer(due[at : at + STEP])
+            yield
+
+    def offer(self, flows: Sequence[Flow]) -> None:
+        """Take the flows that are wanted, as far as there is room."""
+        wanted = self._selection.select(flows)
+        taken = wanted[: max(0, int(self._room))]
+        self._flows += taken
+        self._room -= len(taken)
+        self._skipped += len(wanted) - len(taken)
+
+    def skip(self, count: int) -> None:
+        """Count flows that there was no room to make."""
+        self._skipped += count
+
+    def take(self, node: NodeName, now: float, unshown: tuple[int, int]) -> FlowBatch | None:
+        """Return what there is to send, if anything."""
+        self._room = min(self.rate, self._room + self.rate * (now - self._refilled))
+        self._refilled = now
+        lost, limited = unshown[0] - self._told[0], unshown[1] - self._told[1]
+        if not self._flows and not ((lost or limited or self._skipped) and now - self._told_at >= COUNTS_SECONDS):
+            return None
+        batch = FlowBatch(node, tuple(self._flows), lost, limited, self._skipped, self._sent)
+        self._sent += len(batch.flows)
+        self._flows, self._skipped, self._told, self._told_at = [], 0, unshown, now
+        return batch
