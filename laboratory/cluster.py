@@ -114,8 +114,7 @@ class LocalCluster:
             BadNodeCount, BadReplicaCount: A number is out of range.
             NotHealthy, ProgramMissing, NetworkFailed: It can't be started.
         """
-        layout = Layout(name)
-        members = _members(nodes)
+        layout, members = Layout(name), _members(nodes)
         agent_settings = families.pools | dict(agent_settings)
         check_replicas(replicas)
         if bars_hub:

@@ -274,3 +274,5 @@ class RecalledFlows(Message, frozen=True):
     since_ns: int = 0
     """Unix time in ns before which it has forgotten flows; 0: none since it started."""
     ring: RingState = RingState()
+    caveat: str = ""
+    """Reason, in words, why the history may lack flows of the time that was asked for."""

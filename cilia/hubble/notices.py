@@ -6,7 +6,7 @@ from cilia.contracts.agent_events import AgentEvent, AgentEventKind
 from cilia.contracts.times import format_rfc3339
 from cilia.hubble.flows import Response
 from cilia.hubble.schema import Proto, message_class, timestamp
-from cilia.relay.notices import Horizon, Loss, LossCause, NodeNotice, NodeState
+from cilia.relay.notices import Caveat, Horizon, Loss, LossCause, NodeNotice, NodeState
 
 LOSS_SOURCES: Final = {
     LossCause.LOST: "OBSERVER_EVENTS_QUEUE",
@@ -16,7 +16,7 @@ LOSS_SOURCES: Final = {
 }
 
 
-def encode_notice(notice: Loss | NodeNotice | Horizon, cluster: str, now_ns: int) -> Proto:
+def encode_notice(notice: Loss | NodeNotice | Horizon | Caveat, cluster: str, now_ns: int) -> Proto:
     """Return a notice as a response of GetFlows."""
     time = timestamp(now_ns)
     match notice:
@@ -26,6 +26,9 @@ def encode_notice(notice: Loss | NodeNotice | Horizon, cluster: str, now_ns: int
         case Horizon(since_ns, _, overwritten) if overwritten > 0:
             lost = {"source": "HUBBLE_RING_BUFFER", "num_events_lost": overwritten}
             return Response(lost_events=lost, node_name=cluster, time=timestamp(since_ns))
+        case Caveat(text):
+            told = {"state_change": "NODE_ERROR", "node_names": [cluster], "message": text}
+            return Response(node_status=told, node_name=cluster, time=time)
         case Horizon(since_ns):
             state, text = "NODE_ERROR", f"flows before {format_rfc3339(since_ns)} are not available"
         case NodeNotice(NodeState.BUSY):

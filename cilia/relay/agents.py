@@ -48,7 +48,7 @@ class Agents(Protocol):
         ...
 
     async def history(self, request: RecallFlows) -> RecalledFlows | None:
-        """Ask for flows beyond the rings; None: nobody tells."""
+        """Ask for flows beyond the rings; None: nobody keeps any."""
         ...
 
     def observe(self, wanted: ObserveFlows) -> AbstractAsyncContextManager[Backlog]:
@@ -90,13 +90,20 @@ class ClusterAgents:
     async def ask(self, node: NodeName, call: str, request: Message, reply: type[R]) -> R | None:
         """Ask an agent; None: it doesn't tell."""
         timeout = STALE_ANSWER_SECONDS if node in self.silent() else ANSWER_SECONDS
-        return await self._request(self.bus.subjects.node(node, call), request, reply, timeout)
+        try:
+            return await self.bus.request(self.bus.subjects.node(node, call), request, reply, timeout=timeout)
+        except (Refused, Unavailable):
+            return None
 
     async def history(self, request: RecallFlows) -> RecalledFlows | None:
-        """Ask a replica of hubble; None: none tells."""
-        return await self._request(
-            self.bus.subjects.request("hubble", "flows"), request, RecalledFlows, HISTORY_SECONDS
-        )
+        """Ask a replica of hubble; None: none keeps a history."""
+        subject = self.bus.subjects.request("hubble", "flows")
+        try:
+            return await self.bus.request(subject, request, RecalledFlows, timeout=HISTORY_SECONDS)
+        except (Refused, Unavailable) as error:
+            return (
+                None if "nobody serves" in str(error) else RecalledFlows((), caveat=f"the history is missing: {error}")
+            )
 
     @asynccontextmanager
     async def observe(self, wanted: ObserveFlows) -> AsyncIterator[Backlog]:
@@ -134,9 +141,3 @@ class ClusterAgents:
             yield waiting
         finally:
             await self.bus.unsubscribe(subscription)
-
-    async def _request(self, subject: str, request: Message, reply: type[R], timeout: float) -> R | None:
-        try:
-            return await self.bus.request(subject, request, reply, timeout=timeout)
-        except (Refused, Unavailable):
-            return None

@@ -54,11 +54,18 @@ class Horizon:
 
 
 @dataclass(frozen=True, slots=True)
+class Caveat:
+    """Reason, in words, why flows of the history may be missing."""
+
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
 class Listening:
     """End of the past: what follows is live, of these nodes as far as they are known."""
 
     nodes: tuple[NodeName, ...] = ()
 
 
-Notice = Loss | NodeNotice | Horizon | Listening
+Notice = Loss | NodeNotice | Horizon | Caveat | Listening
 Item = list[Flow] | Notice

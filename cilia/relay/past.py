@@ -17,7 +17,7 @@ from cilia.contracts.ids import NodeName
 from cilia.errors import Unavailable
 from cilia.pace import Pace
 from cilia.relay.agents import Agents, ask_all
-from cilia.relay.notices import Horizon, Item, Loss, LossCause, NodeNotice, NodeState
+from cilia.relay.notices import Caveat, Horizon, Item, Loss, LossCause, NodeNotice, NodeState
 from cilia.relay.query import FlowQuery
 
 MOST_LAST: Final = 100_000
@@ -109,6 +109,7 @@ class Past:
         request = replace(self._request, last=PAGES_FLOWS, until_ns=self._query.until_ns or time.time_ns())
         while (page := await self._agents.history(request)) is not None:
             self._history_ns = page.since_ns
+            self._notices += [Caveat(page.caveat)] if page.caveat else []
             for flow in page.flows:
                 ring = self._rings.get(flow.node)
                 if ring is None or flow.sequence <= ring.overwritten or flow.time_ns < ring.oldest_ns - DISORDER_NS:

@@ -12,7 +12,7 @@ from cilia.contracts.tables import NODES, Node
 from cilia.errors import Unavailable, Unknown
 from cilia.relay.agents import ClusterAgents
 from cilia.relay.live import meanwhile
-from cilia.relay.notices import Horizon, Listening, Loss, NodeNotice, NodeState, Notice
+from cilia.relay.notices import Caveat, Horizon, Listening, Loss, NodeNotice, NodeState, Notice
 from cilia.relay.query import FlowQuery
 
 T = TypeVar("T")
@@ -67,10 +67,12 @@ async def print_stream(
     return count
 
 
-def _tell(notice: Loss | Horizon | NodeNotice, noun: str) -> None:
+def _tell(notice: Notice, noun: str) -> None:
     match notice:
         case Loss(node, cause, count):
             note(f"{node}: {count} {cause}")
+        case Caveat(text):
+            warn(text)
         case Horizon(since_ns, nodes):
             warn(f"{noun} of {name_some(nodes)} are shown only from {format_time(since_ns)} on")
         case NodeNotice(NodeState.UNAVAILABLE, nodes):

@@ -10,7 +10,7 @@ from typing import Final
 from cilia.commands.output import name_some
 from cilia.contracts.flow_events import Flow, FlowKind
 from cilia.contracts.ids import NodeName
-from cilia.relay.notices import Horizon, Item, Listening, Loss, LossCause, NodeNotice, NodeState
+from cilia.relay.notices import Caveat, Horizon, Item, Listening, Loss, LossCause, NodeNotice, NodeState
 from cilia.traffic import Pair, Tally
 from services.hubble.web.choice import Choice
 from services.hubble.web.links import MOST_LINKS, Links
@@ -59,6 +59,8 @@ class View:
             case NodeNotice(state, nodes):
                 states = self._ailing | dict.fromkeys(nodes, state)
                 self._ailing = {node: each for node, each in states.items() if each in _AILMENTS}
+            case Caveat(text):
+                self.remarks.append(f"{text[:1].upper()}{text[1:]}.")
             case Horizon(_, nodes):
                 self.remarks.append(f"Earlier flows of {name_some(nodes)} are not kept.")
 

@@ -127,3 +127,10 @@ async def test_an_agent_serves_its_own_flows_also_without_the_bus(cluster: Local
             assert flow in await client.flows(number=20)
         finally:
             cluster.thaw("nats")
+
+
+def test_who_takes_hubble_over_can_look_and_change_nothing(cluster: LocalCluster, cilia: Shell, web: Pod) -> None:
+    stolen = f"--tls {cluster.layout.credentials / 'hubble'}"
+    assert "web-1" in cilia(f"endpoint list {stolen}").out
+    for change in ("policy apply -f -", "endpoint delete shop/web-1", "node drain node1", "config set log.level=debug"):
+        assert "permit" in cilia(f"{change} {stolen}", DB_POLICY, code=None).err, change

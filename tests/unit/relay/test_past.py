@@ -5,10 +5,13 @@ from typing import Any
 
 import pytest
 
-from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows, PeerFilter
+from cilia.calls import serve
+from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows, PeerFilter, RecalledFlows, RecallFlows
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.errors import Refused
 from cilia.relay.agents import STALE_ANSWER_SECONDS
 from cilia.relay.live import meanwhile
-from cilia.relay.notices import Horizon, Loss, NodeNotice, NodeState
+from cilia.relay.notices import Caveat, Horizon, Loss, NodeNotice, NodeState
 from services.agent.flows.recent import RecentFlows
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.relay.nodes import START, Nodes, flows_of, only, running_nodes
@@ -123,3 +126,16 @@ async def test_no_node_speaks_for_another() -> None:
     async with running_nodes() as nodes:
         nodes[0].see(node="node2")
         assert [flow.node for flow in flows_of(await nodes.ask())] == ["node1"]
+
+
+@in_fake_time
+async def test_a_history_that_refuses_is_not_taken_for_an_empty_one() -> None:
+    async def refuse(_: RecallFlows) -> RecalledFlows:
+        raise Refused(Problem(ProblemCode.BUSY, "the disk is broken"))
+
+    async with (
+        running_nodes() as nodes,
+        meanwhile(serve(nodes.broker.bus(), "hubble", {"flows": (RecallFlows, refuse)})),
+    ):
+        flows = nodes[0].see()
+        assert await nodes.ask(since_ns=START) == [flows, Caveat("the history is missing: busy: the disk is broken")]

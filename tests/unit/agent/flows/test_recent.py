@@ -40,3 +40,12 @@ async def test_a_filter_that_is_none_is_refused() -> None:
     wanted = ObserveFlows((FlowFilter(PeerFilter(labels=("=",))),))
     with pytest.raises(Refused, match="is no selector"):
         await in_steps(ring(1, 1).recall(RecallFlows(wanted, 1)))
+
+
+def test_the_rate_is_of_the_last_minute_and_namespaces_are_of_the_last_hour() -> None:
+    now = 0.0
+    recent = RecentFlows(5, lambda: now)
+    for now, pod in ((1.0, "old/a"), (3000.0, "earlier/a"), (3700.0, "new/a")):  # noqa: B007
+        recent.add([replace(DROP, source_endpoint=pod, destination_endpoint="")] * 120)
+    status = recent.status("1")
+    assert (status.per_second, status.namespaces, status.ring.overwritten) == (2, ("earlier", "new"), 355)
