@@ -108,6 +108,6 @@ def explain_arguments(flow: Flow) -> list[str]:
 def name_port(flow: Flow) -> str:
     """Return the port that a flow was begun to, as ``cilia policy explain`` takes it."""
     port = flow.source_port if flow.is_reply else flow.destination_port
-    if flow.is_reply:
+    if flow.is_reply and flow.protocol in ("icmp", "icmpv6"):
         port = ICMP_ANSWERS.get(protocol_number(flow.protocol), {}).get(flow.destination_port, port)
     return f"{port}/{flow.protocol.upper()}"

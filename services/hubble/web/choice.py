@@ -7,7 +7,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from cilia.commands.observe.filters import Term, add_terms, values_of, wanted_flows
 from cilia.contracts.flow_events import ObserveFlows
-from cilia.contracts.names import TEXT_IN_WORDS, is_text, suggest
+from cilia.contracts.names import TEXT_IN_WORDS, is_label, is_text, suggest
 from cilia.contracts.times import parse_rfc3339
 from cilia.errors import BadInput
 
@@ -23,8 +23,6 @@ class Choice(NamedTuple):
     """The recorder knows all that the filters ask about."""
     is_one_sided: bool
     """Only one of the two nodes of a connection tells of it."""
-    lists_records: bool
-    """Records are wanted as rows, and not only for volumes."""
 
 
 class _Parser(argparse.ArgumentParser):
@@ -52,13 +50,15 @@ def read_filter(text: str) -> Choice:
         near = suggest(unknown[0], parser._option_string_actions) or "; one is like --namespace shop"
         parser.error(f"{unknown[0]!r} is no filter{near}")
     terms = arguments.terms
+    for node in values_of(terms, "node"):
+        if not is_label(node):  # it becomes part of a subject on the bus
+            parser.error(f"--node: {node!r} is no name of a node")
     if not values_of(terms, "type") and not values_of(terms, "reply"):
         arguments.terms = [*terms, Term("type", "", "trace", is_negated=True)]
     return Choice(
         wanted_flows(arguments),
         is_recorded=all(term.subject in RECORDED and term.option != "--from-port" for term in terms),
         is_one_sided=any(len(set(values_of(terms, subject))) == 1 for subject in ("node", "traffic-direction")),
-        lists_records=any("record" in each.lower() for each in values_of(terms, "type")),
     )
 
 

@@ -61,7 +61,8 @@ class Feed:
             Unavailable: The history fell silent.
         """
         view, found, pace = View(choice, 0.0, counts_past=True), 0, Pace()
-        query = FlowQuery(choice.wanted, MOST_PAST, since_ns=max(1, time_ns - WINDOW_NS), until_ns=time_ns)
+        wanted = replace(choice.wanted, records_seconds=RECORDS_SECONDS)  # for connections that began earlier
+        query = FlowQuery(wanted, MOST_PAST, since_ns=max(1, time_ns - WINDOW_NS), until_ns=time_ns)
         async with aclosing(self.relay.flows(query)) as items:
             async for item in items:
                 view.hear(item)

@@ -6,10 +6,12 @@ from cilia.commands.observe.words import (
     by_role,
     describe_cause,
     describe_packet,
+    describe_verdict,
     name_end,
     name_port,
+    with_port,
 )
-from cilia.contracts.flow_events import Flow, FlowKind
+from cilia.contracts.flow_events import Flow
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.selection import End
 from cilia.traffic import pair_of
@@ -41,7 +43,9 @@ def port_of(flow: Flow) -> str:
 
 def cause_of(flow: Flow) -> str:
     """Return why a packet had its fate; nothing for one that merely followed its flow."""
-    return describe_cause(flow) if flow.direction and flow.kind is not FlowKind.RECORD else flow.reason
+    if flow.totals:
+        return describe_verdict(flow)
+    return describe_cause(flow) if flow.direction else flow.reason
 
 
 def question_of(flow: Flow) -> Question | None:
@@ -53,6 +57,5 @@ def question_of(flow: Flow) -> Question | None:
 
 
 def _party(flow: Flow, end: End, workload: str) -> Party:
-    host = f"[{end.address}]" if ":" in end.address else end.address
-    address = f"{host}:{end.port}" if flow.protocol.upper() in TRANSPORTS else end.address
+    address = with_port(end.address, end.port) if flow.protocol.upper() in TRANSPORTS else end.address
     return Party(name_end(end), workload, address, end.identity, end.labels)

@@ -8,6 +8,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from aiohttp import web
+from aiohttp.http import HttpProcessingError
 from aiohttp.typedefs import Handler
 
 from cilia.bus import BusConfig
@@ -25,6 +26,8 @@ from services.hubble.web.overview import Surveyor
 from services.hubble.web.what_if import diff_command
 
 log = logging.getLogger(__name__)
+# aiohttp would write a traceback for whatever a stranger sends that is no HTTP
+log.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError)))
 
 STATIC: Final = Path(__file__).with_name("static")
 MOST_BODY_BYTES: Final = 1 << 18
@@ -56,6 +59,7 @@ async def serve_page(config: WebConfig, api: Api) -> None:
         application = _application(gate, api, admitted)
         runner = web.AppRunner(
             application,
+            logger=log,
             access_log=None,
             handler_cancellation=True,
             shutdown_timeout=0.1,

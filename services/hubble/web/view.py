@@ -36,7 +36,7 @@ class View:
         self.remarks: list[str] = []
         self._counts = counts_past
         self._rows = deque[Flow](maxlen=MOST_ROWS)
-        self._lists_records = choice.lists_records
+        self._lists_records = bool(choice.wanted.records_seconds)
         self._numbers = itertools.count()
         self._tally = Tally(MOST_LINKS, is_one_sided=choice.is_one_sided)
         self._periods = deque[tuple[float, dict[Pair, int]]](maxlen=PERIODS)

@@ -109,3 +109,11 @@ def test_a_wrong_setting_is_named(field: str, value: Any) -> None:
 def test_it_listens_on_loopback_or_not_at_all() -> None:
     assert WebConfig().listen.startswith("127.0.0.1:")
     assert server.page_loops(WebConfig(listen=""), NOBODY, NOBODY, NOBODY) == {}
+
+
+async def test_a_strangers_nonsense_does_not_fill_the_log(port: int, caplog: pytest.LogCaptureFixture) -> None:
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(b"GET / HTTP/1.1\r\nbad header\r\n\r\n")
+    assert b"400" in await reader.read()
+    writer.close()
+    assert "Traceback" not in caplog.text

@@ -64,3 +64,7 @@ def test_policies_are_not_asked_about_a_drop_that_was_not_theirs() -> None:
     row = row_of(0, replace(DENIED, reason="invalid-source", direction=None))
     assert (row.cause, row.question) == ("invalid-source", None)
     assert row_of(0, DENIED).cause == "denied by default (shop/db)"
+
+
+def test_a_protocol_that_a_node_made_up_ends_no_stream() -> None:
+    assert row_of(0, replace(LET_IN, protocol="nonsense", is_reply=True)).port == "NONSENSE"

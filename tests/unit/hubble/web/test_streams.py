@@ -93,6 +93,7 @@ async def test_the_past_is_one_update_that_says_if_it_is_cut_short(
         ("filter", "--help", "'--help' is no filter"),
         ("filter", "@/etc/passwd", "is no filter"),
         ("filter", "--pod 'a", "No closing quotation"),
+        ("filter", "--node 'a.status b'", "is no name of a node"),
         ("filter", "--not", "must stand before a filter"),
         ("filter", "-n a " * 300, "at most 1,024"),
         ("at", "noon", "at: 'noon' is no time"),
