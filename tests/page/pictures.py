@@ -30,7 +30,7 @@ def picture(browser: Browser, link: str, subject: str, screen: str, theme: Theme
         page.goto(link)
         yield page
         page.wait_for_timeout(3000)  # for volumes
-        taken = page.context.new_cdp_session(page).send("Page.captureScreenshot", {"format": "webp", "quality": 80})
+        taken = page.context.new_cdp_session(page).send("Page.captureScreenshot", {"format": "webp", "quality": 88})
         (ROOT / f"docs/web/{subject}-{screen}-{theme}.webp").write_bytes(b64decode(taken["data"]))
 
 

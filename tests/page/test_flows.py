@@ -10,7 +10,7 @@ from laboratory.demo.shop import ALLOWED, REQUESTS
 from laboratory.page.browser import with_query
 from laboratory.policies import Policies
 from tests.page.conftest import button
-from tests.page.pictures import DROP, WITHOUT_CART
+from tests.page.pictures import WITHOUT_CART
 
 SCRAPE = "edge/monitoring to shop/catalog, 80/TCP"
 
@@ -25,6 +25,12 @@ def test_the_map_has_each_request_with_its_verdict_and_nothing_else(page: Page, 
         expect(button(page, wire)).to_be_visible()
     expect(page.locator(".wire")).to_have_count(len(wires))
     expect(button(page, "Focus on shop/db, 2 links to it dropped")).to_contain_text("kB/s")
+    scene = page.locator(".scene")
+    fitted = str(scene.get_attribute("transform"))
+    button(page, "Zoom in").click()
+    expect(scene).not_to_have_attribute("transform", fitted)
+    button(page, "Fit the map").click()
+    expect(scene).to_have_attribute("transform", fitted)
     button(page, "Fold namespace shop").click()
     expect(button(page, "edge/gateway to shop/, 1 of 2: dropped")).to_be_visible()
     button(page, "Unfold namespace shop").click()
@@ -64,7 +70,9 @@ def test_what_if_names_the_flows_that_would_be_cut_or_the_mistake(page: Page, li
 def test_a_suggestion_mends_its_drop_and_the_slider_shows_how_it_was(
     page: Page, link: str, cluster: LocalCluster
 ) -> None:
-    page.goto(with_query(link, **DROP))
+    page.goto(link)
+    expect(page.locator(".wire")).to_have_count(9)
+    button(page, SCRAPE).locator("text").click()
     details = page.get_by_role("region", name="Details")
     details.locator("summary", has_text="shop/default-deny").click()
     expect(details.get_by_text("podSelector: {}")).to_be_visible()

@@ -39,6 +39,12 @@ test("a mesh of many namespaces is bounded, and says so", () => {
     [],
   );
   assert.deepEqual([graph.cards.length, graph.edges.length, graph.hiddenEdges], [MOST_NAMESPACES + 1, MOST_EDGES, 500]);
+  const { width, height } = layOut({
+    cards: graph.cards.map((card) => [card.id, ""]),
+    edges: graph.edges.map((edge) => [edge.id, edge.source, edge.target]),
+    isUpright: false,
+  });
+  assert.ok(width < 1400 && height < 500, "it fits a screen");
 });
 
 test("random graphs with cycles and loops are laid out without overlaps", () => {

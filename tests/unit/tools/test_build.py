@@ -174,3 +174,19 @@ def test_headers_are_ours_and_the_compilers_own_of_this_machine(
     assert include_flags(tmp_path)[0] == ours
     monkeypatch.setattr("tools.build.shutil.which", lambda name: None)
     assert include_flags(tmp_path) == [ours]
+
+
+def test_the_page_is_built_when_a_source_or_the_lock_is_newer(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(build, "run_npm", lambda *_: None)
+    page = tmp_path / build.PAGE
+    assert build.build_page(tmp_path) == [page]
+    page.parent.mkdir(parents=True)
+    page.touch()
+    os.utime(page, (4e9, 4e9))
+    for name, counts in (("src/map/graph.ts", True), ("package-lock.json", True), ("node_modules/a/b.js", False)):
+        source = tmp_path / "web" / name
+        source.parent.mkdir(parents=True, exist_ok=True)
+        source.touch()
+        os.utime(source, (4.1e9, 4.1e9))
+        assert bool(build.build_page(tmp_path)) == counts
+        source.unlink()

@@ -12,6 +12,8 @@ import { useLayout } from "./useLayout.ts";
 import { useViewport } from "./useViewport.ts";
 
 const VERDICTS = ["forwarded", "dropped", "audit"];
+/** Wires beyond which the forwarded ones step back. */
+const CROWD = 40;
 const UPRIGHT = matchMedia("(width < 900px) and (orientation: portrait)");
 
 export function ServiceMap(props: { graph: Graph; names: string[]; address: Address; ifEmpty: string }) {
@@ -27,7 +29,7 @@ export function ServiceMap(props: { graph: Graph; names: string[]; address: Addr
         {address.focus && (
           <button
             class="primary"
-            aria-label={`End the focus on ${address.focus}`}
+            aria-label={`End the focus on ${shorten(address.focus, 32)}`}
             onClick={() => go({ focus: "", toggled: "" })}
           >
             {shorten(address.focus, 32)}
@@ -84,9 +86,10 @@ function Scene({ graph, layout, address }: { graph: Graph; layout: Layout; addre
     else go({ focus: card.id === address.focus ? "" : card.id, toggled: "" });
   }
 
-  function emphasis({ source, target }: Edge): string {
+  function emphasis({ source, target, verdict }: Edge): string {
     if (source === address.from && target === address.to) return "chosen";
-    return layout.cards.has(hovered) && hovered !== source && hovered !== target ? "faint" : "";
+    if (layout.cards.has(hovered)) return hovered === source || hovered === target ? "" : "faint";
+    return verdict === "forwarded" && graph.edges.length > CROWD ? "quiet" : "";
   }
 
   return (
@@ -118,7 +121,7 @@ function Scene({ graph, layout, address }: { graph: Graph; layout: Layout; addre
           box && (
             <CardShape
               key={card.id}
-              card={card}
+              card={card.group && !layout.groups.size ? { ...card, title: `${card.group}/${card.title}` } : card}
               box={box}
               isChosen={card.id === address.focus}
               onPress={() => press(card)}

@@ -1,10 +1,10 @@
 /** Layered layout by dagre: who begins connections stands before who takes them. Pure. */
 import dagre from "@dagrejs/dagre";
 import { curveBumpX, curveBumpY, line } from "d3-shape";
-import { type Box, CARD, type Layout, type Point, type Route, type Shape, type Size } from "./geometry.ts";
+import { ARROW, type Box, CARD, type Layout, type Point, type Route, type Shape, type Size } from "./geometry.ts";
+import { layOutRing } from "./ring.ts";
 
 const FRAME = { side: 10, top: 25 };
-const ARROW = 8;
 /** Cards beyond which each has its name alone, so that all stay legible. */
 const MANY = 12;
 const STYLES = {
@@ -13,11 +13,17 @@ const STYLES = {
   upright: { size: { width: 104, height: 46 }, rankdir: "TB", nodesep: 14, edgesep: 20, ranksep: 72 },
 } as const;
 
-export function layOut({ cards, edges, isUpright }: Shape): Layout {
+/** Lay out in layers, unless those would have to be shown far smaller than a ring. */
+export function layOut(shape: Shape): Layout {
+  const [layers, ring] = [layOutLayers(shape), layOutRing(shape)];
+  return Math.max(layers.width / ring.width, layers.height / ring.height) > 2 ? ring : layers;
+}
+
+function layOutLayers({ cards, edges, isUpright }: Shape): Layout {
   const { size, ...spacing } = isUpright ? STYLES.upright : cards.length > MANY ? STYLES.dense : STYLES.roomy;
   const graph = new dagre.graphlib.Graph({ compound: true }).setGraph({ ...spacing, marginx: 4, marginy: 12 });
   for (const [id, group] of cards) {
-    graph.setNode(`card ${id}`, { ...size });
+    graph.setNode(`card ${id}`, { ...size, height: size.height + (group || size === CARD ? 0 : FRAME.top) });
     if (group) graph.setNode(`group ${group}`, {}).setParent(`card ${id}`, `group ${group}`);
   }
   for (const [, source, target] of edges) graph.setEdge(`card ${source}`, `card ${target}`, {});

@@ -30,7 +30,7 @@ export function Frame({ name, box, onPress }: { name: string; box: Box; onPress:
   return (
     <g class="frame" style={tint(name)} transform={`translate(${box.x} ${box.y})`}>
       <rect width={box.width} height={box.height} rx={14} />
-      <text x={14} y={17} {...button(`Fold namespace ${name}`, onPress)}>
+      <text x={14} y={17} {...button(`Fold namespace ${shorten(name, box.width / 9)}`, onPress)}>
         {shorten(name, box.width / 9)}
       </text>
     </g>
@@ -50,7 +50,9 @@ export function CardShape(props: {
   const isWide = box.width === CARD.width;
   const isTall = box.height > 40;
   const facts = [namePorts(card.ports), card.rate && `${bytes(card.rate)}/s`].filter(Boolean);
-  const detail = isMany ? count(card.members, "workload") : facts.slice(isWide ? 0 : -1).join(" · ");
+  const detail = isMany
+    ? count(card.members, "workload")
+    : facts.slice(isWide && facts.join("").length < 18 ? 0 : -1).join(" · ");
   const action =
     card.kind === "namespace"
       ? `Unfold namespace ${card.title}`
