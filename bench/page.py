@@ -1,7 +1,7 @@
 """Time to the web page's first picture, and its longest frame, on a cluster with 200 workloads.
 
 It needs Chromium (``tools/bootstrap browser``), which draws without a graphics card here. The relay
-sorts flows 20 times a second; a script in the page deals their updates out again at 60 a second.
+sorts flows 20 times a second; a script in the page deals their updates out again over 60 times.
 """
 
 import argparse
@@ -35,7 +35,7 @@ window.TextDecoderStream = function () {
       out.enqueue(JSON.stringify({rows: some(rows), links: some(links), volumes, notices: []}) + "\\n");
       volumes = null;
       updates++;
-    }, 15),
+    }, 12), // ticks are left out while the page draws
     transform(bytes) {
       const lines = (rest + decoder.decode(bytes, {stream: true})).split("\\n");
       rest = lines.pop();

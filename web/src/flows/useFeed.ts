@@ -26,10 +26,10 @@ async function read(call: string, signal: AbortSignal, show: (feed: Feed) => voi
   const links = new Map<string, Link>();
   const silence = new AbortController();
   let { rows, volumes, notices } = NOTHING;
-  let [timer, watchdog, drawn] = [0, 0, -Infinity];
+  let [timer, watchdog, drawn, drawnLinks] = [0, 0, -Infinity, 0];
   function draw() {
     clearTimeout(timer);
-    [timer, drawn] = [0, performance.now()];
+    [timer, drawn, drawnLinks] = [0, performance.now(), links.size];
     if (!signal.aborted) show({ links: [...links.values()], rows, volumes, notices, isLoaded: true });
   }
   try {
@@ -40,6 +40,10 @@ async function read(call: string, signal: AbortSignal, show: (feed: Feed) => voi
       rows = [...update.rows.reverse(), ...rows].slice(0, MOST_ROWS);
       volumes = update.volumes ?? volumes;
       notices = update.notices;
+      if (links.size > 1.1 * drawnLinks) {
+        clearTimeout(timer); // a map that is still filling doesn't wait
+        [timer, drawn] = [0, -Infinity];
+      }
       timer ||= window.setTimeout(draw, Math.max(0, drawn + DRAW_MS - performance.now()));
       clearTimeout(watchdog);
       watchdog = window.setTimeout(() => silence.abort(), SILENCE_MS);
