@@ -18,7 +18,8 @@ from laboratory.page.scenes import TEAMS, build_company, observed_cluster, traff
 SCREEN: Final = ViewportSize(width=1440, height=900)
 VIEWS: Final = {"folded": {}, "namespace": {"focus": "payments/"}, "unfolded": {"toggled": ",".join(TEAMS)}}
 FIRST_PICTURE: Final = """
-window.pictured = new Promise(function look(done) {
+window.pictured = new Promise(function look(done, fail) {
+  if (fail) setTimeout(fail, 60000, "no picture within a minute");
   const isWhole = document.querySelectorAll(".workload").length >= 10
     && document.querySelector(".legend").textContent.includes("200 workloads");
   requestAnimationFrame(() => isWhole ? done(performance.now()) : look(done));
@@ -60,8 +61,8 @@ def first_picture(browser: Browser, link: str) -> float:
     """Return the milliseconds until the whole map is drawn, with nothing in the browser's cache."""
     with browser.new_page(viewport=SCREEN) as page:
         page.add_init_script(FIRST_PICTURE)
+        page.wait_for_timeout(1500)  # a new window starts processes, which takes as long as the page
         page.goto(link)
-        page.get_by_text("200 workloads").wait_for()
         return float(page.evaluate("pictured"))
 
 
