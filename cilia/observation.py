@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 ANNOUNCE_SECONDS: Final = 1.0
 COMPRESSED_BYTES: Final = 2048
 """Size of a batch from which on it is compressed, to a sixth or so."""
-LARGEST_BYTES: Final = 32 << 20
+LARGEST_BYTES: Final = 4 << 20
 """Size of a batch beyond which it is not unpacked."""
 
 _decoder = msgspec.json.Decoder(FlowBatch)
@@ -52,5 +52,5 @@ def decode_batch(payload: bytes) -> FlowBatch:
     try:
         text = payload if payload.startswith(b"{") else zlib.decompressobj().decompress(payload, LARGEST_BYTES)
         return _decoder.decode(text)
-    except (zlib.error, UnicodeDecodeError) as error:
+    except (zlib.error, UnicodeDecodeError, RecursionError) as error:
         raise msgspec.DecodeError(str(error)) from error

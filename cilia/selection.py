@@ -5,13 +5,17 @@ remember, and in the command line, for what was recorded. Pure.
 from collections.abc import Sequence
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
-from typing import NamedTuple
+from itertools import chain
+from typing import Final, NamedTuple
+
+from msgspec.structs import astuple
 
 from cilia.contracts.flow_events import ANY_PEER, Flow, FlowFilter, ObserveFlows, PeerFilter
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.names import workload_name
 from cilia.contracts.protocols import protocol_name
 
+MOST_VALUES: Final = 512
 _address = lru_cache(maxsize=1024)(ip_address)
 
 
@@ -46,7 +50,8 @@ class PeerSelection:
         self._wanted = wanted
         self._is_any = wanted == ANY_PEER
         self._prefixes = tuple(map(ip_network, wanted.prefixes))
-        self._selectors = tuple(map(LabelSelector.parse, wanted.labels))
+        selectors = tuple(map(LabelSelector.parse, wanted.labels))
+        self._selects = lru_cache(256)(lambda labels: any(each.selects(labels) for each in selectors))
 
     def matches(self, end: End) -> bool:
         """Tell whether an end is wanted."""
@@ -57,7 +62,7 @@ class PeerSelection:
             and (not wanted.pods or any(_is_pod(each, end.pod) for each in wanted.pods))
             and (not wanted.workloads or any(_is_pod(each, workload_name(end.pod)) for each in wanted.workloads))
             and (not self._prefixes or any(end.address and _address(end.address) in each for each in self._prefixes))
-            and (not self._selectors or any(each.selects(end.labels) for each in self._selectors))
+            and (not wanted.labels or self._selects(end.labels))
         )
 
 
@@ -110,6 +115,19 @@ class Selection:
     def select(self, flows: Sequence[Flow]) -> Sequence[Flow]:
         """Return the flows that are wanted."""
         return [*filter(self.matches, flows)] if self._groups or self._excluded else flows
+
+
+def too_costly(wanted: ObserveFlows) -> str:
+    """Return why no agent compares each of its flows with some filters, or an empty text."""
+    filters = chain(wanted.filters, wanted.excluded, *wanted.required)
+    values = len(wanted.required) + sum(1 + _values(each) for each in filters)
+    return f"{values} filters and values are more than {MOST_VALUES}" if values > MOST_VALUES else ""
+
+
+def _values(wanted: FlowFilter | PeerFilter) -> int:
+    fields = astuple(wanted)
+    listed = sum(1 + str(value).count(",") for field in fields if isinstance(field, tuple) for value in field)
+    return listed + sum(_values(field) for field in fields if isinstance(field, PeerFilter))
 
 
 def _is_pod(wanted: str, name: str) -> bool:

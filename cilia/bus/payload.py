@@ -77,7 +77,7 @@ def read_reply(payload: bytes, reply_type: type[R], *, service: str, call: str) 
     """
     try:
         reply: Reply[R] = _decoder(reply_type).decode(payload)  # type: ignore[arg-type]
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise Unavailable(service, f"garbled answer to {call!r}: {error}") from error
     if reply.problem is not None:
         raise Refused(reply.problem)

@@ -43,7 +43,7 @@ NOUNS: Final = {
     "at": Noun("policies, identities, endpoints and verdicts of a past time"),
     "top": Noun("flows, drops and bytes a second by workload, live"),
     "trace": Noun("where in the kernel a pod's packets are dropped"),
-    "ui": Noun("the web page of a local cluster: service map, flows, what-if"),
+    "ui": Noun("the web page of a local cluster, with its service map"),
     "connectivity": Noun("what gets through between the nodes"),
     "sysdump": Noun("write what support needs into an archive, without secrets"),
     "backup": Noun("write a snapshot of etcd"),

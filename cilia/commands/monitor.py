@@ -15,6 +15,7 @@ from cilia.contracts.flow_events import Flow
 from cilia.errors import BadInput
 from cilia.relay.query import FlowQuery
 from cilia.relay.relay import Relay
+from cilia.selection import too_costly
 
 
 def add_parser(nouns: Nouns) -> None:
@@ -25,7 +26,7 @@ def add_parser(nouns: Nouns) -> None:
         with_session(show),
         "  cilia monitor --verdict DROPPED\n  cilia monitor --last 20 -n shop --not --reply\n"
         "  cilia monitor --since 5m --follow --to-pod shop/db --port 5432 -o jsonpb\n\n"
-        "Unless it is asked for the past, it follows. --since and --until reach hubble's\nhistory.\n",
+        "Unless it is asked for the past, it follows.\n--since and --until reach hubble's history.\n",
     )
     add_filters(parser)
     parser.add_argument("--first", type=parse_count, metavar="N", help="only the oldest so many")
@@ -58,6 +59,8 @@ def read_query(arguments: argparse.Namespace) -> FlowQuery:
     number, oldest_first = arguments.first or arguments.last or 0, bool(arguments.first or arguments.all)
     follow = arguments.follow or not (number or oldest_first or arguments.since or arguments.until)
     wanted = wanted_flows(arguments)
+    if reason := too_costly(wanted):
+        raise BadInput("filters", reason)
     if wanted.records_seconds and arguments.output.form == "jsonpb":
         raise BadInput("--type record", "Hubble's flows have no records; -o json shows them")
     return FlowQuery(wanted, number, oldest_first, arguments.since, arguments.until, follow)

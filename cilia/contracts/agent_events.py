@@ -6,7 +6,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Message
+from cilia.contracts.messages import Message, Natural
 
 
 class AgentEventKind(StrEnum):
@@ -25,13 +25,13 @@ class AgentEventKind(StrEnum):
 class AgentEvent(Message, frozen=True, omit_defaults=True):
     """One change."""
 
-    time_ns: int
+    time_ns: Natural
     """Unix time in ns."""
     node: NodeName
     kind: AgentEventKind
     subject: str = ""
     """Pod as ``namespace/name``, other node, or part of the kernel."""
-    number: int = 0
+    number: Natural = 0
     """Id of the endpoint, or revision of the policy."""
     labels: tuple[str, ...] = ()
     detail: str = ""

@@ -13,7 +13,7 @@ import msgspec
 from cilia.contracts.direction import Direction
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import NAMESPACE
-from cilia.contracts.messages import Message
+from cilia.contracts.messages import Count, Message, Natural
 
 UNASSIGNED: Final = "reserved:unassigned"
 """Label, in flows alone, of an address that is for pods and that none has."""
@@ -68,7 +68,7 @@ class Totals(Message, frozen=True, gc=False):
 class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """One observation of the data plane."""
 
-    time_ns: int
+    time_ns: Natural
     """Unix time in ns."""
     node: NodeName
     kind: FlowKind
@@ -140,13 +140,13 @@ class FlowBatch(Message, frozen=True):
 
     node: NodeName
     flows: tuple[Flow, ...]
-    lost: int = 0
+    lost: Count = 0
     """Events that the ring buffer, or the agent, had no room for since the last batch."""
-    limited: int = 0
+    limited: Count = 0
     """Events above the limit of their pod, or of the node, since the last batch."""
-    skipped: int = 0
+    skipped: Count = 0
     """Flows above the rate that the observers asked for, since the last batch."""
-    offset: int = 0
+    offset: Count = 0
     """Flows of the stream's batches before it: a gap shows what the bus has lost."""
     is_refused: bool = False
     """The agent serves as many streams as it will, and this is none of them."""
@@ -204,7 +204,7 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
     """Nodes whose flows are wanted; none: all."""
     seconds: float = 5.0
     """Time for which it holds."""
-    rate: int = 1000
+    rate: Count = 1000
     """Most flows a second that each node sends."""
     required: tuple[tuple[FlowFilter, ...], ...] = ()
     """Further groups like ``filters``: one of each must match."""
@@ -240,12 +240,12 @@ class RecallFlows(Message, frozen=True, omit_defaults=True):
 class RingState(Message, frozen=True):
     """State of an agent's ring of recent flows; times are Unix times in ns, by its own clock."""
 
-    seen: int = 0
+    seen: Count = 0
     """Flows since it started, and so the ``sequence`` of the latest."""
-    kept: int = 0
-    capacity: int = 0
-    oldest_ns: int = 0
-    now_ns: int = 0
+    kept: Count = 0
+    capacity: Count = 0
+    oldest_ns: Natural = 0
+    now_ns: Natural = 0
 
     @property
     def overwritten(self) -> int:
@@ -258,7 +258,7 @@ class FlowStatus(Message, frozen=True):
 
     ring: RingState
     version: str
-    uptime_ns: int
+    uptime_ns: Natural
     per_second: float
     """Flows of the last minute."""
     namespaces: tuple[str, ...]

@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 _TERM: Final = re.compile(
-    r"\s*(?:!\s*(?P<absent>[\w./:-]+)|(?P<key>[\w./:-]+)"
-    r"(?:\s*(?P<sign>==?|!=)\s*(?P<value>[^\s,()=!]*)|\s+(?P<word>in|notin)\s*\((?P<values>[^()]*)\))?)\s*(?:,|\Z)"
+    r"\s*+(?:!\s*+(?P<absent>[\w./:-]++)|(?P<key>[\w./:-]++)"
+    r"(?:\s*+(?P<sign>==?|!=)\s*+(?P<value>[^\s,()=!]*+)|\s++(?P<word>in|notin)\s*+\((?P<values>[^()]*+)\))?)\s*+(?:,|\Z)"
 )
 
 

@@ -4,14 +4,19 @@ Messages are JSON: unknown fields are ignored, missing ones take their default.
 """
 
 from enum import StrEnum
-from typing import Generic, TypeVar
+from typing import Annotated, Generic, TypeVar
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.principals import ANONYMOUS
 
 T = TypeVar("T")
+
+Natural = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+"""Number from somebody who isn't trusted: JSON's may have any size."""
+Count = Annotated[int, Meta(ge=0, le=1 << 48)]
+"""Likewise, and that of all nodes may be added up."""
 
 
 class Message(Struct, frozen=True):

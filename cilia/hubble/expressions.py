@@ -1,8 +1,15 @@
 """Filters in the Common Expression Language, by Google's runtime: the extra ``cel``, of 60 MB."""
 
+import re
 from collections.abc import Callable
+from typing import Final
 
 from cilia.hubble.schema import POOL, Proto
+
+LONGEST: Final = 1024
+MOST_MACROS: Final = 2
+"""Macros bind values, and each may multiply the size of one: the runtime bounds only iterations."""
+_MACRO: Final = re.compile(r"\b(?:all|exists|exists_one|map|filter)\s*(?:\(|//)")
 
 
 def compile_expression(text: str) -> Callable[[Proto], bool]:
@@ -11,6 +18,11 @@ def compile_expression(text: str) -> Callable[[Proto], bool]:
     Raises:
         ValueError: It is no condition, or there is no runtime.
     """
+    loops = len(_MACRO.findall(text))
+    if len(text) > LONGEST or loops > MOST_MACROS or (loops and "+" in text):
+        raise ValueError(
+            f"at most {LONGEST} characters and {MOST_MACROS} macros, such as exists(), and no + beside one"
+        )
     try:
         from cel_expr_python import cel
     except ImportError:

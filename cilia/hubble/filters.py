@@ -60,7 +60,7 @@ def read_filter(given: Proto) -> list[FlowFilter]:
         return []
     if any(getattr(given, field) for field in ABSENT) or set(given.encrypted) == {True}:
         return []
-    sides = [SIDES.get(each) for each in sorted(set(given.traffic_direction))] or [None]
+    sides = [*dict.fromkeys(map(SIDES.get, given.traffic_direction))] or [None]
     types = {each.type for each in given.event_type}
     if not types or 0 in types:
         return [replace(base, direction=side) for side in sides]
@@ -102,7 +102,7 @@ def _peer(given: Proto, side: str) -> PeerFilter:
 
 
 def _pod(text: str) -> str:
-    if not text.strip("/"):
+    if not text:
         raise ValueError(f"{text!r} names neither a pod nor a namespace")
     return f"{text}*" if "/" in text else f"default/{text}*"
 

@@ -15,7 +15,7 @@ from cilia.hubble.flows import FlowEncoder
 from cilia.hubble.schema import Proto
 from cilia.relay.live import FLOWS_PER_SECOND
 from cilia.relay.query import FlowQuery
-from cilia.selection import Selection
+from cilia.selection import Selection, too_costly
 
 ALL: Final = 1 << 31
 """Number from which on all flows are meant: ``--all`` is the largest there is."""
@@ -73,11 +73,13 @@ def read_query(request: Proto, nodes: Collection[NodeName], encoder: FlowEncoder
     def keeps(flow: Flow) -> bool:
         try:
             encoded = encoder.encode(flow).flow
-        except ValueError:
+            is_allowed = not allowing or any(each.matches(flow, encoded) for each in allowing)
+            return is_allowed and not any(each.matches(flow, encoded) for each in denying)
+        except ValueError:  # a node's nonsense
             return False
-        is_allowed = not allowing or any(each.matches(flow, encoded) for each in allowing)
-        return is_allowed and not any(each.matches(flow, encoded) for each in denying)
 
+    if reason := too_costly(wanted):
+        raise BadInput("whitelist, blacklist", reason)
     has_checks = any(each.checks for each in (*allowing, *denying))
     return replace(read_span(request), wanted=wanted, keeps=keeps if has_checks else None)
 

@@ -4,6 +4,7 @@ A ring's first answer says what it holds. That is the seam on both sides: the hi
 what was before, and the live stream only what comes after.
 """
 
+import asyncio
 import heapq
 import time
 from collections.abc import AsyncGenerator, Sequence
@@ -23,7 +24,9 @@ from cilia.relay.query import FlowQuery
 MOST_LAST: Final = 100_000
 """Latest flows that one query gets: they are held, to be given the oldest first."""
 PAGES_FLOWS: Final = 20_000
-"""Flows in one page of each node, all together."""
+"""Flows in one page of each node, all together; and as many again for pages that grow."""
+LARGEST_PAGE: Final = 256
+PAGES_SECONDS: Final = 15.0
 CHUNK: Final = 256
 DISORDER_NS: Final = 50_000_000
 """Time by which a flow may be older than one before it: processors report side by side."""
@@ -41,6 +44,8 @@ class Past:
         self._request = RecallFlows(query.wanted, page, query.since_ns, query.until_ns, 0, not query.is_backwards)
         self._rings: dict[NodeName, RingState] = {}
         self._history_ns = 0
+        self._spare = PAGES_FLOWS
+        self._waited: dict[NodeName, float] = {}
         self._notices: list[Item] = []
         self.silent: set[NodeName] = set()
 
@@ -87,16 +92,18 @@ class Past:
         return [*history, *(self._read_ring(node, page) for node, page in pages.items())]
 
     async def _read_ring(self, node: NodeName, page: RecalledFlows) -> AsyncGenerator[Flow, None]:
-        ring, request, room = page.ring, self._request, page.ring.kept or MOST_LAST
+        ring, request = page.ring, self._request
         while True:
             for flow in page.flows:
                 if flow.sequence <= ring.seen:
                     yield replace(flow, node=node)  # none speaks for another
-            room -= len(page.flows)
-            if not (page.flows and page.next and room > 0) or page.next > ring.seen > 0:
+            if not (page.flows and page.next) or page.next > ring.seen:
+                self._spare += request.last - self._request.last
                 return
-            request = replace(request, before=page.next)
-            following = await self._agents.ask(node, "flows", request, RecalledFlows)
+            more = min(request.last, self._spare) if request.last < LARGEST_PAGE else 0
+            self._spare -= more
+            request = replace(request, before=page.next, last=request.last + more)
+            following = await self._ask_again(node, request)
             if following is None or following.ring.seen < ring.seen:  # the latter has started anew
                 self.silent.add(node)
                 self._notices.append(NodeNotice(NodeState.UNAVAILABLE, (node,)))
@@ -104,6 +111,13 @@ class Past:
             page = following
             if (count := _overwritten(ring, request, page)) > 0:
                 self._notices.append(Loss(node, LossCause.OVERWRITTEN, count))
+
+    async def _ask_again(self, node: NodeName, request: RecallFlows) -> RecalledFlows | None:
+        """Return a node's next page, unless it has kept all others waiting for long enough."""
+        clock = asyncio.get_running_loop().time
+        began, page = clock(), await self._agents.ask(node, "flows", request, RecalledFlows)
+        self._waited[node] = self._waited.get(node, 0.0) + clock() - began
+        return page if self._waited[node] < PAGES_SECONDS else None
 
     async def _read_history(self) -> AsyncGenerator[Flow, None]:
         request = replace(self._request, last=PAGES_FLOWS, until_ns=self._query.until_ns or time.time_ns())

@@ -14,6 +14,7 @@ from cilia.contracts.flow_events import Flow, FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.notify import Wakeup
 from cilia.pace import Steps
+from cilia.selection import too_costly
 from services.agent.flows.stream import Stream
 
 log = logging.getLogger(__name__)
@@ -45,6 +46,7 @@ class Observers:
         self._node = node
         self._unshown = unshown
         self._clock = clock
+        self._started = clock()
         self._streams: dict[str, Stream] = {}
         self._lapsed: dict[str, Stream] = {}
         self._refused: set[str] = set()
@@ -77,7 +79,7 @@ class Observers:
         """Take an announcement: of the bus, or for one of the streams in ``local``.
 
         Raises:
-            ValueError: It names a prefix that is none.
+            ValueError: It names a prefix that is none, or too many.
         """
         if wanted.nodes and self._node not in wanted.nodes:
             return
@@ -94,11 +96,12 @@ class Observers:
 
     def _begin(self, name: str, wanted: ObserveFlows, now: float) -> Stream:
         """Return a new stream, or the former one of an observer who has never left."""
-        stream, age = self._lapsed.pop(name, None), min(wanted.age_seconds, 1e9)
-        if stream is None or now - age > stream.ends:
-            stream = Stream(wanted, now, self._unshown())
-        stream.began = now
-        stream.resume(self.recent, self._unix_ns() - int(age * 1e9) if age > 0 else 1 << 63)
+        if reason := too_costly(wanted):
+            raise ValueError(reason)
+        former, age = self._lapsed.pop(name, None), min(wanted.age_seconds, 1e9)
+        stream = former if former and now - age <= former.ends else Stream(wanted, now, self._unshown())
+        stream.began, since_ns = now, self._unix_ns() - int(age * 1e9) if age > 0 else 1 << 63
+        stream.resume(self.recent, since_ns, is_exact=stream is former or now - age <= self._started)
         return stream
 
     def offer(self, flows: Sequence[Flow]) -> Steps[None]:
@@ -125,7 +128,10 @@ class Observers:
         if not self._streams:
             return []
         now, unshown = self._clock(), self._unshown()
-        taken = [(name, stream.take(self._node, now, unshown)) for name, stream in self.streams().items()]
+        taken = []
+        for name, stream in self.streams().items():
+            while (batch := stream.take(self._node, now, unshown)) is not None:
+                taken.append((name, batch))
         taken += [(name, FlowBatch(self._node, (), is_refused=True)) for name in self._refused]
         self._refused.clear()
-        return [(name, batch) for name, batch in taken if batch is not None]
+        return taken

@@ -14,7 +14,7 @@ from cilia.contracts.flow_events import Flow, FlowStatus, RecalledFlows, RecallF
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
 from cilia.pace import Steps
-from cilia.selection import Selection
+from cilia.selection import Selection, too_costly
 
 ANSWER_BYTES: Final = 256 << 10
 RATE_SECONDS: Final = 60
@@ -78,6 +78,8 @@ class RecentFlows:
             Refused: A filter makes no sense.
         """
         try:
+            if reason := too_costly(request.wanted):
+                raise ValueError(reason)
             selection = Selection(request.wanted)
         except ValueError as error:
             raise Refused(Problem(ProblemCode.INVALID, str(error), "wanted")) from error

@@ -9,6 +9,7 @@ from cilia.pace import Steps
 from cilia.selection import Selection
 
 STEP: Final = 32
+BATCH_FLOWS: Final = 512
 RATE_SECONDS: Final = 2.5
 """Time for which a rate holds against lower ones: observers share streams."""
 LONGEST_SECONDS: Final = 30.0
@@ -43,11 +44,17 @@ class Stream:
         if wanted.rate >= self.rate or now - self._rated > RATE_SECONDS:
             self.rate, self._rated = wanted.rate, now
 
-    def resume(self, recent: Sequence[Flow], since_ns: int) -> None:
-        """Owe the recent flows since a Unix time that it hasn't had; count those that are gone."""
+    def resume(self, recent: Sequence[Flow], since_ns: int, *, is_exact: bool) -> None:
+        """Owe the recent flows since a Unix time that it hasn't had; count those that are gone.
+
+        Args:
+            is_exact: All that it hasn't had were since then; otherwise one stands for who knows how
+                many.
+        """
         self._owed += (flow for flow in recent if flow.sequence > self._latest and flow.time_ns >= since_ns)
         if self._owed and self._owed[0] is recent[0]:
-            self._told = (self._told[0] - (recent[0].sequence - self._latest - 1), self._told[1])
+            gone = recent[0].sequence - self._latest - 1
+            self._told = (self._told[0] - (gone if is_exact else min(gone, 1)), self._told[1])
         self._room = float(max(self.rate, len(self._owed)))
         self._latest = recent[-1].sequence if recent else 0
 
@@ -78,7 +85,7 @@ class Stream:
         lost, limited = unshown[0] - self._told[0], unshown[1] - self._told[1]
         if not self._flows and not ((lost or limited or self._skipped) and now - self._told_at >= COUNTS_SECONDS):
             return None
-        batch = FlowBatch(node, tuple(self._flows), lost, limited, self._skipped, self._sent)
+        batch = FlowBatch(node, tuple(self._flows[:BATCH_FLOWS]), lost, limited, self._skipped, self._sent)
         self._sent += len(batch.flows)
-        self._flows, self._skipped, self._told, self._told_at = [], 0, unshown, now
+        self._flows, self._skipped, self._told, self._told_at = self._flows[BATCH_FLOWS:], 0, unshown, now
         return batch

@@ -42,6 +42,9 @@ def test_five_thousand_nodes_do_not_make_the_buffer_larger() -> None:
 
 HOSTILE = {
     "empty": b"",
+    "too deep": b'{"x":' + b"[" * 50_000,
+    "no time": encode_batch(FlowBatch(NODE1, (replace(DROP, time_ns=10**24),))),
+    "no count": encode_batch(FlowBatch(NODE1, (), lost=10**400)),
     "no zlib": b"garbage",
     "no text": b'{"node": "\xff", "flows": []}',
     "another's batch": encode_batch(FlowBatch(NODE2, ())),

@@ -172,3 +172,17 @@ async def test_a_node_that_hears_of_an_observer_late_sends_what_came_since_he_be
             nodes[0].bus.reconnect()
             await asyncio.sleep(2)
     assert items[1:] == [meanwhile]
+
+
+@in_fake_time
+async def test_what_a_ring_lost_before_the_observer_came_is_no_loss_of_his() -> None:
+    async with running_nodes(10) as nodes:
+        nodes[0].bus.disconnect()
+        nodes[0].see(1000)
+        await asyncio.sleep(1)
+        async with nodes.following() as items:
+            await asyncio.sleep(0.5)
+            nodes[0].see(11)
+            nodes[0].bus.reconnect()
+            await asyncio.sleep(2)
+    assert [loss.count for loss in only(Loss, items)] == [1]

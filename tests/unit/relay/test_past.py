@@ -6,7 +6,16 @@ from typing import Any
 import pytest
 
 from cilia.calls import serve
-from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows, PeerFilter, RecalledFlows, RecallFlows
+from cilia.contracts.flow_events import (
+    Flow,
+    FlowFilter,
+    ObserveFlows,
+    PeerFilter,
+    RecalledFlows,
+    RecallFlows,
+    RingState,
+)
+from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
 from cilia.relay.agents import STALE_ANSWER_SECONDS
@@ -14,7 +23,7 @@ from cilia.relay.live import meanwhile
 from cilia.relay.notices import Caveat, Horizon, Loss, NodeNotice, NodeState
 from services.agent.flows.recent import RecentFlows
 from tests.fakes.clock import in_fake_time, now
-from tests.unit.relay.nodes import START, Nodes, flows_of, only, running_nodes
+from tests.unit.relay.nodes import START, FakeNode, Nodes, flows_of, only, running_nodes
 
 RARE = ObserveFlows((FlowFilter(destination=PeerFilter(ports=(7,))),))
 
@@ -139,3 +148,23 @@ async def test_a_history_that_refuses_is_not_taken_for_an_empty_one() -> None:
     ):
         flows = nodes[0].see()
         assert await nodes.ask(since_ns=START) == [flows, Caveat("the history is missing: busy: the disk is broken")]
+
+
+@in_fake_time
+async def test_a_node_whose_pages_never_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def endless(node: FakeNode, request: RecallFlows) -> RecalledFlows:
+        await asyncio.sleep(1)
+        return RecalledFlows(tuple(node.see(sequence=10**13)), 1, 0, RingState(10**12, 10**12))
+
+    monkeypatch.setattr(FakeNode, "_recall", endless)
+    async with running_nodes() as nodes, asyncio.timeout(60):
+        assert await nodes.ask() == [NodeNotice(NodeState.UNAVAILABLE, (node.name,)) for node in nodes]
+
+
+@in_fake_time
+async def test_among_five_thousand_nodes_the_pages_of_a_busy_one_grow() -> None:
+    async with running_nodes() as nodes:
+        nodes.rows |= {NodeName(f"away{number}"): nodes.rows[nodes[0].name] for number in range(4997)}
+        flows = nodes[0].see(4000)
+        assert flows_of(await nodes.ask()) == flows
+        assert nodes.broker.subjects_sent().count("node.node1.flows") < 25

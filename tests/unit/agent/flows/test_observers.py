@@ -84,6 +84,11 @@ async def test_an_agent_that_begins_later_hears_of_an_observer_too_and_garbage_d
     other = broker.bus()
     await other.publish(other.subjects.observe(), b'{"filters": [{"source": {"prefixes": ["nowhere"]}}]}')
     await other.publish(other.subjects.observe(), b"no announcement")
+    await other.publish(other.subjects.observe(), b'{"rate": 1%s}' % (b"0" * 400))
+    await other.publish(other.subjects.observe(), b'{"excluded": [%s{}]}' % (b"{}," * 600))
+    await other.publish(
+        other.subjects.observe(), b'{"filters": [{"source": {"labels": ["a=%s("]}}]}' % (b" " * 250_000)
+    )
     assert not observers.streams()
     await asyncio.sleep(1)
     assert list(observers.streams()) == [DROPS.stream]

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from cilia.errors import BadInput
 from cilia.hubble.flows import FlowEncoder, uuid_of
 from cilia.hubble.requests import read_query
 from cilia.hubble.schema import message_class
@@ -23,7 +24,15 @@ CASES: dict[str, list[tuple[Any, str]]] = {
     "uuid": [(uuid_of(replace(ALLOWED, sequence=1)), "a")],
     "source_ip": [("10.0.0.2", "atde"), ("10.0.1.9/24", "r"), ("fd00::/64", "p")],
     "destination_ip": [("10.0.0.0/8", "atrde"), ("fd00:0::2", "p")],
-    "source_pod": [("shop/", "atde"), ("shop/we", "atde"), ("/web", "atde"), ("web", ""), ("d", "r"), ("sho/", "")],
+    "source_pod": [
+        ("shop/", "atde"),
+        ("shop/we", "atde"),
+        ("/web", "atde"),
+        ("web", ""),
+        ("d", "r"),
+        ("sho/", ""),
+        ("/", "atrde"),
+    ],
     "destination_pod": [("db", "atde"), ("/web-1", "r")],
     "source_label": [
         ("app=web,tier", "atde"),
@@ -113,7 +122,7 @@ BAD = {
     "source_ip": "10.0.0.300",
     "destination_port": "65536",
     "source_port": "http",
-    "source_pod": "/",
+    "source_pod": "",
     "destination_label": "a in b",
     "node_labels": "=",
     "node_name": "a/b/c",
@@ -133,5 +142,19 @@ async def test_a_value_that_is_none_is_refused_with_its_field(client: HubbleClie
 
 async def test_an_expression_cannot_run_for_ever(nodes: Nodes, client: HubbleClient) -> None:
     see_samples(nodes)
-    endless = f"{[*range(100)]}.all(x, " * 6 + "true" + ")" * 6
+    endless = f"{[0] * 150}.all(x, " * 2 + "true))"
     assert not await client.flows(whitelist=[{"experimental": {"cel_expression": [endless]}}])
+
+
+@pytest.mark.parametrize(
+    "costly",
+    [
+        {"experimental": {"cel_expression": ["['x']" + ".map(a, [a, a])" * 3 + " == []"]}},
+        {"experimental": {"cel_expression": ["['x'].map(a, a + a) == []"]}},
+        {"source_label": ["!a," * 10_000 + "z"]},
+        {"source_ip": ["::1"] * 600},
+    ],
+)
+def test_a_filter_that_would_cost_too_much_is_refused(costly: Json) -> None:
+    with pytest.raises(BadInput, match=r"at most|more than"):
+        read_query(Request(whitelist=[costly]), (), FlowEncoder("east", lambda _: ()))
