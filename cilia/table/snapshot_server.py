@@ -89,7 +89,7 @@ class SnapshotServer(Generic[K, V]):
                 request = decoder.decode(message.data)
                 await self._wait_for(request.at_least)
                 await self._answer(message, request)
-            except msgspec.DecodeError as error:
+            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
                 log.warning("snapshot request on %s: %s", message.subject, error)
             except Unavailable as error:  # the subscriber asks again
                 self._counters.failures += 1

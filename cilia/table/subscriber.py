@@ -216,7 +216,7 @@ class TableSubscriber(Generic[K, V]):
             take, message = self._events.popleft()
             try:
                 take(message)
-            except msgspec.DecodeError as error:
+            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
                 log.warning("message on %s: %s", message.subject, error)
         if self._events:
             self._wake.set()

@@ -9,6 +9,8 @@ from datetime import UTC, datetime
 
 import pytest
 
+from cilia.bus import BusConfig, connect_bus
+from cilia.contracts.tables import NODES, ONE_SHARD
 from laboratory.cluster import LocalCluster
 from laboratory.hubble_client import HubbleClient, Json, open_client
 from laboratory.pod import Pod
@@ -134,3 +136,12 @@ def test_who_takes_hubble_over_can_look_and_change_nothing(cluster: LocalCluster
     assert "web-1" in cilia(f"endpoint list {stolen}").out
     for change in ("policy apply -f -", "endpoint delete shop/web-1", "node drain node1", "config set log.level=debug"):
         assert "permit" in cilia(f"{change} {stolen}", DB_POLICY, code=None).err, change
+
+
+async def test_nested_brackets_of_a_node_end_no_service(cluster: LocalCluster, cilia: Shell) -> None:
+    config = BusConfig(urls=(cluster.layout.nats,), tls=cluster.layout.credentials / "agent.node1")
+    with cluster.entered():
+        async with connect_bus(config, cluster=cluster.layout.name, name="agent.node1") as bus:
+            for deep in (b'{"x":' + b"[" * 50_000, b"\x81\xa1x" + b"\x91" * 50_000):
+                await bus.publish(bus.subjects.snapshot(NODES, ONE_SHARD), deep, reply=bus.new_inbox())
+    assert "node1" in cilia("node list").out
