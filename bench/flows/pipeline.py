@@ -1,9 +1,10 @@
 """The way of events through a real agent, the bus and the relay, with the agent's limits lifted.
 
-``drain`` is all that an agent does with an event: taken from the ring, decoded, named, kept, added
-up for the recorder and for metrics; per second of its processor time. A pod sends denied packets to
-100 addresses; in a ``scan`` each has another, so that no name is looked up twice. ``grpc`` is per
-second of the clock, with sender, agent, bus, relay and subscriber on this machine's processors.
+``drain``: taken from the ring, decoded, named and kept; ``handled``: also added up for the recorder
+and for metrics, as by default. Both are per second of the agent's processor time. A pod sends
+denied packets to 100 addresses; in a ``scan`` each has another, so that no name is used twice.
+``grpc`` is per second of the clock, of 40,000 that are offered, with sender, agent, bus, relay and
+subscriber on this machine's processors.
 """
 
 import asyncio
@@ -45,13 +46,15 @@ def measure(quick: bool) -> Iterator[Figure]:
         pod = cluster.pod("node1", "bench", "noisy-1", {"app": "noisy", "tier": "front", "team": "bench"})
         Policies(cluster).apply(POLICY)
         print("draining, then streaming", file=sys.stderr)
-        yield summarize("flows.drain.per_s", "events/s", [_drain(cluster, pod, PEERS) for _ in range(rounds)])
+        yield summarize("flows.handled.per_s", "events/s", [_drain(cluster, pod, PEERS) for _ in range(rounds)])
         streams = [_stream(cluster, pod, 1.5 if quick else 5) for _ in range(rounds)]
         yield from (
             summarize(f"flows.{name}", unit, [each[name, unit] for each in streams]) for name, unit in streams[0]
         )
         if not quick:
-            yield summarize("flows.drain.scan.per_s", "events/s", [_drain(cluster, pod, BURST) for _ in range(3)])
+            yield summarize("flows.handled.scan.per_s", "events/s", [_drain(cluster, pod, BURST) for _ in range(3)])
+        cluster.restart(AGENT, settings={"distinct-flows": "0", "flow-metrics-enabled": "false"})
+        yield summarize("flows.drain.per_s", "events/s", [_drain(cluster, pod, PEERS) for _ in range(rounds)])
     finally:
         cluster.down()
 

@@ -132,7 +132,7 @@ def test_a_policy_that_cannot_be_read_is_an_error() -> None:
     assert (check.level, check.detail) == ("error", "2 stored, 1 unreadable")
 
 
-def test_hubble_is_shown_where_there_is_one(cluster: FakeCluster) -> None:
-    assert "hubble" not in cluster.run("status").out
-    cluster.answers["request.hubble.status"] = (ReplicaStatus("a", True, "the disk is full"),)
-    assert ["hubble", "WARNING", "a: the disk is full; 1 replica"] in cluster.run("status").table
+def test_hubble_is_shown_where_there_is_one(well: FakeCluster) -> None:
+    assert "hubble" not in well.run("status").out
+    well.answers["request.hubble.status"] = (ReplicaStatus("a", True, "the disk is full"),)
+    assert ["hubble", "WARNING", "a: the disk is full; 1 replica"] in well.run("status").table

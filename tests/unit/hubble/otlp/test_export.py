@@ -90,7 +90,7 @@ async def test_records_that_a_collector_rejects_have_failed(collector: Collector
 async def test_nonsense_of_a_node_or_of_the_collector_stops_nothing(collector: Collector) -> None:
     collector.answers.append((200, b"<html>"))
     async with exporting(collector.url) as line:
-        line.send(replace(DROP, time_ns=-1), replace(DROP, bytes=1 << 63), DROP)
+        line.send(replace(DROP, source_port=1 << 63), replace(DROP, bytes=1 << 63), DROP)
         assert await line.fates() == (1, 2, 0)
 
 
