@@ -7,9 +7,11 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from datetime import UTC, datetime
 
+import msgspec
 import pytest
 
 from cilia.bus import BusConfig, connect_bus
+from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.tables import NODES, ONE_SHARD
 from laboratory.cluster import LocalCluster
 from laboratory.hubble_client import HubbleClient, Json, open_client
@@ -142,6 +144,9 @@ async def test_nested_brackets_of_a_node_end_no_service(cluster: LocalCluster, c
     config = BusConfig(urls=(cluster.layout.nats,), tls=cluster.layout.credentials / "agent.node1")
     with cluster.entered():
         async with connect_bus(config, cluster=cluster.layout.name, name="agent.node1") as bus:
-            for deep in (b'{"x":' + b"[" * 50_000, b"\x81\xa1x" + b"\x91" * 50_000):
-                await bus.publish(bus.subjects.snapshot(NODES, ONE_SHARD), deep, reply=bus.new_inbox())
+            good = msgspec.msgpack.encode(SnapshotRequest())
+            deep = bytes([good[0] + 1]) + good[1:] + b"\x91" * 50_000  # one more field
+            with pytest.raises(RecursionError):
+                msgspec.msgpack.decode(deep, type=SnapshotRequest)
+            await bus.publish(bus.subjects.snapshot(NODES, ONE_SHARD), deep, reply=bus.new_inbox())
     assert "node1" in cilia("node list").out
