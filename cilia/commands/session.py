@@ -190,22 +190,10 @@ class Session:
             await self.bus.unsubscribe(subscription)
         return found
 
-    async def listen(
-        self,
-        subject: str,
-        kind: type[R],
-        *,
-        decode: Callable[[bytes], R] | None = None,
-        listening: Callable[[], Awaitable[None]] = note_listening,
-    ) -> AsyncIterator[R]:
-        """Yield the messages on a subject as they are published, until the caller has enough.
-
-        Args:
-            decode: Reads a message; by default it is JSON.
-            listening: Called once nothing is missed any more; by default it tells people.
-        """
+    async def listen(self, subject: str, kind: type[R]) -> AsyncIterator[R]:
+        """Yield the messages on a subject as they are published, until the caller has enough."""
         arrived: asyncio.Queue[R] = asyncio.Queue(_PENDING)
-        read = decode or msgspec.json.Decoder(kind).decode
+        read = msgspec.json.Decoder(kind).decode
 
         async def deliver(message: Msg) -> None:
             found = read(message.data)
@@ -215,7 +203,7 @@ class Session:
 
         await self.bus.subscribe(subject, deliver)
         await self.bus.flush()
-        await listening()
+        await note_listening()
         async with meanwhile(self.watch_bus()):
             while True:
                 yield await arrived.get()
