@@ -5,7 +5,7 @@ import types
 from collections.abc import Callable, Iterator
 from enum import Enum
 from importlib import import_module
-from typing import Any, Final, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_hints
 
 from hypothesis import strategies as st
 from msgspec import NODEFAULT, Raw, Struct
@@ -54,6 +54,8 @@ def values_of(hint: Any) -> st.SearchStrategy[Any]:
     if hint in _PLAIN:
         return _PLAIN[hint]
     origin, parts = get_origin(hint), get_args(hint)
+    if origin is Annotated and parts[0] is int:
+        return st.integers(parts[1].ge, parts[1].le)
     if origin in (Union, types.UnionType):
         return st.one_of(*(st.none() if part is type(None) else values_of(part) for part in parts))
     if origin is tuple and parts[-1] is Ellipsis:
@@ -88,7 +90,7 @@ def sample_of(hint: Any) -> Any:
 
 def structs_of(kind: type[Struct]) -> st.SearchStrategy[Struct]:
     """Return a strategy for a struct with all of its fields drawn."""
-    hints = get_type_hints(kind)
+    hints = get_type_hints(kind, include_extras=True)
     return st.builds(kind, **{name: values_of(hints[name]) for name in kind.__struct_fields__})
 
 
