@@ -56,19 +56,22 @@ def test_a_service_that_still_runs_is_left_over_unless_it_was_there_before(servi
 def test_a_server_is_told_of_each_change_of_its_credentials(tmp_path: Path) -> None:
     """Also when it could not be told at first, and when the next comes while it is being told."""
     told, fails, hangs = (tmp_path / name for name in ("told", "fails", "hangs"))
+    credentials = tmp_path / "credentials"
+    credentials.mkdir()
     fails.touch()
-    change(tmp_path, "0")
-    script = f"cat {tmp_path}/nats.conf >>{told}; while [ -e {hangs} ]; do sleep 0.1; done; ! [ -e {fails} ]"
-    watching = subprocess.Popen([ROOT / "deploy/on-change", tmp_path, "sh", "-c", script], start_new_session=True)
+    change(credentials, "0")
+    hang = f"while [ -e {hangs} ] && grep -q 2 {told}; do sleep 0.1; done"
+    script = f"cat {credentials}/nats.conf >>{told}; {hang}; ! [ -e {fails} ]"
+    watching = subprocess.Popen([ROOT / "deploy/on-change", credentials, "sh", "-c", script], start_new_session=True)
     try:
         block_until(lambda: "sleep" in run("ps", "--ppid", str(watching.pid), "-o", "comm=").stdout)
-        change(tmp_path, "1")
+        change(credentials, "1")
         block_until(lambda: told.exists() and told.read_text().startswith("11"))
         fails.unlink()
         hangs.touch()
-        change(tmp_path, "2")
+        change(credentials, "2")
         block_until(lambda: told.read_text().endswith("2"))
-        change(tmp_path, "3")
+        change(credentials, "3")
         hangs.unlink()
         block_until(lambda: told.read_text().endswith("3"))
     finally:
