@@ -8,6 +8,7 @@ keep their traceback.
     +-- BadInput           a file or an argument is wrong (exit code 2)
     +-- Unknown            nothing has a name (exit code 2)
     +-- Unavailable        something that we need doesn't answer
+    |   +-- NoResponders   nobody serves a call
     +-- Refused            a service said no, with a Problem
     |   +-- TooLarge       a message has more bytes than the bus takes
     +-- LoopFailed         one of the supervised loops ended (cilia.lifecycle)
@@ -72,6 +73,13 @@ class Unavailable(Failure):
         super().__init__(f"{who} is unavailable: {reason}")
         self.who = who
         self.reason = reason
+
+
+class NoResponders(Unavailable):
+    """The bus knows nobody who serves a call."""
+
+    def __init__(self, service: str, call: str) -> None:
+        super().__init__(service, f"nobody serves {call!r}")
 
 
 class Refused(Failure):

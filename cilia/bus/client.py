@@ -18,7 +18,7 @@ from cilia.cancellation import heed
 from cilia.contracts.messages import Message
 from cilia.contracts.subjects import Subjects
 from cilia.deadline import require_time, seconds_left
-from cilia.errors import TooLarge, Unavailable
+from cilia.errors import NoResponders, TooLarge, Unavailable
 from cilia.metrics import counter
 
 log = logging.getLogger(__name__)
@@ -169,7 +169,7 @@ class Bus:
                     asking = self._client.request(subject, payload, timeout=timeout, headers=headers)
                 answer = await heed(asking)
         except nats.errors.NoRespondersError as error:
-            raise Unavailable(service, f"nobody serves {call!r}") from error
+            raise NoResponders(service, call) from error
         except nats.errors.TimeoutError as error:
             raise Unavailable(service, f"no answer to {call!r} within {timeout:g} s") from error
         except _BROKEN as error:

@@ -24,7 +24,7 @@ from cilia.contracts.names import is_label
 from cilia.contracts.policies import PoliciesChanged
 from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.tables import ENDPOINTS, NODES, STALE_NODES, Endpoint, Node, Staleness, Table
-from cilia.errors import BadInput, Failure, Refused, Unavailable, Unknown
+from cilia.errors import BadInput, Failure, NoResponders, Refused, Unavailable, Unknown
 from cilia.netns import enter
 from cilia.relay.live import meanwhile, observe
 from cilia.table.subscriber import ALL, TableSubscriber
@@ -181,7 +181,7 @@ class Session:
                 async with asyncio.timeout(patience()):
                     answer = await answers.get()
                 if not answer:
-                    raise Unavailable(service, f"nobody serves {call!r}")
+                    raise NoResponders(service, call)
                 found.append(read_reply(answer, reply, service=service, call=call))
         except TimeoutError:
             if not found:

@@ -17,7 +17,7 @@ from cilia.contracts.flow_events import ObserveFlows, RecalledFlows, RecallFlows
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
 from cilia.contracts.tables import Node
-from cilia.errors import Refused, Unavailable
+from cilia.errors import NoResponders, Refused, Unavailable
 from cilia.relay.live import Backlog, observe
 
 R = TypeVar("R")
@@ -100,10 +100,10 @@ class ClusterAgents:
         subject = self.bus.subjects.request("hubble", "flows")
         try:
             return await self.bus.request(subject, request, RecalledFlows, timeout=HISTORY_SECONDS)
+        except NoResponders:
+            return None
         except (Refused, Unavailable) as error:
-            return (
-                None if "nobody serves" in str(error) else RecalledFlows((), caveat=f"the history is missing: {error}")
-            )
+            return RecalledFlows((), caveat=f"the history is missing: {error}")
 
     @asynccontextmanager
     async def observe(self, wanted: ObserveFlows) -> AsyncIterator[Backlog]:

@@ -16,7 +16,7 @@ from cilia.bus.payload import address, read_reply, require_fit, with_patience
 from cilia.bus.refusals import Refusals
 from cilia.contracts.messages import Message
 from cilia.contracts.subjects import Subjects
-from cilia.errors import Unavailable
+from cilia.errors import NoResponders, Unavailable
 from cilia.notify import Broadcast
 
 R = TypeVar("R")
@@ -157,5 +157,5 @@ class FakeBus(Bus):
         finally:
             await self.unsubscribe(subscription)
         if not payload:
-            raise Unavailable(service, f"nobody serves {call!r}")
+            raise NoResponders(service, call)
         return read_reply(payload, reply_type, service=service, call=call)

@@ -19,7 +19,7 @@ from cilia.contracts.flow_events import ObserveFlows
 from cilia.contracts.messages import Message, Problem, ProblemCode
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import Table
-from cilia.errors import Refused, Unavailable
+from cilia.errors import NoResponders, Refused, Unavailable
 from tests.fakes.clock import FakeTimeLoop
 from tests.unit.commands.results import check_result
 
@@ -99,7 +99,7 @@ class FakeBus:
             answer = answer(request)
         await asyncio.sleep(self._cluster.latency_seconds)
         if answer is None:
-            raise Unavailable(service, f"nobody serves {call!r}")
+            raise NoResponders(service, call)
         if isinstance(answer, Exception):
             raise answer
         return msgspec.json.decode(msgspec.json.encode(answer), type=reply_type)
