@@ -1,6 +1,7 @@
 """Processes in /proc, told apart by start time and by the mark of their cluster."""
 
 import os
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -57,7 +58,7 @@ def tcp_ports(pid: int) -> tuple[int, ...]:
 
 def cpu_seconds(pid: int) -> float:
     """Return the processor time of a process's threads, to the nanosecond."""
-    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e9
+    return time.clock_gettime(~pid << 3 | 2)  # CPUCLOCK_SCHED, linux/posix-timers.h
 
 
 def resident_bytes(pid: int) -> int:

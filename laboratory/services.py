@@ -15,6 +15,7 @@ from cilia.config import load
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
 from cilia.kvstore import Etcd
+from laboratory.procfs import cpu_seconds
 from laboratory.servers import Server
 
 ROOT = Path(__file__).parents[1]
@@ -29,9 +30,8 @@ class Service:
 
     @property
     def cpu_seconds(self) -> float:
-        """Processor time that it has used (proc(5), stat)."""
-        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        """Processor time that it has used."""
+        return cpu_seconds(self.process.pid)
 
     async def kill(self) -> None:
         """End it as a crash would."""

@@ -14,7 +14,7 @@ from bench.scale.agents import AgentProcess, Nodes
 from bench.scale.estimates import Samples
 from bench.scale.population import PROBES, SimulatedPod, node_name
 from bench.scale.rows import address_of
-from bench.scale.servers import CLUSTER, Servers, cpu_seconds, resident_mb, run_services
+from bench.scale.servers import CLUSTER, Servers, run_services
 from bench.scale.standins import StandIns, running
 from cilia.contracts.agent import AwaitAddresses
 from cilia.contracts.identity_service import Published, PublishEndpoint, WithdrawEndpoint
@@ -24,6 +24,7 @@ from cilia.contracts.labels import workload
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.tables import Endpoint
+from laboratory.procfs import cpu_seconds, resident_bytes
 from laboratory.services import Stage
 
 ALONE: Final = 3
@@ -87,7 +88,9 @@ class Measurement:
                     client = await self._publish(self._client(agents, 0))
                     await self._measure_policy()
                     await self._measure_pods(agents, client.endpoint.identity)
-                self.samples["policy.rss.mb"] += [resident_mb(services[name]) for name in ("policy-a", "policy-b")]
+                self.samples["policy.rss.mb"] += [
+                    resident_bytes(services[name]) / 1e6 for name in ("policy-a", "policy-b")
+                ]
                 await self._lose_nodes([*services.values(), self.servers.etcd.pid, self.servers.nats.pid], many)
         return self.samples
 

@@ -6,7 +6,6 @@ import asyncio
 import json
 import re
 import tempfile
-import time
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
@@ -112,16 +111,6 @@ async def run_services(stage: Stage) -> AsyncIterator[Mapping[str, int]]:
             while not await asyncio.to_thread(_answers, url):  # noqa: ASYNC110 - another process is polled
                 await asyncio.sleep(0.05)
         yield pids
-
-
-def cpu_seconds(pid: int) -> float:
-    """Return the processor time that a process has taken, all of its threads together."""
-    return time.clock_gettime(~pid << 3 | 2)  # CPUCLOCK_SCHED, linux/posix-timers.h
-
-
-def resident_mb(pid: int) -> float:
-    """Return the memory that a process has resident."""
-    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * 4096 / 1e6
 
 
 def _answers(url: str) -> bool:
