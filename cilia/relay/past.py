@@ -7,8 +7,9 @@ what was before, and the live stream only what comes after.
 import asyncio
 import heapq
 import time
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
+from statistics import median_low
 from typing import Final
 
 from msgspec.structs import replace
@@ -30,6 +31,8 @@ PAGES_SECONDS: Final = 15.0
 CHUNK: Final = 256
 DISORDER_NS: Final = 50_000_000
 """Time by which a flow may be older than one before it: processors report side by side."""
+AHEAD_SECONDS: Final = 1.0
+"""Lead of a node's clock from which on it is allowed for."""
 
 
 class Past:
@@ -43,6 +46,7 @@ class Past:
         page = min(page, query.number) if query.number and query.keeps is None else page
         self._request = RecallFlows(query.wanted, page, query.since_ns, query.until_ns, 0, not query.is_backwards)
         self._rings: dict[NodeName, RingState] = {}
+        self._leads_ns: dict[NodeName, int] = {}
         self._history_ns = 0
         self._spare = PAGES_FLOWS
         self._waited: dict[NodeName, float] = {}
@@ -65,7 +69,7 @@ class Past:
         sources = await self._open()
         if self.silent:
             yield NodeNotice(NodeState.UNAVAILABLE, tuple(sorted(self.silent)))
-        async with aclosing(_merge(sources, -1 if query.is_backwards else 1)) as merged:
+        async with aclosing(_merge(sources, self._rank)) as merged:
             async for flow in merged:
                 if query.keeps is None or query.keeps(flow):
                     found.append(flow)
@@ -83,13 +87,22 @@ class Past:
         for item in (*(found[at : at + CHUNK] for at in range(0, len(found), CHUNK)), *self._notices):
             yield item
 
+    def _rank(self, flow: Flow) -> int:
+        time_ns = flow.time_ns - self._leads_ns.get(flow.node, 0)
+        return -time_ns if self._query.is_backwards else time_ns
+
     async def _open(self) -> list[AsyncGenerator[Flow, None]]:
+        clock = asyncio.get_running_loop().time
+        began = clock()
         asked = await ask_all(self._agents, "flows", self._request, RecalledFlows, self._nodes)
         pages = {node: page for node, page in asked.items() if page}
         self._rings = {node: page.ring for node, page in pages.items()}
         self.silent = set(self._nodes) - pages.keys()
-        history = [self._read_history()] if self._query.since_ns or self._query.until_ns else []
-        return [*history, *(self._read_ring(node, page) for node, page in pages.items())]
+        rings = [self._read_ring(node, page) for node, page in pages.items()]
+        if self._query.since_ns or self._query.until_ns:  # times as the nodes told them
+            return [self._read_history(), *rings]
+        self._leads_ns = _leads_ns(self._rings, clock() - began)
+        return rings
 
     async def _read_ring(self, node: NodeName, page: RecalledFlows) -> AsyncGenerator[Flow, None]:
         ring, request = page.ring, self._request
@@ -156,13 +169,22 @@ def _overwritten(ring: RingState, request: RecallFlows, page: RecalledFlows) -> 
     return 0 if page.next else min(page.ring.overwritten, request.before) - ring.overwritten
 
 
-async def _merge(sources: Sequence[AsyncGenerator[Flow, None]], sign: int) -> AsyncGenerator[Flow, None]:
-    """Yield flows by ``sign`` times their time; the order within each source stays."""
+def _leads_ns(rings: Mapping[NodeName, RingState], asking_seconds: float) -> dict[NodeName, int]:
+    """Return the clocks' leads over the median that the time between answers can't explain."""
+    median_ns = median_low([ring.now_ns for ring in rings.values()] or [0])
+    latest_ns = median_ns + int((asking_seconds + AHEAD_SECONDS) * 1e9)
+    return {node: ring.now_ns - median_ns for node, ring in rings.items() if ring.now_ns > latest_ns}
+
+
+async def _merge(
+    sources: Sequence[AsyncGenerator[Flow, None]], rank: Callable[[Flow], int]
+) -> AsyncGenerator[Flow, None]:
+    """Yield flows by their rank; the order within each source stays."""
     heads: list[tuple[int, int, Flow]] = []
 
     async def advance(index: int) -> None:
         if (flow := await anext(sources[index], None)) is not None:
-            heapq.heappush(heads, (sign * flow.time_ns, index, flow))
+            heapq.heappush(heads, (rank(flow), index, flow))
 
     pace = Pace()
     async with AsyncExitStack() as stack:

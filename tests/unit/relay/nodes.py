@@ -81,7 +81,7 @@ class FakeNode:
         await asyncio.sleep(3600 if self.hangs else 0.001)
         answer = await in_steps(self.recent.recall(request))
         self.see(self.meanwhile)
-        return answer
+        return replace(answer, ring=replace(answer.ring, now_ns=unix_ns() + self.skew_ns + answer.ring.seen))
 
     async def _status(self, _: Empty) -> FlowStatus:
         return self.recent.status("1.2.3")

@@ -103,6 +103,15 @@ async def test_a_clock_that_steps_back_does_not_reverse_the_flows_of_its_node() 
 
 
 @in_fake_time
+async def test_a_node_whose_clock_is_ahead_does_not_have_all_of_the_latest_flows() -> None:
+    async with running_nodes() as nodes:
+        nodes[0].skew_ns = 3600 * 10**9
+        flows = await by_turns(nodes, 30)
+        assert await nodes.ask(number=7) == [flows[-7:]]
+        assert await nodes.ask() == [flows]
+
+
+@in_fake_time
 async def test_the_history_gives_what_rings_have_lost_and_nothing_twice() -> None:
     async with running_nodes(4) as nodes, meanwhile(nodes.serve_history()):
         flows = await by_turns(nodes, 30)
