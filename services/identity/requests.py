@@ -264,6 +264,8 @@ def check_endpoint(row: Endpoint) -> None:
     for field, address, kind in (("ipv4", row.ipv4, IPv4Address), ("ipv6", row.ipv6, IPv6Address)):
         if not address and (row.ipv4 or row.ipv6):
             continue
+        if "%" in address:  # ipaddress takes any text behind it
+            raise BadField(f"endpoint.{field}", address, "has a zone, which means nothing to other nodes")
         try:
             kind(address)
         except AddressValueError as error:

@@ -113,6 +113,7 @@ def _check_labels(labels: Iterable[str]) -> None:
 
 
 def _check_block(field: str, cidr: str) -> None:
+    _check_no_zone(field, cidr)
     try:
         ip_network(cidr)
     except ValueError as error:
@@ -120,9 +121,15 @@ def _check_block(field: str, cidr: str) -> None:
 
 
 def _check_address(field: str, text: str, *, version: int | None = None) -> None:
+    _check_no_zone(field, text)
     try:
         address = ip_address(text)
     except ValueError as error:
         raise BadField(field, text, str(error)) from error
     if version and address.version != version:
         raise BadField(field, text, f"is no IPv{version} address")
+
+
+def _check_no_zone(field: str, text: str) -> None:
+    if "%" in text:  # ipaddress takes any text behind it; the sockets of other nodes don't
+        raise BadField(field, text, "has a zone, which means nothing to other nodes")

@@ -144,6 +144,7 @@ def test_an_impossible_allocation_is_refused_by_field(labels: tuple[str, ...], h
         ({"ipv4": "10.0.0.256"}, "endpoint.ipv4"),
         ({"ipv4": "", "ipv6": ""}, "endpoint.ipv4"),
         ({"ipv6": "10.0.0.1"}, "endpoint.ipv6"),
+        ({"ipv6": "fd00::1%\0"}, "endpoint.ipv6"),
     ],
 )
 def test_an_impossible_endpoint_is_refused_by_field(fields: dict[str, object], named: str) -> None:

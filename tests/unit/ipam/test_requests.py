@@ -64,6 +64,8 @@ async def test_a_node_registers_stays_grows_shrinks_and_leaves() -> None:
         ({"ipv4": "nowhere"}, "ipv4"),
         ({"ipv4": "fd00::1"}, "ipv4"),
         ({"ipv6": "192.0.2.1"}, "ipv6"),
+        ({"ipv6": "fd00::1%a..b"}, "ipv6"),
+        ({"blocks": ("fd00::%a/120",)}, "blocks"),
         ({"labels": ("zone=a", "zone=b")}, "labels"),
         ({"labels": ("a;b",)}, "labels"),
         ({"blocks": ("10.244.0.0/26", "nowhere")}, "blocks"),
