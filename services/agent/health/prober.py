@@ -12,6 +12,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec.structs import replace
+
 from cilia.contracts.node_health import PeerHealth
 from cilia.metrics import counter
 from services.agent.config import HealthConfig
@@ -105,6 +107,8 @@ class Prober:
                 level = logging.WARNING if after.failing else logging.INFO
                 log.log(level, "node %s is %s: %s", after.node, after.state, after.detail or "all probes are answered")
                 self._tell(after)
+            elif after.failing and len(answers) < len(probes):  # those that prove a path may be unsent
+                peer.health = replace(after, state=before.state, detail=before.detail)
 
     async def _confirm(self, probe: Probe, *, was_failing: bool) -> float | None:
         """Return the first outcome that is as before, or else the last of all attempts."""

@@ -165,3 +165,16 @@ async def test_a_period_of_zero_is_off() -> None:
 def test_a_bad_setting_is_named(name: str, value: Any) -> None:
     with pytest.raises(BadConfig, match=f"health.{name}.*{value}"):
         HealthConfig(**{name: value})
+
+
+@in_fake_time
+async def test_want_of_sockets_makes_no_outage_of_a_firewall() -> None:
+    def refuse(_: Probe) -> bool:
+        raise OSError(errno.EMFILE, "too many open files")
+
+    async with cluster_of(2) as network:
+        network.loses = lambda probe: probe.protocol == "icmp"
+        await sleep(30)
+        network.loses = refuse
+        await sleep(30)
+    assert (network.told, network.counts) == (["n2 impaired"], {"impaired": 1})
