@@ -23,6 +23,8 @@ Pair = tuple[str, str]
 MOST_PAIRS: Final = 10_000
 OTHERS: Final[Pair] = ("others", "others")
 """Pair under which those are added up that find no room."""
+LONGEST_NAME: Final = 63 + 1 + 253
+"""Characters of ``namespace/name``: a node may send megabytes, and names are kept."""
 
 _workload = lru_cache(maxsize=4096)(workload_name)
 
@@ -90,7 +92,10 @@ def entity_of(labels: Iterable[str]) -> str:
 
 
 def _name(pod: str, labels: tuple[str, ...]) -> str:
-    return _workload(pod) if pod else entity_of(labels) or "unknown"
+    name = pod or entity_of(labels)
+    if not (0 < len(name) <= LONGEST_NAME and name.isprintable()):
+        return "unknown"
+    return _workload(pod) if pod else name
 
 
 def goes_on_to_a_pod(flow: Flow) -> bool:

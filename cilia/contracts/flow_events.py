@@ -92,7 +92,7 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """Drop reason: its name in bpf/lib/drop_reasons.h, in lower case with dashes."""
     policy: str = ""
     """Key of the policy object that decided; empty for default deny."""
-    bytes: int = 0
+    bytes: Count = 0
     """Length of the packet; of a record, what both ends have sent since the record before it."""
     is_reply: bool = False
     """Sent by the end that did not begin the flow."""

@@ -3,13 +3,15 @@
 from typing import Any
 
 import pytest
+from msgspec import DecodeError
 from msgspec.structs import replace
 
 from cilia.abi.enums import TcpFlag
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
+from cilia.contracts.flow_events import Flow, FlowBatch, FlowKind, FlowVerdict
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import NodeName
+from cilia.observation import decode_batch, encode_batch
 from cilia.traffic import OTHERS, Pair, Tally, Traffic, pair_of
 
 PAIR = ("shop/web", "shop/db")
@@ -99,3 +101,20 @@ def test_a_reply_is_of_the_pair_that_it_answers_and_a_stranger_is_unknown() -> N
 def test_pairs_without_room_are_added_up_and_those_with_room_go_on() -> None:
     strangers = [replace(ARRIVED, source_endpoint=f"n{number}/web") for number in range(50)]
     assert tallied(ARRIVED, *strangers, ARRIVED, limit=1) == {PAIR: Traffic(2), OTHERS: Traffic(50)}
+
+
+@pytest.mark.parametrize("size", [-900, 10**400], ids=["hides those of others", "is no float"])
+def test_a_number_of_bytes_that_cannot_be_added_up_never_arrives(size: int) -> None:
+    with pytest.raises(DecodeError):
+        decode_batch(encode_batch(FlowBatch(ARRIVED.node, (record(ARRIVED, size),))))
+
+
+@pytest.mark.parametrize("name", ["x" * 1000, "web\nshop/forged"], ids=["long", "two lines"])
+def test_a_name_that_nothing_can_have_is_not_kept(name: str) -> None:
+    flow = replace(ARRIVED, source_endpoint=name, destination_endpoint="", destination_labels=(f"reserved:{name}",))
+    assert pair_of(flow) == ("unknown", "unknown")
+
+
+def test_the_longest_name_of_a_pod_is_kept() -> None:
+    name = f"{'n' * 63}/{'p' * 253}"
+    assert pair_of(replace(ARRIVED, source_endpoint=name))[0] == name

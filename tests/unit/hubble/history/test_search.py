@@ -109,7 +109,7 @@ def test_any_query_gives_what_selection_gives(monkeypatch: pytest.MonkeyPatch, i
 
 def test_every_field_comes_back() -> None:
     values: dict[str, Any] = {"direction": Direction.INGRESS, "totals": Totals(1, 2**64 - 1, 3, 4, 5, True)}
-    values |= {"source": "fd00::1", "destination": "fd00::2"}
+    values |= {"source": "fd00::1", "destination": "fd00::2", "bytes": 1 << 48}
     for number, field in enumerate(msgspec.structs.fields(Flow)[4:], start=1):
         by_type = {int: number, bool: True, str: f"'\"\0ü{number}", tuple[str, ...]: (str(number), "\\")}
         values[field.name] = values.get(field.name) or by_type[field.type]
