@@ -19,6 +19,7 @@ from cilia.backoff import Backoff
 from cilia.bus import Bus
 from cilia.contracts.flow_events import Flow
 from cilia.metrics import Metrics, counter
+from cilia.pace import Pace
 from cilia.relay.live import Backlog, observe
 from services.hubble.otlp.config import OtlpConfig
 from services.hubble.otlp.records import record_of, request_of
@@ -82,14 +83,15 @@ class FlowExport:
                     if (batch := await backlog.get()) is not None:
                         flows += batch.flows
                         self.counters.refusals += batch.is_refused
-                        self.counters.lost += min(max(0, batch.lost + batch.skipped), 1 << 32)  # a node may lie
+                        self.counters.lost += batch.lost + batch.skipped
         return flows
 
     async def _export(self, session: ClientSession, flows: list[Flow]) -> None:
-        records, now_ns = [], time.time_ns()
+        records, now_ns, pace = [], time.time_ns(), Pace()
         for flow in flows:
             with suppress(ValueError):  # counted as failed
                 records.append(record_of(flow, now_ns))
+            await pace.keep()
         rejected = await self._post(session, request_of(records, self._cluster))
         taken = 0 if rejected is None else max(0, len(records) - rejected)
         self.counters.exported += taken
@@ -121,6 +123,6 @@ class FlowExport:
 async def _rejected(answer: ClientResponse) -> int:
     try:
         said = ExportLogsServiceResponse.FromString(await answer.content.read(ANSWER_BYTES))
-    except DecodeError:
+    except (DecodeError, ClientError, TimeoutError):  # it has taken them all the same
         return 0
     return max(0, said.partial_success.rejected_log_records)

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from msgspec import json
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 from opentelemetry.proto.logs.v1.logs_pb2 import SEVERITY_NUMBER_INFO, SEVERITY_NUMBER_WARN, LogRecord
 
@@ -12,14 +13,18 @@ from cilia.contracts.protocols import TRANSPORTS
 from cilia.selection import ends_of
 
 EVENT: Final = "cilia.flow"
+LARGEST_BYTES: Final = 24 << 10
+"""JSON of a flow, above any true one: a request that is refused for its size has others' too."""
 
 
 def record_of(flow: Flow, observed_ns: int) -> LogRecord:
     """Return a flow's record; a drop, or one that an audit let through, is a warning.
 
     Raises:
-        ValueError: It has a number that the protocol has no room for.
+        ValueError: It is too large, or has a number that the protocol has no room for.
     """
+    if len(json.encode(flow)) > LARGEST_BYTES:
+        raise ValueError(f"a flow has more than {LARGEST_BYTES} bytes")
     severity = SEVERITY_NUMBER_INFO if flow.verdict is FlowVerdict.FORWARDED else SEVERITY_NUMBER_WARN
     record = LogRecord(
         time_unix_nano=flow.time_ns, observed_time_unix_nano=observed_ns, severity_number=severity, event_name=EVENT

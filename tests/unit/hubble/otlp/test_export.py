@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import astuple
 from typing import Any
 
@@ -90,7 +90,7 @@ async def test_records_that_a_collector_rejects_have_failed(collector: Collector
 async def test_nonsense_of_a_node_or_of_the_collector_stops_nothing(collector: Collector) -> None:
     collector.answers.append((200, b"<html>"))
     async with exporting(collector.url) as line:
-        line.send(replace(DROP, source_port=1 << 63), replace(DROP, bytes=1 << 63), DROP)
+        line.send(replace(DROP, source_port=1 << 63), replace(DROP, source_labels=("",) * 10_000), DROP)
         assert await line.fates() == (1, 2, 0)
 
 
@@ -136,3 +136,16 @@ async def test_an_agent_that_refuses_the_stream_is_counted(collector: Collector)
         line.backlog.put(DROP.node, encode_batch(FlowBatch(DROP.node, (), is_refused=True)))
         await wait_until(lambda: line.export.counters.refusals == 1)
     assert collector.requests == []
+
+
+async def test_a_request_that_was_taken_is_not_repeated_if_its_answer_breaks_off() -> None:
+    async def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            head = await reader.readuntil(b"\r\n\r\n")
+            await reader.readexactly(int(head.partition(b"Content-Length:")[2].split()[0]))
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n")
+
+    server = await asyncio.start_server(take, "127.0.0.1", 0)
+    async with server, exporting(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}") as line:
+        line.send(DROP)
+        assert await line.fates() == (1, 0, 0)

@@ -79,7 +79,11 @@ def test_settings_choose_the_flows(flags: str, is_wanted: bool) -> None:
         ("--endpoint=collector:4318", "otlp.endpoint.*collector:4318"),
         ("--endpoint=http://ann:c4n4ry@collector", "otlp.endpoint.*without a user"),
         ("--authorization=c4n4ry\n", "otlp.authorization"),
+        ("--endpoint=http://collector..svc:4318", "otlp.endpoint"),
+        ("--endpoint=http://collector:431800", "otlp.endpoint"),
         ("--rate=0", "otlp.rate.*0"),
+        ("--timeout-seconds=inf", "timeout.seconds"),
+        pytest.param(f"--filter-either-ports={','.join(map(str, range(600)))}", "otlp.filter.*more than", id="costly"),
         ("--exclude-source-prefixes=10.0.0.0/33", "otlp.exclude.*10.0.0.0/33"),
     ],
 )
