@@ -17,6 +17,8 @@ V = TypeVar("V")
 
 LATEST: Final = 1000
 ROWS: Final = 2000
+POLICY_ROWS: Final = 64
+"""Rows that are read for a page; of documents only few may fit it."""
 _MOMENTS: Final = f"""(
     WITH policies AS (
         SELECT key, since, until, json_extract(row, '$[{PolicyObject.__struct_fields__.index("author")}]') AS author,
@@ -46,7 +48,8 @@ def read_page(sql: Connection, table: Table[K, V], request: ListAt) -> Page[tupl
     """
     _require_covered(sql, request.time_ns)
     held = "versions WHERE kind = ?1 AND key > ?2 AND since <= ?3 AND ?3 < until ORDER BY key LIMIT ?4"
-    found = select(sql, "key, row", held, table.name, request.after, request.time_ns, ROWS)
+    most = POLICY_ROWS if table.name == POLICIES.name else ROWS
+    found = select(sql, "key, row", held, table.name, request.after, request.time_ns, most)
     items, size, last = list[Any](), 0, ""
     for key, row in found:
         size += len(row.encode())
@@ -54,7 +57,7 @@ def read_page(sql: Connection, table: Table[K, V], request: ListAt) -> Page[tupl
             return Page(tuple(items), last)
         items.append((msgspec.json.decode(key, type=table.key), msgspec.json.decode(row, type=table.row)))
         last = key
-    return Page(tuple(items), last if len(found) == ROWS else "")
+    return Page(tuple(items), last if len(found) == most else "")
 
 
 def _require_covered(sql: Connection, time_ns: int) -> None:

@@ -145,3 +145,11 @@ def test_the_oldest_versions_make_room_and_what_still_holds_stays(recording: Rec
     [(since, _)] = recording.spans
     assert 1 << 19 < used_bytes(recording.sql) <= 1 << 20
     assert {key: int(row.document) for key, row in recording.at(since).items()} == {"lasting": 1, "restless": since}
+
+
+def test_a_page_of_policies_does_not_read_all_that_follow(recording: Recording) -> None:
+    for number in range(300):
+        recording.put(12, str(number), "x" * 10_000)
+    recording.tick(12)
+    recording.sql.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, 1 << 20)
+    assert recording.at(12) == recording.rows
