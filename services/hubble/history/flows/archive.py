@@ -29,7 +29,7 @@ class FlowArchive:
         self.counters = FlowCounters()
         self._backlog = Backlog(retention.age_ns, self.counters)
         self._taken_ns = clock()
-        self._writing = asyncio.Lock()
+        self._writing, self._searching = asyncio.Lock(), asyncio.Lock()
 
     def offer(self, batch: FlowBatch) -> None:
         """Take flows without waiting."""
@@ -45,15 +45,16 @@ class FlowArchive:
         async with self._writing:  # or callers would queue backlogs in front of a slow disk
             flows, since_ns, self._taken_ns = self._backlog.take(), self._taken_ns, self._clock()
             try:
-                await self.database.transact(lambda sql: append(sql, flows, since_ns))
-                self.counters.written += len(flows)
+                written = await self.database.transact(lambda sql: append(sql, flows, since_ns))
+                self.counters.written += written
+                self.counters.invalid += len(flows) - written
             except Unavailable:
                 self.counters.dropped += len(flows)
             with suppress(Unavailable):
                 await self._trim(len(flows))
 
     async def _trim(self, added: int) -> None:
-        """Remove more than comes, and a great deal in portions, between which others go on."""
+        """Remove more than comes, and a great deal over several flushes."""
         step = partial(trim, retention=self._retention, now_ns=self._clock())
         enough = self.counters.removed + 4 * added + 20_000
         while self.counters.removed < enough and (removed := await self.database.transact(step)):
@@ -63,7 +64,8 @@ class FlowArchive:
         """Answer ``flows``, with those that have just come."""
         if not request.before:
             await self.flush()
-        return await self.database.read(lambda sql: Search(sql, request).page())
+        async with self._searching, self._writing:  # a flush waits for one search, not one at each step
+            return await self.database.read(lambda sql: Search(sql, request).page())
 
     async def close(self) -> None:
         """Write what waits, and close the file."""

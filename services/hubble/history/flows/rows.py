@@ -8,12 +8,17 @@ from msgspec.structs import replace
 from cilia.contracts.flow_events import Flow, Totals
 from services.hubble.history.database import to_json
 
-SCHEMA: Final = """
+TERM_BYTES: Final = "2 * length(CAST({} AS BLOB))"
+"""Weight of a term, with its index."""
+SCHEMA: Final = f"""
 CREATE TABLE IF NOT EXISTS archive (since INTEGER, serial INTEGER);  -- one row
-CREATE TABLE IF NOT EXISTS terms (id INTEGER PRIMARY KEY, json TEXT UNIQUE, uses INTEGER DEFAULT 0);
+CREATE TABLE IF NOT EXISTS terms (
+    id INTEGER PRIMARY KEY, json TEXT UNIQUE, uses INTEGER DEFAULT 0,
+    node INTEGER  -- which brought it, and bears its weight while it stays
+);
 CREATE TABLE IF NOT EXISTS nodes (
     id INTEGER PRIMARY KEY, name TEXT UNIQUE,
-    weight INTEGER DEFAULT 0,  -- of its flows
+    weight INTEGER DEFAULT 0,  -- bytes, roughly, of its flows and terms
     since INTEGER DEFAULT 0    -- older flows of it had to make room
 );
 CREATE TABLE IF NOT EXISTS flows (
@@ -21,19 +26,24 @@ CREATE TABLE IF NOT EXISTS flows (
     serial INTEGER, node INTEGER, is_record INTEGER,
     context INTEGER, source INTEGER, destination INTEGER,  -- terms
     source_port INTEGER, destination_port INTEGER,
-    weight INTEGER,  -- bytes, roughly, with those of the terms that it brought
+    weight INTEGER,  -- bytes, roughly, without its terms
     numbers TEXT,
     PRIMARY KEY (place, serial)
 ) WITHOUT ROWID;
 CREATE TRIGGER IF NOT EXISTS added AFTER INSERT ON flows BEGIN
-    UPDATE terms SET uses = uses + 1 WHERE id IN (new.context, new.source, new.destination);
+    UPDATE terms SET uses = uses + 1, node = iif(uses, node, new.node)
+    WHERE id IN (new.context, new.source, new.destination);
     UPDATE nodes SET weight = weight + new.weight WHERE id = new.node;
 END;
 CREATE TRIGGER IF NOT EXISTS removed AFTER DELETE ON flows BEGIN
     UPDATE terms SET uses = uses - 1 WHERE id IN (old.context, old.source, old.destination);
     UPDATE nodes SET weight = weight - old.weight WHERE id = old.node;
 END;
+CREATE TRIGGER IF NOT EXISTS used AFTER UPDATE ON terms WHEN old.uses = 0 BEGIN
+    UPDATE nodes SET weight = weight + {TERM_BYTES.format("new.json")} WHERE id = new.node;
+END;
 CREATE TRIGGER IF NOT EXISTS unused AFTER UPDATE ON terms WHEN new.uses = 0 BEGIN
+    UPDATE nodes SET weight = weight - {TERM_BYTES.format("new.json")} WHERE id = new.node;
     DELETE FROM terms WHERE id = new.id;
 END;
 """

@@ -13,7 +13,7 @@ import msgspec
 from cilia.contracts.flow_events import Flow, RecalledFlows, RecallFlows
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
-from cilia.selection import Selection
+from cilia.selection import Selection, too_costly
 from services.hubble.history.database import FOREVER, PAGE_BYTES, scalar, select, to_json
 from services.hubble.history.flows.pushdown import Pushdown
 from services.hubble.history.flows.rows import CONTEXTS, MOST_SHIFT_NS, PEERS, Row, decode_flow, decode_term
@@ -31,10 +31,12 @@ class Search:
     """Search for the answer to one request.
 
     Raises:
-        Refused: A filter makes no sense.
+        Refused: A filter makes no sense, or there are too many.
     """
 
     def __init__(self, sql: Connection, request: RecallFlows, clock: Callable[[], float] = time.monotonic) -> None:
+        if reason := too_costly(request.wanted):
+            raise Refused(Problem(ProblemCode.INVALID, reason, "wanted"))
         try:
             self._selection = Selection(request.wanted)
         except ValueError as error:

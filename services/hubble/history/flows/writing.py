@@ -1,5 +1,6 @@
 """Transactions that add flows to the archive, and that make room in it."""
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 from itertools import chain
 from sqlite3 import Connection
@@ -8,35 +9,55 @@ from typing import Final
 from cilia.contracts.flow_events import Flow, FlowKind
 from services.hubble.history.config import Retention
 from services.hubble.history.database import excess_bytes, find_cut, scalar, select, to_json
-from services.hubble.history.flows.rows import encode_numbers, encode_terms
+from services.hubble.history.flows.rows import TERM_BYTES, encode_numbers, encode_terms
 
 ROWS: Final = 2000
 """Rows of one statement, which takes 32,766 values at most."""
 ROW_BYTES: Final = 40
+CROWD: Final = 256
+"""Most flows of a node at one place, all of which are read, and removed, at once."""
+_FREED: Final = f"""weight + (
+    SELECT sum({TERM_BYTES.format("json")} / uses) FROM terms WHERE id IN (context, source, destination)
+)"""
+"""Weight of a flow with its share of its terms."""
 Placed = tuple[int, Flow]
 
 
-def append(sql: Connection, flows: Sequence[Placed], since_ns: int) -> None:
-    """Add flows at their places; an archive that is new begins at ``since_ns``."""
+def append(sql: Connection, flows: Sequence[Placed], since_ns: int) -> int:
+    """Add flows at their places, and return how many; an archive that is new begins at ``since_ns``."""
     if scalar(sql, "SELECT since FROM archive") is None:
         sql.execute("INSERT INTO archive VALUES (?, 0)", (since_ns,))
+    flows = _uncrowded(sql, flows)
     for first in range(0, len(flows), ROWS):
         _insert(sql, flows[first : first + ROWS])
+    return len(flows)
+
+
+def _uncrowded(sql: Connection, flows: Sequence[Placed]) -> list[Placed]:
+    """Return the flows whose places have room; only forged times fill one."""
+    crowds = """(
+        SELECT place, node, count() AS size FROM flows
+        WHERE place IN (SELECT value FROM json_each(?)) GROUP BY place, node
+    ) JOIN nodes ON id = node"""
+    found = select(sql, "place, name, size", crowds, to_json([place for place, _ in flows]))
+    sizes, kept = Counter({(place, node): size for place, node, size in found}), []
+    for place, flow in flows:
+        sizes[place, flow.node] += 1
+        if sizes[place, flow.node] <= CROWD:
+            kept.append((place, flow))
+    return kept
 
 
 def _insert(sql: Connection, flows: Sequence[Placed]) -> None:
     texts = [encode_terms(flow) for _, flow in flows]
-    newest = scalar(sql, "SELECT max(id) FROM terms") or 0
     terms = _intern(sql, "terms", "json", {*chain.from_iterable(texts)})
     nodes = _intern(sql, "nodes", "name", {flow.node for _, flow in flows})
-    unpaid = {text: 2 * len(text) for text, term in terms.items() if term > newest}  # with the index
     serial, values = scalar(sql, "SELECT serial FROM archive"), list[object]()
     for (place, flow), own in zip(flows, texts, strict=True):
         serial += 1
         numbers = encode_numbers(flow, place)
-        weight = ROW_BYTES + len(numbers) + sum(unpaid.pop(text, 0) for text in own)
         values += place, serial, nodes[flow.node], flow.kind is FlowKind.RECORD, *map(terms.get, own)
-        values += flow.source_port, flow.destination_port, weight, numbers
+        values += flow.source_port, flow.destination_port, ROW_BYTES + len(numbers), numbers
     sql.execute(f"INSERT INTO flows VALUES {','.join(['(?,?,?,?,?,?,?,?,?,?,?)'] * len(flows))}", values)
     sql.execute("UPDATE archive SET serial = ?", (serial,))
 
@@ -64,9 +85,13 @@ def _evict(sql: Connection, size_bytes: int) -> int:
     heavy = select(sql, "since, id", "nodes WHERE 2 * weight > (SELECT max(weight) FROM nodes)")
     among = f"IN ({','.join(str(node) for _, node in heavy)})"
     theirs = f"flows WHERE node {among} AND place >= ?"
+    sizes = f"(SELECT place, {_FREED} AS size FROM {theirs} ORDER BY place LIMIT {ROWS})"
     for first in (*(since for since, _ in heavy[:1]), 0):  # from 0 only for flows that came late
-        if oldest := select(sql, "place, weight", f"{theirs} ORDER BY place LIMIT {ROWS}", first):
+        if oldest := select(sql, "place, size", sizes, first):
             last = find_cut(oldest, size_bytes)
             sql.execute(f"UPDATE nodes SET since = max(since, ?) WHERE id {among}", (last + 1,))
             return sql.execute(f"DELETE FROM {theirs} AND place <= ?", (first, last)).rowcount
-    return 0
+    # They have no flows left, only terms that others use.
+    sql.execute(f"UPDATE terms SET node = NULL WHERE node {among}")
+    sql.execute(f"UPDATE nodes SET weight = 0 WHERE id {among}")
+    return _evict(sql, size_bytes) if heavy else 0

@@ -1,5 +1,6 @@
 """Limits of the archive (trap S15): age, size, floods, wild clocks."""
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -86,3 +87,35 @@ def test_losses_on_the_way_are_counted() -> None:
 def test_a_bad_setting_is_named(flag: str, value: str) -> None:
     with pytest.raises(BadConfig, match=f"'history.{flag}' = '{value}'"):
         load(Config, [f"--history-{flag}={value}"], {})
+
+
+async def test_a_node_pays_for_its_terms_also_when_the_flows_that_brought_them_are_gone(tmp_path: Path) -> None:
+    async with opened(tmp_path, mebibytes=1) as archive:
+        await write(archive, [flow(number, node="quiet") for number in range(1000)])
+        for first in range(1000, 1600, 100):
+            early = bulky(range(first, first + 100))
+            await write(archive, [*early, *(replace(each, time_ns=each.time_ns + HOUR // 2) for each in early)])
+        assert (await kept(archive))[:1000] == [*range(1000)]
+
+
+async def test_terms_that_only_other_nodes_still_use_make_room_too(tmp_path: Path) -> None:
+    async with opened(tmp_path, mebibytes=1) as archive:
+        await write(archive, [*bulky(range(800)), *bulky(range(800), node="other")])
+        assert archive.database.used_bytes <= 1 << 20
+
+
+async def test_a_node_cannot_heap_flows_on_one_place(tmp_path: Path) -> None:
+    async with opened(tmp_path) as archive:
+        for _ in range(2):
+            await write(archive, [flow(1), flow(5)] * 200)
+        await write(archive, [flow(1, node="other")])
+        assert archive.counters == FlowCounters(written=513, invalid=288)
+        assert len(await kept(archive)) == 513
+
+
+async def test_searches_do_not_come_between_the_steps_of_a_write(tmp_path: Path) -> None:
+    async with opened(tmp_path, clock=(clock := Clock())) as archive:
+        await write(archive, map(flow, range(4100)))
+        clock.now_ns += 2 * HOUR
+        _, page = await asyncio.gather(archive.flush(), archive.recall(replace(ALL, before=1, last=1)))
+        assert page.flows == ()

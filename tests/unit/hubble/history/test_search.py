@@ -169,8 +169,14 @@ def test_filters_that_would_hold_the_writer_up_are_refused() -> None:
         pages(sql, replace(ALL, wanted=wanted), count().__next__)
 
 
-def test_more_filters_than_sql_takes_are_answered() -> None:
-    wanted = ObserveFlows(tuple(FlowFilter(PeerFilter(ports=(port,))) for port in range(1, 1500)))
+def test_filters_that_no_agent_takes_are_refused() -> None:
+    wanted = ObserveFlows((FlowFilter(PeerFilter(pods=("shop/web",) * 600)),))
+    with in_memory([]) as sql, pytest.raises(Refused, match="more than 512"):
+        pages(sql, replace(ALL, wanted=wanted))
+
+
+def test_more_filters_than_are_pushed_down_are_answered() -> None:
+    wanted = ObserveFlows(tuple(FlowFilter(PeerFilter(ports=(port,))) for port in range(1, 250)))
     with in_memory([flow(1), flow(2, source_port=80)]) as sql:
         assert joined(pages(sql, replace(ALL, wanted=wanted))) == [flow(2, source_port=80)]
 
