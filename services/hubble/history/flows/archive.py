@@ -25,7 +25,7 @@ class FlowArchive:
 
     def __init__(self, directory: Path, retention: Retention, clock: Callable[[], int] = time.time_ns) -> None:
         self._retention, self._clock = retention, clock
-        self.database = Database(directory / "flows-v1.sqlite", SCHEMA)
+        self.database = Database(directory / "flows-v2.sqlite", SCHEMA)
         self.counters = FlowCounters()
         self._backlog = Backlog(retention.age_ns, self.counters)
         self._taken_ns = clock()

@@ -24,7 +24,7 @@ Placed = tuple[int, Flow]
 
 
 def append(sql: Connection, flows: Sequence[Placed], since_ns: int) -> int:
-    """Add flows at their places, and return how many; an archive that is new begins at ``since_ns``."""
+    """Add flows at their places, and return how many; a new archive begins at ``since_ns``."""
     if scalar(sql, "SELECT since FROM archive") is None:
         sql.execute("INSERT INTO archive VALUES (?, 0)", (since_ns,))
     flows = _uncrowded(sql, flows)

@@ -12,7 +12,7 @@ from cilia.errors import Unavailable
 from laboratory.disks import Disk, detach_below
 from tests.unit.hubble.history.archives import ALL, Clock, batch, bulky, flow, kept, opened, write
 
-FILE = "flows-v1.sqlite"
+FILE = "flows-v2.sqlite"
 
 
 @pytest.fixture

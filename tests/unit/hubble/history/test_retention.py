@@ -40,7 +40,7 @@ async def test_a_flood_displaces_its_own_oldest_flows_and_says_so(tmp_path: Path
         assert len(rest) > 200, "no more goes than must"
         assert flow(rest[0] - 1).time_ns < (await archive.recall(ALL)).since_ns <= flow(rest[0]).time_ns
         assert (await archive.recall(replace(ALL, wanted=ObserveFlows(nodes=(NodeName("quiet"),))))).since_ns == NOW
-    assert (tmp_path / "flows-v1.sqlite").stat().st_size <= 1 << 20
+    assert (tmp_path / "flows-v2.sqlite").stat().st_size <= 1 << 20
 
 
 async def test_a_flood_whose_clock_runs_backwards_is_bounded_too(tmp_path: Path) -> None:
