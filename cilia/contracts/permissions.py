@@ -215,11 +215,12 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
 
 
 def of_hubble(subjects: Subjects) -> Permissions:
-    """Return what the replicas of hubble may: look, and answer those who may ask them."""
+    """Return what the replicas of hubble may: look, ask each other, and answer who may ask them."""
     askers = (Role.ADMIN, Role.OBSERVER, Role.HUBBLE, Role.OPERATOR)
+    mutual = subjects.request("history")
     return Permissions(
-        publish=(*of_observer(subjects, "*").publish, *(f"{inbox(f'{role}.*')}.>" for role in askers)),
-        subscribe=(*_seen(subjects, Principal(Role.HUBBLE, "*")), subjects.request("hubble")),
+        publish=(*of_observer(subjects, "*").publish, mutual, *(f"{inbox(f'{role}.*')}.>" for role in askers)),
+        subscribe=(*_seen(subjects, Principal(Role.HUBBLE, "*")), subjects.request("hubble"), mutual),
     )
 
 

@@ -20,6 +20,16 @@ class Span(Message, frozen=True):
     until_ns: int
 
 
+class Coverage(Message, frozen=True):
+    """``history.coverage``, which replicas of hubble tell each other: the times that one has."""
+
+    replica: str
+    """Name under which it serves ``history.<replica>-<call>``."""
+    spans: tuple[Span, ...]
+    """Spans of its timeline; one that goes on ends at the greatest time."""
+    flows_since_ns: int
+
+
 class PolicyMoment(Message, frozen=True):
     """Change of a policy; one that was made in a gap has the time of the gap's end."""
 

@@ -1,15 +1,15 @@
 """Hubble: the relay of all nodes' flows, with Hubble's API, the web page, and the history.
 
-It only looks: it has an observer's permissions and no access to etcd. Replicas know nothing of each
-other, and a cluster works without any.
+It only looks: it has an observer's permissions and no access to etcd. Replicas know of each other
+only what history they have, and a cluster works without any.
 """
 
 from collections.abc import Callable
 from signal import SIGINT, SIGTERM
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from cilia.bus import connect_bus
-from cilia.calls import Answer, Calls, serve, serve_alone
+from cilia.calls import Calls, serve, serve_alone
 from cilia.commands.session import Session
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import ReplicaStatus
@@ -51,7 +51,6 @@ async def run(config: Config) -> None:
                 return "the bus is away"
             return "" if nodes.complete or relay.agents.nodes() else "the nodes are not known yet"
 
-        calls: dict[str, tuple[type[Any], Answer]] = {**history.calls}
         api = hubble_api(relay, config.cluster, ailment, is_secure=bool(config.nats.tls))
         loops: dict[str, Loop] = {
             **api_loops(config.api, api, metrics),
@@ -59,7 +58,7 @@ async def run(config: Config) -> None:
             "stale nodes": stale.run,
             "otlp": lambda: otlp.run(bus),
             **history.loops,
-            "requests": lambda: serve(bus, "hubble", calls),
+            "requests": lambda: serve(bus, "hubble", history.calls),
             "own calls": lambda: serve_alone(bus, "hubble", _own_calls(config, metrics, ailment)),
             "health": lambda: serve_health(config.telemetry.listen, metrics, ailment),
         }

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 from ipaddress import ip_network
@@ -15,15 +15,20 @@ from msgspec.structs import replace
 from cilia.bus import Bus
 from cilia.calls import Calls
 from cilia.contracts.flow_events import ObserveFlows, RecalledFlows, RecallFlows
+from cilia.contracts.timeline import Coverage, Span
 from cilia.contracts.times import format_rfc3339
-from cilia.errors import Refused, Unavailable
+from cilia.errors import Unavailable
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from cilia.policy.engine.options import Options
 from cilia.relay.live import follow_batches
 from services.hubble.history.config import HistoryConfig
+from services.hubble.history.database import FOREVER
 from services.hubble.history.flows.archive import FlowArchive
-from services.hubble.history.timeline.reading import read_timeline
+from services.hubble.history.flows.search import read_beginning
+from services.hubble.history.replicas import Replicas
+from services.hubble.history.timeline.journal import SILENCE_NS
+from services.hubble.history.timeline.reading import read_spans
 from services.hubble.history.timeline.recorder import TimelineRecorder
 from services.hubble.history.timeline.requests import TimelineRequests
 
@@ -47,14 +52,14 @@ async def open_history(bus: Bus, config: HistoryConfig, metrics: Metrics) -> Asy
     options = Options(barred=frozenset(map(ip_network, config.barred)))
     wanted = ObserveFlows(rate=config.rate, records_seconds=config.records_seconds)
     _measure(metrics, archive, recorder)
+    own: Calls = {
+        "flows": (RecallFlows, partial(_recall, archive, recorder)),
+        **TimelineRequests(recorder.database, recorder.reach, options).calls,
+    }
+    replicas = Replicas(bus, own, partial(_survey, archive, recorder))
+    loops: dict[str, Loop] = {"archive-feed": partial(_feed, bus, wanted, archive), "archive-write": archive.run}
     try:
-        yield History(
-            {"archive-feed": partial(_feed, bus, wanted, archive), "archive-write": archive.run, **recorder.loops},
-            {
-                "flows": (RecallFlows, partial(_recall, archive, recorder)),
-                **TimelineRequests(recorder.database, recorder.reach, options).calls,
-            },
-        )
+        yield History({**loops, **recorder.loops, **replicas.loops}, replicas.calls)
     finally:
         await asyncio.gather(archive.close(), recorder.database.close())
 
@@ -66,21 +71,31 @@ async def _feed(bus: Bus, wanted: ObserveFlows, archive: FlowArchive) -> None:
             archive.offer(batch)
 
 
+async def _survey(archive: FlowArchive, recorder: TimelineRecorder, replica: str) -> Coverage:
+    spans = await recorder.database.transact(read_spans)
+    if spans and abs(time.time_ns() - spans[-1].until_ns) < SILENCE_NS:
+        spans = (*spans[:-1], Span(spans[-1].since_ns, FOREVER))
+    return Coverage(replica, spans, await archive.database.transact(read_beginning))
+
+
 async def _recall(archive: FlowArchive, recorder: TimelineRecorder, request: RecallFlows) -> RecalledFlows:
-    """Return a page of flows; the first says when the timeline has hubble to have been away."""
     page = await archive.recall(request)
-    if request.before:
-        return page
-    with suppress(Refused, Unavailable):  # the other file's trouble
-        spans = (await recorder.database.read(read_timeline)).spans
-        gaps = [(one.until_ns, other.since_ns) for one, other in pairwise(spans)]
-        if gaps := [
-            (since, until) for since, until in gaps if request.since_ns < until and since <= (request.until_ns or since)
-        ]:
-            since, until = map(format_rfc3339, gaps[-1])
-            others = f", and in {len(gaps) - 1} earlier gaps" if gaps[1:] else ""
-            return replace(page, caveat=f"hubble may have missed flows from {since} to {until}{others}")
+    with suppress(Unavailable):  # the other file's trouble
+        return replace(page, caveat=describe_gaps(await recorder.database.read(read_spans), request, page.next))
     return page
+
+
+def describe_gaps(spans: Sequence[Span], request: RecallFlows, following: int) -> str:
+    """Return the gaps that a page leaves behind, in words: the next may be another replica's."""
+    first, last = (request.before, following) if request.oldest_first else (following, request.before)
+    first, last = first or request.since_ns, last or request.until_ns or FOREVER
+    gaps = [(one.until_ns, other.since_ns) for one, other in pairwise(spans)]
+    gaps = [(since, until) for since, until in gaps if first < until and since < last and not since < following < until]
+    if not gaps:
+        return ""
+    since, until = map(format_rfc3339, gaps[-1])
+    others = f", and in {len(gaps) - 1} earlier gaps" if gaps[1:] else ""
+    return f"hubble may have missed flows from {since} to {until}{others}"
 
 
 def _measure(metrics: Metrics, archive: FlowArchive, recorder: TimelineRecorder) -> None:

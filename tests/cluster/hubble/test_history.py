@@ -3,11 +3,13 @@
 import asyncio
 import json
 import time
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from cilia.contracts.times import format_rfc3339
+from laboratory import processes
 from laboratory.cluster import LocalCluster
 from laboratory.connectivity import HTTP, OTHER, reaches, serving
 from laboratory.hubble_client import open_client
@@ -87,3 +89,29 @@ async def test_flows_outlive_rings_agents_and_hubble(cluster: LocalCluster, cili
     async with open_client(cluster.layout.hubble_api) as hubble:
         told = await hubble.flows(since=began, whitelist=[{"verdict": ["DROPPED"], "protocol": ["udp"]}])
     assert [flow["l4"]["UDP"]["destination_port"] for flow in told] == [flow["destination_port"] for flow in flows]
+
+
+async def test_a_new_replica_hides_nothing_of_an_old_one(
+    cluster: LocalCluster, cilia: Shell, web: Pod, db: Pod, tmp_path: Path
+) -> None:
+    cilia("policy apply -f - --wait", isolate("db"))
+    cilia.until("at now policy", "shop/db")
+    then, ports = now(), range(7100, 7120)
+    await asyncio.gather(*(reaches(web, db.addresses[0], "udp", port) for port in ports))
+    name, old, api = "service/hubble-2", cluster.process("service/hubble-1"), f"unix:{tmp_path}/api"
+    own = ["--replica=hubble-2", f"--history-directory={tmp_path}", f"--api-listen={api}"]
+    own += "--telemetry-listen=", "--web-listen="
+    async with open_client(cluster.layout.hubble_api) as hubble:
+
+        async def missing() -> set[int]:
+            told = await hubble.flows(since=then, whitelist=[{"verdict": ["DROPPED"], "protocol": ["udp"]}])
+            return {*ports} - {flow["l4"]["UDP"]["destination_port"] for flow in told}
+
+        await wait_while(missing)
+        new = processes.start(cluster.layout, name, old.namespace, (*old.command, *own), forks=True)
+        try:
+            block_until(lambda: "another replica keeps history" in cluster.layout.log(name).read_text())
+            assert [len(await missing()) for _ in range(10)] == [0] * 10  # the bus draws lots
+            assert all("shop/db" in cilia(f"at {then} policy").out for _ in range(3))
+        finally:
+            processes.kill(new)

@@ -27,6 +27,11 @@ LARGEST_WINDOW: Final = 32_768
 """Rows that are filtered at once."""
 
 
+def read_beginning(sql: Connection) -> int:
+    """Return the time before which the archive has no node's flows."""
+    return scalar(sql, "SELECT since FROM archive") or time.time_ns()
+
+
 class Search:
     """Search for the answer to one request.
 
@@ -70,8 +75,7 @@ class Search:
 
     def _answer(self, flows: list[Flow], following: int) -> RecalledFlows:
         flows.sort(key=attrgetter("time_ns"), reverse=not self._request.oldest_first)
-        began_ns = scalar(self._sql, "SELECT since FROM archive") or time.time_ns()
-        return RecalledFlows(tuple(flows), following, max((began_ns, *self._nodes.values())))
+        return RecalledFlows(tuple(flows), following, max((read_beginning(self._sql), *self._nodes.values())))
 
     def _places(self) -> Iterator[tuple[int, list[Flow]]]:
         """Yield places up to which all was searched, each with the wanted flows that it has."""

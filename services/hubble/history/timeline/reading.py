@@ -30,12 +30,16 @@ _MOMENTS: Final = f"""(
 ) WHERE time > (SELECT min(since) FROM spans) ORDER BY time DESC LIMIT {LATEST}"""
 
 
+def read_spans(sql: Connection) -> tuple[Span, ...]:
+    """Return the latest spans."""
+    return tuple(Span(*each) for each in select(sql, "since, until", "spans ORDER BY began DESC LIMIT ?", LATEST))
+
+
 def read_timeline(sql: Connection) -> Timeline:
     """Return the latest spans and changes of policies."""
-    spans = select(sql, "since, until", "spans ORDER BY began DESC LIMIT ?", LATEST)
     moments = select(sql, "time, key, change, author", _MOMENTS)
     return Timeline(
-        tuple(Span(*each) for each in spans),
+        read_spans(sql),
         tuple(PolicyMoment(time_ns, msgspec.json.decode(key), *rest) for time_ns, key, *rest in moments),
     )
 

@@ -1,0 +1,115 @@
+"""Replicas of history: they record apart, and the bus gives each call, even each page, to any.
+
+So each announces which times it has, and passes a call on to one that has more of those in
+question. Only hubble may use the subjects for that.
+"""
+
+import logging
+import secrets
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+from nats.aio.msg import Msg
+
+from cilia.bus import Bus
+from cilia.calls import Calls, serve_alone
+from cilia.contracts.flow_events import RecallFlows
+from cilia.contracts.messages import Message, ProblemCode
+from cilia.contracts.timeline import Coverage, ExplainAt, ListAt
+from cilia.deadline import seconds_left
+from cilia.errors import Refused, Unavailable
+from cilia.lifecycle import Loop
+from cilia.notify import Wakeup
+from services.hubble.history.database import FOREVER
+
+log = logging.getLogger(__name__)
+
+ANNOUNCE_SECONDS: Final = 1.0
+VALID_SECONDS: Final = 10.0
+"""Time for which an announcement holds."""
+ANSWER_SECONDS: Final = 30.0
+
+
+class Replicas:
+    """Replicas as one of them knows them.
+
+    Args:
+        own: Answers from this replica's files.
+        survey: Gives what these have, under a name.
+    """
+
+    def __init__(self, bus: Bus, own: Calls, survey: Callable[[str], Awaitable[Coverage]]) -> None:
+        self._bus, self._own, self._survey = bus, own, survey
+        self._name = secrets.token_hex(8)
+        self._heard: dict[str, tuple[float, Coverage]] = {}
+        self._joined = Wakeup()
+
+    @property
+    def loops(self) -> Mapping[str, Loop]:
+        """Loops for the supervisor."""
+        passed = {f"{self._name}-{call}": typed for call, typed in self._own.items()}
+        return {
+            "history-passed": partial(serve_alone, self._bus, "history", passed),
+            "history-announce": self._announce,
+        }
+
+    @property
+    def calls(self) -> Calls:
+        """The calls, each answered by the replica that has most for it."""
+        return {call: (kind, partial(self._answer, call)) for call, (kind, _) in self._own.items()}
+
+    async def _announce(self) -> None:
+        subject = self._bus.subjects.request("history", "coverage")
+        subscription = await self._bus.subscribe(subject, self._hear)
+        try:
+            while True:
+                with suppress(Unavailable):
+                    await self._bus.publish(subject, msgspec.json.encode(await self._survey(self._name)))
+                await self._joined.wait(ANNOUNCE_SECONDS)
+        finally:
+            await self._bus.unsubscribe(subscription)
+
+    async def _hear(self, message: Msg) -> None:
+        with suppress(msgspec.DecodeError):
+            coverage, valid = msgspec.json.decode(message.data, type=Coverage), self._valid()
+            if coverage.replica not in (self._name, *valid):
+                log.info("another replica keeps history")
+                self._joined.set()
+            self._heard = valid | {coverage.replica: (time.monotonic() + VALID_SECONDS, coverage)}
+
+    def _valid(self) -> dict[str, tuple[float, Coverage]]:
+        return {name: heard for name, heard in self._heard.items() if heard[0] > time.monotonic()}
+
+    async def _answer(self, call: str, request: Message) -> Any:
+        for name in better_than(self._name, (coverage for _, coverage in self._valid().values()), request):
+            subject = self._bus.subjects.request("history", f"{name}-{call}")
+            try:
+                return await self._bus.request(subject, request, dict, timeout=min(seconds_left() / 2, ANSWER_SECONDS))
+            except (Refused, Unavailable) as error:
+                if isinstance(error, Refused) and error.problem.code is not ProblemCode.UNAVAILABLE:
+                    raise
+                log.debug("a replica with more history doesn't tell it: %s", error)
+        return await self._own[call][1](request)
+
+
+def better_than(replica: str, coverages: Iterable[Coverage], request: Message) -> list[str]:
+    """Return the replicas that have more of a request's times than one has, the best first."""
+    covered = {each.replica: _covered_ns(each, request) for each in coverages}
+    return sorted(
+        (name for name in covered if covered[name] > covered.get(replica, 0)), key=lambda name: -covered[name]
+    )
+
+
+def _covered_ns(coverage: Coverage, request: Message) -> int:
+    match request:
+        case RecallFlows():
+            since, until = max(request.since_ns, coverage.flows_since_ns), request.until_ns or FOREVER
+        case ListAt() | ExplainAt():
+            since = until = request.time_ns
+        case _:
+            since, until = 0, FOREVER
+    return sum(max(min(until, each.until_ns) - max(since, each.since_ns) + 1, 0) for each in coverage.spans)

@@ -1,0 +1,77 @@
+"""Replicas that have recorded different times."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import pairwise
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.contracts.messages import Empty, Message
+from cilia.contracts.timeline import Coverage, ListAt, Page, Span
+from cilia.errors import Unavailable
+from cilia.relay.live import meanwhile
+from services.hubble.history.database import FOREVER
+from services.hubble.history.part import describe_gaps
+from services.hubble.history.replicas import Replicas, better_than
+from tests.fakes.bus import Broker
+from tests.unit.hubble.history.archives import ALL
+
+OLD = Coverage("old", (Span(10, 60), Span(70, FOREVER)), 10)
+NEW = Coverage("new", (Span(50, FOREVER),), 50)
+EMPTIED = Coverage("emptied", (Span(10, FOREVER),), 90)
+
+
+@pytest.mark.parametrize(
+    ("asked", "question", "better"),
+    [
+        ("new", ListAt(20), ["old", "emptied"]),
+        ("old", ListAt(65), ["new", "emptied"]),
+        ("new", ListAt(80), []),
+        ("new", ListAt(5), []),
+        ("new", Empty(), ["emptied", "old"]),
+        ("new", replace(ALL, before=55), ["old"]),
+        ("old", replace(ALL, since_ns=55), ["new"]),
+        ("without files", ALL, ["old", "new", "emptied"]),
+    ],
+)
+def test_a_question_goes_to_who_has_most_of_its_time(asked: str, question: Message, better: list[str]) -> None:
+    assert better_than(asked, (OLD, NEW, EMPTIED), question) == better
+
+
+@asynccontextmanager
+async def replica(broker: Broker, coverage: Coverage) -> AsyncIterator[Any]:
+    async def survey(name: str) -> Coverage:
+        return replace(coverage, replica=name)
+
+    async def answer(request: ListAt) -> Page[str]:
+        if request.after == coverage.replica:
+            raise Unavailable("history", "its disk fails")
+        return Page((coverage.replica,))
+
+    replicas = Replicas(broker.bus(), {"list": (ListAt, answer)}, survey)
+    async with AsyncExitStack() as stack:
+        loop: Any
+        for loop in replicas.loops.values():
+            await stack.enter_async_context(meanwhile(loop()))
+        await asyncio.sleep(0)
+        yield replicas.calls["list"][1]
+
+
+async def test_a_replica_answers_itself_if_the_better_one_fails_or_is_gone() -> None:
+    async with replica(broker := Broker(), NEW) as ask:
+        async with replica(broker, OLD):
+            assert (await ask(ListAt(20)))["items"] == ["old"]
+            assert await ask(ListAt(20, "old")) == Page(("new",))
+        assert await ask(ListAt(20)) == Page(("new",))
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_gap_is_told_once_by_the_page_that_passes_it(step: int) -> None:
+    told = [
+        bool(describe_gaps(OLD.spans, replace(ALL, before=before, oldest_first=step > 0), following))
+        for before, following in pairwise((0, 30, 65, 80, 0)[::step])
+    ]
+    assert told == [False, False, True, False]
