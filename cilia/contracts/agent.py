@@ -41,7 +41,7 @@ from enum import StrEnum
 from msgspec import Raw
 
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName, Revision
-from cilia.contracts.messages import Message
+from cilia.contracts.messages import Count, Message
 from cilia.contracts.node_health import NodeHealth
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 
@@ -309,9 +309,9 @@ class AgentStatus(Message, frozen=True):
     uptime_seconds: float
     ipv4: str
     pod_cidrs: tuple[str, ...]
-    endpoints: int
-    endpoints_ready: int
-    rss_bytes: int
+    endpoints: Count
+    endpoints_ready: Count
+    rss_bytes: Count
     bus_connected: bool
     tables: tuple[TableStatus, ...] = ()
     loops: tuple[LoopStatus, ...] = ()

@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import Final
 
 from cilia.contracts.ids import NodeName
-from cilia.contracts.messages import Message
+from cilia.contracts.messages import Count, Message
 
 WHOLE_ROW: Final = 32
 """Most peers of which an agent lists all."""
@@ -48,6 +48,6 @@ class NodeHealth(Message, frozen=True):
 
     period_seconds: float
     """Time in which it probes each of them once."""
-    counts: dict[str, int]
+    counts: dict[str, Count]
     """Numbers of all its peers, listed or not, by :class:`Reachability`."""
     peers: tuple[PeerHealth, ...]

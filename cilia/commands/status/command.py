@@ -7,6 +7,8 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from cilia.commands.arguments import Nouns, add_output, add_seconds, sole_command
 from cilia.commands.cluster import look_at_machine
 from cilia.commands.output import Output, count, format_age, format_bytes, join_addresses, note, note_if_slow, say
@@ -72,7 +74,8 @@ async def _examine(arguments: argparse.Namespace) -> StatusReport:
 
 def report_on(survey: Survey, cluster: str, local: Sequence[Check] = ()) -> StatusReport:
     """Return the report on a survey, with checks of this machine."""
-    agents = [each for each in survey.agents.values() if isinstance(each, AgentStatus)]
+    # none speaks for another
+    agents = [replace(each, node=node) for node, each in survey.agents.items() if isinstance(each, AgentStatus)]
     sizes = (count(len(agents), "node"), count(sum(each.endpoints for each in agents), "endpoint"))
     found = [*check_control_plane(survey), *check_agents(survey, time.time_ns()), *check_connectivity(agents), *local]
     return conclude([Check("bus", Level.OK, "connected"), *found], agents, f"cluster {cluster}, {', '.join(sizes)}")

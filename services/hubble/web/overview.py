@@ -11,7 +11,7 @@ from cilia.commands.status.report import Level, StatusReport
 from cilia.commands.status.survey import ANSWER_SECONDS, take_survey
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.ids import NodeName, Revision
-from cilia.contracts.node_health import PeerHealth, Reachability
+from cilia.contracts.node_health import WHOLE_ROW, PeerHealth, Reachability
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.errors import Failure, Refused, Unavailable
 from cilia.notify import Broadcast, Wakeup
@@ -61,7 +61,7 @@ def summarize(
     report: StatusReport, agents: Mapping[NodeName, AgentStatus | Failure], propagation: Realised | None
 ) -> Overview:
     """Return what the page shows of a survey. Pure."""
-    probed = [(agent.node, peer) for agent in report.agents if agent.health for peer in agent.health.peers]
+    probed = [(agent.node, peer) for agent in report.agents if agent.health for peer in agent.health.peers[:WHOLE_ROW]]
     paths = [_path(node, peer) for node, peer in probed if peer.state is not Reachability.PENDING]
     failures = Counter(node for path in paths if not path.is_well for node in (path.source, path.destination))
     rows = [_row(name, agent) for name, agent in agents.items()]

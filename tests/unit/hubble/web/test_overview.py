@@ -4,13 +4,16 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
+from cilia.commands.status.command import report_on
 from cilia.commands.status.report import Check, Level, conclude
 from cilia.commands.status.survey import Survey
+from cilia.contracts.agent import AgentStatus
 from cilia.contracts.ids import NodeName
-from cilia.contracts.node_health import NodeHealth, PeerHealth, Reachability
+from cilia.contracts.node_health import WHOLE_ROW, NodeHealth, PeerHealth, Reachability
 from cilia.errors import Unavailable
 from cilia.relay.live import meanwhile
 from services.hubble.web import overview
@@ -42,3 +45,19 @@ async def test_all_viewers_share_one_survey(monkeypatch: pytest.MonkeyPatch) -> 
         assert surveys
         answers = await asyncio.gather(*(surveyor.overview() for _ in range(9)))
     assert {answer.summary for answer in answers} == {"well"}
+
+
+@pytest.mark.parametrize("field", ["endpoints", "endpoints_ready", "rss_bytes", "health"])
+def test_a_number_that_would_end_the_survey_and_hubble_with_it_never_arrives(field: str) -> None:
+    huge = 10**4300 - 1  # one more, and Python refuses to print it
+    said = status(NODE, **{field: NodeHealth(1.0, {"reachable": huge}, ()) if field == "health" else huge})
+    with pytest.raises(msgspec.ValidationError, match=field):
+        msgspec.json.decode(msgspec.json.encode(said), type=AgentStatus)
+
+
+def test_an_agent_fills_only_its_own_row_of_the_matrix() -> None:
+    health = NodeHealth(1.0, {}, (PeerHealth(NODE, Reachability.UNREACHABLE),) * 1000)
+    agents = {NodeName("liar"): status(NODE, health=health), NODE: status(NODE)}
+    survey = Survey(replicas={}, policies=None, nodes={}, agents=agents, stale={}, findings={})
+    paths = overview.summarize(report_on(survey, "test"), agents, None).paths
+    assert [path.source for path in paths] == ["liar"] * WHOLE_ROW
