@@ -1,6 +1,8 @@
 """Links of one viewer's service map, added up from recorded and from single flows. Pure."""
 
+import time
 from collections import Counter
+from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
@@ -24,9 +26,13 @@ class Links:
     """Links with the verdict of their latest flow, in whatever order flows come.
 
     As in :mod:`cilia.traffic`, a flow that is let out towards a pod counts where it arrives.
+
+    Args:
+        unix_ns: Gives the time. No flow counts as later, or its verdict would stand until then.
     """
 
-    def __init__(self, *, is_one_sided: bool) -> None:
+    def __init__(self, *, is_one_sided: bool, unix_ns: Callable[[], int] = time.time_ns) -> None:
+        self._unix_ns = unix_ns
         self._is_one_sided = is_one_sided
         self._links: dict[Key, tuple[int, Link]] = {}
         self._ports = Counter[Pair]()
@@ -44,7 +50,8 @@ class Links:
             return
         latest_ns, link = self._links.get(key) or (-1, Link(*key, flow.verdict, "", 0, 0, None))
         is_drop, is_verdict = flow.kind is FlowKind.DROP, flow.kind is FlowKind.VERDICT
-        time_ns = flow.time_ns + WEIGHT_NS * (flow.verdict is not FlowVerdict.FORWARDED) if is_drop or is_verdict else 0
+        seen_ns = min(flow.time_ns, self._unix_ns())
+        time_ns = seen_ns + WEIGHT_NS * (flow.verdict is not FlowVerdict.FORWARDED) if is_drop or is_verdict else 0
         changed = replace(
             link, flows=link.flows + count * (is_verdict and not goes_on), drops=link.drops + count * is_drop
         )

@@ -68,3 +68,10 @@ def test_policies_are_not_asked_about_a_drop_that_was_not_theirs() -> None:
 
 def test_a_protocol_that_a_node_made_up_ends_no_stream() -> None:
     assert row_of(0, replace(LET_IN, protocol="nonsense", is_reply=True)).port == "NONSENSE"
+
+
+def test_a_flow_of_the_future_does_not_hide_the_drops_that_follow() -> None:
+    links = Links(is_one_sided=False, unix_ns=iter([LET_IN.time_ns, DENIED.time_ns]).__next__)
+    links.add(replace(LET_IN, time_ns=LATER_NS), 1)
+    links.add(DENIED, 1)
+    assert links.take()[0].verdict == "dropped"
