@@ -61,7 +61,7 @@ class Totals(Message, frozen=True, gc=False):
     bytes: int
     reply_packets: int
     reply_bytes: int
-    duration_ms: int
+    duration_ms: Count
     has_ended: bool
 
 

@@ -26,6 +26,16 @@ test("in a big namespace a workload with drops keeps its card, and the rest is c
   assert.equal(graph.cards.find((card) => card.kind === "rest")!.members, 101 - MOST_IN_GROUP);
 });
 
+test("entities that a node makes up are bounded too", () => {
+  const graph = fold(
+    times(5000, (n) => link(`e${n}`, "world")),
+    [],
+    "",
+    [],
+  );
+  assert.equal(graph.cards.length, MOST_IN_GROUP + 1);
+});
+
 test("a focus leaves a workload and its neighbours", () => {
   assert.deepEqual(ids(fold(MANY, [], "b/w9", [])), ["a/w9", "b/w9"]);
   assert.deepEqual(ids(fold(MANY, [], "b/w9", ["a"])), ["a/", "b/w9"]);

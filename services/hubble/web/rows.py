@@ -1,5 +1,7 @@
 """Flows as rows of the table, in the words of the command line. Pure."""
 
+from typing import Final
+
 from cilia.commands.observe.words import (
     BY_DEFAULT,
     BY_RULE,
@@ -16,6 +18,9 @@ from cilia.contracts.protocols import TRANSPORTS
 from cilia.selection import End
 from cilia.traffic import pair_of
 from services.hubble.web.messages import Party, Question, Row
+
+LONGEST_TEXT: Final = 400
+"""Characters of a node's text that a link keeps; every name of a pod or policy fits."""
 
 
 def row_of(number: int, flow: Flow) -> Row:
@@ -38,14 +43,14 @@ def row_of(number: int, flow: Flow) -> Row:
 
 def port_of(flow: Flow) -> str:
     """Return the port that a flow was begun to; of a protocol without ports, its name."""
-    return name_port(flow) if flow.protocol.upper() in TRANSPORTS else flow.protocol.upper()
+    return _cut(name_port(flow) if flow.protocol.upper() in TRANSPORTS else flow.protocol.upper())
 
 
 def cause_of(flow: Flow) -> str:
     """Return why a packet had its fate; nothing for one that merely followed its flow."""
     if flow.totals:
-        return describe_verdict(flow)
-    return describe_cause(flow) if flow.direction else flow.reason
+        return _cut(describe_verdict(flow))
+    return _cut(describe_cause(flow) if flow.direction else flow.reason)
 
 
 def question_of(flow: Flow) -> Question | None:
@@ -53,7 +58,11 @@ def question_of(flow: Flow) -> Question | None:
     if flow.icmp_error or flow.reason not in ("", BY_DEFAULT, BY_RULE):
         return None
     source, destination = map(name_end, by_role(flow))
-    return Question(source, destination, name_port(flow))
+    return Question(_cut(source), _cut(destination), _cut(name_port(flow)))
+
+
+def _cut(text: str) -> str:
+    return text if len(text) <= LONGEST_TEXT else f"{text[:LONGEST_TEXT]}..."
 
 
 def _party(flow: Flow, end: End, workload: str) -> Party:

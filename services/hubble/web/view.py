@@ -7,6 +7,8 @@ import itertools
 from collections import Counter, deque
 from typing import Final
 
+from msgspec import json
+
 from cilia.commands.output import name_some
 from cilia.contracts.flow_events import Flow, FlowKind
 from cilia.contracts.ids import NodeName
@@ -18,6 +20,8 @@ from services.hubble.web.messages import Update, Volume
 from services.hubble.web.rows import row_of
 
 MOST_ROWS: Final = 100
+LARGEST_FLOW_BYTES: Final = 32 << 10
+"""Flow that is still shown: a node may send megabytes, and browsers keep thousands of rows."""
 RECORDS_SECONDS: Final = 2.0
 PERIODS: Final = 5
 """Periods of records over which a volume is the mean."""
@@ -48,9 +52,11 @@ class View:
         """Take what the relay says."""
         match item:
             case list():
-                self._tally.add(flow for flow in item if flow.kind is FlowKind.RECORD)
-                self._rows.extend(flow for flow in item if self._lists_records or flow.kind is not FlowKind.RECORD)
-                for flow in item:
+                flows = [flow for flow in item if len(json.encode(flow)) <= LARGEST_FLOW_BYTES]
+                self._losses += Counter({LossCause.SKIPPED: len(item) - len(flows)})
+                self._tally.add(flow for flow in flows if flow.kind is FlowKind.RECORD)
+                self._rows.extend(flow for flow in flows if self._lists_records or flow.kind is not FlowKind.RECORD)
+                for flow in flows:
                     self.links.add(flow, int(self._counts))
             case Listening():
                 self._counts = True

@@ -59,7 +59,8 @@ function deal(ends: string[], focus: string, toggled: string[]): Map<string, Car
     for (const member of members) dealt.set(member, card);
   }
   const groups = Map.groupBy(ends, (end) => split(end)[0]);
-  for (const end of groups.get("") ?? []) add([end], end, "entity", end);
+  const entities = groups.get("") ?? [];
+  for (const end of entities.slice(0, MOST_IN_GROUP)) add([end], end, "entity", end);
   groups.delete("");
   for (const [namespace, members] of [...groups].slice(0, MOST_NAMESPACES)) {
     const isFew = ends.length <= FEW && !focus.endsWith("/");
@@ -71,7 +72,7 @@ function deal(ends: string[], focus: string, toggled: string[]): Map<string, Car
     for (const end of members.slice(0, MOST_IN_GROUP)) add([end], end, "workload", split(end)[1], namespace);
     add(members.slice(MOST_IN_GROUP), `${namespace}/*`, "rest", "others", namespace);
   }
-  add([...groups.values()].slice(MOST_NAMESPACES).flat(), "*/*", "rest", "elsewhere");
+  add(entities.slice(MOST_IN_GROUP).concat(...[...groups.values()].slice(MOST_NAMESPACES)), "*/*", "rest", "elsewhere");
   return dealt;
 }
 

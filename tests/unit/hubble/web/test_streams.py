@@ -65,7 +65,7 @@ async def test_a_viewer_who_does_not_read_is_cut_off(
     client: ClientSession, sources: Sources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def is_cut_off() -> bool:
-        sources.items.put_nowait([replace(DENIED, source_labels=("x" * 50_000,))] * 100)
+        sources.items.put_nowait([replace(DENIED, source_labels=("x" * 30_000,))] * 100)
         return not sources.open
 
     sources.items.put_nowait([])

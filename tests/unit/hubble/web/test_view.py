@@ -1,10 +1,13 @@
 """A viewer's updates: bounded however seldom they are taken, and frank about what is missing."""
 
+from typing import Any
+
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import FlowKind
+from cilia.contracts.flow_events import Flow, FlowKind, Totals
 from cilia.relay.notices import Loss, LossCause, NodeNotice, NodeState
 from cilia.selection import Selection
 from services.hubble.web.choice import read_filter
@@ -60,3 +63,17 @@ def test_a_filter_decides_about_sources(text: str, is_recorded: bool, is_one_sid
     choice = read_filter(text)
     assert (choice.is_recorded, choice.is_one_sided) == (is_recorded, is_one_sided)
     assert Selection(choice.wanted).matches(replace(LET_IN, kind=FlowKind.TRACE)) == has_traces
+
+
+@pytest.mark.parametrize("field", ["protocol", "source", "reason", "policy"])
+def test_long_texts_of_a_node_are_not_kept(view: View, field: str) -> None:
+    texts: list[dict[str, Any]] = [{field: "x" * length} for length in (20_000, 100_000)]
+    view.hear([replace(LET_IN, source_endpoint="", **text) for text in texts])
+    update = view.take(0.0)
+    assert len(msgspec.json.encode(update.links)) < 2000
+    assert (len(update.rows), update.notices) == (1, [f"Not shown: 1 {LossCause.SKIPPED}."])
+
+
+def test_a_duration_that_would_end_all_streams_never_arrives() -> None:
+    with pytest.raises(msgspec.ValidationError, match="duration_ms"):
+        msgspec.json.decode(msgspec.json.encode(replace(RECORD, totals=Totals(1, 1, 1, 1, 10**400, True))), type=Flow)
