@@ -76,6 +76,9 @@ class Credentials:
         def context_of(pair: Pair) -> ssl.SSLContext:
             context = pair.context(serves=True)
             context.set_alpn_protocols([protocol])
+            # A resumed session shows no certificate, and would outlive its own and the authority.
+            # Before 1.3 sessions are resumed without tickets too.
+            context.minimum_version, context.num_tickets = ssl.TLSVersion.TLSv1_3, 0
             return context
 
         first = context_of(self.pair())
