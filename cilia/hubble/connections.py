@@ -6,12 +6,16 @@ reads into memory.
 """
 
 import asyncio
+import socket
+import ssl
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from grpclib import const, server
 from grpclib.config import Configuration
 from grpclib.protocol import H2Protocol
+
+from cilia.listener import accept
 
 MOST_CONNECTIONS: Final = 512
 
@@ -86,11 +90,13 @@ class Listener(server.Server):
         self._mapping = dict(methods)
         self._transports: set[asyncio.Transport] = set()
 
-    def close(self) -> None:
-        """Stop listening, and cut all connections."""
-        super().close()
-        for transport in [*self._transports]:
-            transport.abort()
+    async def run(self, listening: socket.socket, tls: ssl.SSLContext | None) -> None:
+        """Serve until cancelled, and then cut all connections."""
+        try:
+            await accept(listening, self._protocol_factory, tls)
+        finally:
+            for transport in [*self._transports]:
+                transport.abort()
 
     def _protocol_factory(self) -> H2Protocol:
         connection = _Connection(

@@ -65,8 +65,8 @@ class GrpcServer:
         self._keepalive_seconds = keepalive_seconds
         self.calls = 0
 
-    async def serve(self, **listener: Any) -> None:
-        """Serve until cancelled; ``listener`` is as asyncio's ``create_server`` takes it."""
+    async def serve(self, listening: socket.socket, tls: ssl.SSLContext | None) -> None:
+        """Serve until cancelled."""
         logging.getLogger("grpclib").setLevel(logging.WARNING)  # it tells of every client that leaves
         ours = [
             _Service(dict(self._handler(name, *each) for each in some.items())) for name, some in self._services.items()
@@ -76,17 +76,12 @@ class GrpcServer:
             for service in ServerReflection.extend(ours, pool=POOL)
             for path, handler in service.__mapping__().items()
         }
-        server = Listener(guarded, self._keepalive_seconds)
-        await server.start(**listener)
-        try:
-            await asyncio.Event().wait()
-        finally:
-            server.close()
+        await Listener(guarded, self._keepalive_seconds).run(listening, tls)
 
     async def serve_unix(self, path: Path, tls: ssl.SSLContext | None = None) -> None:
         """Serve the owner of a unix socket until cancelled; it replaces one that was left."""
         with _private_socket(path) as bound:
-            await self.serve(sock=bound, ssl=tls)
+            await self.serve(bound, tls)
 
     def _handler(self, service: str, name: str, method: Method) -> tuple[str, Handler]:
         declared = POOL.FindServiceByName(service).methods_by_name[name]
@@ -136,6 +131,7 @@ def _private_socket(path: Path) -> Iterator[socket.socket]:
         bound.bind(str(path))
         try:
             path.chmod(0o600)  # nobody can connect before it listens
+            bound.listen()
             yield bound
         finally:
             path.unlink(missing_ok=True)

@@ -9,6 +9,7 @@ from msgspec import Struct
 from cilia.errors import BadConfig
 from cilia.hubble.transport import GrpcServer, Services
 from cilia.lifecycle import Loop
+from cilia.listener import listen
 from cilia.metrics import Metrics
 from cilia.tls import Credentials
 from services.hubble.clients import Clients
@@ -56,7 +57,8 @@ def api_loops(config: ApiConfig, services: Services, metrics: Metrics) -> dict[s
             if config.listen.startswith(UNIX):
                 await server.serve_unix(Path(config.listen.removeprefix(UNIX)), tls)
             else:
-                await server.serve(host=config.address[0], port=config.address[1], ssl=tls)
+                with listen(*config.address) as listening:
+                    await server.serve(listening, tls)
         except OSError as error:
             raise BadConfig("api.listen", config.listen, source="configuration", reason=str(error)) from error
 

@@ -15,6 +15,7 @@ from cilia.bus import BusConfig
 from cilia.commands.session import Session
 from cilia.errors import BadConfig
 from cilia.lifecycle import Loop
+from cilia.listener import accept, listen
 from cilia.relay.relay import Relay
 from cilia.tls import Credentials
 from services.hubble.clients import Clients
@@ -70,13 +71,16 @@ async def serve_page(config: WebConfig, api: Api) -> None:
         stack.push_async_callback(runner.cleanup)
         tls = Credentials(config.tls).server_context() if config.tls else None
         try:
-            await web.TCPSite(runner, host.strip("[]"), int(port), ssl_context=tls).start()
+            listening = stack.enter_context(listen(host.strip("[]"), int(port)))
         except OSError as error:
             raise BadConfig("web.listen", config.listen, source="listening", reason=str(error)) from error
         log.info("the page is at %s://%s/ and its token in %s", "https" if tls else "http", config.listen, file)
-        while runner.server:
-            _evict(gate, runner.server.connections, admitted)
-            await asyncio.sleep(EVICTION_SECONDS)
+        assert runner.server
+        async with asyncio.TaskGroup() as group:
+            group.create_task(accept(listening, runner.server, tls))
+            while True:
+                _evict(gate, runner.server.connections, admitted)
+                await asyncio.sleep(EVICTION_SECONDS)
 
 
 def _evict(gate: Gate, connections: list[web.RequestHandler], admitted: Admitted) -> None:

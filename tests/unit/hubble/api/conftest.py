@@ -27,7 +27,7 @@ def api(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Services:
 @pytest.fixture
 async def target(api: Services, tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str]:
     path, server = tmp_path_factory.mktemp("api") / "sock", GrpcServer(api)
-    async with meanwhile(server.serve(path=str(path))):
+    async with meanwhile(server.serve_unix(path)):
         await wait_until(path.exists)
         yield f"unix:{path}"
         await wait_until(lambda: not server.calls)

@@ -1,6 +1,8 @@
 """HTTPS: a person's certificate stands for the token, and new credentials need no restart."""
 
+import asyncio
 import shutil
+import socket
 import ssl
 from datetime import UTC, datetime
 from pathlib import Path
@@ -65,3 +67,28 @@ async def test_a_revocation_ends_a_stream_that_is_under_way(port: int, tmp_path:
         PkiDirectory(ours, "test").revoke(read_principals(["observer.ann"]), datetime.now(UTC))
         await wait_until(lambda: not sources.open)
     assert await ask(port, ours, tmp_path / "stolen") == 401
+
+
+async def test_no_session_is_resumed_for_its_certificate_would_not_be_verified(port: int, tmp_path: Path) -> None:
+    context = Credentials(tmp_path / "ours/observer.ann").context()
+
+    def visit(session: ssl.SSLSession | None) -> ssl.SSLSession | None:
+        with context.wrap_socket(socket.socket(), server_hostname=HUBBLE_HOST, session=session) as connection:
+            connection.connect(("127.0.0.1", port))
+            connection.sendall(b"GET /api/timeline HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert b"200 OK" in connection.recv(100)
+            assert not connection.session_reused
+            return connection.session
+
+    await asyncio.to_thread(lambda: visit(visit(None)))
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        await asyncio.to_thread(visit, None)
+
+
+async def test_who_never_shakes_hands_makes_room(port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cilia.listener.MOST_HANDSHAKES", 1)
+    silent, writer = await asyncio.open_connection("127.0.0.1", port)
+    assert await ask(port, tmp_path / "ours", tmp_path / "ours/observer.ann") == 200
+    await wait_until(silent.at_eof)
+    writer.close()
