@@ -281,6 +281,7 @@ class LoopName(StrEnum):
     HOST_ADDRESSES = "host addresses"
     POLICY = "policy"
     ROUTES = "routes"
+    SERVICES = "services"
     NON_MASQUERADE = "non-masquerade"
     DRIFT = "drift"
     FLOWS = "flows"
