@@ -8,6 +8,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/arp.h"
+#include "lib/balance.h"
 #include "lib/clock.h"
 #include "lib/config.h"
 #include "lib/drop.h"

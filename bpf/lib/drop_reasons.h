@@ -25,6 +25,7 @@ enum drop_reason {
 	DROP_INVALID_EXTENSION = 156, /* extension headers of IPv6 that are too many, too long or
 					 not allowed there; or the sender chooses the way */
 	DROP_FRAGMENT = 157,          /* fragments are not supported */
+	DROP_NO_BACKEND = 158,   /* its service has none, or the one that its flow had is gone */
 	DROP_NO_OVERLAY = 160,   /* destination lives behind a tunnel, and there is no device */
 	DROP_TOO_BIG = 161,      /* longer than the tunnel takes; the sender was told */
 	DROP_NAT_NO_PORT = 167,  /* all ports to the destination are in use */
@@ -36,6 +37,7 @@ enum drop_reason {
 	DROP_UNKNOWN_SENDER =
 	    172, /* came by the overlay from a node that doesn't have its source */
 	DROP_FRAGMENT_UNKNOWN = 175, /* its first fragment wasn't seen */
+	DROP_SOURCE_RANGE = 177,     /* its service doesn't admit its source */
 	DROP_DENIED_BY_RULE = 181,   /* a rule denies it */
 	DROP_POLICY_NOT_READY = 203, /* the policy of a local endpoint is not realised yet */
 	/* ours alone */

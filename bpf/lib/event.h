@@ -108,7 +108,8 @@ static __always_inline void report(struct __sk_buff *ctx, const struct packet *p
 	event->reason = reason;
 	event->length = ctx->len;
 	event->ifindex = ctx->ifindex;
-	event->pad[0] = event->pad[1] = 0;
+	event->frontend_port = 0;
+	event->frontend = (struct address){};
 	fill_packet(event, packet);
 	fill_findings(event, findings);
 	bpf_ringbuf_submit(event, flags);

@@ -41,10 +41,11 @@ struct event {
 	__u8 is_reply;   /* not sent by the flow's initiator */
 	__u8 icmp_error; /* type of an ICMP error, for which the flow that it is about stands; else
 			    0 */
-	__u8 pad[2];
+	__be16 frontend_port; /* 0: the flow is of no service; else its responder is the backend */
+	struct address frontend;
 };
 
-_Static_assert(sizeof(struct event) == 80, "event");
+_Static_assert(sizeof(struct event) == 96, "event");
 
 struct {
 	__uint(type, BPF_MAP_TYPE_RINGBUF);

@@ -3,6 +3,14 @@
 from enum import IntEnum
 
 
+class BackendFlag(IntEnum):
+    """``enum backend_flag``."""
+
+    IN_CLUSTER_SET = 1
+    IN_LOCAL_SET = 2
+    KEEPS_FLOWS = 4
+
+
 class ChangePart(IntEnum):
     """``enum change_part``."""
 
@@ -40,6 +48,7 @@ class DropReason(IntEnum):
     CT_CREATE = 155
     INVALID_EXTENSION = 156
     FRAGMENT = 157
+    NO_BACKEND = 158
     NO_OVERLAY = 160
     TOO_BIG = 161
     NAT_NO_PORT = 167
@@ -48,6 +57,7 @@ class DropReason(IntEnum):
     INVALID_IDENTITY = 171
     UNKNOWN_SENDER = 172
     FRAGMENT_UNKNOWN = 175
+    SOURCE_RANGE = 177
     DENIED_BY_RULE = 181
     POLICY_NOT_READY = 203
     CT_MIDWAY = 240
@@ -109,6 +119,17 @@ class FragmentSender(IntEnum):
     TUNNEL = 2
     UNDERLAY = 3
     SENDERS = 4
+
+
+class FrontendFlag(IntEnum):
+    """``enum frontend_flag``."""
+
+    LOCAL = 1
+    REJECTS = 2
+    DSR = 4
+    DENIES_RANGES = 8
+    HOST_PORT = 16
+    LEAST_LOADED = 32
 
 
 class GatewayFamily(IntEnum):

@@ -10,6 +10,8 @@ from cilia.abi.codec import MapLayout, RingLayout
 from cilia.abi.kinds import MapKind
 
 ADDRESSES: Final = MapLayout("cilia_addresses", MapKind.ARRAY, codec.U32, codec.U32, 65536, 0x400)
+AFFINITY: Final = MapLayout("cilia_affinity", MapKind.LRU_HASH, structs.AFFINITY_KEY, structs.AFFINITY, 65536)
+BACKENDS: Final = MapLayout("cilia_backends", MapKind.HASH, structs.BACKEND, codec.U32, 262144, 0x1)
 CHANGE: Final = MapLayout("cilia_change", MapKind.ARRAY, codec.U32, codec.U32, 1, 0x400)
 CT4: Final = MapLayout("cilia_ct4", MapKind.LRU_HASH, structs.CT4_KEY, structs.CT_ENTRY, 131072)
 CT6: Final = MapLayout("cilia_ct6", MapKind.LRU_HASH, structs.CT6_KEY, structs.CT_ENTRY, 131072)
@@ -20,9 +22,12 @@ FLOW_ACCOUNT: Final = MapLayout("cilia_flow_account", MapKind.ARRAY, codec.U32, 
 FLOW_SHARES: Final = MapLayout("cilia_flow_shares", MapKind.ARRAY, codec.U32, structs.FLOW_SHARE, 16384, 0x400)
 FRAGMENT_TURNS: Final = MapLayout("cilia_fragment_turns", MapKind.ARRAY, codec.U32, codec.U32, 2048)
 FRAGMENTS: Final = MapLayout("cilia_fragments", MapKind.ARRAY, codec.U32, structs.FRAGMENT, 32768)
+FRONTENDS: Final = MapLayout("cilia_frontends", MapKind.HASH, structs.FRONTEND_KEY, structs.FRONTEND, 131072, 0x1)
 GATEWAYS: Final = MapLayout("cilia_gateways", MapKind.ARRAY, codec.U32, codec.raw(16), 2)
 HOST_ADDRESSES: Final = MapLayout("cilia_host_addresses", MapKind.HASH, structs.HOST_ADDRESS_KEY, codec.U32, 16384, 0x1)
 IPCACHE: Final = MapLayout("cilia_ipcache", MapKind.LPM_TRIE, structs.IPCACHE_KEY, structs.IPCACHE_ENTRY, 512000, 0x1)
+LOADS: Final = MapLayout("cilia_loads", MapKind.HASH, structs.BACKEND, codec.U32, 65536, 0x1)
+MAGLEV: Final = MapLayout("cilia_maglev", MapKind.HASH, structs.SLOT_KEY, codec.raw(896), 131072, 0x1)
 METRICS: Final = MapLayout("cilia_metrics", MapKind.PERCPU_ARRAY, codec.U32, structs.METRIC, 2048)
 NAT: Final = MapLayout("cilia_nat", MapKind.HASH, structs.NAT_KEY, structs.NAT_ENTRY, 131072)
 NAT_PORTS: Final = MapLayout("cilia_nat_ports", MapKind.ARRAY, codec.U32, structs.NAT_PORTS, 1, 0x400)
@@ -32,3 +37,7 @@ NON_MASQUERADE: Final = MapLayout("cilia_non_masquerade", MapKind.LPM_TRIE, stru
 POLICY: Final = MapLayout("cilia_policy", MapKind.HASH, structs.POLICY_KEY, structs.POLICY_ENTRY, 262144, 0x1)
 POLICY_EPOCH: Final = MapLayout("cilia_policy_epoch", MapKind.ARRAY, codec.U32, codec.U32, 1, 0x400)
 POLICY_SLOTS: Final = MapLayout("cilia_policy_slots", MapKind.ARRAY, codec.U32, structs.POLICY_SLOT, 4096, 0x400)
+SLOTS: Final = MapLayout("cilia_slots", MapKind.HASH, structs.SLOT_KEY, structs.SLOT, 524288, 0x1)
+SOURCE_RANGES: Final = MapLayout(
+    "cilia_source_ranges", MapKind.LPM_TRIE, structs.SOURCE_RANGE_KEY, codec.U32, 65536, 0x1
+)

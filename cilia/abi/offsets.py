@@ -6,6 +6,32 @@ Generated from BTF by tools/abi.py (make abi); don't edit.
 from enum import IntEnum
 
 
+class AffinityOffset(IntEnum):
+    """Members of ``struct affinity``."""
+
+    ADDRESS = 0
+    USED = 16
+    PORT = 20
+
+
+class AffinityKeyOffset(IntEnum):
+    """Members of ``struct affinity_key``."""
+
+    SERVICE = 0
+    CLIENT = 4
+    PORT = 20
+    PROTOCOL = 22
+
+
+class BackendOffset(IntEnum):
+    """Members of ``struct backend``."""
+
+    SERVICE = 0
+    ADDRESS = 4
+    PORT = 20
+    PROTOCOL = 22
+
+
 class Ct4KeyOffset(IntEnum):
     """Members of ``struct ct4_key``."""
 
@@ -99,6 +125,8 @@ class EventOffset(IntEnum):
     DESTINATION = 60
     IS_REPLY = 76
     ICMP_ERROR = 77
+    FRONTEND_PORT = 78
+    FRONTEND = 80
 
 
 class EventBudgetOffset(IntEnum):
@@ -139,6 +167,27 @@ class FragmentOffset(IntEnum):
     BYTES = 44
     PROTOCOL = 46
     ICMP_TYPE = 47
+
+
+class FrontendOffset(IntEnum):
+    """Members of ``struct frontend``."""
+
+    SERVICE = 0
+    MAGLEV = 4
+    SET = 8
+    RANGES = 16
+    AFFINITY_SECONDS = 24
+    COUNT = 28
+    FLAGS = 30
+
+
+class FrontendKeyOffset(IntEnum):
+    """Members of ``struct frontend_key``."""
+
+    ADDRESS = 0
+    PORT = 16
+    PROTOCOL = 18
+    IS_EXTERNAL = 19
 
 
 class HostAddressKeyOffset(IntEnum):
@@ -274,3 +323,30 @@ class PolicyVersionOffset(IntEnum):
     """Members of ``struct policy_version``."""
 
     REVISION = 0
+
+
+class SlotOffset(IntEnum):
+    """Members of ``struct slot``."""
+
+    ADDRESS = 0
+    PORT = 16
+    WEIGHT = 18
+    YIELDS = 20
+    ALIAS = 22
+
+
+class SlotKeyOffset(IntEnum):
+    """Members of ``struct slot_key``."""
+
+    SERVICE = 0
+    INDEX = 4
+    SET = 8
+
+
+class SourceRangeKeyOffset(IntEnum):
+    """Members of ``struct source_range_key``."""
+
+    PREFIXLEN = 0
+    SERVICE = 4
+    RANGES = 8
+    ADDRESS = 16

@@ -13,6 +13,98 @@ from typing import Any, Final, NamedTuple, Self
 
 from cilia.abi.codec import Buffer, Codec, exact, fit
 
+_AFFINITY = Struct("=16sIH2x")
+
+
+class Affinity(NamedTuple):
+    """``struct affinity``, 24 bytes."""
+
+    address: bytes  # struct address
+    used: int  # __u32
+    port: int  # __be16
+
+    def pack(self) -> bytes:
+        return _AFFINITY.pack(exact(self.address, 16), self.used, htons(self.port))
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], ntohs(v[2])])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_AFFINITY.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _AFFINITY.iter_unpack(data))
+
+
+AFFINITY: Final = Codec("struct affinity", 24, Affinity.pack, Affinity.unpack)
+
+
+_AFFINITY_KEY = Struct("=I16sHB1x")
+
+
+class AffinityKey(NamedTuple):
+    """``struct affinity_key``, 24 bytes."""
+
+    service: int  # __u32
+    client: bytes  # struct address
+    port: int  # __be16
+    protocol: int  # __u8
+
+    def pack(self) -> bytes:
+        return _AFFINITY_KEY.pack(self.service, exact(self.client, 16), htons(self.port), self.protocol)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], ntohs(v[2]), v[3]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_AFFINITY_KEY.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _AFFINITY_KEY.iter_unpack(data))
+
+
+AFFINITY_KEY: Final = Codec("struct affinity_key", 24, AffinityKey.pack, AffinityKey.unpack)
+
+
+_BACKEND = Struct("=I16sHB1x")
+
+
+class Backend(NamedTuple):
+    """``struct backend``, 24 bytes."""
+
+    service: int  # __u32
+    address: bytes  # struct address
+    port: int  # __be16
+    protocol: int  # __u8
+
+    def pack(self) -> bytes:
+        return _BACKEND.pack(self.service, exact(self.address, 16), htons(self.port), self.protocol)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], ntohs(v[2]), v[3]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_BACKEND.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _BACKEND.iter_unpack(data))
+
+
+BACKEND: Final = Codec("struct backend", 24, Backend.pack, Backend.unpack)
+
+
 _CT4_KEY = Struct("=IIHHB3x")
 
 
@@ -303,11 +395,11 @@ class EndpointKey(NamedTuple):
 ENDPOINT_KEY: Final = Codec("struct endpoint_key", 16, EndpointKey.pack, EndpointKey.unpack)
 
 
-_EVENT = Struct("=QBBBBBBBBIIIIHHHHI16s16sBB2x")
+_EVENT = Struct("=QBBBBBBBBIIIIHHHHI16s16sBBH16s")
 
 
 class Event(NamedTuple):
-    """``struct event``, 80 bytes."""
+    """``struct event``, 96 bytes."""
 
     time_ns: int  # __u64
     kind: int  # __u8
@@ -328,6 +420,8 @@ class Event(NamedTuple):
     destination: bytes  # struct address
     is_reply: int  # __u8
     icmp_error: int  # __u8
+    frontend_port: int  # __be16
+    frontend: bytes  # struct address
 
     def pack(self) -> bytes:
         return _EVENT.pack(
@@ -353,6 +447,8 @@ class Event(NamedTuple):
             exact(self.destination, 16),
             self.is_reply,
             self.icmp_error,
+            htons(self.frontend_port),
+            exact(self.frontend, 16),
         )
 
     @classmethod
@@ -380,6 +476,8 @@ class Event(NamedTuple):
                 v[19],
                 v[20],
                 v[21],
+                ntohs(v[22]),
+                v[23],
             ],
         )
 
@@ -392,7 +490,7 @@ class Event(NamedTuple):
         return map(cls.of, _EVENT.iter_unpack(data))
 
 
-EVENT: Final = Codec("struct event", 80, Event.pack, Event.unpack)
+EVENT: Final = Codec("struct event", 96, Event.pack, Event.unpack)
 
 
 _EVENT_BUDGET = Struct("=II")
@@ -543,6 +641,73 @@ class Fragment(NamedTuple):
 
 
 FRAGMENT: Final = Codec("struct fragment", 48, Fragment.pack, Fragment.unpack)
+
+
+_FRONTEND = Struct("=IIQQIHH")
+
+
+class Frontend(NamedTuple):
+    """``struct frontend``, 32 bytes."""
+
+    service: int  # __u32
+    maglev: int  # __u32
+    set: int  # __u64
+    ranges: int  # __u64
+    affinity_seconds: int  # __u32
+    count_: int  # __u16
+    flags: int  # __u16
+
+    def pack(self) -> bytes:
+        return _FRONTEND.pack(
+            self.service, self.maglev, self.set, self.ranges, self.affinity_seconds, self.count_, self.flags
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], v[4], v[5], v[6]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_FRONTEND.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _FRONTEND.iter_unpack(data))
+
+
+FRONTEND: Final = Codec("struct frontend", 32, Frontend.pack, Frontend.unpack)
+
+
+_FRONTEND_KEY = Struct("=16sHBB")
+
+
+class FrontendKey(NamedTuple):
+    """``struct frontend_key``, 20 bytes."""
+
+    address: bytes  # struct address
+    port: int  # __be16
+    protocol: int  # __u8
+    is_external: int  # __u8
+
+    def pack(self) -> bytes:
+        return _FRONTEND_KEY.pack(exact(self.address, 16), htons(self.port), self.protocol, self.is_external)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], ntohs(v[1]), v[2], v[3]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_FRONTEND_KEY.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _FRONTEND_KEY.iter_unpack(data))
+
+
+FRONTEND_KEY: Final = Codec("struct frontend_key", 20, FrontendKey.pack, FrontendKey.unpack)
 
 
 _HOST_ADDRESS_KEY = Struct("=16s")
@@ -1079,3 +1244,96 @@ class PolicySlot(NamedTuple):
 
 
 POLICY_SLOT: Final = Codec("struct policy_slot", 24, PolicySlot.pack, PolicySlot.unpack)
+
+
+_SLOT = Struct("=16sHHHH")
+
+
+class Slot(NamedTuple):
+    """``struct slot``, 24 bytes."""
+
+    address: bytes  # struct address
+    port: int  # __be16
+    weight: int  # __u16
+    yields: int  # __u16
+    alias: int  # __u16
+
+    def pack(self) -> bytes:
+        return _SLOT.pack(exact(self.address, 16), htons(self.port), self.weight, self.yields, self.alias)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], ntohs(v[1]), v[2], v[3], v[4]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_SLOT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _SLOT.iter_unpack(data))
+
+
+SLOT: Final = Codec("struct slot", 24, Slot.pack, Slot.unpack)
+
+
+_SLOT_KEY = Struct("=IIQ")
+
+
+class SlotKey(NamedTuple):
+    """``struct slot_key``, 16 bytes."""
+
+    service: int  # __u32
+    index_: int  # __u32
+    set: int  # __u64
+
+    def pack(self) -> bytes:
+        return _SLOT_KEY.pack(self.service, self.index_, self.set)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_SLOT_KEY.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _SLOT_KEY.iter_unpack(data))
+
+
+SLOT_KEY: Final = Codec("struct slot_key", 16, SlotKey.pack, SlotKey.unpack)
+
+
+_SOURCE_RANGE_KEY = Struct("=IIQ16s")
+
+
+class SourceRangeKey(NamedTuple):
+    """``struct source_range_key``, 32 bytes."""
+
+    prefixlen: int  # __u32
+    service: int  # __u32
+    ranges: int  # __u64
+    address: bytes  # struct address
+
+    def pack(self) -> bytes:
+        return _SOURCE_RANGE_KEY.pack(self.prefixlen, self.service, self.ranges, exact(self.address, 16))
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_SOURCE_RANGE_KEY.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _SOURCE_RANGE_KEY.iter_unpack(data))
+
+
+SOURCE_RANGE_KEY: Final = Codec("struct source_range_key", 32, SourceRangeKey.pack, SourceRangeKey.unpack)

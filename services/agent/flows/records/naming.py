@@ -47,6 +47,8 @@ def _event_of(packed_key: bytes, entry: CtEntry) -> Event:
         destination=addresses[second],
         is_reply=0,
         icmp_error=0,
+        frontend_port=0,
+        frontend=bytes(16),
     )
 
 

@@ -56,6 +56,8 @@ def event(kind: int = 1, *, cookie: int = 0, audited: int = 0, direction: int = 
         destination=packed(number("10.2.0.5")),
         is_reply=0,
         icmp_error=0,
+        frontend_port=0,
+        frontend=bytes(16),
     )
 
 
