@@ -128,6 +128,10 @@ class Plan(Generic[K, V]):
         """Number of objects that the kernel refused at the latest attempt."""
         return len(self._refused)
 
+    def unapplied(self) -> set[K]:
+        """Return the objects that are pending, or refused."""
+        return {*self._pending, *self._refused}
+
     def first_refusal(self) -> tuple[K, str] | None:
         """Return the object that was refused before all others, and the kernel's reason."""
         for key, refusal in self._refused.items():

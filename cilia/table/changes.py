@@ -58,9 +58,13 @@ class PendingChanges(Generic[K, V]):
         while True:
             await self._some.wait()
             await self._assemble()
-            changes, self._pending = self._pending, {}
-            if changes:
-                return list(changes.values())
+            if changes := self.take_now():
+                return changes
+
+    def take_now(self) -> list[Change[K, V]]:
+        """Take the changes that there are."""
+        changes, self._pending = self._pending, {}
+        return list(changes.values())
 
     async def _assemble(self) -> None:
         if not (self._assembly_seconds and self._assembling_to):

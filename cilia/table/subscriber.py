@@ -146,6 +146,10 @@ class TableSubscriber(Generic[K, V]):
         while True:
             yield await self._changes.take()
 
+    def take_changes(self) -> list[Change[K, V]]:
+        """Give that reader now what :meth:`changes` would give next."""
+        return self._changes.take_now()
+
     # requests of readers
 
     def add_shard(self, shard: str) -> None:

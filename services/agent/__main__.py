@@ -15,6 +15,7 @@ from cilia.settings import RunningSettings
 from cilia.telemetry import open_telemetry
 from services.agent.api.room import ApiRoom
 from services.agent.api.status import Status
+from services.agent.balancer.room import BalancerRoom
 from services.agent.cni.deletions import Deletions
 from services.agent.cni.room import CniRoom
 from services.agent.config import OWN_SETTINGS, Config
@@ -88,11 +89,12 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     policy.peers = ipcache.peers
     routes = opened(await RouteRoom.open(config, kernel, node.tables, stack))
     nat = opened(NatRoom(config, kernel, node.tables))
+    balancer = opened(BalancerRoom(config, kernel, node, lambda: len(store.endpoints)))
     endpoints = opened(
         await EndpointRoom.open(config, kernel, store, node, policy.reconciler, ipcache, conntrack.gc.purge)
     )
     flows = opened(FlowRoom(config, kernel, node, store.endpoints, policy.reconciler, conntrack=conntrack))
-    addresses = {**ipcache.looks(), **host.looks(), **endpoints.looks(), **node.looks(), **nat.looks()}
+    addresses = ipcache.looks() | host.looks() | endpoints.looks() | node.looks() | nat.looks() | balancer.looks()
     looks = _group_looks(config, kernel, policy, endpoints, routes, addresses)
     drift = opened(DriftRoom(DriftReporter(bus, config.node), looks))
     health = HealthRoom(config, partial(note_peer, events.log))
@@ -105,24 +107,29 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     cni = opened(CniRoom(config, kernel, node, endpoints, deletions))
     probes = opened(ProbeRoom(kernel, endpoints))
     rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]
-    rooms += [probes, events, health]
+    rooms += [balancer, probes, events, health]
     rooms += map(opened, _optional_rooms(config, flows, events))
+    settings = RunningSettings(config.node, config, (live for room in rooms for live in room.live()), OWN_SETTINGS)
     status = Status(
         config,
         node,
         endpoints,
         rooms,
-        RunningSettings(config.node, config, (live for room in rooms for live in room.live()), OWN_SETTINGS),
+        settings,
         missing_features=kernel.missing_features(),
         defences_off=kernel.defences_off(),
         unprotected=cni.unprotected,
         health=health.summarize,
     )
+    _measure(metrics, kernel, status, rooms)
+    calls = {**probes.calls(), **flows.calls(), **events.calls(), **balancer.calls()}
+    return [*rooms, ApiRoom(config, kernel, node, endpoints, policy, ipcache, status, metrics, calls)]
+
+
+def _measure(metrics: Metrics, kernel: Kernel, status: Status, rooms: list[Room]) -> None:
     status.measure(metrics)
     entries = {name: read for room in rooms for name, read in room.map_entries().items()}
     Pressure(kernel.objects, entries).measure(metrics)
-    calls = {**probes.calls(), **flows.calls(), **events.calls()}
-    return [*rooms, ApiRoom(config, kernel, node, endpoints, policy, ipcache, status, metrics, calls)]
 
 
 def _optional_rooms(config: Config, flows: FlowRoom, events: EventRoom) -> Iterator[Room]:

@@ -5,7 +5,7 @@ An IPv4 address is mapped (RFC 4291, 2.5.5.2): 192.0.2.1 is ::ffff:192.0.2.1, an
 """
 
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
-from socket import AF_INET, inet_pton
+from socket import AF_INET, AF_INET6, inet_pton
 from typing import Final, NamedTuple
 
 HOST_BITS: Final = 128
@@ -56,6 +56,11 @@ def text(number: int) -> str:
 def packed(number: int) -> bytes:
     """Return an address as ``struct address``."""
     return number.to_bytes(16, "big")
+
+
+def parse_packed(address: str) -> bytes:
+    """Return the text of an address as ``struct address``; raises OSError if it is none."""
+    return inet_pton(AF_INET6, address if ":" in address else "::ffff:" + address)
 
 
 def unpacked(address: bytes) -> int:

@@ -74,6 +74,15 @@ class MemoryMap(Generic[K, V]):
         """Return the value of a key; of an LPM trie only that of the very prefix."""
         return self.held.get(key)
 
+    def lookup_bytes(self, key: bytes) -> bytes | None:
+        """Return the same, packed."""
+        value = self.lookup(self.layout.key.unpack(key))
+        return None if value is None else self.layout.value.pack(value)
+
+    def pairs(self) -> list[tuple[bytes, bytes]]:
+        """Return all entries, packed."""
+        return [(self.layout.key.pack(key), self.layout.value.pack(value)) for key, value in self.held.items()]
+
     def keys(self) -> list[K]:
         """Return all keys."""
         return list(self.held)

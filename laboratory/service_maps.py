@@ -1,0 +1,44 @@
+"""Services in the maps of a loaded data plane, written as an agent would, without one."""
+
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from socket import IPPROTO_TCP, IPPROTO_UDP
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from cilia.contracts.services import Backend, BackendKey, Service, ServicePort, ServiceType
+from cilia.datapath.objects import LoadedObject
+from services.agent.balancer.desired import entries_of
+from services.agent.balancer.directory import ServiceView
+from services.agent.balancer.eligibility import Place
+from services.agent.balancer.maps import ServiceMaps
+
+HERE: Final = Place("here", "north")
+WEB: Final = Service(
+    id=1,
+    generation=1,
+    type=ServiceType.LOAD_BALANCER,
+    ports=(ServicePort("tcp", IPPROTO_TCP, 80, 8080, 30080), ServicePort("udp", IPPROTO_UDP, 80, 8080, 30080)),
+    cluster_ips=("10.96.0.10", "fd00:96::10"),
+    balancer_ips=("203.0.113.80", "2001:db8:80::80"),
+)
+
+
+def service_view(
+    backends: Sequence[str] | Mapping[str, Backend], name: str = "default/web", **fields: Any
+) -> ServiceView:
+    """Return WEB with other ``fields``, and backends by address; plain ones are active and HERE."""
+    service = replace(WEB, has_backends=bool(backends), **fields)
+    if not isinstance(backends, Mapping):
+        backends = dict.fromkeys(backends, Backend(service.generation, node=HERE.node))
+    ports = tuple(int(port.target) or port.port for port in service.ports)
+    return ServiceView(service, {BackendKey(name, address, ports): row for address, row in backends.items()})
+
+
+def set_services(objects: LoadedObject, *views: ServiceView) -> None:
+    """Make these the only services of a node that is HERE."""
+    with closing(ServiceMaps(objects)) as maps:
+        wanted = {view.service.id: entries_of(view, HERE) for view in views}
+        refused = maps.write({**dict.fromkeys(maps.held), **wanted}).refused
+        assert not refused, refused

@@ -1,0 +1,23 @@
+"""Alias method (Vose, 1991): a weighted draw at the cost of two uniform ones."""
+
+from collections.abc import Sequence
+from typing import Final
+
+DRAWS: Final = 1 << 16
+
+
+def alias_columns(weights: Sequence[int]) -> list[tuple[int, int]]:
+    """Return for each weight (above 0) how many of DRAWS it yields, and to which index."""
+    columns = [(0, 0)] * len(weights)
+    total = sum(weights)
+    heights = [weight * len(weights) for weight in weights]
+    short = [index for index, height in enumerate(heights) if height < total]
+    tall = [index for index, height in enumerate(heights) if height > total]
+    while short:
+        index, alias = short.pop(), tall.pop()
+        missing = total - heights[index]
+        columns[index] = (missing * DRAWS // total, alias)
+        heights[alias] -= missing
+        if heights[alias] != total:
+            (short if heights[alias] < total else tall).append(alias)
+    return columns

@@ -1,0 +1,131 @@
+"""Desired entries of a service on one node (bpf/maps/service.h): pure, and without a history."""
+
+from array import array
+from hashlib import blake2b
+from socket import IPPROTO_TCP
+from typing import Final
+
+from cilia.abi import structs
+from cilia.abi.codec import U32
+from cilia.abi.enums import BackendFlag, FrontendFlag
+from cilia.contracts.services import Algorithm, BackendState, Balancing, Forwarding, Service
+from cilia.datapath.maglev import maglev_table
+from services.agent.address import packed, parse_packed, prefix
+from services.agent.balancer.alias import alias_columns
+from services.agent.balancer.directory import ServiceView
+from services.agent.balancer.eligibility import Place, Targets, eligible_backends
+from services.agent.balancer.entries import (
+    BACKENDS,
+    FRONTENDS,
+    LAYOUTS,
+    MAGLEV,
+    SLOTS,
+    SOURCE_RANGES,
+    Entries,
+    Pairs,
+    join_pairs,
+)
+from services.agent.balancer.frontends import Frontend, Kind, Route, routes_of
+
+PAGE_BYTES: Final = LAYOUTS[MAGLEV].value.size
+RANGES_BITS: Final = 96
+"""Bits of a source range's key before its address."""
+IN_SET: Final = {False: int(BackendFlag.IN_CLUSTER_SET), True: int(BackendFlag.IN_LOCAL_SET)}
+KEEPS_FLOWS: Final = int(BackendFlag.KEEPS_FLOWS)
+
+
+def entries_of(view: ServiceView, here: Place) -> Entries:
+    """Return all entries that a service has on a node."""
+    draft = _Draft(view.service)
+    for route in routes_of(view, here.node):
+        draft.add_route(route, here)
+    return draft.finish()
+
+
+def maglev_of(eligible: Targets, size: int) -> "array[int]":
+    """Return the table of some backends: for each place, an index into them as they are sorted."""
+    named = [(address + port.to_bytes(2), eligible[address, port].weight) for address, port in sorted(eligible)]
+    return maglev_table(named, size)
+
+
+class _Draft:
+    """Entries of a service while they are made; ports with the same backends share theirs."""
+
+    def __init__(self, service: Service) -> None:
+        self._id, self._balancing = service.id, service.balancing
+        self._maglev = service.balancing.maglev_size if service.balancing.algorithm is Algorithm.MAGLEV else 0
+        self._parts: list[Pairs] = [{} for _ in LAYOUTS]
+        self._flags: dict[bytes, int] = {}
+        self._ranges = self._add_ranges() if service.balancing.source_ranges else 0
+
+    def finish(self) -> Entries:
+        self._parts[BACKENDS] = dict(zip(self._flags, map(U32.pack, self._flags.values()), strict=True))
+        return tuple(map(join_pairs, self._parts))
+
+    def add_route(self, route: Route, here: Place) -> None:
+        flags = {
+            target: KEEPS_FLOWS if route.protocol == IPPROTO_TCP or each.state is not BackendState.QUARANTINED else 0
+            for target, each in route.backends.items()
+        }
+        for is_local in {frontend.is_local for frontend in route.frontends}:
+            eligible = eligible_backends(route.backends, here, self._balancing.preference, is_local=is_local)
+            name = self._add_set(eligible) if eligible else 0
+            for target in eligible:
+                flags[target] |= IN_SET[is_local]
+            for frontend in route.frontends:
+                if frontend.is_local is is_local:
+                    self._add_frontend(frontend, route.protocol, name, len(eligible))
+        for (address, port), bits in flags.items():
+            key = structs.Backend(self._id, address, port, route.protocol).pack()
+            self._flags[key] = self._flags.get(key, 0) | bits
+
+    def _add_frontend(self, frontend: Frontend, protocol: int, name: int, count: int) -> None:
+        key = structs.FrontendKey(parse_packed(frontend.address), frontend.port, protocol, frontend.is_external)
+        ranges = self._ranges if frontend.checks_source else 0
+        flags = _frontend_flags(frontend, protocol, self._balancing)
+        value = structs.Frontend(self._id, self._maglev, name, ranges, self._balancing.affinity_seconds, count, flags)
+        self._parts[FRONTENDS][key.pack()] = value.pack()
+
+    def _add_set(self, eligible: Targets) -> int:
+        targets = sorted(eligible)
+        weights = [eligible[target].weight for target in targets]
+        slots = [
+            structs.Slot(address, port, weight, yields, alias).pack()
+            for (address, port), weight, (yields, alias) in zip(targets, weights, alias_columns(weights), strict=True)
+        ]
+        name = _name_of(b"".join(slots) + U32.pack(self._maglev))
+        self._add_numbered(SLOTS, name, slots)
+        if self._maglev:
+            table = maglev_of(eligible, self._maglev).tobytes()
+            pages = [table[at : at + PAGE_BYTES].ljust(PAGE_BYTES, b"\0") for at in range(0, len(table), PAGE_BYTES)]
+            self._add_numbered(MAGLEV, name, pages)
+        return name
+
+    def _add_numbered(self, part: int, name: int, values: list[bytes]) -> None:
+        self._parts[part] |= {structs.SlotKey(self._id, index, name).pack(): each for index, each in enumerate(values)}
+
+    def _add_ranges(self) -> int:
+        name = _name_of(",".join(sorted(self._balancing.source_ranges)).encode())
+        for cidr in self._balancing.source_ranges:
+            address, length = prefix(cidr)
+            key = structs.SourceRangeKey(RANGES_BITS + length, self._id, name, packed(address))
+            self._parts[SOURCE_RANGES][key.pack()] = U32.pack(6 if ":" in cidr else 4)
+        return name
+
+
+def _name_of(content: bytes) -> int:
+    return int.from_bytes(blake2b(content, digest_size=8).digest()) or 1
+
+
+def _frontend_flags(frontend: Frontend, protocol: int, balancing: Balancing) -> int:
+    is_direct = balancing.forwarding is Forwarding.DSR or (
+        balancing.forwarding is Forwarding.HYBRID and protocol == IPPROTO_TCP
+    )
+    return (
+        FrontendFlag.LOCAL * frontend.is_local
+        | FrontendFlag.REJECTS * balancing.rejects
+        | FrontendFlag.DSR * (is_direct and frontend.is_external)
+        | FrontendFlag.DENIES_RANGES * balancing.denies_ranges
+        | FrontendFlag.HOST_PORT * (frontend.kind is Kind.HOST_PORT)
+        | FrontendFlag.LEAST_LOADED * (balancing.algorithm is Algorithm.LEAST_LOADED)
+    )

@@ -1,0 +1,86 @@
+"""Frontends of a service: at which addresses it is reached, by whom, and under which policy.
+
+=========================  =====================  =====================================
+frontend                   pods and the node      what comes by an uplink
+=========================  =====================  =====================================
+ClusterIP                  internal policy        not served
+NodePort                   all backends           external policy
+LoadBalancer, ExternalIP   all backends           external policy, and source ranges
+HostPort                   this node's backends   this node's backends
+=========================  =====================  =====================================
+"""
+
+from collections.abc import Iterator
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from cilia.contracts.services import Service, ServicePort
+from services.agent.address import parse_packed
+from services.agent.balancer.directory import ServiceView
+from services.agent.balancer.eligibility import Targets
+
+ANY_NODE: Final = {False: "0.0.0.0", True: "::"}
+"""Address under which the ports of nodes stand, by whether it is IPv6."""
+
+
+class Kind(StrEnum):
+    """Kind of a frontend."""
+
+    CLUSTER_IP = "ClusterIP"
+    NODE_PORT = "NodePort"
+    LOAD_BALANCER = "LoadBalancer"
+    EXTERNAL_IP = "ExternalIP"
+    HOST_PORT = "HostPort"
+
+
+class Frontend(NamedTuple):
+    """One way to one port of a service."""
+
+    kind: Kind
+    address: str
+    port: int
+    is_external: bool
+    is_local: bool
+
+    @property
+    def checks_source(self) -> bool:
+        """Tell whether the service's source ranges hold here."""
+        return self.is_external and self.kind in (Kind.LOAD_BALANCER, Kind.EXTERNAL_IP)
+
+
+class Route(NamedTuple):
+    """One port of a service in one family: its frontends, and its backends in every state."""
+
+    protocol: int
+    frontends: list[Frontend]
+    backends: Targets
+
+
+def routes_of(view: ServiceView, node: str) -> Iterator[Route]:
+    """Yield the routes that a service has on a node."""
+    for cluster_ip in view.service.cluster_ips:
+        is_ipv6 = ":" in cluster_ip
+        for index, port in enumerate(view.service.ports):
+            backends = {
+                (parse_packed(key.address), key.ports[index]): backend
+                for key, backend in view.backends.items()
+                if (":" in key.address) is is_ipv6 and key.ports[index]
+            }
+            is_hosted = bool(port.host_port) and any(each.node == node for each in backends.values())
+            yield Route(port.protocol, list(_frontends(view.service, port, cluster_ip, is_hosted)), backends)
+
+
+def _frontends(service: Service, port: ServicePort, cluster_ip: str, is_hosted: bool) -> Iterator[Frontend]:
+    is_ipv6 = ":" in cluster_ip
+    yield Frontend(Kind.CLUSTER_IP, cluster_ip, port.port, False, service.balancing.internal_local)
+    public = [(Kind.LOAD_BALANCER, address, port.port) for address in service.balancer_ips]
+    public += [(Kind.EXTERNAL_IP, address, port.port) for address in service.external_ips]
+    if port.node_port:
+        public.append((Kind.NODE_PORT, ANY_NODE[is_ipv6], port.node_port))
+    for kind, address, number in public:
+        if (":" in address) is is_ipv6:
+            yield Frontend(kind, address, number, is_external=False, is_local=False)
+            yield Frontend(kind, address, number, is_external=True, is_local=service.balancing.external_local)
+    if is_hosted:
+        for is_external in (False, True):
+            yield Frontend(Kind.HOST_PORT, ANY_NODE[is_ipv6], port.host_port, is_external, is_local=True)

@@ -1,0 +1,181 @@
+"""Maps of services, written so that no packet meets half of one.
+
+Backends and sets come first, then each frontend switches by one store, then former backends go.
+Former sets are *retired*: programs may still read them, until an RCU grace period is over. A
+service for which one of the maps has no room is refused whole, and stays as it was.
+"""
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
+
+from cilia.abi import structs
+from cilia.abi.codec import U32
+from cilia.datapath.errors import MapError
+from cilia.datapath.objects import LoadedObject
+from cilia.reconcile.plan import WriteResult
+from services.agent.balancer.entries import (
+    BACKENDS,
+    FRONTENDS,
+    LAYOUTS,
+    NO_ENTRIES,
+    SOURCE_RANGES,
+    Entries,
+    Pairs,
+    join_pairs,
+    pairs_of,
+)
+from services.agent.change import ChangeWord
+
+PARTS: Final = range(len(LAYOUTS))
+
+
+def service_of(part: int, key: bytes, value: bytes) -> int:
+    """Return the id of the service that an entry is of."""
+    holder = value if part == FRONTENDS else key[U32.size :] if part == SOURCE_RANGES else key
+    return U32.unpack(holder[: U32.size])
+
+
+class ServiceMaps:
+    """The maps of bpf/maps/service.h, as the table of a reconciler.
+
+    Attributes:
+        held: Service -> its entries in the kernel, but for retired ones.
+        counts: Entries of each map, with these.
+        listeners: Called after a write with the backends whose flows can't go on.
+    """
+
+    def __init__(self, objects: LoadedObject) -> None:
+        self.maps = [objects.map(layout) for layout in LAYOUTS]
+        self.listeners: list[Callable[[list[structs.Backend]], None]] = []
+        self._change = ChangeWord(objects)
+        self._retired: list[dict[bytes, int]] = [{} for _ in PARTS]
+        """Key -> number of the sweep that removes it."""
+        self._sweeps = 0
+        self._claims: dict[bytes, dict[int, bytes]] = {}
+        """Frontends that pass from one service to another, whose shard is ahead; the last holds."""
+        self.held: dict[int, Entries] = {}
+        self.counts = [0 for _ in PARTS]
+        self.adopt()
+
+    def close(self) -> None:
+        """Give the maps back."""
+        for each in self.maps:
+            each.close()
+        self._change.close()
+
+    def adopt(self) -> None:
+        """Take what the kernel has for what is held."""
+        found = defaultdict[int, list[bytes]](lambda: list(NO_ENTRIES))
+        for part in PARTS:
+            by_service = defaultdict[int, Pairs](dict)
+            for key_view, value_view in self.maps[part].pairs():
+                key, value = bytes(key_view), bytes(value_view)
+                by_service[service_of(part, key, value)][key] = value
+            for service, pairs in by_service.items():
+                found[service][part] = join_pairs(pairs)
+            self.counts[part] = sum(map(len, by_service.values()))
+            self._retired[part].clear()
+        self._claims.clear()
+        self.held.clear()
+        self.held.update((service, tuple(parts)) for service, parts in found.items())
+
+    def is_contested(self, frontend: bytes) -> bool:
+        """Tell whether two services have a frontend for the moment."""
+        return frontend in self._claims
+
+    def write(self, changes: Mapping[int, Entries | None]) -> WriteResult[int]:
+        """Write services, and remove those that are None."""
+        updates: list[Pairs] = [{} for _ in PARTS]
+        removals: list[set[bytes]] = [set() for _ in PARTS]
+        refused = {
+            service: reason
+            for service, entries in changes.items()
+            if (reason := self._plan(service, entries or NO_ENTRIES, updates, removals))
+        }
+        try:
+            self._store(updates, removals)
+        except MapError as error:
+            self.adopt()
+            return WriteResult(dict.fromkeys(changes, str(error)))
+        finally:
+            self._change.note()
+        ended = [key for key, flags in updates[BACKENDS].items() if not U32.unpack(flags)]
+        if gone := list(map(structs.Backend.unpack, (*removals[BACKENDS], *ended))):
+            for listener in self.listeners:
+                listener(gone)
+        return WriteResult(refused)
+
+    @property
+    def has_retired(self) -> bool:
+        """Tell whether :meth:`sweep` has something to do."""
+        return any(self._retired)
+
+    async def sweep(self, synchronize_rcu: Callable[[], Awaitable[None]]) -> None:
+        """Remove what is retired now, once no program reads it."""
+        self._sweeps += 1
+        await synchronize_rcu()
+        for part, retired in enumerate(self._retired):
+            due = [key for key, sweep in retired.items() if sweep < self._sweeps]
+            self.maps[part].delete_packed(b"".join(due))
+            self.counts[part] -= len(due)
+            for key in due:
+                del retired[key]
+
+    def _plan(self, service: int, wanted: Entries, updates: list[Pairs], removals: list[set[bytes]]) -> str:
+        """Add what a service needs to the updates and removals, or return why it has no room."""
+        held = self.held.get(service, NO_ENTRIES)
+        steps = []
+        for part in PARTS:
+            if held[part] != wanted[part]:
+                before, after = pairs_of(held, part), pairs_of(wanted, part)
+                more = len((after.keys() - before).difference(self._retired[part]))
+                if more and self.counts[part] + more > self.maps[part].info.max_entries:
+                    return f"{LAYOUTS[part].name} has no room for {more} more than its {self.counts[part]} entries"
+                steps.append((part, before, after, more))
+        for part, before, after, more in steps:
+            self.counts[part] += more
+            changed = {key: value for key, value in after.items() if before.get(key) != value} if before else after
+            if part == FRONTENDS:
+                for key in (*changed, *(before.keys() - after)):
+                    self._claim(key, service, after.get(key), updates[part], removals[part])
+            else:
+                updates[part] |= changed
+                removals[part] |= before.keys() - after
+        self.held[service] = wanted
+        if wanted == NO_ENTRIES:
+            del self.held[service]
+        return ""
+
+    def _claim(self, key: bytes, service: int, value: bytes | None, updates: Pairs, removals: set[bytes]) -> None:
+        """Plan that a service has a frontend, or (None) has it no more."""
+        claims = self._claims.pop(key, {})
+        present = None if claims or key in removals else updates.get(key) or self.maps[FRONTENDS].lookup_bytes(key)
+        if present is not None:
+            claims[service_of(FRONTENDS, key, present)] = present
+        if value is None:
+            claims.pop(service, None)
+        else:
+            claims[service] = value
+        if len(claims) > 1:
+            self._claims[key] = claims
+        if claims:
+            self.counts[FRONTENDS] -= value is None or key in removals
+            updates[key] = next(reversed(claims.values()))
+            removals.discard(key)
+        else:
+            updates.pop(key, None)
+            removals.add(key)
+
+    def _store(self, updates: list[Pairs], removals: list[set[bytes]]) -> None:
+        for part, pairs in enumerate(updates):
+            if pairs:
+                self.maps[part].update_packed(b"".join(pairs), b"".join(pairs.values()), len(pairs))
+            for key in self._retired[part].keys() & pairs.keys():
+                del self._retired[part][key]
+        for part in reversed(PARTS):
+            if part not in (FRONTENDS, BACKENDS):
+                self._retired[part] |= dict.fromkeys(removals[part], self._sweeps)
+            elif removals[part]:
+                self.maps[part].delete_packed(b"".join(removals[part]))
+                self.counts[part] -= len(removals[part])

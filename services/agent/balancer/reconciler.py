@@ -1,0 +1,127 @@
+"""Reconciler of services, by their ids.
+
+What a former agent left stays in force until the same service is known whole, or both tables are
+and haven't it.
+"""
+
+import logging
+import struct
+import time
+from collections.abc import Awaitable, Callable, Container, Iterable
+from typing import Final
+
+from cilia.backoff import Backoff
+from cilia.contracts.services import shard_of
+from cilia.reconcile.plan import Plan, Status
+from cilia.reconcile.reconciler import Reconciler
+from services.agent.balancer.desired import entries_of
+from services.agent.balancer.directory import ServiceDirectory, ServiceView
+from services.agent.balancer.eligibility import Place
+from services.agent.balancer.entries import NO_ENTRIES, Entries
+from services.agent.balancer.maps import ServiceMaps
+
+log = logging.getLogger(__name__)
+
+BATCH: Final = 64
+LONG_BACKLOG: Final = 4 * BATCH
+FIRST_RETRY_SECONDS: Final = 0.1
+LONGEST_RETRY_SECONDS: Final = 5.0
+
+
+class ServiceReconciler(Reconciler[int, Entries]):
+    """Keeps the maps as the directory says; whoever feeds that calls ``wake``.
+
+    Args:
+        wait_tables: Waits until the directory was fed all of both tables.
+
+    Attributes:
+        names: Id -> name of each service.
+        unreadable: Name -> why its rows make no entries; it stays as it was.
+        realised_ns: Unix time in ns of the latest write.
+    """
+
+    def __init__(
+        self, directory: ServiceDirectory, maps: ServiceMaps, here: Place, wait_tables: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._directory, self._here, self._wait_tables = directory, here, wait_tables
+        self._wanted: dict[int, Entries] = {}
+
+        self.names: dict[int, str] = {}
+        self.unreadable: dict[str, str] = {}
+        self.realised_ns = 0
+        plan = Plan(self._wanted, maps.held, new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, LONGEST_RETRY_SECONDS))
+        super().__init__(
+            "service",
+            plan,
+            maps,
+            self._settle,
+            batch=2 * BATCH,
+            wait_complete=self._wait_whole,
+            describe=lambda service: self.names.get(service, str(service)),
+        )
+        directory.listeners.append(self._follow)
+
+    async def step(self) -> bool:
+        """Write one batch; tell whether there may be another."""
+        if has_written := await super().step():
+            self.realised_ns = time.time_ns()
+        return has_written or bool(self._directory.changed)
+
+    def unrealised(self) -> set[str]:
+        """Return the services of which the directory was fed more than the kernel has.
+
+        One that is gone and still in the kernel goes by the empty name.
+        """
+        pending = (each for each in self.plan.unapplied() if self.plan.status(each) is not Status.DONE)
+        directory = self._directory
+        return {*directory.changed, *directory.torn, *self.unreadable, *(self.names.get(each, "") for each in pending)}
+
+    async def wait_realised(self, shards: Container[str]) -> None:
+        """Wait until the kernel has what the directory was fed of some shards, and nothing that a
+        former agent left.
+        """
+        await self.written.wait_until(lambda: self.plan.is_complete or self.plan.applied.keys() <= self.names.keys())
+        await self._wait_past(lambda: {name for name in self.unrealised() if not name or shard_of(name) in shards})
+
+    def touch_all(self) -> None:
+        """Compare every service anew with what the maps hold."""
+        self.plan.touch([*self._wanted, *(self.plan.applied if self.plan.is_complete else ())])
+        self.wake()
+
+    async def _wait_whole(self) -> None:
+        await self._wait_tables()
+        await self._wait_past(lambda: {*self._directory.changed, *self._directory.torn})
+
+    async def _wait_past(self, behind: Callable[[], set[str]]) -> None:
+        """Wait until each service that is behind now has once not been; others may be by then."""
+        awaited = behind()
+
+        def have_passed() -> bool:
+            if len(self._directory.changed) <= LONG_BACKLOG:  # else each step would look at all of it
+                awaited.intersection_update(behind())
+            return not awaited
+
+        await self.written.wait_until(have_passed)
+
+    def _settle(self) -> Iterable[int]:
+        self._directory.settle(BATCH)
+        return ()
+
+    def _follow(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+        self.unreadable.pop(name, None)
+        if before is not None and self.names.get(before.service.id) == name:
+            del self.names[before.service.id]
+            self._wanted.pop(before.service.id, None)
+        if after is not None:
+            self.names[after.service.id] = name
+            if (entries := self._entries_of(name, after)) != NO_ENTRIES:
+                self._wanted[after.service.id] = entries
+        self.plan.touch(view.service.id for view in (before, after) if view is not None)
+
+    def _entries_of(self, name: str, view: ServiceView) -> Entries:
+        try:
+            return entries_of(view, self._here)
+        except (ValueError, OSError, IndexError, OverflowError, struct.error) as error:
+            log.error("service %s can't be read: %s", name, error)
+            self.unreadable[name] = str(error)
+            return self.plan.applied.get(view.service.id, NO_ENTRIES)

@@ -1,0 +1,83 @@
+"""Trace of a new flow: the backend that bpf/lib/balance.h would give it here and now, and why."""
+
+from collections import Counter
+from collections.abc import Mapping
+from ipaddress import ip_address, ip_network
+from typing import Final, NamedTuple
+
+from cilia.contracts.loadbalancer import ServiceTraced, TracedBackend, TraceService
+from cilia.contracts.services import Algorithm, Balancing
+from cilia.datapath.maglev import client_hash
+from services.agent.address import parse_packed, text, unpacked
+from services.agent.balancer.desired import maglev_of
+from services.agent.balancer.eligibility import Place, Target, Targets, eligible_backends, why_not_eligible
+from services.agent.balancer.frontends import Frontend
+
+LOAD_SAMPLES: Final = 16
+
+
+class Situation(NamedTuple):
+    """Frontend that a flow meets, and what the kernel remembers."""
+
+    service: str
+    balancing: Balancing
+    frontend: Frontend
+    backends: Targets
+    affinity: Target | None
+    """Backend that the client had, within the timeout."""
+    loads: Mapping[Target, int]
+    """Live flows, where they are counted."""
+
+
+def trace_flow(flow: TraceService, met: Situation, here: Place) -> ServiceTraced:
+    """Return the prospects of each backend."""
+    is_local = met.frontend.is_local
+    eligible = eligible_backends(met.backends, here, met.balancing.preference, is_local=is_local)
+    shares, why = _choose(flow, met, eligible)
+    total = sum(shares.values()) or 1
+    backends = (
+        TracedBackend(
+            address=text(unpacked(target[0])),
+            port=target[1],
+            state=backend.state,
+            weight=backend.weight,
+            node=backend.node,
+            pod=backend.pod,
+            chance=shares.get(target, 0) / total,
+            why_not="" if target in eligible else why_not_eligible(backend, here, is_local=is_local),
+            flows=met.loads.get(target),
+        )
+        for target, backend in sorted(met.backends.items())
+    )
+    return ServiceTraced(met.service, met.frontend.kind, tuple(backends), why)
+
+
+def _choose(flow: TraceService, met: Situation, eligible: Targets) -> tuple[Mapping[Target, int], str]:
+    balancing = met.balancing
+    if met.frontend.checks_source and not _admits(balancing, flow.source):
+        return {}, f"dropped: the source ranges don't admit {flow.source}"
+    if not eligible:
+        return {}, f"{'rejected' if balancing.rejects else 'dropped'}: no backend takes new flows on this node"
+    if met.affinity is not None and met.affinity in eligible:
+        return {met.affinity: 1}, f"session affinity: the client had it within {balancing.affinity_seconds} s"
+    if balancing.algorithm is Algorithm.MAGLEV:
+        return _by_maglev(flow, balancing, eligible)
+    if balancing.algorithm is Algorithm.LEAST_LOADED:
+        loads = {target: met.loads[target] / each.weight for target, each in eligible.items()}
+        least = min(loads.values())
+        among = f" (of {LOAD_SAMPLES} that each flow looks at)" if len(loads) > LOAD_SAMPLES else ""
+        return {target: 1 for target in loads if loads[target] == least}, f"fewest live flows by weight{among}"
+    return {target: each.weight for target, each in eligible.items()}, "at random, by weight"
+
+
+def _admits(balancing: Balancing, source: str) -> bool:
+    is_listed = any(ip_address(source) in ip_network(cidr) for cidr in balancing.source_ranges)
+    return not balancing.source_ranges or is_listed is not balancing.denies_ranges
+
+
+def _by_maglev(flow: TraceService, balancing: Balancing, eligible: Targets) -> tuple[Mapping[Target, int], str]:
+    targets, table = sorted(eligible), maglev_of(eligible, balancing.maglev_size)
+    if not balancing.affinity_seconds and not flow.source_port:
+        return Counter(targets[index] for index in table), "Maglev, by the client's address and the port that it takes"
+    place = client_hash(parse_packed(flow.source), 0 if balancing.affinity_seconds else flow.source_port) % len(table)
+    return {targets[table[place]]: 1}, f"Maglev: the client has place {place} of {len(table)} on every node"
