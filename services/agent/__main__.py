@@ -109,8 +109,23 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]
     rooms += [balancer, probes, events, health]
     rooms += map(opened, _optional_rooms(config, flows, events))
+    status = _status(config, kernel, node, endpoints, cni, health, rooms)
+    _measure(metrics, kernel, status, rooms)
+    calls = {name: call for room in rooms for name, call in room.calls().items()}
+    return [*rooms, ApiRoom(config, kernel, node, endpoints, policy, ipcache, status, metrics, calls)]
+
+
+def _status(
+    config: Config,
+    kernel: Kernel,
+    node: NodeRoom,
+    endpoints: EndpointRoom,
+    cni: CniRoom,
+    health: HealthRoom,
+    rooms: list[Room],
+) -> Status:
     settings = RunningSettings(config.node, config, (live for room in rooms for live in room.live()), OWN_SETTINGS)
-    status = Status(
+    return Status(
         config,
         node,
         endpoints,
@@ -121,9 +136,6 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
         unprotected=cni.unprotected,
         health=health.summarize,
     )
-    _measure(metrics, kernel, status, rooms)
-    calls = {**probes.calls(), **flows.calls(), **events.calls(), **balancer.calls()}
-    return [*rooms, ApiRoom(config, kernel, node, endpoints, policy, ipcache, status, metrics, calls)]
 
 
 def _measure(metrics: Metrics, kernel: Kernel, status: Status, rooms: list[Room]) -> None:

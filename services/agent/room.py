@@ -7,6 +7,7 @@ statuses and errors for the API, gauges for the metrics.
 
 from collections.abc import Callable, Iterable, Mapping
 
+from cilia.calls import Calls
 from cilia.contracts.agent import LoopStatus
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
@@ -22,6 +23,10 @@ class Room:
 
     def loops(self) -> Mapping[str, Loop]:
         """Return the loops to supervise, by name."""
+        return {}
+
+    def calls(self) -> Calls:
+        """Return the calls that it adds to the agent's API."""
         return {}
 
     def statuses(self) -> Iterable[LoopStatus]:
