@@ -25,11 +25,16 @@ key                                            value                      lease 
                                                PolicyObject`
 ``<root>/policy-cause``                        :class:`Cause` of the      none       policy
                                                newest change of policies
+``<root>/services/<kind>/<namespace>/<name>``  :class:`~.service_objects. none       loadbalancer
+                                               ServiceObject`
+``<root>/loadbalancer/...``                    allocations, marks and     none       loadbalancer
+                                               health; nobody else reads
 ``<root>/progress/<service>``                  empty: written to go on     none       each service
 ``<root>/leaders/<service>``                   replica's name             replica    each service
 ``cilia/history/v1/<cluster>/policies/         zlib of a                  none       policy
 <time>-<random>``                              :class:`~.history.
                                                PolicyRevision`
+``cilia/history/v1/<cluster>/services/...``    likewise                   none       loadbalancer
 ``cilia/flows/v1/<cluster>/<time>-<random>``   zlib of a list of          none       recorder
                                                :class:`~.flows.
                                                RecordedFlow`
@@ -104,6 +109,9 @@ class Keys:
         self.policy_cause = self.root + "policy-cause"
         self.policy_revisions = f"cilia/history/v1/{cluster}/policies/"
         """Prefix outside of the root, so that those who mirror the root are spared the history."""
+        self.services = self.root + "services/"
+        self.loadbalancer = self.root + "loadbalancer/"
+        self.service_revisions = f"cilia/history/v1/{cluster}/services/"
         self.flows = f"cilia/flows/v1/{cluster}/"
         """Prefix outside of the root, so that those who mirror the root are spared the flows."""
         self.flow_summary = self.flows + "summary"

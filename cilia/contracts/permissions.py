@@ -10,6 +10,7 @@ answers to his own requests alone.
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
+from cilia.contracts import services
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import SERVICES, Principal, Role
@@ -38,7 +39,7 @@ TABLES: Final[Mapping[str, tuple[Table[Any, Any], ...]]] = {
 """Service -> the tables that it publishes."""
 INBOXES: Final = "_INBOX.>"
 TIMELINE_CALLS: Final = ("timeline", "policies-at", "identities-at", "endpoints-at", "verdict-at")
-_READ_BY_AGENTS: Final = (NODES, POOLS, PREFIXES, ADDRESSES, RESOLVED)
+_READ_BY_AGENTS: Final = (NODES, POOLS, PREFIXES, ADDRESSES, RESOLVED, services.SERVICES, services.BACKENDS)
 
 
 def inbox(client: str) -> str:
