@@ -1,12 +1,22 @@
-"""Maglev's consistent hashing: a table that depends on nothing but backends and their weights."""
+"""Maglev's consistent hashing: a table that depends on nothing but backends and their weights.
+
+In the paper (Eisenbud et al., NSDI 2016, section 3.4) a backend whose next place is taken searches
+on. That makes shares exact, but the loss of one backend of 100 moves 1.3 % of the others' places in
+a table of 16,381. Here it loses its turn, which alone would move none, and none takes more than
+OVERLOAD times its share (tests/property/test_maglev.py).
+"""
 
 import struct
 from array import array
 from collections.abc import Sequence
 from hashlib import blake2b
+from math import ceil
+from typing import Final
 
 from cilia.contracts.services import MAGLEV_SIZES
 from cilia.datapath.descriptor import ffi, lib
+
+OVERLOAD: Final = 1.02
 
 
 def maglev_table(backends: Sequence[tuple[bytes, int]], size: int) -> "array[int]":
@@ -20,17 +30,19 @@ def maglev_table(backends: Sequence[tuple[bytes, int]], size: int) -> "array[int
     """
     if size not in MAGLEV_SIZES:
         raise ValueError(f"{size} is no size of a Maglev table")
-    preferences = []
-    for name, weight in backends:
-        first, skip = struct.unpack("<QQ", blake2b(name, digest_size=16).digest())
-        preferences.append((first % size, skip % (size - 1) + 1, weight))
+    total = sum(weight for _, weight in backends)
+    preferences = [
+        (int.from_bytes(blake2b(name, digest_size=8).digest()), weight, ceil(OVERLOAD * size * weight / total))
+        for name, weight in backends
+    ]
+    price = 1 << (total // len(backends)).bit_length()  # of a turn: about the mean weight, and seldom another
     table = array("H", bytes(2 * size))
     lib.cilia_maglev_populate(
         ffi.from_buffer("uint16_t[]", table),
         size,
         ffi.new("struct cilia_maglev_backend[]", preferences),
         len(backends),
-        max(weight for _, weight in backends),
+        price,
     )
     return table
 

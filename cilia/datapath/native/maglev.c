@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Population of a Maglev table (Eisenbud et al., NSDI 2016, section 3.4): backends take turns, as
- * often as their weights say, and each takes the free place that it prefers. The size is a prime.
+/* Population of a Maglev table: backends take turns, as often as their weights say, and each takes
+ * the place that it prefers next (by SplitMix64), if that is free. See cilia/datapath/maglev.py.
  */
 #include <string.h>
 
@@ -8,20 +8,31 @@
 
 #define FREE 0xffff
 
+static uint32_t next_place(uint64_t *seed, uint32_t size)
+{
+	uint64_t mixed = *seed += 0x9e3779b97f4a7c15;
+
+	mixed = (mixed ^ mixed >> 30) * 0xbf58476d1ce4e5b9;
+	mixed = (mixed ^ mixed >> 27) * 0x94d049bb133111eb;
+	return (mixed >> 32) * size >> 32;
+}
+
 void cilia_maglev_populate(uint16_t *table, uint32_t size, struct cilia_maglev_backend *backends, uint16_t count,
-			   uint32_t heaviest)
+			   uint32_t price)
 {
 	memset(table, FREE & 0xff, size * sizeof(*table));
 	for (uint32_t taken = 0, i = 0; taken < size; i = i + 1 < count ? i + 1 : 0) {
 		struct cilia_maglev_backend *backend = &backends[i];
 
-		backend->credit += backend->weight;
-		if (backend->credit < heaviest)
-			continue;
-		backend->credit -= heaviest;
-		while (table[backend->place] != FREE)
-			backend->place = (backend->place + backend->skip) % size;
-		table[backend->place] = i;
-		taken++;
+		for (backend->credit += backend->weight; backend->room && backend->credit >= price;
+		     backend->credit -= price) {
+			const uint32_t place = next_place(&backend->seed, size);
+
+			if (table[place] == FREE) {
+				table[place] = i;
+				backend->room--;
+				taken++;
+			}
+		}
 	}
 }
