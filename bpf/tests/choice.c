@@ -1,0 +1,35 @@
+// SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
+/* Choice of a backend by itself, for tests: the frame is a question, and becomes the answer. */
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/balance.h"
+
+#define NO_FRONTEND 1
+
+char _license[] SEC("license") = "Dual BSD/GPL";
+
+SEC("tc")
+int read_clock(struct __sk_buff *ctx)
+{
+	(void)ctx;
+	return coarse_now();
+}
+
+/* Choose for the struct choice behind the Ethernet header, and count the flow; returns 0,
+ * NO_FRONTEND or a drop reason. */
+SEC("tc")
+int choose(struct __sk_buff *ctx)
+{
+	struct choice choice;
+	int verdict;
+
+	if (bpf_skb_load_bytes(ctx, ETH_HLEN, &choice, sizeof(choice)) || !find_frontend(&choice))
+		return NO_FRONTEND;
+	verdict = choose_backend(&choice);
+	if (verdict)
+		return -verdict;
+	add_load(&choice.backend, 1);
+	return bpf_skb_store_bytes(ctx, ETH_HLEN, &choice.backend, sizeof(choice.backend), 0);
+}

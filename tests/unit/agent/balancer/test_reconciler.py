@@ -1,0 +1,171 @@
+"""Services on their way into the maps: late tables, full maps, restarts and meddling."""
+
+import asyncio
+import errno
+
+import pytest
+
+from cilia.abi import maps, structs
+from cilia.contracts.services import Algorithm, Backend, BackendState, Balancing, ServicePort, shard_of
+from cilia.datapath.errors import MapError
+from laboratory.service_maps import HERE, service_view
+from laboratory.simulation.kernel.maps import MemoryObjects
+from services.agent.address import parse_packed
+from services.agent.balancer.desired import entries_of
+from services.agent.balancer.drift import ServiceDrift
+from services.agent.balancer.eligibility import Place
+from services.agent.balancer.entries import LAYOUTS
+from tests.fakes.clock import end, in_fake_time, settle
+from tests.unit.agent.balancer.rig import Rig
+
+PODS = [f"10.1.0.{number}" for number in range(1, 7)]
+SHARD = [shard_of("default/web")]
+
+
+def test_all_nodes_have_the_same_table_in_whichever_order_they_heard() -> None:
+    """Trap 8."""
+    one, other = (service_view(pods, balancing=Balancing(Algorithm.MAGLEV)) for pods in (PODS, PODS[::-1]))
+    assert entries_of(one, HERE) == entries_of(other, Place("there"))
+
+
+@in_fake_time
+async def test_a_change_is_in_force_and_acknowledged_only_once_both_tables_have_it() -> None:
+    rig = Rig()
+    await rig.apply(service_view(PODS[:1]))
+    moved = service_view(PODS[1:2], generation=2, ports=(ServicePort("", 6, 81),))
+    rig.hear_service(moved)
+    waiting = asyncio.create_task(rig.reconciler.wait_realised(SHARD))
+    await rig.reconciler.step()
+    await settle()
+    assert (rig.served(80), rig.served(81), waiting.done()) == (PODS[:1], None, False)
+    await rig.reconciler.wait_realised(["another"])
+    await rig.apply(moved)
+    await waiting
+    assert (rig.served(80), rig.served(81)) == (None, PODS[1:2])
+
+
+@in_fake_time
+async def test_a_restart_writes_nothing_however_late_the_backends_come() -> None:
+    """Trap 10."""
+    former, view, written = Rig(), service_view(PODS), list[str]()
+    await former.apply(view)
+    rig = Rig(former.objects)
+    rig.objects.written = written.append
+    loops = [asyncio.create_task(loop()) for loop in (rig.reconciler.run, rig.reconciler.prune)]
+    rig.hear_service(view)
+    rig.complete.set()
+    await asyncio.sleep(60)
+    rig.hear_backends(view)
+    await asyncio.sleep(60)
+    assert rig.reconciler.plan.is_complete
+    assert written == []
+    await end(*loops)
+
+
+@in_fake_time
+async def test_what_was_deleted_meanwhile_goes_once_all_is_known_and_before_it_is_acknowledged() -> None:
+    """Trap 10."""
+    former = Rig()
+    await former.apply(service_view(PODS))
+    rig = Rig(former.objects)
+    loops = [asyncio.create_task(loop()) for loop in (rig.reconciler.run, rig.reconciler.prune)]
+    await asyncio.sleep(60)
+    assert rig.served() == PODS
+    rig.complete.set()
+    await rig.reconciler.wait_realised(SHARD)
+    await rig.sweep()
+    assert not any(rig.contents())
+    await end(*loops)
+
+
+@in_fake_time
+async def test_a_service_without_room_stays_as_it_was_and_says_so() -> None:
+    """Trap 7."""
+    rig = Rig(MemoryObjects(cilia_slots=6))
+    await rig.apply(service_view(PODS[:3]))
+    await rig.apply(service_view(PODS[:2]))
+    before = rig.contents()
+    await rig.apply(service_view(PODS[2:]))
+    assert rig.contents() == before
+    assert rig.reconciler.last_error == "service default/web: cilia_slots has no room for 4 more than its 5 entries"
+    assert rig.reconciler.unrealised() == {"default/web"}
+    await rig.sweep()
+    loop = asyncio.create_task(rig.reconciler.run())
+    await rig.reconciler.wait_realised(SHARD)
+    assert (rig.served(), rig.reconciler.last_error) == (PODS[2:], "")
+    await end(loop)
+
+
+@in_fake_time
+async def test_a_write_that_the_kernel_breaks_off_is_finished_later(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise MapError("cilia_frontends", "update", errno.ENOMEM)
+
+    rig, fresh = Rig(), Rig()
+    await rig.apply(service_view(PODS[:2]))
+    monkeypatch.setattr(rig.objects.map(maps.FRONTENDS), "update_packed", refuse)
+    await rig.apply(service_view(PODS[2:]))
+    assert rig.served() == PODS[:2]
+    assert "cilia_frontends" in rig.reconciler.last_error
+    monkeypatch.undo()
+    for each in (rig, fresh):
+        await each.apply(service_view(PODS[4:]))
+        await each.sweep()
+    assert rig.contents() == fresh.contents()
+
+
+@in_fake_time
+async def test_a_set_that_was_in_use_again_waits_for_another_grace_period() -> None:
+    rig = Rig()
+
+    async def there_and_back() -> None:
+        await rig.apply(service_view(PODS[:2]))
+        await rig.apply(service_view(PODS[:1]))
+
+    await there_and_back()
+    await rig.maps.sweep(there_and_back)
+    assert len(rig.objects.map(maps.SLOTS).held) == 3
+    await rig.sweep()
+    assert len(rig.objects.map(maps.SLOTS).held) == 1
+
+
+@in_fake_time
+async def test_flows_end_with_their_backend_and_those_of_udp_with_its_health() -> None:
+    rig, gone = Rig(), list[structs.Backend]()
+    rig.maps.listeners.append(gone.extend)
+    await rig.apply(service_view(PODS))
+    word = rig.objects.array(maps.CHANGE).load_u32(0)
+    states = dict(zip(BackendState, PODS, strict=False))
+    await rig.apply(service_view({pod: Backend(1, state) for state, pod in states.items()}))
+    ended = [(states[BackendState.QUARANTINED], 17), (PODS[5], 6), (PODS[5], 17)]
+    assert sorted(gone) == [(1, parse_packed(pod), 8080, protocol) for pod, protocol in ended]
+    assert rig.objects.array(maps.CHANGE).load_u32(0) != word
+
+
+@in_fake_time
+async def test_rows_that_make_no_entries_leave_their_service_as_it_was() -> None:
+    rig = Rig()
+    await rig.apply(service_view(PODS))
+    for bad in (service_view(["nowhere"]), service_view({PODS[0]: Backend(1, weight=1 << 16)})):
+        await rig.apply(bad)
+        assert (rig.served(), rig.reconciler.unrealised()) == (PODS, {"default/web"})
+    await rig.apply(service_view([]))
+    assert (rig.served(), rig.reconciler.unrealised()) == ([], set())
+
+
+@pytest.mark.parametrize("meddling", [*range(len(LAYOUTS)), "frontend"])
+@in_fake_time
+async def test_meddling_is_found_and_mended(meddling: int | str) -> None:
+    rig = Rig()
+    await rig.apply(service_view(PODS, balancing=Balancing(Algorithm.MAGLEV, source_ranges=("10.0.0.0/8",))))
+    list(rig.reconciler.plan.complete())
+    drift, before = ServiceDrift(rig.maps, rig.reconciler), rig.contents()
+    if isinstance(meddling, int):
+        rig.objects.map(LAYOUTS[meddling]).held.popitem()
+    else:
+        foreign = structs.FrontendKey(parse_packed("192.0.2.9"), 443, 6, 0)
+        rig.objects.map(maps.FRONTENDS).update(foreign, structs.Frontend(9, 0, 0, 0, 0, 0, 0))
+    assert [each.total for each in await drift.look()] == [1]
+    await rig.reconciler.step()
+    assert rig.contents() == before
+    assert [each.total for each in await drift.look()] == [0]
