@@ -34,7 +34,7 @@ def read_prefix(at: Field, *, bare: bool = True) -> Prefix:
     text = at.text()
     address, slash, length = text.partition("/")
     if "%" in text:
-        at.refuse("a zone has no meaning in a policy")
+        at.refuse("a zone has no meaning in a cluster")
     if (slash and not _LENGTH.fullmatch(length)) or not (slash or bare):
         at.refuse("is no CIDR; one looks like 10.0.0.0/8")
     try:

@@ -180,6 +180,21 @@ class Mapping:
         item = self._values.get(key)
         return None if item is None else self._field(key, item)
 
+    def read(self, key: str, read: Callable[[Field], T], default: T) -> T:
+        """Read a field that has a default."""
+        item = self._values.get(key)
+        return default if item is None else read(self._field(key, item))
+
+    def each(self, key: str, read: Callable[[Field], T]) -> tuple[T, ...]:
+        """Read the elements of a list that may be absent, as :func:`read_each` does."""
+        found = self.get(key)
+        return () if found is None else tuple(read_each(found.items(), read))
+
+    def inner(self, key: str) -> "Mapping":
+        """Return a mapping that may be absent, and is empty then."""
+        found = self._field(key, self._values.get(key))
+        return Mapping(found, {}) if found.value is None else found.mapping()
+
     def require(self, key: str) -> Field:
         """Return a field that must be there."""
         found = self._field(key, self._values.get(key))

@@ -10,7 +10,8 @@ from dataclasses import dataclass, field
 from cilia.contracts.names import suggest
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field
-from cilia.policy.language.parse import KINDS, ParsedPolicy, list_objects, parse_object
+from cilia.policy.language.objects import list_objects
+from cilia.policy.language.parse import KINDS, ParsedPolicy, parse_object
 from cilia.policy.language.texts import read_documents
 
 
@@ -67,7 +68,7 @@ def _objects(document: Field) -> Iterable[Field]:
     """Return the objects of a document, which may be what ``cilia policy list -o yaml`` printed."""
     if isinstance(document.value, list):
         return [item.mapping().get("document") or item for item in document.items()]
-    return list_objects(document)
+    return list_objects(document, KINDS)
 
 
 def _is_foreign(kind: str) -> bool:

@@ -1,18 +1,16 @@
 """Texts of policies, as users write them, to typed policies."""
 
 import json
-from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from cilia.contracts.names import LABEL_IN_WORDS, SUBDOMAIN_IN_WORDS, is_label, is_subdomain
 from cilia.contracts.tables import PolicyObject, policy_object_key
 from cilia.policy.engine.rules import Policy, PrefixGroup, Spec
-from cilia.policy.errors import BadPolicy
 from cilia.policy.language import cilium, kubernetes
 from cilia.policy.language.addresses import read_prefix_group
-from cilia.policy.language.documents import Field, Mapping, Value
+from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.enforcement import ENFORCEMENT, Enforcement, is_audited, read_enforcement
+from cilia.policy.language.objects import check_namespace, list_objects, name_field, read_name, write_json, write_object
 from cilia.policy.language.texts import read_documents
 
 CNP: Final = "CiliumNetworkPolicy"
@@ -29,27 +27,8 @@ KINDS: Final = {
 CLUSTERWIDE: Final = (CCNP, CIDR_GROUP, ENFORCEMENT)
 SHADOW: Final = "cilia.io/shadow"
 """Annotation of a policy that shall not be in force, only tell what it would do: ``"true"``."""
-MOST_CHARACTERS: Final = 1 << 19
-"""Characters of an object as it is stored, and sent to whoever hears of policies."""
 MOST_RULES: Final = 5000
 """Rules of an object."""
-_METADATA: Final = (
-    "name",
-    "namespace",
-    "labels",
-    "annotations",
-    "creationTimestamp",
-    "deletionTimestamp",
-    "deletionGracePeriodSeconds",
-    "finalizers",
-    "generateName",
-    "generation",
-    "managedFields",
-    "ownerReferences",
-    "resourceVersion",
-    "selfLink",
-    "uid",
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,18 +75,14 @@ def parse_policies(
         BadPolicy: Something is wrong, or an object comes twice; nothing of the text should be
             applied.
     """
-    if not is_label(namespace):
-        reason = f"is no namespace: {LABEL_IN_WORDS}"
-        raise BadPolicy(source=source or "the request", path="namespace", value=namespace, reason=reason)
+    check_namespace(namespace, source)
     parsed: dict[str, ParsedPolicy] = {}
     for document in read_documents(text, source):
         document.document.allow_unenforced = allow_unenforced
-        for at in list_objects(document):
+        for at in list_objects(document, KINDS):
             policy = parse_object(at, namespace, cluster)
             if policy.key in parsed:
-                at.mapping().require("metadata").mapping().require("name").refuse(
-                    f"{policy.key} comes twice in the text"
-                )
+                name_field(at).refuse(f"{policy.key} comes twice in the text")
             parsed[policy.key] = policy
     return list(parsed.values())
 
@@ -133,22 +108,7 @@ def put_in_shadow(parsed: ParsedPolicy, shadow: bool) -> ParsedPolicy:
         annotations[SHADOW] = "true"
     if annotations:
         body["metadata"]["annotations"] = annotations
-    return replace(parsed, document=_write(body), policy=replace(parsed.policy, shadow=shadow))
-
-
-def list_objects(document: Field) -> Iterator[Field]:
-    """Yield the objects of a document: itself, or the items of a List.
-
-    Raises:
-        BadPolicy: It has no kind.
-    """
-    body = document.mapping()
-    kind = body.require("kind")
-    if kind.text() != "List" and not (kind.text().removesuffix("List") in KINDS and kind.text().endswith("List")):
-        yield document
-        return
-    body.only("apiVersion", "kind", "items", "metadata")
-    yield from body.require("items").items()
+    return replace(parsed, document=write_json(body), policy=replace(parsed.policy, shadow=shadow))
 
 
 def parse_object(at: Field, default_namespace: str, cluster: str) -> ParsedPolicy:
@@ -162,19 +122,16 @@ def parse_object(at: Field, default_namespace: str, cluster: str) -> ParsedPolic
     kind = body.require("kind").one_of(tuple(KINDS))
     body.require("apiVersion").one_of(KINDS[kind])
     body.only("apiVersion", "kind", "metadata", "spec", "status", *(("specs",) if kind in (CNP, CCNP) else ()))
-    name, namespace, shadow = _metadata(body, kind, default_namespace)
-    at.document.name = f"{namespace}/{name}" if namespace else name
+    name, namespace = read_name(body, "" if kind in CLUSTERWIDE else default_namespace)
+    shadow = _is_shadow(body.require("metadata").mapping().get("annotations"))
     marked = len(at.document.unenforced)
     specs = _specs(body, kind, namespace, cluster)
     if is_audited(body):
         specs = tuple(replace(spec, audit=True) for spec in specs)
     key = policy_object_key(kind, namespace, name)
-    text, rules = _canonical(at, namespace), sum(len(spec.rules) for spec in specs)
-    for count, most, what in ((len(text), MOST_CHARACTERS, "characters"), (rules, MOST_RULES, "rules")):
-        if count > most:
-            at.mapping().require("metadata").mapping().require("name").refuse(
-                f"the object has {count:,} {what}; at most {most:,} are stored"
-            )
+    text, rules = write_object(at, namespace), sum(len(spec.rules) for spec in specs)
+    if rules > MOST_RULES:
+        name_field(at).refuse(f"the object has {rules:,} rules; at most {MOST_RULES:,} are stored")
     return ParsedPolicy(
         kind,
         namespace,
@@ -184,26 +141,6 @@ def parse_object(at: Field, default_namespace: str, cluster: str) -> ParsedPolic
         tuple(dict.fromkeys(at.document.unenforced[marked:])),
         read_enforcement(body) if kind == ENFORCEMENT else None,
     )
-
-
-def _metadata(body: Mapping, kind: str, default_namespace: str) -> tuple[str, str, bool]:
-    """Return name and namespace, and whether the object is in shadow."""
-    fields = body.require("metadata").mapping().only(*_METADATA)
-    name = fields.require("name")
-    if not is_subdomain(name.text()):
-        name.refuse(f"is no name: {SUBDOMAIN_IN_WORDS}")
-    for texts in (fields.get("labels"), fields.get("annotations")):
-        for _, item in texts.mapping() if texts is not None else ():
-            item.text()
-    shadow = _is_shadow(fields.get("annotations"))
-    namespace = fields.get("namespace")
-    if kind in CLUSTERWIDE:
-        if namespace is not None and namespace.text():
-            namespace.refuse(f"a {kind} has no namespace")
-        return name.text(), "", shadow
-    if namespace is not None and namespace.text() and not is_label(namespace.text()):
-        namespace.refuse(f"is no namespace: {LABEL_IN_WORDS}")
-    return name.text(), (namespace.text() if namespace is not None else "") or default_namespace, shadow
 
 
 def _is_shadow(annotations: Field | None) -> bool:
@@ -226,20 +163,3 @@ def _specs(body: Mapping, kind: str, namespace: str, cluster: str) -> tuple[Spec
 
 def _prefix_group(body: Mapping, name: str) -> PrefixGroup:
     return read_prefix_group(body.require("spec"), name, body.require("metadata").mapping().get("labels"))
-
-
-def _canonical(at: Field, namespace: str) -> str:
-    body = dict(at.value) if isinstance(at.value, dict) else {}
-    body.pop("status", None)
-    metadata = body.get("metadata")
-    kept: dict[str, Value] = {}
-    if isinstance(metadata, dict):
-        kept = {key: metadata[key] for key in ("name", "labels", "annotations") if metadata.get(key) is not None}
-    if namespace:
-        kept["namespace"] = namespace
-    body["metadata"] = kept
-    return _write(body)
-
-
-def _write(body: object) -> str:
-    return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False)

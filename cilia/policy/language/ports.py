@@ -134,10 +134,16 @@ def kubernetes_port(at: Field) -> Ports:
     return (PortRange(number, first, last),)
 
 
-def _kubernetes_name(port: Field, end: Field | None, protocol: int) -> Ports:
+def read_port_name(port: Field) -> str:
+    """Read the name of a pod's port."""
     text = port.text()
     if not _NAME.fullmatch(text):
         port.refuse("is no port name (at most 15 small letters, digits and single dashes)")
+    return text
+
+
+def _kubernetes_name(port: Field, end: Field | None, protocol: int) -> Ports:
+    text = read_port_name(port)
     if end is not None:
         end.refuse("a named port has no range")
     return (NamedPort(protocol, text),)

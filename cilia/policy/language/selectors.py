@@ -51,7 +51,7 @@ def read_selector(at: Field, read_key: KeyReader, *, without: tuple[str, str] | 
     if (labels := body.get("matchLabels")) is not None:
         for text, item in labels.mapping():
             source, key = read_key(item, text)
-            value = _label_value(item)
+            value = read_label_value(item)
             if (source, key) != without:
                 found.append(Requirement(source, key, Operator.IN, (value,)))
     if (expressions := body.get("matchExpressions")) is not None:
@@ -78,10 +78,11 @@ def _expression(at: Field, read_key: KeyReader) -> Requirement:
         (values or at).refuse(f"the operator {operator.value} needs values")
     if operator in (Operator.EXISTS, Operator.ABSENT) and values is not None and items:
         values.refuse(f"the operator {operator.value} takes no values")
-    return Requirement(source, key, operator, tuple(sorted({_label_value(item) for item in items})))
+    return Requirement(source, key, operator, tuple(sorted({read_label_value(item) for item in items})))
 
 
-def _label_value(at: Field) -> str:
+def read_label_value(at: Field) -> str:
+    """Read the value of a label."""
     text = at.text()
     if text and not _NAME.fullmatch(text):
         at.refuse(

@@ -181,7 +181,7 @@ class _Builder:
         tag = event.tag or self.loader.resolve(yaml.ScalarNode, text, event.implicit)
         kind = tag.rpartition(":")[2]
         if kind == "binary":
-            Field(self.document, path, text).refuse("has a type that policies don't use")
+            Field(self.document, path, text).refuse("has a type that Kubernetes doesn't have")
         if kind == "null":
             return None
         if kind == "bool":

@@ -59,7 +59,7 @@ def test_a_number_without_end_is_none(text: str) -> None:
 def test_an_object_has_limits_that_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(BadPolicy, match=r"has 5,001 rules; at most 5,000"):
         parse_policies(cnp(ingress=[{}] * 5001))
-    monkeypatch.setattr(parse, "MOST_CHARACTERS", 100)
+    monkeypatch.setattr("cilia.policy.language.objects.MOST_CHARACTERS", 100)
     with pytest.raises(BadPolicy, match=r"characters; at most 100 are stored"):
         parse_policies(cnp(ingress=[{}]))
 

@@ -1,0 +1,109 @@
+"""Objects in Kubernetes' manner, whatever their kind: lists, metadata, and the text to store."""
+
+import json
+import re
+from collections.abc import Container, Iterator
+from typing import Final
+
+from cilia.contracts.names import LABEL_IN_WORDS, SUBDOMAIN_IN_WORDS, is_label, is_subdomain
+from cilia.policy.errors import BadPolicy
+from cilia.policy.language.documents import Field, Mapping, Value
+
+MOST_CHARACTERS: Final = 1 << 19
+"""Characters of an object as it is stored, and sent to whoever hears of it."""
+_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
+_METADATA: Final = (
+    "name",
+    "namespace",
+    "labels",
+    "annotations",
+    "creationTimestamp",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+    "finalizers",
+    "generateName",
+    "generation",
+    "managedFields",
+    "ownerReferences",
+    "resourceVersion",
+    "selfLink",
+    "uid",
+)
+
+
+def check_namespace(namespace: str, source: str) -> None:
+    """Refuse a request's namespace that is none."""
+    if not is_label(namespace):
+        reason = f"is no namespace: {LABEL_IN_WORDS}"
+        raise BadPolicy(source=source or "the request", path="namespace", value=namespace, reason=reason)
+
+
+def list_objects(document: Field, kinds: Container[str]) -> Iterator[Field]:
+    """Yield the objects of a document: itself, or the items of a List.
+
+    Raises:
+        BadPolicy: It has no kind.
+    """
+    body = document.mapping()
+    kind = body.require("kind")
+    if kind.text() != "List" and not (kind.text().removesuffix("List") in kinds and kind.text().endswith("List")):
+        yield document
+        return
+    body.only("apiVersion", "kind", "items", "metadata")
+    yield from body.require("items").items()
+
+
+def name_field(at: Field) -> Field:
+    """Return an object's name, at which errors of the whole object are told."""
+    return at.mapping().require("metadata").mapping().require("name")
+
+
+def read_name(body: Mapping, default_namespace: str) -> tuple[str, str]:
+    """Check an object's metadata; return name and namespace, which errors tell from now on.
+
+    Args:
+        default_namespace: Empty for a kind that has none.
+    """
+    fields = body.require("metadata").mapping().only(*_METADATA)
+    name, namespace = fields.require("name"), default_namespace
+    if not is_subdomain(name.text()):
+        name.refuse(f"is no name: {SUBDOMAIN_IN_WORDS}")
+    for texts in (fields.get("labels"), fields.get("annotations")):
+        for _, item in texts.mapping() if texts is not None else ():
+            item.text()
+    if (given := fields.get("namespace")) is not None and given.text():
+        namespace = given.text()
+        if not default_namespace:
+            given.refuse(f"a {body.require('kind').text()} has no namespace")
+        if not is_label(namespace):
+            given.refuse(f"is no namespace: {LABEL_IN_WORDS}")
+    body.at.document.name = f"{namespace}/{name.text()}" if namespace else name.text()
+    return name.text(), namespace
+
+
+def write_object(at: Field, namespace: str, *, keeps_status: bool = False) -> str:
+    """Return an object as canonical JSON, without what an API server adds.
+
+    Raises:
+        BadPolicy: It is too big to store, or no Unicode.
+    """
+    body = dict(at.value) if isinstance(at.value, dict) else {}
+    if not keeps_status:
+        body.pop("status", None)
+    metadata = body.get("metadata")
+    kept: dict[str, Value] = {}
+    if isinstance(metadata, dict):
+        kept = {key: metadata[key] for key in ("name", "labels", "annotations") if metadata.get(key) is not None}
+    if namespace:
+        kept["namespace"] = namespace
+    text = write_json(body | {"metadata": kept})
+    if len(text) > MOST_CHARACTERS:
+        name_field(at).refuse(f"the object has {len(text):,} characters; at most {MOST_CHARACTERS:,} are stored")
+    if not text.isascii() and _SURROGATE.search(text):
+        name_field(at).refuse("the object has a lone surrogate, which is no character")
+    return text
+
+
+def write_json(body: object) -> str:
+    """Return JSON that is the same for the same value."""
+    return json.dumps(body, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
