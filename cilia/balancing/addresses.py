@@ -1,0 +1,62 @@
+"""Addresses that frontends and backends may have: those that mean the same on every node."""
+
+import re
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from typing import Final
+
+from cilia.policy.language.addresses import read_prefix
+from cilia.policy.language.documents import Field
+
+Address = IPv4Address | IPv6Address
+FAMILIES: Final = {"IPv4": 4, "IPv6": 6}
+_SPECIAL: Final = {
+    ip_network(network): kind
+    for kind, networks in {
+        "unspecified": ("0.0.0.0/8", "::/128"),
+        "loopback": ("127.0.0.0/8", "::1/128"),
+        "link-local": ("169.254.0.0/16", "fe80::/10"),
+        "multicast": ("224.0.0.0/4", "ff00::/8"),
+        "broadcast": ("255.255.255.255/32",),
+        "IPv4-mapped": ("::ffff:0:0/96",),
+    }.items()
+    for network in networks
+}
+_PRIVATE: Final = re.compile(r"(?:10|100|172|192|198)(?:\.(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])){3}")
+"""Most backends' addresses, canonical and not special: a tenth of the time of :mod:`ipaddress`."""
+
+
+def family_of(address: str) -> int:
+    """Return 4 or 6."""
+    return 6 if ":" in address else 4
+
+
+def read_address(at: Field) -> str:
+    """Read an address; return its canonical text."""
+    text = at.text()
+    if _PRIVATE.fullmatch(text):
+        return text
+    if "%" in text:
+        at.refuse("a zone has no meaning in a cluster")
+    try:
+        address = ip_address(text)
+    except ValueError:
+        at.refuse("is no address; one looks like 10.0.0.1 or fd00::1")
+    refuse_special(at, address, address)
+    return str(address)
+
+
+def refuse_special(at: Field, first: Address, last: Address) -> None:
+    """Refuse a range that holds an address which no service can use."""
+    for network, kind in _SPECIAL.items():
+        if network.version == first.version and (
+            first in network or int(first) <= int(network.network_address) <= int(last)
+        ):
+            at.refuse(f"services can't use {kind} addresses ({network})")
+
+
+def read_network(at: Field) -> str:
+    """Read a network of clients, around which Kubernetes allows spaces."""
+    network = read_prefix(Field(at.document, at.path, at.text().strip()), bare=False)
+    if isinstance(first := network.network_address, IPv6Address) and first.ipv4_mapped:
+        at.refuse("is IPv4-mapped; write it as IPv4")
+    return str(network)

@@ -1,0 +1,61 @@
+"""Annotations: Cilium's where it has one, ours for the rest. All their values are texts."""
+
+import re
+from collections.abc import Sequence
+from difflib import get_close_matches
+from typing import Final
+
+from cilia.contracts.names import suggest
+from cilia.policy.language.documents import Field, Mapping
+
+ALGORITHM: Final = "service.cilium.io/lb-algorithm"
+FORWARDING: Final = "service.cilium.io/forwarding-mode"
+RANGES_POLICY: Final = "service.cilium.io/src-ranges-policy"
+RANGES: Final = "service.beta.kubernetes.io/load-balancer-source-ranges"
+IPS: Final = "lbipam.cilium.io/ips"
+SHARING_KEY: Final = "lbipam.cilium.io/sharing-key"
+SHARING_NAMESPACES: Final = "lbipam.cilium.io/sharing-cross-namespace"
+POOL: Final = "service.cilia.io/pool"
+MAGLEV_SIZE: Final = "service.cilia.io/maglev-table-size"
+NO_BACKEND: Final = "service.cilia.io/no-backend-response"
+CHECK: Final = "service.cilia.io/health-check"
+WEIGHT: Final = "service.cilia.io/weight"
+OF_CHECKS: Final = tuple(f"{CHECK}-{each}" for each in ("path", "port", "interval", "timeout", "rise", "fall"))
+OF_IPAM: Final = (IPS, SHARING_KEY, SHARING_NAMESPACES, POOL)
+OF_SERVICES: Final = (ALGORITHM, FORWARDING, RANGES_POLICY, MAGLEV_SIZE, NO_BACKEND, CHECK, *OF_CHECKS, *OF_IPAM)
+_DOMAINS: Final = ("service.cilium.io", "lbipam.cilium.io", "service.cilia.io", "cilia.io")
+_DURATION: Final = re.compile(r"([0-9]{1,7}(?:\.[0-9]{1,3})?)(ms|s|m)")
+_MILLISECONDS: Final = {"ms": 1, "s": 1000, "m": 60_000}
+
+
+def read_annotations(body: Mapping, known: Sequence[str]) -> Mapping:
+    """Return an object's annotations; refuse those that seem meant for us, and would do nothing."""
+    annotations = body.inner("metadata").inner("annotations")
+    for key, item in annotations:
+        domain, _, name = key.partition("/")
+        if key not in known and get_close_matches(domain, _DOMAINS, 1, 0.85):
+            is_near = suggest(name, (each.partition("/")[2] for each in known))
+            hint = (suggest(name, known) or suggest(key, known)) if is_near else ""
+            item.refuse(f"unknown annotation of a {body.require('kind').text()}{hint}")
+    return annotations
+
+
+def as_number(at: Field) -> Field:
+    """Return a text of digits as a field that has their number, and any other as it is."""
+    return Field(at.document, at.path, int(at.text())) if re.fullmatch("[0-9]{1,18}", at.text()) else at
+
+
+def as_list(at: Field) -> list[Field]:
+    """Return the parts of a text between its commas."""
+    return [Field(at.document, at.path, part.strip()) for part in at.text().split(",")]
+
+
+def read_seconds(at: Field) -> float:
+    """Read a duration."""
+    found = _DURATION.fullmatch(at.text())
+    if found is None:
+        at.refuse("is no duration; one looks like 2s or 500ms")
+    seconds = float(found[1]) * _MILLISECONDS[found[2]] / 1000
+    if not 0.1 <= seconds <= 3600:
+        at.refuse("must be 100ms to 60m")
+    return seconds

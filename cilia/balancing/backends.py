@@ -1,0 +1,127 @@
+"""Backends that are named by their addresses: ``spec.backends``, and EndpointSlices."""
+
+from functools import partial
+from typing import Final
+
+from cilia.balancing.addresses import FAMILIES, family_of, read_address
+from cilia.balancing.annotations import WEIGHT, as_number, read_annotations
+from cilia.balancing.fields import (
+    MOST_WEIGHT,
+    choose,
+    limit,
+    read_label,
+    read_port,
+    read_protocol,
+    read_subdomain,
+    refuse_twice,
+)
+from cilia.balancing.ports import MOST_PORTS
+from cilia.contracts.service_objects import ListedBackend, SliceSpec
+from cilia.contracts.services import DEFAULT_WEIGHT, MOST_BACKENDS, BackendState
+from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.selectors import read_label_value
+
+SERVICE_NAME: Final = "kubernetes.io/service-name"
+MOST_HINTS: Final = 8
+_STATES: Final = {each.value: each for each in BackendState}
+_ENDPOINT: Final = (
+    "addresses",
+    "conditions",
+    "hostname",
+    "targetRef",
+    "nodeName",
+    "zone",
+    "hints",
+    "deprecatedTopology",
+)
+
+
+def read_listed(spec: Mapping) -> tuple[ListedBackend, ...]:
+    """Read ``spec.backends``."""
+    limit(spec, "backends", MOST_BACKENDS)
+    backends = spec.each("backends", _listed)
+    refuse_twice(spec, "backends", "address", ((each.address, each.port) for each in backends))
+    return backends
+
+
+def _listed(at: Field) -> ListedBackend:
+    if isinstance(at.value, str):
+        return ListedBackend(read_address(at))
+    body = at.mapping().only("address", "port", "state", "weight", "nodeName", "zone")
+    return ListedBackend(
+        address=read_address(body.require("address")),
+        port=body.read("port", read_port, 0),
+        state=choose(body, "state", _STATES, BackendState.ACTIVE),
+        weight=body.read("weight", _weight, DEFAULT_WEIGHT),
+        node=body.read("nodeName", read_subdomain, ""),
+        zone=body.read("zone", read_label_value, ""),
+    )
+
+
+def _weight(at: Field) -> int:
+    return at.integer(0, MOST_WEIGHT)
+
+
+def read_slice(body: Mapping, name: str, namespace: str) -> SliceSpec:
+    """Read an EndpointSlice."""
+    body.only("apiVersion", "kind", "metadata", "addressType", "endpoints", "ports")
+    service, kind = body.inner("metadata").inner("labels").require(SERVICE_NAME), body.require("addressType")
+    if not read_label(service):
+        service.refuse("must name a service")
+    if kind.value == "FQDN":
+        kind.refuse("slices of FQDNs are not supported: backends are addresses")
+    family = FAMILIES[kind.one_of(tuple(FAMILIES))]
+    weight = read_annotations(body, (WEIGHT,)).read(WEIGHT, lambda at: _weight(as_number(at)), DEFAULT_WEIGHT)
+    limit(body, "ports", MOST_PORTS)
+    limit(body, "endpoints", MOST_BACKENDS)
+    ports = body.each("ports", _slice_port)
+    refuse_twice(body, "ports", "name", (called for called, _ in ports))
+    backends = body.each("endpoints", partial(_endpoint, family=family, weight=weight))
+    return SliceSpec(name=name, namespace=namespace, service=service.text(), ports=dict(ports), backends=backends)
+
+
+def _slice_port(at: Field) -> tuple[str, int]:
+    body = at.mapping().only("name", "protocol", "port", "appProtocol")
+    body.read("protocol", read_protocol, 0)
+    return body.read("name", read_label, ""), read_port(body.require("port"))
+
+
+def _endpoint(at: Field, family: int, weight: int) -> ListedBackend:
+    body = at.mapping().only(*_ENDPOINT)
+    addresses = body.each("addresses", read_address)
+    if not addresses:
+        body.require("addresses").refuse("needs an address")
+    for index, address in enumerate(addresses):
+        if family_of(address) != family:
+            body.require("addresses").items()[index].refuse(f"is not of the slice's addressType, IPv{family}")
+    for_zones, for_nodes = body.read("hints", _hints, ((), ()))
+    return ListedBackend(
+        address=addresses[0],  # the others have no meaning, says Kubernetes' API
+        state=body.read("conditions", _state, BackendState.ACTIVE),
+        weight=weight,
+        node=body.read("nodeName", read_subdomain, ""),
+        zone=body.read("zone", read_label_value, ""),
+        pod=body.read("targetRef", lambda target: target.mapping().read("name", read_subdomain, ""), ""),
+        for_zones=for_zones,
+        for_nodes=for_nodes,
+    )
+
+
+def _state(at: Field) -> BackendState:
+    """Read conditions as kube-proxy does: ready wins, as ``publishNotReadyAddresses`` needs it."""
+    body = at.mapping().only("ready", "serving", "terminating")
+    is_serving = body.read("serving", Field.boolean, True)
+    is_terminating = body.read("terminating", Field.boolean, False)
+    if body.read("ready", Field.boolean, True):
+        return BackendState.ACTIVE
+    return BackendState.TERMINATING if is_serving and is_terminating else BackendState.UNREADY
+
+
+def _hints(at: Field) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    body = at.mapping().only("forZones", "forNodes")
+    limit(body, "forZones", MOST_HINTS)
+    limit(body, "forNodes", MOST_HINTS)
+    return (
+        body.each("forZones", lambda hint: read_label_value(hint.mapping().only("name").require("name"))),
+        body.each("forNodes", lambda hint: read_subdomain(hint.mapping().only("name").require("name"))),
+    )

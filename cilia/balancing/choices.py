@@ -1,0 +1,99 @@
+"""Choices of a service that hold for all its ports: algorithm, affinity, ranges, checks."""
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from cilia.balancing import annotations as names
+from cilia.balancing.addresses import read_network
+from cilia.balancing.annotations import as_list, as_number, read_seconds
+from cilia.balancing.fields import choose, forbid, read_port
+from cilia.contracts.protocols import IpProtocol
+from cilia.contracts.services import (
+    MAGLEV_SIZES,
+    Algorithm,
+    Balancing,
+    Forwarding,
+    HealthCheck,
+    Preference,
+    ServicePort,
+)
+from cilia.policy.language.documents import Field, Mapping, read_each
+
+AFFINITY_SECONDS: Final = 10_800
+MOST_AFFINITY_SECONDS: Final = 86_400
+MOST_RANGES: Final = 1024
+_ALGORITHMS: Final = {each.value: each for each in Algorithm}
+_FORWARDINGS: Final = {each.value: each for each in Forwarding}
+_PREFERENCES: Final = {each.value: each for each in Preference if each} | {"PreferClose": Preference.SAME_ZONE}
+_SIZES: Final = {str(size): size for size in MAGLEV_SIZES}
+_IS_LOCAL: Final = {"Cluster": False, "Local": True}
+_PATH: Final = re.compile(r"/[-A-Za-z0-9._~!$&'()*+,;=:@/?%]{0,1023}")
+"""RFC 3986's path and query: nothing that could end a request's line."""
+
+
+def read_balancing(spec: Mapping, annotations: Mapping, ports: Sequence[ServicePort]) -> Balancing:
+    """Read them from a service's spec and annotations."""
+    usual = Balancing()
+    algorithm = choose(annotations, names.ALGORITHM, _ALGORITHMS, usual.algorithm)
+    if algorithm is not Algorithm.MAGLEV:
+        forbid(annotations, (names.MAGLEV_SIZE,), f"needs {names.ALGORITHM}: maglev")
+    return Balancing(
+        algorithm=algorithm,
+        maglev_size=choose(annotations, names.MAGLEV_SIZE, _SIZES, usual.maglev_size),
+        affinity_seconds=_affinity(spec),
+        source_ranges=_ranges(spec, annotations),
+        denies_ranges=choose(annotations, names.RANGES_POLICY, {"allow": False, "deny": True}, False),
+        internal_local=choose(spec, "internalTrafficPolicy", _IS_LOCAL, False),
+        external_local=choose(spec, "externalTrafficPolicy", _IS_LOCAL, False),
+        preference=choose(spec, "trafficDistribution", _PREFERENCES, usual.preference),
+        rejects=choose(annotations, names.NO_BACKEND, {"reject": True, "drop": False}, True),
+        forwarding=choose(annotations, names.FORWARDING, _FORWARDINGS, usual.forwarding),
+        check=_check(annotations, ports),
+    )
+
+
+def _affinity(spec: Mapping) -> int:
+    if not choose(spec, "sessionAffinity", {"None": False, "ClientIP": True}, False):
+        forbid(spec, ("sessionAffinityConfig",), "needs sessionAffinity: ClientIP")
+        return 0
+    config = spec.inner("sessionAffinityConfig").only("clientIP").inner("clientIP").only("timeoutSeconds")
+    return config.read("timeoutSeconds", lambda at: at.integer(1, MOST_AFFINITY_SECONDS), AFFINITY_SECONDS)
+
+
+def _ranges(spec: Mapping, annotations: Mapping) -> tuple[str, ...]:
+    given = spec.read("loadBalancerSourceRanges", Field.items, []) or annotations.read(names.RANGES, as_list, [])
+    if len(given) > MOST_RANGES:
+        given[MOST_RANGES].refuse(f"at most {MOST_RANGES:,} ranges are allowed")
+    return tuple(dict.fromkeys(read_each(given, read_network)))
+
+
+def _check(annotations: Mapping, ports: Sequence[ServicePort]) -> HealthCheck | None:
+    kind, usual = annotations.get(names.CHECK), HealthCheck()
+    path, port, interval, timeout, rise, fall = names.OF_CHECKS
+    if kind is None:
+        forbid(annotations, names.OF_CHECKS, f"needs {names.CHECK}: tcp or http")
+        return None
+    is_http = kind.one_of(("tcp", "http")) == "http"
+    if not is_http:
+        forbid(annotations, (path,), f"needs {names.CHECK}: http")
+    if port not in annotations and all(each.protocol != IpProtocol.TCP for each in ports):
+        kind.refuse(f"the service has no port of TCP; name one by {port}")
+    return HealthCheck(
+        path=annotations.read(path, _path, "/") if is_http else "",
+        port=annotations.read(port, lambda at: read_port(as_number(at)), 0),
+        interval_seconds=annotations.read(interval, read_seconds, usual.interval_seconds),
+        timeout_seconds=annotations.read(timeout, read_seconds, usual.timeout_seconds),
+        rise=annotations.read(rise, _count, usual.rise),
+        fall=annotations.read(fall, _count, usual.fall),
+    )
+
+
+def _path(at: Field) -> str:
+    if not _PATH.fullmatch(at.text()):
+        at.refuse("is no path of a URL, such as /healthz: percent-encoded, at most 1,024 characters")
+    return at.text()
+
+
+def _count(at: Field) -> int:
+    return as_number(at).integer(1, 100)

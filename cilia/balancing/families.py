@@ -1,0 +1,55 @@
+"""Families of a service, and the ClusterIPs that it asks for: four fields that must agree."""
+
+from typing import NamedTuple
+
+from cilia.balancing.addresses import FAMILIES, family_of, read_address
+from cilia.balancing.fields import refuse_twice
+from cilia.policy.language.documents import Field, Mapping
+
+HEADLESS = "None"
+
+
+class Stack(NamedTuple):
+    """Fields of :class:`~cilia.contracts.service_objects.ServiceSpec` of the same names."""
+
+    families: tuple[int, ...]
+    prefers_dual_stack: bool
+    cluster_ips: tuple[str, ...]
+    is_headless: bool
+
+    def read_frontend(self, at: Field) -> str:
+        """Read a further address of the service, which must be of a family that it may have."""
+        address = read_address(at)
+        if self.families and not self.prefers_dual_stack and family_of(address) not in self.families:
+            at.refuse(f"the service has only IPv{self.families[0]}; see spec.ipFamilies")
+        return address
+
+
+def read_stack(spec: Mapping) -> Stack:
+    """Read ``clusterIP``, ``clusterIPs``, ``ipFamilies`` and ``ipFamilyPolicy``."""
+    given = _cluster_ips(spec)
+    is_headless = [each.value for each in given] == [HEADLESS]
+    addresses = () if is_headless else tuple(map(read_address, given))
+    refuse_twice(spec, "clusterIPs", "family", map(family_of, addresses))
+    named = spec.each("ipFamilies", lambda at: FAMILIES[at.one_of(tuple(FAMILIES))])
+    refuse_twice(spec, "ipFamilies", "family", named)
+    for at, address, family in zip(given, addresses, named, strict=False):
+        if family_of(address) != family:
+            at.refuse(f"is not IPv{family}, which spec.ipFamilies has in its place")
+    policy = spec.read(
+        "ipFamilyPolicy", lambda at: at.one_of(("SingleStack", "PreferDualStack", "RequireDualStack")), ""
+    )
+    required = FAMILIES.values() if policy == "RequireDualStack" else ()
+    families = tuple(dict.fromkeys((*named, *map(family_of, addresses), *required)))
+    if policy == "SingleStack" and len(families) > 1:
+        spec.require("ipFamilyPolicy").refuse("the service names two families")
+    return Stack(families, policy == "PreferDualStack", addresses, is_headless)
+
+
+def _cluster_ips(spec: Mapping) -> list[Field]:
+    first, given = spec.get("clusterIP"), spec.read("clusterIPs", Field.items, [])
+    if first is None or not first.text():
+        return given
+    if given and given[0].value != first.value:
+        given[0].refuse("must be the same as spec.clusterIP")
+    return given or [first]

@@ -1,0 +1,80 @@
+"""Readers of the fields that services, slices and pools have in common."""
+
+from collections.abc import Hashable, Iterable
+from typing import Final, TypeVar
+
+from cilia.contracts.names import LABEL_IN_WORDS, SUBDOMAIN_IN_WORDS, is_label, is_subdomain
+from cilia.contracts.protocols import TRANSPORTS
+from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.ports import LAST_PORT
+from cilia.policy.language.selectors import kubernetes_key, read_label_value
+
+T = TypeVar("T")
+MOST_WEIGHT: Final = 0xFFFF
+
+
+def read_port(at: Field) -> int:
+    """Read the number of a port."""
+    return at.integer(1, LAST_PORT)
+
+
+def read_protocol(at: Field) -> int:
+    """Read a protocol that is balanced; return its number."""
+    if at.value == "SCTP":
+        at.refuse("SCTP is not balanced; TCP and UDP are")
+    return int(TRANSPORTS[at.one_of(("TCP", "UDP"))])
+
+
+def read_label(at: Field) -> str:
+    """Read a name without dots, or an empty text."""
+    if at.text() and not is_label(at.text()):
+        at.refuse(f"is no name: {LABEL_IN_WORDS}")
+    return at.text()
+
+
+def read_subdomain(at: Field) -> str:
+    """Read a name that may have dots."""
+    if not is_subdomain(at.text()):
+        at.refuse(f"is no name: {SUBDOMAIN_IN_WORDS}")
+    return at.text()
+
+
+def read_labels(at: Field) -> dict[str, str]:
+    """Read labels. One without a value is refused: a selector that lacked it would select more."""
+    labels = at.mapping()
+    fields = {key: labels.require(key) for key in (at.value if isinstance(at.value, dict) else ())}
+    return {kubernetes_key(item, key)[1]: read_label_value(item) for key, item in fields.items()}
+
+
+def choose(body: Mapping, key: str, choices: dict[str, T], default: T) -> T:
+    """Read a field that is one of a few words; return what the word stands for."""
+    found = body.get(key)
+    return default if found is None else choices[found.one_of(tuple(choices))]
+
+
+def forbid(body: Mapping, keys: Iterable[str], reason: str) -> None:
+    """Refuse fields that would have no effect; one that is empty, 0 or false asks for none."""
+    for key in keys:
+        if (found := body.get(key)) is not None and found.value:
+            found.refuse(reason)
+
+
+def limit(body: Mapping, key: str, most: int) -> None:
+    """Refuse a list that is too long."""
+    if (found := body.get(key)) is not None and isinstance(found.value, list) and len(found.value) > most:
+        found.refuse(f"has {len(found.value):,} elements; at most {most:,} are allowed")
+
+
+def refuse_twice(body: Mapping, key: str, field: str, values: Iterable[Hashable]) -> None:
+    """Refuse an element of a list that repeats a former one.
+
+    Args:
+        field: Field of the element at which that is told, if it has it.
+        values: One for each element; those that are None repeat nothing.
+    """
+    seen: dict[Hashable, int] = {}
+    for index, value in enumerate(values):
+        if value is not None and seen.setdefault(value, index) != index:
+            item = body.require(key).items()[index]
+            inner = item.mapping().get(field) if isinstance(item.value, dict) else None
+            (inner or item).refuse(f"comes twice: {key}[{seen[value]}] has this {field} already")

@@ -1,0 +1,55 @@
+"""Texts of services, slices and pools, as users write them and kubectl prints them, to objects."""
+
+from collections.abc import Callable
+from typing import Final
+
+from cilia.balancing.backends import read_slice
+from cilia.balancing.pools import read_pool
+from cilia.balancing.services import read_service
+from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
+from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.objects import check_namespace, list_objects, name_field, read_name, write_object
+from cilia.policy.language.texts import read_documents
+
+KINDS: Final[dict[str, tuple[tuple[str, ...], Callable[[Mapping, str, str], AnySpec]]]] = {
+    ServiceSpec.kind: (("v1",), read_service),
+    SliceSpec.kind: (("discovery.k8s.io/v1",), read_slice),
+    PoolSpec.kind: (("cilium.io/v2", "cilium.io/v2alpha1"), read_pool),
+}
+"""Kind -> its versions, and its reader."""
+
+
+def parse_objects(text: str, source: str = "", namespace: str = "default") -> list[ServiceObject]:
+    """Read YAML or JSON: one or many documents, each an object or a List of them.
+
+    Args:
+        source: Origin of the text, for messages.
+        namespace: Namespace of objects that name none.
+
+    Raises:
+        BadPolicy: Something is wrong, or an object comes twice; nothing should be applied.
+    """
+    check_namespace(namespace, source)
+    parsed: dict[str, ServiceObject] = {}
+    for document in read_documents(text, source or "services"):
+        for at in list_objects(document, KINDS):
+            found = parse_object(at, namespace)
+            if parsed.setdefault(found.spec.key, found) is not found:
+                name_field(at).refuse(f"{found.spec.key} comes twice in the text")
+    return list(parsed.values())
+
+
+def parse_object(at: Field, default_namespace: str) -> ServiceObject:
+    """Read one object; its document reads as the same again.
+
+    Raises:
+        BadPolicy: It is wrong.
+    """
+    at.document.name = ""
+    body = at.mapping()
+    kind = body.require("kind").one_of(tuple(KINDS))
+    versions, read = KINDS[kind]
+    body.require("apiVersion").one_of(versions)
+    spec = read(body, *read_name(body, "" if kind == PoolSpec.kind else default_namespace))
+    keeps_status = isinstance(spec, ServiceSpec) and bool(spec.balancer_class)
+    return ServiceObject(spec, write_object(at, spec.namespace, keeps_status=keeps_status))

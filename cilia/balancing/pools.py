@@ -1,0 +1,77 @@
+"""Cilium's pool of addresses for services of the type LoadBalancer."""
+
+from ipaddress import ip_address
+from itertools import pairwise
+from typing import Final
+
+from cilia.balancing.addresses import Address, read_address, refuse_special
+from cilia.balancing.annotations import read_annotations
+from cilia.balancing.fields import limit
+from cilia.contracts.service_objects import PoolSpec
+from cilia.policy.engine.rules import Operator
+from cilia.policy.language.addresses import read_prefix
+from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.selectors import kubernetes_key, read_selector
+
+MOST_BLOCKS: Final = 256
+_TERMS: Final = {
+    Operator.IN: "{} in ({})",
+    Operator.NOT_IN: "{} notin ({})",
+    Operator.EXISTS: "{}",
+    Operator.ABSENT: "!{}",
+}
+
+
+def read_pool(body: Mapping, name: str, namespace: str) -> PoolSpec:
+    """Read a CiliumLoadBalancerIPPool."""
+    spec = body.only("apiVersion", "kind", "metadata", "spec", "status").require("spec").mapping()
+    spec.only("blocks", "serviceSelector", "disabled", "allowFirstLastIPs", "announce")
+    read_annotations(body, ())
+    limit(spec, "blocks", MOST_BLOCKS)
+    has_ends = spec.read("allowFirstLastIPs", _is_yes, True)
+    blocks = spec.each("blocks", lambda at: _block(at, has_ends))
+    if not blocks:
+        spec.require("blocks").refuse("needs a block")
+    spans = sorted(
+        ((first.version, int(first)), (last.version, int(last)), i) for i, (first, last) in enumerate(blocks)
+    )
+    for (_, end, one), (start, _, other) in pairwise(spans):
+        if start <= end:
+            spec.require("blocks").items()[other].refuse(f"overlaps blocks[{one}] at {blocks[other][0]}")
+    return PoolSpec(
+        name=name,
+        namespace=namespace,
+        ranges=tuple((str(first), str(last)) for first, last in blocks),
+        selector=spec.read("serviceSelector", _selector, ""),
+        is_disabled=spec.read("disabled", Field.boolean, False),
+        announces=spec.read("announce", Field.boolean, False),
+    )
+
+
+def _is_yes(at: Field) -> bool:
+    """Read Yes or No, which without quotes are booleans of YAML."""
+    return at.value if isinstance(at.value, bool) else at.one_of(("Yes", "No")) == "Yes"
+
+
+def _block(at: Field, has_ends: bool) -> tuple[Address, Address]:
+    body = at.mapping().only("cidr", "start", "stop")
+    if ("cidr" in body) == ("start" in body or "stop" in body):
+        at.refuse("needs either cidr, or start and stop")
+    if (cidr := body.get("cidr")) is not None:
+        network = read_prefix(cidr, bare=False)
+        refuse_special(cidr, network[0], network[-1])
+        return (network[0], network[-1]) if has_ends or network.num_addresses <= 2 else (network[1], network[-2])
+    start = body.require("start")
+    stop = body.get("stop") or start
+    first, last = ip_address(read_address(start)), ip_address(read_address(stop))
+    if first.version != last.version:
+        stop.refuse(f"is of another family than the start, {first}")
+    if int(last) < int(first):
+        stop.refuse(f"lies below the start, {first}")
+    refuse_special(stop, first, last)
+    return first, last
+
+
+def _selector(at: Field) -> str:
+    terms = read_selector(at, kubernetes_key).requirements
+    return ",".join(_TERMS[each.operator].format(each.key, ",".join(each.values)) for each in terms)

@@ -1,0 +1,60 @@
+"""Ports of a service."""
+
+from functools import partial
+from typing import Final
+
+from cilia.balancing.fields import forbid, limit, read_label, read_port, read_protocol, refuse_twice
+from cilia.contracts.protocols import IpProtocol
+from cilia.contracts.services import NODE_PORTS, ServicePort, ServiceType
+from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.ports import LAST_PORT, read_port_name
+
+MOST_PORTS: Final = 100
+
+
+def read_ports(spec: Mapping, kind: ServiceType) -> tuple[ServicePort, ...]:
+    """Read ``spec.ports``, of which no two share a name or a frontend."""
+    limit(spec, "ports", MOST_PORTS)
+    ports = spec.each("ports", partial(_port, kind=kind))
+    if len(ports) < 2:
+        return ports
+    for item, port in zip(spec.require("ports").items(), ports, strict=True):
+        if not port.name:
+            item.refuse("needs a name, since the service has several ports")
+    refuse_twice(spec, "ports", "name", (each.name for each in ports))
+    refuse_twice(spec, "ports", "port", ((each.port, each.protocol) for each in ports))
+    refuse_twice(
+        spec, "ports", "nodePort", ((each.node_port, each.protocol) if each.node_port else None for each in ports)
+    )
+    refuse_twice(
+        spec, "ports", "hostPort", ((each.host_port, each.protocol) if each.host_port else None for each in ports)
+    )
+    return ports
+
+
+def read_node_port(at: Field) -> int:
+    """Read a port of all nodes; 0 asks for any."""
+    return 0 if at.value == 0 else at.integer(NODE_PORTS[0], NODE_PORTS[-1])
+
+
+def _port(at: Field, kind: ServiceType) -> ServicePort:
+    body = at.mapping().only("name", "protocol", "appProtocol", "port", "targetPort", "nodePort", "hostPort")
+    if kind is ServiceType.CLUSTER_IP:
+        forbid(body, ("nodePort",), "needs type: NodePort or LoadBalancer")
+    body.read("appProtocol", Field.text, "")
+    return ServicePort(
+        name=body.read("name", read_label, ""),
+        protocol=body.read("protocol", read_protocol, int(IpProtocol.TCP)),
+        port=read_port(body.require("port")),
+        target=body.read("targetPort", _target, 0),
+        node_port=body.read("nodePort", read_node_port, 0),
+        host_port=body.read("hostPort", read_port, 0),
+    )
+
+
+def _target(at: Field) -> int | str:
+    if not isinstance(at.value, str):
+        return at.integer(0, LAST_PORT)
+    if at.value.isdigit():
+        at.refuse("a number is written without quotes")
+    return read_port_name(at)

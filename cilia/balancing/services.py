@@ -1,0 +1,115 @@
+"""Kubernetes' Service, and ``spec.backends`` for clusters without Kubernetes."""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.balancing import annotations as names
+from cilia.balancing.annotations import as_list, read_annotations
+from cilia.balancing.backends import read_listed
+from cilia.balancing.choices import read_balancing
+from cilia.balancing.families import Stack, read_stack
+from cilia.balancing.fields import choose, forbid, limit, read_label, read_labels, read_subdomain, refuse_twice
+from cilia.balancing.ports import read_node_port, read_ports
+from cilia.contracts.service_objects import ServiceSpec
+from cilia.contracts.services import ServiceType
+from cilia.policy.language.documents import Field, Mapping, read_each
+from cilia.policy.language.objects import name_field
+from cilia.policy.language.selectors import kubernetes_key, read_label_value
+
+MOST_ADDRESSES: Final = 64
+"""External addresses of a service, and those of its balancer."""
+OUR_CLASSES: Final = ("io.cilium/l2-announcer", "io.cilium/bgp-control-plane")
+"""Classes that get their addresses from pools, as in Cilium."""
+_TYPES: Final = {each.value: each for each in ServiceType}
+_OF_BALANCERS: Final = ("loadBalancerIP", "loadBalancerClass", "allocateLoadBalancerNodePorts")
+_FIELDS: Final = (
+    *("type", "ports", "selector", "backends", "publishNotReadyAddresses"),
+    *("clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "externalIPs", "loadBalancerSourceRanges"),
+    *("internalTrafficPolicy", "externalTrafficPolicy", "healthCheckNodePort", "trafficDistribution"),
+    *("sessionAffinity", "sessionAffinityConfig", *_OF_BALANCERS),
+)
+
+
+def read_service(body: Mapping, name: str, namespace: str) -> ServiceSpec:
+    """Read a Service."""
+    spec = body.only("apiVersion", "kind", "metadata", "spec", "status").require("spec").mapping()
+    if spec.read("type", Field.text, "") == "ExternalName":
+        spec.require("type").refuse("ExternalName is a matter of DNS, and has nothing to balance")
+    read_label(name_field(body.at))
+    kind = choose(spec.only(*_FIELDS), "type", _TYPES, ServiceType.CLUSTER_IP)
+    annotations, stack, ports = read_annotations(body, names.OF_SERVICES), read_stack(spec), read_ports(spec, kind)
+    if not ports and not stack.is_headless:
+        spec.require("ports").refuse("needs a port")
+    spec.read("publishNotReadyAddresses", Field.boolean, False)  # it is for the writer of slices
+    limit(spec, "externalIPs", MOST_ADDRESSES)
+    service = ServiceSpec(
+        name=name,
+        namespace=namespace,
+        type=kind,
+        ports=ports,
+        labels=body.inner("metadata").read("labels", read_labels, {}),
+        selector=spec.read("selector", read_labels, {}),
+        backends=read_listed(spec),
+        external_ips=spec.each("externalIPs", stack.read_frontend),
+        health_port=spec.read("healthCheckNodePort", read_node_port, 0),
+        balancing=read_balancing(spec, annotations, ports),
+        **stack._asdict(),
+    )
+    refuse_twice(spec, "externalIPs", "address", service.external_ips)
+    _refuse_idle_fields(service, spec, annotations)
+    return _with_balancer(service, body, annotations, stack) if kind is ServiceType.LOAD_BALANCER else service
+
+
+def _refuse_idle_fields(service: ServiceSpec, spec: Mapping, annotations: Mapping) -> None:
+    """Refuse what concerns frontends that the service hasn't: it would promise, and do nothing."""
+    is_balancer, is_inner = service.type is ServiceType.LOAD_BALANCER, service.type is ServiceType.CLUSTER_IP
+    if service.is_headless:
+        reason = "a headless service (clusterIP: None) has no frontend"
+        forbid(spec, ("externalIPs",) if is_inner else ("type",), reason)
+        spec.each("ports", lambda port: forbid(port.mapping(), ("hostPort",), reason))
+    if not is_balancer:
+        forbid(spec, _OF_BALANCERS, "needs type: LoadBalancer")
+        forbid(annotations, names.OF_IPAM, "needs type: LoadBalancer")
+    if not is_balancer and not service.external_ips:
+        forbid(spec, ("loadBalancerSourceRanges",), "needs type: LoadBalancer, or externalIPs")
+        forbid(annotations, (names.RANGES,), "needs type: LoadBalancer, or externalIPs")
+    if is_inner and not service.external_ips and service.balancing.external_local:
+        forbid(spec, ("externalTrafficPolicy",), "needs type: NodePort or LoadBalancer, or externalIPs")
+    if not (is_balancer and service.balancing.external_local):
+        forbid(spec, ("healthCheckNodePort",), "needs type: LoadBalancer and externalTrafficPolicy: Local")
+
+
+def _with_balancer(service: ServiceSpec, body: Mapping, annotations: Mapping, stack: Stack) -> ServiceSpec:
+    spec = body.inner("spec")
+    foreign = spec.read("loadBalancerClass", _foreign_class, "")
+    if foreign:
+        forbid(annotations, names.OF_IPAM, f"its address is given by {foreign}, its spec.loadBalancerClass")
+        given = [each for each in body.inner("status").inner("loadBalancer").each("ingress", _ingress) if each]
+    else:
+        given = [spec.require("loadBalancerIP")] if spec.read("loadBalancerIP", Field.text, "") else []
+        given += annotations.read(names.IPS, as_list, [])
+    if len(given) > MOST_ADDRESSES:
+        given[MOST_ADDRESSES].refuse(f"at most {MOST_ADDRESSES} addresses are allowed")
+    if names.SHARING_KEY not in annotations:
+        forbid(annotations, (names.SHARING_NAMESPACES,), f"needs {names.SHARING_KEY}")
+    shared = annotations.read(names.SHARING_NAMESPACES, as_list, [])
+    return replace(
+        service,
+        balancer_class=foreign,
+        balancer_ips=tuple(dict.fromkeys(read_each(given, stack.read_frontend))),
+        pool=annotations.read(names.POOL, read_subdomain, ""),
+        sharing_key=annotations.read(names.SHARING_KEY, read_label_value, ""),
+        sharing_namespaces=tuple("*" if each.value == "*" else read_label(each) for each in shared if each.value),
+        allocates_node_ports=spec.read("allocateLoadBalancerNodePorts", Field.boolean, True),
+    )
+
+
+def _foreign_class(at: Field) -> str:
+    return "" if at.value in OUR_CLASSES else kubernetes_key(at, at.text())[1]
+
+
+def _ingress(at: Field) -> Field | None:
+    """Return the address that a foreign balancer gave, unless clients must pass through it."""
+    body = at.mapping()
+    return None if body.read("ipMode", Field.text, "") == "Proxy" else body.get("ip")
