@@ -26,6 +26,8 @@ class Configuration:
     """Pause between two sweeps of these maps."""
     secure: bool = False
     """True: processes talk by mutual TLS."""
+    agent_settings: tuple[tuple[str, str], ...] = ()
+    """Further flags of the agents, without their dashes, and values."""
 
 
 class ClusterPool:
@@ -80,6 +82,7 @@ def start_cluster(name: str, configuration: Configuration) -> LocalCluster:
             "maps-conntrack": str(configuration.flows),
             "conntrack-sweep-seconds": str(configuration.sweep_seconds),
             "health-period-seconds": "0",  # tests count packets, and hand on what they have just mended
+            **dict(configuration.agent_settings),
         },
         forks=True,
     )

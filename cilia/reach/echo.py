@@ -2,8 +2,9 @@
 
 import asyncio
 import socket
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 LONGEST_DATAGRAM: Final = 65_535
 PKTINFO_BYTES: Final = 20
@@ -34,10 +35,14 @@ async def echo_tcp(listening: socket.socket) -> "asyncio.Server":
 
 
 class UdpEcho:
-    """Server that sends datagrams back from the address to which they came: a host has several."""
+    """Server that sends datagrams back from the address to which they came: a host has several.
 
-    def __init__(self, opened: socket.socket) -> None:
-        self._socket = opened
+    Args:
+        reply: Makes the answer of a datagram and its sender.
+    """
+
+    def __init__(self, opened: socket.socket, reply: Callable[[bytes, Any], bytes] = lambda data, _: data) -> None:
+        self._socket, self._reply = opened, reply
         for buffer in (SO_SNDBUFFORCE, SO_RCVBUFFORCE):
             opened.setsockopt(socket.SOL_SOCKET, buffer, BUFFER_BYTES)
         opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
@@ -58,4 +63,4 @@ class UdpEcho:
                 return
             came_to = [(level, kind, value[:16] + bytes(4)) for level, kind, value in ancillary]  # by any device
             with suppress(OSError):
-                self._socket.sendmsg([data], came_to, 0, sender)
+                self._socket.sendmsg([self._reply(data, sender)], came_to, 0, sender)

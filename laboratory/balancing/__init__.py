@@ -1,0 +1,1 @@
+"""Load balancing on a local cluster: objects, backends that say who they are, and clients."""

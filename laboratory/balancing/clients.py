@@ -1,0 +1,103 @@
+"""Clients of :mod:`~.backends`: flows that ask who answers. They block."""
+
+import socket
+from contextlib import closing
+from typing import Final, NamedTuple
+
+from cilia.reach.echo import LONGEST_DATAGRAM
+from laboratory.machine import Machine
+
+ANSWER_SECONDS: Final = 10.0
+"""Time for an answer that must come."""
+SILENCE_SECONDS: Final = 0.3
+"""Time for one that mustn't."""
+REFUSED: Final = "refused"
+SILENT: Final = "silent"
+_KINDS: Final = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
+
+
+class Target(NamedTuple):
+    """Destination of a flow."""
+
+    address: str
+    port: int
+    protocol: str = "tcp"
+
+    @property
+    def is_ipv6(self) -> bool:
+        """Tell its family, which is also the index into a dual-stack machine's addresses."""
+        return ":" in self.address
+
+
+class Answer(NamedTuple):
+    """Name of the machine that answered, and the client as it sees it."""
+
+    backend: str
+    source: str
+    source_port: int
+
+
+class Flow:
+    """A connected socket, which takes answers from its target alone; the caller closes it.
+
+    Raises:
+        OSError: There is no connection; TimeoutError if nothing was heard.
+    """
+
+    def __init__(
+        self, client: Machine, target: Target, *, seconds: float = ANSWER_SECONDS, source_port: int = 0
+    ) -> None:
+        self.client, self.target = client, target
+        self.socket = client.open_socket(_KINDS[target.protocol], to=target.address)
+        try:
+            self.socket.settimeout(seconds)
+            if source_port:
+                self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                self.socket.bind(("", source_port))
+            self.socket.connect(target[:2])
+        except OSError:
+            self.close()
+            raise
+
+    def ask(self, size: int = 1) -> Answer:
+        """Send so many bytes, and have at least as many come back.
+
+        Raises:
+            OSError: They don't.
+        """
+        self.socket.sendall(b"\n".rjust(size))
+        heard = b""
+        while not heard.endswith(b"\n"):
+            if not (part := self.socket.recv(LONGEST_DATAGRAM)):
+                raise ConnectionResetError("the backend hung up")
+            heard += part
+        if len(heard) < size:
+            raise ConnectionError(f"{len(heard)} bytes came back of {size}")
+        backend, source, port = heard.decode().split()
+        return Answer(backend, source, int(port))
+
+    def close(self) -> None:
+        """Close the socket."""
+        self.socket.close()
+
+
+def ask(client: Machine, target: Target, *, size: int = 1, seconds: float = ANSWER_SECONDS) -> Answer:
+    """Ask once, on a new flow.
+
+    Raises:
+        OSError: There is no answer.
+    """
+    with closing(Flow(client, target, seconds=seconds)) as flow:
+        return flow.ask(size)
+
+
+def outcome(client: Machine, target: Target, *, seconds: float = ANSWER_SECONDS) -> str:
+    """Return the backend that a new flow gets, or REFUSED, SILENT, or another error's text."""
+    try:
+        return ask(client, target, seconds=seconds).backend
+    except TimeoutError:
+        return SILENT
+    except (ConnectionRefusedError, PermissionError):  # the latter is a hook's at the socket
+        return REFUSED
+    except OSError as error:
+        return str(error)

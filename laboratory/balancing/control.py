@@ -1,0 +1,102 @@
+"""Services of a local cluster without TLS, changed by the loadbalancer's calls."""
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, TypeVar
+
+from cilia.bus import BusConfig, connect_bus
+from cilia.commands.session import Session
+from cilia.contracts.ids import Revision
+from cilia.contracts.loadbalancer import (
+    ApplyServices,
+    DeleteServices,
+    GetObjects,
+    MarkBackend,
+    ObjectsGot,
+    ServicesChanged,
+)
+from cilia.contracts.messages import Message
+from cilia.contracts.realisation import Realised, WaitRealised
+from cilia.contracts.services import SERVICES, BackendState
+from cilia.contracts.tables import Table
+from laboratory.balancing.manifests import NAMESPACE, Manifest
+from laboratory.cluster import LocalCluster
+from laboratory.wait import PATIENCE_SECONDS
+
+K = TypeVar("K")
+R = TypeVar("R")
+NEWEST: Final = Revision(0)
+
+
+def text_of(*documents: Manifest | str) -> str:
+    """Return one YAML text of several documents."""
+    return "\n---\n".join(each if isinstance(each, str) else json.dumps(each) for each in documents)
+
+
+class Services:
+    """Client of one cluster's loadbalancer; it blocks, in any thread and also within a loop.
+
+    Args:
+        seconds: Time for an answer.
+    """
+
+    def __init__(self, cluster: LocalCluster, seconds: float = PATIENCE_SECONDS) -> None:
+        self._cluster, self._seconds = cluster, seconds
+
+    def apply(self, *documents: Manifest | str) -> ServicesChanged:
+        """Apply documents and wait until they are in force everywhere."""
+        return self._realise(self.store(*documents))
+
+    def store(self, *documents: Manifest | str) -> ServicesChanged:
+        """Apply documents without waiting for the nodes."""
+        return self.call("apply", ApplyServices(text_of(*documents), namespace=NAMESPACE), ServicesChanged)
+
+    def delete(self, *keys: str) -> None:
+        """Remove objects, such as ``Service/shop/web``, and wait until that is in force."""
+        self._realise(self.call("delete", DeleteServices(keys), ServicesChanged))
+
+    def mark(self, service: str, backend: str, state: BackendState) -> None:
+        """Set the state of a backend, by address or pod, and wait until that is in force."""
+        self._realise(self.call("mark", MarkBackend(service, backend, state), ServicesChanged))
+
+    def wait(self, revision: Revision = NEWEST) -> Realised:
+        """Return which nodes have a revision in force, once all have or half of the time is up."""
+        return self.call("wait", WaitRealised(revision, self._seconds / 2), Realised)
+
+    def read(self, table: Table[K, R]) -> dict[K, R]:
+        """Return a table as it is now."""
+        return self.run(lambda session: session.read(table, self._seconds))
+
+    def delete_all(self) -> None:
+        """Remove all services with their slices, and all pools."""
+        answers = [self.call("get", GetObjects(name), ObjectsGot) for name in (*self.read(SERVICES), "")]
+        if keys := [each.spec.key for answer in answers for each in answer.objects]:
+            self.delete(*keys)
+
+    def call(self, name: str, message: Message, reply: type[R]) -> R:
+        """Make one call of the loadbalancer.
+
+        Raises:
+            Refused, Unavailable: It says no, or nothing.
+        """
+        return self.run(lambda session: session.request("loadbalancer", name, message, reply, timeout=self._seconds))
+
+    def run(self, act: Callable[[Session], Awaitable[R]]) -> R:
+        """Do something with a new connection to the bus, in a thread of its own."""
+        layout = self._cluster.layout
+
+        async def connected() -> R:
+            config = BusConfig(urls=(layout.nats,), connect_seconds=self._seconds)
+            with self._cluster.entered():
+                async with connect_bus(config, cluster=layout.name, name="laboratory") as bus:
+                    return await act(Session(bus, layout.name))
+
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(asyncio.run, connected()).result()
+
+    def _realise(self, changed: ServicesChanged) -> ServicesChanged:
+        realised = self.wait(changed.revision)
+        assert realised.complete, realised
+        return changed

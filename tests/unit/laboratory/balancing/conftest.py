@@ -1,0 +1,26 @@
+"""A machine that is its own backend."""
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+from laboratory.balancing.backends import Backends
+from laboratory.machine import Machine
+from laboratory.namespaces import create_namespace, delete_namespace
+
+
+@pytest.fixture(scope="module")
+def machine() -> Iterator[Machine]:
+    network = f"cilia-backends-{os.getpid()}.alone"
+    create_namespace(network)
+    yield Machine(name="alone", ipv4="127.0.0.1", ipv6="::1", network=network)
+    delete_namespace(network)
+
+
+@pytest.fixture
+def backends(machine: Machine) -> Iterator[Backends]:
+    with closing(Backends()) as backends:
+        backends.serve(machine)
+        yield backends
