@@ -20,6 +20,7 @@
 #include "lib/offload.h"
 #include "lib/parse.h"
 #include "lib/pass.h"
+#include "lib/reject.h"
 
 #define LOOPBACK_IFINDEX 1 /* in each network namespace */
 

@@ -415,7 +415,8 @@ static __noinline int conclude(struct __sk_buff *ctx, const struct packet *packe
 }
 
 /* Decide about a packet whose flow isn't known, isn't current, or came from where it shouldn't;
- * returns a TC action.
+ * returns a TC action. Its key is in the room. An error is no beginning, and nothing is decided
+ * anew on its account.
  *
  * Two CPUs may decide about one flow at the same time: of a new one the earlier entry stays, of a
  * known one the later, and the other packet isn't counted. An answer can't stand as the initiator
@@ -424,21 +425,23 @@ static __noinline int conclude(struct __sk_buff *ctx, const struct packet *packe
  *
  * Global, so that the verifier looks at it once, not on each way that leads here. What such a
  * function is given can't be the key of a map before Linux 6.2, so keys are copied. */
-__noinline int decide(struct __sk_buff *ctx, const struct packet *packet, const union ct_key *flow,
-		      __u32 from)
+__noinline int decide(struct __sk_buff *ctx, struct packet *packet)
 {
 	struct scratch *room = scratch();
 	struct decision *decision;
 	union ct_key *key;
+	__u32 from;
 	int verdict;
 
-	if (!packet || !flow || !room)
+	if (!packet || !room)
 		return TC_ACT_SHOT;
+	if (packet->is_error)
+		return drop(ctx, packet, NULL, -DROP_CT_INVALID);
 	key = (union ct_key *)&room->key;
-	*key = *flow;
+	from = room->from;
 	decision = &room->decision;
 	__builtin_memset(decision, 0, sizeof(*decision));
-	decision->word = change_word();
+	decision->word = room->word;
 	verdict = locate_ends(ctx, packet, decision);
 	if (verdict)
 		return conclude(ctx, packet, decision, verdict);

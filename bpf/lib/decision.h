@@ -18,7 +18,7 @@ struct decision {
 	struct findings findings; /* for the report; who the ends are is filled in at last */
 	__u32 changes; /* changes of both addresses' owners, read before these were located */
 	__u32 generation;
-	__u32 word;     /* cilia_change, read before anything else */
+	__u32 word;     /* as in struct scratch */
 	__u8 initiator; /* side of the flow */
 	__u8 state;     /* that the flow keeps or gets, enum ct_state */
 	__u8 event;     /* enum event_kind of its report; 0: as before, and no trace is due */
@@ -29,6 +29,8 @@ struct decision {
 struct scratch {
 	struct ct_entry entry;
 	struct ct6_key key; /* key of either family */
+	__u32 from;         /* side that sent the packet */
+	__u32 word;         /* cilia_change, read before anything else */
 	struct decision decision;
 };
 

@@ -72,6 +72,8 @@ static __always_inline void fill_packet(struct event *event, const struct packet
 	event->port[1] = is_icmp(packet) ? bpf_htons(packet->icmp_type) : packet->destination_port;
 	event->source = packet->source;
 	event->destination = packet->destination;
+	event->frontend = packet->frontend;
+	event->frontend_port = packet->frontend_port;
 }
 
 static __always_inline void fill_findings(struct event *event, const struct findings *findings)
@@ -108,8 +110,6 @@ static __always_inline void report(struct __sk_buff *ctx, const struct packet *p
 	event->reason = reason;
 	event->length = ctx->len;
 	event->ifindex = ctx->ifindex;
-	event->frontend_port = 0;
-	event->frontend = (struct address){};
 	fill_packet(event, packet);
 	fill_findings(event, findings);
 	bpf_ringbuf_submit(event, flags);

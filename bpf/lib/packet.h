@@ -33,6 +33,18 @@ struct packet {
 	__u32 identity;      /* from the overlay: the sender's, by the tunnel's key */
 	__be32 tunnel;       /* from the overlay: the node that sent it */
 	__be32 acknowledged; /* TCP: number that it acknowledges, if it has ACK */
+	struct address
+	    frontend; /* service's that its flow is of; its own ends are client and backend */
+	__be16 frontend_port; /* 0: it is of none */
+	__be16 client_port;   /* with a translation: the port that the client knows as its own */
+	__u32 translation;    /* enum translation; 0: the frame is forwarded as it is */
+};
+
+/* Rewriting that the frame of a pod's flow to a service gets when it is forwarded; bits. */
+enum translation {
+	TO_BACKEND = 1,
+	TO_CLIENT = 2,
+	HAIRPIN = 4, /* the backend is the client, and sees the gateway in its place */
 };
 
 enum fragment_kind {

@@ -34,13 +34,20 @@ static __always_inline bool is_from(const struct ct_side *side, const struct ct_
 	return packet->identity == IDENTITY_REMOTE_NODE && is_remote_node(identity);
 }
 
-/* Take the slow path. An error is no beginning, and nothing is decided anew on its account. */
-static __always_inline int pass_slowly(struct __sk_buff *ctx, const struct packet *packet,
-				       const union ct_key *key, __u32 from)
+/* Outcome of pass_known() beside TC actions: the packet is left to decide(). */
+#define UNDECIDED -2
+
+/* Leave a packet to a slower path, with what is known of it in the room. */
+static __always_inline int defer(const union ct_key *key, __u32 from, __u32 word)
 {
-	if (packet->is_error)
-		return drop(ctx, packet, NULL, -DROP_CT_INVALID);
-	return decide(ctx, packet, key, from);
+	struct scratch *room = scratch();
+
+	if (!room)
+		return TC_ACT_SHOT;
+	*(union ct_key *)&room->key = *key;
+	room->from = from;
+	room->word = word;
+	return UNDECIDED;
 }
 
 /* Findings that a known flow remembers, about a packet that side `from` sent. */
@@ -84,33 +91,34 @@ static __always_inline int drop_denied(struct __sk_buff *ctx, const struct packe
 	return drop_known(ctx, packet, entry, from, -(int)entry->reason);
 }
 
-/* Pass a packet of a flow, or decide about it; returns a TC action. `source_ifindex`: as in struct
- * ct_side. */
-static __always_inline int pass(struct __sk_buff *ctx, struct packet *packet, __u32 source_ifindex)
+/* Pass a packet of a flow that is known and current; returns a TC action or UNDECIDED. Global, so
+ * that the verifier looks at it once, and its stack is free again for decide(). */
+__noinline int pass_known(struct __sk_buff *ctx, struct packet *packet, __u32 source_ifindex)
 {
 	struct ct_entry *entry;
 	struct ct_side *side;
-	__u32 from, identity, generation, tag;
-	union ct_key key;
+	__u32 from, identity, generation, tag, word = change_word();
+	union ct_key key = {};
 	int verdict;
 
+	if (!packet)
+		return TC_ACT_SHOT;
 	from = ct_key_of(packet, &key);
 	entry = lookup_flow(packet, &key);
 	if (!entry)
-		return drop_remembered(ctx, packet) ? TC_ACT_SHOT
-						    : pass_slowly(ctx, packet, &key, from);
+		return drop_remembered(ctx, packet) ? TC_ACT_SHOT : defer(&key, from, word);
 	packet->is_known = true;
 	side = side_of(entry, from);
 	identity = identity_of(entry, from);
 	generation = *(volatile __u32 *)&entry->generation;
 	if (!is_from(side, side_of(entry, !from), identity, packet, source_ifindex) ||
 	    is_reopening(entry, packet, from))
-		return pass_slowly(ctx, packet, &key, from);
+		return defer(&key, from, word);
 	tag = tag_of(packet->family, &key);
-	if (entry->state & CT_DENIED && is_stamped(entry->stamp, change_word(), tag))
+	if (entry->state & CT_DENIED && is_stamped(entry->stamp, word, tag))
 		return drop_denied(ctx, packet, entry, from);
 	if (entry->state & CT_DENIED || !is_current(generation, entry, tag))
-		return pass_slowly(ctx, packet, &key, from);
+		return defer(&key, from, word);
 	if (needs_care(entry, packet))
 		follow_ending(ctx, packet, entry, from);
 	if (ct_account(entry, side, packet->tcp_flags, packet->acknowledged, ctx->len))
@@ -123,4 +131,13 @@ static __always_inline int pass(struct __sk_buff *ctx, struct packet *packet, __
 	if (is_closed(entry) && !(packet->tcp_flags & (TCP_SYN | TCP_FIN)))
 		forget_closed(packet, &key, entry);
 	return forwarded(ctx, packet, verdict);
+}
+
+/* Pass a packet of a flow, or decide about it; returns a TC action. `source_ifindex`: as in struct
+ * ct_side. */
+static __always_inline int pass(struct __sk_buff *ctx, struct packet *packet, __u32 source_ifindex)
+{
+	int action = pass_known(ctx, packet, source_ifindex);
+
+	return action == UNDECIDED ? decide(ctx, packet) : action;
 }

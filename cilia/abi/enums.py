@@ -240,3 +240,11 @@ class TcpFlag(IntEnum):
     SYN = 2
     RST = 4
     ACK = 16
+
+
+class Translation(IntEnum):
+    """``enum translation``."""
+
+    TO_BACKEND = 1
+    TO_CLIENT = 2
+    HAIRPIN = 4

@@ -286,6 +286,10 @@ class PacketOffset(IntEnum):
     IDENTITY = 52
     TUNNEL = 56
     ACKNOWLEDGED = 60
+    FRONTEND = 64
+    FRONTEND_PORT = 80
+    CLIENT_PORT = 82
+    TRANSLATION = 84
 
 
 class PolicyEntryOffset(IntEnum):

@@ -992,11 +992,11 @@ class NatUsage(NamedTuple):
 NAT_USAGE: Final = Codec("struct nat_usage", 8, NatUsage.pack, NatUsage.unpack)
 
 
-_PACKET = Struct("=16s16sHHHHBBBBBBBBIIII")
+_PACKET = Struct("=16s16sHHHHBBBBBBBBIIII16sHHI")
 
 
 class Packet(NamedTuple):
-    """``struct packet``, 64 bytes."""
+    """``struct packet``, 88 bytes."""
 
     source: bytes  # struct address
     destination: bytes  # struct address
@@ -1016,6 +1016,10 @@ class Packet(NamedTuple):
     identity: int  # __u32
     tunnel: int  # __be32
     acknowledged: int  # __be32
+    frontend: bytes  # struct address
+    frontend_port: int  # __be16
+    client_port: int  # __be16
+    translation: int  # __u32
 
     def pack(self) -> bytes:
         return _PACKET.pack(
@@ -1037,6 +1041,10 @@ class Packet(NamedTuple):
             self.identity,
             htonl(self.tunnel),
             htonl(self.acknowledged),
+            exact(self.frontend, 16),
+            htons(self.frontend_port),
+            htons(self.client_port),
+            self.translation,
         )
 
     @classmethod
@@ -1063,6 +1071,10 @@ class Packet(NamedTuple):
                 v[15],
                 ntohl(v[16]),
                 ntohl(v[17]),
+                v[18],
+                ntohs(v[19]),
+                ntohs(v[20]),
+                v[21],
             ],
         )
 
@@ -1075,7 +1087,7 @@ class Packet(NamedTuple):
         return map(cls.of, _PACKET.iter_unpack(data))
 
 
-PACKET: Final = Codec("struct packet", 64, Packet.pack, Packet.unpack)
+PACKET: Final = Codec("struct packet", 88, Packet.pack, Packet.unpack)
 
 
 _POLICY_ENTRY = Struct("=IIBBB1x")
