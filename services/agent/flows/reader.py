@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 DRAIN: Final = 256
 """Events taken at a time; the loop's other work runs in between."""
 QUEUE_EVENTS: Final = 32768
-"""Events that wait, some 2.6 MB."""
+"""Events that wait, some 3.1 MB."""
 PUBLISH_SECONDS: Final = 0.2
 """Pause between two looks at the ring while flows are observed or aggregated."""
 IDLE_SECONDS: Final = 0.5

@@ -17,11 +17,13 @@ WORDINGS: Final = {reason: reason.name.replace("_", " ").capitalize() for reason
     DropReason.CT_CREATE: "CT: Map insertion failed",
     DropReason.INVALID_EXTENSION: "Invalid IPv6 extension header",
     DropReason.FRAGMENT: "IP fragmentation not supported",
+    DropReason.NO_BACKEND: "Service backend not found",
     DropReason.NO_OVERLAY: "No tunnel/encapsulation endpoint (datapath BUG!)",
     DropReason.NAT_NO_PORT: "No mapping for NAT masquerade",
     DropReason.NAT_PROTOCOL: "Unsupported protocol for NAT masquerade",
     DropReason.ENCAP_PROHIBITED: "Encapsulation traffic is prohibited",
     DropReason.FRAGMENT_UNKNOWN: "First logical datagram fragment not found",
+    DropReason.SOURCE_RANGE: "Denied by LB src range check",
     DropReason.DENIED_BY_RULE: "Policy denied by denylist",
 }
 """Values of the label ``reason``: our name as a phrase, unless Cilium has another."""
