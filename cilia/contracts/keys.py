@@ -170,10 +170,6 @@ class Keys:
         """Key of a policy object (:func:`~.tables.policy_object_key`)."""
         return self.policies + object_key
 
-    def policy_revision(self, name: str) -> str:
-        """Key of one revision of policy; ``name`` sorts by time."""
-        return self.policy_revisions + name
-
     def history(self, service: str) -> str:
         """Key of the newest history of etcd in which a service has all of its rows."""
         return self.histories + service

@@ -10,6 +10,7 @@ from typing import NoReturn
 from cilia.contracts.identities import node_range, prefix_range
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import ADDRESSES, ENDPOINTS, IDENTITIES, PREFIXES
+from cilia.label_filter import read_label_filter
 from cilia.lifecycle import run_service
 from cilia.metrics import Metrics
 from cilia.owner.informer import Informer
@@ -22,7 +23,6 @@ from services.identity.backfill import Backfill
 from services.identity.cache import IdentityCache
 from services.identity.config import Config
 from services.identity.gc import GCCounters, IdentityGC
-from services.identity.label_filter import read_label_filter
 from services.identity.numbers import number_range
 from services.identity.requests import Requests
 from services.identity.survivors import survivors_of

@@ -54,11 +54,11 @@ from cilia.contracts.names import (
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Op, Txn, put
+from cilia.label_filter import LabelFilter
 from services.identity.address_labels import prefix_labels
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
 from services.identity.errors import BadField
-from services.identity.label_filter import LabelFilter
 from services.identity.member import Blocks, Member
 from services.identity.numbers import reserved_identity
 

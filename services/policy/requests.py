@@ -21,12 +21,11 @@ from cilia.contracts.policies import (
 from cilia.contracts.realisation import WaitKnown, WaitRealised
 from cilia.contracts.tables import PolicyObject, policy_cookie
 from cilia.errors import Refused
+from cilia.owner.history import History, check_text
 from cilia.policy.language.parse import decode_object
 from services.policy.changes.plan import object_key
-from services.policy.changes.reading import check_text
 from services.policy.changes.store import Store
 from services.policy.history.blame import blame
-from services.policy.history.changelog import Changelog
 from services.policy.realisation.waiter import RevisionWaiter
 
 Parse = Callable[[ApplyPolicies], Sequence[PolicyObject]]
@@ -44,7 +43,7 @@ class Requests:
 
     store: Store
     parse: Parse
-    history: Changelog
+    history: History
     waiter: RevisionWaiter
     explain: Explain
     stored: Collection[str]

@@ -10,6 +10,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import ONE_SHARD, POLICIES, RESOLVED, PolicyEntry, SubjectKey
 from cilia.metrics import Metrics
 from cilia.notify import Broadcast
+from cilia.owner.history import History
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
@@ -18,7 +19,6 @@ from services.policy.changes.capacity import Admission, MapCapacities
 from services.policy.changes.prefix_reservation import PrefixReservation
 from services.policy.changes.store import Store
 from services.policy.config import Config
-from services.policy.history.changelog import Changelog
 from services.policy.inspection.inspector import Inspector
 from services.policy.realisation.acknowledgements import hear_acknowledgements
 from services.policy.realisation.ledger import RealisationLedger
@@ -48,7 +48,7 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
             resolved=_publisher_of_resolved(bus, resolver, turns, nodes),
             progressed=progressed,
         )
-        history, capacities = Changelog(etcd, keys), MapCapacities(bus)
+        history, capacities = History(etcd, keys.policy_revisions), MapCapacities(bus)
         waiter = RevisionWaiter(
             bus, ledger, reach=informer.reach, confirm=resources.mirror.confirm, progressed=progressed
         )

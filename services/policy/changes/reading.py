@@ -4,25 +4,15 @@ import time
 from dataclasses import dataclass
 
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.contracts.names import MOST_TEXT, TEXT_IN_WORDS, is_text
 from cilia.contracts.policies import ApplyPolicies, ChangeOfPolicies
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
+from cilia.owner.history import check_text
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.parse import parse_policies, put_in_shadow
 from cilia.telemetry import traceparent
 from services.policy.changes.plan import ChangeCause, prefixes_of
 from services.policy.resolution.parse_cache import ParseCache
-
-
-def check_text(field: str, text: str) -> None:
-    """Refuse what is no name of a person, an owner or a file.
-
-    Raises:
-        Refused: Names the field.
-    """
-    if not is_text(text):
-        raise Refused(Problem(ProblemCode.INVALID, f"{field} is not {TEXT_IN_WORDS}", field, text[:MOST_TEXT]))
 
 
 def read_cause(request: ChangeOfPolicies, call: str, author: str) -> ChangeCause:

@@ -22,6 +22,7 @@ from cilia.contracts.policies import (
 )
 from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import Etcd, TransactionTooLarge, Txn, TxnResult, get
+from cilia.owner.history import History
 from services.policy.changes.errors import (
     ATTEMPTS,
     MOST_POLICIES,
@@ -34,7 +35,6 @@ from services.policy.changes.plan import ChangePlan, ChangeRequest, by_key, plan
 from services.policy.changes.queues import KeyQueues
 from services.policy.changes.reading import read_cause
 from services.policy.changes.transaction import OVERHEAD, read_stored, write_change
-from services.policy.history.changelog import Changelog
 from services.policy.history.revisions import documents_at
 from services.policy.resolution.stored import StoredPolicy
 from services.policy.resolution.trial import DesiredPolicies
@@ -135,7 +135,7 @@ class Store:
             HistoryTooShort, TooManyPolicies, ChangeTooLarge, TooManyEntries: Nothing was changed.
             PoliciesContended, Unavailable: Likewise.
         """
-        rows = await Changelog(self.etcd, self.keys).since(request.revision)
+        rows = await History(self.etcd, self.keys.policy_revisions).since(request.revision)
         cause = read_cause(request, f"rollback to {request.revision}", request.author)
         desired = restore(documents_at(rows, request.revision), cause)
         return await self._change(ChangeRequest(desired=desired, cause=cause, dry_run=request.dry_run))

@@ -10,9 +10,9 @@ from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Cause, Keys
 from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import Compare, Op, Record, Txn, absent, delete, put, unchanged
+from cilia.owner.history import record_change
 from cilia.telemetry import traceparent
 from services.policy.changes.plan import ChangePlan
-from services.policy.history.changelog import record_change
 from services.policy.resolution.stored import StoredPolicy
 
 OVERHEAD: Final = 2
@@ -41,7 +41,7 @@ def _operations(keys: Keys, plan: ChangePlan) -> list[Op]:
     ]
     known = put(keys.policy_cause, msgspec.json.encode(Cause(traceparent(), cause.time_ns)))
     revision = PolicyRevision(cause.author, cause.time_ns, cause.text, steps, cause.message)
-    return [*writes, known, record_change(keys, revision)]
+    return [*writes, known, record_change(keys.policy_revisions, revision)]
 
 
 def read_stored(keys: Keys, records: Iterable[Record]) -> dict[str, StoredPolicy]:

@@ -4,12 +4,12 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.history import Blamed, HistoryRow, Origin
-from services.policy.history.changelog import Changelog
+from cilia.owner.history import History
 from services.policy.history.revisions import find_origin
 
 
 async def blame(
-    history: Changelog, explain: Callable[[ExplainFlow], Awaitable[Explained]], request: ExplainFlow
+    history: History, explain: Callable[[ExplainFlow], Awaitable[Explained]], request: ExplainFlow
 ) -> Blamed:
     """Answer ``policy.blame``: explain a flow, and find the origin of each rule and policy that
     decides it.

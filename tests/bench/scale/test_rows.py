@@ -14,11 +14,11 @@ from cilia.contracts.ipam import RegisterNode
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
 from cilia.kvstore import Reset
+from cilia.label_filter import read_label_filter
 from cilia.owner.informer import fold
 from cilia.owner.unreadable import Unreadable
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
-from services.identity.label_filter import read_label_filter
 from services.identity.requests import Requests
 from services.ipam.cache import IpamCache
 from services.ipam.grants import Grants

@@ -37,7 +37,7 @@ EVERY_KEY = {
     KEYS.endpoint(NODE, EndpointId(7)): "cilia/v1/shop/endpoints/node1/7",
     KEYS.policy("NetworkPolicy/shop/web"): "cilia/v1/shop/policies/NetworkPolicy/shop/web",
     KEYS.policy_cause: "cilia/v1/shop/policy-cause",
-    KEYS.policy_revision("0017-abc"): "cilia/history/v1/shop/policies/0017-abc",
+    KEYS.policy_revisions + "0017-abc": "cilia/history/v1/shop/policies/0017-abc",
     KEYS.flows + "0017-abc": "cilia/flows/v1/shop/0017-abc",
     KEYS.flow_summary: "cilia/flows/v1/shop/summary",
     KEYS.leader("ipam"): "cilia/v1/shop/leaders/ipam",

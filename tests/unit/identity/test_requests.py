@@ -18,13 +18,13 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Endpoint, Node
 from cilia.errors import Refused
 from cilia.kvstore import Reset
+from cilia.label_filter import read_label_filter
 from cilia.owner.informer import fold
 from cilia.owner.survivors import plan
 from cilia.owner.unreadable import Unreadable
 from services.identity.address_labels import is_of_node, node_labels, prefix_labels, prefix_of
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
-from services.identity.label_filter import read_label_filter
 from services.identity.requests import Requests
 from services.identity.survivors import survivors_of
 from tests.fakes.clock import in_fake_time

@@ -111,7 +111,7 @@ async def test_a_service_writes_what_it_owns_and_reads_the_rest(secure: Server, 
         assert await policy.get(keys.node(NodeName("n1"))) is not None
         async with aclosing(policy.watch(keys.root, revision)) as batches:
             assert (await anext(batches)).revision == revision
-        forbidden = (keys.policy("a"), keys.policy_revision("a"), Keys("other").node(NodeName("n1")), "x")
+        forbidden = (keys.policy("a"), keys.policy_revisions + "a", Keys("other").node(NodeName("n1")), "x")
         for key in (*forbidden, keys.leader("policy")):
             with pytest.raises(NotAuthorised, match=r"refuses user .*ipam'.*permission denied"):
                 await ipam.put(key, b"")

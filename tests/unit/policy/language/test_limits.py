@@ -5,7 +5,7 @@ import json
 import pytest
 
 from cilia.policy.errors import BadPolicy
-from cilia.policy.language import parse, texts
+from cilia.policy.language import texts
 from cilia.policy.language.parse import parse_policies
 from cilia.policy.language.texts import read_documents
 

@@ -17,10 +17,10 @@ from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Record, Txn, put
+from cilia.owner.history import History
 from services.policy.changes.errors import ATTEMPTS
 from services.policy.changes.store import Store
 from services.policy.history.blame import blame
-from services.policy.history.changelog import Changelog
 from services.policy.history.revisions import documents_at, find_origin
 from services.policy.resolution.trial import DesiredPolicies
 from tests.fakes.clock import in_fake_time
@@ -148,7 +148,7 @@ async def test_a_rollback_goes_back_to_any_revision_and_not_before_the_oldest() 
 
 async def test_history_lists_the_newest_first_with_author_and_cause() -> None:
     etcd = FakeEtcd()
-    store, history = store_in(etcd, KEYS), Changelog(etcd, KEYS)
+    store, history = store_in(etcd, KEYS), History(etcd, KEYS.policy_revisions)
     await store.apply([row("a", "1", "ann")])
     second = await store.apply([row("b", "1", "bob")])
     await store.delete(DeletePolicies((key("a"),), author="cid"))
@@ -168,9 +168,9 @@ async def test_history_lists_the_newest_first_with_author_and_cause() -> None:
 @pytest.mark.parametrize("value", [b"", b"garbage", zlib.compress(b"{}"), zlib.compress(b"\xff")])
 async def test_a_damaged_revision_is_listed_and_stops_only_rollbacks_across_it(value: bytes) -> None:
     etcd = FakeEtcd()
-    store, history = store_in(etcd, KEYS), Changelog(etcd, KEYS)
+    store, history = store_in(etcd, KEYS), History(etcd, KEYS.policy_revisions)
     first = await store.apply([row("a", "1")])
-    await etcd.txn(Txn((), [put(KEYS.policy_revision(f"{7:020}-x"), value)]))
+    await etcd.txn(Txn((), [put(f"{KEYS.policy_revisions}{7:020}-x", value)]))
     third = await store.apply([row("a", "3")])
     await store.apply([row("a", "4")])
     listed = (await history.list(HistoryQuery())).rows
@@ -202,13 +202,13 @@ async def test_pruning_reads_names_and_no_bodies() -> None:
     for number in range(3):
         await store_in(etcd, KEYS).apply([row("a", str(number))])
     etcd.read_bytes = 0
-    assert (await Changelog(etcd, KEYS).prune(1), etcd.read_bytes) == (2, 0)
+    assert (await History(etcd, KEYS.policy_revisions).prune(1), etcd.read_bytes) == (2, 0)
 
 
 @in_fake_time
 async def test_the_oldest_revisions_go_while_a_replica_leads() -> None:
     etcd, leads = FakeEtcd(), [False]
-    store, history = store_in(etcd, KEYS), Changelog(etcd, KEYS)
+    store, history = store_in(etcd, KEYS), History(etcd, KEYS.policy_revisions)
     for number in range(5):
         await store.apply([row("a", str(number))])
     assert await history.prune(3) == 2
@@ -223,7 +223,7 @@ async def test_the_oldest_revisions_go_while_a_replica_leads() -> None:
 
 async def test_the_state_at_a_revision_and_the_origin_of_a_rule_are_in_the_history() -> None:
     etcd = FakeEtcd()
-    store, history = store_in(etcd, KEYS), Changelog(etcd, KEYS)
+    store, history = store_in(etcd, KEYS), History(etcd, KEYS.policy_revisions)
     made = await store.apply([row("a", '{"spec": {"ingress": [{"x": 1}, {"y": 1}]}}', "ann")])
     await store.apply([row("a", '{"spec": {"ingress": [{"x": 2}, {"y": 1}]}}', "bob")])
     rows = await history.read()

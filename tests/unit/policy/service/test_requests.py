@@ -8,8 +8,8 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies, NamePolicies, PolicyFile, SyncPolicies
 from cilia.contracts.tables import policy_cookie
 from cilia.errors import Refused
+from cilia.owner.history import History
 from services.policy.changes.reading import PolicyReader
-from services.policy.history.changelog import Changelog
 from services.policy.requests import Requests
 from services.policy.resolution.parse_cache import ParseCache
 from tests.fakes.etcd import FakeEtcd
@@ -28,7 +28,7 @@ def text(name: str, **spec: object) -> str:
 
 def requests(etcd: FakeEtcd, cache: ParseCache | None = None) -> Requests:
     reader = PolicyReader(cache or ParseCache())
-    store, history = store_in(etcd, KEYS), Changelog(etcd, KEYS)
+    store, history = store_in(etcd, KEYS), History(etcd, KEYS.policy_revisions)
     return Requests(store, reader.read, history, None, None, stored=(f"{KEY}a", f"{KEY}b"))  # type: ignore[arg-type]
 
 

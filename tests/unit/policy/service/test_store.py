@@ -11,10 +11,10 @@ from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig, connect_kvstore
+from cilia.owner.history import History
 from laboratory.servers import start_etcd
 from services.policy.changes.plan import plan_apply
 from services.policy.changes.store import Store
-from services.policy.history.changelog import Changelog
 from services.policy.resolution.stored import StoredPolicy
 from tests.unit.policy.service.stores import Admitted, store_in
 
@@ -92,5 +92,5 @@ async def test_documents_too_large_for_one_transaction_are_refused_whole_also_by
                 ):
                     await store.apply(large, ApplyPolicies("", dry_run=dry_run))
             assert (await etcd.range(Keys("test").policies))[0] == []
-            assert await Changelog(etcd, Keys("test")).read() == []
+            assert await History(etcd, Keys("test").policy_revisions).read() == []
             await store.apply(large[:20])

@@ -1,4 +1,4 @@
-"""Changelog of policy in etcd: each revision is written in the transaction of its change.
+"""History of what people apply: each revision is written in the transaction of its change.
 
 The values are compressed, since each holds what it changed before and after. The newest
 ``MOST_REVISIONS`` are kept; the elected replica removes older ones now and then.
@@ -18,8 +18,8 @@ from msgspec.structs import replace
 
 from cilia.contracts.history import HistoryQuery, HistoryRow, PolicyHistory, PolicyRevision, PolicyStep
 from cilia.contracts.ids import Revision
-from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Problem, ProblemCode
+from cilia.contracts.names import MOST_TEXT, TEXT_IN_WORDS, is_text
 from cilia.contracts.tables import is_policy_called
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Etcd, Op, Record, put
@@ -34,9 +34,9 @@ _DECODER: Final = msgspec.json.Decoder(PolicyRevision)
 class HistoryTooShort(Refused):
     """A revision lies before the history that is kept."""
 
-    def __init__(self, revision: int, oldest: int) -> None:
+    def __init__(self, noun: str, revision: int, oldest: int) -> None:
         kept = f"is kept from revision {oldest} on" if oldest else "is empty"
-        text = f"the history of policies {kept}; revision {revision} is unknown"
+        text = f"the history of {noun} {kept}; revision {revision} is unknown"
         super().__init__(Problem(ProblemCode.NOT_FOUND, text, field="revision", value=str(revision)))
 
 
@@ -48,21 +48,35 @@ class HistoryDamaged(Refused):
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="revision", value=str(revision)))
 
 
-def record_change(keys: Keys, change: PolicyRevision) -> Op:
+def check_text(field: str, text: str) -> None:
+    """Refuse what is no name of a person, an owner or a file.
+
+    Raises:
+        Refused: Names the field.
+    """
+    if not is_text(text):
+        raise Refused(Problem(ProblemCode.INVALID, f"{field} is not {TEXT_IN_WORDS}", field, text[:MOST_TEXT]))
+
+
+def record_change(prefix: str, change: PolicyRevision) -> Op:
     """Return the operation that writes a revision down, for the transaction of its change.
 
     Nobody waits for anybody else: the key is new for each, and etcd's revision gives the order.
     """
-    key = keys.policy_revision(f"{change.applied_ns:020}-{secrets.token_hex(4)}")
+    key = f"{prefix}{change.applied_ns:020}-{secrets.token_hex(4)}"
     return put(key, zlib.compress(msgspec.json.encode(change)))
 
 
 @dataclass(frozen=True, slots=True)
-class Changelog:
+class History:
     """Revisions that are kept, and the removal of old ones."""
 
     etcd: Etcd
-    keys: Keys
+    prefix: str
+
+    @property
+    def _noun(self) -> str:
+        return self.prefix.split("/")[-2]
 
     async def read(self) -> list[HistoryRow]:
         """Return what is kept, the oldest first; a damaged revision says so, and has no steps."""
@@ -70,7 +84,7 @@ class Changelog:
 
     async def _newest_first(self, *, keys_only: bool = False) -> list[Record]:
         """Return what is kept, as it is stored: each may be megabytes when it is read."""
-        records, _ = await self.etcd.range(self.keys.policy_revisions, keys_only=keys_only)
+        records, _ = await self.etcd.range(self.prefix, keys_only=keys_only)
         return sorted(records, key=lambda record: (record.mod_revision, record.key), reverse=True)
 
     async def since(self, revision: Revision) -> list[HistoryRow]:
@@ -83,11 +97,11 @@ class Changelog:
         records = await self._newest_first()
         oldest = records[-1].mod_revision if records else 0
         if not oldest or revision < oldest - 1:  # the oldest tells what was just before it
-            raise HistoryTooShort(revision, oldest)
+            raise HistoryTooShort(self._noun, revision, oldest)
         return [_read_row(record) for record in records if record.mod_revision > revision]
 
     async def list(self, query: HistoryQuery) -> PolicyHistory:
-        """Answer ``policy.history``.
+        """Answer the call ``history``.
 
         Raises:
             HistoryTooShort: The one revision that is asked for isn't there.
@@ -98,7 +112,7 @@ class Changelog:
         rows = (row for row in map(_show_row, wanted) if _is_asked(query, row))
         found = tuple(islice(rows, max(query.limit, 1)))
         if query.revision and not found:
-            raise HistoryTooShort(query.revision, oldest)
+            raise HistoryTooShort(self._noun, query.revision, oldest)
         return PolicyHistory(tuple(map(_without_documents, found)) if query.brief else found, oldest)
 
     async def prune(self, keep: int = MOST_REVISIONS) -> int:
@@ -118,7 +132,7 @@ class Changelog:
                 if leading():
                     await self.prune()
             except Unavailable as error:
-                log.warning("the history of policies is pruned later: %s", error)
+                log.warning("the history of %s is pruned later: %s", self._noun, error)
 
 
 def _read_row(record: Record) -> HistoryRow:
