@@ -117,6 +117,7 @@ services:
   ipam: {<<: *replicas, command: cilia-ipam, volumes: [{<<: *tls, volume: {subpath: ipam}}]}
   operator: {<<: *replicas, command: cilia-operator, volumes: [{<<: *tls, volume: {subpath: operator}}]}
   policy: {<<: *replicas, command: cilia-policy, volumes: [{<<: *tls, volume: {subpath: policy}}]}
+  loadbalancer: {<<: *replicas, command: cilia-loadbalancer, volumes: [{<<: *tls, volume: {subpath: loadbalancer}}]}
   recorder: {<<: *replicas, command: cilia-recorder, volumes: [{<<: *tls, volume: {subpath: recorder}}]}
   # The web page, by the token in /hubble/token, and Hubble's API, by certificate: docs/hubble.md.
   hubble:

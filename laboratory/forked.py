@@ -20,7 +20,8 @@ from laboratory.fork_server import Run
 
 ROOT: Final = Path(library.__file__).parent.parent
 SERVICES: Final = tuple(
-    f"services.{name}.__main__" for name in ("agent", "identity", "ipam", "operator", "policy", "recorder")
+    f"services.{name}.__main__"
+    for name in ("agent", "identity", "ipam", "loadbalancer", "operator", "policy", "recorder")
 )
 """Programs that share one server, since they have most of their imports in common."""
 OWN_NETWORK: Final = Path("/proc/thread-self/ns/net")

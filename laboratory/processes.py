@@ -26,7 +26,7 @@ FIRST_HEALTH_PORT: Final = 9100
 AGENT_METRICS_PORT: Final = 9099
 HUBBLE_METRICS_PORT: Final = 9966
 HEALTH_FLAG: Final = "--telemetry-listen"
-SERVICES: Final = ("ipam", "identity", "policy", "recorder", "operator")
+SERVICES: Final = ("ipam", "identity", "policy", "recorder", "operator", "loadbalancer")
 MAX_TXN_OPS: Final = 10_000
 """Limit of etcd: a directory of policies is one transaction."""
 MAX_REQUEST_BYTES: Final = 10 << 20

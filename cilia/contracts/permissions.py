@@ -35,6 +35,7 @@ TABLES: Final[Mapping[str, tuple[Table[Any, Any], ...]]] = {
     "policy": (POLICIES, RESOLVED),
     "recorder": (),
     "operator": (FINDINGS,),
+    "loadbalancer": (services.SERVICES, services.BACKENDS),
 }
 """Service -> the tables that it publishes."""
 INBOXES: Final = "_INBOX.>"
@@ -109,6 +110,7 @@ def in_etcd(keys: Keys, service: Role) -> KeyPermissions:
         Role.POLICY: (keys.policies, keys.policy_cause, keys.policy_revisions),
         Role.RECORDER: (keys.flows,),
         Role.OPERATOR: (keys.findings,),
+        Role.LOADBALANCER: (keys.services, keys.loadbalancer, keys.service_revisions),
     }
     own = (keys.history(service), keys.progress(service), keys.leader(service))
     return KeyPermissions((keys.root,), (*owned[service], *own))
@@ -119,6 +121,7 @@ def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
     return Permissions(
         publish=(
             *(f"{subjects.request(service)}.{node}" for service in ("ipam", "identity", "recorder")),
+            f"{subjects.request('loadbalancer', 'health')}.{node}",
             subjects.request("policy", "known"),
             subjects.request("policy", "names"),
             subjects.request("policy", "isolation"),
@@ -184,6 +187,7 @@ def of_admin(subjects: Subjects, name: str) -> Permissions:
             f"{subjects.request('ipam')}.*",
             f"{subjects.request('identity')}.*",
             f"{subjects.request('policy')}.{name}",
+            *(f"{subjects.request('loadbalancer', call)}.{name}" for call in ("apply", "delete", "mark")),
             subjects.every("node"),
             subjects.every("snapshot"),
             subjects.observe(),
@@ -197,6 +201,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
     asked = [subjects.request("policy", call) for call in ("explain", "blame", "history", "wait", "known")]
     asked += [subjects.request("policy", call) for call in ("states", "summary", "selectors", "isolation")]
     asked += [subjects.request("hubble", call) for call in TIMELINE_CALLS]
+    asked += [subjects.request("loadbalancer", call) for call in ("get", "history", "wait")]
     shown = ("status", "endpoint-list", "endpoint-get", "policy-get", "map-list", "map-get", "settings-get", "flows")
     return Permissions(
         publish=(
@@ -207,7 +212,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
             subjects.request("ipam", "usage"),
             subjects.request("recorder", "flows"),
             *(subjects.request(service, call) for service in TABLES for call in ("status", "settings-get")),
-            *(subjects.node(NodeName("*"), call) for call in (*shown, "events", "endpoint-place")),
+            *(subjects.node(NodeName("*"), call) for call in (*shown, "events", "endpoint-place", "services-trace")),
             subjects.every("snapshot"),
             subjects.observe(),
         ),

@@ -19,6 +19,7 @@ class Role(StrEnum):
     POLICY = "policy"
     RECORDER = "recorder"
     OPERATOR = "operator"
+    LOADBALANCER = "loadbalancer"
     HUBBLE = "hubble"
     """Relay of flows: an observer to the bus, and a server to people."""
     AGENT = "agent"
@@ -33,7 +34,7 @@ class Role(StrEnum):
     ETCD = "etcd"
 
 
-SERVICES: Final = (Role.IPAM, Role.IDENTITY, Role.POLICY, Role.RECORDER, Role.OPERATOR)
+SERVICES: Final = (Role.IPAM, Role.IDENTITY, Role.POLICY, Role.RECORDER, Role.OPERATOR, Role.LOADBALANCER)
 SERVERS: Final = (Role.NATS, Role.ETCD)
 PEOPLE: Final = (Role.ADMIN, Role.OBSERVER)
 _NAMED: Final = (Role.AGENT, *PEOPLE)

@@ -46,7 +46,7 @@ class Informer:
         for change in fold(self.cache, step, self.unreadable):
             rows[change.table.name][change.key] = change.row
         for publisher in self.publishers:
-            _commit(publisher, rows[publisher.name], step, self.mirror.epoch)
+            commit_step(publisher, rows[publisher.name], step, self.mirror.epoch)
 
 
 def fold(cache: Cache, step: Reset | Changes, unreadable: Unreadable) -> list[RowChange[Any, Any]]:
@@ -72,7 +72,8 @@ def fold(cache: Cache, step: Reset | Changes, unreadable: Unreadable) -> list[Ro
     return changes
 
 
-def _commit(publisher: TablePublisher[Any, Any], rows: dict[Any, Any], step: Reset | Changes, epoch: int) -> None:
+def commit_step(publisher: TablePublisher[Any, Any], rows: dict[Any, Any], step: Reset | Changes, epoch: int) -> None:
+    """Hand a table the rows that a step changed, or all after a reset; None: it went."""
     upserts = {key: row for key, row in rows.items() if row is not None}
     match step:
         case Reset(revision):

@@ -10,4 +10,5 @@ scrape_configs:
   - {job_name: cilia-policy, static_configs: [targets: ["hub:9102"]]}
   - {job_name: cilia-recorder, static_configs: [targets: ["hub:9103"]]}
   - {job_name: cilia-operator, static_configs: [targets: ["hub:9104"]]}
+  - {job_name: cilia-loadbalancer, static_configs: [targets: ["hub:9105"]]}
   - {job_name: cilia-hubble, static_configs: [targets: ["hub:9966"]]}

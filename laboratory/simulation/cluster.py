@@ -38,6 +38,8 @@ from services.identity import __main__ as identity
 from services.identity.config import Config as IdentityConfig
 from services.ipam import __main__ as ipam
 from services.ipam.config import Config as IpamConfig
+from services.loadbalancer import __main__ as loadbalancer
+from services.loadbalancer.config import Config as LoadbalancerConfig
 from services.operator import __main__ as operator
 from services.operator.config import Config as OperatorConfig
 from services.policy import __main__ as policy
@@ -60,6 +62,7 @@ SERVICES: Final[dict[str, tuple[Any, Any]]] = {
     "policy": (policy, PolicyConfig),
     "recorder": (recorder, RecorderConfig),
     "operator": (operator, OperatorConfig),
+    "loadbalancer": (loadbalancer, LoadbalancerConfig),
 }
 
 

@@ -29,7 +29,7 @@ FAULT_SECONDS = 10.0
 """More than the time after which a node is stale (2 s), a leader is succeeded (2 s), a server or a
 client that hangs is given up by the other (6 s), and an agent republishes (5 s).
 """
-SERVICES = ("ipam", "identity", "policy", "recorder", "operator")
+SERVICES = ("ipam", "identity", "policy", "recorder", "operator", "loadbalancer")
 SETTINGS = {
     service: {"election-seconds": "2"} | ({"stale-seconds": f"{STALE_SECONDS}"} if service == "ipam" else {})
     for service in SERVICES

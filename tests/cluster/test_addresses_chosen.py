@@ -148,7 +148,18 @@ def test_pools_are_shown_and_all_addresses_are_right(cluster: LocalCluster) -> N
 
 
 def test_the_status_names_every_certificate_that_ends_soon(cluster: LocalCluster) -> None:
-    everybody = {"ipam", "identity", "policy", "recorder", "operator", "agent.node1", "agent.node2", "nats", "etcd"}
+    everybody = {
+        "ipam",
+        "identity",
+        "policy",
+        "recorder",
+        "operator",
+        "loadbalancer",
+        "agent.node1",
+        "agent.node2",
+        "nats",
+        "etcd",
+    }
 
     def named() -> set[str]:
         return set(

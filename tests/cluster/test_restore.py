@@ -22,7 +22,7 @@ from tests.cluster.test_faults import OTHER, PORT, Watched, assert_nothing_lost,
 
 pytestmark = [pytest.mark.cluster, pytest.mark.chaos, pytest.mark.timeout(600)]
 ALTERS_CLUSTER = True
-SERVICES = ("ipam", "identity", "policy", "recorder", "operator")
+SERVICES = ("ipam", "identity", "policy", "recorder", "operator", "loadbalancer")
 
 Act = Callable[[LocalCluster, Path], None]
 WAYS = pytest.mark.parametrize(

@@ -24,7 +24,7 @@ from tools.kernels.images import CannotPrepare
 from tools.tree import ROOT
 
 NODES: Final = (1, 2, 3)
-SERVICES: Final = {"hubble", "identity", "ipam", "operator", "policy", "recorder"}
+SERVICES: Final = {"hubble", "identity", "ipam", "loadbalancer", "operator", "policy", "recorder"}
 RESTARTS: Final = (("etcd",), ("nats",), ("node1", "node2", "node3"), ("frontend", "catalog"))
 """Containers that are restarted together; the others are replaced by other steps."""
 README_COMMANDS: Final = (

@@ -70,7 +70,7 @@ from tests.services.ask import address_of, ask, register
 
 N1, N2 = NodeName("n1"), NodeName("n2")
 LABELS = ("app=web", f"{NAMESPACE}=default")
-SERVICES = ("ipam", "identity", "policy", "recorder", "operator")
+SERVICES = ("ipam", "identity", "policy", "recorder", "operator", "loadbalancer")
 POLICY = """
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy

@@ -42,6 +42,7 @@ TEST_DIRECTORIES: Final[Mapping[str, Area]] = {
     "policy": Area.POLICY,
     "identity": Area.SERVICES,
     "ipam": Area.SERVICES,
+    "loadbalancer": Area.SERVICES,
     "recorder": Area.SERVICES,
     "commands": Area.COMMANDS,
     "contracts": Area.COMMANDS,

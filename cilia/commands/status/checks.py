@@ -15,6 +15,7 @@ WITHOUT: Final = {
     "identity": "no pod is connected",
     "policy": "no policy changes",
     "recorder": "no flow is recorded",
+    "loadbalancer": "no service or backend changes",
     "operator": "nobody watches pools and certificates",
 }
 """Service -> what stops without it."""

@@ -40,7 +40,16 @@ def test_what_is_there_is_not_made_again(pki: PkiDirectory) -> None:
 def test_each_new_holder_has_permissions_on_the_bus_and_servers_have_none(pki: PkiDirectory) -> None:
     config = json.loads((pki.of(Principal(Role.NATS)) / "nats.conf").read_text())
     users = {each["user"].partition(",")[2] for each in config["authorization"]["users"]}
-    assert users == {"CN=agent.n1", "CN=ipam", "CN=identity", "CN=policy", "CN=recorder", "CN=operator", "CN=hubble"}
+    assert users == {
+        "CN=agent.n1",
+        "CN=ipam",
+        "CN=identity",
+        "CN=policy",
+        "CN=recorder",
+        "CN=operator",
+        "CN=loadbalancer",
+        "CN=hubble",
+    }
 
 
 def test_who_is_removed_may_nothing_on_the_bus(pki: PkiDirectory) -> None:

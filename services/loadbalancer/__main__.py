@@ -1,0 +1,76 @@
+"""Load balancing: services, what is allocated to them, and their backends.
+
+Owner of the tables services and backends. Its state is etcd's; a replica may be killed at any
+moment, and any number of them may run.
+"""
+
+from typing import NoReturn
+
+from cilia.contracts.history import HistoryQuery
+from cilia.contracts.realisation import WaitRealised
+from cilia.lifecycle import run_service
+from cilia.metrics import Metrics
+from cilia.owner.history import History
+from cilia.owner.leadership import run_while_elected
+from cilia.owner.resources import open_resources
+from cilia.owner.service import Owner
+from cilia.owner.unreadable import measure_unreadable
+from services.loadbalancer.changes.store import Store
+from services.loadbalancer.config import Config
+from services.loadbalancer.informer import Informer
+from services.loadbalancer.requests import Requests
+from services.loadbalancer.state.records import OwnKeys
+from services.loadbalancer.tables.cache import Cache
+from services.loadbalancer.tables.demand import MAPS
+from services.loadbalancer.upkeep import Upkeep
+from services.loadbalancer.waiter import Waiter
+
+
+async def run(config: Config) -> None:
+    """Serve until told to stop."""
+    keys = OwnKeys(config.cluster)
+    async with open_resources("loadbalancer", config) as resources:
+        informer = Informer(resources.bus, resources.etcd, keys, resources.mirror)
+        store, waiter = Store(informer), Waiter(resources.bus, informer)
+        history = History(resources.etcd, keys.service_revisions)
+        owner = Owner(
+            resources=resources,
+            publishers=informer.publishers,
+            calls={
+                **Requests(config, informer, store).calls,
+                "history": (HistoryQuery, history.list),
+                "wait": (WaitRealised, waiter.wait),
+            },
+            loops={
+                "informer": informer.run,
+                "waiter": waiter.run,
+                "upkeep": lambda: run_while_elected(resources.election, Upkeep(config, informer, store).run),
+                "history": lambda: history.prune_while(lambda: resources.election.leading),
+            },
+            ready=informer.ready,
+            metrics=_measure(informer.cache),
+        )
+        await owner.run()
+
+
+def _measure(cache: Cache) -> Metrics:
+    metrics = Metrics()
+    metrics.gauge("services", "services of the cluster", lambda: len(cache.tables.services))
+    metrics.gauge("services_pending", "services that lack a LoadBalancer address", lambda: len(cache.catalog.pending))
+    metrics.gauge("service_backends", "backends of all services", lambda: len(cache.tables.backends))
+    metrics.gauge(
+        "service_map_share",
+        "share of a node's fullest map of services that is needed, at most",
+        lambda: max(entries / each.max_entries for each, entries in zip(MAPS, cache.tables.demand, strict=True)),
+    )
+    measure_unreadable(metrics, cache.unreadable)
+    return metrics
+
+
+def main() -> NoReturn:
+    """Run the service as a process."""
+    run_service("loadbalancer", Config, run)
+
+
+if __name__ == "__main__":
+    main()

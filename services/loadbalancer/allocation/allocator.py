@@ -1,0 +1,115 @@
+"""Allocator of a change. First all services get what they ask for or have, and then the rest, so
+that none is given what another of the same change asks for.
+"""
+
+import zlib
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec
+from cilia.contracts.services import Service
+from cilia.pace import Steps
+from services.loadbalancer.allocation import addresses, pools, ports
+from services.loadbalancer.allocation.draft import Draft
+from services.loadbalancer.allocation.sharing import sharing_of
+from services.loadbalancer.state.catalog import BalancerPool, service_of
+from services.loadbalancer.state.index import assign
+from services.loadbalancer.state.records import IDS, Allocation, Claim
+from services.loadbalancer.state.spans import Span, family_of
+
+ID_SPAN: Final = Span(1, 0xFFFF_FFFF)
+
+
+def allocate(draft: Draft, changed: Mapping[str, AnySpec | None], *, room: int) -> Steps[None]:
+    """Make the allocations that go with changed objects; None: it goes.
+
+    Args:
+        room: Most pending services that are served with it.
+
+    Raises:
+        BadObject: One can't have what it needs.
+    """
+    for key, spec in changed.items():
+        _release(draft, key, spec)
+        yield
+    for spec in filter(None, changed.values()):
+        if isinstance(spec, PoolSpec):
+            yield from pools.check_pool(draft, draft.pools[spec.name])
+        else:
+            addresses.check_backends(draft, spec)
+            yield
+    specs = [spec for spec in changed.values() if isinstance(spec, ServiceSpec)]
+    reserved = []
+    for spec in sorted(specs, key=lambda spec: service_of(spec) not in draft.catalog.allocations):
+        reserved.append((spec, *_reserve(draft, spec)))
+        yield
+    yield from pools.check_pools_in_use(draft)
+    if (
+        not changed
+        or draft.pools != draft.catalog.pools
+        or any(name in draft.catalog.public for name in draft.allocations)
+    ):
+        yield from _serve_pending(draft, room)
+    for spec, service, cluster_ips in reserved:
+        _complete(draft, spec, service, cluster_ips)
+        yield
+
+
+def _release(draft: Draft, key: str, spec: AnySpec | None) -> None:
+    kind, _, name = key.partition("/")
+    if kind == ServiceSpec.kind:
+        draft.release(name)
+    elif kind == PoolSpec.kind:
+        assign(draft.pools, name.removeprefix("/"), BalancerPool.of(spec) if isinstance(spec, PoolSpec) else None)
+        if spec is None:
+            draft.cursors = {cursor: at for cursor, at in draft.cursors.items() if not cursor.startswith(f"{key} ")}
+
+
+def _reserve(draft: Draft, spec: ServiceSpec) -> tuple[Service, dict[int, str]]:
+    held = draft.catalog.allocations.get(service_of(spec))
+    former = held.service if held else Service(_free_id(draft), 0, spec.type, (), ())
+    cluster_ips = addresses.reserve_cluster_ips(draft, spec, former.cluster_ips)
+    own_ports, health_port = ports.reserve_ports(draft, spec, former)
+    addresses.reserve_external_ips(draft, spec)
+    kept = [address for address in former.balancer_ips if family_of(address) in cluster_ips]
+    service = Service(
+        id=former.id,
+        generation=zlib.crc32(
+            msgspec.json.encode((former.id, spec.ports, list(cluster_ips)))
+        ),  # a restore repeats none
+        type=spec.type,
+        ports=own_ports,
+        cluster_ips=tuple(filter(None, cluster_ips.values())),
+        balancing=spec.balancing,
+        external_ips=spec.external_ips,
+        balancer_ips=pools.reserve_balancer_ips(draft, spec, kept),
+        health_port=health_port,
+    )
+    draft.hold(service_of(spec), Allocation(service, sharing_of(spec)))
+    return service, cluster_ips
+
+
+def _complete(draft: Draft, spec: ServiceSpec, service: Service, cluster_ips: Mapping[int, str]) -> None:
+    given = tuple(each or addresses.allocate_cluster_ip(draft, spec, family) for family, each in cluster_ips.items())
+    service = ports.allocate_ports(draft, spec, replace(service, cluster_ips=given))
+    draft.hold(service_of(spec), Allocation(pools.allocate_balancer_ips(draft, spec, service), sharing_of(spec)))
+
+
+def _serve_pending(draft: Draft, room: int) -> Steps[None]:
+    """Give addresses to those who wait, the oldest service first."""
+    for name, held in sorted(draft.catalog.pending.items(), key=lambda each: each[1].service.id):
+        if room > 0 and name not in draft.allocations and (spec := draft.catalog.specs.get(name)):
+            service = pools.allocate_balancer_ips(draft, spec, held.service)
+            if service != held.service:
+                draft.hold(name, replace(held, service=service))
+                room -= 1
+            yield
+
+
+def _free_id(draft: Draft) -> int:
+    number = draft.next_free(IDS, ID_SPAN, lambda number: Claim(IDS, number) not in draft.catalog.holders)
+    assert number is not None, "far fewer services are admitted than there are numbers"
+    return number

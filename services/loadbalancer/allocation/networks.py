@@ -1,0 +1,37 @@
+"""Networks of the cluster: where ClusterIPs come from, and which addresses are spoken for."""
+
+from collections.abc import Mapping
+
+from services.loadbalancer.config import Config
+from services.loadbalancer.state.readers import PodPool
+from services.loadbalancer.state.spans import Span, number_of
+from services.loadbalancer.state.topology import Topology
+
+
+class Networks:
+    """Settings as they apply to this cluster now.
+
+    Attributes:
+        cluster: Family -> addresses for ClusterIPs, of the families that pods have.
+    """
+
+    def __init__(self, config: Config, pod_pools: Mapping[str, PodPool], topology: Topology) -> None:
+        self._pod_pools, self.topology = pod_pools, topology
+        self.external = tuple(map(Span.of, config.external_networks))
+        self.reserved_ports = config.reserved_ports
+        self.cluster: dict[int, Span] = {}
+        families = {pool.spans[0].family for pool in pod_pools.values()} or {4, 6}
+        for span in map(Span.of, config.cluster_networks):
+            if span.family in families and not self.user_of(span):
+                self.cluster.setdefault(span.family, Span(span.first + 1, span.last - 1))
+
+    def user_of(self, span: Span) -> str:
+        """Return in words whom some of these addresses are meant for; empty: nobody."""
+        if any(map(span.overlaps, self.cluster.values())):
+            return "the network of ClusterIPs"
+        return next((f"the pods' pool {name}" for name, pool in self._pod_pools.items() if pool.overlaps(span)), "")
+
+    def owner_of(self, address: str) -> str:
+        """Return in words whose traffic a frontend at an address would take; empty: nobody's."""
+        number, node = number_of(address), self.topology.node_at(address)
+        return self.user_of(Span(number, number)) or (node and f"node {node}")

@@ -1,0 +1,135 @@
+"""LB-IPAM: pools, and the LoadBalancer addresses that services get of them.
+
+An address stays with its service until the service changes: a pool that is disabled, or selects it
+no more, only gives no new ones, and one that would lose an address in use isn't changed.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.contracts.names import suggest
+from cilia.contracts.service_objects import ServiceSpec
+from cilia.contracts.services import Service, ServiceType
+from cilia.pace import Steps
+from services.loadbalancer.allocation.addresses import check_external, claim_frontends
+from services.loadbalancer.allocation.draft import Draft
+from services.loadbalancer.allocation.sharing import shareable, why_not_shared
+from services.loadbalancer.errors import BadObject, Missing, Taken
+from services.loadbalancer.state.catalog import BalancerPool, pool_with
+from services.loadbalancer.state.spans import address_at, family_of
+
+ADDRESS_FIELD: Final = "spec.loadBalancerIP"
+POOL_FIELD: Final = "metadata.annotations[service.cilia.io/pool]"
+
+
+def check_pool(draft: Draft, pool: BalancerPool) -> Steps[None]:
+    """Refuse a pool of addresses that are meant for others.
+
+    Raises:
+        Taken: Says for whom.
+    """
+    for span in pool.spans:
+        others = (each for each in draft.pools.values() if each is not pool and any(map(span.overlaps, each.spans)))
+        if user := next((f"pool {each.spec.name}" for each in others), draft.networks.user_of(span)):
+            raise Taken(pool.spec.key, "spec.blocks", span, f"overlaps {user}")
+        yield
+
+
+def check_pools_in_use(draft: Draft) -> Steps[None]:
+    """Refuse to leave a service with an address of no pool.
+
+    Raises:
+        Taken: Names the pool, the address and the service.
+    """
+    changed = [pool for name, pool in draft.catalog.pools.items() if draft.pools.get(name) is not pool]
+    for name in draft.catalog.public if changed else ():
+        for address in held.service.balancer_ips if (held := draft.allocation(name)) else ():
+            if (pool := pool_with(changed, address)) and not pool_with(draft.pools.values(), address):
+                reason = f"is in use by service {name}; move or delete that, or disable the pool"
+                raise Taken(pool.spec.key, "spec.blocks", address, reason)
+        yield
+
+
+def reserve_balancer_ips(draft: Draft, spec: ServiceSpec, former: Sequence[str]) -> tuple[str, ...]:
+    """Return the addresses that a service asks for, and those that it has and may keep.
+
+    Raises:
+        BadObject: It can't have one that it asks for, or names a pool that isn't for it.
+    """
+    if spec.type is not ServiceType.LOAD_BALANCER:
+        return ()
+    if spec.balancer_class:
+        for address in spec.balancer_ips:
+            check_external(draft, spec, "status.loadBalancer", address)
+            claim_frontends(draft, spec, address)
+        return spec.balancer_ips
+    if spec.pool and spec.pool not in draft.pools:
+        raise Missing(spec.key, POOL_FIELD, spec.pool, "is no pool" + suggest(spec.pool, draft.pools))
+    for address in spec.balancer_ips:
+        _check_request(draft, spec, address, is_new=address not in former)
+    addresses = list(spec.balancer_ips)
+    for address in former:
+        fits = pool_with([draft.pools[spec.pool]] if spec.pool else draft.pools.values(), address)
+        if fits and family_of(address) not in map(family_of, addresses) and not why_not_shared(draft, spec, address):
+            addresses.append(address)
+    for address in addresses:
+        claim_frontends(draft, spec, address)
+    return tuple(addresses)
+
+
+def allocate_balancer_ips(draft: Draft, spec: ServiceSpec, service: Service) -> Service:
+    """Return a service with an address of each family, or with the reason why it lacks one."""
+    if spec.type is not ServiceType.LOAD_BALANCER:
+        return service
+    if spec.balancer_class:
+        return service if service.balancer_ips else replace(service, pending=f"it is left to {spec.balancer_class}")
+    addresses, pending = service.balancer_ips, ""
+    for family in map(family_of, service.cluster_ips):
+        if family in map(family_of, addresses):
+            continue
+        pools = [pool for _, pool in sorted(draft.pools.items()) if any(span.family == family for span in pool.spans)]
+        if address := _free_address(draft, spec, family, [pool for pool in pools if not _why_closed(pool, spec)]):
+            addresses += (address,)
+        else:
+            named = sorted(
+                (_why_closed(pool, spec), pool.spec.name) for pool in pools if spec.pool in ("", pool.spec.name)
+            )
+            reasons = "; ".join(f"pool {name} {reason or 'is exhausted'}" for reason, name in named[:3])
+            pending = f"no IPv{family} address: {reasons or 'there is no pool of such'}"
+    return replace(service, balancer_ips=addresses, pending=pending)
+
+
+def _check_request(draft: Draft, spec: ServiceSpec, address: str, *, is_new: bool) -> None:
+    pool = pool_with(draft.pools.values(), address)
+    if pool is None or spec.pool not in ("", pool.spec.name):
+        raise BadObject(
+            spec.key, ADDRESS_FIELD, address, f"is outside of pool {spec.pool}" if spec.pool else "is in no pool"
+        )
+    if is_new and (reason := _why_closed(pool, spec)):
+        raise BadObject(spec.key, ADDRESS_FIELD, address, f"is of pool {pool.spec.name}, which {reason}")
+    if is_new and (owner := draft.networks.owner_of(address)):
+        raise Taken(spec.key, ADDRESS_FIELD, address, f"belongs to {owner}")
+    if reason := why_not_shared(draft, spec, address):
+        raise Taken(spec.key, ADDRESS_FIELD, address, reason)
+
+
+def _why_closed(pool: BalancerPool, spec: ServiceSpec) -> str:
+    if spec.pool not in ("", pool.spec.name):
+        return "is not asked for"
+    if pool.spec.is_disabled:
+        return "is disabled"
+    return "" if pool.selects(spec) else "doesn't select the service"
+
+
+def _free_address(draft: Draft, spec: ServiceSpec, family: int, pools: Sequence[BalancerPool]) -> str:
+    for address in shareable(draft, spec):
+        if family_of(address) == family and pool_with(pools, address):
+            return address
+    for pool in pools:
+        for index, span in enumerate(pool.spans):
+            is_usable = span.family == family and not draft.networks.user_of(span)
+            if is_usable and (number := draft.next_free(f"{pool.spec.key} {index}", span, draft.is_vacant)):
+                return address_at(number)
+    return ""

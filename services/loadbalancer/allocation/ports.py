@@ -1,0 +1,84 @@
+"""Ports of a service at the nodes: node ports, host ports, and the port of its health."""
+
+from socket import IPPROTO_TCP, IPPROTO_UDP
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.contracts.service_objects import ServiceSpec
+from cilia.contracts.services import NODE_PORTS, Service, ServicePort, ServiceType
+from services.loadbalancer.allocation.draft import Draft
+from services.loadbalancer.errors import NoRoom, Taken
+from services.loadbalancer.state.records import NODES, Claim
+from services.loadbalancer.state.spans import Span
+
+SPAN: Final = Span(NODE_PORTS[0], NODE_PORTS[-1])
+HEALTH_FIELD: Final = "spec.healthCheckNodePort"
+
+
+def reserve_ports(draft: Draft, spec: ServiceSpec, former: Service) -> tuple[tuple[ServicePort, ...], int]:
+    """Return a service's ports and that of its health, with the numbers that it asks for or has.
+
+    Raises:
+        Taken: Somebody else has one.
+    """
+    asked = {spec.health_port, *(number for port in spec.ports for number in (port.node_port, port.host_port))}
+    spare = [port for port in former.ports if port.node_port not in asked] if _has_node_ports(spec) else []
+    ports = _inherit(list(spec.ports), spare)
+    for index, port in enumerate(ports):
+        if port.host_port in draft.networks.reserved_ports:
+            reason = "is a port of the nodes themselves (setting reserved_ports)"
+            raise Taken(spec.key, f"spec.ports[{index}].hostPort", port.host_port, reason)
+        for field, number in (("nodePort", port.node_port), ("hostPort", port.host_port)):
+            if number:
+                draft.claim(spec, f"spec.ports[{index}].{field}", Claim(NODES, number, port.protocol))
+    kept = former.health_port if _has_health_port(spec) and former.health_port not in asked else 0
+    if health_port := spec.health_port or kept:
+        draft.claim(spec, HEALTH_FIELD, Claim(NODES, health_port, IPPROTO_TCP))
+    return ports, health_port
+
+
+def allocate_ports(draft: Draft, spec: ServiceSpec, service: Service) -> Service:
+    """Return a service with the ports that it lacked; TCP and UDP of one port get one number.
+
+    Raises:
+        NoRoom: All are taken.
+    """
+    ports, given = list(service.ports), dict[int, int]()
+    for index, port in enumerate(ports):
+        if not port.node_port and _has_node_ports(spec):
+            field = f"spec.ports[{index}].nodePort"
+            given[port.port] = given.get(port.port) or _free_port(draft, spec, field)
+            draft.claim(spec, field, Claim(NODES, given[port.port], port.protocol))
+            ports[index] = replace(port, node_port=given[port.port])
+    health_port = service.health_port or (_free_port(draft, spec, HEALTH_FIELD) if _has_health_port(spec) else 0)
+    return replace(service, ports=tuple(ports), health_port=health_port)
+
+
+def _inherit(ports: list[ServicePort], spare: list[ServicePort]) -> tuple[ServicePort, ...]:
+    """Give ports the node ports of the former ones of their name, or else of their number."""
+    for field in ("name", "port"):
+        former = {(getattr(port, field), port.protocol): port for port in spare}
+        for index, port in enumerate(ports):
+            if not port.node_port and (found := former.pop((getattr(port, field), port.protocol), None)):
+                ports[index] = replace(port, node_port=found.node_port)
+                spare.remove(found)
+    return tuple(ports)
+
+
+def _has_node_ports(spec: ServiceSpec) -> bool:
+    return spec.type is ServiceType.NODE_PORT or (spec.type is ServiceType.LOAD_BALANCER and spec.allocates_node_ports)
+
+
+def _has_health_port(spec: ServiceSpec) -> bool:
+    return spec.type is ServiceType.LOAD_BALANCER and spec.balancing.external_local
+
+
+def _free_port(draft: Draft, spec: ServiceSpec, field: str) -> int:
+    def is_free(number: int) -> bool:
+        return not any(draft.holders(Claim(NODES, number, protocol)) for protocol in (IPPROTO_TCP, IPPROTO_UDP))
+
+    number = draft.next_free(NODES, SPAN, is_free, start=len(NODE_PORTS) // 2)
+    if number is None:
+        raise NoRoom(spec.key, field, f"{SPAN.first}-{SPAN.last}", "has no free port")
+    return number

@@ -1,0 +1,45 @@
+"""Sharing of a LoadBalancer address among services, by the rules of the peer's LB-IPAM."""
+
+from collections.abc import Iterator
+
+from cilia.contracts.service_objects import ServiceSpec
+from services.loadbalancer.allocation.draft import Draft
+from services.loadbalancer.state.catalog import service_of
+from services.loadbalancer.state.records import Claim, Sharing
+
+
+def sharing_of(spec: ServiceSpec) -> Sharing | None:
+    """Return a service's terms; None: it shares with nobody."""
+    if not spec.sharing_key:
+        return None
+    pods = f"{spec.namespace} {sorted(spec.selector.items()) or spec.name}" if spec.balancing.external_local else ""
+    return Sharing(spec.sharing_key, (spec.namespace, *spec.sharing_namespaces), pods)
+
+
+def why_not_shared(draft: Draft, spec: ServiceSpec, address: str) -> str:
+    """Return why those who have an address don't let a service have it, ports aside."""
+    ours = sharing_of(spec)
+    for other in draft.holders(Claim(address)):
+        held, taken = draft.allocation(other), f"is taken by service {other}"
+        theirs = held.sharing if held and address in held.service.balancer_ips else None
+        if ours is None or theirs is None or ours.key != theirs.key:
+            return f"{taken}, and they have no sharing key in common"
+        if not (_admits(ours, other) and _admits(theirs, service_of(spec))):
+            return f"{taken}, and not both share across their namespaces"
+        if ours.local_pods != theirs.local_pods:
+            return f"{taken}; with externalTrafficPolicy Local both must have it, and select the same pods"
+    return ""
+
+
+def shareable(draft: Draft, spec: ServiceSpec) -> Iterator[str]:
+    """Yield the addresses of others that a service may have too."""
+    ours = sharing_of(spec)
+    others = filter(None, map(draft.allocation, draft.holders(ours.claim) if ours else ()))
+    for address in sorted({address for other in others for address in other.service.balancer_ips}):
+        is_clear = not any(draft.holders(Claim(address, port.port, port.protocol)) for port in spec.ports)
+        if is_clear and not why_not_shared(draft, spec, address):
+            yield address
+
+
+def _admits(sharing: Sharing, service: str) -> bool:
+    return "*" in sharing.namespaces or service.partition("/")[0] in sharing.namespaces

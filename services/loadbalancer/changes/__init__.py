@@ -1,0 +1,1 @@
+"""Changes: planned, admitted, and stored in one transaction each."""

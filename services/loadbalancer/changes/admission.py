@@ -1,0 +1,74 @@
+"""Admission of a change by the room that it needs in every node's maps. Pure."""
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final
+
+from cilia.contracts.loadbalancer import MapForecast
+from cilia.contracts.service_objects import AnySpec, ServiceSpec, SliceSpec
+from cilia.contracts.services import MOST_BACKENDS
+from cilia.pace import Steps
+from services.loadbalancer.allocation.draft import Draft
+from services.loadbalancer.errors import NoRoom
+from services.loadbalancer.state.catalog import Catalog, key_of, service_of
+from services.loadbalancer.state.spans import family_of
+from services.loadbalancer.tables.cache import Cache
+from services.loadbalancer.tables.demand import MAPS, NO_DEMAND, Demand, demand_of, exchange
+from services.loadbalancer.tables.members import members_of
+
+HEADROOM: Final = 8
+"""One in so many entries stays free, or as many as the largest service has: a node writes a
+service's new entries before the old ones go, and pods come without being admitted.
+"""
+
+
+def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> Steps[tuple[MapForecast, ...]]:
+    """Return what the maps will hold. A change that needs no more than now is always admitted.
+
+    Raises:
+        NoRoom: A map would be too full, or a service have too many backends.
+    """
+    slices, total = _slices_after(cache.catalog, changed), cache.tables.demand
+    demands: dict[str, Demand] = {}
+    for name in {**draft.allocations, **slices}:
+        spec, held = changed.get(key_of(name), cache.catalog.specs.get(name)), draft.allocation(name)
+        demands[name], before = NO_DEMAND, cache.tables.demands.get(name, NO_DEMAND)
+        if isinstance(spec, ServiceSpec) and held:
+            parts = slices.get(name, cache.catalog.slices[name]).values()
+            counts, targets = Counter[int](), 0
+            for member in members_of(spec, held.service, parts, cache.pods):
+                counts[family_of(member.listed.address)] += 1
+                targets += member.targets
+                yield
+            demands[name] = demand_of(held.service, targets)
+            if (most := max(counts.values(), default=0)) > MOST_BACKENDS and demands[name] > before:
+                raise NoRoom(spec.key, "spec", most, f"backends in one family are more than {MOST_BACKENDS:,}")
+        total = exchange(total, before, demands[name])
+        yield
+    for index in range(len(MAPS)):
+        if total[index] > cache.tables.demand[index]:
+            _check_room(index, total[index], demands, cache.tables.demands)
+    return tuple(MapForecast(each.name, entries, each.max_entries) for each, entries in zip(MAPS, total, strict=True))
+
+
+def _check_room(index: int, entries: int, changed: Mapping[str, Demand], known: Mapping[str, Demand]) -> None:
+    layout = MAPS[index]
+    if entries <= layout.max_entries // 2:
+        return
+    spare = max(layout.max_entries // HEADROOM, *(each[index] for each in {**known, **changed}.values()))
+    if entries + spare > layout.max_entries:
+        largest = max(changed, key=lambda name: changed[name][index])
+        reason = f"entries of {layout.name} would be needed, and {spare:,} for changes; it holds {layout.max_entries:,}"
+        raise NoRoom(key_of(largest), "spec", entries, reason)
+
+
+def _slices_after(catalog: Catalog, changed: Mapping[str, AnySpec | None]) -> dict[str, dict[str, SliceSpec]]:
+    """Return all slices of the services that gain, lose or change one."""
+    after: dict[str, dict[str, SliceSpec]] = {}
+    for key, new in changed.items():
+        for spec in (catalog.objects[key].spec if key in catalog.objects else None, new):
+            if isinstance(spec, SliceSpec) and (name := service_of(spec)) not in after:
+                after[name] = {each: part for each, part in catalog.slices[name].items() if each not in changed}
+        if isinstance(new, SliceSpec):
+            after[service_of(new)][key] = new
+    return after

@@ -1,0 +1,90 @@
+"""Marks of backends: those of people, those of checkers, and those that are left over. Pure."""
+
+from collections.abc import Collection
+from contextlib import suppress
+
+from cilia.contracts.loadbalancer import MarkBackend, ReportHealth
+from cilia.contracts.policies import ChangeAction, PolicyChange
+from cilia.contracts.services import BackendKey, BackendState
+from cilia.pace import Steps
+from services.loadbalancer.changes.plan import Plan
+from services.loadbalancer.errors import BadObject, Missing
+from services.loadbalancer.state.catalog import key_of
+from services.loadbalancer.state.records import Mark, OwnKeys
+from services.loadbalancer.state.spans import address_at, family_of, number_of
+from services.loadbalancer.tables.cache import Cache
+from services.loadbalancer.tables.members import SEVERITY
+from services.loadbalancer.tables.roster import UNMARKED
+
+
+def plan_mark(keys: OwnKeys, request: MarkBackend, cache: Cache) -> Steps[Plan]:
+    """Plan a person's mark; that of a selected pod holds for both its addresses.
+
+    Raises:
+        BadObject: There is no such backend, or no such weight.
+    """
+    name, key, wanted = request.service, key_of(request.service), request.backend
+    if name not in cache.tables.rosters:
+        raise Missing("", "service", name, "is no service")
+    if not 0 <= (request.weight or 0) <= 0xFFFF:
+        raise BadObject(key, "weight", request.weight, "is not from 0 to 65535")
+    with suppress(ValueError):
+        wanted = address_at(number_of(wanted))
+    members = [
+        each for each in cache.tables.rosters[name] if wanted and wanted in (each.listed.address, each.listed.pod)
+    ]
+    if not members:
+        raise Missing(key, "backend", request.backend, "is none of its backends")
+    writes, warnings = {}, set()
+    for member in members:
+        old, _ = cache.catalog.marks[name].get(member.tag, (UNMARKED, 0))
+        new = Mark(request.state or old.state, old.weight if request.weight is None else request.weight)
+        if new.weight == member.listed.weight:
+            new = Mark(new.state)
+        if new != old:
+            writes[keys.mark(name, member.tag)] = None if new == UNMARKED else new
+        if request.state and SEVERITY(member.listed.state) > SEVERITY(request.state):
+            warnings.add(f"{key}: {wanted} stays {member.listed.state}, as it is listed")
+        yield
+    change = PolicyChange(
+        key, ChangeAction.CHANGED if writes else ChangeAction.UNCHANGED, *[cache.catalog.objects[key].document] * 2
+    )
+    return Plan(writes, cache.head.cursors, (change,), warnings=tuple(sorted(warnings)))
+
+
+def judge_health(keys: OwnKeys, report: ReportHealth, cache: Cache) -> Steps[tuple[list[str], list[str]]]:
+    """Return the keys of the quarantines that begin, and of those that end.
+
+    Only a backend's checker is believed. One that stands in for a stale node may be kept out by
+    policy, so it can't take a service's last active backend.
+    """
+    begun, ended = dict[BackendKey, str](), dict[BackendKey, str]()
+    for found, reported in ((begun, report.failing), (ended, report.passing)):
+        for key in reported:
+            yield
+            row = cache.tables.backends.get(key)
+            if row is None or row.checker != report.node or (row.state is BackendState.QUARANTINED) is (found is begun):
+                continue
+            if found is ended or row.node not in cache.topology.stale or _has_others(cache, key, begun):
+                found[key] = keys.mark(key.service, cache.tables.rosters[key.service].at(key.address)[key].health_tag)
+    return list(begun.values()), list(ended.values())
+
+
+def find_orphans(keys: OwnKeys, cache: Cache) -> Steps[dict[str, int]]:
+    """Return the keys of the marks whose backends are gone, with the revisions that wrote them."""
+    orphans: dict[str, int] = {}
+    for name in list(cache.tables.suspects):
+        tags = cache.tables.rosters[name].tags() if name in cache.tables.rosters else set()
+        found = {keys.mark(name, tag): at for tag, (_, at) in cache.catalog.marks[name].items() if tag not in tags}
+        if not found:
+            del cache.tables.suspects[name]
+        orphans |= found
+        yield
+    return orphans
+
+
+def _has_others(cache: Cache, key: BackendKey, failing: Collection[BackendKey]) -> bool:
+    roster = cache.tables.rosters[key.service]
+    others = (each for at in roster.members if family_of(at) == family_of(key.address) for each in roster.at(at))
+    rows = (cache.tables.backends[each] for each in others if each != key and each not in failing)
+    return any(row.state is BackendState.ACTIVE and row.weight for row in rows)

@@ -1,0 +1,79 @@
+"""Plans of changes: what a request writes, given the cache. Pure."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec import Struct
+
+from cilia.contracts.loadbalancer import MapForecast
+from cilia.contracts.policies import ChangeAction, PolicyChange
+from cilia.contracts.service_objects import ServiceObject, ServiceSpec
+from cilia.pace import Steps
+from services.loadbalancer.allocation.allocator import allocate
+from services.loadbalancer.allocation.draft import Draft
+from services.loadbalancer.allocation.networks import Networks
+from services.loadbalancer.changes.admission import admit
+from services.loadbalancer.changes.warnings import warnings_of
+from services.loadbalancer.config import Config
+from services.loadbalancer.errors import Missing, NoRoom
+from services.loadbalancer.state.catalog import Catalog, service_of
+from services.loadbalancer.state.records import OwnKeys
+from services.loadbalancer.tables.cache import Cache
+
+MOST_OBJECTS: Final = 131_072
+MOST_SERVED: Final = 500
+"""Pending services that get their addresses in one transaction."""
+OVERHEAD: Final = 2
+"""Operations of a transaction beside its plan's: the head, and the revision."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """A change, ready to be stored.
+
+    Attributes:
+        writes: Key of etcd -> value; None: it goes.
+        changes: Effect on each object, with its documents.
+    """
+
+    writes: Mapping[str, Struct | None]
+    cursors: dict[str, int]
+    changes: tuple[PolicyChange, ...]
+    forecast: tuple[MapForecast, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+
+def plan_objects(config: Config, desired: Mapping[str, ServiceObject | None], cache: Cache) -> Steps[Plan]:
+    """Plan that objects are as desired (None: gone), and that those who wait get what is free.
+
+    Raises:
+        BadObject: It can't be so.
+    """
+    catalog, keys = cache.catalog, OwnKeys(config.cluster)
+    changes = tuple(_change_of(catalog, key, new) for key, new in desired.items())
+    created = sum(each.action is ChangeAction.CREATED for each in changes)
+    if created and (count := len(catalog.objects) + created) > MOST_OBJECTS:
+        raise NoRoom("", "text", count, f"objects would be stored; a cluster has at most {MOST_OBJECTS:,}")
+    changed = {each.key: desired[each.key] for each in changes if each.action is not ChangeAction.UNCHANGED}
+    specs = {key: new.spec if new else None for key, new in changed.items()}
+    draft = Draft(catalog, Networks(config, cache.pod_pools, cache.topology), cache.head.cursors)
+    yield from allocate(draft, specs, room=min(config.etcd.max_txn_ops - OVERHEAD - 2 * len(changed), MOST_SERVED))
+    forecast = yield from admit(cache, draft, specs)
+    warnings = yield from warnings_of(cache, draft, [each.spec for each in desired.values() if each])
+    writes: dict[str, Struct | None] = {keys.services + key: new for key, new in changed.items()}
+    writes |= {keys.allocations + name: new for name, new in draft.allocations.items()}
+    return Plan(writes, draft.cursors, changes, forecast, warnings)
+
+
+def _change_of(catalog: Catalog, key: str, new: ServiceObject | None) -> PolicyChange:
+    old = catalog.objects.get(key)
+    before, is_there = old.document if old else "", old is not None or key in catalog.damaged
+    if new is None:
+        if not is_there:
+            raise Missing("", "keys", key, "is not stored; nothing was deleted")
+        return PolicyChange(key, ChangeAction.DELETED, before)
+    is_whole = not isinstance(new.spec, ServiceSpec) or service_of(new.spec) in catalog.allocations
+    if old and is_whole and (old.spec, before) == (new.spec, new.document):
+        return PolicyChange(key, ChangeAction.UNCHANGED, before, before)
+    return PolicyChange(key, ChangeAction.CHANGED if is_there else ChangeAction.CREATED, before, new.document)

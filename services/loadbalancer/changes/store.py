@@ -1,0 +1,89 @@
+"""Store of changes in etcd: one after the other, each whole or not at all."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.json import encode
+from msgspec.structs import replace
+
+from cilia.backoff import Backoff
+from cilia.contracts.history import PolicyRevision, PolicyStep
+from cilia.contracts.ids import Revision
+from cilia.contracts.loadbalancer import ServicesChanged
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.contracts.policies import ChangeAction, PolicyChange
+from cilia.deadline import require_time
+from cilia.errors import Refused
+from cilia.kvstore import TransactionTooLarge, Txn, absent, delete, put, unchanged, value_is
+from cilia.owner.history import record_change
+from cilia.pace import Steps, in_steps
+from services.loadbalancer.changes.plan import Plan
+from services.loadbalancer.errors import BadObject
+from services.loadbalancer.informer import Informer
+from services.loadbalancer.state.records import Head
+from services.loadbalancer.tables.cache import Cache
+
+ATTEMPTS: Final = 100
+"""Transactions that are tried; each is lost only to another replica's, which is made."""
+FIRST_PAUSE_SECONDS: Final = 0.002
+LONGEST_PAUSE_SECONDS: Final = 0.05
+CONTENDED: Final = Problem(ProblemCode.BUSY, "others change services all the time; try again")
+
+
+class Store:
+    """Writer of objects, allocations and people's marks."""
+
+    def __init__(self, informer: Informer) -> None:
+        self._informer = informer
+        self._queue = asyncio.Lock()
+
+    async def change(
+        self, planner: Callable[[Cache], Steps[Plan]], cause: PolicyRevision, *, dry_run: bool = False
+    ) -> ServicesChanged:
+        """Plan a change on all that etcd has, and store it unless another came between.
+
+        Args:
+            cause: Its entry of the history, without steps.
+
+        Raises:
+            Refused: Nothing was stored.
+            Unavailable: It may have been.
+        """
+        informer, backoff = self._informer, Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        async with self._queue:
+            for _ in range(ATTEMPTS):
+                require_time()
+                await informer.catch_up()
+                async with informer.turn:
+                    plan, revision = await in_steps(planner(informer.cache)), informer.revision
+                    txn = await in_steps(self._transaction(plan, cause))
+                if plan.writes and not dry_run:
+                    outcome = await informer.etcd.txn(txn)
+                    if not outcome.succeeded:
+                        await backoff.pause()
+                        continue
+                    revision = Revision(outcome.revision)
+                changes = (
+                    plan.changes if dry_run else tuple(PolicyChange(each.key, each.action) for each in plan.changes)
+                )
+                return ServicesChanged(revision, changes, plan.forecast, plan.warnings)
+        raise Refused(CONTENDED)
+
+    def _transaction(self, plan: Plan, cause: PolicyRevision) -> Steps[Txn]:
+        keys, head = self._informer.keys, self._informer.cache.head_record
+        writes = [put(keys.head, encode(Head(cause.applied_ns, plan.cursors)))]
+        for key, value in plan.writes.items():
+            writes.append(delete(key) if value is None else put(key, encode(value)))
+            yield
+        changed = (each for each in plan.changes if each.action is not ChangeAction.UNCHANGED)
+        if steps := tuple(PolicyStep(each.key, each.before, each.after) for each in changed):
+            writes.append(record_change(keys.service_revisions, replace(cause, steps=steps)))
+        # By its value too: an etcd that was restored gives a revision twice.
+        same = [unchanged(head.key, head.mod_revision), value_is(head.key, head.value)] if head else [absent(keys.head)]
+        txn = Txn(same, writes)
+        try:
+            self._informer.etcd.limits.check(txn.request())
+        except TransactionTooLarge as error:
+            raise BadObject("", "text", len(steps), f"objects are too much at once: {error}") from error
+        return txn

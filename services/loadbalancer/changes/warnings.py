@@ -1,0 +1,65 @@
+"""Warnings of what is accepted and may not be meant. Pure."""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from cilia.contracts.labels import DEFAULT_SOURCE, Label
+from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec, SliceSpec
+from cilia.label_filter import read_label_filter
+from cilia.pace import Steps
+from services.loadbalancer.allocation.draft import Draft
+from services.loadbalancer.state.catalog import service_of
+from services.loadbalancer.state.spans import family_of
+from services.loadbalancer.tables.cache import Cache
+from services.loadbalancer.tables.members import target_of
+
+MOST_WARNINGS: Final = 20
+_FILTER: Final = read_label_filter(())
+
+
+def warnings_of(cache: Cache, draft: Draft, specs: Iterable[AnySpec]) -> Steps[tuple[str, ...]]:
+    """Return the first warnings about objects as they will be."""
+    found: list[str] = []
+    for spec in specs:
+        if not isinstance(spec, PoolSpec):
+            found += (f"{spec.key}: {text}" for text in _of_object(cache, draft, spec))
+        if len(found) > MOST_WARNINGS:
+            return (*found[:MOST_WARNINGS], "further warnings are left out")
+        yield
+    return tuple(found)
+
+
+def _of_object(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) -> Iterator[str]:
+    held = draft.allocation(service_of(spec))
+    if held is None:
+        yield f"there is no service {service_of(spec)} yet"
+        return
+    service, families = held.service, set(map(family_of, held.service.cluster_ips)) or {4, 6}
+    for family in {family_of(each.address) for each in spec.backends} - families:
+        yield f"its backends of IPv{family} are not used: the service has no such address"
+    if isinstance(spec, SliceSpec):
+        for name in sorted(spec.ports.keys() - {port.name for port in service.ports}):
+            yield f"the service has no port named {name!r}"
+        return
+    if service.pending:
+        yield f"it is pending: {service.pending}"
+    if former := cache.tables.services.get(service_of(spec)):
+        for address in sorted(
+            {*former.cluster_ips, *former.balancer_ips} - {*service.cluster_ips, *service.balancer_ips}
+        ):
+            yield f"it gives up the address {address}"
+    if spec.selector:
+        yield from _of_selector(cache, spec)
+
+
+def _of_selector(cache: Cache, spec: ServiceSpec) -> Iterator[str]:
+    if any(cache.pods.selected_by(spec)):
+        for port in spec.ports:
+            if not any(target_of(port, pod) for pod, _ in cache.pods.selected_by(spec)):
+                yield f"no selected pod has a port named {port.target!r}"
+        return
+    labels = frozenset(Label(DEFAULT_SOURCE, *each) for each in spec.selector.items())
+    text = f"spec.selector selects no pod of the namespace {spec.namespace}"
+    if dropped := labels - _FILTER.identity_labels(labels):
+        text += f": identities don't keep the label {min(dropped).key}; list such pods in an EndpointSlice"
+    yield text

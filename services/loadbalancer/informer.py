@@ -1,0 +1,90 @@
+"""Informer of the loadbalancer: the loop that follows etcd, the only writer of cache and tables.
+
+It pauses within a large step, and so do those who plan a large change; so they take turns.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Any, Final
+
+from cilia.bus import Bus
+from cilia.contracts.ids import Revision
+from cilia.contracts.principals import Role
+from cilia.contracts.services import BACKENDS, SERVICES
+from cilia.errors import Unavailable
+from cilia.kvstore import Changes, Etcd, Event, Reset, Txn, get
+from cilia.notify import Broadcast
+from cilia.owner.informer import commit_step
+from cilia.owner.mirror import Mirror
+from cilia.pace import in_steps
+from cilia.table.publisher import TablePublisher
+from services.loadbalancer.state.records import OwnKeys
+from services.loadbalancer.tables.cache import Cache
+
+WATCH_SECONDS: Final = 0.01
+"""Time in which a watch usually tells of a write."""
+REACH_SECONDS: Final = 30.0
+
+
+class Informer:
+    """Follower of etcd.
+
+    Attributes:
+        turn: Held by whoever needs the cache to be of one revision.
+    """
+
+    def __init__(self, bus: Bus, etcd: Etcd, keys: OwnKeys, mirror: Mirror) -> None:
+        self.etcd, self.keys, self._mirror = etcd, keys, mirror
+        self.cache = Cache(keys)
+        self.publishers: tuple[TablePublisher[Any, Any], ...] = (
+            TablePublisher(bus, SERVICES),
+            TablePublisher(bus, BACKENDS),
+        )
+        self.turn = asyncio.Lock()
+        self.ready = asyncio.Event()
+        self.advanced = Broadcast()
+
+    @property
+    def revision(self) -> Revision:
+        """Revision that the tables are of."""
+        return Revision(self.publishers[0].changelog.sequence)
+
+    async def run(self) -> None:
+        """Follow etcd until cancelled."""
+        async for step in self._mirror.follow(self.cache.prefixes):
+            async with self.turn:
+                await self._take(step)
+            self.ready.set()
+            self.advanced.notify()
+
+    async def catch_up(self) -> Revision:
+        """Wait until the tables have all that etcd has now, and return their revision.
+
+        A revision outside of the root comes by no watch, neither ours nor, if we began with it, the
+        leader's; a write below the root gets both past it.
+
+        Raises:
+            Unavailable: etcd doesn't answer, or was restored and isn't read again yet.
+        """
+        await self._mirror.confirm()
+        now = (await self.etcd.txn(Txn((), [get(self.keys.head)]))).revision
+        if now <= self.publishers[0].changelog.heads.start or not await self._reaches(now, WATCH_SECONDS):
+            now = await self.etcd.put(self.keys.progress(Role.LOADBALANCER), b"")
+            if not await self._reaches(now, REACH_SECONDS):
+                raise Unavailable(Role.LOADBALANCER, f"it hasn't heard of revision {now} yet")
+        return self.revision
+
+    async def _reaches(self, revision: int, seconds: float) -> bool:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self.advanced.wait_until(lambda: self.revision >= revision)
+        return self.revision >= revision
+
+    async def _take(self, step: Reset | Changes) -> None:
+        if isinstance(step, Reset):
+            self.cache.clear()
+            difference = await in_steps(self.cache.fold(Event(record, removed=False) for record in step.records))
+        else:
+            difference = await in_steps(self.cache.fold(step.events))
+        for publisher, rows in zip(self.publishers, difference, strict=True):
+            commit_step(publisher, rows, step, self._mirror.epoch)

@@ -1,0 +1,133 @@
+"""Calls of the loadbalancer that change and show objects and marks."""
+
+import asyncio
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from msgspec.json import encode
+from msgspec.structs import replace
+
+from cilia.balancing.parse import parse_objects
+from cilia.calls import Calls
+from cilia.contracts.history import PolicyRevision
+from cilia.contracts.loadbalancer import (
+    ApplyServices,
+    DeleteServices,
+    GetObjects,
+    MarkBackend,
+    ObjectsGot,
+    ReportHealth,
+    ServicesChanged,
+)
+from cilia.contracts.messages import Empty, Problem, ProblemCode
+from cilia.contracts.service_objects import ServiceObject
+from cilia.contracts.services import BackendState
+from cilia.errors import Refused
+from cilia.owner.history import check_text
+from cilia.pace import Steps, in_steps
+from cilia.policy.errors import BadPolicy
+from services.loadbalancer.changes.marks import judge_health, plan_mark
+from services.loadbalancer.changes.plan import plan_objects
+from services.loadbalancer.changes.store import Store
+from services.loadbalancer.config import Config
+from services.loadbalancer.errors import Missing
+from services.loadbalancer.informer import Informer
+from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
+from services.loadbalancer.state.records import Mark
+
+QUARANTINE: Final = encode(Mark(BackendState.QUARANTINED))
+SHORT_TEXT: Final = 4096
+"""Characters that are read sooner than a thread is woken."""
+
+
+@dataclass(frozen=True, slots=True)
+class Requests:
+    """Calls that every replica answers."""
+
+    config: Config
+    informer: Informer
+    store: Store
+
+    @property
+    def calls(self) -> Calls:
+        """The calls, for :func:`cilia.calls.serve`."""
+        return {
+            "apply": (ApplyServices, self.apply),
+            "delete": (DeleteServices, self.delete),
+            "mark": (MarkBackend, self.mark),
+            "get": (GetObjects, self.get),
+            "health": (ReportHealth, self.health),
+        }
+
+    async def apply(self, request: ApplyServices) -> ServicesChanged:
+        """Store the objects of a text, all or none."""
+        cause = _cause("apply", request.author, request.message)
+        read = partial(_read, request, cause.applied_ns)
+        objects = read() if len(request.text) <= SHORT_TEXT else await asyncio.to_thread(read)
+        cause = replace(cause, applied_ns=time.time_ns())
+        return await self.store.change(partial(plan_objects, self.config, objects), cause, dry_run=request.dry_run)
+
+    async def delete(self, request: DeleteServices) -> ServicesChanged:
+        """Remove objects, all or none."""
+        cause = _cause("delete", request.author, request.message)
+        return await self.store.change(partial(plan_objects, self.config, dict.fromkeys(request.keys)), cause)
+
+    async def mark(self, request: MarkBackend) -> ServicesChanged:
+        """Set a backend's state or weight."""
+        check_text("backend", request.backend)
+        words = ("mark", request.backend, request.state, "" if request.weight is None else f"weight {request.weight}")
+        cause = _cause(" ".join(filter(None, words)), request.author, "")
+        return await self.store.change(partial(plan_mark, self.informer.keys, request), cause)
+
+    async def get(self, request: GetObjects) -> ObjectsGot:
+        """Give a service with its slices, or all pools."""
+        await self.informer.catch_up()
+        async with self.informer.turn:
+            catalog = self.informer.cache.catalog
+            if not request.service:
+                return await in_steps(_pools(catalog))
+            keys = (key_of(request.service), *sorted(catalog.slices[request.service]))
+            if found := tuple(catalog.objects[key] for key in keys if key in catalog.objects):
+                return ObjectsGot(found)
+        raise Missing("", "service", request.service, "is no service")
+
+    async def health(self, report: ReportHealth) -> Empty:
+        """Begin and end quarantines; a checker says it again until the table agrees."""
+        informer = self.informer
+        async with informer.turn:
+            begun, ended = await in_steps(judge_health(informer.keys, report, informer.cache))
+        if ended:
+            await informer.etcd.delete_many(ended)
+        if begun:
+            await informer.etcd.put_many((key, QUARANTINE) for key in begun)
+        return Empty()
+
+
+def _cause(call: str, author: str, message: str) -> PolicyRevision:
+    check_text("author", author)
+    check_text("message", message)
+    return PolicyRevision(author, time.time_ns(), call, (), message)
+
+
+def _read(request: ApplyServices, now_ns: int) -> Mapping[str, ServiceObject]:
+    check_text("source", request.source)
+    try:
+        objects = parse_objects(request.text, source=request.source, namespace=request.namespace)
+    except BadPolicy as error:
+        raise Refused(Problem(ProblemCode.INVALID, str(error), error.path, error.value)) from error
+    if not objects:
+        raise Refused(Problem(ProblemCode.INVALID, f"{request.source or 'the text'} holds no object", "text"))
+    return {each.spec.key: replace(each, author=request.author, applied_ns=now_ns) for each in objects}
+
+
+def _pools(catalog: Catalog) -> Steps[ObjectsGot]:
+    used = dict.fromkeys(sorted(catalog.pools), 0)
+    services = (held.service for held in catalog.public.values())
+    for address in {address for each in services for address in each.balancer_ips + each.external_ips}:
+        if pool := pool_with(catalog.pools.values(), address):
+            used[pool.spec.name] += 1
+        yield
+    return ObjectsGot(tuple(catalog.objects[catalog.pools[name].spec.key] for name in used), used)

@@ -1,0 +1,1 @@
+"""State of etcd, read and indexed: objects, allocations, pods and nodes. Pure."""

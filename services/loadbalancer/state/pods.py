@@ -1,0 +1,87 @@
+"""Pods by identity, and which selectors select which identities.
+
+A pod is kept packed, and read again when a service selects it.
+"""
+
+from collections.abc import Iterator, Mapping
+from sys import intern
+from typing import Final
+
+import msgspec
+
+from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, from_canonical
+from cilia.contracts.service_objects import ServiceSpec
+from cilia.contracts.tables import Endpoint
+from services.loadbalancer.state.index import Index, assign
+
+Terms = tuple[str, ...]
+"""Labels within a namespace, ``<namespace> <key>=<value>`` each."""
+Pod = tuple[Endpoint, int]
+"""A pod, and the revision that wrote it."""
+
+_POD: Final = msgspec.msgpack.Decoder(Pod)
+
+
+def read_terms(value: bytes) -> Terms:
+    """Read the labels of an identity; one that is no pod's has none."""
+    labels = {key: text for source, key, text in from_canonical(value.decode()) if source == DEFAULT_SOURCE}
+    return _terms(labels[NAMESPACE], labels) if NAMESPACE in labels else ()
+
+
+def _terms(namespace: str, labels: Mapping[str, str]) -> Terms:
+    return tuple(intern(f"{namespace} {key}={value}") for key, value in sorted(labels.items()))
+
+
+class Pods:
+    """All pods of the cluster."""
+
+    def __init__(self) -> None:
+        self._identity: dict[str, int] = {}
+        self._pods = Index[int, str, bytes]()
+        self._terms: dict[int, Terms] = {}
+        self._identities = Index[str, int, Terms]()
+        self._selectors = Index[str, str, Terms]()
+        self._filed: dict[str, str] = {}
+
+    def set_pod(self, key: str, new: Pod | None) -> Pod | None:
+        """Take a pod's change; return what it was."""
+        old = None
+        if (identity := self._identity.pop(key, None)) is not None:
+            old = _POD.decode(self._pods[identity][key])
+            self._pods.set(identity, key, None)
+        if new is not None:
+            self._identity[key] = new[0].identity
+            self._pods.set(new[0].identity, key, msgspec.msgpack.encode(new))
+        return old
+
+    def set_identity(self, identity: int, terms: Terms | None) -> list[str]:
+        """Take an identity's change; return the services whose backends it concerns."""
+        before = self.services_of(identity)
+        for term in self._terms.get(identity, ()):
+            self._identities.set(term, identity, None)
+        for term in terms or ():
+            self._identities.set(term, identity, terms)
+        assign(self._terms, identity, terms or None)
+        return before + self.services_of(identity) if self._pods[identity] else []
+
+    def set_selector(self, service: str, spec: ServiceSpec | None) -> None:
+        """File a service under that term of its selector which the fewest others are under."""
+        if service in self._filed:
+            self._selectors.set(self._filed.pop(service), service, None)
+        if spec is not None and spec.selector:
+            terms = _terms(spec.namespace, spec.selector)
+            self._filed[service] = min(terms, key=lambda term: len(self._selectors[term]))
+            self._selectors.set(self._filed[service], service, terms)
+
+    def services_of(self, identity: int) -> list[str]:
+        """Return the services that select an identity."""
+        terms = self._terms.get(identity, ())
+        filed = (each for term in terms for each in self._selectors[term].items())
+        return [service for service, wanted in filed if all(term in terms for term in wanted)]
+
+    def selected_by(self, spec: ServiceSpec) -> Iterator[Pod]:
+        """Yield the pods that a service selects."""
+        if wanted := _terms(spec.namespace, spec.selector):
+            for identity, terms in min((self._identities[term] for term in wanted), key=len).items():
+                if all(term in terms for term in wanted):
+                    yield from map(_POD.decode, self._pods[identity].values())

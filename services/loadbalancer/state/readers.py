@@ -1,0 +1,60 @@
+"""Readers of etcd's values. Each raises ValueError for what would fail later, here or in agents."""
+
+from typing import NamedTuple
+
+from msgspec.json import decode
+
+from cilia.contracts.service_objects import PoolSpec, ServiceObject
+from cilia.contracts.tables import Endpoint, Pool
+from services.loadbalancer.state.catalog import BalancerPool
+from services.loadbalancer.state.records import Allocation
+from services.loadbalancer.state.spans import Span, number_of
+
+
+class PodPool(NamedTuple):
+    """Pool of the pods' addresses."""
+
+    spans: tuple[Span, ...]
+    excluded: tuple[Span, ...]
+
+    @classmethod
+    def read(cls, value: bytes) -> "PodPool":
+        """Read a pool's row."""
+        pool = decode(value, type=Pool)
+        return cls(tuple(map(Span.of, pool.cidrs)), tuple(map(Span.of, pool.excluded)))
+
+    def overlaps(self, span: Span) -> bool:
+        """Tell whether a pod may get one of some addresses."""
+        is_excluded = any(each.has(span.first) and each.has(span.last) for each in self.excluded)
+        return not is_excluded and any(map(span.overlaps, self.spans))
+
+
+def read_object(key: str, value: bytes) -> ServiceObject:
+    """Read an object, which must be the one that its key names."""
+    found = decode(value, type=ServiceObject)
+    if found.spec.key != key:
+        raise ValueError(f"it is {found.spec.key}")
+    if isinstance(found.spec, PoolSpec):
+        BalancerPool.of(found.spec)
+    else:
+        _check(*(each.address for each in found.spec.backends))
+    return found
+
+
+def read_allocation(value: bytes) -> Allocation:
+    """Read an allocation."""
+    found = decode(value, type=Allocation)
+    _check(*found.service.cluster_ips, *found.service.balancer_ips, *found.service.external_ips)
+    return found
+
+
+def read_endpoint(value: bytes) -> Endpoint:
+    """Read a pod's row."""
+    found = decode(value, type=Endpoint)
+    _check(*filter(None, (found.ipv4, found.ipv6)))
+    return found
+
+
+def _check(*addresses: str) -> None:
+    for address in addresses:
+        number_of(address)

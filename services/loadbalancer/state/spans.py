@@ -1,0 +1,61 @@
+"""Addresses of both families as numbers on one line, and spans of that line."""
+
+from ipaddress import IPv6Address, ip_network
+from socket import AF_INET, AF_INET6, inet_ntoa, inet_pton
+from typing import Final, NamedTuple
+
+IPV6: Final = 1 << 128
+"""Number of the first address of IPv6; those of IPv4 begin at 0."""
+
+
+class Span(NamedTuple):
+    """Numbers from ``first`` up to and with ``last``."""
+
+    first: int
+    last: int
+
+    @classmethod
+    def of(cls, cidr: str) -> "Span":
+        """Return the addresses of a network."""
+        network = ip_network(cidr)
+        first = int(network.network_address) + IPV6 * (network.version == 6)
+        return cls(first, first + (1 << network.max_prefixlen - network.prefixlen) - 1)
+
+    @property
+    def family(self) -> int:
+        """Family of its addresses: 4 or 6."""
+        return 4 if self.first < IPV6 else 6
+
+    def has(self, number: int) -> bool:
+        """Tell whether a number is one of its own."""
+        return self.first <= number <= self.last
+
+    def overlaps(self, other: "Span") -> bool:
+        """Tell whether the two have a number in common."""
+        return self.first <= other.last and other.first <= self.last
+
+    def __str__(self) -> str:
+        return f"{address_at(self.first)}-{address_at(self.last)}"
+
+
+def family_of(address: str) -> int:
+    """Return 4 or 6."""
+    return 6 if ":" in address else 4
+
+
+def number_of(address: str) -> int:
+    """Return an address's place on the line.
+
+    Raises:
+        ValueError: It is no address.
+    """
+    family, base = (AF_INET6, IPV6) if ":" in address else (AF_INET, 0)
+    try:
+        return base + int.from_bytes(inet_pton(family, address))
+    except OSError:
+        raise ValueError(f"{address!r} is no address") from None
+
+
+def address_at(number: int) -> str:
+    """Return the canonical text of the address at a place."""
+    return inet_ntoa(number.to_bytes(4)) if number < IPV6 else str(IPv6Address(number - IPV6))

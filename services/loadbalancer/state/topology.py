@@ -1,0 +1,111 @@
+"""Topology: which node has an address, in which zone it is, and which node checks a backend.
+
+All that a backend may depend on is a point on one line: its address, the hash of its node's name,
+its place on the ring of checkers. A node's change tells the spans of the line that it concerns.
+"""
+
+from bisect import bisect_left, insort
+from hashlib import blake2b
+from typing import Final, NamedTuple
+
+import msgspec
+
+from cilia.contracts.services import ZONE_LABEL
+from cilia.contracts.tables import Node
+from services.loadbalancer.state.index import Index, assign
+from services.loadbalancer.state.spans import Span, number_of
+
+HASHES: Final = 1 << 56
+RING: Final = Span(HASHES, 2 * HASHES - 1)
+"""Ring of consistent hashing, between the two families' addresses; nodes' names follow it."""
+TOKENS: Final = 16
+"""Places that a node has on the ring."""
+
+
+def ring_point(text: str) -> int:
+    """Return a place on the ring."""
+    return RING.first + int.from_bytes(blake2b(text.encode(), digest_size=7).digest())
+
+
+def node_point(node: str) -> int:
+    """Return the point of a node's name."""
+    return ring_point(node) + HASHES
+
+
+class Site(NamedTuple):
+    """A node's zone, and its addresses and blocks."""
+
+    zone: str
+    spans: frozenset[Span]
+
+    @classmethod
+    def read(cls, value: bytes) -> "Site":
+        """Read a node's row."""
+        node = msgspec.json.decode(value, type=Node)
+        labels = dict(label.partition("=")[::2] for label in node.labels)
+        networks = filter(None, (node.ipv4, node.ipv6, *node.addresses, *node.pod_cidrs))
+        return cls(labels.get(ZONE_LABEL, ""), frozenset(map(Span.of, networks)))
+
+
+class Topology:
+    """Nodes, and which of them are stale."""
+
+    def __init__(self) -> None:
+        self.sites: dict[str, Site] = {}
+        self.stale: set[str] = set()
+        self._owners = Index[tuple[int, int], str, bool]()
+        self._masks: list[int] = []
+        self._ring: list[tuple[int, str]] = []
+
+    def update(self, node: str, site: Site | None, *, is_stale: bool) -> list[Span]:
+        """Take a node's change; return the spans whose backends it concerns."""
+        before, was_live = self._facts(node), self.is_live(node)
+        for span in self.sites[node].spans if node in self.sites else ():
+            self._owners.set(span, node, None)
+        for span in site.spans if site else ():
+            self._owners.set(span, node, True)
+            if span.last - span.first not in self._masks:
+                insort(self._masks, span.last - span.first)
+        assign(self.sites, node, site)
+        (self.stale.add if is_stale else self.stale.discard)(node)
+        arcs = self._turn(node) if was_live != self.is_live(node) else []
+        return [*{span for span, _, _ in before ^ self._facts(node)}, *arcs]
+
+    def is_live(self, node: str) -> bool:
+        """Tell whether a node is there, and its agent is heard."""
+        return node in self.sites and node not in self.stale
+
+    def zone_of(self, node: str) -> str:
+        """Return a node's zone; empty: it has none."""
+        return self.sites[node].zone if node in self.sites else ""
+
+    def node_at(self, address: str) -> str:
+        """Return the node that has an address or its block; empty: none has."""
+        number = number_of(address)
+        for mask in self._masks:
+            if owners := self._owners[number & ~mask, number | mask]:
+                return min(owners)
+        return ""
+
+    def checker_of(self, node: str, address: str) -> str:
+        """Return a backend's own node if that is live, or else the next on the ring."""
+        if self.is_live(node) or not self._ring:
+            return node
+        return self._ring[bisect_left(self._ring, (ring_point(address), "")) % len(self._ring)][1]
+
+    def _facts(self, node: str) -> set[tuple[Span, str, bool]]:
+        site, point = self.sites.get(node), node_point(node)
+        return {(span, site.zone, self.is_live(node)) for span in (Span(point, point), *site.spans)} if site else set()
+
+    def _turn(self, node: str) -> list[Span]:
+        """Put a node on the ring or take it off; return the arcs that change hands."""
+        ring, arcs = self._ring, []
+        for point in (ring_point(f"{node}/{token}") for token in range(TOKENS)):
+            at = bisect_left(ring, (point, node))
+            start = ring[at - 1][0] if ring else point
+            arcs += [Span(start, point)] if at else [Span(RING.first, point), Span(start, RING.last)]
+            if self.is_live(node):
+                ring.insert(at, (point, node))
+            else:
+                del ring[at]
+        return arcs

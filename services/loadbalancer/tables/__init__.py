@@ -1,0 +1,1 @@
+"""Tables of services and backends: a function of the state, kept up change by change. Pure."""

@@ -1,0 +1,125 @@
+"""Cache of the loadbalancer: etcd's keys folded into its state, and from that into its tables.
+
+A value that can't be read counts as absent, also where a readable one was before it: replicas must
+agree, whenever each has started.
+"""
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final, TypeVar
+
+from msgspec.json import Decoder
+
+from cilia.contracts.service_objects import PoolSpec
+from cilia.kvstore import Event, Record
+from cilia.owner.unreadable import Unreadable
+from cilia.pace import Steps
+from services.loadbalancer.state.catalog import Catalog
+from services.loadbalancer.state.index import assign
+from services.loadbalancer.state.pods import Pods, read_terms
+from services.loadbalancer.state.readers import PodPool, read_allocation, read_endpoint, read_object
+from services.loadbalancer.state.records import Head, Mark, OwnKeys
+from services.loadbalancer.state.topology import Site, Topology
+from services.loadbalancer.tables.derivation import Derivation, Difference
+from services.loadbalancer.tables.members import checked_address
+
+T = TypeVar("T")
+
+RECENT_CHANGES: Final = 1024
+_HEAD: Final = Decoder(Head)
+_MARK: Final = Decoder(Mark)
+
+
+class Cache:
+    """State and tables as of one revision.
+
+    Attributes:
+        accepted_ns: Revision of a recent change -> Unix time at which it was accepted.
+    """
+
+    def __init__(self, keys: OwnKeys) -> None:
+        self.unreadable = Unreadable()
+        self._folds = {
+            keys.endpoints: self._fold_pod,
+            keys.identities: self._fold_identity,
+            keys.services: self._fold_object,
+            keys.allocations: self._fold_allocation,
+            keys.marks: self._fold_mark,
+            keys.head: self._fold_head,
+            keys.nodes: self._fold_node,
+            keys.stale: self._fold_staleness,
+            keys.pools: self._fold_pod_pool,
+        }
+        self.prefixes = tuple(self._folds)
+        self.clear()
+
+    def clear(self) -> None:
+        """Forget everything; the whole state follows."""
+        self.unreadable.clear()
+        self.catalog, self.pods, self.topology = Catalog(), Pods(), Topology()
+        self.tables = Derivation(self.catalog, self.pods, self.topology)
+        self.pod_pools: dict[str, PodPool] = {}
+        self.head = Head()
+        self.head_record: Record | None = None
+        self.accepted_ns: dict[int, int] = {}
+
+    def fold(self, events: Iterable[Event]) -> Steps[Difference]:
+        """Fold events in; return what they change of the tables, all together."""
+        for event in events:
+            for prefix, fold in self._folds.items():
+                if event.key.startswith(prefix):
+                    fold(event.key.removeprefix(prefix), event)
+                    break
+            yield
+        return (yield from self.tables.settle())
+
+    def _read(self, event: Event, read: Callable[[bytes], T]) -> T | None:
+        return self.unreadable.guard(event.key, lambda: None if event.removed else read(event.record.value), None)
+
+    def _fold_pod(self, key: str, event: Event) -> None:
+        row = self._read(event, read_endpoint)
+        new = (row, event.revision) if row else None
+        self.tables.move_pod(self.pods.set_pod(key, new), new)
+
+    def _fold_identity(self, number: str, event: Event) -> None:
+        if number.isdecimal():
+            self.tables.outdated.update(self.pods.set_identity(int(number), self._read(event, read_terms)))
+
+    def _fold_object(self, key: str, event: Event) -> None:
+        found = self._read(event, partial(read_object, key))
+        (self.catalog.damaged.discard if found or event.removed else self.catalog.damaged.add)(key)
+        self.tables.outdated.update(self.catalog.set_object(key, found))
+        if key.startswith(PoolSpec.kind):
+            for service in self.catalog.public:
+                self.tables.touch(service)
+
+    def _fold_allocation(self, service: str, event: Event) -> None:
+        self.catalog.set_allocation(service, self._read(event, read_allocation))
+        self.tables.outdated.add(service)
+
+    def _fold_mark(self, key: str, event: Event) -> None:
+        *names, tag = key.split("/", 2)
+        service, mark = "/".join(names), self._read(event, _MARK.decode)
+        self.catalog.marks.set(service, tag, (mark, event.revision) if mark else None)
+        if address := checked_address(tag):
+            self.tables.touch(service, (address,))
+        else:
+            self.tables.outdated.add(service)
+
+    def _fold_head(self, rest: str, event: Event) -> None:
+        if not rest:
+            self.head = self._read(event, _HEAD.decode) or Head()
+            self.head_record = None if event.removed else event.record
+            self.accepted_ns[event.revision] = self.head.accepted_ns
+            if len(self.accepted_ns) > RECENT_CHANGES:
+                del self.accepted_ns[next(iter(self.accepted_ns))]
+
+    def _fold_node(self, node: str, event: Event) -> None:
+        site = self._read(event, Site.read)
+        self.tables.touch_spans(self.topology.update(node, site, is_stale=node in self.topology.stale))
+
+    def _fold_staleness(self, node: str, event: Event) -> None:
+        self.tables.touch_spans(self.topology.update(node, self.topology.sites.get(node), is_stale=not event.removed))
+
+    def _fold_pod_pool(self, name: str, event: Event) -> None:
+        assign(self.pod_pools, name, self._read(event, PodPool.read))

@@ -1,0 +1,42 @@
+"""Demand of a service for entries of a node's maps (bpf/maps/service.h), at most."""
+
+from math import ceil
+from operator import add, sub
+from typing import Final
+
+from cilia.abi import maps
+from cilia.contracts.services import Algorithm, Service, ServiceType
+
+MAPS: Final = (maps.FRONTENDS, maps.BACKENDS, maps.SLOTS, maps.MAGLEV, maps.SOURCE_RANGES, maps.LOADS)
+Demand = tuple[int, ...]
+"""Entries for each of MAPS."""
+NO_DEMAND: Final[Demand] = (0,) * len(MAPS)
+PLACES_IN_PAGE: Final = maps.MAGLEV.value.size // 2
+
+
+def demand_of(service: Service, targets: int) -> Demand:
+    """Return what a service takes; addresses and Maglev's tables count before it has them.
+
+    Args:
+        targets: Number of all its backends' ports.
+    """
+    balancing, families, ports = service.balancing, len(service.cluster_ips), service.ports
+    targets *= bool(families)
+    balanced = max(len(service.balancer_ips), families * (service.type is ServiceType.LOAD_BALANCER))
+    at_nodes = sum(bool(port.node_port) + bool(port.host_port) for port in ports)
+    public = len(ports) * (balanced + len(service.external_ips)) + families * at_nodes
+    sets = 1 + (balancing.internal_local or balancing.external_local or any(port.host_port for port in ports))
+    pages = ceil(balancing.maglev_size / PLACES_IN_PAGE) * (balancing.algorithm is Algorithm.MAGLEV)
+    return (
+        families * len(ports) + 2 * public,
+        targets,
+        targets * sets,
+        pages * families * len(ports) * sets,
+        len(balancing.source_ranges),
+        targets * (balancing.algorithm is Algorithm.LEAST_LOADED),
+    )
+
+
+def exchange(total: Demand, before: Demand, after: Demand) -> Demand:
+    """Return a total in which one demand has taken another's place."""
+    return tuple(map(add, total, map(sub, after, before)))

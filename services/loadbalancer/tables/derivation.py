@@ -1,0 +1,134 @@
+"""Derivation of both tables. Events say what is out of date, and ``settle`` derives that anew: a
+service if its objects or marks changed, single addresses for a pod or a node.
+"""
+
+from bisect import bisect_left, insort
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from cilia.contracts.services import Backend, BackendKey, Service
+from cilia.pace import Steps
+from services.loadbalancer.state.catalog import Catalog, pool_with
+from services.loadbalancer.state.index import Index, assign
+from services.loadbalancer.state.pods import Pod, Pods
+from services.loadbalancer.state.spans import Span
+from services.loadbalancer.state.topology import Topology
+from services.loadbalancer.tables.demand import NO_DEMAND, Demand, demand_of, exchange
+from services.loadbalancer.tables.members import members_of, pod_members
+from services.loadbalancer.tables.roster import Roster
+
+
+class Difference(NamedTuple):
+    """Rows that changed; None: it went."""
+
+    services: dict[str, Service | None]
+    backends: dict[BackendKey, Backend | None]
+
+
+class Derivation:
+    """Both tables, and what they ask of the nodes' maps.
+
+    Attributes:
+        outdated: Services whose rosters are to be made anew.
+        suspects: Services that may have marks of former backends.
+    """
+
+    def __init__(self, catalog: Catalog, pods: Pods, topology: Topology) -> None:
+        self._catalog, self._pods, self._topology = catalog, pods, topology
+        self.services: dict[str, Service] = {}
+        self.backends: dict[BackendKey, Backend] = {}
+        self.rosters: dict[str, Roster] = {}
+        self.demands: dict[str, Demand] = {}
+        self.demand = NO_DEMAND
+        self.outdated: set[str] = set()
+        self.suspects: dict[str, bool] = {}
+        self._touched: dict[str, set[str]] = {}
+        self._derived = Index[str, str, tuple[tuple[BackendKey, ...], tuple[int, ...]]]()
+        self._dependents: list[tuple[int, str, str]] = []
+
+    def touch(self, service: str, addresses: Iterable[str] = ()) -> None:
+        """Have a service's row derived anew, and those of some of its addresses."""
+        self._touched.setdefault(service, set()).update(addresses)
+
+    def touch_spans(self, spans: Iterable[Span]) -> None:
+        """Have the rows derived anew that depend on some spans of the topology."""
+        for span in spans if self._dependents else ():
+            start, end = (bisect_left(self._dependents, (point, "", "")) for point in (span.first, span.last + 1))
+            for _, service, address in self._dependents[start:end]:
+                self.touch(service, (address,))
+
+    def move_pod(self, old: Pod | None, new: Pod | None) -> None:
+        """Take a pod's change into the rosters that select it."""
+        for pod, move in ((old, Roster.remove), (new, Roster.add)):
+            if pod is None or not self.rosters:
+                continue
+            for name in self._pods.services_of(pod[0].identity):
+                if name not in self.outdated:
+                    for member in pod_members(self.rosters[name].service, pod):
+                        move(self.rosters[name], member)
+                        self.touch(name, (member.listed.address,))
+
+    def settle(self) -> Steps[Difference]:
+        """Bring the tables up to date."""
+        difference = Difference({}, {})
+        for name in sorted(self.outdated):
+            yield from self._enrol(name)
+        for name, addresses in self._touched.items():
+            for address in sorted(addresses):
+                self._derive_backends(name, address, difference.backends)
+                yield
+            self._derive_service(name, difference.services)
+            yield
+        self.outdated, self._touched = set(), {}
+        return difference
+
+    def _enrol(self, name: str) -> Steps[None]:
+        spec, allocation = self._catalog.specs.get(name), self._catalog.allocations.get(name)
+        self._pods.set_selector(name, spec if allocation else None)
+        self.rosters.pop(name, None)
+        self.touch(name, self._derived[name])
+        if spec is not None and allocation is not None:
+            roster = self.rosters[name] = Roster(name, allocation.service)
+            for member in members_of(spec, roster.service, self._catalog.slices[name].values(), self._pods):
+                roster.add(member)
+                yield
+            self.touch(name, roster.members)
+        yield
+
+    def _derive_backends(self, name: str, address: str, changed: dict[BackendKey, Backend | None]) -> None:
+        roster, marks = self.rosters.get(name), self._catalog.marks[name]
+        rows = (
+            {key: roster.row(each, marks, self._topology) for key, each in roster.at(address).items()} if roster else {}
+        )
+        points = roster.points(address) if roster else ()
+        old_keys, old_points = self._derived[name].get(address, ((), ()))
+        for key in (*old_keys, *rows):
+            if self.backends.get(key) != (row := rows.get(key)):
+                assign(self.backends, key, row)
+                changed[key] = row
+        if points != old_points:
+            for point in old_points:
+                del self._dependents[bisect_left(self._dependents, (point, name, address))]
+            for point in points:
+                insort(self._dependents, (point, name, address))
+        self._derived.set(name, address, (tuple(rows), points) if rows else None)
+
+    def _derive_service(self, name: str, changed: dict[str, Service | None]) -> None:
+        row, demand = None, None
+        if roster := self.rosters.get(name):
+            row = replace(
+                roster.service, has_backends=bool(roster.members), announced_ips=self._announced(roster.service)
+            )
+            demand = demand_of(row, roster.targets)
+        if self.services.get(name) != row:
+            assign(self.services, name, row)
+            changed[name] = row
+        self.demand = exchange(self.demand, self.demands.get(name, NO_DEMAND), demand or NO_DEMAND)
+        assign(self.demands, name, demand)
+        assign(self.suspects, name, bool(self._catalog.marks[name]) or None)
+
+    def _announced(self, service: Service) -> tuple[str, ...]:
+        pools, public = self._catalog.pools.values(), dict.fromkeys(service.balancer_ips + service.external_ips)
+        return tuple(each for each in public if (pool := pool_with(pools, each)) and pool.spec.announces)

@@ -1,0 +1,90 @@
+"""Members of a service: its backends as pods, its own list and its slices name them."""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from msgspec import Struct
+
+from cilia.contracts.protocols import protocol_name
+from cilia.contracts.service_objects import ListedBackend, ServiceSpec, SliceSpec
+from cilia.contracts.services import BackendState, Service, ServicePort
+from cilia.contracts.tables import Endpoint
+from services.loadbalancer.state.pods import Pod, Pods
+from services.loadbalancer.state.spans import family_of
+
+SEVERITY: Final = (
+    BackendState.ACTIVE,
+    BackendState.TERMINATING,
+    BackendState.QUARANTINED,
+    BackendState.UNREADY,
+    BackendState.MAINTENANCE,
+).index
+BY_SELECTOR, BY_SLICE, BY_HAND = range(3)
+
+
+class Member(Struct, frozen=True, gc=False):
+    """One mention of a backend."""
+
+    listed: ListedBackend
+    ports: tuple[int, ...]
+    tag: str
+    """Name for its marks, which neither the next pod of its address nor the next service has."""
+    rank: tuple[int, int, str]
+    """Of two with one address and the same ports the higher counts: by hand before a slice before
+    the selector, the fitter of two in slices, the later of two pods.
+    """
+
+    @property
+    def targets(self) -> int:
+        """Number of the ports that it serves."""
+        return len(self.ports) - self.ports.count(0)
+
+    @property
+    def health_tag(self) -> str:
+        """Name for its checker's mark: a pod may fail at one address and not at the other."""
+        return f"{self.listed.address}@{'-'.join(map(str, self.ports))},{self.tag}"
+
+
+def checked_address(tag: str) -> str:
+    """Return the address that a checker's mark is about; empty: it is a person's mark."""
+    return tag.partition(",")[0].rpartition("@")[0]
+
+
+def members_of(spec: ServiceSpec, service: Service, slices: Iterable[SliceSpec], pods: Pods) -> Iterator[Member]:
+    """Yield all members of a service."""
+    for pod in pods.selected_by(spec):
+        yield from pod_members(service, pod)
+    targets = tuple(0 if isinstance(port.target, str) else port.target or port.port for port in service.ports)
+    lists: list[tuple[ServiceSpec | SliceSpec, int, tuple[int, ...]]] = [(spec, BY_HAND, targets)]
+    for part in slices:
+        named = tuple(part.ports.get(port.name, 0) for port in service.ports)
+        lists.append((part, BY_SLICE, named if part.ports else targets))
+    for origin, source, usual in lists:
+        for each in origin.backends:
+            ports = (each.port,) * len(usual) if each.port else usual
+            if _serves(service, each.address, ports):
+                tag = f"{service.id},{each.address},{each.pod}"
+                yield Member(each, ports, tag, (source, -SEVERITY(each.state), origin.name))
+
+
+def pod_members(service: Service, pod: Pod) -> Iterator[Member]:
+    """Yield a selected pod once for each family."""
+    row, revision = pod
+    ports, tag = tuple(target_of(port, row) for port in service.ports), f"{service.id},{row.node},{row.id},{row.name}"
+    for address in filter(None, (row.ipv4, row.ipv6)):
+        if _serves(service, address, ports):
+            yield Member(ListedBackend(address, node=row.node, pod=row.name), ports, tag, (BY_SELECTOR, revision, tag))
+
+
+def _serves(service: Service, address: str, ports: tuple[int, ...]) -> bool:
+    """Tell whether an address is of use; a headless service lists all."""
+    return not service.cluster_ips or (any(ports) and family_of(address) in map(family_of, service.cluster_ips))
+
+
+def target_of(port: ServicePort, pod: Endpoint) -> int:
+    """Return a pod's port for one of a service; 0: it has none of that name."""
+    if isinstance(port.target, int):
+        return port.target or port.port
+    wanted = port.target, protocol_name(port.protocol).upper()
+    named = (number for name, protocol, number in pod.named_ports if (name, protocol.upper()) == wanted)
+    return next((number for number in named if 0 < number <= 0xFFFF), 0)

@@ -1,0 +1,59 @@
+"""Upkeep by the elected replica: marks go with their backends, and pending services are served.
+
+Two at once do no harm: each write is on condition of what it was planned on.
+"""
+
+import asyncio
+import logging
+import time
+from dataclasses import dataclass
+from functools import partial
+from itertools import count
+from typing import Final
+
+from cilia.contracts.history import PolicyRevision
+from cilia.errors import Refused
+from cilia.kvstore import KvstoreError, Txn, delete, unchanged
+from cilia.pace import in_steps
+from services.loadbalancer.changes.marks import find_orphans
+from services.loadbalancer.changes.plan import plan_objects
+from services.loadbalancer.changes.store import Store
+from services.loadbalancer.config import Config
+from services.loadbalancer.informer import Informer
+
+log = logging.getLogger(__name__)
+
+ROUND_SECONDS: Final = 1.0
+RETRY_ROUNDS: Final = 30
+"""Rounds after which pending services are tried though no object changed: a node may have gone."""
+
+
+@dataclass(frozen=True, slots=True)
+class Upkeep:
+    """Work that no request waits for."""
+
+    config: Config
+    informer: Informer
+    store: Store
+
+    async def run(self) -> None:
+        """Do a round each second, until cancelled."""
+        await self.informer.ready.wait()
+        cache, tried = self.informer.cache, None
+        for number in count():
+            try:
+                await self._collect_marks()
+                if cache.catalog.pending and (now := (cache.head, number // RETRY_ROUNDS)) != tried:
+                    cause = PolicyRevision("", time.time_ns(), "", ())
+                    await self.store.change(partial(plan_objects, self.config, {}), cause)
+                    tried = now
+            except (Refused, KvstoreError) as error:
+                log.warning("marks and pending services are seen to later: %s", error)
+            await asyncio.sleep(ROUND_SECONDS)
+
+    async def _collect_marks(self) -> None:
+        informer, most = self.informer, self.informer.etcd.limits.group.operations
+        async with informer.turn:
+            orphans = list((await in_steps(find_orphans(informer.keys, informer.cache))).items())
+        for part in (orphans[at : at + most] for at in range(0, len(orphans), most)):
+            await informer.etcd.txn(Txn([unchanged(*each) for each in part], [delete(key) for key, _ in part]))

@@ -1,0 +1,141 @@
+"""Waits of clients until a revision of services is in force on every node.
+
+Nodes are asked, and only while somebody waits. Each has one question under way at most, whose
+answer serves all who wait.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Final
+
+from cilia.bus import Bus
+from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce
+from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
+from cilia.contracts.services import SHARDS
+from cilia.errors import Refused, Unavailable
+from cilia.notify import Broadcast, Wakeup
+from cilia.table.heads import Heads
+from services.loadbalancer.informer import Informer
+
+log = logging.getLogger(__name__)
+
+LONGEST_SECONDS: Final = 60.0
+ASK_SECONDS: Final = 1.0
+PAUSE_SECONDS: Final = 0.25
+QUESTIONS: Final = 256
+"""Questions that are under way at once."""
+
+
+class Waiter:
+    """Answers to ``loadbalancer.wait``; ``run`` goes to the supervisor."""
+
+    def __init__(self, bus: Bus, informer: Informer) -> None:
+        self._bus, self._informer = bus, informer
+        self._wanted: list[Revision] = []
+        self._answers: dict[str, tuple[Revision, ServicesInForce]] = {}
+        self._asked: set[str] = set()
+        self._questions = asyncio.Semaphore(QUESTIONS)
+        self._wakeup, self._answered = Wakeup(), Broadcast()
+
+    async def wait(self, request: WaitRealised) -> Realised:
+        """Answer once every node has the revision in force, or in time with the stragglers."""
+        revision, asked_ns = request.revision, time.time_ns()
+        with ExitStack() as stack:
+            try:
+                async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), LONGEST_SECONDS)):
+                    revision = await self._reach(revision)
+                    stack.enter_context(self._wanting(revision))
+                    await self._wait_for_nodes(revision)
+            except TimeoutError:
+                return self._progress(revision or self._informer.revision, asked_ns, is_complete=False)
+            return self._progress(revision, asked_ns, is_complete=True)
+
+    async def run(self) -> None:
+        """Ask the nodes that somebody waits for, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            while True:
+                await self._wakeup.wait(PAUSE_SECONDS if self._wanted else None)
+                async with self._informer.turn:
+                    topology = self._informer.cache.topology
+                    self._answers = {node: each for node, each in self._answers.items() if topology.is_live(node)}
+                    for node in filter(topology.is_live, self._late(max(self._wanted))) if self._wanted else ():
+                        if node not in self._asked:
+                            self._asked.add(node)
+                            group.create_task(self._ask(NodeName(node)))
+                self._answered.notify()  # a node may have been removed
+
+    async def _reach(self, revision: Revision) -> Revision:
+        while True:
+            try:
+                if (now := await self._informer.catch_up()) >= revision:
+                    return revision or now
+            except Unavailable as error:
+                log.info("a wait goes on: %s", error)
+            await asyncio.sleep(PAUSE_SECONDS)
+
+    @contextmanager
+    def _wanting(self, revision: Revision) -> Iterator[None]:
+        if not self._wanted:
+            self._answers.clear()  # a node may have booted since
+        self._wanted.append(revision)
+        self._wakeup.set()
+        try:
+            yield
+        finally:
+            self._wanted.remove(revision)
+
+    async def _wait_for_nodes(self, revision: Revision) -> None:
+        while True:
+            async with self._informer.turn:
+                late = self._late(revision)
+            if not late:
+                return
+            for node in late:
+                while node in self._informer.cache.topology.sites and not self._has(node, revision):
+                    await self._answered.wait()
+
+    def _has(self, node: str, revision: Revision) -> bool:
+        return node in self._answers and self._answers[node][0] >= revision
+
+    def _late(self, revision: Revision) -> list[str]:
+        return [node for node in self._informer.cache.topology.sites if not self._has(node, revision)]
+
+    async def _ask(self, node: NodeName) -> None:
+        subject = self._bus.subjects.node(node, "services-await")
+        try:
+            async with self._questions:
+                while self._wanted and not self._has(node, revision := max(self._wanted)):
+                    services, backends = (
+                        _sequences(each.changelog.heads, revision) for each in self._informer.publishers
+                    )
+                    question = AwaitServices(services, backends, ASK_SECONDS)
+                    answer = await self._bus.request(subject, question, ServicesInForce, timeout=2 * ASK_SECONDS)
+                    if not answer.complete:
+                        break
+                    self._answers[node] = revision, answer
+                    self._answered.notify()
+                    if self._questions.locked():  # others first
+                        break
+        except (Unavailable, Refused) as error:
+            log.debug("node %s doesn't say what it has in force: %s", node, error)
+        finally:
+            self._asked.discard(node)
+
+    def _progress(self, revision: Revision, asked_ns: int, *, is_complete: bool) -> Realised:
+        since_ns = self._informer.cache.accepted_ns.get(revision, asked_ns)
+        nodes = tuple(
+            NodeRealised(NodeName(node), answer.endpoints, max(answer.realised_ns - since_ns, 0) / 1e6)
+            for node, (at, answer) in sorted(self._answers.items())
+            if at >= revision
+        )
+        return Realised(revision, is_complete, nodes, tuple(map(NodeName, sorted(self._late(revision)))))
+
+
+def _sequences(heads: Heads, revision: Revision) -> dict[str, Revision]:
+    """Return for each shard a sequence that has all up to a revision, and needs no beacon."""
+    changed = dict(heads.since(heads.start))
+    return {shard: Revision(min(changed.get(shard, heads.start), revision)) for shard in map(str, range(SHARDS))}
