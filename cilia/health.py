@@ -72,17 +72,17 @@ def _respond(head: bytes, metrics: Metrics, unhealthy: Callable[[], str]) -> byt
     path = rest.partition(b" ")[0].partition(b"?")[0]
     match (method, path):
         case (b"GET", b"/metrics") if _prefers_openmetrics(head):
-            return _response(HTTPStatus.OK, OPENMETRICS, metrics.openmetrics())
+            return http_response(HTTPStatus.OK, OPENMETRICS, metrics.openmetrics())
         case (b"GET", b"/metrics"):
-            return _response(HTTPStatus.OK, PROMETHEUS, metrics.prometheus())
+            return http_response(HTTPStatus.OK, PROMETHEUS, metrics.prometheus())
         case (b"GET", b"/healthz"):
             reason = unhealthy()
             status = HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK
-            return _response(status, TEXT, (reason or "ok").encode() + b"\n")
+            return http_response(status, TEXT, (reason or "ok").encode() + b"\n")
         case (b"GET", _):
-            return _response(HTTPStatus.NOT_FOUND, TEXT, b"/metrics or /healthz\n")
+            return http_response(HTTPStatus.NOT_FOUND, TEXT, b"/metrics or /healthz\n")
         case _:
-            return _response(HTTPStatus.METHOD_NOT_ALLOWED, TEXT, b"GET only\n")
+            return http_response(HTTPStatus.METHOD_NOT_ALLOWED, TEXT, b"GET only\n")
 
 
 def _prefers_openmetrics(head: bytes) -> bool:
@@ -96,6 +96,7 @@ def _prefers_openmetrics(head: bytes) -> bool:
     return 0 < weight(b"application/openmetrics-text") >= weight(b"text/plain")
 
 
-def _response(status: HTTPStatus, kind: str, body: bytes) -> bytes:
+def http_response(status: HTTPStatus, kind: str, body: bytes, *headers: str) -> bytes:
+    """Return an answer after which the connection is closed."""
     head = f"HTTP/1.1 {status} {status.phrase}\r\nContent-Type: {kind}\r\nContent-Length: {len(body)}\r\n"
-    return head.encode() + b"Connection: close\r\n\r\n" + body
+    return (head + "\r\n".join((*headers, "Connection: close\r\n\r\n"))).encode() + body

@@ -20,6 +20,11 @@ class AgentEventKind(StrEnum):
     NODE_REACHABLE = "node-reachable"
     NODE_UNREACHABLE = "node-unreachable"
     DRIFT = "drift"
+    BACKEND_FAILING = "backend-failing"
+    BACKEND_PASSING = "backend-passing"
+    PORT_TAKEN = "port-taken"
+    ADDRESS_GAINED = "address-gained"
+    ADDRESS_LOST = "address-lost"
 
 
 class AgentEvent(Message, frozen=True, omit_defaults=True):
@@ -30,7 +35,7 @@ class AgentEvent(Message, frozen=True, omit_defaults=True):
     node: NodeName
     kind: AgentEventKind
     subject: str = ""
-    """Pod as ``namespace/name``, other node, or part of the kernel."""
+    """Pod or service as ``namespace/name``, other node, address, or part of the kernel."""
     number: Natural = 0
     """Id of the endpoint, or revision of the policy."""
     labels: tuple[str, ...] = ()

@@ -94,15 +94,16 @@ class _Echo:
 
     def request(self, identifier: int) -> bytes:
         """Return the message; in that of IPv6 the kernel fills the checksum in."""
-        checksum = _checksum(struct.pack("!BBHHH", self.question, 0, 0, identifier, 1))
-        return struct.pack("!BBHHH", self.question, 0, checksum, identifier, 1)
+        check = checksum(struct.pack("!BBHHH", self.question, 0, 0, identifier, 1))
+        return struct.pack("!BBHHH", self.question, 0, check, identifier, 1)
 
 
 _ECHO_IPV4: Final = _Echo(socket.IPPROTO_ICMP, question=8, answer=0, header_bytes=20)
 _ECHO_IPV6: Final = _Echo(socket.IPPROTO_ICMPV6, question=128, answer=129, header_bytes=0)
 
 
-def _checksum(data: bytes) -> int:
+def checksum(data: bytes) -> int:
+    """Return the Internet checksum (RFC 1071) of an even number of bytes."""
     total = sum(struct.unpack(f"!{len(data) // 2}H", data))
     total = (total >> 16) + (total & 0xFFFF)
     return int(~(total + (total >> 16)) & 0xFFFF)

@@ -13,9 +13,11 @@ from cilia.lifecycle import run_service, stop_on_signals, supervise
 from cilia.metrics import Metrics
 from cilia.settings import RunningSettings
 from cilia.telemetry import open_telemetry
+from services.agent.announcer.room import AnnouncerRoom
 from services.agent.api.room import ApiRoom
 from services.agent.api.status import Status
 from services.agent.balancer.room import BalancerRoom
+from services.agent.checks.room import CheckRoom
 from services.agent.cni.deletions import Deletions
 from services.agent.cni.room import CniRoom
 from services.agent.config import OWN_SETTINGS, Config
@@ -108,6 +110,8 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     probes = opened(ProbeRoom(kernel, endpoints))
     rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]
     rooms += [balancer, probes, events, health]
+    rooms.append(opened(CheckRoom(bus, balancer.directory, events.log)))
+    rooms.append(AnnouncerRoom(config.cluster, kernel, bus, balancer.directory, events.log))
     rooms += map(opened, _optional_rooms(config, flows, events))
     status = _status(config, kernel, node, endpoints, cni, health, rooms)
     _measure(metrics, kernel, status, rooms)

@@ -12,6 +12,7 @@ from services.agent.netlink.requests import (
     IFA_LOCAL,
     IFADDRMSG,
     IFINFOMSG,
+    IFLA_ADDRESS,
     IFLA_IFNAME,
     IFLA_INFO_KIND,
     IFLA_LINK_NETNSID,
@@ -26,6 +27,7 @@ from services.agent.netlink.requests import (
 from services.agent.netlink.rtnetlink import RtNetlink, attribute, attributes
 
 _SIOCGIFHWADDR: Final = 0x8927  # linux/sockios.h; struct ifreq: name, family, address
+_ARPHRD_ETHER, _IFF_LOWER_UP, _IFLA_CARRIER_CHANGES = 1, 1 << 16, 35
 _IFREQ_BYTES, _ADDRESS = 40, slice(18, 24)
 
 
@@ -36,6 +38,15 @@ class Link(NamedTuple):
     mtu_bytes: int
     other_netns: int | None = None
     """Network namespace of a veth's other end, as this one numbers it; none if that is here."""
+
+
+class Carrier(NamedTuple):
+    """State of a device's connection to its link."""
+
+    is_up: bool
+    changes: int
+    """Times that it came or went, however briefly."""
+    mac: bytes
 
 
 def ifindex(name: str) -> int:
@@ -67,6 +78,16 @@ def read_links(netlink: RtNetlink) -> dict[int, Link]:
         name = given[IFLA_IFNAME].rstrip(b"\0").decode(errors="replace")  # any bytes, says the kernel
         found[int(IFINFOMSG.unpack_from(payload)[2])] = Link(name, mtu, other)
     return found
+
+
+def read_carrier(index: int) -> Carrier:
+    """Return the carrier of a device in the thread's namespace; only Ethernet has one."""
+    with RtNetlink() as netlink:
+        payload = netlink.get(RTM_GETLINK, IFINFOMSG.pack(0, 0, index, 0, 0))
+    _, kind, _, flags, _ = IFINFOMSG.unpack_from(payload)
+    given = attributes(payload[IFINFOMSG.size :])
+    is_up = kind == _ARPHRD_ETHER and bool(flags & _IFF_LOWER_UP)
+    return Carrier(is_up, _signed(given[_IFLA_CARRIER_CHANGES]), given.get(IFLA_ADDRESS, b""))
 
 
 def netns_id(netlink: RtNetlink, netns: int) -> int:

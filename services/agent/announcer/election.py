@@ -1,0 +1,125 @@
+"""Election of a holder for each address, among the nodes of one link, after VRRP (RFC 9568). Pure.
+
+A candidate claims an address for which it hears nobody better, and yields when it does. Claims name
+their addresses, so nodes whose tables differ still agree; and they travel the link that they are
+about, so who can't be heard there can't be heard by clients either.
+"""
+
+from collections.abc import Iterable, Set
+from itertools import islice, takewhile
+from typing import Final, NamedTuple
+
+from services.agent.announcer.adverts import LONGEST_LIFE_SECONDS, Advert, Claims, Holdings
+from services.agent.announcer.rank import Candidate, Standing
+
+BEAT_SECONDS: Final = 0.3
+LIFE_SECONDS: Final = 4 * BEAT_SECONDS
+LISTEN_SECONDS: Final = 2.5 * BEAT_SECONDS
+"""Time in which a newcomer to the link only listens."""
+REPEAT_SECONDS: Final = 1.0
+FAREWELL_PAGES: Final = 0x8000
+"""First page of a farewell, which the successor's pages don't replace while they still grow."""
+MOST_ANNOUNCED: Final = 128
+"""Announcements of one step."""
+
+
+class Step(NamedTuple):
+    """Frames to send, and news."""
+
+    adverts: list[Advert]
+    announced: list[bytes]
+    """Addresses for a gratuitous ARP or an unsolicited neighbour advertisement."""
+    gained: list[bytes]
+    lost: list[bytes]
+
+
+class Election:
+    """One candidate's part.
+
+    Args:
+        wanted: Addresses that it may hold; whoever changes them calls :meth:`review`.
+    """
+
+    def __init__(self, own: Candidate, wanted: Set[bytes], now: float) -> None:
+        self._own, self._wanted = own, wanted
+        self._holdings, self._claims = Holdings(), Claims()
+        self.held = self._holdings.page_of.keys()
+        self._listens_until = now + LISTEN_SECONDS
+        self._beat_at = now
+        self._doubted = set(wanted)
+        self._claim_at: dict[bytes, float] = {}
+        self._unannounced: dict[bytes, None] = {}
+        self._repeat_at: dict[bytes, float] = {}
+
+    def review(self, addresses: Iterable[bytes]) -> None:
+        """Have the next step decide anew about some addresses."""
+        self._doubted.update(addresses)
+
+    def stand(self, standing: Standing) -> None:
+        """Take the node's present standing."""
+        if standing is not self._own.standing:
+            self._own = self._own._replace(standing=standing)
+            self.review(self._wanted)
+
+    def hear(self, advert: Advert, now: float) -> None:
+        """Take an advertisement. Neighbours may have believed a rival, and are told again."""
+        if advert.sender.id != self._own.id:
+            changed = self._claims.hear(advert, now)
+            self.review(changed)
+            self.announce(changed)
+
+    def announce(self, addresses: Iterable[bytes]) -> None:
+        """Have neighbours told of those of some addresses that are held."""
+        self._unannounced.update((address, None) for address in addresses if address in self.held)
+
+    def step(self, now: float) -> Step:
+        """Yield, claim and advertise what is due."""
+        doubted, self._doubted = self._doubted | self._claims.expire(now), set()
+        lost = [address for address in doubted if not self._contend(address, now) and address in self.held]
+        # once more as they were: after a partition the winner may not know that it had a rival
+        adverts = self._adverts({self._holdings.page_of[address] for address in lost}, LIFE_SECONDS)
+        gained = [address for address, at in self._claim_at.items() if at <= now]
+        for address in gained:
+            del self._claim_at[address]
+        pages = {*map(self._holdings.remove, lost), *map(self._holdings.add, gained)}
+        if now >= self._beat_at:
+            self._beat_at = now + BEAT_SECONDS
+            pages.update(self._holdings.pages)
+        self.announce(gained)
+        return Step(adverts + self._adverts(pages, LIFE_SECONDS), self._take_announcements(now), gained, lost)
+
+    def next_step(self) -> float:
+        """Return when the next step is due, if nothing is heard until then."""
+        if self._unannounced:
+            return 0.0
+        repeat = islice(self._repeat_at.values(), 1)
+        return min(self._beat_at, self._claims.next_end(), *self._claim_at.values(), *repeat)
+
+    def farewell(self) -> list[Advert]:
+        """Return the last advertisements of an agent: its successor has time to go on."""
+        adverts = self._adverts(self._holdings.pages, LONGEST_LIFE_SECONDS)
+        return [each._replace(page=FAREWELL_PAGES + each.page) for each in adverts]
+
+    def _contend(self, address: bytes, now: float) -> bool:
+        """Tell whether an address should be ours, and plan its claim or drop that."""
+        if address not in self._wanted or any(each.beats(self._own, address) for each in self._claims.rivals(address)):
+            self._claim_at.pop(address, None)
+            return False
+        if address not in self.held:
+            self._claim_at.setdefault(address, max(now, self._listens_until) + self._own.skew_seconds(address))
+        return True
+
+    def _adverts(self, pages: Iterable[int], life_seconds: float) -> list[Advert]:
+        return [Advert(self._own, page, life_seconds, b"".join(self._holdings.pages.get(page, ()))) for page in pages]
+
+    def _take_announcements(self, now: float) -> list[bytes]:
+        first = list(islice(self._unannounced, MOST_ANNOUNCED))
+        for address in first:
+            del self._unannounced[address]
+            self._repeat_at.pop(address, None)  # they stand in the order of their times
+            self._repeat_at[address] = now + REPEAT_SECONDS
+        due = takewhile(lambda address: self._repeat_at[address] <= now, self._repeat_at)
+        again = list(islice(due, MOST_ANNOUNCED - len(first)))
+        for address in again:
+            del self._repeat_at[address]
+        return [address for address in first + again if address in self.held]

@@ -1,0 +1,133 @@
+"""Checker: probes the backends that this node checks, and reports until the table agrees."""
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+from weakref import WeakValueDictionary
+
+from cilia.backoff import Backoff
+from cilia.contracts.ids import NodeName
+from cilia.contracts.loadbalancer import ReportHealth
+from cilia.errors import Refused, Unavailable
+from cilia.metrics import counter
+from cilia.notify import Wakeup
+from services.agent.balancer.directory import ServiceView
+from services.agent.checks.findings import Finding, Target, targets_of
+from services.agent.keyed_loops import KeyedLoops
+
+log = logging.getLogger(__name__)
+
+MOST_AT_ONCE: Final = 256
+MOST_OF_A_SERVICE: Final = 32
+"""Checks of one service at once: its backends may all hang, and others' still get their turn."""
+GAP_SECONDS: Final = 0.002
+"""Least time between the beginnings of two checks; beyond that rate, intervals stretch."""
+MOST_REPORTED: Final = 256
+FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.2, 2.0
+
+
+@dataclass(slots=True)
+class CheckCounters:
+    """Counters of active checks."""
+
+    passed: int = counter("checks that a backend passed")
+    failed: int = counter("checks that a backend failed")
+    skipped: int = counter("checks for which the node had no socket")
+
+
+class Checker:
+    """Active checks of one node. ``probes.run`` and ``report`` go to the supervisor.
+
+    Args:
+        probe: Returns why a backend fails; empty: it passes.
+        send: Calls ``loadbalancer.health``.
+        tell: Listener to a new finding that the table lacks, with the probe's words.
+    """
+
+    def __init__(
+        self,
+        node: NodeName,
+        probe: Callable[[Target], Awaitable[str]],
+        send: Callable[[ReportHealth], Awaitable[object]],
+        tell: Callable[[Target, str], None],
+    ) -> None:
+        self._node, self._probe, self._send, self._tell = node, probe, send, tell
+        self._findings: dict[Target, Finding] = {}
+        self._news: dict[Target, Finding] = {}
+        self._due = Wakeup()
+        self._gap = asyncio.Lock()
+        self._turns = asyncio.Semaphore(MOST_AT_ONCE)
+        self._shares = WeakValueDictionary[str, asyncio.Semaphore]()
+        self.probes = KeyedLoops(self._watch)
+        self.counters = CheckCounters()
+        self.last_error = ""
+
+    def follow(self, _name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+        """Take a change of the directory."""
+        wanted = targets_of(after, self._node)
+        for target in targets_of(before, self._node).keys() - wanted:
+            del self._findings[target]
+            self._news.pop(target, None)
+            self.probes.set(target, is_wanted=False)
+        for target, passes in wanted.items():
+            self._findings.setdefault(target, Finding(passes)).passes_in_table = passes
+            self._compare(target)
+            self.probes.set(target, is_wanted=True)
+
+    async def report(self) -> None:
+        """Tell the loadbalancer the findings that its table lacks, until cancelled."""
+        while True:
+            await self._due.wait()
+            backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+            while self._news:
+                await self._report_some()
+                await backoff.pause()
+            self.last_error = ""
+
+    async def _report_some(self) -> None:
+        some = {target: self._news.pop(target) for target in list(islice(self._news, MOST_REPORTED))}
+        self._news |= some  # behind the others, for the next time
+        failing = tuple(target.backend for target, finding in some.items() if not finding.passes)
+        passing = tuple(target.backend for target, finding in some.items() if finding.passes)
+        try:
+            await self._send(ReportHealth(self._node, failing, passing))
+        except (Refused, Unavailable) as error:
+            self.last_error = f"the health of {len(some)} backends can't be reported: {error}"
+        else:
+            self.last_error = ""
+
+    async def _watch(self, target: Target) -> None:
+        clock, interval = asyncio.get_running_loop().time, target.check.interval_seconds
+        share = self._shares.setdefault(target.backend.service, asyncio.Semaphore(MOST_OF_A_SERVICE))
+        await asyncio.sleep(random.uniform(0, interval))
+        while True:
+            async with share, self._turns:
+                async with self._gap:
+                    await asyncio.sleep(GAP_SECONDS)
+                began = clock()
+                try:
+                    self._count(target, await self._probe(target))
+                except OSError as error:
+                    log.debug("%s is not checked: %s", target.backend.address, error)
+                    self.counters.skipped += 1
+            await asyncio.sleep(began + interval - clock())
+
+    def _count(self, target: Target, failure: str) -> None:
+        self.counters.passed += not failure
+        self.counters.failed += bool(failure)
+        if finding := self._findings.get(target):
+            finding.count(target.check, has_passed=not failure)
+            if finding.is_news and target not in self._news:
+                self._tell(target, failure)
+            self._compare(target)
+
+    def _compare(self, target: Target) -> None:
+        if self._findings[target].is_news:
+            self._news[target] = self._findings[target]
+            self._due.set()
+        else:
+            self._news.pop(target, None)

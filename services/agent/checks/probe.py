@@ -1,0 +1,57 @@
+"""One check of one backend, from the node's own stack; bounded in time and in what is read."""
+
+import asyncio
+import errno
+import re
+import socket
+from typing import Final
+from urllib.parse import quote
+
+from cilia.reach.patience import patience
+from services.agent.checks.findings import Target
+
+MOST_BYTES: Final = 4096
+STATUS: Final = re.compile(rb"(?:HTTP/1\.1 1\d\d(?:[^\r]*+\r\n)(?:[^\r]++\r\n)*+\r\n)*+HTTP/1\.[01] ([2-9]\d\d)\s")
+"""Final status of an answer, behind interim ones (RFC 9110, 15.2)."""
+OWN_FAULTS: Final = frozenset((errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM))
+
+
+async def probe(target: Target) -> str:
+    """Return why a backend fails its check; empty: it passes.
+
+    Raises:
+        OSError: This node has no socket for it, which says nothing about the backend.
+    """
+    address, loop = target.backend.address, asyncio.get_running_loop()
+    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as opened:
+        opened.setblocking(False)
+        try:
+            async with patience(target.check.timeout_seconds):
+                await loop.sock_connect(opened, (address, target.port))
+                if not target.check.path:
+                    return ""
+                await loop.sock_sendall(opened, _request(target))
+                return await _judge_answer(opened)
+        except TimeoutError:
+            return f"no answer in {target.check.timeout_seconds:g} s"
+        except OSError as error:
+            if error.errno in OWN_FAULTS:
+                raise
+            return errno.errorcode.get(error.errno or 0, str(error))
+
+
+def _request(target: Target) -> bytes:
+    address, path = target.backend.address, quote(target.check.path, safe="/?&=%:@+,;!$'()*")
+    host = f"[{address}]" if ":" in address else address
+    head = f"GET {path} HTTP/1.1\r\nHost: {host}:{target.port}\r\nUser-Agent: cilia-check\r\nConnection: close\r\n\r\n"
+    return head.encode()
+
+
+async def _judge_answer(opened: socket.socket) -> str:
+    answer = b""
+    while len(answer) < MOST_BYTES and (more := await asyncio.get_running_loop().sock_recv(opened, MOST_BYTES)):
+        answer += more
+        if status := STATUS.match(answer):
+            return "" if status[1].startswith((b"2", b"3")) else f"status {status[1].decode()}"
+        await asyncio.sleep(0.01)  # or who sends byte by byte would keep the agent busy
+    return "no answer of HTTP"

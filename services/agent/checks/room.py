@@ -1,0 +1,57 @@
+"""Room of health checks; idle while no service asks for any."""
+
+from collections.abc import Iterable
+from functools import partial
+from itertools import islice
+
+from cilia.bus import Bus
+from cilia.contracts.agent_events import AgentEventKind
+from cilia.contracts.messages import Empty
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from services.agent.balancer.directory import ServiceDirectory
+from services.agent.checks.checker import Checker
+from services.agent.checks.findings import Target
+from services.agent.checks.ports import HealthPorts
+from services.agent.checks.probe import probe
+from services.agent.events.log import EventLog
+from services.agent.room import Room
+
+
+class CheckRoom(Room):
+    """Active checks of backends, and the ports at which this node is checked."""
+
+    def __init__(self, bus: Bus, directory: ServiceDirectory, events: EventLog) -> None:
+        self._events = events
+        send = partial(bus.request, bus.subjects.request("loadbalancer", "health"), reply_type=Empty)
+        self._checker = Checker(events.node, probe, send, self._note_finding)
+        self._ports = HealthPorts(events.node, self._note_port)
+        directory.listeners += [self._checker.follow, self._ports.follow]
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that check, report and listen."""
+        return {
+            "backend checks": self._checker.probes.run,
+            "backend reports": self._checker.report,
+            "health ports": self._ports.listeners.run,
+        }
+
+    def errors(self) -> Iterable[str]:
+        """Return why findings aren't known, or a port isn't open."""
+        return self._checker.last_error, *islice(self._ports.errors.values(), 1)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show the counters."""
+        metrics.count("backend_checks", self._checker.counters)
+
+    def close(self) -> None:
+        """End the connections of balancers."""
+        self._ports.close()
+
+    def _note_finding(self, target: Target, failure: str) -> None:
+        kind = AgentEventKind.BACKEND_FAILING if failure else AgentEventKind.BACKEND_PASSING
+        detail = f"port {target.port} of {target.backend.address}: {failure or 'passes'}"
+        self._events.add(kind, target.backend.service, detail=detail)
+
+    def _note_port(self, service: str, reason: str) -> None:
+        self._events.add(AgentEventKind.PORT_TAKEN, service, detail=reason)

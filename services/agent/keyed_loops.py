@@ -1,0 +1,40 @@
+"""Loops that come and go with the things that they are for, under one loop of the supervisor."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Generic, TypeVar
+
+from cilia.notify import Wakeup
+
+K = TypeVar("K")
+
+
+class KeyedLoops(Generic[K]):
+    """One loop for each key that is wanted; one that fails ends ``run``."""
+
+    def __init__(self, loop: Callable[[K], Coroutine[object, object, None]]) -> None:
+        self._loop = loop
+        self._changes: dict[K, bool] = {}
+        self._changed = Wakeup()
+
+    def set(self, key: K, *, is_wanted: bool) -> None:
+        """Have a key's loop run, or end; it begins anew only after it has ended."""
+        self._changes[key] = is_wanted
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Start and cancel loops, until cancelled with all of them."""
+        running: dict[K, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as group:
+            while True:
+                await self._changed.wait()
+                changes, self._changes = self._changes, {}
+                ending = []
+                for key, is_wanted in changes.items():
+                    if is_wanted and key not in running:
+                        running[key] = group.create_task(self._loop(key))
+                    elif not is_wanted and key in running:
+                        ending.append(running.pop(key))
+                        ending[-1].cancel()
+                if ending:
+                    await asyncio.wait(ending)

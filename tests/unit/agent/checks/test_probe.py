@@ -1,0 +1,72 @@
+"""Single checks of servers that are well, ill or hostile."""
+
+import asyncio
+import socket
+from collections.abc import Iterable
+from contextlib import closing, suppress
+from itertools import repeat
+
+import pytest
+
+from cilia.contracts.services import BackendKey, HealthCheck
+from cilia.listener import listen
+from services.agent.checks.findings import Target
+from services.agent.checks.probe import probe
+
+
+def target_at(server: socket.socket, path: str, seconds: float = 30) -> Target:
+    address, port = server.getsockname()[:2]
+    return Target(BackendKey("shop/web", address, ()), port, HealthCheck(path, timeout_seconds=seconds))
+
+
+async def check(parts: Iterable[bytes], path: str = "/", address: str = "127.0.0.1") -> tuple[str, bytes]:
+    """Return the verdict on an answer, and the request."""
+    request: asyncio.Future[bytes] = asyncio.Future()
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        heard = await reader.readuntil(b"\r\n\r\n")
+        with closing(writer), suppress(OSError):
+            for part in parts:
+                writer.write(part)
+                await writer.drain()
+                await asyncio.sleep(0.002)
+        request.set_result(heard)
+
+    server = listen(address, 0)
+    async with await asyncio.start_server(answer, sock=server):
+        return await probe(target_at(server, path)), await request
+
+
+@pytest.mark.parametrize(
+    ("parts", "verdict"),
+    [
+        ([b"HTTP/1.1 200 OK\r\n\r\n"], ""),
+        ([b"HTTP/1.0 302\r\nLocation: http://169.254.169.254/\r\n\r\n"], ""),
+        ([b"HTTP/1.1 2", b"04 No Content\r\n"], ""),
+        ([b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n", b"HTTP/1.1 200 OK\r\n"], ""),
+        (repeat(b"HTTP/1.1 200 OK\r\n"), ""),
+        ([b"HTTP/1.1 404 Not Found\r\n\r\n"], "status 404"),
+        ([b"HTTP/1.1 503 No\r\n\r\nHTTP/1.1 200 OK\r\n"], "status 503"),
+        ([b"HTTP/1.1 200", b"0 OK\r\n"], "no answer of HTTP"),
+        ([b"SSH-2.0-OpenSSH\r\n"], "no answer of HTTP"),
+        ([], "no answer of HTTP"),
+        (repeat(b"x" * 3000), "no answer of HTTP"),
+        (repeat(b"HTTP/1.1 100 Continue\r\n\r\n" * 100), "no answer of HTTP"),
+    ],
+)
+async def test_the_final_status_decides(parts: Iterable[bytes], verdict: str) -> None:
+    assert (await check(parts))[0] == verdict
+
+
+async def test_a_path_adds_no_line_to_the_request() -> None:
+    _, request = await check([], "/a?b=%20\r\nFLUSHALL ", "::1")
+    assert request.startswith(b"GET /a?b=%20%0D%0AFLUSHALL%20 HTTP/1.1\r\nHost: [::1]:")
+
+
+async def test_a_silent_server_passes_by_tcp_alone_and_a_closed_port_by_neither() -> None:
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        assert await probe(target_at(server, "")) == "ECONNREFUSED"
+        server.listen()
+        assert await probe(target_at(server, "")) == ""
+        assert await probe(target_at(server, "/", 0.02)) == "no answer in 0.02 s"
