@@ -21,6 +21,7 @@
 #include "lib/parse.h"
 #include "lib/pass.h"
 #include "lib/reject.h"
+#include "maps/socket.h"
 
 #define LOOPBACK_IFINDEX 1 /* in each network namespace */
 

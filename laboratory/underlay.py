@@ -2,8 +2,10 @@
 
 from collections.abc import Sequence
 
-from laboratory.layout import HUB_ADDRESS, HUB_IPV6, UNDERLAY_IPV6_PREFIX, UNDERLAY_PREFIX, Layout
+from cilia.netns import inside
+from laboratory.layout import HUB_ADDRESS, HUB_IPV6, UNDERLAY_IPV6_PREFIX, UNDERLAY_PREFIX, Layout, netns_path
 from laboratory.namespaces import create_namespace, ip
+from laboratory.offloads import serve_xdp_peer
 from laboratory.state import UnderlayNode
 
 
@@ -43,3 +45,10 @@ def create_underlay(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
                 "link set eth0 up",
             ],
         )
+
+
+def prepare_for_xdp(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
+    """Have the hub's ports be to the nodes' XDP programs what a wire is."""
+    with inside(netns_path(layout.hub)):
+        for node in nodes:
+            serve_xdp_peer(f"to-{node.name}")

@@ -13,6 +13,9 @@
 const volatile __be32 node_ipv4 = 0;
 const volatile struct address node_ipv6 = {};
 
+/* Cookie of this node's network namespace, for sockets.c. */
+const volatile __u64 node_netns = 0;
+
 /* MAC address that pods see as their neighbour's: 02:"cilia". */
 const volatile __u8 gateway_mac[6] __attribute__((aligned(2))) = {0x02, 'c', 'i', 'l', 'i', 'a'};
 

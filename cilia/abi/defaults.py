@@ -7,6 +7,7 @@ from typing import Final
 
 NODE_IPV4: Final = 0
 NODE_IPV6: Final = bytes.fromhex("00000000000000000000000000000000")
+NODE_NETNS: Final = 0
 GATEWAY_MAC: Final = bytes.fromhex("0263696c6961")
 OVERLAY_IFINDEX: Final = 0
 TUNNEL_PORT: Final = 8472

@@ -233,6 +233,13 @@ class PolicyShape(IntEnum):
     SHAPES = 18
 
 
+class SocketConstant(IntEnum):
+    """``enum socket_constant``."""
+
+    NETNS_BITS = 61
+    PROBE_ADDRESS = 2131497242
+
+
 class TcpFlag(IntEnum):
     """``enum tcp_flag``."""
 

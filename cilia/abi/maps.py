@@ -13,6 +13,7 @@ ADDRESSES: Final = MapLayout("cilia_addresses", MapKind.ARRAY, codec.U32, codec.
 AFFINITY: Final = MapLayout("cilia_affinity", MapKind.LRU_HASH, structs.AFFINITY_KEY, structs.AFFINITY, 65536)
 BACKENDS: Final = MapLayout("cilia_backends", MapKind.HASH, structs.BACKEND, codec.U32, 262144, 0x1)
 CHANGE: Final = MapLayout("cilia_change", MapKind.ARRAY, codec.U32, codec.U32, 1, 0x400)
+CONNECTED: Final = MapLayout("cilia_connected", MapKind.HASH, structs.BACKEND, codec.U64, 262144, 0x1)
 CT4: Final = MapLayout("cilia_ct4", MapKind.LRU_HASH, structs.CT4_KEY, structs.CT_ENTRY, 131072)
 CT6: Final = MapLayout("cilia_ct6", MapKind.LRU_HASH, structs.CT6_KEY, structs.CT_ENTRY, 131072)
 ENDPOINTS: Final = MapLayout("cilia_endpoints", MapKind.HASH, structs.ENDPOINT_KEY, structs.ENDPOINT, 4096, 0x1)
@@ -38,6 +39,7 @@ POLICY: Final = MapLayout("cilia_policy", MapKind.HASH, structs.POLICY_KEY, stru
 POLICY_EPOCH: Final = MapLayout("cilia_policy_epoch", MapKind.ARRAY, codec.U32, codec.U32, 1, 0x400)
 POLICY_SLOTS: Final = MapLayout("cilia_policy_slots", MapKind.ARRAY, codec.U32, structs.POLICY_SLOT, 4096, 0x400)
 SLOTS: Final = MapLayout("cilia_slots", MapKind.HASH, structs.SLOT_KEY, structs.SLOT, 524288, 0x1)
+SOCKET_PODS: Final = MapLayout("cilia_socket_pods", MapKind.HASH, codec.U64, structs.SOCKET_POD, 4096, 0x1)
 SOURCE_RANGES: Final = MapLayout(
     "cilia_source_ranges", MapKind.LPM_TRIE, structs.SOURCE_RANGE_KEY, codec.U32, 65536, 0x1
 )

@@ -347,6 +347,13 @@ class SlotKeyOffset(IntEnum):
     SET = 8
 
 
+class SocketPodOffset(IntEnum):
+    """Members of ``struct socket_pod``."""
+
+    IPV4 = 0
+    IPV6 = 16
+
+
 class SourceRangeKeyOffset(IntEnum):
     """Members of ``struct source_range_key``."""
 

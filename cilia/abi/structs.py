@@ -1320,6 +1320,35 @@ class SlotKey(NamedTuple):
 SLOT_KEY: Final = Codec("struct slot_key", 16, SlotKey.pack, SlotKey.unpack)
 
 
+_SOCKET_POD = Struct("=16s16s")
+
+
+class SocketPod(NamedTuple):
+    """``struct socket_pod``, 32 bytes."""
+
+    ipv4: bytes  # struct address
+    ipv6: bytes  # struct address
+
+    def pack(self) -> bytes:
+        return _SOCKET_POD.pack(exact(self.ipv4, 16), exact(self.ipv6, 16))
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_SOCKET_POD.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _SOCKET_POD.iter_unpack(data))
+
+
+SOCKET_POD: Final = Codec("struct socket_pod", 32, SocketPod.pack, SocketPod.unpack)
+
+
 _SOURCE_RANGE_KEY = Struct("=IIQ16s")
 
 

@@ -13,14 +13,19 @@ KERNEL_CONTEXT = (6, 2)
 """First kernel with the functions by which programs read its packet buffer."""
 
 
-def is_bpffs(path: Path) -> bool:
-    """Tell whether a BPF file system is mounted at ``path``.
+def mount_points(kind: bytes) -> list[Path]:
+    """Return the places at which file systems of a kind are mounted.
 
     Any user may have mounted something somewhere, under a name of any bytes (fusermount).
     """
     mounts = (line.split(b" ") for line in Path("/proc/self/mounts").read_bytes().split(b"\n") if line)
-    kinds = [kind for _, target, kind, *_ in mounts if target == bytes(path)]
-    return bool(kinds) and kinds[-1] == b"bpf"  # the last mount covers the others
+    kinds = {target: found for _, target, found, *_ in mounts}  # the last mount covers the others
+    return [Path(os.fsdecode(target)) for target, found in kinds.items() if found == kind]
+
+
+def is_bpffs(path: Path) -> bool:
+    """Tell whether a BPF file system is mounted at ``path``."""
+    return path in mount_points(b"bpf")
 
 
 def ensure_bpffs(path: Path = BPFFS) -> None:

@@ -28,6 +28,7 @@ class AttachType(IntEnum):
     CGROUP_UDP6_RECVMSG = 20
     CGROUP_INET4_GETPEERNAME = 29
     CGROUP_INET6_GETPEERNAME = 30
+    CGROUP_INET_SOCK_RELEASE = 34
     XDP = 37
     TCX_INGRESS = 46
     TCX_EGRESS = 47
@@ -40,6 +41,8 @@ class LinkInfo(NamedTuple):
     program_id: int
     ifindex: int
     """Interface index of its device; 0 if it sits on none, or the device is gone."""
+    cgroup: int
+    """Id of its cgroup, which is the inode of the directory; 0 likewise."""
 
 
 class Link(Descriptor):
@@ -80,7 +83,7 @@ class Link(Descriptor):
     def info(self) -> LinkInfo:
         info = ffi.new("struct cilia_link_info *")
         checked(lib.cilia_link_info(self.fileno(), info), "ask for a link")
-        return LinkInfo(info.id, info.program_id, info.ifindex)
+        return LinkInfo(info.id, info.program_id, info.ifindex, info.cgroup)
 
 
 def ensure_attached(pin: Path, program: Program, hook: AttachType, ifindex: int, flags: int = 0) -> Link:

@@ -197,6 +197,12 @@ def read_variables(file: Path) -> dict[str, bytes]:
     return found
 
 
+def read_map_names(file: Path) -> list[str]:
+    """Return the names of the maps of an object file; raises LoadFailed."""
+    with _opened(file) as handle:
+        return [name for name, _ in _maps(handle)]
+
+
 def _set_variable(handle: Any, file: Path, name: str, value: int | bytes) -> None:
     variable = ffi.new("struct cilia_variable *")
     if lib.cilia_find_variable(handle, name.encode(), variable) < 0:

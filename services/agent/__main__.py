@@ -41,6 +41,7 @@ from services.agent.policy.room import PolicyRoom
 from services.agent.probes.room import ProbeRoom
 from services.agent.room import Room, join_loops
 from services.agent.routes.room import RouteRoom
+from services.agent.sockets.room import SocketRoom
 
 R = TypeVar("R", bound=Room)
 
@@ -96,8 +97,9 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
         await EndpointRoom.open(config, kernel, store, node, policy.reconciler, ipcache, conntrack.gc.purge)
     )
     flows = opened(FlowRoom(config, kernel, node, store.endpoints, policy.reconciler, conntrack=conntrack))
+    sockets = opened(SocketRoom(config, kernel, balancer, store.endpoints))
     addresses = ipcache.looks() | host.looks() | endpoints.looks() | node.looks() | nat.looks() | balancer.looks()
-    looks = _group_looks(config, kernel, policy, endpoints, routes, addresses)
+    looks = _group_looks(config, kernel, policy, endpoints, routes, addresses | sockets.looks())
     drift = opened(DriftRoom(DriftReporter(bus, config.node), looks))
     health = HealthRoom(config, partial(note_peer, events.log))
 
@@ -109,7 +111,7 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     cni = opened(CniRoom(config, kernel, node, endpoints, deletions))
     probes = opened(ProbeRoom(kernel, endpoints))
     rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]
-    rooms += [balancer, probes, events, health]
+    rooms += [balancer, sockets, probes, events, health]
     rooms.append(opened(CheckRoom(bus, balancer.directory, events.log)))
     rooms.append(AnnouncerRoom(config.cluster, kernel, bus, balancer.directory, events.log))
     rooms += map(opened, _optional_rooms(config, flows, events))

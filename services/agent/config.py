@@ -144,6 +144,26 @@ class FlowMetricsConfig(Struct, frozen=True, kw_only=True):
             _refuse("flow_metrics.sweep_seconds", self.sweep_seconds, "seconds, above 0")
 
 
+class SocketScope(StrEnum):
+    """Owners of the sockets that are balanced by hooks of a cgroup."""
+
+    OFF = "off"
+    """Nobody: the node's own processes reach no service."""
+    NODE = "node"
+    PODS = "pods"
+    """The node and its pods."""
+
+
+class BalancerConfig(Struct, frozen=True, kw_only=True):
+    """Places where services are balanced, beside the links (docs/services/sockets.md)."""
+
+    sockets: SocketScope = SocketScope.NODE
+    cgroup: str = ""
+    """Directory of the cgroup (v2) with all processes of the node; empty: the machine's root."""
+    xdp: bool = False
+    """Balance in the drivers of the uplinks, where they can."""
+
+
 class CniConfig(Struct, frozen=True, kw_only=True):
     """Installation of the CNI plugin, by which runtimes have their containers connected."""
 
@@ -236,6 +256,7 @@ class Config(Struct, frozen=True, kw_only=True):
     hubble_socket: str = ""
     """Unix socket for Hubble's API, such as ``hubble.sock`` beside ``socket``; empty: none."""
     nats: BusConfig = BusConfig()
+    balancer: BalancerConfig = BalancerConfig()
     cni: CniConfig = CniConfig()
     health: HealthConfig = HealthConfig()
     flow_metrics: FlowMetricsConfig = FlowMetricsConfig()

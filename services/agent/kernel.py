@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from cilia.contracts.agent import LoopStatus
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.features import missing_features, reads_kernel_context
 from cilia.datapath.objects import LoadedObject
@@ -58,6 +59,14 @@ class Kernel(Room):
         """
         return {"programs": ProgramDrift(self._programs, pods, self.links.run).look}
 
+    async def hook_sockets(self) -> None:
+        """Have sockets balanced from now on; what keeps them from it stands in the status."""
+        await self.links.run(self._programs.hook_sockets)
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of the hooks of sockets and of XDP, where they are wanted."""
+        return (each.status() for each in self._programs.companions if each.is_wanted)
+
     def notices(self, subject: Subject, kind: int = 0) -> Notices:
         """Return notices of changes in the node's namespace, which the caller closes."""
         return Notices(subject, kind)
@@ -85,6 +94,8 @@ class Kernel(Room):
         """Give programs and maps back; they stay pinned."""
         self.packets.close()
         self.objects.close()
+        for companion in self._programs.companions:
+            companion.close()
 
 
 @asynccontextmanager

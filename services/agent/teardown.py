@@ -27,8 +27,9 @@ from services.agent.cni.installation import uninstall
 from services.agent.config import Config
 from services.agent.endpoint.records import PodRecords
 from services.agent.endpoint.stages import host_interface
-from services.agent.loader.attachments import drop_filters, drop_links
+from services.agent.loader.attachments import drop_all_links, drop_filters
 from services.agent.loader.devices import HOST, VXLAN
+from services.agent.loader.socket_hooks import OWN_MAPS
 from services.agent.lock import lock_node
 from services.agent.netlink.tc import TrafficControl
 from services.agent.netlink.worker import open_worker
@@ -83,7 +84,7 @@ def _tear_down(config: Config) -> None:
     endpoints = Path(config.state_directory) / "endpoints"
     records = PodRecords(endpoints)
     links = [*(pod.host_interface for pod in records.load()), *map(host_interface, records.lost)]
-    drop_links(Path(config.pin_directory))
+    drop_all_links(Path(config.pin_directory))
     with TrafficControl() as control:
         drop_filters(control)
     _remove_routes()
@@ -97,7 +98,7 @@ def _remove_pins(directory: Path) -> None:
     """Remove the maps that agents pin; other agents of this machine may have directories below."""
     for unfinished in (NEXT, SWITCHING):
         shutil.rmtree(directory / unfinished, ignore_errors=True)
-    for pin in directory.glob(f"{OURS}*"):
+    for pin in (*directory.glob(f"{OURS}*"), *directory.glob(f"{OWN_MAPS}*")):
         pin.unlink()
     with suppress(OSError):
         directory.rmdir()

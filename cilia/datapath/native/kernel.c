@@ -70,6 +70,7 @@ int cilia_link_info(int fd, struct cilia_link_info *out)
 	out->program_id = info.prog_id;
 	/* struct { __u32 ifindex; __u32 attach_type; } tcx lies where xdp.ifindex does. */
 	out->ifindex = info.type == LINK_TYPE_XDP || info.type == LINK_TYPE_TCX ? info.xdp.ifindex : 0;
+	out->cgroup = info.type == BPF_LINK_TYPE_CGROUP ? info.cgroup.cgroup_id : 0;
 	return 0;
 }
 

@@ -57,6 +57,9 @@ class _MemoryKernel(Kernel):
         """Return notices that never come: the looks for drift find what changed."""
         return _NoNotices()
 
+    async def hook_sockets(self) -> None:
+        """Do nothing: there are no sockets."""
+
     def missing_features(self) -> tuple[str, ...]:
         """Return nothing."""
         return ()
@@ -65,6 +68,8 @@ class _MemoryKernel(Kernel):
 
 
 class _Programs:
+    companions = ()
+
     def repair(self, _pods: Mapping[int, str]) -> list[str]:
         return []
 

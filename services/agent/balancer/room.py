@@ -5,7 +5,7 @@ that backends which come and go cost no message back.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -59,6 +59,8 @@ class BalancerRoom(Room):
             self._services: self.directory.feed_services,
             self._backends: self.directory.feed_backends,
         }
+        self.barriers: list[Callable[[], Awaitable[None]]] = []
+        """Waits of other rooms, which come between a write and its acknowledgement."""
         self.maps = ServiceMaps(kernel.objects)
         self.reconciler = ServiceReconciler(self.directory, self.maps, here, self._wait_tables)
         self._frontends = FrontendLookup(kernel.objects, self._is_node)
@@ -160,3 +162,5 @@ class BalancerRoom(Room):
                 await table.wait_sequence(shard, sequence)
         await self._wait_tables()
         await self.reconciler.wait_realised({*wanted.services, *wanted.backends})
+        for barrier in self.barriers:
+            await barrier()

@@ -25,6 +25,8 @@ log = logging.getLogger(__name__)
 
 LINK: Final = "link_"
 """Prefix of the names of links' pins."""
+SOCKET_LINKS, XDP_LINKS = "links_sockets", "links_xdp"
+"""Directories below the pins, with the links of the data plane's companions."""
 NO_TCX: Final = (errno.EINVAL, errno.EOPNOTSUPP)
 ON_BLOCKS: Final = ("lxc", "cilia_net")
 """Prefixes of the devices on the shared tc blocks, which have no filters of their own."""
@@ -84,6 +86,15 @@ def drop_links(pins: Path, wanted: Iterable[str] = ()) -> None:
         log.info("program detached from its device", extra={"link": pin})
 
 
+def drop_all_links(pins: Path) -> None:
+    """Detach the programs of all pinned links, the companions' too."""
+    for directory in (pins / SOCKET_LINKS, pins / XDP_LINKS):
+        if directory.exists():
+            drop_links(directory)
+            directory.rmdir()
+    drop_links(pins)
+
+
 def drop_former_links(pins: Path) -> None:
     """Detach all programs if the node has none of our devices: it is made anew, as a container is.
 
@@ -91,7 +102,7 @@ def drop_former_links(pins: Path) -> None:
     devices there, whose indexes may be those of ours.
     """
     if not ifindex(HOST):
-        drop_links(pins)
+        drop_all_links(pins)
 
 
 def unwanted_pins(present: Iterable[str], wanted: Iterable[str]) -> list[str]:

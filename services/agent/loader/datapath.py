@@ -14,7 +14,8 @@ from cilia.abi import maps
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.features import ensure_bpffs, kernel_version, reads_kernel_context
 from cilia.datapath.migration import Migration, recover
-from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load
+from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load, read_map_names, read_variables
+from cilia.netns import own_netns_cookie
 from services.agent.address import ipv4_number, number, packed
 from services.agent.config import Config, RoutingMode
 from services.agent.loader.devices import NodeDevices
@@ -68,10 +69,30 @@ def load_datapath(config: Config, devices: NodeDevices) -> LoadedObject:
     Raises:
         LoadFailed: The kernel refused a program.
     """
+    return load(Path(config.object_file) if config.object_file else OBJECT, _load_options(config, devices))
+
+
+def load_companion(config: Config, devices: NodeDevices, name: str) -> LoadedObject:
+    """Load another object over the maps that the data plane has pinned, and with its variables.
+
+    Raises:
+        LoadFailed, MapMismatch: The kernel refused a program, or a pinned map has another layout.
+    """
+    file, common = OBJECTS / name, _load_options(config, devices)
+    values = {**common.variables, "node_netns": own_netns_cookie()}
+    options = LoadOptions(
+        variables={each: values[each] for each in values.keys() & read_variables(file)},
+        max_entries={each: common.max_entries[each] for each in common.max_entries.keys() & read_map_names(file)},
+        pin_directory=common.pin_directory,
+    )
+    return load(file, options)
+
+
+def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:
     pins = Path(config.pin_directory)
     pins.mkdir(parents=True, exist_ok=True)
     sizes = max_entries(config.maps, memory_bytes())
-    loading = LoadOptions(
+    return LoadOptions(
         variables=variables(
             config,
             devices,
@@ -83,7 +104,6 @@ def load_datapath(config: Config, devices: NodeDevices) -> LoadedObject:
         pin_directory=pins,
         migrate=True,
     )
-    return load(Path(config.object_file) if config.object_file else OBJECT, loading)
 
 
 def variables(

@@ -16,8 +16,11 @@ from cilia.datapath.descriptor import Descriptor
 from cilia.datapath.objects import LoadedObject
 from services.agent.config import Config
 from services.agent.loader.attachments import AttachPoint, attach_all, attach_points, attached_program
+from services.agent.loader.companion import Companion
 from services.agent.loader.datapath import install_datapath, load_datapath
 from services.agent.loader.devices import NodeDevices
+from services.agent.loader.socket_hooks import SocketHooks
+from services.agent.loader.xdp_hooks import XdpHooks
 from services.agent.netlink.tc import HANDLE, Filter, TcBlocks, TrafficControl
 
 FROM_POD: Final = "from_pod"
@@ -38,6 +41,8 @@ class Programs:
         self._maps: Mapping[str, Descriptor] = {}
         self._has_links = False
         """The kernel has TCX, so programs are held by pinned links."""
+        self._sockets, self._xdp = SocketHooks(config, devices), XdpHooks(config, devices)
+        self.companions: Sequence[Companion] = (self._sockets, self._xdp)
 
     def install(self) -> LoadedObject:
         """Load the programs over the pinned maps and attach them, in place of former ones.
@@ -45,9 +50,16 @@ class Programs:
         Raises:
             DatapathError, OSError: The kernel refuses, or a pinned map can't be migrated.
         """
-        objects = install_datapath(self._config, self._devices, self._attach)
+        objects = install_datapath(self._config, self._devices, self._switch)
         self._maps = objects.maps
+        for companion in self.companions:
+            companion.install(self._config)
         return objects
+
+    def hook_sockets(self) -> None:
+        """Have sockets balanced from now on: there is a service."""
+        self._pin_maps()
+        self._sockets.demand()
 
     def reconfigure(self, config: Config) -> None:
         """Have programs with other variables in place of the present ones, over the same maps.
@@ -56,6 +68,7 @@ class Programs:
             DatapathError, OSError: The kernel refuses; the present ones stay.
         """
         self._reload(config)
+        self._xdp.install(config)
         self._config = config
 
     def repair(self, pods: Mapping[int, str]) -> list[str]:
@@ -75,7 +88,13 @@ class Programs:
         unpinned = self._pin_maps()
         if missing:
             self._reload(self._config)
-        return [*unbound, *foreign, *missing, *unpinned]
+        detached = [fault for companion in self.companions for fault in companion.repair()]
+        return [*unbound, *foreign, *missing, *unpinned, *detached]
+
+    def _switch(self, objects: LoadedObject) -> None:
+        if objects.remade:
+            self._xdp.detach()  # it would write flows to the former maps; TC does its work meanwhile
+        self._attach(objects)
 
     def _reload(self, config: Config) -> None:
         """Load the programs once more, over the maps that are in force."""
@@ -85,10 +104,11 @@ class Programs:
 
     def _pin_maps(self) -> list[str]:
         """Pin the maps in force whose pins are gone; return in words which."""
-        unpinned = [name for name in self._maps if not (self._pins / name).exists()]
+        maps = {**self._sockets.maps, **self._maps}
+        unpinned = [name for name in maps if not (self._pins / name).exists()]
         for name in unpinned:
             self._pins.mkdir(parents=True, exist_ok=True)
-            self._maps[name].pin(self._pins / name)
+            maps[name].pin(self._pins / name)
         return [f"{len(unpinned)} maps were not pinned: {', '.join(unpinned)}"] if unpinned else []
 
     def _attach(self, objects: LoadedObject) -> None:

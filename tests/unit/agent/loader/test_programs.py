@@ -47,6 +47,7 @@ class FakeObjects:
         self._first = first
         self.maps = {"cilia_ct4": FakeMap(), "cilia_policy": FakeMap()}
         self.closed = False
+        self.remade: tuple[str, ...] = ()
 
     def program(self, name: str) -> FakeProgram:
         return FakeProgram(self._first + list(IDS).index(name))

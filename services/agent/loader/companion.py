@@ -1,0 +1,109 @@
+"""Companions of the data plane: objects of other kinds of programs over its pinned maps.
+
+A node works without them. So what keeps one from its hooks ends nothing: it stands in the status,
+and each look for drift tries again. All of it blocks: for the worker thread of links.
+"""
+
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from pathlib import Path
+from typing import ClassVar
+
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.datapath.descriptor import Descriptor
+from cilia.datapath.errors import DatapathError
+from cilia.datapath.links import Link, LinkInfo
+from cilia.datapath.objects import LoadedObject
+from services.agent.config import Config
+from services.agent.loader.attachments import drop_links
+from services.agent.loader.devices import NodeDevices
+
+log = logging.getLogger(__name__)
+
+
+class Companion(ABC):
+    """An object that is loaded when it is wanted, and held at its hooks by pinned links."""
+
+    NAME: ClassVar[LoopName]
+    DIRECTORY: ClassVar[str]
+    LOSS: ClassVar[str]
+    """Consequence of an obstacle, as users read it."""
+
+    def __init__(self, config: Config, devices: NodeDevices) -> None:
+        self._config, self._devices = config, devices
+        self._pins = Path(config.pin_directory) / self.DIRECTORY
+        self._objects: LoadedObject | None = None
+        self._links: dict[str, LinkInfo] = {}
+        self._obstacle = ""
+
+    @property
+    @abstractmethod
+    def is_wanted(self) -> bool:
+        """Tell whether its programs belong at their hooks."""
+
+    @abstractmethod
+    def _load(self) -> LoadedObject:
+        """Load the object."""
+
+    @abstractmethod
+    def _attach(self, objects: LoadedObject) -> str:
+        """Have the programs at their hooks; return why some aren't, or an empty text."""
+
+    @property
+    def maps(self) -> Mapping[str, Descriptor]:
+        """Maps of the object, if it is loaded."""
+        return self._objects.maps if self._objects else {}
+
+    def install(self, config: Config) -> None:
+        """Have programs of these settings in place of former ones, or none if none are wanted."""
+        self._config = config
+        self.close()
+        if self.is_wanted:
+            self.repair()
+        else:
+            self.detach()
+
+    def repair(self) -> list[str]:
+        """Attach what isn't attached; return in words what somebody else had changed."""
+        if not self.is_wanted:
+            return []
+        found = self._read_links()
+        faults = [f"{pin} was detached or replaced" for pin, link in self._links.items() if found.get(pin) != link]
+        try:
+            self._pins.mkdir(exist_ok=True)
+            self._objects = self._objects or self._load()
+            obstacle = self._attach(self._objects)
+        except (DatapathError, OSError) as error:
+            obstacle = str(error)
+        if obstacle and _first_line(obstacle) != self._obstacle:
+            log.warning("%s: %s", self.LOSS, obstacle)
+        self._obstacle, self._links = _first_line(obstacle), self._read_links()
+        return faults
+
+    def detach(self) -> None:
+        """Take the programs from their hooks."""
+        drop_links(self._pins)
+        self._links = {}
+
+    def status(self) -> LoopStatus:
+        """Return the number of its links, and what is in its way."""
+        obstacle = self._obstacle
+        return LoopStatus(self.NAME, len(self._links), int(bool(obstacle)), 0, obstacle and f"{self.LOSS}: {obstacle}")
+
+    def close(self) -> None:
+        """Give the object back; what is attached stays."""
+        if self._objects:
+            self._objects.close()
+        self._objects = None
+
+    def _read_links(self) -> dict[str, LinkInfo]:
+        found = {}
+        for pin in self._pins.glob("*"):
+            with Link.open_pinned(pin) as link:
+                found[pin.name] = link.info()
+        return found
+
+
+def _first_line(text: str) -> str:
+    return text.partition("\n")[0]

@@ -1,0 +1,117 @@
+"""Hooks of sockets (bpf/sockets.c): at the machine's root cgroup, from the first service on.
+
+The root of a cgroup namespace looks like the machine's and takes programs as well, but processes
+outside of it never meet them. Its inode tells it apart.
+"""
+
+import errno
+import os
+import socket
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import Final
+
+from cilia.abi.enums import SocketConstant
+from cilia.contracts.agent import LoopName
+from cilia.datapath.descriptor import Descriptor
+from cilia.datapath.errors import MapMismatch
+from cilia.datapath.features import mount_points
+from cilia.datapath.links import AttachType, Link
+from cilia.datapath.objects import LoadedObject
+from services.agent.config import SocketScope
+from services.agent.loader.attachments import LINK, SOCKET_LINKS, drop_links
+from services.agent.loader.companion import Companion
+from services.agent.loader.datapath import load_companion
+
+ROOT_CGROUP: Final = 1
+OWN_MAPS: Final = "socket_"
+"""Prefix of the maps that no other object has (bpf/lib/socket_memory.h)."""
+HOOKS: Final = {
+    "release": AttachType.CGROUP_INET_SOCK_RELEASE,
+    "getpeername4": AttachType.CGROUP_INET4_GETPEERNAME,
+    "getpeername6": AttachType.CGROUP_INET6_GETPEERNAME,
+    "recvmsg4": AttachType.CGROUP_UDP4_RECVMSG,
+    "recvmsg6": AttachType.CGROUP_UDP6_RECVMSG,
+    "sendmsg4": AttachType.CGROUP_UDP4_SENDMSG,
+    "sendmsg6": AttachType.CGROUP_UDP6_SENDMSG,
+    "connect4": AttachType.CGROUP_INET4_CONNECT,
+    "connect6": AttachType.CGROUP_INET6_CONNECT,
+}
+"""Hooks by program; the way back comes first, so that nobody sees a backend."""
+
+
+class SocketHooks(Companion):
+    """The programs at the hooks of a cgroup."""
+
+    NAME = LoopName.SOCKET_HOOKS
+    DIRECTORY = SOCKET_LINKS
+    LOSS = "processes of the node may not reach services"
+    _is_demanded = False
+
+    @property
+    def is_wanted(self) -> bool:
+        """Tell whether this agent or a former one has seen a service, and the settings agree."""
+        return self._config.balancer.sockets is not SocketScope.OFF and (self._is_demanded or self._pins.exists())
+
+    def demand(self) -> None:
+        """Attach the programs: there is a service."""
+        self._is_demanded = True
+        self.repair()
+
+    def _load(self) -> LoadedObject:
+        while True:
+            try:
+                return load_companion(self._config, self._devices, "sockets.o")
+            except MapMismatch as mismatch:
+                if not mismatch.map.startswith(OWN_MAPS):
+                    raise
+                (self._pins.parent / mismatch.map).unlink()
+
+    def _attach(self, objects: LoadedObject) -> str:
+        held = {name: self._update(objects, name) for name in HOOKS}
+        if self._config.balancer.cgroup:
+            self._move(objects, held, Path(self._config.balancer.cgroup))
+            return ""
+        if {*held.values()} != {ROOT_CGROUP}:
+            top = top_cgroup()
+            if top is None:
+                return "no cgroup2 is mounted"
+            if self._move(objects, held, top) != ROOT_CGROUP:
+                return (
+                    f"only those below {top} do, which is not the machine's root cgroup; "
+                    "mount that for the agent, or name this one as balancer.cgroup"
+                )
+        return "" if is_hooked() else "the hooks are attached, but a probe didn't meet them"
+
+    def _update(self, objects: LoadedObject, name: str) -> int:
+        """Have a pinned link hold our program; return its cgroup, 0 if there is none."""
+        pin, program = self._pins / f"{LINK}{name}", objects.program(name)
+        if not pin.exists():
+            return 0
+        with Link.open_pinned(pin) as link:
+            info = link.info()
+            if info.cgroup and info.program_id != program.id:
+                link.update(program)
+        return info.cgroup
+
+    def _move(self, objects: LoadedObject, held: dict[str, int], directory: Path) -> int:
+        """Attach at a cgroup what is elsewhere or nowhere; return its id."""
+        with Descriptor(os.open(directory, os.O_RDONLY | os.O_DIRECTORY)) as opened:
+            cgroup = os.fstat(opened.fileno()).st_ino
+            for name in (name for name in HOOKS if held[name] != cgroup):
+                with Link.attach(objects.program(name), HOOKS[name], opened.fileno()) as link:
+                    drop_links(self._pins, (f"{LINK}{other}" for other in HOOKS if other != name))
+                    link.pin(self._pins / f"{LINK}{name}")
+        return cgroup
+
+
+def top_cgroup() -> Path | None:
+    """Return the highest cgroup that is mounted: a parent is older than its children."""
+    visible = [path for path in mount_points(b"cgroup2") if os.path.exists(path / "cgroup.controllers")]
+    return min(visible, key=lambda path: path.stat().st_ino, default=None)
+
+
+def is_hooked() -> bool:
+    """Tell whether the hooks take the calling thread's sockets for a node's; nothing is sent."""
+    with socket.socket(type=socket.SOCK_DGRAM) as probe:
+        return probe.connect_ex((str(IPv4Address(SocketConstant.PROBE_ADDRESS)), 0)) == errno.EALREADY

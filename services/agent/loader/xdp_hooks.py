@@ -1,0 +1,78 @@
+"""Hooks of XDP (bpf/xdp.c): in the drivers of the uplinks that can run it without loss.
+
+The TC programs stay at every uplink and do the same, so XDP may come and go under traffic.
+"""
+
+import errno
+from typing import Final
+
+from cilia.contracts.agent import LoopName
+from cilia.datapath.errors import DatapathError, KernelError
+from cilia.datapath.links import AttachType, ensure_attached
+from cilia.datapath.objects import LoadedObject
+from services.agent.loader.attachments import LINK, XDP_LINKS, drop_links
+from services.agent.loader.companion import Companion
+from services.agent.loader.datapath import load_companion
+from services.agent.netlink.drivers import Driver, read_drivers, transmits_xdp
+
+PROGRAM: Final = "balance_xdp"
+XDP_FLAGS_DRV_MODE: Final = 1 << 2
+REFUSALS: Final = {
+    errno.EOPNOTSUPP: "its driver has no XDP, or not as it is set up",
+    errno.ERANGE: "its MTU is too large for XDP",
+    errno.EINVAL: "its driver refuses XDP, as a rule for its MTU or its queues",
+    errno.EBUSY: "it has another XDP program",
+    errno.EEXIST: "it has another XDP program",
+}
+
+
+class XdpHooks(Companion):
+    """The program in the drivers of the uplinks."""
+
+    NAME = LoopName.XDP
+    DIRECTORY = XDP_LINKS
+    LOSS = "TC balances in place of XDP"
+
+    @property
+    def is_wanted(self) -> bool:
+        """Tell whether the settings ask for it."""
+        return self._config.balancer.xdp
+
+    def _load(self) -> LoadedObject:
+        try:
+            return load_companion(self._config, self._devices, "xdp.o")
+        except DatapathError:
+            self.detach()  # a former agent's may have other settings than TC has now
+            raise
+
+    def _attach(self, objects: LoadedObject) -> str:
+        drivers = read_drivers()
+        obstacles = {
+            uplink: obstacle_at(uplink, drivers) or self._attach_at(uplink, objects)
+            for uplink in self._devices.uplinks
+            if uplink in drivers
+        }
+        drop_links(self._pins, (_pin_of(uplink) for uplink, obstacle in obstacles.items() if not obstacle))
+        return "; ".join(f"{drivers[uplink].device}: {obstacle}" for uplink, obstacle in obstacles.items() if obstacle)
+
+    def _attach_at(self, uplink: int, objects: LoadedObject) -> str:
+        pin = self._pins / _pin_of(uplink)
+        try:
+            ensure_attached(pin, objects.program(PROGRAM), AttachType.XDP, uplink, XDP_FLAGS_DRV_MODE).close()
+        except KernelError as error:
+            return REFUSALS.get(error.errno, str(error))
+        return ""
+
+
+def obstacle_at(uplink: int, drivers: dict[int, Driver]) -> str:
+    """Return why a device would take the program and then lose packets; empty: it wouldn't."""
+    for each in drivers.values():
+        if each.kind == "vlan" and each.lower == uplink:
+            return f"it carries {each.device}, whose tags its driver may hide from XDP"
+    if drivers[uplink].kind == "veth" and not transmits_xdp(uplink):
+        return "its other end needs GRO or an XDP program to take frames back, and Linux 6.3 to say so"
+    return ""
+
+
+def _pin_of(uplink: int) -> str:
+    return f"{LINK}{PROGRAM}_{uplink}"

@@ -1,0 +1,89 @@
+"""Connected sockets of a network namespace, found and destroyed (linux/inet_diag.h)."""
+
+import errno
+import os
+import struct
+from collections.abc import Collection, Iterable, Iterator
+from socket import AF_INET, AF_INET6
+from typing import Final, NamedTuple
+
+from services.agent.netlink.rtnetlink import Request, RtNetlink, attribute, attributes
+
+NETLINK_SOCK_DIAG: Final = 4
+SOCK_DIAG_BY_FAMILY, SOCK_DESTROY = 20, 21
+NESTED: Final = 0x8000
+REQ_BYTECODE, REQ_STORAGES, REQ_MAP_FD = 1, 2 | NESTED, 1
+STORAGES, STORAGE, STORAGE_VALUE = 20 | NESTED, 1 | NESTED, 3
+BC_JMP, BC_D_COND = 1, 8
+CONNECTED: Final = sum(1 << state for state in (1, 2, 4, 5, 8, 9, 11))
+"""States ESTABLISHED, SYN_SENT, FIN_WAIT1 and 2, CLOSE_WAIT, LAST_ACK and CLOSING."""
+REQUEST: Final = struct.Struct("=BB2xI48s")
+ANSWER: Final = struct.Struct("=4x48s20x")
+COOKIE: Final = struct.Struct("=40xII")
+OPERATION: Final = struct.Struct("=BBH")
+HOST_CONDITION: Final = struct.Struct("=BB2xi")
+MAPPED: Final = bytes(10) + b"\xff\xff"
+MOST_FILTERED: Final = 256
+"""Most peers that the kernel is asked to compare each socket with."""
+
+Peer = tuple[bytes, int]
+"""Address, as the maps have it, and port."""
+
+
+class Connected(NamedTuple):
+    """A connected socket."""
+
+    cookie: int
+    stored: bytes
+    """Its value in a map of socket storage; empty: it has none, or is UDP's."""
+    name: bytes
+    """Request that means this socket and no later one."""
+
+
+class SockDiag(RtNetlink):
+    """Access to the sockets of the network namespace in which it was opened."""
+
+    def __init__(self) -> None:
+        super().__init__(NETLINK_SOCK_DIAG)
+
+    def connected(self, protocol: int, storage: int, peers: Collection[Peer]) -> Iterator[Connected]:
+        """Yield connected sockets of both families.
+
+        Args:
+            storage: Descriptor of a map of socket storage.
+            peers: Sockets that are connected to none of these may be left out.
+        """
+        options = attribute(REQ_STORAGES, attribute(REQ_MAP_FD, struct.pack("=I", storage)))
+        if 0 < len(peers) <= MOST_FILTERED:
+            options += attribute(REQ_BYTECODE, _any_of(peers))
+        for family in (AF_INET, AF_INET6):
+            for answer in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, CONNECTED, b"") + options):
+                (socket_id,) = ANSWER.unpack_from(answer)
+                low, high = COOKIE.unpack(socket_id)
+                stored = answer[ANSWER.size :]
+                for kind in (STORAGES, STORAGE, STORAGE_VALUE):
+                    stored = attributes(stored).get(kind, b"")
+                yield Connected(high << 32 | low, stored, REQUEST.pack(family, protocol, CONNECTED, socket_id))
+
+    def destroy(self, sockets: Iterable[Connected]) -> int:
+        """Have sockets fail with ECONNABORTED; return how many were still there.
+
+        Raises:
+            OSError: EOPNOTSUPP, of a kernel without CONFIG_INET_DIAG_DESTROY.
+        """
+        errors = self.call_many([Request(SOCK_DESTROY, 0, each.name) for each in sockets])
+        for error in {*errors} - {0, errno.ENOENT, errno.ESTALE}:
+            raise OSError(error, os.strerror(error))
+        return errors.count(0)
+
+
+def _any_of(peers: Iterable[Peer]) -> bytes:
+    """Return a filter, built from its end: a jump to the end accepts, one beyond it rejects."""
+    code = b""
+    for mapped, port in peers:
+        address = mapped.removeprefix(MAPPED)
+        condition = HOST_CONDITION.pack(AF_INET6 if address == mapped else AF_INET, 8 * len(address), port) + address
+        size = OPERATION.size + len(condition)
+        accept = OPERATION.pack(BC_JMP, OPERATION.size, OPERATION.size + len(code)) if code else b""
+        code = OPERATION.pack(BC_D_COND, size, size + OPERATION.size) + condition + accept + code
+    return code

@@ -1,0 +1,102 @@
+"""Termination of the sockets whose backend has gone: the kernel never asks for another.
+
+A backend to which no socket was ever connected costs two lookups. Its entry in cilia_connected
+stays until its sockets have ended, so that the next agent finishes what this one doesn't.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Final
+
+from cilia.abi import maps
+from cilia.abi.enums import BackendFlag
+from cilia.abi.structs import Backend
+from cilia.datapath.errors import DatapathError
+from cilia.datapath.objects import LoadedObject
+from cilia.notify import Broadcast
+
+log = logging.getLogger(__name__)
+
+LINGER_SECONDS: Final = 0.5
+"""Time until the second search, for a connect() that had its backend and wasn't done."""
+
+
+class Termination:
+    """Has sockets destroyed; ``run`` and ``recheck`` go to the supervisor.
+
+    Args:
+        destroy: Destroys the sockets of backends, given the bits of their namespaces; counts them.
+    """
+
+    def __init__(self, objects: LoadedObject, destroy: Callable[[Mapping[Backend, int]], Awaitable[int]]) -> None:
+        self._connected, self._backends = objects.map(maps.CONNECTED), objects.map(maps.BACKENDS)
+        self._destroy = destroy
+        self._due: set[Backend] = set()
+        self._lingering: set[Backend] = set()
+        self._noted = self._done = 0
+        self._changed = Broadcast()
+        self.destroyed = self.failures = 0
+        self.last_error = ""
+        self.note(self._in_use(backend for backend, _ in self._connected.items()))
+
+    @property
+    def pending(self) -> int:
+        """Number of removals whose sockets haven't been searched for."""
+        return self._noted - self._done
+
+    def close(self) -> None:
+        """Give the maps back."""
+        self._connected.close()
+        self._backends.close()
+
+    def note(self, gone: Iterable[Backend]) -> None:
+        """Take backends whose flows can't go on."""
+        self._lingering.update(gone := list(gone))
+        if used := self._in_use(gone):
+            self._due.update(used)
+            self._noted += 1
+        self._changed.notify()
+
+    async def wait_done(self) -> None:
+        """Wait until the sockets of the backends that went so far were searched for."""
+        noted = self._noted
+        await self._changed.wait_until(lambda: self._done >= noted)
+
+    async def run(self) -> None:
+        """Search at once, until cancelled."""
+        while True:
+            await self._changed.wait_until(lambda: self._done < self._noted)
+            noted, due, self._due = self._noted, self._due, set()
+            await self._search(self._in_use(due))
+            self._done = noted
+            self._changed.notify()
+
+    async def recheck(self) -> None:
+        """Search once more and forget the backends, until cancelled."""
+        while True:
+            await self._changed.wait_until(lambda: bool(self._lingering))
+            lingering, self._lingering = self._lingering, set()
+            await asyncio.sleep(LINGER_SECONDS)
+            await self._search(used := self._in_use(lingering))
+            self._connected.delete_many(self._in_use(used).keys() - self._lingering)
+
+    def _in_use(self, backends: Iterable[Backend]) -> dict[Backend, int]:
+        """Return the bits of those that had sockets, and haven't come back."""
+        return {
+            backend: bits
+            for backend in backends
+            if (bits := self._connected.lookup(backend))
+            and not (self._backends.lookup(backend) or 0) & BackendFlag.KEEPS_FLOWS
+        }
+
+    async def _search(self, gone: Mapping[Backend, int]) -> None:
+        try:
+            destroyed = await self._destroy(gone) if gone else 0
+        except (DatapathError, OSError) as error:
+            self.failures += 1
+            self.last_error = f"sockets stay connected to backends that are gone: {error}"
+            log.error("%s", self.last_error)
+        else:
+            self.destroyed += destroyed
+            self.last_error = "" if destroyed else self.last_error

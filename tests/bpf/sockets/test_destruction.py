@@ -1,0 +1,83 @@
+"""Destruction by sock_diag of the sockets that a service connected to a backend, and no others."""
+
+import errno
+import socket
+from itertools import product
+
+import pytest
+
+from cilia.abi import maps
+from cilia.abi.codec import U64
+from cilia.abi.structs import Backend
+from cilia.datapath.raw_map import RawMap
+from cilia.netns import inside
+from services.agent.address import parse_packed
+from services.agent.netlink.sock_diag import MOST_FILTERED, SockDiag
+from services.agent.sockets.stale import CONNECTIONS, UDP_BACKENDS, destroy_stale
+from tests.bpf.sockets.node import KINDS, ONE, TWO, VIP4, VIPS, Node
+
+
+def errors_of(sockets: list[socket.socket]) -> set[int]:
+    return {each.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) for each in sockets}
+
+
+def connected(node: Node) -> dict[Backend, int]:
+    with node.objects.map(maps.CONNECTED) as marks:
+        return dict(marks.items())
+
+
+@pytest.mark.parametrize("others", [0, MOST_FILTERED - 2, 3000])
+def test_only_the_sockets_of_backends_that_went_end(node: Node, others: int) -> None:
+    """Trap 2."""
+    pod = node.add_pod()
+    ways = list(product((node, pod), KINDS))
+    node.serve(ONE)
+    doomed = [where.connect(kind, vip) for where, kind in ways for vip in VIPS]
+    direct = [where.connect(kind, address, 8080) for where, kind in ways for address in ONE]
+    direct.append(node.connect(socket.SOCK_DGRAM, VIP4))
+    direct[-1].connect((ONE[0], 8080))
+    gone = connected(node) | {Backend(1, parse_packed("fd00::9"), port + 1, 6): -1 for port in range(others)}
+    node.serve(TWO)
+    living = [where.connect(kind, vip) for where, kind in ways for vip in VIPS]
+    with inside(node.path):
+        pods = {pod.cookie + 61 * 10**9: "/run/netns/vanished", pod.cookie: str(pod.path)}
+        assert destroy_stale(node.pins, pods, gone) == len(doomed)
+    assert errors_of(doomed) == {errno.ECONNABORTED}
+    assert errors_of(direct + living) == {0}
+
+
+def test_a_backend_that_leaves_one_service_keeps_its_sockets_of_another(node: Node) -> None:
+    node.serve(ONE)
+    clients = [node.connect(kind, VIP4) for kind in KINDS]
+    gone = {backend._replace(service=2): bits for backend, bits in connected(node).items()}
+    with inside(node.path):
+        assert destroy_stale(node.pins, {}, gone) == 0
+    assert errors_of(clients) == {0}
+
+
+def test_the_kernel_filters_by_peer_and_spares_the_successor_of_a_socket(node: Node) -> None:
+    first, *_ = [node.connect(socket.SOCK_DGRAM, address, 8080) for address in (*ONE, *TWO)]
+    peers = [(parse_packed(address), 8080) for address in ONE]
+    with inside(node.path), SockDiag() as diag:
+        found = list(diag.connected(socket.IPPROTO_UDP, node.objects.maps[CONNECTIONS].fileno(), peers))
+        assert len(found) == len(peers)
+        name, successor = first.getsockname(), node.open(socket.SOCK_DGRAM, VIP4)
+        first.close()
+        successor.bind(name)
+        successor.connect((ONE[0], 8080))
+        assert diag.destroy(found) == 1
+    assert errors_of([successor]) == {0}
+
+
+def test_closed_sockets_leave_the_index_and_a_full_one_leaves_pods_to_their_links(node: Node) -> None:
+    pod = node.add_pod()
+    node.serve(ONE)
+    with RawMap(node.objects.map_fd(UDP_BACKENDS), UDP_BACKENDS) as index:
+        with pod.connect(socket.SOCK_DGRAM, VIP4):
+            assert len(list(index.walk())) == 1
+        assert not list(index.walk())
+        room = index.info.max_entries
+        index.update_packed(
+            b"".join(U64.pack(1 << 60 | at) for at in range(room)), bytes(room * index.element_bytes), room
+        )
+    assert [each.open(socket.SOCK_DGRAM, VIP4).connect_ex((VIP4, 80)) for each in (node, pod)] == [0, errno.ENETUNREACH]

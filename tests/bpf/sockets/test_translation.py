@@ -1,0 +1,148 @@
+"""Translation of real sockets by the hooks: whose, to which backend, and what they see of it."""
+
+import errno
+from contextlib import ExitStack
+from itertools import product
+from socket import SOCK_DGRAM, SOCK_STREAM
+
+import pytest
+
+from cilia.abi import maps, structs
+from cilia.abi.enums import HostAddressKind, IpcacheFlag
+from cilia.abi.structs import HostAddressKey, IpcacheKey
+from cilia.contracts.services import Algorithm, Backend, BackendState
+from cilia.datapath.descriptor import get_pinned
+from cilia.datapath.raw_map import RawMap
+from services.agent.address import parse_packed
+from tests.bpf.sockets.node import KINDS, NODE, ONE, POD, TWO, VIP4, VIP6, VIPS, Namespace, Node
+
+BOTH = (*ONE, *TWO)
+UNTOUCHED = errno.ENETUNREACH
+
+
+def backends_of(where: Namespace, vip: str = VIP4) -> set[str]:
+    return {where.backend_of(where.connect(SOCK_STREAM, vip)) for _ in range(40)}
+
+
+def test_a_connected_socket_reaches_a_backend_and_sees_the_frontend(node: Node) -> None:
+    """Trap 3."""
+    node.serve(ONE)
+    for where, kind, vip in product((node, node.add_pod()), KINDS, VIPS):
+        client = where.connect(kind, vip)
+        assert where.backend_of(client) == ONE[vip == VIP6]
+        assert client.getpeername()[:2] == (vip, 80)
+        if kind == SOCK_DGRAM:
+            assert client.recvfrom(9)[1][:2] == (vip, 80)
+            assert where.ask(client, vip) == (ONE[vip == VIP6], (vip, 80))
+
+
+def test_answers_to_datagrams_come_from_whom_each_socket_has_asked(node: Node) -> None:
+    """Trap 3."""
+    node.serve(ONE)
+    for vip, backend in zip(VIPS, (*ONE, f"::ffff:{ONE[0]}"), strict=True):
+        client, other = node.open(SOCK_DGRAM, vip), node.open(SOCK_DGRAM, vip)
+        assert node.ask(client, vip)[1] == (vip, 80)
+        assert node.ask(other, backend, 8080)[1] == (backend, 8080)
+        assert node.ask(client, backend, 8080)[1] == (backend, 8080)
+        assert node.ask(client, vip)[1] == (vip, 80)
+        client.connect((vip, 80))
+        client.connect((backend, 8080))
+        assert client.getpeername()[:2] == (backend, 8080)
+
+
+def test_datagrams_keep_their_backend_while_it_terminates_and_not_beyond(node: Node) -> None:
+    """Trap 1: the same socket through 1 -> 0 -> 1 backends."""
+    clients = {vip: node.open(SOCK_DGRAM, vip) for vip in VIPS}
+
+    def reached() -> set[str]:
+        return {node.ask(client, vip)[0] for vip, client in clients.items() for _ in range(5)}
+
+    node.serve(ONE)
+    assert reached() == {*ONE}
+    node.serve(dict.fromkeys(ONE, Backend(1, state=BackendState.TERMINATING)) | dict.fromkeys(TWO, Backend(1)))
+    assert reached() == {*ONE}
+    node.serve([])
+    with pytest.raises(ConnectionRefusedError):
+        reached()
+    node.serve(TWO)
+    assert reached() == {*TWO}
+
+
+def test_datagrams_after_a_long_pause_are_a_new_flow(node: Node) -> None:
+    client = node.open(SOCK_DGRAM, VIP4)
+    node.serve(ONE)
+    node.ask(client, VIP4)
+    node.serve({ONE[0]: Backend(1, state=BackendState.TERMINATING), TWO[0]: Backend(1)})
+    with RawMap(get_pinned(node.pins / "socket_datagrams"), "datagrams") as datagrams:
+        for key, value in datagrams.pairs():
+            value.cast("I")[-1] ^= 1 << 30
+            datagrams.update_bytes(bytes(key), bytes(value))
+    assert node.ask(client, VIP4)[0] == TWO[0]
+
+
+def test_without_a_backend_connect_fails_at_once(node: Node) -> None:
+    """Trap 15."""
+    pod = node.add_pod()
+    for rejects, errors in ((True, [errno.ECONNREFUSED] * 2), (False, [errno.EPERM, UNTOUCHED])):
+        node.serve([], rejects=rejects)
+        for kind, vip in product(KINDS, VIPS):
+            assert [where.open(kind, vip).connect_ex((vip, 80)) for where in (node, pod)] == errors
+
+
+def test_sockets_of_other_namespaces_and_other_nodes_are_not_ours(node: Node, stack: ExitStack) -> None:
+    """Trap 4."""
+    stranger, neighbour = Namespace(stack), Node(stack, node.pins / "neighbour")
+    node.serve(ONE)
+    neighbour.serve(TWO)
+    assert (backends_of(node), backends_of(neighbour)) == ({ONE[0]}, {TWO[0]})
+    for kind, vip in product(KINDS, VIPS):
+        assert stranger.open(kind, vip).connect_ex((vip, 80)) == UNTOUCHED
+        with pytest.raises(OSError, match="unreachable"):
+            stranger.open(SOCK_DGRAM, vip).sendto(b"?", (vip, 80))
+
+
+def test_a_port_of_nodes_is_one_of_the_nodes_address_and_not_of_loopback(node: Node) -> None:
+    """Trap 13."""
+    node.serve(ONE)
+    with node.objects.map(maps.HOST_ADDRESSES) as own:
+        own.update_many(
+            (HostAddressKey(parse_packed(each)), HostAddressKind.OWN) for each in (*NODE, "127.0.0.1", "::1")
+        )
+    assert tuple(node.backend_of(node.connect(SOCK_STREAM, each, 30080)) for each in NODE) == ONE
+    for where, address in product((node, node.add_pod()), ("127.0.0.1", "::1", "::ffff:127.0.0.1", "0.0.0.0", "::")):
+        assert where.open(SOCK_STREAM, address).connect_ex((address, 30080)) == errno.ECONNREFUSED
+    assert node.open(SOCK_STREAM, VIP4).connect_ex(("198.51.100.1", 30080)) == UNTOUCHED
+
+
+def test_no_service_takes_an_address_of_the_control_plane(node: Node) -> None:
+    node.serve(ONE)
+    barred = structs.IPCACHE_ENTRY.unpack(bytes(structs.IPCACHE_ENTRY.size))._replace(flags=IpcacheFlag.BARRED)
+    with node.objects.map(maps.IPCACHE) as ipcache:
+        ipcache.update(IpcacheKey(128, parse_packed(VIP4)), barred)
+    assert node.open(SOCK_STREAM, VIP4).connect_ex((VIP4, 80)) == UNTOUCHED
+
+
+def test_sockets_spread_under_every_algorithm(node: Node) -> None:
+    with node.objects.map(maps.LOADS) as loads:
+        loads.update(structs.Backend(1, parse_packed(ONE[0]), 8080, 6), 1)
+    for algorithm in Algorithm:
+        node.serve(BOTH, algorithm=algorithm)
+        assert backends_of(node) == {ONE[0], TWO[0]}, algorithm
+
+
+def test_affinity_goes_by_the_address_of_node_or_pod_as_at_their_links(node: Node) -> None:
+    node.serve(BOTH, affinity_seconds=600)
+    for where, vip in product((node, node.add_pod()), (VIP4, VIP6)):
+        assert len(backends_of(where, vip)) == 1
+    with node.objects.map(maps.AFFINITY) as affinity:
+        assert {key.client for key, _ in affinity.items()} == {*map(parse_packed, (*NODE, *POD))}
+
+
+def test_a_pods_link_keeps_datagrams_counted_flows_and_a_family_without_an_address(node: Node) -> None:
+    pod = node.add_pod((POD[0], "::"))
+    node.serve(ONE)
+    assert [pod.open(SOCK_DGRAM, vip).connect_ex((vip, 80)) for vip in VIPS] == [0, UNTOUCHED, 0]
+    with pytest.raises(OSError, match="unreachable"):
+        pod.open(SOCK_DGRAM, VIP4).sendto(b"?", (VIP4, 80))
+    node.serve(ONE, algorithm=Algorithm.LEAST_LOADED)
+    assert pod.open(SOCK_STREAM, VIP4).connect_ex((VIP4, 80)) == UNTOUCHED
