@@ -1,7 +1,7 @@
 # `make demo` and `make test` prepare whatever they need; `make help` lists the rest.
 PYTHON := .venv/bin/python
 SOURCES := cilia services laboratory bench tests tools
-BPF_SOURCES := $(wildcard bpf/*.c bpf/*/*.c bpf/*/*.h)
+BPF_SOURCES := $(wildcard bpf/*.c bpf/*/*.c bpf/*/*.h bpf/*/*/*.h)
 
 # A cluster is a dozen processes; without bytecode on disk each would compile all of its modules again.
 unexport PYTHONDONTWRITEBYTECODE

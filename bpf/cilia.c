@@ -12,6 +12,7 @@
 #include "lib/clock.h"
 #include "lib/config.h"
 #include "lib/drop.h"
+#include "lib/external/balance.h"
 #include "lib/fast.h"
 #include "lib/forward.h"
 #include "lib/locate.h"
@@ -95,6 +96,14 @@ int to_pod(struct __sk_buff *ctx)
 	return pass(ctx, &packet, 0);
 }
 
+/* Take a packet to its exit by a verdict that isn't 0; one that was refused has been there. */
+static __always_inline int finish(struct __sk_buff *ctx, const struct packet *packet, int verdict)
+{
+	if (verdict < 0)
+		return drop(ctx, packet, NULL, verdict);
+	return verdict == TC_ACT_SHOT ? verdict : forwarded(ctx, packet, verdict);
+}
+
 /* Packets that other nodes send to pods of this one: TC ingress of the VXLAN device. */
 SEC("tc")
 int from_overlay(struct __sk_buff *ctx)
@@ -104,9 +113,11 @@ int from_overlay(struct __sk_buff *ctx)
 
 	if (read_tunnel(ctx, &packet))
 		verdict = parse(ctx, &packet);
+	if (!verdict && packet.identity == IDENTITY_WORLD)
+		verdict = balance_tunnelled(ctx, &packet);
 	if (verdict)
-		return drop(ctx, &packet, NULL, verdict);
-	return pass(ctx, &packet, overlay_ifindex);
+		return finish(ctx, &packet, verdict);
+	return pass(ctx, &packet, packet.hook == HOOK_FROM_OVERLAY ? overlay_ifindex : 0);
 }
 
 /* Send a packet of this host's stack to the node of its destination; returns 0 or a verdict. Its
@@ -165,7 +176,7 @@ static __always_inline int check_origin(struct __sk_buff *ctx, const struct pack
  * which it came: so the later ones come. */
 static __noinline void record_returned(struct __sk_buff *ctx, struct packet *packet, __be16 port)
 {
-	node_address(packet, &packet->destination);
+	node_address(packet->family, &packet->destination);
 	packet->destination_port = port;
 	record_fragment(ctx, packet);
 }
@@ -176,7 +187,7 @@ SEC("tc")
 int from_uplink(struct __sk_buff *ctx)
 {
 	struct packet packet = {.hook = HOOK_FROM_UPLINK};
-	struct location pod = {};
+	bool is_noted, is_to_pod;
 	__u32 returned = 0; /* port here of a first fragment that comes back, and bit 16 */
 	int origin, verdict;
 
@@ -186,6 +197,9 @@ int from_uplink(struct __sk_buff *ctx)
 	if (!verdict && overlay_ifindex && is_to_tunnel(&packet))
 		return TC_ACT_UNSPEC; /* the kernel's business, and from_overlay's */
 	origin = check_origin(ctx, &packet);
+	is_noted = !origin && has_note(ctx, &packet);
+	if (is_noted)
+		origin = verdict ? verdict : accept_note(ctx, &packet);
 	if (origin)
 		return drop(ctx, &packet, NULL, origin);
 	if (verdict)
@@ -197,8 +211,17 @@ int from_uplink(struct __sk_buff *ctx)
 		if (verdict)
 			return drop(ctx, &packet, NULL, verdict);
 	}
-	if (!locate_local(&packet.destination, &pod))
-		return TC_ACT_UNSPEC;
+	is_to_pod = is_local(&packet.destination);
+	verdict = ctx->ifindex == LOOPBACK_IFINDEX
+		      ? 0
+		      : balance_arriving(ctx, &packet, is_to_pod, is_noted);
+	if (verdict)
+		return finish(ctx, &packet, verdict);
+	if (!is_to_pod) {
+		if (!packet.frontend_port || !is_local(&packet.destination))
+			return TC_ACT_UNSPEC;
+		returned = 0;
+	}
 	if (returned)
 		packet.fragment = FRAGMENT_NONE; /* recorded below */
 	verdict = pass(ctx, &packet, 0);
@@ -224,22 +247,28 @@ static __noinline int judge_unread(const struct packet *packet, int verdict)
 	return is_non_masquerade(packet) ? TC_ACT_UNSPEC : verdict;
 }
 
-/* Packets that leave this node: TC egress of an uplink. Only what pods send to the world is
- * touched, and a flow whose mapping is known costs one lookup; what can't have the node's address
- * doesn't leave. */
+/* Packets that leave this node: TC egress of an uplink. Only answers of services and what pods send
+ * to the world are touched, and a flow whose mapping is known costs one lookup; what can't have the
+ * node's address doesn't leave. */
 SEC("tc")
 int to_uplink(struct __sk_buff *ctx)
 {
 	struct packet packet = {.hook = HOOK_TO_UPLINK};
 	struct rewrite source = {};
 	struct location pod = {};
-	bool is_mapped;
+	bool is_mapped, balances = has_external_flows();
 	int verdict;
 
-	if (!masquerades || is_tunnel_frame(ctx))
+	if ((!masquerades && !balances) || is_tunnel_frame(ctx) || complete_relayed(ctx))
 		return TC_ACT_UNSPEC;
 	verdict = parse(ctx, &packet);
-	if (!packet.family)
+	if (!verdict && balances) {
+		verdict = balance_leaving(ctx, &packet);
+		if (packet.frontend_port)
+			return verdict ? finish(ctx, &packet, verdict)
+				       : forwarded(ctx, &packet, TC_ACT_UNSPEC);
+	}
+	if (!masquerades || !packet.family)
 		return TC_ACT_UNSPEC;
 	if (is_node(&packet.source)) {
 		if (!verdict)
@@ -249,7 +278,10 @@ int to_uplink(struct __sk_buff *ctx)
 	is_mapped = !verdict && find_mapping(ctx, &packet, &source);
 	if (!is_mapped && !locate_local(&packet.source, &pod))
 		return TC_ACT_UNSPEC;
-	if (verdict)
+	if (has_note(ctx, &packet))
+		verdict =
+		    -DROP_ENCAP_PROHIBITED; /* it would be believed, with the node's address */
+	else if (verdict)
 		verdict = judge_unread(&packet, verdict);
 	else
 		verdict = is_mapped ? rewrite(ctx, &packet, &source)

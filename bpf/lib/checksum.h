@@ -15,6 +15,21 @@ static __always_inline __sum16 fold(__u32 sum)
 	return ~sum;
 }
 
+static __always_inline __sum16 fold_long(__u64 sum)
+{
+	return fold((sum & 0xffff) + (sum >> 16));
+}
+
+/* Sum of a few `bytes`, a multiple of 4 and a constant, without a call. */
+static __always_inline __u64 sum_of(const void *start, __u32 bytes)
+{
+	__u64 sum = 0;
+
+	for (__u32 i = 0; i < bytes / 4; i++)
+		sum += ((const __u32 *)start)[i];
+	return sum;
+}
+
 /* Checksum of `bytes`, a multiple of 4 and a constant, whose own checksum field is 0. */
 static __always_inline __sum16 checksum(void *start, __u32 bytes)
 {

@@ -33,6 +33,9 @@ const volatile bool is_native = false;
 const volatile bool masquerades = false;
 const volatile __u32 nat_quota = 8192;
 
+/* Size of cilia_external. */
+const volatile __u32 external_flows = 65536;
+
 /* BPF_F_IPV6 where the kernel knows it (6.16): without it, IPv6 by devices that sum up whole
  * packets (CHECKSUM_COMPLETE) is logged as faulty and summed up again. */
 const volatile __u64 ipv6_checksum_flag = 0;

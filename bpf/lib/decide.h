@@ -29,6 +29,7 @@
 #include "lib/drop.h"
 #include "lib/ending.h"
 #include "lib/event.h"
+#include "lib/external/guest.h"
 #include "lib/forward.h"
 #include "lib/locate.h"
 #include "lib/policy.h"
@@ -445,6 +446,7 @@ __noinline int decide(struct __sk_buff *ctx, struct packet *packet)
 	verdict = locate_ends(ctx, packet, decision);
 	if (verdict)
 		return conclude(ctx, packet, decision, verdict);
+	locate_guest(packet, decision);
 	/* from another node to this host: no pod's policy is concerned */
 	if (!decision->source.ifindex && !decision->destination.ifindex)
 		return forwarded(ctx, packet, deliver_to_host(ctx));

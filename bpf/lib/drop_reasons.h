@@ -39,6 +39,7 @@ enum drop_reason {
 	DROP_FRAGMENT_UNKNOWN = 175, /* its first fragment wasn't seen */
 	DROP_SOURCE_RANGE = 177,     /* its service doesn't admit its source */
 	DROP_DENIED_BY_RULE = 181,   /* a rule denies it */
+	DROP_TTL_EXCEEDED = 196,     /* to be relayed for a service, and has no hop left */
 	DROP_POLICY_NOT_READY = 203, /* the policy of a local endpoint is not realised yet */
 	/* ours alone */
 	DROP_CT_MIDWAY =

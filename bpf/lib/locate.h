@@ -61,6 +61,18 @@ static __always_inline bool is_node(const struct address *address)
 	       word_of(address, 1) == word[1] && word_of(address, 0) == word[0];
 }
 
+static __always_inline void node_address(__u32 family, struct address *address)
+{
+	const volatile __be32 *word = (const volatile __be32 *)node_ipv6.byte;
+
+	if (family == 4) {
+		map_ipv4(address, node_ipv4);
+		return;
+	}
+	for (int i = 0; i < 4; i++)
+		words_of(address)[i] = word[i];
+}
+
 /* Address that pods have as their gateway; NULL or all zero: none. */
 static __always_inline const struct address *gateway_for(__u32 family)
 {
@@ -107,6 +119,13 @@ static __always_inline bool locate_local(const struct address *address, struct l
 	return true;
 }
 
+static __always_inline bool is_local(const struct address *address)
+{
+	struct location location;
+
+	return locate_local(address, &location);
+}
+
 /* Tell whether an address is that of the endpoint behind a device. */
 static __always_inline bool is_local_at(const struct address *address, __u32 ifindex)
 {
@@ -144,6 +163,12 @@ static __always_inline bool is_remote_node(__u32 identity)
 {
 	return identity == IDENTITY_REMOTE_NODE ||
 	       identity >> IDENTITY_SCOPE_SHIFT == IDENTITY_SCOPE_NODE;
+}
+
+/* Tell whether an identity is of nobody in the cluster. */
+static __always_inline bool is_outside(__u32 identity)
+{
+	return identity > IDENTITY_HOST && !is_remote_node(identity) && !is_pod(identity);
 }
 
 /* Tell whether a sender's identity, as its node says it, goes with what the ipcache has at its

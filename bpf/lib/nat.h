@@ -52,18 +52,6 @@ static __noinline bool is_reply(const struct packet *packet)
 	return entry && entry->initiator != from;
 }
 
-static __always_inline void node_address(const struct packet *packet, struct address *address)
-{
-	const volatile __be32 *word = (const volatile __be32 *)node_ipv6.byte;
-
-	if (packet->family == 4) {
-		map_ipv4(address, node_ipv4);
-		return;
-	}
-	for (int i = 0; i < 4; i++)
-		words_of(address)[i] = word[i];
-}
-
 /* Prepare the room for a mapping of what a packet's pod sends; false if no port is to be had. */
 static __always_inline bool prepare_mapping(struct nat_scratch *room, const struct packet *packet,
 					    __u32 endpoint)
@@ -78,7 +66,7 @@ static __always_inline bool prepare_mapping(struct nat_scratch *room, const stru
 	nat_key_of(packet, &room->sent);
 	room->reply = room->sent;
 	room->reply.is_reply = 1;
-	node_address(packet, &room->reply.local);
+	node_address(packet->family, &room->reply.local);
 	__builtin_memset(&room->back, 0, sizeof(room->back));
 	room->back.checked = coarse_now();
 	room->back.endpoint = endpoint;
@@ -133,13 +121,6 @@ __noinline int open_mapping(struct __sk_buff *ctx, const struct packet *packet, 
 	if (verdict == -DROP_NAT_NO_ROOM && make_room(endpoint))
 		verdict = enter_mapping(ctx, room, usage);
 	return verdict;
-}
-
-static __always_inline int rewrite(struct __sk_buff *ctx, const struct packet *packet,
-				   const struct rewrite *rewrite)
-{
-	return packet->is_error ? rewrite_error(ctx, packet, rewrite)
-				: rewrite_packet(ctx, packet, rewrite);
 }
 
 /* Tell whether a mapping should be checked again. */

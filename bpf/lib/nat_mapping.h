@@ -81,6 +81,13 @@ static __always_inline void reply_key_of(const struct packet *packet, struct nat
 	key->pad[0] = key->pad[1] = 0;
 }
 
+/* Make the key under which an external flow has what arrives. */
+static __always_inline void arriving_key_of(const struct packet *packet, struct nat_key *key)
+{
+	reply_key_of(packet, key);
+	key->is_reply = 0;
+}
+
 /* Tag of a key. The kernel gives the element of a removed entry to the next without a grace period,
  * so what a lookup has found may become another's entry while it is read. */
 static __always_inline __u32 nat_tag(const struct nat_key *key)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Ports of mappings: the search of one that neither a mapping nor a socket of the node has. */
+/* Ports of mappings: the search of one that no mapping, service or socket of the node has. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -16,20 +16,27 @@
 #include "lib/nat_idle.h"
 #include "lib/nat_mapping.h"
 #include "lib/packet.h"
+#include "maps/external.h"
 #include "maps/nat.h"
+#include "maps/service.h"
 
 #define NAT_TRIES   32
 #define NAT_SAMPLES 32 /* mappings of which the one that has idled longest is taken */
 #define NO_SPACE    -7 /* E2BIG, of a map that is full */
 
-/* Tell whether a socket of this node takes what comes back under a key: connected to the remote
- * end, or bound to the port. */
-static __noinline bool has_socket(struct __sk_buff *ctx, const struct nat_key *reply)
+enum { SOCKET_NONE, SOCKET_BOUND, SOCKET_CONNECTED };
+
+/* Socket of this node that takes what comes back under a key. Global, so that the verifier looks at
+ * it once. */
+__noinline int socket_of(struct __sk_buff *ctx, const struct nat_key *reply)
 {
 	struct bpf_sock_tuple tuple = {};
 	__u32 bytes = sizeof(tuple.ipv6);
-	struct bpf_sock *socket;
+	struct bpf_sock *socket = NULL;
+	__u32 state, peer;
 
+	if (!reply)
+		return SOCKET_NONE;
 	if (is_ipv4(&reply->remote)) {
 		bytes = sizeof(tuple.ipv4);
 		tuple.ipv4.saddr = ipv4_of(&reply->remote);
@@ -46,14 +53,48 @@ static __noinline bool has_socket(struct __sk_buff *ctx, const struct nat_key *r
 	}
 	if (reply->protocol == IPPROTO_TCP)
 		socket = bpf_skc_lookup_tcp(ctx, &tuple, bytes, BPF_F_CURRENT_NETNS, 0);
-	else if (reply->protocol == IPPROTO_UDP)
+	if (socket) {
+		state = socket->state;
+		bpf_sk_release(socket);
+		return state == BPF_TCP_LISTEN ? SOCKET_BOUND : SOCKET_CONNECTED;
+	}
+	if (reply->protocol == IPPROTO_UDP)
 		socket = bpf_sk_lookup_udp(ctx, &tuple, bytes, BPF_F_CURRENT_NETNS, 0);
-	else
-		return false;
 	if (!socket)
-		return false;
+		return SOCKET_NONE;
+	peer = socket->dst_port;
 	bpf_sk_release(socket);
-	return true;
+	return peer ? SOCKET_CONNECTED : SOCKET_BOUND;
+}
+
+static __always_inline bool has_socket(struct __sk_buff *ctx, const struct nat_key *reply)
+{
+	return socket_of(ctx, reply) != SOCKET_NONE;
+}
+
+/* Tell whether the port of a key is a service's: of a flow that is relayed, or a frontend. */
+static __noinline bool is_port_of_service(const struct nat_key *reply)
+{
+	struct frontend_key frontend = {reply->local, reply->local_port, reply->protocol, true};
+	struct nat_key relayed = *reply;
+
+	relayed.is_reply = 0;
+	if (bpf_map_lookup_elem(&cilia_external_keys, &relayed) ||
+	    bpf_map_lookup_elem(&cilia_frontends, &frontend))
+		return true;
+	frontend.address = (struct address){};
+	if (is_ipv4(&reply->local))
+		map_ipv4(&frontend.address, 0);
+	return bpf_map_lookup_elem(&cilia_frontends, &frontend);
+}
+
+/* Tell whether nobody has the port of a key towards its remote end. If a pod and a service take it
+ * on two CPUs at the same time, the answers are the pod's. */
+static __always_inline bool is_port_free(struct __sk_buff *ctx, const struct nat_key *reply)
+{
+	return reply->local_port != bpf_htons(tunnel_port) &&
+	       !bpf_map_lookup_elem(&cilia_nat, reply) && !is_port_of_service(reply) &&
+	       !has_socket(ctx, reply);
 }
 
 static __always_inline __be16 port_at(const struct nat_scratch *room, __u32 number)
@@ -67,8 +108,7 @@ static __always_inline bool take_port(struct __sk_buff *ctx, struct nat_scratch 
 {
 	long failed;
 
-	if (room->reply.local_port == bpf_htons(tunnel_port) ||
-	    bpf_map_lookup_elem(&cilia_nat, &room->reply) || has_socket(ctx, &room->reply))
+	if (!is_port_free(ctx, &room->reply))
 		return false;
 	room->back.tag = nat_tag(&room->reply);
 	failed = bpf_map_update_elem(&cilia_nat, &room->reply, &room->back, BPF_NOEXIST);

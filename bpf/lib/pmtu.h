@@ -39,17 +39,20 @@ static __always_inline __u32 wire_bytes(struct __sk_buff *ctx, const struct pack
 	return header + (tcp_words >> 4) * 4 + ctx->gso_size;
 }
 
-/* Tell whether no fragment of a packet fits; IPv4 that may be fragmented is, by the tunnel. */
-static __noinline bool is_over_mtu(struct __sk_buff *ctx, const struct packet *packet)
+static __always_inline bool may_be_cut(struct __sk_buff *ctx, const struct packet *packet)
 {
 	__be16 flags = 0;
 
-	if (wire_bytes(ctx, packet) <= overlay_mtu)
-		return false;
 	if (packet->family == 6)
-		return true;
+		return false;
 	bpf_skb_load_bytes(ctx, ETH_HLEN + offsetof(struct iphdr, frag_off), &flags, sizeof(flags));
-	return flags & bpf_htons(IP_DONT_FRAGMENT);
+	return !(flags & bpf_htons(IP_DONT_FRAGMENT));
+}
+
+/* Tell whether no fragment of a packet fits; IPv4 that may be fragmented is, by the tunnel. */
+static __noinline bool is_over_mtu(struct __sk_buff *ctx, const struct packet *packet)
+{
+	return wire_bytes(ctx, packet) > overlay_mtu && !may_be_cut(ctx, packet);
 }
 
 static __always_inline bool is_too_big(struct __sk_buff *ctx, const struct packet *packet)
@@ -63,21 +66,23 @@ static __always_inline void turn_around(struct ethhdr *ethernet)
 	write_gateway_mac(ethernet->h_source);
 }
 
+static __always_inline struct icmp_error too_big_error(const struct packet *packet, __u32 mtu)
+{
+	if (packet->family == 6)
+		return (struct icmp_error){ICMP6_PACKET_TOO_BIG, 0, 0, bpf_htonl(mtu)};
+	return (struct icmp_error){ICMP_DEST_UNREACH, ICMP_FRAGMENTATION, 0, bpf_htonl(mtu)};
+}
+
 /* Turn a packet of a pod, already dropped, into the error about it, and send that back; returns a
  * TC action. */
 static __noinline int answer_too_big(struct __sk_buff *ctx, const struct packet *packet)
 {
-	struct icmp_error error = {ICMP_DEST_UNREACH, ICMP_FRAGMENTATION, 0,
-				   bpf_htonl(overlay_mtu)};
+	struct icmp_error error = too_big_error(packet, overlay_mtu);
 	struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
 
 	if (!ethernet)
 		return TC_ACT_SHOT;
 	turn_around(ethernet);
-	if (packet->family == 6) {
-		error.type = ICMP6_PACKET_TOO_BIG;
-		error.code = 0;
-	}
 	if (write_error(ctx, packet, gateway_for(packet->family), &error))
 		return TC_ACT_SHOT;
 	return bpf_redirect_peer(ctx->ifindex, 0);

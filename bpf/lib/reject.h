@@ -117,22 +117,30 @@ static __always_inline int write_reset(struct __sk_buff *ctx, const struct packe
 	return bpf_l4_csum_replace(ctx, l4 + TCP_CHECKSUM_OFFSET, 0, sum, 0);
 }
 
+/* Address a frame to its sender; false if it was to many. */
+static __always_inline bool swap_macs(struct __sk_buff *ctx)
+{
+	struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
+	__u8 sender[ETH_ALEN];
+
+	if (!ethernet || ethernet->h_dest[0] & 1)
+		return false;
+	__builtin_memcpy(sender, ethernet->h_source, ETH_ALEN);
+	__builtin_memcpy(ethernet->h_source, ethernet->h_dest, ETH_ALEN);
+	__builtin_memcpy(ethernet->h_dest, sender, ETH_ALEN);
+	return true;
+}
+
 /* Turn a packet of TCP or UDP, already dropped and as it came, into its destination's refusal;
  * tells whether there is one, which the caller sends back. Global, so that the verifier looks at it
  * once. */
 __noinline int reject(struct __sk_buff *ctx, const struct packet *packet)
 {
 	struct icmp_error error = {.type = ICMP_DEST_UNREACH, .code = ICMP_PORT_UNREACH};
-	struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
-	__u8 sender[ETH_ALEN];
 
-	if (!packet || !ethernet || packet->is_error || packet->tcp_flags & TCP_RST ||
-	    packet->fragment == FRAGMENT_LATER || ethernet->h_dest[0] & 1 /* to many */ ||
-	    is_martian(&packet->source))
+	if (!packet || packet->is_error || packet->tcp_flags & TCP_RST ||
+	    packet->fragment == FRAGMENT_LATER || is_martian(&packet->source) || !swap_macs(ctx))
 		return false;
-	__builtin_memcpy(sender, ethernet->h_source, ETH_ALEN);
-	__builtin_memcpy(ethernet->h_source, ethernet->h_dest, ETH_ALEN);
-	__builtin_memcpy(ethernet->h_dest, sender, ETH_ALEN);
 	if (packet->protocol == IPPROTO_TCP)
 		return !write_reset(ctx, packet);
 	if (packet->family == 6)

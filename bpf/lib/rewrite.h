@@ -14,6 +14,7 @@
 
 #include "lib/address.h"
 #include "lib/config.h"
+#include "lib/cursor.h"
 #include "lib/drop_reasons.h"
 #include "lib/icmp.h"
 #include "lib/packet.h"
@@ -117,6 +118,20 @@ static __noinline int rewrite_packet(struct __sk_buff *ctx, const struct packet 
 		   : 0;
 }
 
+/* Tell whether an error's own header has the address: one of a router on the way hasn't. */
+static __always_inline bool is_in_header(struct __sk_buff *ctx, const struct rewrite *rewrite)
+{
+	const void *frame = frame_bytes(ctx, ETH_HLEN + sizeof(struct ipv6hdr)); /* any error has */
+	const struct ipv6hdr *ipv6 = frame + ETH_HLEN;
+	const struct iphdr *ip = frame + ETH_HLEN;
+
+	if (!frame || !rewrite->is_source)
+		return true;
+	if (rewrite->is_ipv6)
+		return is_same_address((const void *)&ipv6->saddr, &rewrite->from);
+	return ip->saddr == ipv4_of(&rewrite->from);
+}
+
 /* Rewrite an ICMP error: its own header, and the other address of the packet that it quotes. The
  * checksum of a quoted TCP or UDP header is left, since nobody looks at it. Returns 0 or a verdict.
  */
@@ -126,11 +141,12 @@ static __noinline int rewrite_error(struct __sk_buff *ctx, const struct packet *
 	__u32 icmp = packet->offset & (MAX_L4_OFFSET - 1), quoted = icmp + sizeof(struct icmp_echo);
 	__u32 offset = icmp + ICMP_CHECKSUM_OFFSET;
 
-	if (rewrite_ip(ctx, rewrite, ETH_HLEN, rewrite->is_source) ||
-	    rewrite_ip(ctx, rewrite, quoted, !rewrite->is_source))
+	if (is_in_header(ctx, rewrite) &&
+	    (rewrite_ip(ctx, rewrite, ETH_HLEN, rewrite->is_source) ||
+	     (rewrite->is_ipv6 && update_checksum(ctx, rewrite, offset, 0))))
 		return -DROP_INVALID_PACKET;
-	if (rewrite->is_ipv6 &&
-	    (update_checksum(ctx, rewrite, offset, 0) || update_checksum(ctx, rewrite, offset, 0)))
+	if (rewrite_ip(ctx, rewrite, quoted, !rewrite->is_source) ||
+	    (rewrite->is_ipv6 && update_checksum(ctx, rewrite, offset, 0)))
 		return -DROP_INVALID_PACKET;
 	if (!packet->quoted || rewrite->port_from == rewrite->port_to)
 		return 0;
@@ -140,4 +156,14 @@ static __noinline int rewrite_error(struct __sk_buff *ctx, const struct packet *
 	return bpf_skb_store_bytes(ctx, offset, &rewrite->port_to, sizeof(__be16), 0)
 		   ? -DROP_INVALID_PACKET
 		   : 0;
+}
+
+/* Rewrite any packet; returns 0 or a verdict. Global, so that the verifier looks at it once. */
+__noinline int rewrite(struct __sk_buff *ctx, const struct packet *packet,
+		       const struct rewrite *rewrite)
+{
+	if (!packet || !rewrite)
+		return -DROP_INVALID_PACKET;
+	return packet->is_error ? rewrite_error(ctx, packet, rewrite)
+				: rewrite_packet(ctx, packet, rewrite);
 }

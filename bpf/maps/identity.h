@@ -31,3 +31,8 @@ static __always_inline bool is_allocated(__u32 identity)
 {
 	return identity >= IDENTITY_ALLOCATED && !(identity >> IDENTITY_SCOPE_SHIFT);
 }
+
+static __always_inline bool is_pod(__u32 identity)
+{
+	return identity == IDENTITY_POD || is_allocated(identity);
+}

@@ -15,6 +15,7 @@ enum hook {
 	HOOK_TO_OVERLAY = 3,
 	HOOK_FROM_UPLINK = 4,
 	HOOK_TO_UPLINK = 5,
+	HOOK_XDP = 6, /* counts what it relays, and reports nothing */
 	HOOKS = 8,
 };
 

@@ -15,6 +15,7 @@ OVERLAY_MTU: Final = 0
 IS_NATIVE: Final = False
 MASQUERADES: Final = False
 NAT_QUOTA: Final = 8192
+EXTERNAL_FLOWS: Final = 65536
 IPV6_CHECKSUM_FLAG: Final = 0
 TRACKS_FRAGMENTS: Final = True
 READS_OFFLOAD: Final = False

@@ -59,6 +59,7 @@ class DropReason(IntEnum):
     FRAGMENT_UNKNOWN = 175
     SOURCE_RANGE = 177
     DENIED_BY_RULE = 181
+    TTL_EXCEEDED = 196
     POLICY_NOT_READY = 203
     CT_MIDWAY = 240
     CT_REUSED = 241
@@ -86,6 +87,17 @@ class EventKind(IntEnum):
     VERDICT = 1
     DROP = 2
     TRACE = 3
+
+
+class ExternalState(IntEnum):
+    """``enum external_state``."""
+
+    ANSWERED = 1
+    PROVEN = 2
+    RESET = 4
+    CLIENT_ENDED = 8
+    BACKEND_ENDED = 16
+    ENDED = 24
 
 
 class FlowShareLimit(IntEnum):
@@ -149,6 +161,7 @@ class Hook(IntEnum):
     TO_OVERLAY = 3
     FROM_UPLINK = 4
     TO_UPLINK = 5
+    XDP = 6
     HOOKS = 8
 
 
@@ -255,3 +268,12 @@ class Translation(IntEnum):
     TO_BACKEND = 1
     TO_CLIENT = 2
     HAIRPIN = 4
+
+
+class Way(IntEnum):
+    """``enum way``."""
+
+    LOCAL = 1
+    SNAT = 2
+    DSR = 3
+    GUEST = 4

@@ -136,6 +136,26 @@ class EventBudgetOffset(IntEnum):
     CREDIT = 4
 
 
+class ExternalFlowOffset(IntEnum):
+    """Members of ``struct external_flow``."""
+
+    OUTER = 0
+    INNER = 40
+    TO_BACKEND = 80
+    TO_CLIENT = 104
+    NUMBER = 128
+    SERVICE = 132
+    STAMP = 136
+    LAST_SEEN = 140
+    SEQUENCE = 144
+    ACKNOWLEDGED = 148
+    TUNNEL = 152
+    WAY = 156
+    STATE = 157
+    IS_TO_POD = 158
+    IS_LOAD = 159
+
+
 class FlowAccountOffset(IntEnum):
     """Members of ``struct flow_account``."""
 
@@ -188,6 +208,16 @@ class FrontendKeyOffset(IntEnum):
     PORT = 16
     PROTOCOL = 18
     IS_EXTERNAL = 19
+
+
+class HopOffset(IntEnum):
+    """Members of ``struct hop``."""
+
+    CHECKED = 0
+    IFINDEX = 4
+    MACS = 8
+    MTU = 20
+    IS_RESOLVED = 22
 
 
 class HostAddressKeyOffset(IntEnum):

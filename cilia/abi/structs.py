@@ -522,6 +522,173 @@ class EventBudget(NamedTuple):
 EVENT_BUDGET: Final = Codec("struct event_budget", 8, EventBudget.pack, EventBudget.unpack)
 
 
+_NAT_KEY = Struct("=16s16sHHBB2x")
+
+
+class NatKey(NamedTuple):
+    """``struct nat_key``, 40 bytes."""
+
+    remote: bytes  # struct address
+    local: bytes  # struct address
+    remote_port: int  # __be16
+    local_port: int  # __be16
+    protocol: int  # __u8
+    is_reply: int  # __u8
+
+    def pack(self) -> bytes:
+        return _NAT_KEY.pack(
+            exact(self.remote, 16),
+            exact(self.local, 16),
+            htons(self.remote_port),
+            htons(self.local_port),
+            self.protocol,
+            self.is_reply,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], ntohs(v[2]), ntohs(v[3]), v[4], v[5]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_NAT_KEY.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _NAT_KEY.iter_unpack(data))
+
+
+NAT_KEY: Final = Codec("struct nat_key", 40, NatKey.pack, NatKey.unpack)
+
+
+_HOP = Struct("=II12sHB1x")
+
+
+class Hop(NamedTuple):
+    """``struct hop``, 24 bytes."""
+
+    checked: int  # __u32
+    ifindex: int  # __u32
+    macs: bytes  # __u8[12]
+    mtu: int  # __u16
+    is_resolved: int  # __u8
+
+    def pack(self) -> bytes:
+        return _HOP.pack(self.checked, self.ifindex, exact(self.macs, 12), self.mtu, self.is_resolved)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], v[4]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_HOP.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _HOP.iter_unpack(data))
+
+
+HOP: Final = Codec("struct hop", 24, Hop.pack, Hop.unpack)
+
+
+_EXTERNAL_FLOW = Struct("=16s16sHHBB2x16s16sHHBB2xII12sHB1xII12sHB1xIIIIIIIBBBB")
+
+
+class ExternalFlow(NamedTuple):
+    """``struct external_flow``, 160 bytes."""
+
+    outer: NatKey  # struct nat_key
+    inner: NatKey  # struct nat_key
+    to_backend: Hop  # struct hop
+    to_client: Hop  # struct hop
+    number: int  # __u32
+    service: int  # __u32
+    stamp: int  # __u32
+    last_seen: int  # __u32
+    sequence: int  # __u32
+    acknowledged: int  # __u32
+    tunnel: int  # __be32
+    way: int  # __u8
+    state: int  # __u8
+    is_to_pod: int  # __u8
+    is_load: int  # __u8
+
+    def pack(self) -> bytes:
+        return _EXTERNAL_FLOW.pack(
+            exact(self.outer.remote, 16),
+            exact(self.outer.local, 16),
+            htons(self.outer.remote_port),
+            htons(self.outer.local_port),
+            self.outer.protocol,
+            self.outer.is_reply,
+            exact(self.inner.remote, 16),
+            exact(self.inner.local, 16),
+            htons(self.inner.remote_port),
+            htons(self.inner.local_port),
+            self.inner.protocol,
+            self.inner.is_reply,
+            self.to_backend.checked,
+            self.to_backend.ifindex,
+            exact(self.to_backend.macs, 12),
+            self.to_backend.mtu,
+            self.to_backend.is_resolved,
+            self.to_client.checked,
+            self.to_client.ifindex,
+            exact(self.to_client.macs, 12),
+            self.to_client.mtu,
+            self.to_client.is_resolved,
+            self.number,
+            self.service,
+            self.stamp,
+            self.last_seen,
+            self.sequence,
+            self.acknowledged,
+            htonl(self.tunnel),
+            self.way,
+            self.state,
+            self.is_to_pod,
+            self.is_load,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(
+            cls,
+            [
+                NatKey(v[0], v[1], ntohs(v[2]), ntohs(v[3]), v[4], v[5]),
+                NatKey(v[6], v[7], ntohs(v[8]), ntohs(v[9]), v[10], v[11]),
+                Hop(v[12], v[13], v[14], v[15], v[16]),
+                Hop(v[17], v[18], v[19], v[20], v[21]),
+                v[22],
+                v[23],
+                v[24],
+                v[25],
+                v[26],
+                v[27],
+                ntohl(v[28]),
+                v[29],
+                v[30],
+                v[31],
+                v[32],
+            ],
+        )
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_EXTERNAL_FLOW.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _EXTERNAL_FLOW.iter_unpack(data))
+
+
+EXTERNAL_FLOW: Final = Codec("struct external_flow", 160, ExternalFlow.pack, ExternalFlow.unpack)
+
+
 _FLOW_ACCOUNT = Struct("=IIIIIIIIIII")
 
 
@@ -861,46 +1028,6 @@ class NatEntry(NamedTuple):
 
 
 NAT_ENTRY: Final = Codec("struct nat_entry", 36, NatEntry.pack, NatEntry.unpack)
-
-
-_NAT_KEY = Struct("=16s16sHHBB2x")
-
-
-class NatKey(NamedTuple):
-    """``struct nat_key``, 40 bytes."""
-
-    remote: bytes  # struct address
-    local: bytes  # struct address
-    remote_port: int  # __be16
-    local_port: int  # __be16
-    protocol: int  # __u8
-    is_reply: int  # __u8
-
-    def pack(self) -> bytes:
-        return _NAT_KEY.pack(
-            exact(self.remote, 16),
-            exact(self.local, 16),
-            htons(self.remote_port),
-            htons(self.local_port),
-            self.protocol,
-            self.is_reply,
-        )
-
-    @classmethod
-    def of(cls, v: tuple[Any, ...]) -> Self:
-        """Build from the values of the flat format."""
-        return tuple.__new__(cls, [v[0], v[1], ntohs(v[2]), ntohs(v[3]), v[4], v[5]])
-
-    @classmethod
-    def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_NAT_KEY.unpack(data))
-
-    @classmethod
-    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _NAT_KEY.iter_unpack(data))
-
-
-NAT_KEY: Final = Codec("struct nat_key", 40, NatKey.pack, NatKey.unpack)
 
 
 _NAT_PORTS = Struct("=HHHH")

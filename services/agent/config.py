@@ -65,6 +65,8 @@ class MapSizes(Struct, frozen=True, kw_only=True):
     """Size of each family's map of flows; 0: from memory."""
     nat: int = 0
     """Size of the map of NAT mappings; 0: from memory."""
+    external: int = 131072
+    """Flows from outside to services; they take memory only while they last."""
     flow_share: float = 0.5
     """Part of the free entries of each family's map of flows that one endpoint may hold of what it
     begins, and of what comes to it.
@@ -82,6 +84,8 @@ class MapSizes(Struct, frozen=True, kw_only=True):
         for name in ("conntrack", "nat", "endpoints", "ipcache", "policy", "non_masquerade"):
             if not 0 <= getattr(self, name) <= LARGEST_MAP:
                 _refuse(f"maps.{name}", getattr(self, name), f"entries, 0 to {LARGEST_MAP}")
+        if not 0 < self.external <= LARGEST_MAP // 2:
+            _refuse("maps.external", self.external, f"flows, 1 to {LARGEST_MAP // 2}")
         if not 0 < self.least_entries <= self.most_entries <= LARGEST_MAP:
             _refuse("maps.least_entries", self.least_entries, f"must be 1 to most_entries, {self.most_entries}")
 

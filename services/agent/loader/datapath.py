@@ -124,6 +124,7 @@ def variables(
         "is_native": config.routing is RoutingMode.NATIVE,
         "masquerades": config.masquerade,
         "nat_quota": min(config.nat_quota or nat_entries, max(nat_entries // 2 // PODS_SHARING_NAT, 1)),
+        "external_flows": config.maps.external,
         "ipv6_checksum_flag": BPF_F_IPV6 if kernel >= IPV6_CHECKSUM_KERNEL else 0,
         "ticks_per_second": TICKS_PER_SECOND,
         "reads_offload": reads_offload,

@@ -7,9 +7,10 @@ from typing import Final
 
 from cilia.abi import maps
 from cilia.abi.structs import NatPorts
+from cilia.contracts.services import NODE_PORTS
 from cilia.datapath.objects import LoadedObject
 
-FIRST_PORT, LAST_SERVICE_PORT, LAST_PORT = 1024, 29_999, 65_535
+FIRST_PORT, LAST_SERVICE_PORT, LAST_PORT = 1024, NODE_PORTS.start - 1, 65_535
 LOCAL_PORTS: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 
 
@@ -23,14 +24,13 @@ def masquerade_ports(first_local: int, last_local: int) -> tuple[int, int]:
     """Return the first and last port for masqueraded flows: the greater part of what the node
     itself leaves over.
 
-    Privileged ports, and those above 30,000 where services get theirs (NodePort), are left out
-    below the node's. Where the node leaves nothing over, they share: a port that a socket of the
-    node has is taken by no flow in any case.
+    Privileged ports and those of services (NodePort) are left out. Where the node leaves nothing
+    over, they share: a port that a socket of the node has is taken by no flow in any case.
     """
     below = FIRST_PORT, min(first_local - 1, LAST_SERVICE_PORT)
-    above = last_local + 1, LAST_PORT
+    above = max(last_local + 1, NODE_PORTS.stop), LAST_PORT
     first, last = max(below, above, key=lambda ports: ports[1] - ports[0])
-    return (first, last) if first <= last else (FIRST_PORT, LAST_PORT)
+    return (first, last) if first <= last else (FIRST_PORT, LAST_SERVICE_PORT)
 
 
 class NatPortsWord:

@@ -46,6 +46,8 @@ def max_entries(sizes: MapSizes, total_bytes: int) -> dict[str, int]:
         **{layout.name: sizes.conntrack or shared for layout in FLOWS},
         maps.NAT.name: sizes.nat or shared,
         maps.NAT_TURNS.name: max((sizes.nat or shared) // 2, 1),
+        maps.EXTERNAL.name: sizes.external,
+        maps.EXTERNAL_KEYS.name: 2 * sizes.external,
         maps.NON_MASQUERADE.name: sizes.non_masquerade,
         maps.ENDPOINTS.name: sizes.endpoints,
         maps.IPCACHE.name: sizes.ipcache,

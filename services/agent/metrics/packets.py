@@ -54,7 +54,7 @@ class PacketCounters:
         return self._unreported(Outcome.LIMITED_EVENT)
 
     def _unreported(self, outcome: Outcome) -> int:
-        """Read six counters, as every batch of flows asks for them."""
+        """Read a counter a hook, as every batch of flows asks for them."""
         found = (self._map.lookup(_index(outcome, hook)) for hook in HOOKS)
         return sum(metric.packets for metric in found if metric)
 

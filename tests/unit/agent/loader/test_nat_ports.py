@@ -22,9 +22,9 @@ from tests.unit.agent.maps import FakeObjects
     [
         ((32768, 60999), (1024, 29999)),
         ((1024, 32767), (32768, 65535)),
-        ((10000, 20000), (20001, 65535)),
+        ((10000, 20000), (32768, 65535)),
         ((15000, 64000), (1024, 14999)),
-        ((1024, 65535), (1024, 65535)),
+        ((1024, 65535), (1024, 29999)),
     ],
 )
 def test_masqueraded_flows_take_what_the_node_leaves_over(local: tuple[int, int], expected: tuple[int, int]) -> None:
@@ -38,7 +38,7 @@ def test_masqueraded_flows_never_take_a_port_of_the_nodes_own(first: int, more: 
     assert low >= FIRST_PORT
     assert high <= LAST_PORT
     assert high < first or low > last
-    assert low > last or high <= LAST_SERVICE_PORT
+    assert low > 32_767 or high <= LAST_SERVICE_PORT
 
 
 def test_the_node_says_which_ports_are_its_own() -> None:

@@ -67,7 +67,7 @@ def test_drops_are_shown_by_reason_and_hook() -> None:
     assert shown['cilium_drop_count_total{direction="INGRESS",hook="to-pod",reason="Policy denied"}'] == 5
     assert shown['cilia_audited_packets_total{direction="INGRESS",hook="to-pod"}'] == 2
     dropped = [value for name, value in shown.items() if name.startswith("cilium_drop_count")]
-    assert (sum(dropped), len(dropped)) == (5, 6)
+    assert (sum(dropped), len(dropped)) == (5, 7)
 
 
 def test_a_rare_reason_has_series_once_it_has_occurred_and_in_the_words_of_cilium() -> None:

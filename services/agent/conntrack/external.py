@@ -1,0 +1,89 @@
+"""Garbage collection of external flows (bpf/maps/external.h): those that idled too long.
+
+The programs make room by themselves; sweeps give memory and ports back, and count what is left.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable
+from socket import IPPROTO_TCP
+from typing import Final
+
+from cilia.abi import maps
+from cilia.abi.enums import ExternalState, Way
+from cilia.abi.structs import Backend, ExternalFlow
+from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
+from cilia.datapath.objects import LoadedObject
+from services.agent.config import TimeoutConfig
+
+STEP: Final = 64
+REST_SECONDS: Final = 0.001
+
+
+def lifetime_seconds(flow: ExternalFlow, timeouts: TimeoutConfig) -> int:
+    """Return for how long a flow may idle. A closed one keeps its port while the backend remembers
+    it (TIME_WAIT), and a guest outlives what its entry node knows of it.
+    """
+    is_dsr = flow.way == Way.DSR
+    ended = ExternalState.CLIENT_ENDED if is_dsr else ExternalState.ENDED
+    if flow.outer.protocol != IPPROTO_TCP or flow.state & ExternalState.RESET or flow.state & ended == ended:
+        seconds = timeouts.other_seconds
+    elif flow.state & (ExternalState.ANSWERED if is_dsr else ExternalState.PROVEN):
+        seconds = max(timeouts.tcp_seconds, timeouts.tcp_ample_seconds)
+    else:
+        seconds = timeouts.syn_seconds
+    return 2 * seconds if flow.way == Way.GUEST else seconds
+
+
+def backend_of(flow: ExternalFlow) -> Backend:
+    """Return the backend to whose load a flow counts."""
+    inner = flow.inner
+    end = (inner.local, inner.local_port) if flow.way == Way.LOCAL else (inner.remote, inner.remote_port)
+    return Backend(flow.service, *end, inner.protocol)
+
+
+class ExternalFlows:
+    """The maps cilia_external and cilia_external_keys.
+
+    Attributes:
+        found: Map -> entries that the latest sweep left.
+        loads: Flows of them that count as the load of a backend.
+    """
+
+    def __init__(self, objects: LoadedObject, clock_ticks: Callable[[], int]) -> None:
+        self._flows = objects.map(maps.EXTERNAL)
+        self._keys = objects.map(maps.EXTERNAL_KEYS)
+        self._clock_ticks = clock_ticks
+        self.found = Counter[str]()
+        self.loads = Counter[Backend]()
+
+    def close(self) -> None:
+        """Give the maps back."""
+        self._flows.close()
+        self._keys.close()
+
+    async def sweep(self, timeouts: TimeoutConfig) -> None:
+        """Look at every flow once, in small steps; raises MapError."""
+        found, loads = Counter[str](), Counter[Backend]()
+        for _, values in self._flows.batches(STEP):
+            now = self._clock_ticks()
+            for flow in ExternalFlow.unpack_each(values):
+                idle = (now - flow.last_seen) % TICKS_WRAP
+                if lifetime_seconds(flow, timeouts) * TICKS_PER_SECOND < idle <= TICKS_WRAP // 2:
+                    self._remove(flow)
+                    continue
+                found[maps.EXTERNAL.name] += 1
+                found[maps.EXTERNAL_KEYS.name] += 1 if flow.way in (Way.DSR, Way.GUEST) else 2
+                if flow.is_load:
+                    loads[backend_of(flow)] += 1
+            await asyncio.sleep(REST_SECONDS)
+        self.found, self.loads = found, loads
+
+    def _remove(self, flow: ExternalFlow) -> None:
+        """Remove a flow, unless it went on or its number became another's since it was read."""
+        if self._flows.lookup(flow.number) != flow:
+            return
+        self._flows.delete(flow.number)
+        for key in (flow.outer, flow.inner):
+            if self._keys.lookup(key) == flow.number:
+                self._keys.delete(key)
