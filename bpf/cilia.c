@@ -8,7 +8,6 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/arp.h"
-#include "lib/balance.h"
 #include "lib/clock.h"
 #include "lib/config.h"
 #include "lib/drop.h"
@@ -21,8 +20,8 @@
 #include "lib/offload.h"
 #include "lib/parse.h"
 #include "lib/pass.h"
-#include "lib/reject.h"
 #include "maps/socket.h"
+#include "lib/service.h"
 
 #define LOOPBACK_IFINDEX 1 /* in each network namespace */
 
@@ -74,7 +73,7 @@ int from_pod(struct __sk_buff *ctx)
 		verdict = check_offload(ctx, &packet);
 	if (verdict)
 		return handle_neighbour(ctx, &packet, verdict);
-	return pass(ctx, &packet, ctx->ifindex);
+	return pass_from_pod(ctx, &packet);
 }
 
 /* Packets that this host's stack sends to a pod: TC egress of the host's end of its link. */

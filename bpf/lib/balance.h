@@ -125,7 +125,8 @@ static __noinline bool take_by_affinity(struct choice *choice)
 	if (!known)
 		return false;
 	used = known->used; /* before the clock is read, or another CPU's may lie ahead */
-	known->used = coarse_now();
+	if (!choice->is_tentative)
+		known->used = coarse_now();
 	if (coarse_now() - used >= choice->frontend.affinity_seconds * ticks_per_second)
 		return false;
 	choice->backend.address = known->address;
@@ -141,6 +142,19 @@ static __noinline void record_affinity(const struct choice *choice)
 	struct affinity_key key = affinity_key_of(choice);
 
 	bpf_map_update_elem(&cilia_affinity, &key, &chosen, BPF_ANY);
+}
+
+/* Remember the backend of a tentative choice, whose flow has passed. */
+static __always_inline void confirm_affinity(const struct choice *choice)
+{
+	struct affinity_key key = affinity_key_of(choice);
+	struct affinity *known = bpf_map_lookup_elem(&cilia_affinity, &key);
+
+	if (known && known->port == choice->backend.port &&
+	    is_same_address(&known->address, &choice->backend.address))
+		known->used = coarse_now();
+	else
+		record_affinity(choice);
 }
 
 static __noinline bool admits_source(const struct choice *choice)
@@ -176,7 +190,7 @@ __noinline int choose_backend(struct choice *choice)
 		is_taken = take_random(choice);
 	if (!is_taken)
 		return -DROP_NO_BACKEND;
-	if (choice->frontend.affinity_seconds)
+	if (choice->frontend.affinity_seconds && !choice->is_tentative)
 		record_affinity(choice);
 	return 0;
 }

@@ -245,14 +245,14 @@ static __always_inline bool is_stamped(__u32 stamp, __u32 word, __u32 tag)
 }
 
 /* Tell whether nothing has changed since the flow was let pass, and the entry still is that of the
- * key with this tag; then it is stamped. A local side whose policy is withdrawn is a change. */
-static __always_inline bool is_current(__u32 generation, struct ct_entry *entry, __u32 tag)
+ * key with this tag; then it is stamped with `word`, read before. A local side whose policy is
+ * withdrawn is a change. */
+static __always_inline bool is_current(__u32 generation, struct ct_entry *entry, __u32 tag,
+				       __u32 word)
 {
 	struct policy_version low, high;
-	__u32 word = change_word(), changes;
+	__u32 changes;
 
-	if (is_stamped(entry->stamp, word, tag))
-		return true;
 	changes = owner_changes(entry->bucket[0]) + owner_changes(entry->bucket[1]);
 	if (generation != (generation_of(entry->policy_slot, changes, &low, &high) ^ tag))
 		return false;

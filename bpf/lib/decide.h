@@ -34,6 +34,7 @@
 #include "lib/locate.h"
 #include "lib/policy.h"
 #include "lib/quota.h"
+#include "lib/twin.h"
 
 static __always_inline bool has_source_mac(struct __sk_buff *ctx, const __u8 *mac)
 {
@@ -149,6 +150,8 @@ static __always_inline int consult_ends(struct decision *decision, const struct 
 	decision->findings.direction = POLICY_INGRESS;
 	if (responder->ifindex && !ingress.revision)
 		return -DROP_POLICY_NOT_READY;
+	if (packet->translation & CT_HAIRPIN) /* a pod talks to itself, as by loopback */
+		return 0;
 	if (initiator->ifindex) {
 		query->version = egress;
 		query->direction = POLICY_EGRESS;
@@ -228,8 +231,15 @@ static __always_inline void fill_flow(const struct packet *packet, const union c
 		entry->side[0] = former->side[0];
 		entry->side[1] = former->side[1];
 		entry->started = former->started;
+		entry->role = former->role;
+		entry->twin = former->twin;
+		entry->service = former->service;
 	} else {
 		entry->started = coarse_now();
+		if (packet->translation) {
+			entry->role = CT_BACK | (packet->translation & CT_SHARED_ROLES);
+			entry->twin = front_twin(packet);
+		}
 	}
 	entry->generation = decision->generation ^ tag;
 	entry->stamp = stamp_of(decision->word, tag);
@@ -266,6 +276,8 @@ static __always_inline int admit_flow(struct __sk_buff *ctx, const struct packet
 
 	if (needs_care(entry, packet))
 		follow_ending(ctx, packet, entry, from);
+	if (entry->role & CT_LOADED && is_closed(entry))
+		release_load(packet, entry);
 	if (ct_account(entry, side, packet->tcp_flags, packet->acknowledged, ctx->len) &&
 	    !decision->event)
 		decision->event = EVENT_TRACE;
@@ -355,6 +367,16 @@ static __always_inline bool is_as_before(const struct ct_entry *former,
 	       former->policy_slot[1] == entry->policy_slot[1];
 }
 
+/* Tell whether a packet has the key of an entry of a service's flow, and is none of that flow's: it
+ * comes from a frontend or went past it, or one of the ends is another pod's by now. */
+static __always_inline bool is_stray(const struct packet *packet, const struct ct_entry *known,
+				     const struct ct_entry *former)
+{
+	if (known && known->role & CT_FRONT)
+		return true;
+	return former ? !former->role != !packet->translation : packet->translation & CT_BACK;
+}
+
 /* Decide about a flow whose ends are located, and write what becomes of it, made in `entry`, if it
  * is known or passes; returns 0 or a verdict. */
 static __always_inline int decide_flow(struct __sk_buff *ctx, const struct packet *packet,
@@ -366,6 +388,8 @@ static __always_inline int decide_flow(struct __sk_buff *ctx, const struct packe
 	bool is_reply = former && former->initiator != from;
 	int verdict;
 
+	if (is_stray(packet, known, former))
+		return -DROP_CT_INVALID;
 	if (former) {
 		recall_remote(&decision->destination, &packet->destination, former, !from);
 		decision->state = former->state & ~CT_DENIED;
@@ -426,7 +450,7 @@ static __noinline int conclude(struct __sk_buff *ctx, const struct packet *packe
  *
  * Global, so that the verifier looks at it once, not on each way that leads here. What such a
  * function is given can't be the key of a map before Linux 6.2, so keys are copied. */
-__noinline int decide(struct __sk_buff *ctx, struct packet *packet)
+__noinline int decide(struct __sk_buff *ctx, const struct packet *packet)
 {
 	struct scratch *room = scratch();
 	struct decision *decision;

@@ -6,8 +6,10 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/event.h"
+#include "lib/frontend.h"
 #include "lib/locate.h"
 #include "lib/policy.h"
+#include "lib/rewrite.h"
 #include "maps/conntrack.h"
 
 struct decision {
@@ -25,12 +27,29 @@ struct decision {
 	__u8 pad;
 };
 
+/* Packet of a pod to a service, on the long way (lib/service.h). */
+struct visit {
+	struct choice choice;
+	struct ct6_key front; /* key of either family */
+	__u32 from;           /* client's side of it */
+	__u32 word;           /* as in struct scratch */
+	__be16 client_port;   /* that the backend sees */
+	__u8 aside;           /* CT_ASIDE or 0 */
+	__u8 has_front;
+	__u8 is_stamped; /* nothing has changed since the front was written */
+	__u8 is_chosen;  /* the backend was chosen for this packet */
+	__u8 pad[2];
+};
+
 /* Room to decide in. Programs of one CPU don't interrupt each other. */
 struct scratch {
 	struct ct_entry entry;
 	struct ct6_key key; /* key of either family */
 	__u32 from;         /* side that sent the packet */
 	__u32 word;         /* cilia_change, read before anything else */
+	struct visit visit;
+	struct packet frame; /* a translated packet as it came */
+	struct rewrite end;  /* one of its ends */
 	struct decision decision;
 };
 

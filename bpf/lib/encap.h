@@ -78,9 +78,10 @@ static __always_inline int send_by_tunnel(struct __sk_buff *ctx, __u32 identity,
 	return bpf_redirect(overlay_ifindex, 0);
 }
 
-/* Send a packet to a node through the tunnel; returns a verdict. */
-static __always_inline int encapsulate(struct __sk_buff *ctx, const struct packet *packet,
-				       __u32 identity, __be32 node)
+/* Send a packet to a node through the tunnel; returns a verdict. A function of its own for the room
+ * that the key takes on the stack. */
+static __noinline __attribute__((unused)) int
+encapsulate(struct __sk_buff *ctx, const struct packet *packet, __u32 identity, __be32 node)
 {
 	return is_too_big(ctx, packet) ? -DROP_TOO_BIG : send_by_tunnel(ctx, identity, node);
 }

@@ -29,6 +29,8 @@
 #include "lib/ipv4.h"
 #include "lib/l4.h"
 #include "lib/offload.h"
+#include "lib/rewrite_plain.h"
+#include "lib/twin.h"
 
 /* Verdict on a packet that is left to pass(). */
 #define NOT_PLAIN -1
@@ -130,37 +132,52 @@ static __always_inline int send_plain(struct __sk_buff *ctx, const struct ct_sid
 /* Pass a plain packet of a flow; returns a TC action or NOT_PLAIN. An entry that is reused for
  * another key meanwhile shows another stamp, before anything of it is believed. */
 static __always_inline int pass_plain_of(struct __sk_buff *ctx, const struct plain *plain,
-					 struct ct_entry *entry, __u32 tag)
+					 struct ct_entry *entry, __u32 family)
 {
 	struct ct_side *side = side_of(entry, plain->from);
 	__u32 stamp = *(volatile __u32 *)&entry->stamp;
 	__u32 identity, now = coarse_now();
+	__u8 role = entry->role;
 	struct ct_side known;
+	struct ct_twin twin;
 	int verdict;
 
-	if (!is_stamped(stamp, change_word(), tag) || entry->state & CT_CARE || is_closed(entry))
+	if (!is_stamped(stamp, change_word(), tag_of(family, &plain->key)) ||
+	    entry->state & CT_CARE || is_closed(entry))
 		return NOT_PLAIN;
 	if (side->source_ifindex != ctx->ifindex)
 		return NOT_PLAIN;
 	if (is_trace_due(side, now))
 		return NOT_PLAIN;
+	if (role) {
+		if (role & CT_MOVED ||
+		    (role & CT_FRONT ? !stands_in(entry, now) : entry->initiator == plain->from))
+			return NOT_PLAIN;
+		twin = entry->twin;
+	}
 	identity = identity_of(entry, plain->from);
 	known.tunnel = side->tunnel;
 	known.ifindex = side->ifindex;
 	known.is_queued = side->is_queued;
 	__builtin_memcpy(known.mac, side->mac, sizeof(known.mac));
+	barrier();
 	if (*(volatile __u32 *)&entry->stamp != stamp)
 		return NOT_PLAIN;
 	verdict = send_plain(ctx, &known, identity);
 	if (verdict < 0)
 		return NOT_PLAIN;
+	if (role && rewrite_plain(ctx, family, role & CT_BACK, &twin.address, twin.port)) {
+		count(DROP_INVALID_PACKET, HOOK_FROM_POD, ctx->len);
+		return TC_ACT_SHOT;
+	}
 	ct_add(entry, side, plain->tcp_flags, plain->acknowledged, ctx->len, now);
 	count(FORWARDED, HOOK_FROM_POD, ctx->len);
 	return verdict;
 }
 
-/* Pass a packet that a pod sent, if it is plain; returns a TC action or NOT_PLAIN. */
-static __always_inline int pass_plain(struct __sk_buff *ctx)
+/* Pass a packet that a pod sent, if it is plain; returns a TC action or NOT_PLAIN. A function of
+ * its own, so that the long way has its stack. */
+static __noinline int pass_plain(struct __sk_buff *ctx)
 {
 	const void *frame = (void *)(long)ctx->data;
 	const __be16 *protocol = frame + offsetof(struct ethhdr, h_proto);
@@ -173,10 +190,10 @@ static __always_inline int pass_plain(struct __sk_buff *ctx)
 		if (!read_plain_ipv4(ctx, frame + ETH_HLEN, &plain))
 			return NOT_PLAIN;
 		entry = bpf_map_lookup_elem(&cilia_ct4, &plain.key.ipv4);
-		return entry ? pass_plain_of(ctx, &plain, entry, tag_of(4, &plain.key)) : NOT_PLAIN;
+		return entry ? pass_plain_of(ctx, &plain, entry, 4) : NOT_PLAIN;
 	}
 	if (*protocol != bpf_htons(ETH_P_IPV6) || !read_plain_ipv6(ctx, frame + ETH_HLEN, &plain))
 		return NOT_PLAIN;
 	entry = bpf_map_lookup_elem(&cilia_ct6, &plain.key.ipv6);
-	return entry ? pass_plain_of(ctx, &plain, entry, tag_of(6, &plain.key)) : NOT_PLAIN;
+	return entry ? pass_plain_of(ctx, &plain, entry, 6) : NOT_PLAIN;
 }

@@ -15,6 +15,7 @@
 #include "lib/cursor.h"
 #include "lib/encap.h"
 #include "lib/fragment.h"
+#include "lib/translate.h"
 #include "maps/conntrack.h"
 #include "maps/metrics.h"
 
@@ -60,11 +61,9 @@ static __always_inline int deliver_to_host(struct __sk_buff *ctx)
 	return TC_ACT_OK;
 }
 
-/* Forward a packet of a flow where its side says; returns a verdict. */
-static __always_inline int forward(struct __sk_buff *ctx, const struct packet *packet,
-				   const struct ct_side *side, __u32 identity)
+static __always_inline int send_by_side(struct __sk_buff *ctx, const struct packet *packet,
+					const struct ct_side *side, __u32 identity)
 {
-	track_fragment(ctx, packet);
 	if (packet->hook == HOOK_TO_POD)
 		return TC_ACT_OK;
 	if (side->tunnel)
@@ -72,4 +71,16 @@ static __always_inline int forward(struct __sk_buff *ctx, const struct packet *p
 	if (side->ifindex)
 		return deliver_to_pod(ctx, side);
 	return deliver_to_host(ctx);
+}
+
+/* Forward a packet of a flow where its side says; returns a verdict. */
+static __always_inline int forward(struct __sk_buff *ctx, const struct packet *packet,
+				   const struct ct_side *side, __u32 identity)
+{
+	int verdict = send_by_side(ctx, packet, side, identity);
+
+	if (packet->translation)
+		return verdict < 0 ? verdict : translate_frame(ctx, packet) ?: verdict;
+	track_fragment(ctx, packet);
+	return verdict;
 }

@@ -18,7 +18,8 @@ struct choice {
 	struct address client;
 	struct backend backend; /* address and port by choose_backend(), or as a flow has them */
 	__be16 client_port;
-	__u8 pad[2];
+	__u8 is_tentative; /* the flow may yet be denied: no affinity until confirm_affinity() */
+	__u8 pad;
 };
 
 /* Copy a frontend. The kernel gives the memory of one that was replaced to the next at once, so the

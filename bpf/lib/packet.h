@@ -37,14 +37,8 @@ struct packet {
 	    frontend; /* service's that its flow is of; its own ends are client and backend */
 	__be16 frontend_port; /* 0: it is of none */
 	__be16 client_port;   /* with a translation: the port that the client knows as its own */
-	__u32 translation;    /* enum translation; 0: the frame is forwarded as it is */
-};
-
-/* Rewriting that the frame of a pod's flow to a service gets when it is forwarded; bits. */
-enum translation {
-	TO_BACKEND = 1,
-	TO_CLIENT = 2,
-	HAIRPIN = 4, /* the backend is the client, and sees the gateway in its place */
+	__u32 translation;    /* enum ct_role of the entry that the frame names, CT_FRONT to the
+				 backend and CT_BACK from it; 0: it is forwarded as it is */
 };
 
 enum fragment_kind {

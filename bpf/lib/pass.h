@@ -14,6 +14,7 @@
 #include "lib/event.h"
 #include "lib/forward.h"
 #include "lib/locate.h"
+#include "lib/twin.h"
 
 /* Tell whether the packet comes from where the flow's packets come from, and its sender is who it
  * was, behind the node to which packets `back` go. What a pod may never send is from nowhere. */
@@ -91,46 +92,113 @@ static __always_inline int drop_denied(struct __sk_buff *ctx, const struct packe
 	return drop_known(ctx, packet, entry, from, -(int)entry->reason);
 }
 
-/* Pass a packet of a flow that is known and current; returns a TC action or UNDECIDED. Global, so
- * that the verifier looks at it once, and its stack is free again for decide(). */
-__noinline int pass_known(struct __sk_buff *ctx, struct packet *packet, __u32 source_ifindex)
+/* Aim a packet by the entry of a service's flow that it names; false if it has to take a slower
+ * path. Global, so that the verifier looks at it once. */
+__noinline int aim(struct packet *packet, struct ct_entry *entry, __u32 from, __u32 is_trusted)
 {
-	struct ct_entry *entry;
-	struct ct_side *side;
-	__u32 from, identity, generation, tag, word = change_word();
-	union ct_key key = {};
+	__u32 now = coarse_now();
+
+	if (!packet || !entry)
+		return false;
+	if (entry->role & CT_FRONT) {
+		if (!is_trusted || entry->initiator != from || packet->tcp_flags & RARE_TCP_FLAGS ||
+		    !stands_in(entry, now) || is_trace_due(side_of(entry, from), now))
+			return false;
+		aim_at_backend(packet, &entry->twin, entry->role);
+		return true;
+	}
+	if (entry->initiator == from)
+		return false;
+	aim_at_client(packet, entry);
+	if (packet->tcp_flags & (TCP_FIN | TCP_RST))
+		settle_front(packet, entry);
+	return true;
+}
+
+/* Let go of what a closed connection holds. */
+static __always_inline void close_flow(const struct packet *packet, const union ct_key *key,
+				       struct ct_entry *entry)
+{
+	if (entry->role & CT_LOADED)
+		release_load(packet, entry);
+	if (!(packet->tcp_flags & (TCP_SYN | TCP_FIN)) && forget_closed(packet, key, entry) &&
+	    packet->translation & CT_BACK)
+		settle_front(packet, NULL);
+}
+
+/* Account for a packet of a flow that was current at `generation`, and forward it; returns a TC
+ * action. */
+static __always_inline int pass_current(struct __sk_buff *ctx, const struct packet *packet,
+					const union ct_key *key, __u32 from, struct ct_entry *entry,
+					__u32 generation)
+{
+	struct ct_side *side = side_of(entry, from);
 	int verdict;
 
-	if (!packet)
-		return TC_ACT_SHOT;
-	from = ct_key_of(packet, &key);
-	entry = lookup_flow(packet, &key);
-	if (!entry)
-		return drop_remembered(ctx, packet) ? TC_ACT_SHOT : defer(&key, from, word);
-	packet->is_known = true;
-	side = side_of(entry, from);
-	identity = identity_of(entry, from);
-	generation = *(volatile __u32 *)&entry->generation;
-	if (!is_from(side, side_of(entry, !from), identity, packet, source_ifindex) ||
-	    is_reopening(entry, packet, from))
-		return defer(&key, from, word);
-	tag = tag_of(packet->family, &key);
-	if (entry->state & CT_DENIED && is_stamped(entry->stamp, word, tag))
-		return drop_denied(ctx, packet, entry, from);
-	if (entry->state & CT_DENIED || !is_current(generation, entry, tag))
-		return defer(&key, from, word);
 	if (needs_care(entry, packet))
 		follow_ending(ctx, packet, entry, from);
 	if (ct_account(entry, side, packet->tcp_flags, packet->acknowledged, ctx->len))
 		trace(ctx, packet, entry, from);
-	verdict = forward(ctx, packet, side, identity);
+	verdict = forward(ctx, packet, side, identity_of(entry, from));
 	if (*(volatile __u32 *)&entry->generation != generation)
 		verdict = -DROP_CT_REUSED;
 	if (verdict < 0)
 		return drop_known(ctx, packet, entry, from, verdict);
-	if (is_closed(entry) && !(packet->tcp_flags & (TCP_SYN | TCP_FIN)))
-		forget_closed(packet, &key, entry);
+	if (is_closed(entry))
+		close_flow(packet, key, entry);
 	return forwarded(ctx, packet, verdict);
+}
+
+/* Make the key of a packet's flow; returns the side that sent it. One that was aimed at a backend
+ * has it in the room. */
+static __always_inline __u32 flow_key_of(const struct packet *packet, union ct_key *key)
+{
+	const struct scratch *room = packet->translation ? scratch() : NULL;
+
+	if (!room)
+		return ct_key_of(packet, key);
+	*key = *(const union ct_key *)&room->key;
+	return room->from;
+}
+
+/* Pass a packet of a flow that is known and current; returns a TC action or UNDECIDED. Global, so
+ * that the verifier looks at it once, and its stack is free again for decide(). */
+__noinline int pass_known(struct __sk_buff *ctx, struct packet *packet, __u32 source_ifindex)
+{
+	__u32 from, generation, tag, word = change_word();
+	bool is_expected, is_fresh;
+	struct ct_entry *entry;
+	union ct_key key = {};
+
+	if (!packet)
+		return TC_ACT_SHOT;
+	from = flow_key_of(packet, &key);
+	entry = lookup_flow(packet, &key);
+	packet->is_known = false;
+	if (!entry)
+		return drop_remembered(ctx, packet) ? TC_ACT_SHOT : defer(&key, from, word);
+	generation = *(volatile __u32 *)&entry->generation;
+	tag = tag_of(packet->family, &key);
+	is_fresh = is_stamped(entry->stamp, word, tag);
+	if (!is_fresh && !entry->role && !packet->translation &&
+	    has_missed_frontend(packet, entry, from)) {
+		forget_flow(packet, &key, entry);
+		return defer(&key, from, word);
+	}
+	packet->is_known = true;
+	if (is_reopening(entry, packet, from))
+		return defer(&key, from, word);
+	is_expected = is_from(side_of(entry, from), side_of(entry, !from), identity_of(entry, from),
+			      packet, source_ifindex);
+	if (entry->role && !packet->translation &&
+	    !aim(packet, entry, from, is_expected && is_fresh))
+		return defer(&key, from, word);
+	if (!is_expected ||
+	    (!is_fresh && (entry->state & CT_DENIED || !is_current(generation, entry, tag, word))))
+		return defer(&key, from, word);
+	if (entry->state & CT_DENIED)
+		return drop_denied(ctx, packet, entry, from);
+	return pass_current(ctx, packet, &key, from, entry, generation);
 }
 
 /* Pass a packet of a flow, or decide about it; returns a TC action. `source_ifindex`: as in struct

@@ -12,6 +12,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/clock.h"
+#include "lib/conntrack.h"
 #include "lib/decision.h"
 #include "lib/drop_reasons.h"
 #include "lib/packet.h"
@@ -56,6 +57,14 @@ static __always_inline bool holds(const struct flow_account *account,
 	       (__u64)(capacity - held) * account->share * eighths;
 }
 
+static __always_inline void charge(struct flow_account *account, struct flow_share *share,
+				   __u32 ipv6, struct ct_entry *entry)
+{
+	entry->born = account->sweep;
+	__sync_fetch_and_add(&account->created[ipv6], 1);
+	__sync_fetch_and_add(&share->created, 1);
+}
+
 /* Charge a new flow, which its sender begins, to an endpoint that lives here; returns 0 or a
  * verdict. The agent is told when it has to sweep sooner. */
 static __noinline int charge_flow(const struct packet *packet, const struct decision *decision,
@@ -77,9 +86,7 @@ static __noinline int charge_flow(const struct packet *packet, const struct deci
 		if (holds(account, share, ipv6, SHARE_WHOLE))
 			return -DROP_CT_QUOTA;
 	}
-	entry->born = account->sweep;
-	__sync_fetch_and_add(&account->created[ipv6], 1);
-	__sync_fetch_and_add(&share->created, 1);
+	charge(account, share, ipv6, entry);
 	return 0;
 }
 
@@ -108,20 +115,30 @@ static __noinline void discharge_flow(const struct packet *packet, const struct 
 		discharge(account, share, ipv6, entry->born == account->sweep);
 }
 
+/* Forget an entry, and take back its charge. */
+static __always_inline void forget_flow(const struct packet *packet, const union ct_key *key,
+					const struct ct_entry *entry)
+{
+	__u32 ipv6 = packet->family == 6, born = entry->born;
+	struct flow_account *account = flow_account();
+	struct flow_share *share = flow_share_of(entry, ipv6);
+
+	if (account && share && !remove_flow(packet, key))
+		discharge(account, share, ipv6, born == account->sweep);
+}
+
 /* Forget a connection with its last packet, if its endpoint holds half of its share: who opens and
  * closes many a second doesn't have to wait for the agent. What comes late of such a connection
- * belongs to none then. */
-static __noinline void forget_closed(const struct packet *packet, const union ct_key *key,
+ * belongs to none then. Tells whether it did. */
+static __noinline bool forget_closed(const struct packet *packet, const union ct_key *key,
 				     const struct ct_entry *entry)
 {
 	__u32 ipv6 = packet->family == 6;
 	struct flow_account *account = flow_account();
 	struct flow_share *share = flow_share_of(entry, ipv6);
-	bool is_younger;
 
 	if (!account || !share || !holds(account, share, ipv6, SHARE_HALF))
-		return;
-	is_younger = entry->born == account->sweep;
-	if (!remove_flow(packet, key))
-		discharge(account, share, ipv6, is_younger);
+		return false;
+	forget_flow(packet, key, entry);
+	return true;
 }

@@ -64,6 +64,24 @@ enum ct_state {
 	CT_CARE = CT_DENIED | CT_RESET | CT_ENDING, /* its packets are looked at more closely */
 };
 
+/* Role of an entry in a pod's flow to a service, which has two (lib/twin.h); bits. */
+enum ct_role {
+	CT_FRONT = 0x01,   /* between client and frontend */
+	CT_BACK = 0x02,    /* between client and backend: the flow itself */
+	CT_MOVED = 0x04,   /* the backend sees another port than the client's own */
+	CT_HAIRPIN = 0x08, /* the backend is the client, and sees the gateway in its place */
+	CT_LOADED = 0x10,  /* counted in cilia_loads */
+	CT_ASIDE = 0x80,   /* to no service, but one's flow had its key; also in the protocol of the
+			      front's key */
+};
+
+/* Key of the other entry of a flow to a service, as far as it differs. */
+struct ct_twin {
+	struct address address; /* responder's: a front has the backend, a back the frontend */
+	__be16 port;
+	__be16 client_port;
+};
+
 struct ct_entry {
 	__u32 generation;     /* see cilia_addresses; with the tag of its key, tag_of() */
 	__u16 policy_slot[2]; /* slot of each end; 0 where it isn't local */
@@ -78,17 +96,19 @@ struct ct_entry {
 	__u8 reason;          /* denied: enum drop_reason */
 	__u8 direction;       /* denied: enum policy_direction, the side that decided */
 	__u8 is_outgoing;     /* charged as what that one began */
-	__u8 pad;
-	__u32 born;     /* number of the agent's sweep in which it was created */
-	__u16 owner[2]; /* number of the pod of each end; 0: not known, or no pod */
-	__u32 started;  /* time of its first packet, as last_seen counts; 0: not known */
+	__u8 role;            /* enum ct_role; 0: of no service */
+	__u32 born;           /* number of the agent's sweep in which it was created */
+	__u16 owner[2];       /* number of the pod of each end; 0: not known, or no pod */
+	__u32 started;        /* time of its first packet, as last_seen counts; 0: not known */
 	struct ct_side side[2];
+	struct ct_twin twin;
+	__u32 service; /* id, while it is CT_LOADED */
 };
 
 _Static_assert(sizeof(struct ct4_key) == 16, "ct4_key");
 _Static_assert(sizeof(struct ct6_key) == 40, "ct6_key");
 _Static_assert(sizeof(struct ct_side) == 48, "ct_side");
-_Static_assert(sizeof(struct ct_entry) == 152, "ct_entry");
+_Static_assert(sizeof(struct ct_entry) == 176, "ct_entry");
 
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);

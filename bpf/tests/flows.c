@@ -41,7 +41,7 @@ int first_from_pod(struct __sk_buff *ctx)
 	if (parse(ctx, &packet))
 		return TC_ACT_SHOT;
 	take_for(&packet, next_flow++ % FLOWS);
-	return pass(ctx, &packet, ctx->ifindex);
+	return pass_from_pod(ctx, &packet);
 }
 
 SEC("tc")
@@ -52,7 +52,7 @@ int random_from_pod(struct __sk_buff *ctx)
 	if (parse(ctx, &packet))
 		return TC_ACT_SHOT;
 	take_for(&packet, bpf_get_prandom_u32() % FLOWS);
-	return pass(ctx, &packet, ctx->ifindex);
+	return pass_from_pod(ctx, &packet);
 }
 
 /* The minimal program likewise. */

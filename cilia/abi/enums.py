@@ -18,6 +18,17 @@ class ChangePart(IntEnum):
     DONE = 16
 
 
+class CtRole(IntEnum):
+    """``enum ct_role``."""
+
+    FRONT = 1
+    BACK = 2
+    MOVED = 4
+    HAIRPIN = 8
+    LOADED = 16
+    ASIDE = 128
+
+
 class CtState(IntEnum):
     """``enum ct_state``."""
 
@@ -260,14 +271,6 @@ class TcpFlag(IntEnum):
     SYN = 2
     RST = 4
     ACK = 16
-
-
-class Translation(IntEnum):
-    """``enum translation``."""
-
-    TO_BACKEND = 1
-    TO_CLIENT = 2
-    HAIRPIN = 4
 
 
 class Way(IntEnum):

@@ -64,10 +64,13 @@ class CtEntryOffset(IntEnum):
     REASON = 40
     DIRECTION = 41
     IS_OUTGOING = 42
+    ROLE = 43
     BORN = 44
     OWNER = 48
     STARTED = 52
     SIDE = 56
+    TWIN = 152
+    SERVICE = 172
 
 
 class CtSideOffset(IntEnum):
@@ -84,6 +87,14 @@ class CtSideOffset(IntEnum):
     IS_QUEUED = 39
     ACKNOWLEDGED = 40
     FIN = 44
+
+
+class CtTwinOffset(IntEnum):
+    """Members of ``struct ct_twin``."""
+
+    ADDRESS = 0
+    PORT = 16
+    CLIENT_PORT = 18
 
 
 class EndpointOffset(IntEnum):

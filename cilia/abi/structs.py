@@ -223,11 +223,41 @@ class CtSide(NamedTuple):
 CT_SIDE: Final = Codec("struct ct_side", 48, CtSide.pack, CtSide.unpack)
 
 
-_CT_ENTRY = Struct("=IHHIIIIIIIHBBBBB1xIHHIQQIIII6sBBIIQQIIII6sBBII")
+_CT_TWIN = Struct("=16sHH")
+
+
+class CtTwin(NamedTuple):
+    """``struct ct_twin``, 20 bytes."""
+
+    address: bytes  # struct address
+    port: int  # __be16
+    client_port: int  # __be16
+
+    def pack(self) -> bytes:
+        return _CT_TWIN.pack(exact(self.address, 16), htons(self.port), htons(self.client_port))
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], ntohs(v[1]), ntohs(v[2])])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(_CT_TWIN.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, _CT_TWIN.iter_unpack(data))
+
+
+CT_TWIN: Final = Codec("struct ct_twin", 20, CtTwin.pack, CtTwin.unpack)
+
+
+_CT_ENTRY = Struct("=IHHIIIIIIIHBBBBBBIHHIQQIIII6sBBIIQQIIII6sBBII16sHHI")
 
 
 class CtEntry(NamedTuple):
-    """``struct ct_entry``, 152 bytes."""
+    """``struct ct_entry``, 176 bytes."""
 
     generation: int  # __u32
     policy_slot: tuple[int, int]  # __u16[2]
@@ -242,10 +272,13 @@ class CtEntry(NamedTuple):
     reason: int  # __u8
     direction: int  # __u8
     is_outgoing: int  # __u8
+    role: int  # __u8
     born: int  # __u32
     owner: tuple[int, int]  # __u16[2]
     started: int  # __u32
     side: tuple[CtSide, CtSide]  # struct ct_side[2]
+    twin: CtTwin  # struct ct_twin
+    service: int  # __u32
 
     def pack(self) -> bytes:
         return _CT_ENTRY.pack(
@@ -265,6 +298,7 @@ class CtEntry(NamedTuple):
             self.reason,
             self.direction,
             self.is_outgoing,
+            self.role,
             self.born,
             self.owner[0],
             self.owner[1],
@@ -291,6 +325,10 @@ class CtEntry(NamedTuple):
             self.side[1].is_queued,
             self.side[1].acknowledged,
             self.side[1].fin,
+            exact(self.twin.address, 16),
+            htons(self.twin.port),
+            htons(self.twin.client_port),
+            self.service,
         )
 
     @classmethod
@@ -313,12 +351,15 @@ class CtEntry(NamedTuple):
                 v[14],
                 v[15],
                 v[16],
-                (v[17], v[18]),
-                v[19],
+                v[17],
+                (v[18], v[19]),
+                v[20],
                 (
-                    CtSide(v[20], v[21], v[22], v[23], ntohl(v[24]), v[25], v[26], v[27], v[28], v[29], v[30]),
-                    CtSide(v[31], v[32], v[33], v[34], ntohl(v[35]), v[36], v[37], v[38], v[39], v[40], v[41]),
+                    CtSide(v[21], v[22], v[23], v[24], ntohl(v[25]), v[26], v[27], v[28], v[29], v[30], v[31]),
+                    CtSide(v[32], v[33], v[34], v[35], ntohl(v[36]), v[37], v[38], v[39], v[40], v[41], v[42]),
                 ),
+                CtTwin(v[43], ntohs(v[44]), ntohs(v[45])),
+                v[46],
             ],
         )
 
@@ -331,7 +372,7 @@ class CtEntry(NamedTuple):
         return map(cls.of, _CT_ENTRY.iter_unpack(data))
 
 
-CT_ENTRY: Final = Codec("struct ct_entry", 152, CtEntry.pack, CtEntry.unpack)
+CT_ENTRY: Final = Codec("struct ct_entry", 176, CtEntry.pack, CtEntry.unpack)
 
 
 _ENDPOINT = Struct("=IIHH6sB1x")
