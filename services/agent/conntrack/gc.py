@@ -6,15 +6,18 @@ the event loop nor a CPU is held for long. Lifetimes are the peer's (pkg/maps/ct
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator, Set
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from dataclasses import dataclass, field
 from enum import Enum
+from functools import partial
+from itertools import starmap
 from typing import Any, Final, Generic
 
 from cilia.abi import maps
 from cilia.abi.codec import Buffer, K
-from cilia.abi.enums import CtState, TcpFlag
-from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry
+from cilia.abi.enums import CtRole, CtState, TcpFlag
+from cilia.abi.structs import Backend, Ct4Key, Ct6Key, CtEntry
 from cilia.contracts.identities import is_pod
 from cilia.contracts.ids import Identity
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
@@ -25,7 +28,9 @@ from cilia.metrics import counter
 from cilia.notify import Wakeup
 from services.agent.address import MAPPED, unpacked
 from services.agent.config import TimeoutConfig
+from services.agent.conntrack.loads import Loads, backend_of
 from services.agent.conntrack.quota import FlowQuota, SweepTally, endpoint_of, share_of
+from services.agent.conntrack.twins import FRONT, Twins
 
 log = logging.getLogger(__name__)
 
@@ -113,6 +118,8 @@ def is_expired(
     idle = (now_ticks - entry.last_seen) % TICKS_WRAP
     if idle > TICKS_WRAP // 2:  # a program on another CPU was ahead of our clock
         return False
+    if entry.role:  # its front may have stood in for so long
+        idle -= TICKS_PER_SECOND
     return idle > lifetime_seconds(protocol, entry, timeouts, space, is_brief=is_brief) * TICKS_PER_SECOND
 
 
@@ -134,6 +141,23 @@ class FlowTable(Generic[K]):
     family: int
     """0: IPv4, 1: IPv6."""
 
+    def remove(self, dead: Mapping[K, CtEntry]) -> int:
+        """Remove entries, and count them. A service's stays if its ports were used again since it
+        was read: a new connection would lose its backend.
+        """
+        twins = sum(self.map.delete(key) for key, entry in dead.items() if entry.role and self.map.lookup(key) == entry)
+        return twins + self.map.delete_many([key for key, entry in dead.items() if not entry.role])
+
+
+@dataclass(slots=True)
+class Sweep:
+    """One sweep: the addresses whose flows go, and what it has found so far."""
+
+    gone: Set[int]
+    tally: SweepTally
+    peers: set[int] = field(default_factory=set)
+    loads: Counter[Backend] = field(default_factory=Counter)
+
 
 class Conntrack:
     """Sweeps cilia_ct4 and cilia_ct6. ``run`` goes to the supervisor."""
@@ -150,6 +174,9 @@ class Conntrack:
             FlowTable(objects.map(maps.CT4), Ct4Key.unpack_each, lambda key: map(MAPPED.__or__, key.address), 0),
             FlowTable(objects.map(maps.CT6), Ct6Key.unpack_each, lambda key: map(unpacked, key.address), 1),
         )
+        self._gateways = objects.map(maps.GATEWAYS)
+        self._twins = [Twins(table.map, partial(self._gateways.lookup, table.family)) for table in self._tables]
+        self.loads = Loads(objects)
         self._quota = quota
         self.timeouts = timeouts
         self.sweep_seconds = sweep_seconds
@@ -171,11 +198,13 @@ class Conntrack:
         """Give the maps back."""
         for table in self._tables:
             table.map.close()
+        self._gateways.close()
+        self.loads.close()
 
     def batches(self) -> Iterator[tuple[Buffer, Buffer]]:
-        """Yield the packed keys and entries of all flows, a step at a time."""
+        """Yield the packed keys and entries of all flows, one for each, a step at a time."""
         for table in self._tables:
-            yield from table.map.batches(STEP)
+            yield from starmap(self._twins[table.family].fold, table.map.batches(STEP))
 
     def purge(self, address: int) -> None:
         """Forget the flows of an address, soon."""
@@ -213,46 +242,53 @@ class Conntrack:
             MapError: The kernel refused a read; pods that are gone are left to the next sweep.
         """
         gone, self._gone = self._gone, set()
-        peers = set[int]()
         try:
-            tally = self._quota.begin()
+            sweep = Sweep(gone, self._quota.begin())
             for table in self._tables:
-                self.found[table.map.name] = await self._sweep_one(table, gone, tally, peers)
+                self.found[table.map.name] = await self._sweep_one(table, sweep)
         except MapError:
             self._gone |= gone
             raise
-        self.peers = peers
+        self.peers = sweep.peers
         before = self._quota.crowded
-        self._quota.end(tally, self._clock_ticks())
+        self._quota.end(sweep.tally, self._clock_ticks())
         for endpoint in sorted({endpoint_of(share) for share in self._quota.crowded - before}):
             log.warning("endpoint %d holds its share of the flows: it gets new ones only as others end", endpoint)
+        await self.loads.recount(sweep.loads)
         self.counters.sweeps += 1
 
-    async def _sweep_one(self, table: FlowTable[Any], gone: set[int], tally: SweepTally, peers: set[int]) -> int:
-        found, crowded = 0, self._quota.crowded
+    async def _sweep_one(self, table: FlowTable[Any], sweep: Sweep) -> int:
+        found, crowded, tally = 0, self._quota.crowded, sweep.tally
         is_ample = 2 * self.found[table.map.name] < table.map.info.max_entries
         usual = Space.AMPLE if is_ample else Space.SCARCE
+
+        def is_over(key: Ct4Key | Ct6Key, entry: CtEntry, space: Space, now: int) -> bool:
+            is_gone = bool(sweep.gone and not sweep.gone.isdisjoint(table.addresses(key)))
+            return is_gone or is_expired(key.protocol, entry, now, self.timeouts, space, is_brief=is_query(key))
+
         for keys, values in table.map.batches(STEP):
             now = self._clock_ticks()
-            dead = []
+            dead = {}
             for key, entry in zip(table.keys(keys), CtEntry.unpack_each(values), strict=True):
                 share = share_of(entry, table.family)
-                space, is_brief = Space.CROWDED if share in crowded else usual, is_query(key)
-                is_dead = (
-                    bool(gone and not gone.isdisjoint(table.addresses(key)))
-                    or is_expired(key.protocol, entry, now, self.timeouts, space, is_brief=is_brief)
-                    or (
+                space = Space.CROWDED if share in crowded else usual
+                if entry.role & FRONT:
+                    back = self._twins[table.family].back_of(key, entry)
+                    is_dead = not back or is_over(*back, space, now)
+                else:
+                    is_dead = is_over(key, entry, space, now) or (
                         share in tally.allowances
-                        and tally.exceeds(share, not is_brief and is_answered(key.protocol, entry))
+                        and tally.exceeds(share, not is_query(key) and is_answered(key.protocol, entry))
                     )
-                )
                 tally.note(share, entry, is_dead=is_dead)
                 if is_dead:
-                    dead.append(key)
-                else:
-                    peers.update(remote_pods(table.addresses(key), entry))
+                    dead[key] = entry
+                elif not entry.role & FRONT:
+                    sweep.peers.update(remote_pods(table.addresses(key), entry))
+                    if entry.role and entry.role & CtRole.LOADED and not is_closed(entry.state):
+                        sweep.loads[backend_of(key, entry)] += 1
             found += len(keys) // table.map.layout.key.size
             if dead:
-                self.counters.removed += table.map.delete_many(dead)
+                self.counters.removed += table.remove(dead)
             await asyncio.sleep(REST_SECONDS)
         return found

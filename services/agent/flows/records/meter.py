@@ -99,6 +99,9 @@ class Meter:
         sent = _bytes_of(entry)
         if former:
             before = CtEntry.unpack(former)
+            if entry.role and before.started == entry.started and _bytes_of(before) > sent:
+                self._seen[key] = former  # its front is gone, with the latest counts
+                return
             if before.started != entry.started or _bytes_of(before) > sent:  # its ports are used again
                 yield from self._end(key, former)
             elif not (sent := sent - _bytes_of(before)) and key not in self._closing:

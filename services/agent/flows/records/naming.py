@@ -10,7 +10,7 @@ from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, Totals
 from cilia.contracts.protocols import ICMP_ANSWERS
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP, ktime_ns
-from services.agent.address import MAPPED, packed
+from services.agent.conntrack.twins import client_of, end_of
 from services.agent.flows.records.meter import Reading
 
 NameEvents = Callable[[Sequence[Event]], Awaitable[list[Flow]]]
@@ -25,7 +25,6 @@ async def name_records(readings: Sequence[Reading], name: NameEvents) -> list[Fl
 
 def _event_of(packed_key: bytes, entry: CtEntry) -> Event:
     key = Ct4Key.unpack(packed_key) if len(packed_key) == CT4_KEY.size else Ct6Key.unpack(packed_key)
-    addresses = [packed(MAPPED | each) for each in key.address] if isinstance(key, Ct4Key) else key.address
     first, second = entry.initiator, 1 - entry.initiator
     return Event(
         time_ns=ktime_ns(),
@@ -43,12 +42,12 @@ def _event_of(packed_key: bytes, entry: CtEntry) -> Event:
         endpoint=(0, 0),
         port=(0 if key.protocol in ICMP_ANSWERS else key.port[first], key.port[second]),
         cookie=0,
-        source=addresses[first],
-        destination=addresses[second],
+        source=client_of(key, entry),
+        destination=end_of(key, second)[0],
         is_reply=0,
         icmp_error=0,
-        frontend_port=0,
-        frontend=bytes(16),
+        frontend_port=entry.twin.port,
+        frontend=entry.twin.address,
     )
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from cilia.abi import maps
 from cilia.abi.enums import CtState, TcpFlag
-from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry, CtSide
+from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry, CtSide, CtTwin
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.errors import MapError
 from services.agent.address import number, packed
@@ -18,6 +18,7 @@ from services.agent.conntrack.quota import FlowQuota, SweepTally
 from tests.unit.agent.loops import running, until
 from tests.unit.agent.maps import FakeObjects
 
+NO_TWIN = CtTwin(bytes(16), 0, 0)
 TIMEOUTS = TimeoutConfig()
 FIN, SYN, RST, ACK = TcpFlag.FIN, TcpFlag.SYN, TcpFlag.RST, TcpFlag.ACK
 
@@ -30,12 +31,33 @@ def flow(
     endpoint: int = 0,
     born: int = 0,
 ) -> tuple[int, CtEntry]:
-    sides = tuple(
+    one, other = (
         CtSide(packets, 60, 0, 0, 0, 0, bytes(6), each, 0, 0, 0) for packets, each in zip((1, 0), flags, strict=True)
     )
     return (
         protocol,
-        CtEntry(1, (1, 0), (0, 0), (300, 301), last_seen, 0, 0, endpoint, 0, state, 0, 0, 1, born, (0, 0), 0, sides),  # type: ignore[arg-type]
+        CtEntry(
+            1,
+            (1, 0),
+            (0, 0),
+            (300, 301),
+            last_seen,
+            0,
+            0,
+            endpoint,
+            0,
+            state,
+            0,
+            0,
+            1,
+            0,
+            born,
+            (0, 0),
+            0,
+            (one, other),
+            NO_TWIN,
+            0,
+        ),
     )
 
 

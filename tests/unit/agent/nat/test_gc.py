@@ -3,7 +3,7 @@
 import pytest
 
 from cilia.abi import maps
-from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry, CtSide, NatEntry, NatKey, NatTurn
+from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry, CtSide, CtTwin, NatEntry, NatKey, NatTurn
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.errors import MapError
 from services.agent.address import number, packed
@@ -14,7 +14,9 @@ POD, NODE, WORLD = (packed(number(address)) for address in ("10.1.0.5", "192.0.2
 KEY = NatKey(WORLD, POD, 443, 40_000, 6, 0)
 VALUE = NatEntry(7, 0, 1, 5, 61_000, NODE, 0)
 SIDE = CtSide(1, 60, 0, 0, 0, 0, bytes(6), 0, 0, 0, 0)
-ENTRY = CtEntry(1, (1, 0), (0, 0), (300, 301), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, (0, 0), 0, (SIDE, SIDE))
+ENTRY = CtEntry(
+    1, (1, 0), (0, 0), (300, 301), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, (0, 0), 0, (SIDE, SIDE), CtTwin(bytes(16), 0, 0), 0
+)
 
 
 class Table:

@@ -1,0 +1,53 @@
+"""Loads of backends: the live flows of each, which every sweep counts anew.
+
+The programs count what begins and what closes; what idles away or is evicted they don't see. Flows
+that come or go during a sweep may be miscounted until the next one.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from cilia.abi import maps
+from cilia.abi.structs import Backend, CtEntry
+from cilia.datapath.objects import LoadedObject
+from services.agent.conntrack.twins import FlowKey, end_of
+
+STEP: Final = 256
+
+
+def backend_of(key: FlowKey, back: CtEntry) -> Backend:
+    """Return the backend to whose load a flow counts."""
+    return Backend(back.service, *end_of(key, 1 - back.initiator), key.protocol)
+
+
+class Loads:
+    """The map cilia_loads.
+
+    Attributes:
+        sources: Give the flows that others than conntrack keep.
+    """
+
+    def __init__(self, objects: LoadedObject) -> None:
+        self._map = objects.map(maps.LOADS)
+        self.sources: list[Callable[[], Mapping[Backend, int]]] = []
+
+    def close(self) -> None:
+        """Give the map back."""
+        self._map.close()
+
+    async def recount(self, found: Mapping[Backend, int]) -> None:
+        """Correct the loads by what a sweep has found, and forget backends without flows."""
+        flows = Counter(found)
+        for source in self.sources:
+            flows.update(source())
+        held = set[Backend]()
+        for keys, _ in self._map.batches(STEP):
+            backends = list(Backend.unpack_each(keys))
+            self._map.delete_many([each for each in backends if not flows[each]])
+            self._map.update_many([(each, flows[each]) for each in backends if flows[each]])
+            held.update(each for each in backends if flows[each])
+            await asyncio.sleep(0)
+        if missing := [(each, count) for each, count in flows.items() if count and each not in held]:
+            self._map.update_many(missing[: self._map.info.max_entries - len(held)])
