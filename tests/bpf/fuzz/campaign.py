@@ -7,7 +7,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from cilia.abi.enums import CtState, EventKind, Hook
-from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry, CtSide, Event
+from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry, CtSide, CtTwin, Event
 from tests.bpf.datapath.rig import Node, Pod, node, reset
 from tests.bpf.fuzz import frames
 from tests.bpf.fuzz.model import Flow, FlowKey, L4Address, Model, Traffic
@@ -149,6 +149,9 @@ def entry_of(key: FlowKey, flow: Flow, model: Model) -> tuple[Ct4Key | Ct6Key, C
         reason=flow.denied[0] if flow.denied else 0,
         direction=flow.denied[1][0] if flow.denied else 0,
         is_outgoing=0,
+        role=0,
+        twin=CtTwin(bytes(16), 0, 0),
+        service=0,
         born=0,
         started=0,
         owner=(one.id, other.id),

@@ -1,0 +1,1 @@
+"""Services in the programs of pods: internal frontends."""

@@ -1,0 +1,129 @@
+"""The agent's sweeps, quotas and records, over entries that the programs have made."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+
+import pytest
+
+from cilia.abi import maps
+from cilia.abi.enums import CtRole
+from cilia.abi.offsets import FlowAccountOffset
+from cilia.abi.structs import Backend, Event
+from cilia.contracts.flow_events import Flow
+from cilia.contracts.services import Algorithm
+from services.agent.address import number
+from services.agent.api.mapview import contents
+from services.agent.conntrack.gc import FlowTable
+from services.agent.flows.records.meter import Meter, Reading
+from services.agent.flows.records.naming import name_records
+from tests.bpf.datapath.masquerading import idle
+from tests.bpf.datapath.rig import mapped
+from tests.bpf.datapath.test_quota import Agent
+from tests.bpf.internal.scene import BACK_PORT, FRONT_PORT, PORT, Scene
+
+
+@pytest.fixture
+def agent(tcp: Scene) -> Iterator[Agent]:
+    with closing(Agent(tcp.node)) as made:
+        yield made
+        made.leave()
+
+
+async def test_a_front_lives_as_long_as_its_flow_of_whatever_kind(udp: Scene, agent: Agent) -> None:
+    udp.serve(udp.client)
+    udp.reach(port=PORT + 1)
+    udp.serve(udp.local)
+    for target in (udp.vip, udp.other_vip, udp.local):
+        udp.send(udp.forth(target))
+    fronts = {key for key, entry in udp.flows.items() if entry.role & CtRole.FRONT}
+    idle(udp.node, 100, fronts.__contains__)
+    await agent.gc.sweep()
+    assert len(udp.flows.items()) == agent.held(udp.client, family=udp.is_ipv6) == 8
+    idle(udp.node, 100)
+    await agent.gc.sweep()
+    assert len(udp.flows.items()) == agent.held(udp.client, family=udp.is_ipv6) == 0
+
+
+@pytest.mark.parametrize("gone", ["client", "remote"])
+async def test_both_entries_go_with_either_pod(tcp: Scene, agent: Agent, gone: str) -> None:
+    tcp.serve(tcp.remote)
+    tcp.reach("S")
+    await agent.gc.sweep()
+    assert agent.gc.peers == {number(tcp.remote.address)}
+    agent.gc.purge(number(getattr(tcp, gone).address))
+    await agent.gc.sweep()
+    assert not tcp.flows.items()
+
+
+def test_a_connection_that_took_the_ports_of_a_dead_one_is_not_removed_for_it(tcp: Scene) -> None:
+    tcp.serve(tcp.local)
+    tcp.connect(tcp.local)
+    tcp.close(tcp.local)
+    dead = dict(tcp.flows.items())
+    tcp.connect(tcp.local)
+    assert FlowTable(tcp.flows, list, list, 0).remove(dead) == 0
+
+
+@pytest.mark.parametrize("last", ["client", "backend"])
+async def test_a_pod_near_its_share_gives_both_entries_back_with_the_last_packet(
+    tcp: Scene, agent: Agent, last: str
+) -> None:
+    await agent.gc.sweep()
+    with tcp.node.objects.array(maps.FLOW_ACCOUNT) as account:
+        account.store_u32(0, 8, FlowAccountOffset.CAPACITY + 4 * tcp.is_ipv6)
+    tcp.serve(tcp.local)
+    tcp.connect(tcp.local)
+    assert not tcp.reach("S", PORT + 1)
+    assert agent.held(tcp.client, family=tcp.is_ipv6) == 2
+    if last == "client":
+        tcp.close(tcp.local)
+    else:
+        tcp.send(tcp.back(tcp.local, "R"), tcp.local)
+    assert len(tcp.flows.items()) == agent.held(tcp.client, family=tcp.is_ipv6) == 0
+
+
+async def test_loads_are_counted_anew_with_those_of_other_tables(udp: Scene, agent: Agent) -> None:
+    udp.serve(udp.local, algorithm=Algorithm.LEAST_LOADED)
+    for port in range(PORT, PORT + 3):
+        udp.reach(port=port)
+    idle(udp.node, 100, lambda key: PORT in key.port)
+    others = {Backend(1, mapped(each.address), BACK_PORT, 17): 10 for each in (udp.local, udp.remote)}
+    agent.gc.loads.sources.append(lambda: others)
+    await agent.gc.sweep()
+    assert udp.loads() == [10, 12]
+    others.clear()
+    idle(udp.node, 100)
+    await agent.gc.sweep()
+    assert udp.loads() == []
+
+
+@pytest.mark.parametrize("place", ["local", "client"])
+async def test_a_flow_has_one_record_with_all_its_bytes_and_its_frontend(udp: Scene, agent: Agent, place: str) -> None:
+    meter, backend, named = Meter(agent.clock.now()), getattr(udp, place), list[Event]()
+
+    def scan() -> list[Reading]:
+        return [each for batch in meter.scan(agent.gc.batches(), agent.clock.now()) for each in batch]
+
+    async def name(events: Sequence[Event]) -> list[Flow]:
+        named.extend(events)
+        return []
+
+    udp.serve(backend)
+    for _ in range(4):
+        udp.reach()
+    (reading,) = scan()
+    assert reading.sent_bytes == 4 * len(udp.forth(udp.vip))
+    await name_records([reading], name)
+    ends = [mapped(each.address) for each in (udp.client, backend, udp.vip)]
+    assert [(each.source, each.destination, each.frontend, each.frontend_port) for each in named] == [
+        (*ends, FRONT_PORT)
+    ]
+    udp.flows.delete(udp.entry(CtRole.FRONT)[0])
+    assert scan() == []
+
+
+def test_people_read_in_each_entry_where_its_twin_is(udp: Scene) -> None:
+    udp.serve(udp.local)
+    udp.reach()
+    shown = {value["role"]: value["twin.address"] for _, value in contents(udp.node.objects, udp.flows.name, 9).entries}
+    assert shown == {CtRole.FRONT: udp.local.address, CtRole.BACK: udp.vip.address}

@@ -1,0 +1,91 @@
+"""The two entries of a flow: keys that others want, one without the other, what each knows."""
+
+from itertools import permutations
+
+from cilia.abi.enums import CtRole, CtState
+from cilia.contracts.services import Algorithm
+from cilia.datapath.clock import TICKS_WRAP
+from tests.bpf.datapath.rig import empty
+from tests.bpf.internal.conftest import LONG_SECOND
+from tests.bpf.internal.scene import PORT, Scene, same
+
+
+def test_one_port_talks_to_two_frontends_and_their_backend_at_once_in_any_order(scene: Scene) -> None:
+    backend = scene.local
+    scene.serve(backend)
+    for targets in permutations((scene.vip, scene.other_vip, backend)):
+        empty(scene.flows)
+        ports = [scene.source_port(scene.send(scene.forth(each, "S"))) for each in targets]
+        assert (ports[0], len(set(ports))) == (PORT, 3)
+        for target, port in zip(targets, ports, strict=True):
+            assert same(scene.send(scene.back(backend, "SA", port), backend), scene.back(target, "SA"))
+            assert same(scene.send(scene.forth(target)), scene.forth(backend, port=port))
+
+
+def test_a_connection_that_stood_aside_outlives_the_one_that_had_its_key(tcp: Scene) -> None:
+    tcp.serve(tcp.local)
+    tcp.connect(tcp.local)
+    former = list(tcp.flows.keys())
+    port = tcp.source_port(tcp.send(tcp.forth(tcp.local, "S")))
+    tcp.flows.delete_many(former)
+    assert same(tcp.send(tcp.forth(tcp.local)), tcp.forth(tcp.local, port=port))
+
+
+def test_the_key_of_a_closed_connection_is_free_for_any_other(tcp: Scene) -> None:
+    tcp.serve(tcp.local)
+    for target in (tcp.vip, tcp.local, tcp.other_vip, tcp.vip):
+        for ours, theirs in (("S", "SA"), ("FA", "FA")):
+            assert same(tcp.send(tcp.forth(target, ours)), tcp.forth(tcp.local, ours))
+            assert same(tcp.send(tcp.back(tcp.local, theirs), tcp.local), tcp.back(target, theirs))
+
+
+def test_a_connection_keeps_its_backend_with_either_entry_and_is_reset_without_both(tcp: Scene) -> None:
+    tcp.serve(*tcp.many(30))
+    backend = tcp.reach("S")
+    for role in (CtRole.FRONT, CtRole.BACK) * 2:
+        tcp.flows.delete(tcp.entry(role)[0])
+        tcp.node.note_change()
+        assert tcp.reach() == backend
+    empty(tcp.flows)
+    assert (tcp.reach(), tcp.flows.items()) == (tcp.client.address, [])
+
+
+def test_a_flow_learns_after_a_second_what_its_front_has_counted(scene: Scene) -> None:
+    scene.serve(scene.local)
+    scene.connect(scene.local)
+    for _ in range(3):
+        scene.reach()
+    key, front = scene.entry(CtRole.FRONT)
+    scene.flows.update(key, front._replace(started=(front.started - LONG_SECOND) % TICKS_WRAP))
+    scene.reach()
+    _, back = scene.entry(CtRole.BACK)
+    assert back.side[back.initiator][:2] == (6, 6 * len(scene.forth(scene.vip)))
+
+
+def test_a_reset_is_believed_by_what_only_the_front_has_seen_acknowledged(tcp: Scene) -> None:
+    tcp.serve(tcp.local)
+    tcp.connect(tcp.local)
+    tcp.send(tcp.forth(tcp.vip, ack=10**7))
+    for number, state in ((0, 0), (10**7, CtState.RESET)):
+        tcp.send(tcp.back(tcp.local, "R", seq=number), tcp.local)
+        assert tcp.entry(CtRole.BACK)[1].state == state
+
+
+def test_a_connection_is_a_load_once_from_its_first_packet_to_its_end(tcp: Scene) -> None:
+    tcp.serve(tcp.local, algorithm=Algorithm.LEAST_LOADED)
+    tcp.reach("S")
+    for port in (PORT, PORT + 1):
+        tcp.connect(tcp.local, port)
+    assert tcp.loads() == [2]
+    tcp.node.renew(tcp.local.address)
+    tcp.close(tcp.local)
+    assert tcp.loads() == [1]
+    tcp.send(tcp.back(tcp.local, "R", PORT + 1), tcp.local)
+    assert tcp.loads() == [0]
+
+
+def test_new_flows_go_where_the_fewest_are(udp: Scene) -> None:
+    udp.serve(*udp.many(5), algorithm=Algorithm.LEAST_LOADED)
+    for port in range(PORT, PORT + 15):
+        udp.reach(port=port)
+    assert udp.loads() == [3] * 5
