@@ -31,10 +31,11 @@ def maglev_table(backends: Sequence[tuple[bytes, int]], size: int) -> "array[int
     if size not in MAGLEV_SIZES:
         raise ValueError(f"{size} is no size of a Maglev table")
     total = sum(weight for _, weight in backends)
-    preferences = [
-        (int.from_bytes(blake2b(name, digest_size=8).digest()), weight, ceil(OVERLOAD * size * weight / total))
-        for name, weight in backends
-    ]
+    preferences = []
+    for name, weight in backends:
+        seed = int.from_bytes(blake2b(name, digest_size=8).digest())
+        dither = seed / (1 << 64)  # else all would get room for one more at the same moment
+        preferences.append((seed, weight, ceil(OVERLOAD * size * weight / total + dither)))
     price = 1 << (total // len(backends)).bit_length()  # of a turn: about the mean weight, and seldom another
     table = array("H", bytes(2 * size))
     lib.cilia_maglev_populate(

@@ -31,7 +31,7 @@ def test_no_backend_has_a_fiftieth_more_than_its_share(seed: int, weights: list[
     assert places.keys() <= set(range(len(weights)))
     for index, weight in enumerate(weights):
         share = size * weight / sum(weights)
-        assert share - 7 * share**0.5 - 2 <= places[index] <= 1.02 * share + 1
+        assert share - 7 * share**0.5 - 2 <= places[index] <= 1.02 * share + 2
 
 
 @given(st.integers(), st.integers(2, 1000), st.sampled_from([16_381, 32_749]))
