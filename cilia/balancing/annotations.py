@@ -36,7 +36,7 @@ def read_annotations(body: Mapping, known: Sequence[str]) -> Mapping:
         if key not in known and get_close_matches(domain, _DOMAINS, 1, 0.85):
             is_near = suggest(name, (each.partition("/")[2] for each in known))
             hint = (suggest(name, known) or suggest(key, known)) if is_near else ""
-            item.refuse(f"unknown annotation of a {body.require('kind').text()}{hint}")
+            item.refuse(f"unknown annotation for the kind {body.require('kind').text()}{hint}")
     return annotations
 
 

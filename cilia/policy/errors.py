@@ -5,6 +5,8 @@
         ``NotEnforced``  the text is right, but the data plane can't hold to it yet
 """
 
+import re
+
 
 class PolicyError(Exception):
     """Root of this package's errors."""
@@ -30,7 +32,7 @@ class BadPolicy(PolicyError):
         self.line, self.column = place
         self.others: list[BadPolicy] = []
         where = f"{source}:{self.line}:{self.column}" if self.line else source
-        is_telling = path and value is not None and not isinstance(value, dict | list) and self.value not in reason
+        is_telling = path and value is not None and not isinstance(value, dict | list) and not _has(reason, self.value)
         text = ": ".join(filter(None, (where, path, self.value if is_telling else "", reason)))
         super().__init__(f"{text} (in {name})" if name else text)
 
@@ -39,6 +41,11 @@ class NotEnforced(BadPolicy):
     """A field is valid but has no effect yet; accepting it silently would promise what nobody
     keeps.
     """
+
+
+def _has(reason: str, value: str) -> bool:
+    """Tell whether a reason names a value; the 0 of 86400 is none."""
+    return re.search(rf"(?<!\d){re.escape(value)}(?!\d)", reason) is not None
 
 
 def _shorten(value: object) -> str:

@@ -12,12 +12,12 @@ from pathlib import Path
 from cilia.commands.arguments import Nouns, add_allow_unenforced, add_namespace, command
 from cilia.commands.output import note
 from cilia.commands.policy.changes import add_change, as_yaml, store
-from cilia.commands.policy.files import read_policies
+from cilia.commands.policy.files import read_manifests
 from cilia.commands.policy.names import NAME, find_named
 from cilia.commands.session import open_session, with_session
 from cilia.contracts.tables import POLICIES, PolicyObject
 from cilia.errors import BadInput
-from cilia.policy.language.manifests import Manifests
+from cilia.policy.language.manifests import PolicyManifests
 
 EDITORS = ("KUBE_EDITOR", "VISUAL", "EDITOR")
 
@@ -39,7 +39,9 @@ def edit(arguments: argparse.Namespace) -> int:
         file.write(as_yaml(row.document))
     try:
         _run_editor(file.name)
-        edited = read_policies([file.name], Manifests(row.namespace or "default", arguments.allow_unenforced, True))
+        edited = read_manifests(
+            [file.name], PolicyManifests(row.namespace or "default", arguments.allow_unenforced, True)
+        )
         if [*edited] != [key]:
             raise BadInput(key, "an edit keeps kind, namespace and name; nothing was changed")
         change = partial(store, documents=[edited[key].document], cause="edit", based_on={key: row})

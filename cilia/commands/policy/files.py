@@ -4,12 +4,14 @@ import argparse
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
+from typing import TypeVar
 
 from cilia.commands.output import count, note, note_if_slow, warn
 from cilia.errors import BadInput, Failure
-from cilia.policy.language.manifests import Manifests
+from cilia.policy.language.manifests import Manifests, PolicyManifests
 from cilia.policy.language.parse import ParsedPolicy
 
+T = TypeVar("T")
 SUFFIXES = (".yaml", ".yml", ".json")
 
 
@@ -22,7 +24,7 @@ class WrongFiles(Failure):
         super().__init__(f"{count(errors, 'error')}; nothing was changed")
 
 
-def add_files(parser: argparse.ArgumentParser, *, required: bool) -> None:
+def add_files(parser: argparse.ArgumentParser, *, required: bool, things: str = "policies") -> None:
     """Add ``-f``, and how files are found and read."""
     parser.add_argument(
         "-f",
@@ -33,32 +35,36 @@ def add_files(parser: argparse.ArgumentParser, *, required: bool) -> None:
         default=[],
         required=required,
         metavar="FILE",
-        help="policies: a file, a directory, or - for standard input; repeatable",
+        help=f"{things}: a file, a directory, or - for standard input; repeatable",
     )
     parser.add_argument("-R", "--recursive", action="store_true", help="also the directories below")
     parser.add_argument(
-        "--strict", action="store_true", help="refuse objects that are no policies; else they are skipped"
+        "--strict", action="store_true", help=f"refuse objects that are no {things}; else they are skipped"
     )
 
 
 def read_given(arguments: argparse.Namespace, *, allow_unenforced: bool = True) -> dict[str, ParsedPolicy]:
-    """Read the policies of ``-f``, like :func:`read_policies`; there must be one."""
-    manifests = Manifests(arguments.namespace, allow_unenforced, arguments.strict)
-    found = read_policies(arguments.files, manifests, recursive=arguments.recursive)
+    """Read the policies of ``-f``."""
+    return read_files(arguments, PolicyManifests(arguments.namespace, allow_unenforced, arguments.strict))
+
+
+def read_files(arguments: argparse.Namespace, manifests: Manifests[T]) -> dict[str, T]:
+    """Read the objects of ``-f``, like :func:`read_manifests`; there must be one."""
+    found = read_manifests(arguments.files, manifests, recursive=arguments.recursive)
     if not found:
-        raise BadInput(", ".join(map(_source, arguments.files)), "holds no policy")
+        raise BadInput(", ".join(map(_source, arguments.files)), f"holds no {manifests.noun}")
     return found
 
 
-def read_policies(paths: Sequence[str], manifests: Manifests, *, recursive: bool = False) -> dict[str, ParsedPolicy]:
-    """Read files and directories to their end; return their policies by key.
+def read_manifests(paths: Sequence[str], manifests: Manifests[T], *, recursive: bool = False) -> dict[str, T]:
+    """Read files and directories to their end; return their objects by key.
 
     Raises:
         BadInput: A path names no such file.
         WrongFiles: They have errors, which are printed.
     """
     texts, unreadable = {}, []
-    for file in dict.fromkeys(file for path in paths for file in _files(path, recursive=recursive)):
+    for file in dict.fromkeys(file for path in paths for file in _files(path, manifests.noun, recursive=recursive)):
         try:
             texts[_source(file)] = read_file(file)
         except BadInput as error:
@@ -67,15 +73,16 @@ def read_policies(paths: Sequence[str], manifests: Manifests, *, recursive: bool
         for source, text in texts.items():
             manifests.read(source, text)
     for skipped in manifests.skipped:
-        warn(f"{skipped} is no policy, and is skipped")
+        hint = "; 'cilia service apply' takes it" if skipped.endswith(": Service") else ""
+        warn(f"{skipped} is no {manifests.noun}, and is skipped{hint}")
     if errors := [*unreadable, *manifests.errors]:
         note("\n".join(map(str, errors)))
         raise WrongFiles(len(errors))
-    return manifests.policies
+    return manifests.objects
 
 
 def join_documents(documents: Iterable[str]) -> str:
-    """Return documents, each JSON, as one text of policies."""
+    """Return documents, each JSON, as one text."""
     return f'{{"kind":"List","items":[{",".join(documents)}]}}'
 
 
@@ -83,9 +90,9 @@ def _source(path: str) -> str:
     return "<stdin>" if path == "-" else path
 
 
-def _files(path: str, *, recursive: bool) -> Iterator[str]:
+def _files(path: str, noun: str, *, recursive: bool) -> Iterator[str]:
     if "://" in path:
-        raise BadInput(path, "URLs are not fetched; pipe it: curl -fsS URL | cilia policy apply -f -")
+        raise BadInput(path, f"URLs are not fetched; pipe it: curl -fsS URL | cilia {noun} apply -f -")
     if path == "-" or not Path(path).is_dir():
         yield path
         return

@@ -8,13 +8,13 @@ from dataclasses import dataclass, field, replace
 from cilia.commands.arguments import add_since
 from cilia.commands.observe.record import add_addresses, fetch_flows
 from cilia.commands.output import count, note_if_slow
-from cilia.commands.policy.files import read_file, read_policies
+from cilia.commands.policy.files import read_file, read_manifests
 from cilia.commands.session import open_session
 from cilia.contracts.flows import ListFlows, RecordedFlow
 from cilia.contracts.tables import POLICIES
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
-from cilia.policy.language.manifests import Manifests
+from cilia.policy.language.manifests import PolicyManifests
 from cilia.policy.language.parse import decode_object
 from cilia.policy.observed.flows import ObservedFlow, gather
 from cilia.policy.observed.record import read_flows
@@ -84,7 +84,7 @@ def with_recorded(
 def _from_files(arguments: argparse.Namespace) -> Recorded:
     flows = [flow for flow in read_flows(read_file(arguments.flows), arguments.flows) if _is_since(arguments, flow)]
     files = getattr(arguments, "policies", [])
-    policies = {key: each.policy for key, each in read_policies(files, Manifests(allow_unenforced=True)).items()}
+    policies = {key: each.policy for key, each in read_manifests(files, PolicyManifests(allow_unenforced=True)).items()}
     return Recorded(flows, policies if files else None)
 
 

@@ -6,9 +6,9 @@ from msgspec import Struct
 
 from cilia.commands.arguments import Nouns, add_output, command
 from cilia.commands.output import note_if_slow
-from cilia.commands.policy.files import read_file, read_policies
+from cilia.commands.policy.files import read_file, read_manifests
 from cilia.errors import BadInput
-from cilia.policy.language.manifests import Manifests
+from cilia.policy.language.manifests import PolicyManifests
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from cilia.policy.simulate.description import read_description
 from cilia.policy.simulate.verdicts import VerdictRow, judge_all
@@ -53,7 +53,7 @@ def add_policies(parser: argparse.ArgumentParser) -> None:
 def read_cluster(arguments: argparse.Namespace) -> DescribedCluster:
     """Build the cluster that the arguments describe."""
     description = read_description(read_file(arguments.file), arguments.file)
-    beside = read_policies(arguments.policies, Manifests(allow_unenforced=description.allow_unenforced))
+    beside = read_manifests(arguments.policies, PolicyManifests(allow_unenforced=description.allow_unenforced))
     text = "\n---\n".join(each.document for each in beside.values())
     return build_cluster(description, source=", ".join([arguments.file, *arguments.policies]), more_policies=text)
 

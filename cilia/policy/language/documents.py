@@ -5,6 +5,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NoReturn, TypeVar
 
+from msgspec import Struct
+
 from cilia.contracts.names import suggest
 from cilia.policy.errors import BadPolicy, NotEnforced
 
@@ -43,8 +45,7 @@ class Document:
         return self.places.get(path, (0, 0))
 
 
-@dataclass(frozen=True, slots=True)
-class Field:
+class Field(Struct, frozen=True):
     """Value and its path; the readers of types refuse what doesn't fit and name the path."""
 
     document: Document
@@ -171,7 +172,8 @@ class Mapping:
 
     def only(self, *known: str) -> "Mapping":
         """Refuse fields that the language doesn't have."""
-        if unknown := [key for key, item in self._values.items() if key not in known and item is not None]:
+        if self._values.keys() - known:
+            unknown = [key for key, item in self._values.items() if key not in known and item is not None]
             read_each(unknown, lambda key: self.require(key).refuse(f"unknown field{suggest(key, known)}"))
         return self
 

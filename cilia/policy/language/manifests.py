@@ -1,38 +1,53 @@
 """Manifests: files of objects as people keep them, read to the end whatever is wrong with some.
 
-Beside policies they may hold Deployments and the like, which are set aside.
+Beside the kinds that are wanted they may hold Deployments and the like, which are set aside.
 """
 
-from collections.abc import Iterable, Iterator
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from typing import ClassVar, Generic, TypeVar
 
 from cilia.contracts.names import suggest
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field
-from cilia.policy.language.objects import list_objects
+from cilia.policy.language.objects import list_objects, name_field
 from cilia.policy.language.parse import KINDS, ParsedPolicy, parse_object
 from cilia.policy.language.texts import read_documents
 
+T = TypeVar("T")
+
 
 @dataclass(slots=True)
-class Manifests:
-    """Policies of the files that were read, and what else was found there.
+class Manifests(ABC, Generic[T]):
+    """Objects of one language in the files that were read, and what else was found there.
 
     Attributes:
+        noun: Word for such an object.
         namespace: Namespace of objects that name none.
         strict: Objects of foreign kinds are errors.
-        policies: By key; to be used only if there are no ``errors``.
+        objects: By key; to be used only if there are no ``errors``.
         skipped: Objects of foreign kinds, as ``file:line:column: kind``.
     """
 
+    noun: ClassVar[str]
+    kinds: ClassVar[Collection[str]]
     namespace: str = "default"
     allow_unenforced: bool = False
     strict: bool = False
-    policies: dict[str, ParsedPolicy] = field(default_factory=dict)
+    objects: dict[str, T] = field(default_factory=dict)
     errors: list[BadPolicy] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
     _sources: dict[str, str] = field(default_factory=dict)
+
+    @abstractmethod
+    def parse(self, at: Field) -> tuple[str, T]:
+        """Read one object; return its key with it."""
+
+    @abstractmethod
+    def is_foreign(self, kind: str) -> bool:
+        """Tell whether an unknown kind is somebody else's, and no misspelling."""
 
     def read(self, source: str, text: str) -> None:
         """Read one more file."""
@@ -40,21 +55,27 @@ class Manifests:
             for document in read_documents(text, source):
                 document.document.allow_unenforced = self.allow_unenforced
                 with self._noting_errors():
-                    for at in _objects(document):
+                    for at in self._objects_in(document):
                         with self._noting_errors():
                             self._read_object(at)
 
+    def _objects_in(self, document: Field) -> Iterable[Field]:
+        """Return the objects of a document, which may be what ``cilia ... -o yaml`` printed."""
+        if isinstance(document.value, list):
+            return [item.mapping().get("document") or item for item in document.items()]
+        body = document.mapping()
+        return list_objects(document if "kind" in body else body.get("document") or document, self.kinds)
+
     def _read_object(self, at: Field) -> None:
         kind, source = at.mapping().require("kind"), at.document.source
-        if not self.strict and _is_foreign(kind.text()):
+        if not self.strict and kind.text() not in self.kinds and self.is_foreign(kind.text()):
             line, column = at.document.place(kind.path)
             self.skipped.append(f"{source}:{line}:{column}: {kind.text()}")
             return
-        policy = parse_object(at, self.namespace, "")
-        if policy.key in self.policies:
-            name = at.mapping().require("metadata").mapping().require("name")
-            name.refuse(f"comes twice: it is in {self._sources[policy.key]} already")
-        self.policies[policy.key], self._sources[policy.key] = policy, source
+        key, parsed = self.parse(at)
+        if key in self.objects:
+            name_field(at).refuse(f"comes twice: it is in {self._sources[key]} already")
+        self.objects[key], self._sources[key] = parsed, source
 
     @contextmanager
     def _noting_errors(self) -> Iterator[None]:
@@ -64,13 +85,17 @@ class Manifests:
             self.errors += sorted((error, *error.others), key=lambda each: (each.line, each.column))
 
 
-def _objects(document: Field) -> Iterable[Field]:
-    """Return the objects of a document, which may be what ``cilia policy list -o yaml`` printed."""
-    if isinstance(document.value, list):
-        return [item.mapping().get("document") or item for item in document.items()]
-    return list_objects(document, KINDS)
+class PolicyManifests(Manifests[ParsedPolicy]):
+    """Policies in files."""
 
+    noun = "policy"
+    kinds = KINDS
 
-def _is_foreign(kind: str) -> bool:
-    """Tell whether a kind is nothing like ours: to skip a misspelt policy would leave pods open."""
-    return not suggest(kind, KINDS) and not kind.lower().endswith("networkpolicy")
+    def parse(self, at: Field) -> tuple[str, ParsedPolicy]:
+        """Read a policy."""
+        policy = parse_object(at, self.namespace, "")
+        return policy.key, policy
+
+    def is_foreign(self, kind: str) -> bool:
+        """Tell whether a kind is nothing like ours: to skip a misspelt policy leaves pods open."""
+        return not suggest(kind, KINDS) and not kind.lower().endswith("networkpolicy")

@@ -5,7 +5,7 @@ import json
 import pytest
 import yaml
 
-from cilia.policy.language.manifests import Manifests
+from cilia.policy.language.manifests import PolicyManifests
 from tests.unit.policy.language.mistakes import cnp, np
 
 WRONG = """\
@@ -27,8 +27,8 @@ kind: NetworkPolicy
 """
 
 
-def read(*texts: str, strict: bool = False) -> Manifests:
-    manifests = Manifests(strict=strict)
+def read(*texts: str, strict: bool = False) -> PolicyManifests:
+    manifests = PolicyManifests(strict=strict)
     for name, text in zip("abc", texts, strict=False):
         manifests.read(f"{name}.yaml", text)
     return manifests
@@ -62,7 +62,7 @@ def test_a_policy_in_two_files_names_both() -> None:
 @pytest.mark.parametrize("kind", ["Deployment", "Service", "CiliumNode", "PodSecurityPolicy", "Kustomization"])
 def test_foreign_kinds_are_set_aside_unless_that_is_forbidden(kind: str) -> None:
     found = read(f"kind: {kind}\n---{np('')}")
-    assert (found.skipped, found.errors, len(found.policies)) == ([f"a.yaml:1:1: {kind}"], [], 1)
+    assert (found.skipped, found.errors, len(found.objects)) == ([f"a.yaml:1:1: {kind}"], [], 1)
     assert read(f"kind: {kind}", strict=True).errors
 
 
