@@ -25,7 +25,7 @@ cilia ipam show
 cilia ipam check
 
 ## policies
-cilia policy validate -f examples -R
+cilia policy validate -f examples/shop -f examples/live
 cilia policy apply -f examples/shop/default-deny.yaml --dry-run=server
 cilia policy apply -f examples/shop --wait -m 'close the shop'
   sed 's/name: frontend/name: typo/; s/app: frontend/app: fronted/' examples/shop/frontend.yaml >typo.yaml
@@ -53,6 +53,23 @@ cilia policy unused
 cilia policy shadow
 cilia policy generate --from-flows --workload shop/db
 cilia connectivity test --node node1
+
+## services
+cilia service apply -f examples/services/catalog.yaml --dry-run=server
+cilia service apply -f examples/services --wait -m 'open the shop'
+cilia get svc
+cilia service get shop/frontend
+cilia service pools
+cilia service trace --from shop/frontend-1 --to shop/catalog:http
+cilia service trace --from 198.51.100.7 --node node2 --to shop/frontend
+cilia service mark shop/catalog catalog --state maintenance --wait
+cilia service trace --from node/node3 --to shop/catalog
+cilia map get --node node1 frontends
+cilia service get shop/catalgo
+  sed 's/lb-algorithm/lb-algoritm/; s/203.0.113/224.0.0/' examples/services/frontend.yaml >slips.yaml
+cilia service apply -f slips.yaml
+cilia service delete -f examples/services --wait
+cilia service history
 
 ## node
 cilia map list --node node3

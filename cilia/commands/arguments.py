@@ -237,6 +237,17 @@ def parse_count(text: str) -> int:
     return min(int(text), sys.maxsize)
 
 
+def parse_number(most: int, text: str) -> int:
+    """Read a whole number from zero to ``most``.
+
+    Raises:
+        BadNumber: The text is something else.
+    """
+    if not (text.isascii() and text.isdecimal()) or int(text) > most:
+        raise BadNumber(text, f"a whole number from 0 to {most}")
+    return int(text)
+
+
 def parse_seconds(text: str) -> float:
     """Read a time in seconds, or with units as in ``2m``, above zero and finite.
 

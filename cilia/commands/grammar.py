@@ -37,6 +37,7 @@ NOUNS: Final = {
     "ip": Noun("addresses and their owners", ("ips",)),
     "ipam": Noun("the pools of pods' addresses", ("pool", "pools")),
     "policy": Noun("policies: which traffic is allowed", ("policies", "pol", *KINDS)),
+    "service": Noun("services: addresses that balance over backends", ("services", "svc")),
     "map": Noun("BPF maps of a node", ("maps",)),
     "monitor": Noun("flows as they happen: verdicts and drops"),
     "flows": Noun("the distinct flows that were recorded, with counts"),

@@ -12,6 +12,7 @@ from cilia.commands.output import format_bytes, note
 from cilia.commands.session import Session, if_known, with_session
 from cilia.contracts.agent import MapContents, MapList, MapQuery, MapSummary
 from cilia.contracts.messages import Empty
+from cilia.contracts.services import SERVICES
 from cilia.contracts.tables import POLICIES, policy_cookie, policy_name
 
 ESSENTIAL = 5
@@ -65,7 +66,7 @@ async def show_one(arguments: argparse.Namespace, session: Session) -> None:
         return
     query = MapQuery(f"cilia_{arguments.name.removeprefix('cilia_')}", arguments.limit)
     contents = await session.ask_named_node(arguments.node, "map-get", query, MapContents)
-    legend = await _read_legend(session)
+    legend = await _read_legend(session, contents)
     entries = [MapEntry(key, value, legend.decode(query.name, key, value)) for key, value in contents.entries]
     if arguments.output.is_data:
         arguments.output.data(entries)
@@ -78,7 +79,9 @@ async def show_one(arguments: argparse.Namespace, session: Session) -> None:
         note(f"only the first {len(entries)}: --limit shows more")
 
 
-async def _read_legend(session: Session) -> Legend:
+async def _read_legend(session: Session, contents: MapContents) -> Legend:
+    has_services = any(key.get("service") or value.get("service") for key, value in contents.entries)
+    services = await if_known("what services' numbers stand for", session.read(SERVICES)) if has_services else None
     identities, policies = await asyncio.gather(
         if_known("what identities stand for", read_identities(session)),
         if_known("what cookies stand for", session.read(POLICIES)),
@@ -86,4 +89,5 @@ async def _read_legend(session: Session) -> Legend:
     names = {
         int(each.identity): f"{each.namespace} {each.short_labels}".strip() for each in (identities or {}).values()
     }
-    return Legend(names, {policy_cookie(key): policy_name(key) for key in policies or ()})
+    cookies = {policy_cookie(key): policy_name(key) for key in policies or ()}
+    return Legend(names, cookies, {each.id: name for name, each in (services or {}).items()})

@@ -12,6 +12,9 @@ from cilia.contracts.tables import EVERY_POD, FIRST_PEER_SET
 Fields = dict[str, int | str]
 MAPPED_BITS: Final = 96
 """Bits before an IPv4 address in a map."""
+RANGE_BITS: Final = 96
+"""Bits before the address in the key of a source range."""
+SHOWN_PLACES: Final = 12
 _CHOICES: Final[Mapping[str, type[IntEnum]]] = {
     "direction": enums.PolicyDirection,
     "reason": enums.DropReason,
@@ -24,19 +27,24 @@ _FLAGS: Final[Mapping[str, type[IntEnum]]] = {
     "state": enums.CtState,
     "cilia_endpoints.flags": enums.EndpointFlag,
     "cilia_ipcache.flags": enums.IpcacheFlag,
+    "cilia_frontends.flags": enums.FrontendFlag,
+    "cilia_backends.value": enums.BackendFlag,
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Legend:
-    """Names of identities by number, and of policies by cookie."""
+    """Names of identities and services by number, and of policies by cookie."""
 
     identities: Mapping[int, str]
     policies: Mapping[int, str]
+    services: Mapping[int, str]
 
     def decode(self, name: str, key: Fields, value: Fields) -> Fields:
         """Return the fields of an entry of a map, the key's first."""
         fields = _key(name, key) | value
+        if name == "cilia_maglev":
+            fields["slots"] = _first_places(str(value["slots"]))
         return {
             field: self._number(name, field, each) if isinstance(each, int) else each for field, each in fields.items()
         }
@@ -54,8 +62,8 @@ class Legend:
                 return describe_peer(number)
             case "protocol":
                 return protocol_name(number) if number else "any"
-            case "cookie":
-                return self.policies.get(number, number or "-")
+            case "cookie" | "service":
+                return (self.policies if kind == "cookie" else self.services).get(number, number or "-")
         return number
 
 
@@ -73,9 +81,15 @@ def _key(name: str, key: Fields) -> Fields:
             return {"outcome": _word(outcome, enums.Outcome, enums.DropReason), "hook": _word(hook, enums.Hook)}
         case {"value": index}:
             return {"index": index}
-        case {"prefixlen": int(bits), "address": str(address)}:
-            return {"prefix": f"{address}/{bits if ':' in address else bits - MAPPED_BITS}"}
+        case {"prefixlen": int(bits), "address": str(address), **others}:
+            bits -= RANGE_BITS if name == "cilia_source_ranges" else 0
+            return {"prefix": f"{address}/{bits if ':' in address else bits - MAPPED_BITS}"} | others
     return key
+
+
+def _first_places(page: str) -> str:
+    """Return the beginning of a page of a Maglev table, which comes in hexadecimal."""
+    return " ".join(map(str, memoryview(bytes.fromhex(page)).cast("H")[:SHOWN_PLACES])) + " ..."
 
 
 def _word(number: int, *kinds: type[IntEnum]) -> str:

@@ -3,7 +3,7 @@
 import argparse
 import asyncio
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final, TypeVar
@@ -233,13 +233,15 @@ class Session:
                 if (batch := await backlog.get()) is not None:
                     yield batch
 
-    async def read(self, table: Table[K, V], timeout: float = READ_SECONDS) -> dict[K, V]:
-        """Return a table as it is now.
+    async def read(
+        self, table: Table[K, V], timeout: float = READ_SECONDS, *, shards: Collection[str] = ()
+    ) -> dict[K, V]:
+        """Return a table, or some of its shards, as it is now.
 
         Raises:
             Unavailable: Its owner doesn't answer.
         """
-        subscriber = TableSubscriber(self.bus, table, ALL, clock=asyncio.get_running_loop().time)
+        subscriber = TableSubscriber(self.bus, table, shards or ALL, clock=asyncio.get_running_loop().time)
         running = asyncio.create_task(subscriber.run(), name=f"read {table.name}")
         try:
             async with asyncio.timeout(timeout):

@@ -30,6 +30,7 @@ class DeleteServices(AuthoredMessage, frozen=True):
     keys: tuple[str, ...]
     author: str = ""
     message: str = ""
+    dry_run: bool = False
 
 
 class MarkBackend(AuthoredMessage, frozen=True):

@@ -1,7 +1,7 @@
 """``cilia policy apply``, ``validate`` and ``delete``: policies of files, stored and removed."""
 
 import argparse
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -28,8 +28,8 @@ from cilia.policy.language.parse import put_in_shadow
 from cilia.telemetry import TelemetryConfig, open_telemetry, span
 
 
-class ValidPolicy(Struct, frozen=True):
-    """Policy as it would be stored."""
+class ValidObject(Struct, frozen=True):
+    """Policy or service as it would be stored."""
 
     key: str
     document: str
@@ -53,10 +53,10 @@ def add_verbs(verbs: Nouns) -> None:
         add_files(parser, required=True)
         add_namespace(parser)
         add_allow_unenforced(parser)
-    add_output(check, list[ValidPolicy], "name")
+    add_output(check, list[ValidObject], "name")
     summary = "put them in shadow: they change nothing, and report the verdicts that they would give"
     apply.add_argument("--shadow", action="store_true", help=summary)
-    add_change(apply, ChangeReport | list[ValidPolicy])
+    add_change(apply, ChangeReport | list[ValidObject])
     examples = "  cilia policy delete shop/allow-web --wait\n  cilia delete -f examples/shop\n"
     delete = command(verbs, "delete", delete_policies, "remove policies, all or none of them", examples)
     delete.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
@@ -73,10 +73,15 @@ def add_verbs(verbs: Nouns) -> None:
 def validate(arguments: argparse.Namespace) -> int:
     """Print the policies of files, if all are right."""
     policies = read_given(arguments, allow_unenforced=arguments.allow_unenforced).values()
+    return print_valid(arguments, [ValidObject(each.key, each.document, each.unenforced) for each in policies])
+
+
+def print_valid(arguments: argparse.Namespace, objects: Sequence[ValidObject]) -> int:
+    """Print objects that were read without an error. Returns the exit code."""
     if arguments.output.is_data:
-        arguments.output.data([ValidPolicy(each.key, each.document, each.unenforced) for each in policies])
+        arguments.output.data(objects)
         return 0
-    for each in policies:
+    for each in objects:
         say(each.key if arguments.output.form == "name" else f"valid     {each.key}")
         for text in describe_unenforced(each.key, each.unenforced):
             warn(text)

@@ -15,6 +15,7 @@ from cilia.commands.screen.data import dump_yaml
 from cilia.commands.session import Session, if_known
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.inspection import Condition, IdlePolicies, InspectPolicies
+from cilia.contracts.loadbalancer import ServicesChanged
 from cilia.contracts.policies import ApplyPolicies, ChangeAction, NodeForecast, PoliciesChanged, PolicyChange
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.tables import PolicyObject, Staleness, policy_name
@@ -38,9 +39,14 @@ class ChangeReport(PoliciesChanged, frozen=True):
 
 
 def add_change(parser: argparse.ArgumentParser, result: object = ChangeReport) -> None:
-    """Add the options of every verb that changes policies."""
+    """Add the options of every verb that changes policies or services."""
     parser.add_argument("-m", "--message", default="", metavar="TEXT", help="why, for the history")
     add_dry_run(parser)
+    add_wait(parser, result)
+
+
+def add_wait(parser: argparse.ArgumentParser, result: object) -> None:
+    """Add the options that say when and how a change is reported."""
     parser.add_argument("--wait", action="store_true", help="return when it is in force on every concerned node")
     add_seconds(parser, "--timeout", 10.0, "of --wait (default %(default)s)")
     add_output(parser, result, "name")
@@ -81,26 +87,35 @@ async def report_change(arguments: argparse.Namespace, session: Session, changed
     """Print the changes of policies; wait if that is wanted. Returns the exit code."""
     output, dry, realised = arguments.output, is_dry(arguments), None
     if not output.is_data:
-        _print_changes(changed, dry=dry, names_only=output.form == "name")
+        print_changes(arguments, changed, describe_forecast(changed.forecast))
     if arguments.wait and not dry:
         realised = await await_realised(session, changed.revision, arguments.timeout)
     warnings = (*_warnings(changed.changes), *await _without_effect(session, changed, dry=dry))
     for text in warnings:
         warn(text)
-    if output.is_data:
-        output.data(ChangeReport(changed.revision, changed.changes, changed.forecast, dry, warnings, realised))
+    report = ChangeReport(changed.revision, changed.changes, changed.forecast, dry, warnings, realised)
+    return await conclude(arguments, session, report, realised)
+
+
+async def conclude(arguments: argparse.Namespace, session: Session, report: object, realised: Realised | None) -> int:
+    """Print a report for programs, or a realisation for people. Returns the exit code."""
+    if arguments.output.is_data:
+        arguments.output.data(report)
     elif realised is not None:
         await note_realisation(session, realised)
     return 0 if realised is None or realised.complete else 3
 
 
-def _print_changes(changed: PoliciesChanged, *, dry: bool, names_only: bool) -> None:
+def print_changes(
+    arguments: argparse.Namespace, changed: PoliciesChanged | ServicesChanged, forecast: Iterable[str]
+) -> None:
+    """Print what became of each object, a forecast of the maps, and the revision."""
     for change in changed.changes:
         lines = (f"{change.action:10}{change.key}\n", *diff(change.key, change.before, change.after))
-        print(f"{change.key}\n" if names_only else "".join(lines), end="", flush=True)
-    for line in describe_forecast(changed.forecast):
+        print(f"{change.key}\n" if arguments.output.form == "name" else "".join(lines), end="", flush=True)
+    for line in forecast:
         note(line)
-    if dry:
+    if is_dry(arguments):
         note("dry run: nothing was stored")
     else:
         note(f"revision {changed.revision}" if changed.changes else "nothing to change")
@@ -145,18 +160,20 @@ async def note_realisation(session: Session, realised: Realised) -> None:
     note(describe_realisation(realised, {} if realised.complete else await _stale_nodes(session)))
 
 
-async def await_realised(session: Session, revision: Revision, timeout_seconds: float) -> Realised:
+async def await_realised(
+    session: Session, revision: Revision, timeout_seconds: float, *, owner: str = "policy"
+) -> Realised:
     """Wait until a revision is in force, or for so long; say meanwhile which nodes are missing."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_seconds
     while True:
         seconds = min(PROGRESS_SECONDS, max(deadline - loop.time(), 0.0))
         request = WaitRealised(revision, seconds)
-        subject = session.bus.subjects.request("policy", "wait")
+        subject = session.bus.subjects.request(owner, "wait")
         realised = await session.bus.request(subject, request, Realised, timeout=seconds + 5)
         if realised.complete or loop.time() >= deadline:
             return realised
-        note(f"waiting for {name_some(realised.stragglers) or 'the policy service to know the revision'}")
+        note(f"waiting for {name_some(realised.stragglers) or f'the {owner} service to know the revision'}")
 
 
 async def _stale_nodes(session: Session) -> dict[NodeName, Staleness]:
@@ -185,8 +202,9 @@ def describe_realisation(realised: Realised, stale: Mapping[NodeName, Staleness]
     if not times:
         return f"revision {realised.revision} concerns no endpoint"
     slowest = max(realised.nodes, key=lambda node: node.milliseconds)
+    whom = f" for {count(endpoints, 'endpoint')}" if endpoints else ""
     return (
-        f"revision {realised.revision} is in force for {count(endpoints, 'endpoint')} on {count(len(times), 'node')}: "
+        f"revision {realised.revision} is in force{whom} on {count(len(times), 'node')}: "
         f"median {percentile(times, 50):.1f} ms, 99th percentile {percentile(times, 99):.1f} ms, "
         f"slowest {slowest.milliseconds:.1f} ms ({slowest.node}), "
         f"of which {realised.storing_milliseconds:.1f} ms to store it"

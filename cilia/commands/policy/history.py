@@ -3,13 +3,14 @@ authors, and the way back.
 """
 
 import argparse
+from collections.abc import Sequence
 from functools import partial
 
 from msgspec.structs import replace
 
 from cilia.commands.arguments import Nouns, add_namespace, add_output, add_seconds, command, parse_count, qualify
 from cilia.commands.output import format_time, say
-from cilia.commands.policy.changes import add_change, await_realised, diff, is_dry, note_realisation, report_change
+from cilia.commands.policy.changes import add_change, await_realised, conclude, diff, is_dry, report_change
 from cilia.commands.policy.explain import add_flow, describe_explanation, flow_request
 from cilia.commands.policy.names import NAME, find_named
 from cilia.commands.session import CHANGE_SECONDS, Session, with_session
@@ -21,6 +22,8 @@ from cilia.contracts.tables import POLICIES, policy_name
 from cilia.errors import BadInput, Refused
 
 COLUMNS = ("revision", "time", "author", "cause")
+OWNERS = {"policy": "policy", "service": "loadbalancer"}
+"""Noun -> the service that keeps its history."""
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -32,11 +35,7 @@ def add_verbs(verbs: Nouns) -> None:
         "revisions of policy, the newest first; one of them with its diff",
         "  cilia policy history\n  cilia policy history 4711\n  cilia policy history --policy shop/web\n",
     )
-    history.add_argument("revision", type=int, nargs="?", default=0, help="show this one, with its diff")
-    history.add_argument("--policy", default="", metavar="NAME", help=f"only what changed it: {NAME}")
-    history.add_argument("--limit", type=parse_count, default=20, help="how many (default %(default)s)")
-    add_namespace(history)
-    add_output(history, list[HistoryRow], "name")
+    add_history(history, "--policy", NAME)
     summary = "wait until a revision is in force"
     wait = command(verbs, "wait", with_session(wait_realised), summary, "  cilia policy wait 4711\n")
     wait.add_argument("revision", type=int, nargs="?", default=0, help="as printed by apply (default: the newest)")
@@ -62,13 +61,22 @@ def add_verbs(verbs: Nouns) -> None:
     add_output(blame, Blamed)
 
 
-async def _ask(session: Session, query: HistoryQuery) -> PolicyHistory:
+def add_history(parser: argparse.ArgumentParser, option: str, name: str) -> None:
+    """Add the arguments of a verb ``history``; ``option`` names one object."""
+    parser.add_argument("revision", type=int, nargs="?", default=0, help="show this one, with its diff")
+    parser.add_argument(option, default="", metavar="NAME", help=f"only what changed it: {name}")
+    parser.add_argument("--limit", type=parse_count, default=20, help="how many (default %(default)s)")
+    add_namespace(parser)
+    add_output(parser, list[HistoryRow], "name")
+
+
+async def ask_history(session: Session, query: HistoryQuery, noun: str = "policy") -> PolicyHistory:
     """Ask for revisions.
 
     Raises:
         BadInput: The one that is asked for is none.
     """
-    ask = partial(session.request, "policy", "history", reply=PolicyHistory, timeout=CHANGE_SECONDS)
+    ask = partial(session.request, OWNERS[noun], "history", reply=PolicyHistory, timeout=CHANGE_SECONDS)
     try:
         return await ask(query)
     except Refused as refused:
@@ -76,19 +84,30 @@ async def _ask(session: Session, query: HistoryQuery) -> PolicyHistory:
             raise
     kept = await ask(HistoryQuery(limit=1, brief=True))
     there = f"the oldest is {kept.oldest}, the newest {kept.rows[0].revision}" if kept.rows else "there is none yet"
-    raise BadInput(f"revision {query.revision}", f"is not in 'cilia policy history': {there}")
+    raise BadInput(f"revision {query.revision}", f"is not in 'cilia {noun} history': {there}")
 
 
 async def show_history(arguments: argparse.Namespace, session: Session) -> None:
     """Print the list, or one revision."""
-    output, name = arguments.output, arguments.policy
+    name = arguments.policy
     wanted = qualify(arguments, name) if name and arguments.namespace != "default" else name
-    brief = not output.is_data and not arguments.revision
-    query = HistoryQuery(wanted, Revision(arguments.revision), arguments.limit, brief)
-    rows = (await _ask(session, query)).rows
+    query = history_query(arguments, wanted)
+    rows = (await ask_history(session, query)).rows
     if name and not rows:
         key = find_named(arguments, await session.read(POLICIES), name)
-        rows = (await _ask(session, replace(query, key=key))).rows
+        rows = (await ask_history(session, replace(query, key=key))).rows
+    print_history(arguments, rows, "policies")
+
+
+def history_query(arguments: argparse.Namespace, key: str) -> HistoryQuery:
+    """Return the query of a command line; documents are asked for only where they are shown."""
+    brief = not arguments.output.is_data and not arguments.revision
+    return HistoryQuery(key, Revision(arguments.revision), arguments.limit, brief)
+
+
+def print_history(arguments: argparse.Namespace, rows: Sequence[HistoryRow], things: str) -> None:
+    """Print revisions as a table, or one with its diff."""
+    output = arguments.output
     if output.is_data:
         output.data(rows)
     elif arguments.revision and output.form != "name":
@@ -97,24 +116,20 @@ async def show_history(arguments: argparse.Namespace, session: Session) -> None:
             for step in row.change.steps:
                 print("".join(diff(step.key, step.before, step.after)), end="")
     else:
-        output.table((*COLUMNS, "policies"), [(*_cells(row), _changed(row)) for row in rows], empty="no revisions")
+        output.table((*COLUMNS, things), [(*_cells(row), _changed(row)) for row in rows], empty="no revisions")
 
 
 async def wait_realised(arguments: argparse.Namespace, session: Session) -> int:
     """Wait for a revision."""
     if arguments.revision:
-        await _ask(session, HistoryQuery(revision=arguments.revision, brief=True))
+        await ask_history(session, HistoryQuery(revision=arguments.revision, brief=True))
     realised = await await_realised(session, arguments.revision, arguments.timeout)
-    if arguments.output.is_data:
-        arguments.output.data(realised)
-    else:
-        await note_realisation(session, realised)
-    return 0 if realised.complete else 3
+    return await conclude(arguments, session, realised, realised)
 
 
 async def roll_back(arguments: argparse.Namespace, session: Session) -> int:
     """Make all policies what they were at a revision."""
-    kept = await _ask(session, HistoryQuery(revision=arguments.revision, limit=1, brief=True))
+    kept = await ask_history(session, HistoryQuery(revision=arguments.revision, limit=1, brief=True))
     if arguments.revision or not kept.rows:
         return await _return_to(arguments, session, arguments.revision, f"rollback to {arguments.revision}")
     return await _return_to(arguments, session, kept.oldest - 1, f"rollback to before {kept.oldest}")
@@ -122,7 +137,7 @@ async def roll_back(arguments: argparse.Namespace, session: Session) -> int:
 
 async def undo(arguments: argparse.Namespace, session: Session) -> int:
     """Make all policies what they were before the newest revision."""
-    rows = (await _ask(session, HistoryQuery(limit=1, brief=True))).rows
+    rows = (await ask_history(session, HistoryQuery(limit=1, brief=True))).rows
     if not rows:
         raise BadInput("policy undo", "there is no revision yet")
     return await _return_to(arguments, session, rows[0].revision - 1, f"undo {rows[0].revision}")

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from cilia.commands.local_clusters import cluster_names, state_directory
+from cilia.commands.screen.data import as_data
 from cilia.commands.session import Session
 from cilia.commands.sysdump.collection import Collection
 from cilia.contracts.agent import AgentStatus, LocalEndpoints, MapContents, MapList, MapQuery
@@ -22,11 +23,14 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, Message
 from cilia.contracts.permissions import TABLES
 from cilia.contracts.reports import Report
+from cilia.contracts.services import BACKENDS, SERVICES
 from cilia.contracts.tables import ENDPOINTS, FINDINGS, IDENTITIES, NODES, POLICIES, POOLS, PREFIXES, STALE_NODES, Table
 from cilia.errors import Refused, Unavailable
 
 R = TypeVar("R")
 SHOWN: Final = (NODES, STALE_NODES, FINDINGS, POOLS, IDENTITIES, PREFIXES, ENDPOINTS)
+KEYED: Final = (SERVICES, BACKENDS)
+"""Tables whose rows don't repeat their keys."""
 ENTRIES: Final = 2000
 """Entries of each map: all of most, a sample of a large one."""
 HISTORY: Final = 100
@@ -40,6 +44,7 @@ LOG_BYTES: Final = 2 << 20
 async def collect_cluster(session: Session, collection: Collection) -> None:
     """Add the tables, policies, and the services' reports."""
     parts = [collection.add(f"tables/{table.name}.json", _rows(session, table)) for table in SHOWN]
+    parts += [collection.add(f"tables/{table.name}.json", _keyed_rows(session, table)) for table in KEYED]
     parts.append(collection.add("tables/policies.json", _policies(session)))
     parts.append(collection.add("policy-history.json", _history(session)))
     parts.append(_collect_hubble(session, collection))
@@ -48,6 +53,10 @@ async def collect_cluster(session: Session, collection: Collection) -> None:
 
 async def _rows(session: Session, table: Table[Any, Any]) -> list[Any]:
     return list((await session.read(table)).values())
+
+
+async def _keyed_rows(session: Session, table: Table[Any, Any]) -> list[Any]:
+    return [{"key": as_data(key), **as_data(row)} for key, row in (await session.read(table)).items()]
 
 
 async def _policies(session: Session) -> list[dict[str, Any]]:

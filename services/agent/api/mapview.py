@@ -18,6 +18,8 @@ LAYOUTS: Final[Mapping[str, MapLayout[Any, Any]]] = {
 }
 PLAIN: Final = frozenset({MapKind.ARRAY, MapKind.PERCPU_ARRAY})
 ADDRESS_FIELDS: Final = frozenset({"tunnel", "address", "source", "destination"})
+DIGEST_FIELDS: Final = frozenset({"set", "ranges"})
+"""Names of 64 bits, which as numbers jq would round."""
 
 Fields = dict[str, int | str]
 
@@ -90,6 +92,8 @@ def _field(name: str, value: Any) -> Fields:
             return {name: str(IPv4Address(value[12:]) if mapped else IPv6Address(value))}
         case bytes():
             return {name: value.hex()}
+        case int() if name in DIGEST_FIELDS and value >> 32:
+            return {name: f"{value:016x}"}
         case int():
             return {name: str(IPv4Address(value)) if name.rstrip("01") in ADDRESS_FIELDS else value}
         case tuple() if hasattr(value, "_fields"):

@@ -4,7 +4,7 @@ import asyncio
 import io
 import signal
 import sys
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
@@ -136,11 +136,13 @@ class FakeSession(Session):
         super().__init__(bus, cluster.name, "ann")
         self._tables = cluster.tables
 
-    async def read(self, table: Table[Any, Any], timeout: float = 0.0) -> dict[Any, Any]:
+    async def read(
+        self, table: Table[Any, Any], timeout: float = 0.0, *, shards: Collection[str] = ()
+    ) -> dict[Any, Any]:
         rows = self._tables.get(table.name, {})
         if isinstance(rows, Exception):
             raise rows
-        return dict(rows)
+        return {key: row for key, row in rows.items() if not shards or table.shard(key) in shards}
 
     async def ask_replicas(self, service: str, call: str, message: Message, reply: type[Any], **_: Any) -> list[Any]:
         subject = self.bus.subjects.request(service, call)

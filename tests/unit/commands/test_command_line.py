@@ -66,6 +66,12 @@ WRONG_USAGE = [
     (("cluster", "up", "--name", "Shop"), "cluster name 'Shop'"),
     (("cluster", "up", "--name", "../etc"), "cluster name '../etc'"),
     (("cluster", "up", "--name", "x" * 33), "at most 32 characters"),
+    (("service", "trcae"), "did you mean trace?"),
+    (("service", "delete"), "name services"),
+    (("service", "mark", "web", "web-1"), "give --state or --weight"),
+    (("service", "mark", "web", "web-1", "--weight", "65536"), "'65536' is not a whole number from 0 to 65535"),
+    (("service", "mark", "web", "web-1", "--state", "gone"), "'gone'"),
+    (("service", "trace", "--to", "web"), "--from"),
     (("--nats",), "--nats"),
 ]
 
@@ -127,9 +133,10 @@ def test_the_examples_in_help_parse() -> None:
                     whole.parse_args(arrange(shlex.split(part)[1:]).words)
 
 
-def test_the_examples_of_the_page_parse() -> None:
+@pytest.mark.parametrize("page", ["cli.md", "services.md"])
+def test_the_examples_of_the_page_parse(page: str) -> None:
     whole = build_parser()
-    for line in re.findall(r"^cilia ([^|\n]*)", schema.PATH.with_name("cli.md").read_text(), re.MULTILINE):
+    for line in re.findall(r"^cilia ([^|\n]*)", schema.PATH.with_name(page).read_text(), re.MULTILINE):
         whole.parse_args(arrange(shlex.split(line)).words)
 
 

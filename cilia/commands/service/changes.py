@@ -1,0 +1,138 @@
+"""``cilia service apply``, ``delete`` and ``mark``: changes, and when they are in force."""
+
+import argparse
+from functools import partial
+
+from cilia.balancing.fields import MOST_WEIGHT
+from cilia.balancing.manifests import ServiceManifests
+from cilia.commands.arguments import Nouns, add_namespace, command, parse_number, qualify
+from cilia.commands.output import count, warn
+from cilia.commands.policy.apply import ValidObject, print_valid
+from cilia.commands.policy.changes import add_change, add_wait, await_realised, conclude, is_dry, print_changes
+from cilia.commands.policy.files import add_files, join_documents, read_files
+from cilia.commands.service.names import NAME, find_services
+from cilia.commands.session import CHANGE_SECONDS, Session, with_session
+from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, MapForecast, MarkBackend, ServicesChanged
+from cilia.contracts.messages import Message
+from cilia.contracts.realisation import Realised
+from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec, SliceSpec
+from cilia.contracts.services import BackendState
+from cilia.errors import BadInput
+
+MARKS = ("active", "terminating", "maintenance", "quarantined")
+
+
+class ServicesReport(ServicesChanged, frozen=True):
+    """Result of a command that changes services."""
+
+    dry_run: bool = False
+    realisation: Realised | None = None
+    """Outcome of ``--wait``."""
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the verbs."""
+    examples = (
+        "  cilia service apply -f examples/services --wait\n"
+        "  kubectl get svc,endpointslices -o yaml | cilia service apply -f -\n"
+        "  # without a cluster:\n  cilia service apply -f examples/services --dry-run=client\n"
+    )
+    apply = command(verbs, "apply", apply_objects, "store services, slices and pools, all or none", examples)
+    add_files(apply, required=True, things="services")
+    add_change(apply, ServicesReport | list[ValidObject])
+    examples = "  cilia service delete shop/catalog --wait\n  cilia service delete -f examples/services\n"
+    delete = command(verbs, "delete", delete_objects, "remove services, slices and pools, all or none", examples)
+    delete.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
+    for thing in ("slice", "pool"):
+        delete.add_argument(f"--{thing}", action="append", default=[], metavar="NAME", help=f"a {thing}; repeatable")
+    add_files(delete, required=False, things="services")
+    add_change(delete, ServicesReport)
+    examples = (
+        "  cilia service mark shop/catalog catalog-1 --state maintenance --wait\n"
+        "  cilia service mark shop/catalog 10.244.1.7 --weight 10\n"
+    )
+    mark = command(verbs, "mark", mark_backend, "set a backend's state or weight, while it is one", examples)
+    mark.add_argument("name", metavar="SERVICE", help=NAME)
+    mark.add_argument("backend", metavar="BACKEND", help="its address, or its pod's name")
+    mark.add_argument("--state", choices=MARKS, metavar="STATE", help=f"{', '.join(MARKS)}; active takes a mark back")
+    mark.add_argument("--weight", type=partial(parse_number, MOST_WEIGHT), help="its share of new flows; 100 is usual")
+    mark.set_defaults(dry_run="none")
+    add_wait(mark, ServicesReport)
+    for parser in (apply, delete, mark):
+        add_namespace(parser)
+
+
+def _read_given(arguments: argparse.Namespace) -> dict[str, ServiceObject]:
+    return read_files(arguments, ServiceManifests(arguments.namespace, strict=arguments.strict))
+
+
+def apply_objects(arguments: argparse.Namespace) -> int:
+    """Store objects; they are read before the cluster is asked."""
+    objects = _read_given(arguments)
+    if arguments.dry_run == "client":
+        return print_valid(arguments, [ValidObject(key, each.document, ()) for key, each in objects.items()])
+
+    async def store(arguments: argparse.Namespace, session: Session) -> int:
+        text = join_documents(each.document for each in objects.values())
+        request = ApplyServices(text, author=session.person, message=arguments.message, dry_run=is_dry(arguments))
+        return await _change(arguments, session, "apply", request)
+
+    return with_session(store)(arguments)
+
+
+def delete_objects(arguments: argparse.Namespace) -> int:
+    """Remove objects, which may also be named by their keys, as ``apply`` prints them."""
+    services = [qualify(arguments, name) for name in arguments.names if name.count("/") != 2]
+    keys = (
+        *(name for name in arguments.names if name.count("/") == 2),
+        *(f"{ServiceSpec.kind}/{name}" for name in services),
+        *(f"{SliceSpec.kind}/{qualify(arguments, name)}" for name in arguments.slice),
+        *(f"{PoolSpec.kind}//{name}" for name in arguments.pool),
+        *(_read_given(arguments) if arguments.files else ()),
+    )
+    if not keys:
+        raise BadInput("service delete", "name services, a --slice or a --pool, or their files by -f")
+
+    async def remove(arguments: argparse.Namespace, session: Session) -> int:
+        await find_services(session, services)
+        request = DeleteServices(tuple(dict.fromkeys(keys)), session.person, arguments.message, is_dry(arguments))
+        return await _change(arguments, session, "delete", request)
+
+    return with_session(remove)(arguments)
+
+
+def mark_backend(arguments: argparse.Namespace) -> int:
+    """Set a backend's state or weight."""
+    if arguments.state is None and arguments.weight is None:
+        raise BadInput("service mark", "give --state or --weight")
+
+    async def mark(arguments: argparse.Namespace, session: Session) -> int:
+        (service,) = await find_services(session, [qualify(arguments, arguments.name)])
+        backend = arguments.backend.removeprefix(f"{service.partition('/')[0]}/")
+        state = BackendState(arguments.state) if arguments.state else None
+        return await _change(
+            arguments, session, "mark", MarkBackend(service, backend, state, arguments.weight, session.person)
+        )
+
+    return with_session(mark)(arguments)
+
+
+async def _change(arguments: argparse.Namespace, session: Session, call: str, request: Message) -> int:
+    """Ask for a change and report it; wait if that is wanted. Returns the exit code."""
+    changed = await session.request("loadbalancer", call, request, ServicesChanged, timeout=CHANGE_SECONDS)
+    dry, realised = is_dry(arguments), None
+    if not arguments.output.is_data:
+        notable = (each for each in changed.forecast if each.entries > (0 if dry else each.capacity / 2))
+        print_changes(arguments, changed, map(_describe_forecast, notable))
+    for text in changed.warnings:
+        warn(text)
+    if arguments.wait and not dry:
+        realised = await await_realised(session, changed.revision, arguments.timeout, owner="loadbalancer")
+    report = ServicesReport(changed.revision, changed.changes, changed.forecast, changed.warnings, dry, realised)
+    return await conclude(arguments, session, report, realised)
+
+
+def _describe_forecast(each: MapForecast) -> str:
+    return (
+        f"{each.map}: {count(each.entries, 'entry')} of {each.capacity:,} ({100 * each.entries / each.capacity:.1f} %)"
+    )

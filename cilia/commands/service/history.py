@@ -1,0 +1,24 @@
+"""``cilia service history``: revisions of services, slices and pools."""
+
+import argparse
+
+from cilia.commands.arguments import Nouns, command, qualify
+from cilia.commands.policy.history import add_history, ask_history, history_query, print_history
+from cilia.commands.service.names import NAME, find_services
+from cilia.commands.session import Session, with_session
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the verb."""
+    summary = "revisions, the newest first; one of them with its diff"
+    examples = "  cilia service history --service shop/catalog\n  cilia service history 4711\n"
+    add_history(command(verbs, "history", with_session(show), summary, examples), "--service", NAME)
+
+
+async def show(arguments: argparse.Namespace, session: Session) -> None:
+    """Print the list, or one revision; a service that is gone has a history still."""
+    name = qualify(arguments, arguments.service) if arguments.service else ""
+    rows = (await ask_history(session, history_query(arguments, name), "service")).rows
+    if name and not rows:
+        await find_services(session, [name])
+    print_history(arguments, rows, "objects")

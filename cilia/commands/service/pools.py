@@ -1,0 +1,65 @@
+"""``cilia service pools``: the pools of LoadBalancer addresses, and how full they are."""
+
+import argparse
+from ipaddress import ip_address, summarize_address_range
+
+from msgspec import Struct
+
+from cilia.commands.arguments import Nouns, add_output, command
+from cilia.commands.session import Session, with_session
+from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
+from cilia.contracts.service_objects import PoolSpec
+
+PLENTY = 1 << 32
+
+
+class BalancerPool(Struct, frozen=True):
+    """Pool in a list."""
+
+    name: str
+    blocks: tuple[str, ...]
+    used: int
+    free: int
+    """At most 2^32, which stands for plenty."""
+    selector: str
+    is_disabled: bool
+    announces: bool
+    document: str
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the verb."""
+    summary = "the pools of LoadBalancer addresses"
+    add_output(
+        command(verbs, "pools", with_session(show), summary, "  cilia service pools\n"), list[BalancerPool], "name"
+    )
+
+
+async def show(arguments: argparse.Namespace, session: Session) -> None:
+    """Print the table of pools."""
+    got = await session.request("loadbalancer", "get", GetObjects(), ObjectsGot)
+    pools = [
+        _view(each.spec, each.document, got.used.get(each.spec.name, 0))
+        for each in sorted(got.objects, key=lambda each: each.spec.name)
+        if isinstance(each.spec, PoolSpec)
+    ]
+    if arguments.output.is_data:
+        arguments.output.data(pools)
+    else:
+        columns = ("pool", "blocks", "used", "free", "announced", "services")
+        arguments.output.table(columns, [*map(_row, pools)], empty="no pools", extra=columns[4:])
+
+
+def _view(spec: PoolSpec, document: str, used: int) -> BalancerPool:
+    blocks, size = [], 0
+    for first, last in spec.ranges:
+        networks = [*summarize_address_range(ip_address(first), ip_address(last))]
+        blocks.append(f"{first}-{last}" if networks[1:] else str(networks[0]))
+        size += sum(each.num_addresses for each in networks)
+    free = min(size - used, PLENTY)
+    return BalancerPool(spec.name, tuple(blocks), used, free, spec.selector, spec.is_disabled, spec.announces, document)
+
+
+def _row(pool: BalancerPool) -> tuple[object, ...]:
+    free = "disabled" if pool.is_disabled else "plenty" if pool.free == PLENTY else pool.free
+    return pool.name, ",".join(pool.blocks), pool.used, free, "yes" if pool.announces else "no", pool.selector or "all"

@@ -1,0 +1,140 @@
+"""``cilia service trace``: the backend that a client's node would choose, and policy's verdict."""
+
+import argparse
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+
+from msgspec import Struct
+from msgspec.structs import asdict, replace
+
+from cilia.commands.arguments import Nouns, add_namespace, add_output, command, parse_number, qualify
+from cilia.commands.output import Output, note, say
+from cilia.commands.policy.explain import describe_explanation
+from cilia.commands.service.ends import (
+    Client,
+    Destination,
+    as_address,
+    find_client,
+    find_node,
+    flow_to_address,
+    flow_to_service,
+)
+from cilia.commands.service.names import find_services, with_port
+from cilia.commands.session import Session, if_known, with_session
+from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
+from cilia.contracts.loadbalancer import ServiceTraced, TracedBackend, TraceService
+from cilia.contracts.protocols import protocol_name
+from cilia.errors import BadInput
+
+MOST_JUDGED = 16
+"""Backends, the likeliest, about which policy is asked."""
+
+
+class JudgedBackend(TracedBackend, frozen=True):
+    """Backend with what policy says of a flow to it; None: that isn't known."""
+
+    policy: Explained | None = None
+    is_hairpin: bool = False
+    """It is the client itself, which policy isn't asked about."""
+
+
+class ServiceTrace(Struct, frozen=True):
+    """Result of the command; the likeliest backend is the first."""
+
+    client: str
+    node: str
+    flow: TraceService
+    service: str
+    frontend: str
+    why: str
+    backends: list[JudgedBackend]
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the verb."""
+    examples = (
+        "  cilia service trace --from shop/frontend-1 --to shop/catalog:80\n"
+        "  cilia service trace --from node/node1 --to 10.96.0.10:53/UDP\n"
+        "  cilia service trace --from 198.51.100.7 --node node2 --to shop/frontend\n"
+    )
+    summary = "which backend a client would get, why, and what policy says"
+    parser = command(verbs, "trace", with_session(trace), summary, examples)
+    parser.add_argument("--from", dest="client", required=True, help="a pod, node/NAME, or an address")
+    parser.add_argument("--to", required=True, metavar="FRONTEND", help="ADDRESS:PORT or SERVICE[:PORT], and /UDP")
+    parser.add_argument("--node", metavar="NAME", help="where a client outside arrives (default: any)")
+    port = partial(parse_number, 0xFFFF)
+    parser.add_argument("--source-port", type=port, default=0, metavar="PORT", help="the client's, which Maglev hashes")
+    add_namespace(parser)
+    add_output(parser, ServiceTrace)
+
+
+async def trace(arguments: argparse.Namespace, session: Session) -> None:
+    """Ask the client's node, then the policy service; nothing is sent to a backend."""
+    client, flow = await _find_flow(arguments, session)
+    traced = await session.ask_node(client.node.name, "services-trace", flow, ServiceTraced)
+    backends = await _judge(session, flow, sorted(traced.backends, key=lambda each: -each.chance))
+    result = ServiceTrace(client.name, client.node.name, flow, traced.service, traced.frontend, traced.why, backends)
+    if arguments.output.is_data:
+        arguments.output.data(result)
+    else:
+        _print_trace(arguments.output, result)
+
+
+async def _find_flow(arguments: argparse.Namespace, session: Session) -> tuple[Client, TraceService]:
+    to = Destination.parse(arguments.to)
+    nodes, pods = await asyncio.gather(session.nodes(), session.endpoints())
+    client = find_client(as_address(arguments.client) or qualify(arguments, arguments.client), to, nodes, pods)
+    if arguments.node:
+        if not client.is_external:
+            raise BadInput("--node", f"is for clients outside; {client.node.name} balances for {client.name}")
+        client = client._replace(node=find_node(arguments.node, nodes))
+    if as_address(to.host):
+        flow = flow_to_address(client, to)
+    else:
+        (service,) = (await find_services(session, [qualify(arguments, to.host)])).values()
+        flow = flow_to_service(client, to, service)
+    return client, replace(flow, source_port=arguments.source_port)
+
+
+async def _judge(session: Session, flow: TraceService, backends: Sequence[TracedBackend]) -> list[JudgedBackend]:
+    judged = [JudgedBackend(**asdict(each), is_hairpin=each.address == flow.source) for each in backends]
+    for index, each in enumerate(judged[:MOST_JUDGED]):
+        if each.is_hairpin:
+            continue
+        port = f"{each.port}/{protocol_name(flow.protocol)}"
+        request = ExplainFlow(PeerSelector(flow.source), PeerSelector(each.address), port)
+        explained = await if_known("what policy says", session.request("policy", "explain", request, Explained))
+        if explained is None:
+            break
+        judged[index] = replace(each, policy=explained)
+    return judged
+
+
+def _print_trace(output: Output, result: ServiceTrace) -> None:
+    flow, backends = result.flow, result.backends
+    say(f"{result.client} -> {with_port(flow.address, flow.port)}/{protocol_name(flow.protocol)}")
+    say(f"frontend: {result.frontend} of {result.service}, on {result.node}\nchoice: {result.why}\n")
+    columns = ("backend", "pod", "node", "state", "weight", "flows", "chance", "policy")
+    output.table(columns, [*map(_row, backends)], empty="no backends", extra=("node", "flows"))
+    for each in backends:
+        if each.why_not:
+            say(f"not {each.pod or each.address}: {each.why_not}")
+    if len(backends) > MOST_JUDGED:
+        note(f"policy was asked about the first {MOST_JUDGED}; 'cilia policy explain' tells of others")
+    if verdicts := [each.policy for each in backends if each.chance and each.policy]:
+        say("\n".join(("", *describe_explanation(min(verdicts, key=lambda each: each.allowed)))))
+
+
+def _row(each: JudgedBackend) -> tuple[object, ...]:
+    verdict = "-" if each.policy is None else "ALLOWED" if each.policy.allowed else "DENIED"
+    where = with_port(each.address, each.port), each.pod or "-", each.node or "-"
+    flows = "-" if each.flows is None else each.flows
+    return (
+        *where,
+        each.state,
+        each.weight,
+        flows,
+        f"{100 * each.chance:.3g} %",
+        "hairpin" if each.is_hairpin else verdict,
+    )

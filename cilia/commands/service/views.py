@@ -1,0 +1,133 @@
+"""``cilia service list`` and ``get``: services with their backends, as the nodes hear them."""
+
+import argparse
+import asyncio
+from collections import defaultdict
+
+from msgspec.structs import asdict
+
+from cilia.commands.arguments import Nouns, add_listing, add_scope, qualify
+from cilia.commands.output import Output, format_time, say
+from cilia.commands.service.names import find_services, with_port
+from cilia.commands.service.words import describe_choices, describe_port, list_frontends
+from cilia.commands.session import Session, with_session
+from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
+from cilia.contracts.service_objects import ServiceSpec, SliceSpec
+from cilia.contracts.services import BACKENDS, SERVICES, Backend, BackendState, Service, shard_of
+from cilia.errors import Unknown
+
+COLUMNS = ("service", "type", "cluster-ip", "external-ip", "ports", "active", "algorithm")
+
+
+class BackendView(Backend, frozen=True, kw_only=True):
+    """Backend of a service."""
+
+    address: str
+    ports: tuple[int, ...]
+
+
+class ServiceView(Service, frozen=True, kw_only=True):
+    """Service in a list."""
+
+    namespace: str
+    name: str
+    backends: tuple[BackendView, ...]
+
+
+class ServiceDetails(ServiceView, frozen=True, kw_only=True):
+    """One service, with what was applied."""
+
+    selector: dict[str, str]
+    slices: tuple[str, ...]
+    author: str
+    applied_ns: int
+    document: str
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the verbs."""
+    summary = "services, their addresses, and how many backends are active"
+    examples = "  cilia service list -n shop\n  cilia get svc shop/catalog -o 'jsonpath={.cluster_ips[0]}'\n"
+    listing, get = add_listing(verbs, with_session(show), ServiceView, summary, examples)
+    get.set_defaults(result=ServiceDetails | list[ServiceView])
+    add_scope(listing)
+    add_scope(get)
+
+
+async def show(arguments: argparse.Namespace, session: Session) -> None:
+    """Print the table of services, or all of one."""
+    views, output = await _read_views(arguments, session), arguments.output
+    if arguments.is_get and len(arguments.names) == 1 and output.form != "name":
+        _print_details(output, await _read_details(session, views[0]))
+    elif output.is_data:
+        output.data(views)
+    else:
+        output.table(COLUMNS, [*map(_row, views)], empty="no services", extra=("type", "algorithm"))
+
+
+async def _read_views(arguments: argparse.Namespace, session: Session) -> list[ServiceView]:
+    names = [qualify(arguments, name) for name in arguments.names]
+    services, rows = await asyncio.gather(
+        find_services(session, names) if names else session.read(SERVICES),
+        session.read(BACKENDS, shards={*map(shard_of, names)}),
+    )
+    backends, views = defaultdict[str, list[BackendView]](list), []
+    for key, row in sorted(rows.items(), key=lambda item: (item[1].pod, item[0].address, item[0].ports)):
+        backends[key.service].append(BackendView(address=key.address, ports=key.ports, **asdict(row)))
+    for full, service in sorted(services.items()):
+        namespace, _, name = full.partition("/")
+        if names or arguments.namespace in (None, namespace):
+            views.append(ServiceView(namespace=namespace, name=name, backends=tuple(backends[full]), **asdict(service)))
+    return views
+
+
+def _row(view: ServiceView) -> tuple[object, ...]:
+    external = (*view.balancer_ips, *view.external_ips, *(["<pending>"] if view.pending else []))
+    active = sum(each.state is BackendState.ACTIVE for each in view.backends)
+    return (
+        f"{view.namespace}/{view.name}",
+        view.type,
+        ",".join(view.cluster_ips) or "None",
+        ",".join(external) or "-",
+        ",".join(map(describe_port, view.ports)) or "-",
+        f"{active}/{len(view.backends)}",
+        view.balancing.algorithm,
+    )
+
+
+async def _read_details(session: Session, view: ServiceView) -> ServiceDetails:
+    name = f"{view.namespace}/{view.name}"
+    objects = (await session.request("loadbalancer", "get", GetObjects(name), ObjectsGot)).objects
+    slices = tuple(sorted(each.spec.name for each in objects if isinstance(each.spec, SliceSpec)))
+    for each in objects:
+        if isinstance(each.spec, ServiceSpec):
+            return ServiceDetails(
+                selector=each.spec.selector,
+                slices=slices,
+                author=each.author,
+                applied_ns=each.applied_ns,
+                document=each.document,
+                **asdict(view),
+            )
+    raise Unknown("service", name)
+
+
+def _print_details(output: Output, one: ServiceDetails) -> None:
+    if output.is_data:
+        output.data(one)
+        return
+    say(f"{one.namespace}/{one.name}: {one.type}, applied {format_time(one.applied_ns)} by {one.author or '-'}")
+    sources = {"selector": [*map("=".join, one.selector.items())], "slices": one.slices}
+    for line in (*(f"{word}: {', '.join(some)}" for word, some in sources.items() if some), *describe_choices(one)):
+        say(f"  {line}")
+    say()
+    output.table(("frontend", "kind", "port", "target"), [*list_frontends(one)], empty="headless: no frontends")
+    say()
+    columns = ("backend", "state", "weight", "pod", "node", "zone", "hints", "checker")
+    output.table(columns, [*map(_backend_row, one.backends)], empty="no backends", extra=columns[4:])
+
+
+def _backend_row(each: BackendView) -> tuple[object, ...]:
+    target = with_port(each.address, ",".join(str(port or "-") for port in each.ports) or "-")
+    texts = (each.pod, each.node, each.zone, ",".join(each.for_zones + each.for_nodes), each.checker)
+    return target, each.state, each.weight, *(text or "-" for text in texts)

@@ -1,0 +1,54 @@
+"""A service in words for people: its frontends, and how it balances. Pure."""
+
+from collections.abc import Iterator
+
+from cilia.commands.service.names import with_port
+from cilia.contracts.protocols import protocol_name
+from cilia.contracts.services import Algorithm, Service, ServicePort, ServiceType
+
+
+def describe_port(port: ServicePort) -> str:
+    """Return a port as kubectl does: ``80:30080/TCP``."""
+    return f"{port.port}{f':{port.node_port}' if port.node_port else ''}/{protocol_name(port.protocol)}"
+
+
+def list_frontends(service: Service) -> Iterator[tuple[object, ...]]:
+    """Yield each frontend with its kind, and its port's name and target; ``*`` is a node."""
+    for port in service.ports:
+        for kind, addresses, number in (
+            ("ClusterIP", service.cluster_ips, port.port),
+            ("LoadBalancer", service.balancer_ips, port.port),
+            ("ExternalIP", service.external_ips, port.port),
+            ("NodePort", ("*",), port.node_port),
+            ("HostPort", ("*",), port.host_port),
+        ):
+            for address in addresses if number else ():
+                frontend = f"{with_port(address, number)}/{protocol_name(port.protocol)}"
+                remark = ", announced" if address in service.announced_ips else ""
+                yield frontend, kind + remark, port.name or "-", port.target or port.port
+
+
+def describe_choices(service: Service) -> Iterator[str]:
+    """Yield a line for the algorithm, and for each choice that is not the usual one."""
+    chosen = service.balancing
+    is_public = service.type is not ServiceType.CLUSTER_IP or service.external_ips
+    lines = (
+        (service.pending, f"no address yet: {service.pending}"),
+        (True, f"algorithm: {chosen.algorithm}"),
+        (chosen.algorithm is Algorithm.MAGLEV, f"places in the table: {chosen.maglev_size}"),
+        (chosen.affinity_seconds, f"session affinity: {chosen.affinity_seconds} s"),
+        (chosen.preference, f"traffic distribution: {chosen.preference}"),
+        (chosen.internal_local, "internal traffic policy: Local"),
+        (chosen.external_local, "external traffic policy: Local"),
+        (is_public and not chosen.external_local, f"forwarding: {chosen.forwarding}"),
+        (service.health_port, f"health check node port: {service.health_port}"),
+        (
+            chosen.source_ranges,
+            f"sources {'denied' if chosen.denies_ranges else 'allowed'}: {', '.join(chosen.source_ranges)}",
+        ),
+        (not chosen.rejects, "without a backend: drop"),
+    )
+    yield from (line for is_chosen, line in lines if is_chosen)
+    if check := chosen.check:
+        what = (f"GET {check.path}" if check.path else "TCP") + (f" at port {check.port}" if check.port else "")
+        yield f"health check: {what} every {check.interval_seconds:g} s, rise {check.rise}, fall {check.fall}"

@@ -1,0 +1,12 @@
+# One address, inside of the cluster, for all pods of the catalog.
+apiVersion: v1
+kind: Service
+metadata:
+  name: catalog
+  namespace: shop
+spec:
+  selector:
+    app: catalog
+  ports:
+  - name: http
+    port: 80

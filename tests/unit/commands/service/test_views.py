@@ -1,0 +1,121 @@
+"""``cilia service list``, ``get`` and ``pools``, and the maps of services."""
+
+import struct
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.balancing.parse import parse_objects
+from cilia.commands.service.words import describe_choices
+from cilia.contracts.agent import MapContents
+from cilia.contracts.loadbalancer import ObjectsGot
+from tests.unit.balancing.texts import REFERENCE, pool, read
+from tests.unit.commands.fake_cluster import UNAVAILABLE, FakeCluster
+from tests.unit.commands.service.conftest import SERVICES
+
+GET = "request.loadbalancer.get"
+
+
+@pytest.fixture(autouse=True)
+def stored(cluster: FakeCluster) -> None:
+    cluster.answers[GET] = ObjectsGot(tuple(parse_objects("---\n".join(REFERENCE[:2]))))
+
+
+def test_the_list_has_addresses_ports_and_active_backends(cluster: FakeCluster) -> None:
+    assert cluster.run("get", "svc").table[1:] == [
+        ["default/dns", "ClusterIP", "10.96.0.10", "-", "53/UDP,53/TCP", "0/0", "random"],
+        ["default/peers", "ClusterIP", "None", "-", "-", "0/0", "random"],
+        ["shop/late", "LoadBalancer", "10.96.0.8", "<pending>", "80:30080/TCP", "0/0", "random"],
+        ["shop/web", "LoadBalancer", "10.96.0.7,fd00:96::7", "192.0.2.7", "80:30080/TCP", "1/2", "random"],
+    ]
+
+
+def test_the_list_is_of_a_namespace_or_of_names(cluster: FakeCluster) -> None:
+    assert cluster.run("services", "-n", "shop", "-o", "name").out == "shop/late\nshop/web\n"
+    found = cluster.run("service", "list", "dns", "shop/web", "-o", "json").json
+    assert [(each["name"], len(each["backends"])) for each in found] == [("dns", 0), ("web", 2)]
+    assert cluster.run("services", "-n", "lab").err == "no services\n"
+
+
+def test_backends_that_are_not_known_are_not_shown_as_none(cluster: FakeCluster) -> None:
+    cluster.tables["backends"] = UNAVAILABLE
+    run = cluster.run("services")
+    assert (run.code, run.out) == (3, "")
+
+
+def test_one_service_is_shown_with_its_frontends_and_backends(cluster: FakeCluster) -> None:
+    assert cluster.run("describe", "svc", "shop/web").table[1:] == [
+        ["selector: app=web"],
+        ["slices: web-canary"],
+        ["algorithm: random"],
+        ["forwarding: snat"],
+        [],
+        ["FRONTEND", "KIND", "PORT", "TARGET"],
+        ["10.96.0.7:80/TCP", "ClusterIP", "http", "8080"],
+        ["[fd00:96::7]:80/TCP", "ClusterIP", "http", "8080"],
+        ["192.0.2.7:80/TCP", "LoadBalancer", "http", "8080"],
+        ["*:30080/TCP", "NodePort", "http", "8080"],
+        [],
+        ["BACKEND", "STATE", "WEIGHT", "POD", "NODE", "ZONE", "HINTS", "CHECKER"],
+        ["[2001:db8::9]:8081", "quarantined", "5", "-", "-", "-", "-", "node2"],
+        ["10.244.0.2:8080", "active", "100", "web", "node1", "-", "-", "-"],
+    ]
+
+
+def test_every_choice_that_is_not_the_usual_one_is_said() -> None:
+    service = replace(SERVICES["shop/late"], balancing=read(REFERENCE[0]).balancing, health_port=30999)
+    assert [*describe_choices(service)] == [
+        "no address yet: pool public is full",
+        "algorithm: maglev",
+        "places in the table: 1021",
+        "session affinity: 600 s",
+        "traffic distribution: PreferSameZone",
+        "internal traffic policy: Local",
+        "external traffic policy: Local",
+        "health check node port: 30999",
+        "sources denied: 198.18.0.0/15",
+        "without a backend: drop",
+        "health check: GET /healthz at port 8081 every 5 s, rise 1, fall 4",
+    ]
+
+
+@pytest.mark.parametrize("form", ["yaml", "json"])
+def test_what_get_prints_can_be_applied_again(cluster: FakeCluster, form: str) -> None:
+    cluster.run("service", "apply", "-f", "-", text=cluster.run("service", "get", "shop/web", "-o", form).out)
+    assert read(cluster.messages("request.loadbalancer.apply")[0].text) == read(REFERENCE[0])
+
+
+def test_a_service_that_goes_while_it_is_read_is_not_there(cluster: FakeCluster) -> None:
+    cluster.answers[GET] = ObjectsGot(())
+    assert cluster.run("service", "get", "shop/web").code == 2
+
+
+@pytest.mark.parametrize(
+    ("text", "row"),
+    [
+        (pool(spec="announce: true"), ["192.0.2.0/24", "2", "254", "yes"]),
+        (pool(spec="disabled: true"), ["192.0.2.0/24", "2", "disabled", "no"]),
+        (pool("{start: 192.0.2.1, stop: 192.0.2.5}"), ["192.0.2.1-192.0.2.5", "2", "3", "no"]),
+        (pool("{cidr: '2001:db8::/48'}"), ["2001:db8::/48", "2", "plenty", "no"]),
+    ],
+)
+def test_pools_say_how_much_is_left(cluster: FakeCluster, text: str, row: list[str]) -> None:
+    cluster.answers[GET] = ObjectsGot(tuple(parse_objects(text)), {"public": 2})
+    assert cluster.run("service", "pools").table[1:] == [["public", *row, "all"]]
+    assert cluster.run("service", "pools", "-o", "json").json[0]["blocks"] == row[:1]
+
+
+@pytest.mark.parametrize(
+    ("name", "key", "value", "row"),
+    [
+        ("frontends", {"protocol": 6}, {"service": 7, "flags": 5}, ["TCP", "shop/web", "local,dsr"]),
+        ("backends", {"service": 99}, {"value": 4}, ["99", "keeps-flows"]),
+        ("maglev", {"service": 7}, {"slots": struct.pack("3H", 1, 0, 300).hex()}, ["shop/web", "1 0 300 ..."]),
+        ("source_ranges", {"prefixlen": 200, "service": 7, "address": "10.0.0.0"}, {}, ["10.0.0.0/8", "shop/web"]),
+        ("source_ranges", {"prefixlen": 104, "service": 7, "address": "fd00::"}, {}, ["fd00::/8", "shop/web"]),
+    ],
+)
+def test_maps_name_services_and_flags(cluster: FakeCluster, name: str, key: Any, value: Any, row: list[str]) -> None:
+    cluster.answers["node.node1.map-get"] = MapContents(f"cilia_{name}", ((key, value),))
+    assert cluster.run("map", "get", "--node", "node1", name).table[1:] == [row]
