@@ -172,8 +172,7 @@ class Mapping:
 
     def only(self, *known: str) -> "Mapping":
         """Refuse fields that the language doesn't have."""
-        if self._values.keys() - known:
-            unknown = [key for key, item in self._values.items() if key not in known and item is not None]
+        if unknown := [key for key, item in self._values.items() if key not in known and item is not None]:
             read_each(unknown, lambda key: self.require(key).refuse(f"unknown field{suggest(key, known)}"))
         return self
 

@@ -24,6 +24,7 @@ MOST_PATH: Final = 1024
 """Characters of the path of a field."""
 MOST_DEPTH: Final = 64
 _DECIMAL: Final = re.compile(r"[-+]?(0|[1-9][0-9]{0,18})")
+_NESTING: Final = (dict, list)
 _TRUE: Final = frozenset({"true", "yes", "on"})
 
 
@@ -75,7 +76,7 @@ def _read_json(text: str, source: str) -> Field:
         depth += 1
         if depth > MOST_DEPTH + 1:
             _refuse_depth(document, "")
-        level = [item for each in level if isinstance(each, dict | list) for item in _items(each)]
+        level = [item for each in level if isinstance(each, _NESTING) for item in _items(each)]
     return Field(document, "", value)
 
 
