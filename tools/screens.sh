@@ -61,7 +61,7 @@ cilia get svc
 cilia service get shop/frontend
 cilia service pools
 cilia service trace --from shop/frontend-1 --to shop/catalog:http
-cilia service trace --from 198.51.100.7 --node node2 --to shop/frontend
+cilia service trace --from 198.51.100.7 --node node2 --to shop/frontend:80
 cilia service mark shop/catalog catalog --state maintenance --wait
 cilia service trace --from node/node3 --to shop/catalog
 cilia map get --node node1 frontends

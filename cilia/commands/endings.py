@@ -46,7 +46,12 @@ def describe_problem(problem: Problem) -> str:
     """Return a refusal with the field and the value at fault, unless its message has that."""
     if problem.value and problem.value not in problem.message.replace(",", "") + problem.message:
         return f"{problem.message} ({problem.field}: {problem.value!r})"
-    return problem.message
+    is_in_object = problem.field.startswith(("spec.", "metadata.", "endpoints["))
+    return (
+        f"{problem.message} ({problem.field})"
+        if is_in_object and problem.field not in problem.message
+        else problem.message
+    )
 
 
 def _fail(text: str, code: int) -> int:

@@ -18,6 +18,7 @@ SHOWN_PLACES: Final = 12
 _CHOICES: Final[Mapping[str, type[IntEnum]]] = {
     "direction": enums.PolicyDirection,
     "reason": enums.DropReason,
+    "way": enums.Way,
     "cilia_policy.precedence": enums.PolicyPrecedence,
     "cilia_host_addresses.value": enums.HostAddressKind,
     "cilia_gateways.index": enums.GatewayFamily,
@@ -25,10 +26,12 @@ _CHOICES: Final[Mapping[str, type[IntEnum]]] = {
 _FLAGS: Final[Mapping[str, type[IntEnum]]] = {
     "tcp_flags": enums.TcpFlag,
     "state": enums.CtState,
+    "role": enums.CtRole,
     "cilia_endpoints.flags": enums.EndpointFlag,
     "cilia_ipcache.flags": enums.IpcacheFlag,
     "cilia_frontends.flags": enums.FrontendFlag,
     "cilia_backends.value": enums.BackendFlag,
+    "cilia_external.state": enums.ExternalState,
 }
 
 
@@ -42,9 +45,10 @@ class Legend:
 
     def decode(self, name: str, key: Fields, value: Fields) -> Fields:
         """Return the fields of an entry of a map, the key's first."""
-        fields = _key(name, key) | value
+        fields = _key(name, key)
+        fields = fields | {f"value.{field}" if field in fields else field: each for field, each in value.items()}
         if name == "cilia_maglev":
-            fields["slots"] = _first_places(str(value["slots"]))
+            fields["slots"] = _first_places(str(fields.pop("value")))
         return {
             field: self._number(name, field, each) if isinstance(each, int) else each for field, each in fields.items()
         }
@@ -53,7 +57,7 @@ class Legend:
         kind = field.rpartition(".")[2].rstrip("01")
         if choices := _CHOICES.get(kind) or _CHOICES.get(f"{name}.{kind}"):
             return _word(number, choices)
-        if flags := _FLAGS.get(kind) or _FLAGS.get(f"{name}.{kind}"):
+        if flags := _FLAGS.get(f"{name}.{kind}") or _FLAGS.get(kind):
             return ",".join(_word(bit, flags) for bit in flags if bit.bit_count() == 1 and number & bit) or "-"
         match kind:
             case "identity" if number in self.identities and (number or name != "cilia_policy"):

@@ -73,7 +73,8 @@ class Requests:
     async def delete(self, request: DeleteServices) -> ServicesChanged:
         """Remove objects, all or none."""
         cause = _cause("delete", request.author, request.message)
-        return await self.store.change(partial(plan_objects, self.config, dict.fromkeys(request.keys)), cause)
+        planner = partial(plan_objects, self.config, dict.fromkeys(request.keys))
+        return await self.store.change(planner, cause, dry_run=request.dry_run)
 
     async def mark(self, request: MarkBackend) -> ServicesChanged:
         """Set a backend's state or weight."""

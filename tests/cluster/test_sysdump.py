@@ -13,6 +13,7 @@ import pytest
 from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
+from tests.unit.balancing.texts import service
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 ALTERS_CLUSTER = True
@@ -44,6 +45,8 @@ def dump(policies: Policies, path: Path, *options: str) -> dict[str, str]:
 def test_an_archive_has_everything_and_no_secret(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
     cluster.pod("node1", "shop", "web", {"app": "web"})
     policies.apply(ANNOTATED)
+    exposed = service("selector: {app: web}", f"note: {CANARY}-service")
+    assert policies.cilia("service", "apply", "-f", "-", "-n", "shop", text=exposed).returncode == 0
     settings = {"telemetry-otlp-endpoint": f"http://ann:{CANARY}-url@127.0.0.1:1/{CANARY}-path"}
     cluster.kill("agent/node1")
     cluster.start("agent/node1", settings=settings, prefix=("env", f"CILIA_BOOTSTRAP_TOKEN={CANARY}-environment"))
@@ -51,6 +54,7 @@ def test_an_archive_has_everything_and_no_secret(cluster: LocalCluster, policies
     with cluster.layout.log("agent/node1").open("a") as log:
         log.write(f"nats: bootstrap_token={CANARY}-log\n")
     files = dump(policies, tmp_path / "all.tar.gz")
+    assert policies.cilia("service", "delete", "shop/web").returncode == 0
     assert files["failures.txt"] == "", files["failures.txt"]
     everything = "\n".join(files.values())
     assert CANARY not in everything
@@ -58,6 +62,8 @@ def test_an_archive_has_everything_and_no_secret(cluster: LocalCluster, policies
     assert keys
     assert not [key for key in keys if key.splitlines()[1] in everything]
     assert json.loads(files["tables/policies.json"])[0]["key"] == "CiliumNetworkPolicy/shop/web"
+    assert json.loads(files["tables/services.json"])[0]["key"] == "shop/web"
+    assert json.loads(files["tables/backends.json"])[0]["pod"] == "web"
     assert "10.244." in files["nodes/node1/maps/cilia_endpoints.json"]
     assert json.loads(files["nodes/node1/process.json"])["settings"]["nats.urls"] == cluster.layout.nats
     assert "cilia_leading" in files["services/policy/policy-1/metrics.txt"]

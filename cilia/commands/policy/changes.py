@@ -206,9 +206,8 @@ def describe_realisation(realised: Realised, stale: Mapping[NodeName, Staleness]
     return (
         f"revision {realised.revision} is in force{whom} on {count(len(times), 'node')}: "
         f"median {percentile(times, 50):.1f} ms, 99th percentile {percentile(times, 99):.1f} ms, "
-        f"slowest {slowest.milliseconds:.1f} ms ({slowest.node}), "
-        f"of which {realised.storing_milliseconds:.1f} ms to store it"
-    )
+        f"slowest {slowest.milliseconds:.1f} ms ({slowest.node})"
+    ) + (f", of which {realised.storing_milliseconds:.1f} ms to store it" if realised.storing_milliseconds else "")
 
 
 def describe_forecast(nodes: Sequence[NodeForecast]) -> Iterator[str]:

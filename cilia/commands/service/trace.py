@@ -118,7 +118,7 @@ def _print_trace(output: Output, result: ServiceTrace) -> None:
     columns = ("backend", "pod", "node", "state", "weight", "flows", "chance", "policy")
     output.table(columns, [*map(_row, backends)], empty="no backends", extra=("node", "flows"))
     for each in backends:
-        if each.why_not:
+        if each.why_not not in ("", each.state):
             say(f"not {each.pod or each.address}: {each.why_not}")
     if len(backends) > MOST_JUDGED:
         note(f"policy was asked about the first {MOST_JUDGED}; 'cilia policy explain' tells of others")

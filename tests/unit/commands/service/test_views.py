@@ -111,7 +111,8 @@ def test_pools_say_how_much_is_left(cluster: FakeCluster, text: str, row: list[s
     [
         ("frontends", {"protocol": 6}, {"service": 7, "flags": 5}, ["TCP", "shop/web", "local,dsr"]),
         ("backends", {"service": 99}, {"value": 4}, ["99", "keeps-flows"]),
-        ("maglev", {"service": 7}, {"slots": struct.pack("3H", 1, 0, 300).hex()}, ["shop/web", "1 0 300 ..."]),
+        ("affinity", {"port": 80}, {"port": 8080}, ["80", "8080"]),
+        ("maglev", {"service": 7}, {"value": struct.pack("3H", 1, 0, 300).hex()}, ["shop/web", "1 0 300 ..."]),
         ("source_ranges", {"prefixlen": 200, "service": 7, "address": "10.0.0.0"}, {}, ["10.0.0.0/8", "shop/web"]),
         ("source_ranges", {"prefixlen": 104, "service": 7, "address": "fd00::"}, {}, ["fd00::/8", "shop/web"]),
     ],

@@ -1,0 +1,15 @@
+"""Every map that the data plane has, from an agent's view of it to the screen."""
+
+import pytest
+
+from cilia.commands.map_entries import Legend
+from services.agent.api.mapview import LAYOUTS, _fields
+
+
+@pytest.mark.parametrize("name", LAYOUTS)
+def test_an_entry_of_any_map_is_decoded_into_short_cells(name: str) -> None:
+    layout = LAYOUTS[name]
+    key, value = (_fields(codec.unpack(b"\1" * codec.size)) for codec in (layout.key, layout.value))
+    decoded = Legend({}, {}, {}).decode(name, key, value)
+    assert len(decoded) >= len(key) + len(value) - ("prefixlen" in key), "no field hides another"
+    assert max(len(str(cell)) for cell in decoded.values()) < 60
