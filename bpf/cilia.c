@@ -95,7 +95,7 @@ int to_pod(struct __sk_buff *ctx)
 	return pass(ctx, &packet, 0);
 }
 
-/* Take a packet to its exit by a verdict that isn't 0; one that was refused has been there. */
+/* Take a packet to its exit by a verdict that isn't 0; TC_ACT_SHOT has been counted. */
 static __always_inline int finish(struct __sk_buff *ctx, const struct packet *packet, int verdict)
 {
 	if (verdict < 0)

@@ -6,7 +6,7 @@
 
 #include "lib/socket.h"
 
-#define REFUSE 0
+#define REFUSE  0
 #define PROCEED 1
 
 char _license[] SEC("license") = "Dual BSD/GPL";

@@ -89,7 +89,7 @@ static __always_inline bool record_connection(struct bpf_sock_addr *ctx,
 					      const struct peer *frontend)
 {
 	struct connection *connection =
-		bpf_sk_storage_get(&socket_connections, ctx->sk, NULL, BPF_SK_STORAGE_GET_F_CREATE);
+	    bpf_sk_storage_get(&socket_connections, ctx->sk, NULL, BPF_SK_STORAGE_GET_F_CREATE);
 
 	if (!connection)
 		return false;
@@ -130,9 +130,8 @@ static __always_inline struct datagram_key datagram_key_of(struct bpf_sock_addr 
 }
 
 /* Take the backend that a socket's latest datagram to a frontend got, if its flow goes on. */
-static __always_inline bool take_former_backend(struct bpf_sock_addr *ctx,
-						const struct peer *frontend,
-						struct backend *backend)
+static __always_inline bool
+take_former_backend(struct bpf_sock_addr *ctx, const struct peer *frontend, struct backend *backend)
 {
 	struct datagram_key key = datagram_key_of(ctx, frontend, false);
 	const struct datagram_entry *known = bpf_map_lookup_elem(&socket_datagrams, &key);

@@ -31,7 +31,8 @@ def test_a_size_that_is_given_is_taken() -> None:
 
 
 def test_maps_that_only_take_memory_for_what_they_hold_keep_their_own_size() -> None:
-    assert max_entries(MapSizes(), 1024 * GIB).keys() == {layout.name for layout in (*SHARED, maps.NAT_TURNS)}
+    sized = (*SHARED, maps.NAT_TURNS, maps.EXTERNAL, maps.EXTERNAL_KEYS)
+    assert max_entries(MapSizes(), 1024 * GIB).keys() == {layout.name for layout in sized}
 
 
 def test_a_little_less_memory_changes_no_size() -> None:

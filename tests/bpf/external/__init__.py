@@ -1,0 +1,1 @@
+"""Services for what comes by an uplink."""

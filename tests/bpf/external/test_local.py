@@ -1,0 +1,141 @@
+"""Clients outside and a backend on the node where they arrive, byte by byte."""
+
+import socket
+
+import pytest
+from scapy.layers.inet import TCP
+
+from cilia.abi.enums import DropReason
+from laboratory.service_maps import WEB
+from tests.bpf.datapath.rig import (
+    INGRESS,
+    TC_ACT_SHOT,
+    WORLD,
+    A,
+    empty,
+    mapped,
+)
+from tests.bpf.external.edge import (
+    PEER_MAC,
+    POD,
+    ROUTER,
+    Edge,
+    framed,
+    got,
+)
+from tests.bpf.external.talk import TCPS, UDPS, End, Talk
+
+
+def test_a_backend_sees_the_client_and_answers_as_the_frontend(edge: Edge, talk: Talk) -> None:
+    edge.serve(talk.local)
+    for client, frontend in ((talk.client, talk.frontend), (talk.stranger, talk.node_port)):
+        assert edge.from_world(talk.packet(client, frontend)) == (POD, talk.packet(client, talk.local))
+        event = edge.events[-1]
+        assert (event.frontend, event.frontend_port, event.identity) == (
+            mapped(frontend.address),
+            frontend.port,
+            (WORLD, A.identity),
+        )
+        assert edge.from_pod(talk.packet(talk.local, client, "SA")) == (ROUTER, talk.packet(frontend, client, "SA", 63))
+
+
+def test_policy_sees_the_port_of_the_backend(native: Edge, talk: Talk) -> None:
+    native.serve(talk.local)
+    empty(native.here.policy)
+    native.here.allow(A, INGRESS, WORLD, talk.protocol, 80)
+    assert native.from_world(talk.packet(talk.client, talk.frontend)) is DropReason.POLICY_DENIED
+    native.here.allow(A, INGRESS, WORLD, talk.protocol, 8080)
+    assert got(native.from_world(talk.packet(talk.client, talk.frontend)), POD)
+
+
+def test_one_port_of_a_client_reaches_one_backend_by_two_frontends(native: Edge, talk: Talk) -> None:
+    native.serve(talk.local)
+    native.from_world(talk.packet(talk.client, talk.frontend))
+    native.from_pod(talk.packet(talk.local, talk.client, "SA"))
+    native.from_world(talk.packet(talk.client, talk.frontend, "A"))
+    other = talk.client.at(talk.read(got(native.from_world(talk.packet(talk.client, talk.node_port)), POD)).sport)
+    for seen, frontend in ((other, talk.node_port), (talk.client, talk.frontend)):
+        assert native.from_pod(talk.packet(talk.local, seen, "A")) == (
+            ROUTER,
+            talk.packet(frontend, talk.client, "A", 63),
+        )
+
+
+@pytest.mark.parametrize("talk", UDPS, ids=str)
+def test_a_backend_may_be_the_node_itself(edge: Edge, talk: Talk) -> None:
+    edge.serve(talk.node)
+    with edge.here.namespace.inside(), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as server:
+        server.settimeout(10)
+        server.bind(("", 8080))
+        edge.wire.send(framed(talk.packet(talk.client, talk.frontend)))
+        server.sendto(*server.recvfrom(100))
+    answer = talk.read(got(edge.fate(), ROUTER))
+    assert (answer.src, answer.sport, answer.dst, answer.dport) == (*talk.frontend, *talk.client)
+
+
+@pytest.mark.parametrize("talk", UDPS, ids=str)
+def test_fragments_follow_the_first_both_ways(edge: Edge, talk: Talk) -> None:
+    edge.serve(talk.local)
+    for client, frontend in ((talk.client, talk.frontend), (talk.stranger, talk.node_port)):
+        assert [got(edge.from_world(each), POD) for each in talk.fragments(client, frontend)] == talk.fragments(
+            client, talk.local
+        )
+        assert [got(edge.from_pod(each), ROUTER) for each in talk.fragments(talk.local, client)] == talk.fragments(
+            frontend, client, 63
+        )
+
+
+def test_an_error_reaches_the_backend_of_its_flow_and_no_other(native: Edge, talk: Talk) -> None:
+    """Trap 20."""
+    native.serve(talk.local)
+    answer, sent = talk.packet(talk.frontend, talk.client), talk.packet(talk.local, talk.client)
+    assert native.from_world(talk.error(answer)) is DropReason.CT_INVALID
+    native.from_world(talk.packet(talk.client, talk.frontend))
+    for quoted in (8, 60):
+        assert native.from_world(talk.error(answer, quoted=quoted)) == (POD, talk.error(sent, quoted=quoted))
+
+
+def test_without_a_backend_a_client_is_refused_or_ignored_until_there_is_one(native: Edge, talk: Talk) -> None:
+    """Trap 15."""
+    first = talk.packet(talk.client, talk.frontend)
+    native.serve()
+    assert native.from_world(first) is DropReason.NO_BACKEND
+    assert native.events[-1].frontend_port == 80
+    answer = talk.read(got(native.fate(), ROUTER))
+    assert (answer.src, answer.dst) == (talk.frontend.address, talk.client.address)
+    assert answer[TCP].flags == "RA" if talk.is_tcp else answer.code == (4 if talk.is_ipv6 else 3)
+    native.serve(rejects=False)
+    assert native.here.run("from_uplink", framed(first), "uplink").retval == TC_ACT_SHOT
+    assert native.fate() is DropReason.NO_BACKEND
+    native.serve(talk.local)
+    assert got(native.from_world(first), POD)
+
+
+@pytest.mark.parametrize("talk", TCPS, ids=str)
+def test_a_connection_that_nobody_knows_is_reset(native: Edge, talk: Talk) -> None:
+    native.serve(talk.local)
+    assert native.from_world(talk.packet(talk.client, talk.frontend, "A", ack=77)) is DropReason.CT_MIDWAY
+    reset = talk.read(got(native.fate(), ROUTER))[TCP]
+    assert (reset.flags, reset.seq, list(native.keys.keys())) == ("R", 77, [])
+
+
+def test_what_is_for_no_external_frontend_of_this_node_is_left_alone(native: Edge, talk: Talk) -> None:
+    native.serve(talk.local)
+    for to in (End(WEB.cluster_ips[talk.is_ipv6], 80), talk.node.at(30_081), talk.peer.at(30_080)):
+        assert native.is_for_host(framed(talk.packet(talk.client, to)))
+    assert native.is_for_host(framed(talk.packet(talk.client, talk.frontend), to=PEER_MAC))
+    assert not native.is_for_host(framed(talk.packet(talk.client, talk.frontend)))
+
+
+@pytest.mark.parametrize("talk", UDPS, ids=str)
+def test_no_client_is_loopback_the_node_or_one_of_its_pods(native: Edge, talk: Talk) -> None:
+    """Trap 13."""
+    native.serve(talk.remote)
+    loopback, many = (
+        End(each, 30_080) for each in (("::1", "ff02::1") if talk.is_ipv6 else ("127.0.0.1", "224.0.0.1"))
+    )
+    for source, to in ((talk.client, loopback), (loopback, talk.node_port), (many, talk.node_port)):
+        assert native.from_world(talk.packet(source, to)) is DropReason.MARTIAN
+    assert native.from_world(talk.packet(talk.node, talk.frontend)) is DropReason.OWN_SOURCE
+    assert native.from_world(talk.packet(talk.local, talk.frontend)) is DropReason.INVALID_SOURCE
+    assert native.from_world(talk.packet(talk.client.at(8472), talk.frontend)) is DropReason.ENCAP_PROHIBITED

@@ -1,0 +1,138 @@
+"""Notes at the backend's node: what they make of a flow, and who is believed."""
+
+import pytest
+
+from cilia.abi.enums import DropReason, Way
+from cilia.contracts.services import Forwarding
+from laboratory.service_maps import WEB
+from tests.bpf.datapath.rig import (
+    EGRESS,
+    HOST,
+    INGRESS,
+    REMOTE_NODE,
+    WORLD,
+    A,
+    empty,
+    mapped,
+)
+from tests.bpf.external.edge import (
+    PEER,
+    POD,
+    ROUTER,
+    Edge,
+    got,
+)
+from tests.bpf.external.talk import TCPS, UDPS, End, Talk
+
+PREFIX = 1 << 24 | 1
+
+
+def first(talk: Talk, way: int, client: End | None = None, frontend: End | None = None) -> bytes:
+    """Return a first packet as the other node relays it."""
+    source = talk.peer.at(talk.client.port) if way == Way.DSR else talk.peer
+    return talk.noted(talk.packet(source, talk.local), way, client, frontend)
+
+
+def test_under_snat_the_backend_talks_to_the_other_node(edge: Edge, talk: Talk) -> None:
+    assert edge.from_peer(first(talk, Way.SNAT)) == (POD, talk.packet(talk.peer, talk.local))
+    assert (edge.events[-1].frontend, edge.events[-1].identity[0]) == (mapped(talk.frontend.address), WORLD)
+    edge.here.realise(A.slot, 2)  # decided anew, by an answer
+    assert edge.from_pod(talk.packet(talk.local, talk.peer, "SA")) == (
+        PEER,
+        talk.packet(talk.local, talk.peer, "SA", 63),
+    )
+    for later in (talk.packet(talk.peer, talk.local, "A"), talk.error(talk.packet(talk.local, talk.peer))):
+        assert edge.from_peer(later) == (POD, later)
+
+
+def test_under_dsr_the_backend_answers_the_client_as_the_frontend(edge: Edge, talk: Talk) -> None:
+    edge.serve(talk.local, forwarding=Forwarding.DSR)
+    for client, frontend in ((talk.client, talk.frontend), (talk.stranger, talk.peer.at(30_080))):
+        assert edge.from_peer(first(talk, Way.DSR, client, frontend)) == (POD, talk.packet(client, talk.local))
+        assert edge.from_pod(talk.packet(talk.local, client, "SA")) == (ROUTER, talk.packet(frontend, client, "SA", 63))
+        for later in (talk.packet(client, talk.local, "A"), talk.error(talk.packet(talk.local, client))):
+            assert edge.from_peer(later) == (POD, later)
+
+
+@pytest.mark.parametrize("talk", UDPS, ids=str)
+@pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
+def test_fragments_lose_their_notes(edge: Edge, talk: Talk, way: Way) -> None:
+    edge.serve(talk.local)
+    source = talk.peer.at(talk.client.port)
+    arrived = [got(edge.from_peer(talk.noted(each, way)), POD) for each in talk.fragments(source, talk.local)]
+    assert arrived == talk.fragments(source if way is Way.SNAT else talk.client, talk.local)
+
+
+@pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
+def test_policy_tells_clients_apart_that_come_by_one_port_of_one_node(edge: Edge, talk: Talk, way: Way) -> None:
+    """Trap 17."""
+    edge.serve(talk.local)
+    empty(edge.here.policy)
+    edge.here.locate(talk.client.address, PREFIX)
+    for identity in (PREFIX, REMOTE_NODE, HOST):
+        edge.here.allow(A, INGRESS, identity)
+    for _ in range(2):
+        assert edge.from_peer(first(talk, way, talk.stranger)) is DropReason.POLICY_DENIED
+        assert got(edge.from_peer(first(talk, way)), POD)
+    edge.here.locate(talk.client.address, WORLD)
+    edge.here.renew(talk.client.address)
+    assert edge.from_peer(first(talk, way)) is DropReason.POLICY_DENIED
+
+
+@pytest.mark.parametrize("talk", UDPS, ids=str)
+def test_no_node_makes_a_client_a_pod_or_this_host(edge: Edge, talk: Talk) -> None:
+    edge.serve(talk.local)
+    edge.here.allow(A, INGRESS)
+    edge.here.locate(talk.node.address, HOST)
+    for client, identity in ((talk.remote, WORLD), (talk.node, REMOTE_NODE)):
+        assert got(edge.from_peer(first(talk, Way.SNAT, client)), POD)
+        assert edge.events[-1].identity[0] == identity
+        assert edge.from_peer(first(talk, Way.DSR, client)) is DropReason.INVALID_SOURCE
+
+
+@pytest.mark.parametrize("talk", UDPS, ids=str)
+def test_a_pod_answers_only_as_a_frontend_whose_backend_it_is(edge: Edge, talk: Talk) -> None:
+    edge.serve(talk.local)
+    for frontend in (talk.frontend.at(81), talk.stranger.at(30_080), End(WEB.cluster_ips[talk.is_ipv6], 80)):
+        assert edge.from_peer(first(talk, Way.DSR, frontend=frontend)) is DropReason.NO_BACKEND
+    assert edge.from_peer(first(talk, Way.LOCAL)) is DropReason.INVALID_EXTENSION
+    edge.serve(talk.remote)
+    assert edge.from_peer(first(talk, Way.DSR)) is DropReason.NO_BACKEND
+
+
+@pytest.mark.parametrize("talk", TCPS, ids=str)
+@pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
+def test_no_client_and_no_pod_elsewhere_is_believed(edge: Edge, talk: Talk, way: Way) -> None:
+    edge.serve(talk.remote)
+    edge.connect(talk)
+    for source, to in (
+        (talk.client, talk.local),
+        (talk.remote, talk.local),
+        (talk.client, talk.frontend),
+        (talk.peer, talk.frontend),
+    ):
+        for send in (edge.from_world, edge.from_peer):
+            assert send(talk.noted(talk.packet(source, to, "A"), way)) is DropReason.UNKNOWN_SENDER
+
+
+@pytest.mark.parametrize("talk", UDPS, ids=str)
+def test_no_note_of_a_pod_leaves_with_the_nodes_address(native: Edge, talk: Talk) -> None:
+    native.serve(talk.local)
+    native.here.allow(A, EGRESS)
+    native.from_world(talk.packet(talk.client, talk.node_port))
+    for to in (talk.client, talk.stranger):
+        assert native.from_pod(talk.noted(talk.packet(talk.local, to), Way.SNAT)) is DropReason.ENCAP_PROHIBITED
+
+
+@pytest.mark.parametrize("talk", TCPS, ids=str)
+@pytest.mark.parametrize("edge", ["overlay"], indirect=True)
+def test_the_tunnel_carries_the_world_from_nodes_and_for_known_flows_alone(edge: Edge, talk: Talk) -> None:
+    edge.serve(talk.local)
+    edge.here.allow(A, INGRESS)
+    assert edge.from_peer(talk.packet(talk.peer, talk.local)) is DropReason.INVALID_IDENTITY
+    assert edge.from_peer(talk.packet(talk.client, talk.local)) is DropReason.UNKNOWN_SENDER
+    for way, source in ((Way.SNAT, talk.peer), (Way.DSR, talk.client)):
+        assert edge.from_world(first(talk, way)) is DropReason.UNKNOWN_SENDER
+        assert got(edge.from_peer(first(talk, way)), POD)
+        for packet in (first(talk, way), talk.packet(source, talk.local, "A")):
+            assert edge.from_peer(packet, sender="192.0.2.66") is DropReason.UNKNOWN_SENDER

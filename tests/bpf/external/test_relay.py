@@ -1,0 +1,168 @@
+"""Clients outside and a backend elsewhere, at the node where they arrive, byte by byte."""
+
+import struct
+
+import pytest
+from scapy.layers.inet import IP, TCP
+from scapy.utils import checksum
+
+from cilia.abi.enums import DropReason, Way
+from cilia.contracts.services import Algorithm, Forwarding
+from tests.bpf.datapath.rig import (
+    mapped,
+)
+from tests.bpf.external.edge import (
+    OWN_MAC,
+    PEER,
+    POD,
+    ROUTER,
+    ROUTER_MAC,
+    TICKS,
+    Edge,
+    got,
+)
+from tests.bpf.external.talk import TCPS, UDPS, Talk
+
+
+@pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
+def test_packets_have_a_note_until_a_connection_stands_and_xdp_does_as_tc(edge: Edge, talk: Talk, way: Way) -> None:
+    edge.serve(talk.remote, forwarding=Forwarding[way.name])
+    assert edge.from_world(talk.packet(talk.client, talk.frontend)) == (PEER, talk.relayed(way))
+    if way is Way.SNAT:
+        assert edge.from_peer(talk.packet(talk.remote, talk.node, "SA")) == (
+            ROUTER,
+            talk.packet(talk.frontend, talk.client, "SA", 63),
+        )
+    later, before = talk.packet(talk.client, talk.frontend, "A"), edge.by_xdp()
+    assert edge.from_world(later) == (PEER, talk.relayed(way, "A"))
+    edge.here.note_change()
+    for by_xdp in (1, 2):
+        assert edge.from_world(later) == (PEER, talk.relayed(way, "A", has_note=not talk.is_tcp))
+        assert edge.by_xdp() - before == by_xdp
+    edge.idle(8000)
+    assert edge.from_world(later) == (PEER, talk.relayed(way, "A"))
+
+
+def test_a_backend_outside_of_the_cluster_gets_the_nodes_address_and_no_note(edge: Edge, talk: Talk) -> None:
+    backend, before = talk.stranger.at(8080), edge.by_xdp()
+    edge.serve(backend, forwarding=Forwarding.DSR)
+    for asks, answers in (("S", "SA"), ("A", "A")):
+        assert edge.from_world(talk.packet(talk.client, talk.frontend, asks)) == (
+            ROUTER,
+            talk.packet(talk.node, backend, asks, 63),
+        )
+        assert edge.from_world(talk.packet(backend, talk.node, answers)) == (
+            ROUTER,
+            talk.packet(talk.frontend, talk.client, answers, 63),
+        )
+    assert edge.by_xdp() - before == 2
+
+
+def test_a_flow_keeps_its_backend_until_that_goes(edge: Edge, talk: Talk) -> None:
+    edge.serve(talk.remote)
+    edge.connect(talk)
+    later = talk.packet(talk.client, talk.frontend, "A")
+    edge.serve(talk.local, talk.remote, algorithm=Algorithm.MAGLEV, forwarding=Forwarding.DSR)
+    edge.here.note_change()
+    assert edge.from_world(later) == (PEER, talk.relayed(Way.SNAT, "A", has_note=not talk.is_tcp))
+    edge.serve(talk.local)
+    if talk.is_tcp:
+        assert edge.from_world(later) is DropReason.NO_BACKEND
+        assert talk.read(got(edge.fate(), ROUTER))[TCP].flags == "R"
+    else:
+        assert got(edge.from_world(later), POD)
+
+
+@pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
+def test_who_sends_too_much_is_told_what_fits(edge: Edge, talk: Talk, way: Way) -> None:
+    """Trap 19: a datagram, and a SYN with data."""
+    edge.serve(talk.remote, forwarding=Forwarding[way.name])
+    fits = edge.mtu - talk.note_bytes
+    assert edge.from_world(talk.packet(talk.client, talk.frontend, size=fits)) == (PEER, talk.relayed(way, size=fits))
+    long = talk.packet(talk.client, talk.frontend, size=fits + 1)
+    assert edge.from_world(long) is DropReason.TOO_BIG
+    error = got(edge.fate(), ROUTER)
+    assert talk.read(error).src == talk.frontend.address
+    assert error[talk.ip_bytes + 4 :].startswith(fits.to_bytes(4, "big") + long[:48])
+
+
+@pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
+def test_what_may_be_cut_is_and_each_part_has_the_note(native: Edge, way: Way) -> None:
+    """Trap 19."""
+    talk = UDPS[0]
+    native.serve(talk.remote, forwarding=Forwarding[way.name])
+    long = IP(talk.packet(talk.client, talk.frontend, size=1500))
+    long.flags, long.chksum = 0, None
+    parts, whole = [got(native.from_world(bytes(long)), PEER), got(native.fate(), PEER)], talk.relayed(way, size=1500)
+    assert [(part[12:36], checksum(part[:36])) for part in parts] == 2 * [(whole[12:36], 0)]
+    assert b"".join(part[36:] for part in parts) == whole[36:]
+
+
+@pytest.mark.parametrize("talk", UDPS, ids=str)
+def test_fragments_follow_the_first_both_ways(edge: Edge, talk: Talk) -> None:
+    edge.serve(talk.remote)
+    hops = 63 if edge.has_overlay or talk.is_ipv6 else 62  # the stack counts one more
+    relayed = [talk.noted(each, Way.SNAT) for each in talk.fragments(talk.node, talk.remote, hops)]
+    assert [got(edge.from_world(each), PEER) for each in talk.fragments(talk.client, talk.frontend)] == relayed
+    assert [got(edge.from_peer(each), ROUTER) for each in talk.fragments(talk.remote, talk.node)] == talk.fragments(
+        talk.frontend, talk.client, 63
+    )
+
+
+@pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
+def test_errors_quote_what_their_receiver_sent(edge: Edge, talk: Talk, way: Way) -> None:
+    """Trap 20."""
+    edge.serve(talk.remote, forwarding=Forwarding[way.name])
+    edge.connect(talk)
+    sent = talk.packet(talk.remote, talk.node if way is Way.SNAT else talk.client)
+    for quoted in (8, 60):
+        assert edge.from_world(talk.error(talk.packet(talk.frontend, talk.client), quoted=quoted)) == (
+            PEER,
+            talk.error(sent, 63, quoted),
+        )
+    if way is Way.SNAT:
+        assert edge.from_peer(talk.error(talk.packet(talk.node, talk.remote))) == (
+            ROUTER,
+            talk.error(talk.packet(talk.client, talk.frontend), 63),
+        )
+
+
+@pytest.mark.parametrize("talk", TCPS, ids=str)
+def test_dsr_takes_up_a_connection_that_came_by_another_node(native: Edge, talk: Talk) -> None:
+    native.serve(talk.remote, forwarding=Forwarding.DSR)
+    assert native.from_world(talk.packet(talk.client, talk.frontend, "A")) == (PEER, talk.relayed(Way.DSR, "A"))
+
+
+@pytest.mark.parametrize("talk", UDPS, ids=str)
+def test_no_packet_goes_round_for_ever(native: Edge, talk: Talk) -> None:
+    native.serve(talk.remote)
+    native.connect(talk)
+    assert native.from_world(talk.packet(talk.client, talk.frontend, hops=1)) is DropReason.TTL_EXCEEDED
+
+
+def test_a_datagram_without_a_checksum_stays_so(native: Edge) -> None:
+    talk = UDPS[0]
+    native.serve(talk.remote)
+    for _ in ("TC", "XDP"):
+        assert native.from_world(talk.packet(talk.client, talk.frontend, chksum=0)) == (
+            PEER,
+            talk.relayed(Way.SNAT, chksum=0),
+        )
+
+
+def test_xdp_leaves_an_unfinished_checksum_and_an_old_hop_to_tc(native: Edge, talk: Talk) -> None:
+    native.serve(talk.remote)
+    native.connect(talk)
+    pseudo = (
+        mapped(talk.client.address)
+        + mapped(talk.frontend.address)
+        + struct.pack("!HH", talk.protocol, 100 - talk.ip_bytes)
+    )
+    before = native.by_xdp()
+    assert got(native.from_world(talk.packet(talk.client, talk.frontend, "A", chksum=checksum(pseudo) ^ 0xFFFF)), PEER)
+    ((number, flow),) = native.flows.items()
+    old = flow.to_backend._replace(checked=(flow.to_backend.checked - TICKS) % (1 << 32), macs=ROUTER_MAC + OWN_MAC)
+    native.flows.update(number, flow._replace(to_backend=old))
+    for by_xdp in (0, 1):
+        assert got(native.from_world(talk.packet(talk.client, talk.frontend, "A")), PEER)
+        assert native.by_xdp() - before == by_xdp
