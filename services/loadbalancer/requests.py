@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -26,6 +27,7 @@ from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.services import BackendState
 from cilia.errors import Refused
+from cilia.kvstore import OutOfSpace
 from cilia.owner.history import check_text
 from cilia.pace import Steps, in_steps
 from cilia.policy.errors import BadPolicy
@@ -85,7 +87,8 @@ class Requests:
 
     async def get(self, request: GetObjects) -> ObjectsGot:
         """Give a service with its slices, or all pools."""
-        await self.informer.catch_up()
+        with suppress(OutOfSpace):  # nothing changes then
+            await self.informer.catch_up()
         async with self.informer.turn:
             catalog = self.informer.cache.catalog
             if not request.service:

@@ -2,12 +2,12 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import aclosing
 from typing import Final
 
 from msgspec.json import encode
 from msgspec.structs import replace
 
-from cilia.backoff import Backoff
 from cilia.contracts.history import PolicyRevision, PolicyStep
 from cilia.contracts.ids import Revision
 from cilia.contracts.loadbalancer import ServicesChanged
@@ -19,6 +19,7 @@ from cilia.kvstore import TransactionTooLarge, Txn, absent, delete, put, unchang
 from cilia.owner.history import record_change
 from cilia.pace import Steps, in_steps
 from services.loadbalancer.changes.plan import Plan
+from services.loadbalancer.changes.precedence import Precedence
 from services.loadbalancer.errors import BadObject
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.state.records import Head
@@ -26,8 +27,6 @@ from services.loadbalancer.tables.cache import Cache
 
 ATTEMPTS: Final = 100
 """Transactions that are tried; each is lost only to another replica's, which is made."""
-FIRST_PAUSE_SECONDS: Final = 0.002
-LONGEST_PAUSE_SECONDS: Final = 0.05
 CONTENDED: Final = Problem(ProblemCode.BUSY, "others change services all the time; try again")
 
 
@@ -50,18 +49,19 @@ class Store:
             Refused: Nothing was stored.
             Unavailable: It may have been.
         """
-        informer, backoff = self._informer, Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
-        async with self._queue:
+        informer = self._informer
+        async with self._queue, aclosing(Precedence(informer)) as precedence:
             for _ in range(ATTEMPTS):
                 require_time()
                 await informer.catch_up()
+                await precedence.give_way()
                 async with informer.turn:
                     plan, revision = await in_steps(planner(informer.cache)), informer.revision
                     txn = await in_steps(self._transaction(plan, cause))
                 if plan.writes and not dry_run:
                     outcome = await informer.etcd.txn(txn)
                     if not outcome.succeeded:
-                        await backoff.pause()
+                        await precedence.ask()
                         continue
                     revision = Revision(outcome.revision)
                 changes = (

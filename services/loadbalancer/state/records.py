@@ -20,6 +20,7 @@ class OwnKeys(Keys):
     def __init__(self, cluster: str) -> None:
         super().__init__(cluster)
         self.head = self.loadbalancer + "head"
+        self.precedence = self.loadbalancer + "precedence"
         self.allocations = self.loadbalancer + "allocations/"
         """Prefix before ``<namespace>/<name>``."""
         self.marks = self.loadbalancer + "marks/"

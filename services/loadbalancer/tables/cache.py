@@ -35,6 +35,7 @@ class Cache:
 
     Attributes:
         accepted_ns: Revision of a recent change -> Unix time at which it was accepted.
+        precedence: Revision at which a change asked the others to wait; 0: none does.
     """
 
     def __init__(self, keys: OwnKeys) -> None:
@@ -46,6 +47,7 @@ class Cache:
             keys.allocations: self._fold_allocation,
             keys.marks: self._fold_mark,
             keys.head: self._fold_head,
+            keys.precedence: self._fold_precedence,
             keys.nodes: self._fold_node,
             keys.stale: self._fold_staleness,
             keys.pools: self._fold_pod_pool,
@@ -59,7 +61,7 @@ class Cache:
         self.catalog, self.pods, self.topology = Catalog(), Pods(), Topology()
         self.tables = Derivation(self.catalog, self.pods, self.topology)
         self.pod_pools: dict[str, PodPool] = {}
-        self.head = Head()
+        self.head, self.precedence = Head(), 0
         self.head_record: Record | None = None
         self.accepted_ns: dict[int, int] = {}
 
@@ -113,6 +115,10 @@ class Cache:
             self.accepted_ns[event.revision] = self.head.accepted_ns
             if len(self.accepted_ns) > RECENT_CHANGES:
                 del self.accepted_ns[next(iter(self.accepted_ns))]
+
+    def _fold_precedence(self, rest: str, event: Event) -> None:
+        if not rest:
+            self.precedence = 0 if event.removed else event.revision
 
     def _fold_node(self, node: str, event: Event) -> None:
         site = self._read(event, Site.read)
