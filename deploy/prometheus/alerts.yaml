@@ -37,6 +37,13 @@ groups:
         annotations:
           summary: "The operator has found something that needs somebody."
           description: Run 'cilia status', which prints it.
+      - alert: CiliaServicesPending
+        expr: max(cilia_services_pending) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} services lack a LoadBalancer address."
+          description: Run 'cilia service list', which names them.
       - alert: CiliaCertificateEnds
         expr: min(cilia_certificate_seconds) < 7 * 86400
         for: 5m

@@ -59,7 +59,7 @@ def test_the_demo_tells_its_story_in_80_columns() -> None:
     shown = paste("python -m laboratory.demo")
     assert [line for line in shown.splitlines() if len(line) > 80] == []
     assert re.search(r"client +server +IPv4 +IPv6", shown)
-    for told in ("6 services", "policy explain", "policy diff", "newly allowed  edge/monitoring", "policy rollback"):
+    for told in ("7 services", "policy explain", "policy diff", "newly allowed  edge/monitoring", "policy rollback"):
         assert told in shown
 
 

@@ -37,6 +37,7 @@ from cilia.contracts.identity_service import (
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.ipam import Granted, GrowBlocks, Heartbeat, TellAddresses, UnregisterNode
 from cilia.contracts.labels import NAMESPACE
+from cilia.contracts.loadbalancer import ApplyServices, GetObjects, ObjectsGot, ReportHealth, ServicesChanged
 from cilia.contracts.messages import Empty, Message, ProblemCode, Revised
 from cilia.contracts.permissions import Permissions
 from cilia.contracts.policies import ApplyPolicies, DeletePolicies, PoliciesChanged
@@ -62,6 +63,7 @@ from cilia.kvstore.users import enforce_permissions
 from cilia.pki.directory import NATS_CONFIG, PkiDirectory
 from cilia.table.subscriber import ALL, TableSubscriber
 from cilia.table.wire import encode
+from laboratory.balancing import manifests
 from laboratory.command_line import cilia
 from laboratory.secured import as_client_of, as_client_of_etcd, make_credentials, start_secure_etcd, start_secure_nats
 from laboratory.servers import free_port
@@ -160,6 +162,11 @@ async def test_a_cluster_works_with_these_permissions_and_nothing_is_refused(sec
         realised = await ask(ann, "policy", "wait", WaitRealised(changed.revision), Realised)
         assert (realised.complete, [each.node for each in realised.nodes]) == (True, [N1])
         await ask(agent, "recorder", "record", RecordFlows(N1, ()), Empty)
+        await ask(
+            ann, "loadbalancer", "apply", ApplyServices(json.dumps(manifests.service()), author="ann"), ServicesChanged
+        )
+        await ask(agent, "loadbalancer", "health", ReportHealth(N1), Empty)
+        await ask(eve, "loadbalancer", "get", GetObjects("shop/web"), ObjectsGot)
         await ask(eve, "recorder", "flows", ListFlows(), FlowPage)
         await ask(agent, "identity", "withdraw", WithdrawEndpoint(N1, EndpointId(7)), Revised)
         await asyncio.sleep(2)  # beacons, and whatever else comes by itself
@@ -181,6 +188,7 @@ async def test_an_agent_speaks_for_no_other_node(secure: Secure) -> None:
             ("ipam", "heartbeat", Heartbeat(N2, other.incarnation)),
             ("ipam", "unregister", UnregisterNode(N2)),
             ("recorder", "record", RecordFlows(N2, ())),
+            ("loadbalancer", "health", ReportHealth(N2)),
         )
         for service, call, message in forged:
             subject = agent.subjects.request(service, call)
@@ -208,6 +216,15 @@ async def test_an_agent_neither_makes_nor_releases_identities(secure: Secure) ->
         for call, message in calls:
             with pytest.raises(Refused, match="these credentials do not permit"):
                 await agent.request(agent.subjects.request("identity", call), message, Empty, timeout=60)
+
+
+@pytest.mark.parametrize("who", ["agent.n1", "observer.eve"])
+async def test_only_admins_change_services(secure: Secure, who: str) -> None:
+    request = ApplyServices("", author=who.partition(".")[2])
+    async with secure.connected(who) as bus:
+        for call in ("apply", "delete", "mark"):
+            with pytest.raises(Refused, match="these credentials do not permit"):
+                await bus.request(bus.subjects.request("loadbalancer", call), request, Empty, timeout=60)
 
 
 async def ask_as(bus: Bus, name: str, subject: str, message: Message) -> None:

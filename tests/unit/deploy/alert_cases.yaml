@@ -13,6 +13,8 @@ CiliaNodesSilent:
   cilia_nodes_stale: ["0+0x29 1", "1+0x30"]
 CiliaFindings:
   cilia_findings: ["0+0x30", "1+0x30"]
+CiliaServicesPending:
+  cilia_services_pending: ["0+0x30", "1+0x30"]
 CiliaCertificateEnds:
   cilia_certificate_seconds: ["700000-60x30", "600000-60x30"]
 CiliaUnreadableValues:

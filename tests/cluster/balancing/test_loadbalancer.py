@@ -1,0 +1,38 @@
+"""The loadbalancer with real agents: what a wait says is in their kernels."""
+
+import pytest
+
+from cilia.abi import maps
+from cilia.datapath.descriptor import get_pinned
+from cilia.datapath.maps import Map
+from cilia.errors import Refused
+from laboratory.balancing.site import Site
+from tests.unit.loadbalancer.world import service, text_of
+
+pytestmark = pytest.mark.cluster
+
+
+def backends_in_kernels(site: Site) -> list[int]:
+    counts = []
+    for node in site.cluster.state.nodes:
+        with Map(get_pinned(site.cluster.layout.pins / node.name / maps.BACKENDS.name), maps.BACKENDS) as pinned:
+            counts.append(len(list(pinned.items())))
+    return counts
+
+
+def test_a_thousand_services_come_at_once_or_not_at_all_and_follow_a_pod(site: Site) -> None:
+    names = [f"s{number}" for number in range(1000)]
+    documents = [service(name, selector={"app": "many"}) for name in names]
+    pod = site.add_backend("node2", "many", app="many")
+    with pytest.raises(Refused, match="belongs to the pods' pool"):
+        site.services.apply(text_of(*documents, service("thief", externalIPs=[pod.ipv4])))
+    changed = site.services.apply(text_of(*documents))
+    try:
+        assert {each.action for each in changed.changes} == {"created"}
+        assert backends_in_kernels(site) == [1000] * 3
+        site.add_backend("node3", "more", app="many")
+        assert site.services.wait().complete
+        assert backends_in_kernels(site) == [2000] * 3
+    finally:
+        site.services.delete(*(each.key for each in changed.changes))
+    assert backends_in_kernels(site) == [0] * 3

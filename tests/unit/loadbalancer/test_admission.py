@@ -1,0 +1,95 @@
+"""Forecasts against what an agent writes, and changes for which there is no room."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from laboratory.balancing import manifests
+from services.agent.balancer.desired import entries_of
+from services.agent.balancer.directory import ServiceView
+from services.agent.balancer.eligibility import Place
+from services.agent.balancer.entries import LAYOUTS
+from services.loadbalancer.changes import admission, plan
+from services.loadbalancer.errors import NoRoom
+from services.loadbalancer.tables.demand import MAPS
+from tests.unit.loadbalancer.world import World, endpoint_slice, service
+
+MAGLEV = {"lb-algorithm": "maglev", "service.cilia.io/maglev-table-size": "1021"}
+
+
+def addresses(count: int) -> list[str]:
+    return [f"198.51.100.{host}" for host in range(count)]
+
+
+@pytest.fixture
+def small_maps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admission, "MAPS", tuple(replace(each, max_entries=16) for each in MAPS))
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        {},
+        {"type": "ClusterIP", "internalTrafficPolicy": "Local"},
+        {"externalTrafficPolicy": "Local"},
+        {"externalIPs": ["198.51.100.1"], "loadBalancerSourceRanges": ["198.18.0.0/15", "2001:db8::/32"]},
+        {"ports": [{"name": "a", "port": 1, "hostPort": 81}, {"name": "b", "port": 2}]},
+    ],
+)
+def test_the_forecast_covers_what_an_agent_writes(world: World, spec: dict[str, Any]) -> None:
+    world.pod(2)
+    world.pod(3, 2)
+    made = world.apply(manifests.address_pool(), manifests.service("web", MAGLEV, **spec))
+    forecast = {each.map: each.entries for each in made.forecast}
+    entries = entries_of(ServiceView(world.row(), world.backends()), Place("n1"))
+    for layout, part in zip(LAYOUTS, entries, strict=True):
+        written = len(part) // (layout.key.size + layout.value.size)
+        assert written <= forecast[layout.name]
+        assert written == forecast[layout.name] or layout.name in ("cilia_slots", "cilia_maglev")
+
+
+def test_maglevs_tables_count_before_there_are_backends(world: World) -> None:
+    largest = MAGLEV | {"service.cilia.io/maglev-table-size": "131071"}
+    ports = [{"name": f"p{number}", "port": number} for number in range(1, 101)]
+    world.apply(*(service(name, largest, ports=ports) for name in "abc"))
+    with pytest.raises(NoRoom, match="Service/shop/d: 117200 entries of cilia_maglev"):
+        world.apply(service("small"), service("d", largest, ports=ports))
+
+
+@pytest.mark.usefixtures("small_maps")
+def test_an_eighth_stays_free(world: World) -> None:
+    world.apply(*(service(f"s{number}") for number in range(14)))
+    with pytest.raises(NoRoom, match="15 entries of cilia_frontends"):
+        world.apply(service())
+
+
+@pytest.mark.usefixtures("small_maps")
+def test_the_largest_service_has_room_beside_its_successor(world: World) -> None:
+    world.apply(service(), endpoint_slice(*addresses(7)))
+    world.apply(endpoint_slice(*addresses(8)))
+    with pytest.raises(NoRoom, match="9 entries of cilia_backends would be needed, and 8 for changes"):
+        world.apply(service("other", backends=addresses(1)))
+
+
+@pytest.mark.usefixtures("small_maps")
+def test_maps_that_pods_have_filled_can_be_emptied(world: World) -> None:
+    world.apply(service("a"), service("b"))
+    for number in range(2, 20):
+        world.pod(number)
+    world.apply(service("a", port=81))
+    assert world.delete("b").forecast[1].entries == 18
+
+
+def test_a_service_has_only_so_many_backends(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admission, "MOST_BACKENDS", 3)
+    world.apply(service(backends=addresses(3)))
+    with pytest.raises(NoRoom, match="4 backends in one family"):
+        world.apply(endpoint_slice("198.51.100.99"))
+
+
+def test_slices_of_no_service_are_bounded_too(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(plan, "MOST_OBJECTS", 1)
+    world.apply(endpoint_slice())
+    with pytest.raises(NoRoom, match="2 objects would be stored"):
+        world.apply(endpoint_slice(name="more"))

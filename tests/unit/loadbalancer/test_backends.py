@@ -1,0 +1,147 @@
+"""Backends: by selector, by hand and by slices, with their nodes; and values that are damaged."""
+
+from unittest.mock import patch
+
+import pytest
+
+from cilia.contracts.ids import Identity
+from cilia.contracts.services import is_whole
+from services.loadbalancer.tables.roster import Roster
+from tests.unit.loadbalancer.world import KEYS, World, endpoint_slice, service
+
+
+def test_a_selector_takes_the_pods_of_its_namespace_with_all_its_labels(world: World) -> None:
+    world.pod(2, app="web", tier="a", more="x")
+    world.pod(3, app="web")
+    world.apply(service(selector={"app": "web", "tier": "a"}))
+    world.pod(4, 2, app="web", tier="a")
+    world.pod(5, namespace="bank", app="web", tier="a")
+    world.pod(6, app="web", tier="b")
+    found = {(key.address, row.pod, row.node, row.zone) for key, row in world.backends().items()}
+    assert found == {("10.244.1.2", "p2", "n1", "east"), ("10.244.2.4", "p4", "n2", "west")}
+
+
+def test_a_pod_with_other_labels_changes_services_at_once(world: World) -> None:
+    world.apply(service(), service("db", selector={"app": "db"}))
+    world.pod(2)
+    changed = world.pod(2, app="db")
+    assert {key.service: bool(row) for key, row in changed.backends.items()} == {"shop/web": False, "shop/db": True}
+    assert (world.row().has_backends, world.row("db").has_backends) == (False, True)
+
+
+def test_a_named_port_is_each_pods_own(world: World) -> None:
+    ports = [{"name": "a", "port": 80, "targetPort": "http"}, {"name": "b", "port": 81, "targetPort": "admin"}]
+    world.apply(service(ports=ports))
+    world.pod(2, ports=(("http", "TCP", 8080), ("admin", "tcp", 9000)))
+    world.pod(3, ports=(("http", "TCP", 8081), ("admin", "UDP", 9000)))
+    world.pod(4, ports=(("http", "TCP", 70_000),))
+    assert world.column("ports") == {"10.244.1.2": (8080, 9000), "10.244.1.3": (8081, 0)}
+
+
+def test_backends_of_former_ports_do_not_go_with_the_new_row(world: World) -> None:
+    world.pod(2)
+    world.apply(service())
+    former = world.backends()
+    world.apply(service(port=81))
+    assert not is_whole(world.row(), former.values())
+    assert is_whole(world.row(), world.backends().values())
+
+
+def test_a_change_that_leaves_the_ports_sends_no_backend(world: World) -> None:
+    world.pod(2)
+    world.apply(service())
+    world.apply(service(sessionAffinity="ClientIP"))
+    assert (list(world.last.services), world.last.backends) == (["shop/web"], {})
+
+
+def test_a_pod_or_a_block_costs_its_own_rows_alone(world: World) -> None:
+    world.apply(service(backends=[f"10.244.{block}.9" for block in range(100)]))
+    world.pod(2)
+    with patch.object(Roster, "row", autospec=True, side_effect=Roster.row) as derived:
+        world.pod(3)
+        world.node(1, "east", "10.244.50.0/24")
+    assert [call.args[1].listed.address for call in derived.call_args_list] == ["10.244.1.3", "10.244.50.9"]
+
+
+def test_of_two_pods_with_one_address_the_later_has_it(world: World) -> None:
+    world.apply(service())
+    world.pod(9, at=2)
+    world.pod(3, at=2)
+    assert world.column("pod") == {"10.244.1.2": "p3"}
+    assert not world.remove_pod(9).backends
+
+
+def test_listed_backends_get_the_node_of_their_address_or_block(world: World) -> None:
+    named = {"address": "198.51.100.2", "nodeName": "n2", "port": 8443}
+    world.apply(service(backends=["10.244.1.7", "192.0.2.2", "10.244.3.7", named]))
+    assert world.column("node") == {"10.244.1.7": "n1", "192.0.2.2": "n2", "10.244.3.7": "", "198.51.100.2": "n2"}
+    world.node(3, "north")
+    world.node(2, "south")
+    world.write({KEYS.nodes + "n1": None})
+    assert world.column("zone") == {
+        "10.244.1.7": "",
+        "192.0.2.2": "south",
+        "10.244.3.7": "north",
+        "198.51.100.2": "south",
+    }
+    assert world.column("ports")["198.51.100.2"] == (8443,)
+
+
+def test_a_slice_may_come_first_and_move_to_another_service(world: World) -> None:
+    world.apply(endpoint_slice("198.51.100.1"))
+    world.apply(service(), service("db"))
+    assert world.column("ports") == {"198.51.100.1": (8080,)}
+    world.apply(endpoint_slice("198.51.100.1", of="db"))
+    assert (len(world.backends()), len(world.backends("db"))) == (0, 1)
+
+
+def test_a_slice_counts_before_the_selector_and_of_two_the_fitter(world: World) -> None:
+    world.pod(2)
+    world.apply(service(port=8080), endpoint_slice("10.244.1.2", name="z", ready=False, terminating=True))
+    assert world.column("state") == {"10.244.1.2": "terminating"}
+    world.apply(endpoint_slice("10.244.1.2", name="a"))
+    assert world.column("state") == {"10.244.1.2": "active"}
+
+
+def test_a_headless_service_lists_its_pods(world: World) -> None:
+    world.pod(2)
+    plan = world.apply(service(clusterIP="None", ports=None))
+    assert world.column("ports") == {"10.244.1.2": (), "fd00:244:0:1::2": ()}
+    assert not any(each.entries for each in plan.forecast)
+
+
+@pytest.mark.parametrize(
+    "key",
+    [
+        KEYS.services + "Service/shop/web",
+        KEYS.allocations + "shop/web",
+        KEYS.endpoints + "n1/2",
+        KEYS.identity(Identity(256)),
+    ],
+)
+def test_a_damaged_value_is_absent_for_old_and_new_replicas_alike(world: World, key: str) -> None:
+    world.pod(2)
+    world.apply(service(), service("sound", selector=None, backends=["198.51.100.1"]))
+    world.write({key: b"\xff"})
+    assert [each.service for each in world.tables.backends] == ["shop/sound"]
+    assert world.restarted().tables.backends == world.tables.backends
+    assert len(world.cache.unreadable) == 1
+
+
+@pytest.mark.parametrize("key", [KEYS.services + "Service/shop/web", KEYS.allocations + "shop/web"])
+def test_a_damaged_service_can_be_applied_again_and_deleted(world: World, key: str) -> None:
+    world.apply(service(backends=["198.51.100.1"]))
+    damage = {key: world.records[key].value.replace(b'.1"', b'.x"')}
+    world.write(damage)
+    assert world.apply(service(backends=["198.51.100.1"])).changes[0].action == "changed"
+    assert world.row().has_backends
+    world.write(damage)
+    world.delete("web")
+    assert not [each for each in world.records if "web" in each]
+
+
+def test_nothing_is_given_twice_without_the_head(world: World) -> None:
+    world.apply(service("a"))
+    world.write({KEYS.head: b"{"})
+    world.apply(service("b"))
+    assert (world.row("b").id, world.row("b").cluster_ips) == (2, ("10.96.1.2",))
