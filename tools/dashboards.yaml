@@ -25,6 +25,16 @@ cilia-cluster:
       - title: Endpoints
         queries:
           "{{endpoint_state}}": sum by (endpoint_state) (cilium_endpoint_state{AGENT})
+    Services:
+      - title: Services and backends
+        queries:
+          services: max(cilia_services)
+          without their address: max(cilia_services_pending)
+          backends: max(cilia_service_backends)
+      - title: Room that they need, of the fullest map
+        unit: percentunit
+        queries:
+          needed: max(cilia_service_map_share)
     Data plane:
       - title: Forwarded
         unit: Bps

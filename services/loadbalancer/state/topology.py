@@ -36,15 +36,16 @@ class Site(NamedTuple):
     """A node's zone, and its addresses and blocks."""
 
     zone: str
-    spans: frozenset[Span]
+    spans: dict[Span, bool]
+    """Span -> the node only says that it has it; one that is registered with it goes before."""
 
     @classmethod
     def read(cls, value: bytes) -> "Site":
         """Read a node's row."""
         node = msgspec.json.decode(value, type=Node)
         labels = dict(label.partition("=")[::2] for label in node.labels)
-        networks = filter(None, (node.ipv4, node.ipv6, *node.addresses, *node.pod_cidrs))
-        return cls(labels.get(ZONE_LABEL, ""), frozenset(map(Span.of, networks)))
+        networks = dict.fromkeys(node.addresses, True) | dict.fromkeys((node.ipv4, node.ipv6, *node.pod_cidrs), False)
+        return cls(labels.get(ZONE_LABEL, ""), {Span.of(each): is_said for each, is_said in networks.items() if each})
 
 
 class Topology:
@@ -62,14 +63,14 @@ class Topology:
         before, was_live = self._facts(node), self.is_live(node)
         for span in self.sites[node].spans if node in self.sites else ():
             self._owners.set(span, node, None)
-        for span in site.spans if site else ():
-            self._owners.set(span, node, True)
+        for span, is_said in site.spans.items() if site else ():
+            self._owners.set(span, node, is_said)
             if span.last - span.first not in self._masks:
                 insort(self._masks, span.last - span.first)
         assign(self.sites, node, site)
         (self.stale.add if is_stale else self.stale.discard)(node)
         arcs = self._turn(node) if was_live != self.is_live(node) else []
-        return [*{span for span, _, _ in before ^ self._facts(node)}, *arcs]
+        return [*{span for span, *_ in before ^ self._facts(node)}, *arcs]
 
     def is_live(self, node: str) -> bool:
         """Tell whether a node is there, and its agent is heard."""
@@ -84,7 +85,7 @@ class Topology:
         number = number_of(address)
         for mask in self._masks:
             if owners := self._owners[number & ~mask, number | mask]:
-                return min(owners)
+                return min((is_said, node) for node, is_said in owners.items())[1]
         return ""
 
     def checker_of(self, node: str, address: str) -> str:
@@ -93,9 +94,10 @@ class Topology:
             return node
         return self._ring[bisect_left(self._ring, (ring_point(address), "")) % len(self._ring)][1]
 
-    def _facts(self, node: str) -> set[tuple[Span, str, bool]]:
+    def _facts(self, node: str) -> set[tuple[Span, bool, str, bool]]:
         site, point = self.sites.get(node), node_point(node)
-        return {(span, site.zone, self.is_live(node)) for span in (Span(point, point), *site.spans)} if site else set()
+        spans = {Span(point, point): False, **site.spans} if site else {}
+        return {(*each, self.zone_of(node), self.is_live(node)) for each in spans.items()}
 
     def _turn(self, node: str) -> list[Span]:
         """Put a node on the ring or take it off; return the arcs that change hands."""

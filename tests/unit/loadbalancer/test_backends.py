@@ -4,8 +4,9 @@ from unittest.mock import patch
 
 import pytest
 
-from cilia.contracts.ids import Identity
+from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.services import is_whole
+from cilia.contracts.tables import Node
 from services.loadbalancer.tables.roster import Roster
 from tests.unit.loadbalancer.world import KEYS, World, endpoint_slice, service
 
@@ -85,6 +86,12 @@ def test_listed_backends_get_the_node_of_their_address_or_block(world: World) ->
         "198.51.100.2": "south",
     }
     assert world.column("ports")["198.51.100.2"] == (8443,)
+
+
+def test_no_node_gets_the_backend_at_anothers_address_by_claiming_it(world: World) -> None:
+    world.apply(service(backends=["192.0.2.2", "192.0.2.99"]))
+    world.write({KEYS.nodes + "n1": Node(NodeName("n1"), "192.0.2.1", addresses=("192.0.2.2", "192.0.2.99"))})
+    assert world.column("node") == {"192.0.2.2": "n2", "192.0.2.99": "n1"}
 
 
 def test_a_slice_may_come_first_and_move_to_another_service(world: World) -> None:
