@@ -86,5 +86,6 @@ class Informer:
             difference = await in_steps(self.cache.fold(Event(record, removed=False) for record in step.records))
         else:
             difference = await in_steps(self.cache.fold(step.events))
-        for publisher, rows in zip(self.publishers, difference, strict=True):
-            commit_step(publisher, rows, step, self._mirror.epoch)
+        services, backends = self.publishers
+        commit_step(services, difference.services, step, self._mirror.epoch)
+        commit_step(backends, difference.backends, step, self._mirror.epoch)

@@ -35,10 +35,10 @@ def allocate(draft: Draft, changed: Mapping[str, AnySpec | None], *, room: int) 
     for key, spec in changed.items():
         _release(draft, key, spec)
         yield
-    for spec in filter(None, changed.values()):
+    for spec in changed.values():
         if isinstance(spec, PoolSpec):
             yield from pools.check_pool(draft, draft.pools[spec.name])
-        else:
+        elif spec is not None:
             addresses.check_backends(draft, spec)
             yield
     specs = [spec for spec in changed.values() if isinstance(spec, ServiceSpec)]

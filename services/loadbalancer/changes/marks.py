@@ -46,9 +46,8 @@ def plan_mark(keys: OwnKeys, request: MarkBackend, cache: Cache) -> Steps[Plan]:
         if request.state and SEVERITY(member.listed.state) > SEVERITY(request.state):
             warnings.add(f"{key}: {wanted} stays {member.listed.state}, as it is listed")
         yield
-    change = PolicyChange(
-        key, ChangeAction.CHANGED if writes else ChangeAction.UNCHANGED, *[cache.catalog.objects[key].document] * 2
-    )
+    document = cache.catalog.objects[key].document
+    change = PolicyChange(key, ChangeAction.CHANGED if writes else ChangeAction.UNCHANGED, document, document)
     return Plan(writes, cache.head.cursors, (change,), warnings=tuple(sorted(warnings)))
 
 

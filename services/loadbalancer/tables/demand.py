@@ -2,12 +2,20 @@
 
 from math import ceil
 from operator import add, sub
-from typing import Final
+from typing import Any, Final
 
 from cilia.abi import maps
+from cilia.abi.codec import MapLayout
 from cilia.contracts.services import Algorithm, Service, ServiceType
 
-MAPS: Final = (maps.FRONTENDS, maps.BACKENDS, maps.SLOTS, maps.MAGLEV, maps.SOURCE_RANGES, maps.LOADS)
+MAPS: Final[tuple[MapLayout[Any, Any], ...]] = (
+    maps.FRONTENDS,
+    maps.BACKENDS,
+    maps.SLOTS,
+    maps.MAGLEV,
+    maps.SOURCE_RANGES,
+    maps.LOADS,
+)
 Demand = tuple[int, ...]
 """Entries for each of MAPS."""
 NO_DEMAND: Final[Demand] = (0,) * len(MAPS)
