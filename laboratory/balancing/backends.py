@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from cilia.reach.echo import LONGEST_DATAGRAM, UdpEcho
 from cilia.reach.sockets import listen
+from laboratory.balancing.clients import reset_on_close
 from laboratory.balancing.manifests import TARGET_PORT
 from laboratory.machine import Machine
 from laboratory.wait import PATIENCE_SECONDS
@@ -34,8 +35,12 @@ class Backends:
         self._run(self._serve(machine, port))
 
     def stop(self, machine: Machine, port: int = TARGET_PORT) -> None:
-        """Close a machine's port, and its connections."""
+        """Close a machine's port, and reset its connections."""
         self._run(self._stop((machine.name, port)))
+
+    def heard(self, machine: Machine, port: int = TARGET_PORT) -> int:
+        """Return the connections and questions that have come to a machine since it serves."""
+        return self._servers[machine.name, port].heard
 
     def close(self) -> None:
         """Close all, and end the thread."""
@@ -60,7 +65,7 @@ class _Server:
     """One port of one machine."""
 
     def __init__(self, machine: Machine, port: int) -> None:
-        self._name = machine.name
+        self._name, self.heard = machine.name, 0
         self._loop = asyncio.get_running_loop()
         self._listening = listen(machine, port)
         self._listening.listen(BACKLOG)
@@ -72,15 +77,18 @@ class _Server:
     def close(self) -> None:
         self._udp.close()
         for opened in list(self._begun):
+            reset_on_close(opened)
             self._hang_up(opened)
 
     def _answer(self, question: bytes, client: tuple[Any, ...]) -> bytes:
+        self.heard += 1
         said = f"{self._name} {client[0].removeprefix('::ffff:')} {client[1]}"
         return said.encode().ljust(len(question) - 1) + b"\n"
 
     def _accept(self) -> None:
         with suppress(BlockingIOError, ConnectionError):
             opened, client = self._listening.accept()
+            self.heard += 1
             opened.settimeout(PATIENCE_SECONDS)
             self._begun[opened] = b""
             self._loop.add_reader(opened.fileno(), self._read, opened, client)

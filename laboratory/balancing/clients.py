@@ -1,6 +1,7 @@
 """Clients of :mod:`~.backends`: flows that ask who answers. They block."""
 
 import socket
+import struct
 from contextlib import closing
 from typing import Final, NamedTuple
 
@@ -13,6 +14,7 @@ SILENCE_SECONDS: Final = 0.3
 """Time for one that mustn't."""
 REFUSED: Final = "refused"
 SILENT: Final = "silent"
+_TOTAL_RETRANS: Final = struct.Struct("=100xI")  # struct tcp_info, linux/tcp.h
 _KINDS: Final = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
 
 
@@ -27,6 +29,16 @@ class Target(NamedTuple):
     def is_ipv6(self) -> bool:
         """Tell its family, which is also the index into a dual-stack machine's addresses."""
         return ":" in self.address
+
+
+class Way(NamedTuple):
+    """A client and its destination."""
+
+    client: Machine
+    target: Target
+
+    def __repr__(self) -> str:
+        return f"{self.client.name} to [{self.target.address}]:{self.target.port}/{self.target.protocol}"
 
 
 class Answer(NamedTuple):
@@ -76,9 +88,21 @@ class Flow:
         backend, source, port = heard.decode().split()
         return Answer(backend, source, int(port))
 
+    def retransmissions(self) -> int:
+        """Return the segments that TCP has sent again, which hide a loss."""
+        if self.target.protocol != "tcp":
+            return 0
+        info = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TOTAL_RETRANS.size)
+        return int(_TOTAL_RETRANS.unpack(info)[0])
+
     def close(self) -> None:
         """Close the socket."""
         self.socket.close()
+
+
+def reset_on_close(opened: socket.socket) -> None:
+    """Have nothing of a connection outlive its socket."""
+    opened.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
 def ask(client: Machine, target: Target, *, size: int = 1, seconds: float = ANSWER_SECONDS) -> Answer:

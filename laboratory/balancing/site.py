@@ -1,12 +1,13 @@
 """A site: a dual-stack cluster with a backend on each node, and clients of every kind."""
 
 from collections.abc import Mapping
+from itertools import product, starmap
 from socket import IPPROTO_TCP
 from typing import Any
 
 from cilia.contracts.services import SERVICES, Service
 from laboratory.balancing.backends import Backends
-from laboratory.balancing.clients import Target
+from laboratory.balancing.clients import Target, Way
 from laboratory.balancing.control import Services
 from laboratory.balancing.manifests import NAMESPACE, PUBLIC_NETWORKS, address_pool, service
 from laboratory.cluster import LocalCluster
@@ -57,6 +58,12 @@ class Site:
     def targets(self, row: Service, *kinds: Kind, node: str = "node1") -> list[Target]:
         """Return a service's frontends of some kinds, in each family and at each port."""
         return [target for kind in kinds for target in self._targets(row, kind, node)]
+
+    def ways(self, row: Service) -> list[Way]:
+        """Return each kind of client with each of a LoadBalancer's frontends that serves it."""
+        public = self.targets(row, Kind.NODE_PORT, Kind.LOAD_BALANCER)
+        inner = product((self.client, self.node), self.targets(row, Kind.CLUSTER_IP) + public)
+        return [*starmap(Way, inner), *(Way(self.world, target) for target in public)]
 
     def close(self) -> None:
         """End the servers; the pods are the cluster's."""
