@@ -472,8 +472,10 @@ __noinline int decide(struct __sk_buff *ctx, const struct packet *packet)
 		return conclude(ctx, packet, decision, verdict);
 	locate_guest(packet, decision);
 	/* from another node to this host: no pod's policy is concerned */
-	if (!decision->source.ifindex && !decision->destination.ifindex)
+	if (!decision->source.ifindex && !decision->destination.ifindex) {
+		track_fragment(ctx, packet);
 		return forwarded(ctx, packet, deliver_to_host(ctx));
+	}
 	verdict = decide_flow(ctx, packet, key, from, decision, &room->entry);
 	if (!verdict)
 		verdict =
