@@ -1,0 +1,55 @@
+"""Flows by many ways at once, and what is seen of them."""
+
+import socket
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
+from itertools import cycle, product
+
+from cilia.netns import inside
+from cilia.reach.echo import BUFFER_BYTES, SO_RCVBUFFORCE
+from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, Flow, Target, Way, outcome
+from laboratory.layout import netns_path
+from laboratory.machine import Machine
+
+ETH_P_ALL = 3
+_long_ports = cycle(range(10_000, 30_000))
+
+
+def long_flow(way: Way) -> Flow:
+    """Open a flow from a port that no other has: under DSR a backend couldn't tell them apart."""
+    return Flow(*way, source_port=next(_long_ports))
+
+
+def ways_of(clients: Iterable[Machine], targets: list[Target]) -> list[Way]:
+    return [Way(*each) for each in product(clients, targets)]
+
+
+def expect(ways: list[Way], wanted: str) -> None:
+    """Assert that a new flow by each way has an outcome."""
+    patience = {"seconds": SILENCE_SECONDS} if wanted == SILENT else {}
+    with ThreadPoolExecutor(len(ways)) as threads:
+        outcomes = threads.map(lambda way: outcome(*way, **patience), ways)
+        others = [f"{way}: {got}" for way, got in zip(ways, outcomes, strict=True) if got != wanted]
+    assert not others, f"not {wanted}: {others}"
+
+
+@contextmanager
+def open_flows(ways: list[Way]) -> Iterator[list[Flow]]:
+    with ExitStack() as stack:
+        yield [stack.enter_context(closing(long_flow(way))) for way in ways]
+
+
+@contextmanager
+def frames_of(network: str, device: str) -> Iterator[list[bytes]]:
+    """Yield a list that has, after the block, the frames that passed a device."""
+    frames: list[bytes] = []
+    with inside(netns_path(network)):
+        tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
+        tap.bind((device, ETH_P_ALL))
+    with tap:
+        tap.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, BUFFER_BYTES)
+        yield frames
+        with suppress(BlockingIOError):
+            while True:
+                frames.append(tap.recv(192, socket.MSG_DONTWAIT))
