@@ -28,6 +28,7 @@ from cilia.metrics import counter
 from cilia.notify import Wakeup
 from services.agent.address import MAPPED, unpacked
 from services.agent.config import TimeoutConfig
+from services.agent.conntrack.external import ExternalFlows
 from services.agent.conntrack.loads import Loads, backend_of
 from services.agent.conntrack.quota import FlowQuota, SweepTally, endpoint_of, share_of
 from services.agent.conntrack.twins import FRONT, Twins
@@ -177,6 +178,8 @@ class Conntrack:
         self._gateways = objects.map(maps.GATEWAYS)
         self._twins = [Twins(table.map, partial(self._gateways.lookup, table.family)) for table in self._tables]
         self.loads = Loads(objects)
+        self.external = ExternalFlows(objects, clock_ticks)
+        self.loads.sources.append(lambda: self.external.loads)
         self._quota = quota
         self.timeouts = timeouts
         self.sweep_seconds = sweep_seconds
@@ -200,6 +203,7 @@ class Conntrack:
             table.map.close()
         self._gateways.close()
         self.loads.close()
+        self.external.close()
 
     def batches(self) -> Iterator[tuple[Buffer, Buffer]]:
         """Yield the packed keys and entries of all flows, one for each, a step at a time."""
@@ -254,6 +258,7 @@ class Conntrack:
         self._quota.end(sweep.tally, self._clock_ticks())
         for endpoint in sorted({endpoint_of(share) for share in self._quota.crowded - before}):
             log.warning("endpoint %d holds its share of the flows: it gets new ones only as others end", endpoint)
+        await self.external.sweep(self.timeouts)
         await self.loads.recount(sweep.loads)
         self.counters.sweeps += 1
 

@@ -60,6 +60,8 @@ class ConntrackRoom(Room):
         return {
             maps.CT4.name: lambda: found[maps.CT4.name],
             maps.CT6.name: lambda: found[maps.CT6.name],
+            maps.EXTERNAL.name: lambda: self.gc.external.found[maps.EXTERNAL.name],
+            maps.EXTERNAL_KEYS.name: lambda: self.gc.external.found[maps.EXTERNAL_KEYS.name],
         }
 
     def close(self) -> None:

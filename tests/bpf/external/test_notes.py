@@ -136,3 +136,16 @@ def test_the_tunnel_carries_the_world_from_nodes_and_for_known_flows_alone(edge:
         assert got(edge.from_peer(first(talk, way)), POD)
         for packet in (first(talk, way), talk.packet(source, talk.local, "A")):
             assert edge.from_peer(packet, sender="192.0.2.66") is DropReason.UNKNOWN_SENDER
+
+
+@pytest.mark.parametrize("talk", TCPS, ids=str)
+def test_a_guest_that_is_forgotten_does_not_become_its_node(native: Edge, talk: Talk) -> None:
+    """Trap 17."""
+    assert got(native.from_peer(first(talk, Way.SNAT)), POD)
+    empty(native.keys)
+    empty(native.here.policy)
+    native.here.allow(A, INGRESS, REMOTE_NODE)
+    native.here.realise(A.slot, 2)
+    assert native.from_peer(talk.packet(talk.peer, talk.local, "A")) is DropReason.POLICY_DENIED
+    native.here.note_change()
+    assert native.from_pod(talk.packet(talk.local, talk.peer, "A")) is DropReason.POLICY_DENIED

@@ -1,0 +1,52 @@
+"""Sweeps of the agent over flows that the programs made."""
+
+from contextlib import closing
+
+import pytest
+
+from cilia.abi import maps
+from cilia.abi.enums import Way
+from cilia.contracts.services import Algorithm, Forwarding
+from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
+from services.agent.config import TimeoutConfig
+from services.agent.conntrack.external import ExternalFlows
+from tests.bpf.external.edge import Edge
+from tests.bpf.external.talk import TCPS, UDPS
+
+TIMEOUTS = TimeoutConfig(tcp_seconds=100, tcp_ample_seconds=200, syn_seconds=20, other_seconds=30)
+TCP, UDP = TCPS[0], UDPS[1]
+
+
+async def assert_lifetime(edge: Edge, seconds: int) -> None:
+    """Assert that the only flow is counted for so long, also if it is ahead of the clock."""
+    ((_, flow),) = edge.flows.items()
+    times = ((flow.last_seen + idle * TICKS_PER_SECOND) % TICKS_WRAP for idle in (-1, seconds, seconds + 1))
+    with closing(ExternalFlows(edge.here.objects, times.__next__)) as external:
+        for _ in range(2):
+            await external.sweep(TIMEOUTS)
+            assert external.found == {maps.EXTERNAL.name: 1, maps.EXTERNAL_KEYS.name: len(list(edge.keys.keys()))}
+            assert external.loads == {backend: load for backend, load in edge.loads.items() if load}
+        await external.sweep(TIMEOUTS)
+    assert [*edge.flows.keys(), *edge.keys.keys(), *external.found, *external.loads] == []
+
+
+@pytest.mark.parametrize(
+    ("way", "last", "seconds"),
+    [("snat", "A", 200), ("snat", "FA", 200), ("snat", "R", 30), ("dsr", "A", 200), ("dsr", "FA", 30)],
+)
+async def test_a_connection_lasts_until_it_is_seen_to_end(native: Edge, way: str, last: str, seconds: int) -> None:
+    native.serve(TCP.remote, forwarding=Forwarding(way), algorithm=Algorithm.LEAST_LOADED)
+    native.connect(TCP)
+    native.from_world(TCP.packet(TCP.client, TCP.frontend, last))
+    await assert_lifetime(native, seconds)
+
+
+async def test_a_half_open_connection_goes_soon(native: Edge) -> None:
+    native.serve(TCP.local, algorithm=Algorithm.LEAST_LOADED)
+    native.from_world(TCP.packet(TCP.client, TCP.frontend))
+    await assert_lifetime(native, 20)
+
+
+async def test_a_guest_outlives_its_flow_at_the_other_node(native: Edge) -> None:
+    native.from_peer(UDP.noted(UDP.packet(UDP.peer, UDP.local), Way.SNAT))
+    await assert_lifetime(native, 60)

@@ -1,0 +1,108 @@
+"""Clients outside whose backend is on another node than the one where they arrive."""
+
+import errno
+import socket
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+from laboratory import external_host
+from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, Flow, Target, ask, outcome
+from laboratory.balancing.manifests import TARGET_PORT
+from laboratory.balancing.site import Site
+from laboratory.namespaces import ip
+from laboratory.policies import Policies
+from services.agent.balancer.frontends import Kind
+
+IP_MTU_DISCOVER, IP_MTU, IPV6_MTU = 10, 14, 24
+POLICY = """
+apiVersion: cilium.io/v2
+kind: CiliumNetworkPolicy
+metadata: {name: clients, namespace: shop}
+spec:
+  endpointSelector: {matchLabels: {app: web}}
+  ingress:
+    - fromEntities: [cluster, host, remote-node]
+    - fromCIDR: ["%s/32", "%s/128"]
+"""
+both_ways = pytest.mark.parametrize("way", ["snat", "dsr"])
+
+
+def remote_targets(site: Site, way: str) -> list[Target]:
+    return site.targets(site.expose(way, {"forwarding-mode": way}, selector={"name": "web2"}), Kind.LOAD_BALANCER)
+
+
+@pytest.fixture
+def unlearned(site: Site) -> Iterator[None]:
+    """Nobody remembers the MTU of a path, before the test and after it."""
+
+    def forget() -> None:
+        for machine in (site.world, site.web[1]):
+            for family in "46":
+                ip(f"-{family} -n {machine.network}", ["route flush cache"])
+
+    forget()
+    yield
+    forget()
+
+
+def test_the_backends_policy_knows_the_client_by_its_address(site: Site, policies: Policies) -> None:
+    """Trap 17."""
+    targets = [*remote_targets(site, "snat"), *remote_targets(site, "dsr")]
+    policies.apply(POLICY % site.world.addresses)
+    assert {outcome(site.world, target) for target in targets} == {"shop/web2"}
+    with closing(Flow(site.world, targets[0])) as flow:
+        flow.ask()
+        policies.apply(POLICY % (external_host.ROUTER, external_host.ROUTER_IPV6))
+        flow.socket.settimeout(SILENCE_SECONDS)
+        with pytest.raises(TimeoutError):
+            flow.ask()
+    assert {outcome(site.world, target, seconds=SILENCE_SECONDS / 3) for target in targets} == {SILENT}
+
+
+@both_ways
+@pytest.mark.usefixtures("unlearned")
+def test_full_packets_pass_or_their_sender_learns_what_fits(site: Site, way: str) -> None:
+    """Trap 19."""
+    tcp, udp, tcp6, udp6 = remote_targets(site, way)
+    assert {ask(site.world, target, size=20_000).backend for target in (tcp, tcp6)} == {"shop/web2"}
+    with closing(Flow(site.world, udp)) as flow:
+        flow.socket.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, 0)
+        assert flow.ask(1472).backend == "shop/web2"
+    for target, option, fits in (
+        (udp, (socket.IPPROTO_IP, IP_MTU), 1434),
+        (udp6, (socket.IPPROTO_IPV6, IPV6_MTU), 1410),
+    ):
+        with closing(Flow(site.world, target)) as flow:
+            with pytest.raises(OSError, match=f"Errno {errno.EMSGSIZE}"):
+                flow.ask(1452)
+            assert flow.ask(1452).backend == "shop/web2"
+            assert flow.socket.getsockopt(*option) == fits
+
+
+@both_ways
+@pytest.mark.usefixtures("unlearned")
+def test_a_download_gets_through_a_narrow_router(site: Site, way: str) -> None:
+    """Trap 20."""
+    hub = f"-n {site.cluster.layout.hub}"
+    ip(hub, [f"route add {address} dev {external_host.PORT} mtu lock 1300" for address in site.world.addresses])
+    try:
+        for target in remote_targets(site, way)[::2]:
+            with closing(Flow(site.world, target)) as flow:
+                assert {flow.ask(10_000).backend for _ in range(100)} == {"shop/web2"}
+    finally:
+        ip(hub, [f"route del {address}" for address in site.world.addresses])
+
+
+def test_connections_from_the_number_of_a_node_port_get_their_answers(site: Site) -> None:
+    """Trap 14."""
+    site.backends.serve(site.world)
+    try:
+        for frontend in site.targets(site.expose(), Kind.NODE_PORT):
+            target = Target(site.world.addresses[frontend.is_ipv6], TARGET_PORT, frontend.protocol)
+            for client in (site.client, site.node):
+                with closing(Flow(client, target, source_port=frontend.port)) as flow:
+                    assert flow.ask().backend == "world"
+    finally:
+        site.backends.stop(site.world)
