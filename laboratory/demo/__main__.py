@@ -13,6 +13,7 @@ from collections.abc import Sequence
 
 from cilia.errors import Failure
 from laboratory.cluster import LocalCluster, hubble_with_history
+from laboratory.demo.balancing import balance
 from laboratory.demo.changes import apply_policies, change_live, kill_agent
 from laboratory.demo.commands import show_command
 from laboratory.demo.requests import try_requests
@@ -74,6 +75,7 @@ async def _show(cluster: LocalCluster, figures: Figures) -> list[str]:
     show_command("cilia monitor --drops --from edge/monitoring --last 1")
     show_command("cilia policy explain --from shop/cart --to shop/db --port 80/TCP")
     surprises += await change_live(pods, figures, revision)
+    surprises += await balance(pods)
     return surprises + await kill_agent(cluster, pods, figures)
 
 
@@ -99,6 +101,7 @@ def _explain_what_is_kept() -> None:
         "cilia status",
         "cilia endpoint list",
         "cilia policy list",
+        "cilia service list",
         "cilia policy get --endpoint shop/db",
         "cilia monitor --drops --last 5",
         f"cilia cluster down --name {NAME}",

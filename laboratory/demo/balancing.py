@@ -1,0 +1,33 @@
+"""Service of the demo: requests spread over its pods, and one pod is drained."""
+
+from collections import Counter
+from typing import Final
+
+from laboratory.attempts import get
+from laboratory.demo.commands import run_command, show_command
+from laboratory.demo.screen import print_title, say
+from laboratory.demo.shop import HTTP
+from laboratory.pod import Pod
+
+REQUESTS: Final = 40
+
+
+async def balance(pods: dict[str, Pod]) -> list[str]:
+    """Ask the catalog by its service; return what came out otherwise than it should."""
+    print_title("A service: one address for the catalog's pods, under the same policy")
+    client = pods["shop/frontend-1"]
+    show_command("cilia service apply -f examples/services/catalog.yaml --wait")
+    show_command(f"cilia service trace --from {client.name} --to shop/catalog")
+    address = run_command("cilia get svc shop/catalog -o 'jsonpath={.cluster_ips[0]}' 2>/dev/null").strip()
+    surprises = await _count_answers(client, address, {"shop/catalog-1", "shop/catalog-2"})
+    show_command("cilia service mark shop/catalog catalog-1 --state maintenance --wait")
+    surprises += await _count_answers(client, address, {"shop/catalog-2"})
+    run_command("cilia service mark shop/catalog catalog-1 --state active")
+    return surprises
+
+
+async def _count_answers(client: Pod, address: str, expected: set[str]) -> list[str]:
+    answers = Counter([await get(client, address, HTTP) or "nobody" for _ in range(REQUESTS)])
+    line = f"{REQUESTS} requests to {address}: " + ", ".join(f"{n} to {name}" for name, n in sorted(answers.items()))
+    say(f"{line}\n")
+    return [] if answers.keys() == expected else [line]
