@@ -94,7 +94,7 @@ def _endpoint(at: Field, family: int, weight: int) -> ListedBackend:
     for index, address in enumerate(addresses):
         if family_of(address) != family:
             body.require("addresses").items()[index].refuse(f"is not of the slice's addressType, IPv{family}")
-    for_zones, for_nodes = body.read("hints", _hints, ((), ()))
+    for_zones, for_nodes = _hints(body.require("hints")) if "hints" in body else ((), ())
     return ListedBackend(
         address=addresses[0],  # the others have no meaning, says Kubernetes' API
         state=body.read("conditions", _state, BackendState.ACTIVE),

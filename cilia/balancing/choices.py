@@ -62,7 +62,9 @@ def _affinity(spec: Mapping) -> int:
 
 
 def _ranges(spec: Mapping, annotations: Mapping) -> tuple[str, ...]:
-    given = spec.read("loadBalancerSourceRanges", Field.items, []) or annotations.read(names.RANGES, as_list, [])
+    given = spec.read("loadBalancerSourceRanges", Field.items, list[Field]()) or annotations.read(
+        names.RANGES, as_list, list[Field]()
+    )
     if len(given) > MOST_RANGES:
         given[MOST_RANGES].refuse(f"at most {MOST_RANGES:,} ranges are allowed")
     return tuple(dict.fromkeys(read_each(given, read_network)))

@@ -47,7 +47,7 @@ def read_stack(spec: Mapping) -> Stack:
 
 
 def _cluster_ips(spec: Mapping) -> list[Field]:
-    first, given = spec.get("clusterIP"), spec.read("clusterIPs", Field.items, [])
+    first, given = spec.get("clusterIP"), spec.read("clusterIPs", Field.items, list[Field]())
     if first is None or not first.text():
         return given
     if given and given[0].value != first.value:

@@ -46,7 +46,7 @@ def _port(at: Field, kind: ServiceType) -> ServicePort:
         name=body.read("name", read_label, ""),
         protocol=body.read("protocol", read_protocol, int(IpProtocol.TCP)),
         port=read_port(body.require("port")),
-        target=body.read("targetPort", _target, 0),
+        target=_target(body.require("targetPort")) if "targetPort" in body else 0,
         node_port=body.read("nodePort", read_node_port, 0),
         host_port=body.read("hostPort", read_port, 0),
     )

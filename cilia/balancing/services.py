@@ -88,12 +88,12 @@ def _with_balancer(service: ServiceSpec, body: Mapping, annotations: Mapping, st
         given = [each for each in body.inner("status").inner("loadBalancer").each("ingress", _ingress) if each]
     else:
         given = [spec.require("loadBalancerIP")] if spec.read("loadBalancerIP", Field.text, "") else []
-        given += annotations.read(names.IPS, as_list, [])
+        given += annotations.read(names.IPS, as_list, list[Field]())
     if len(given) > MOST_ADDRESSES:
         given[MOST_ADDRESSES].refuse(f"at most {MOST_ADDRESSES} addresses are allowed")
     if names.SHARING_KEY not in annotations:
         forbid(annotations, (names.SHARING_NAMESPACES,), f"needs {names.SHARING_KEY}")
-    shared = annotations.read(names.SHARING_NAMESPACES, as_list, [])
+    shared = annotations.read(names.SHARING_NAMESPACES, as_list, list[Field]())
     return replace(
         service,
         balancer_class=foreign,

@@ -25,7 +25,7 @@ def places(value: Any) -> Iterator[tuple[Any, Any]]:
         yield from places(value[key])
 
 
-ODD = (None, "", True, -1, 1 << 16, 1.5, [], {}, "\ud800", "9" * 5000, "²", "None")
+ODD: tuple[Any, ...] = (None, "", True, -1, 1 << 16, 1.5, [], {}, "\ud800", "9" * 5000, "²", "None")
 VALUES = st.one_of(
     st.sampled_from(ODD),
     st.sampled_from([parent[key] for text in WHOLE for parent, key in places(json.loads(text))]),

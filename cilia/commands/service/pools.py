@@ -20,7 +20,7 @@ class BalancerPool(Struct, frozen=True):
     blocks: tuple[str, ...]
     used: int
     free: int
-    """At most 2^32, which stands for plenty."""
+    """Addresses left, up to 2^32, which stands for plenty."""
     selector: str
     is_disabled: bool
     announces: bool
