@@ -27,18 +27,21 @@ class End(NamedTuple):
     identity: int
     pod: str
     labels: tuple[str, ...]
+    service: str = ""
 
 
 def ends_of(flow: Flow) -> tuple[End, End]:
     """Return a flow's source and its destination."""
+    sending, receiving = (flow.service, "") if flow.is_reply else ("", flow.service)
     return (
-        End(flow.source, flow.source_port, flow.source_identity, flow.source_endpoint, flow.source_labels),
+        End(flow.source, flow.source_port, flow.source_identity, flow.source_endpoint, flow.source_labels, sending),
         End(
             flow.destination,
             flow.destination_port,
             flow.destination_identity,
             flow.destination_endpoint,
             flow.destination_labels,
+            receiving,
         ),
     )
 
@@ -59,8 +62,9 @@ class PeerSelection:
         return self._is_any or (
             (not wanted.ports or end.port in wanted.ports)
             and (not wanted.identities or end.identity in wanted.identities)
-            and (not wanted.pods or any(_is_pod(each, end.pod) for each in wanted.pods))
-            and (not wanted.workloads or any(_is_pod(each, workload_name(end.pod)) for each in wanted.workloads))
+            and (not wanted.pods or any(_is_named(each, end.pod) for each in wanted.pods))
+            and (not wanted.services or any(_is_named(each, end.service) for each in wanted.services))
+            and (not wanted.workloads or any(_is_named(each, workload_name(end.pod)) for each in wanted.workloads))
             and (not self._prefixes or any(end.address and _address(end.address) in each for each in self._prefixes))
             and (not wanted.labels or self._selects(end.labels))
         )
@@ -130,7 +134,7 @@ def _values(wanted: FlowFilter | PeerFilter) -> int:
     return listed + sum(_values(field) for field in fields if isinstance(field, PeerFilter))
 
 
-def _is_pod(wanted: str, name: str) -> bool:
+def _is_named(wanted: str, name: str) -> bool:
     if wanted.startswith("/"):
         name = name[name.find("/") :]
     return name.startswith(wanted[:-1]) if wanted.endswith("*") else name == wanted

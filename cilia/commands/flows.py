@@ -83,7 +83,7 @@ async def _choice(arguments: argparse.Namespace, session: Session) -> Callable[[
         BadInput: A filter is about what the record doesn't have.
     """
     for term in arguments.terms:
-        if term.option in NOT_RECORDED:
+        if term.option in NOT_RECORDED or term.subject == "service":
             raise BadInput(term.option, "is not recorded; 'cilia monitor --last' has it")
         if not term.is_negated and (term.subject == "reply" or (term.subject, term.text) == ("type", "trace")):
             note("the record has verdicts, and a reply counts as its request; 'cilia monitor --last' has packets")

@@ -118,6 +118,11 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """Program that saw it, such as ``from-pod``."""
     totals: Totals | None = None
     """Account of a record, whose source is the end that began."""
+    service: str = ""
+    """Service by which the flow was begun, as ``namespace/name``; its responder is the backend."""
+    frontend: str = ""
+    """Address at which the service was asked, also if no service has it any more."""
+    frontend_port: int = 0
 
     @property
     def family(self) -> int:
@@ -165,6 +170,8 @@ class PeerFilter(Message, frozen=True, omit_defaults=True):
     """``namespace/name``, without the ending that each copy has."""
     labels: tuple[str, ...] = ()
     """Selectors as kubectl's ``-l`` takes them."""
+    services: tuple[str, ...] = ()
+    """Services for which it answers, written like ``pods``."""
 
 
 ANY_PEER = PeerFilter()

@@ -4,6 +4,7 @@ What ours can't say is left to :mod:`cilia.hubble.checks`.
 """
 
 from collections.abc import Callable
+from functools import partial
 from ipaddress import ip_network
 from typing import Any, Final, TypeVar
 
@@ -19,7 +20,7 @@ from cilia.hubble.schema import Proto
 
 T = TypeVar("T")
 ABSENT: Final = (
-    *("source_fqdn", "destination_fqdn", "dns_query", "source_service", "destination_service"),
+    *("source_fqdn", "destination_fqdn", "dns_query"),
     *("http_status_code", "http_method", "http_path", "http_url", "http_header"),
     *("source_ip_xlated", "trace_id", "ip_trace_id"),
 )
@@ -92,7 +93,8 @@ def _possible(given: Proto, field: str, read: Callable[[Any], T | None]) -> tupl
 def _peer(given: Proto, side: str) -> PeerFilter:
     read_each(given, f"{side}_label", LabelSelector.parse)
     return PeerFilter(
-        pods=read_each(given, f"{side}_pod", _pod),
+        pods=read_each(given, f"{side}_pod", partial(_named, "pod")),
+        services=read_each(given, f"{side}_service", partial(_named, "service")),
         identities=read_each(given, f"{side}_identity", int),
         prefixes=read_each(given, f"{side}_ip", lambda text: str(ip_network(text, strict=False))),
         ports=read_each(given, f"{side}_port", _port),
@@ -101,9 +103,9 @@ def _peer(given: Proto, side: str) -> PeerFilter:
     )
 
 
-def _pod(text: str) -> str:
+def _named(kind: str, text: str) -> str:
     if not text:
-        raise ValueError(f"{text!r} names neither a pod nor a namespace")
+        raise ValueError(f"{text!r} names neither a {kind} nor a namespace")
     return f"{text}*" if "/" in text else f"default/{text}*"
 
 

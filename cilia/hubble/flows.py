@@ -95,6 +95,8 @@ def response_of(flow: Flow, cluster: str, node_labels: Sequence[str] = ()) -> Pr
         "l4": _transport(flow),
         "source": _endpoint(source, flow.source_id, cluster),
         "destination": _endpoint(destination, flow.destination_id, cluster),
+        "source_service": _service(source),
+        "destination_service": _service(destination),
         "Type": "L3_L4",
         "node_labels": [label.partition(":")[2] or label for label in node_labels],
         "event_type": {"type": kind, "sub_type": sub_type},
@@ -158,6 +160,11 @@ def _endpoint(end: End, local_id: int, cluster: str) -> dict[str, Any]:
         "workloads": [{"name": workload_name(name)}],
     }
     return {"ID": local_id, "identity": end.identity, "labels": end.labels, **(pod if name else {})}
+
+
+def _service(end: End) -> dict[str, str] | None:
+    namespace, _, name = end.service.partition("/")
+    return {"namespace": namespace, "name": name} if name else None
 
 
 def _policies(flow: Flow) -> dict[str, Any]:

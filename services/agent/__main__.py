@@ -96,7 +96,9 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     endpoints = opened(
         await EndpointRoom.open(config, kernel, store, node, policy.reconciler, ipcache, conntrack.gc.purge)
     )
-    flows = opened(FlowRoom(config, kernel, node, store.endpoints, policy.reconciler, conntrack=conntrack))
+    flows = opened(
+        FlowRoom(config, kernel, node, store.endpoints, policy.reconciler, conntrack=conntrack, balancer=balancer)
+    )
     sockets = opened(SocketRoom(config, kernel, balancer, store.endpoints))
     addresses = ipcache.looks() | host.looks() | endpoints.looks() | node.looks() | nat.looks() | balancer.looks()
     looks = _group_looks(config, kernel, policy, endpoints, routes, addresses | sockets.looks())

@@ -77,9 +77,12 @@ def read_peers(term: Term, namespaces: Sequence[str]) -> list[PeerFilter]:
     """Return the ends of which a term wants one; a name without a namespace is in one of these."""
     text = term.text
     names = (text,) if "/" in text else tuple(f"{namespace}/{text}" for namespace in namespaces)
+    beginnings = tuple(f"{name.removesuffix('*')}*" for name in names)
     match term.subject:
         case "pod":
-            return [PeerFilter(pods=tuple(f"{name.removesuffix('*')}*" for name in names))]
+            return [PeerFilter(pods=beginnings)]
+        case "service":
+            return [PeerFilter(services=beginnings)]
         case "namespace":
             return [PeerFilter(pods=(f"{parse_namespace(text)}/*",))]
         case "workload":
@@ -170,6 +173,7 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
         ("namespace", ("-n",), "NAME", "pods of a namespace"),
         ("label", ("-l",), "LABELS", "ends with such labels: app=web,tier!=db"),
         ("workload", (), "NAME", "the pods of a workload"),
+        ("service", (), "NAME", "services whose [namespace/]name begins so"),
         ("ip", (), "CIDR", "an address or a network"),
         ("port", (), "PORT", "80, or 80/TCP"),
         ("identity", (), "ID", f"a number, or {', '.join(ENTITIES)}"),

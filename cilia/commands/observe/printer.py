@@ -109,4 +109,5 @@ class FlowPrinter:
 
 def _cells(flow: Flow) -> tuple[str, ...]:
     ends = (words.describe_end(flow, end) for end in ends_of(flow))
-    return words.format_clock(flow), flow.node or "-", *ends, words.describe_packet(flow), words.describe_verdict(flow)
+    verdict = words.describe_verdict(flow) + (f"; via {words.describe_service(flow)}" if flow.frontend else "")
+    return words.format_clock(flow), flow.node or "-", *ends, words.describe_packet(flow), verdict

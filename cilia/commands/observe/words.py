@@ -27,6 +27,8 @@ def format_clock(flow: Flow | KernelDrop) -> str:
 def describe_flow(flow: Flow) -> str:
     """Return a flow as one line. Who began it stands first, so a reply's arrow points back."""
     first, second = (describe_end(flow, end) for end in by_role(flow))
+    if flow.frontend:
+        second += f" via {describe_service(flow)}"
     seen = f"{format_clock(flow)} {flow.node}".strip()
     line = f"{seen}: {first} {'<-' if flow.is_reply else '->'} {second} {describe_packet(flow)}"
     return f"{line} {describe_verdict(flow)}"
@@ -38,6 +40,12 @@ def describe_end(flow: Flow, end: End) -> str:
     if flow.protocol.upper() in TRANSPORTS:
         name = with_port(name, end.port)
     return f"{name} ({entity})" if entity and end.address and not end.pod else name
+
+
+def describe_service(flow: Flow) -> str:
+    """Return the service by which a flow was begun, with its frontend; empty if by none."""
+    frontend = with_port(flow.frontend, flow.frontend_port)
+    return f"{flow.service} ({frontend})" if flow.service else frontend
 
 
 def name_end(end: End) -> str:

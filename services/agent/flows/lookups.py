@@ -30,6 +30,7 @@ class Lookup:
     Args:
         pools: Gives the pools of pods' addresses.
         in_force: Gives the sequence of the policy that is in force for a subject.
+        service_at: Gives the service at an address, a port and a protocol.
     """
 
     def __init__(
@@ -39,11 +40,13 @@ class Lookup:
         *,
         pools: Callable[[], Iterable[Pool]],
         in_force: Callable[[Identity], int],
+        service_at: Callable[[bytes, int, int], str],
     ) -> None:
         self._local = local
         self._directory = directory
         self._pools = pools
         self._in_force = in_force
+        self._service_at = lru_cache(maxsize=1024)(service_at)
         self._at: dict[int, Pod] = {}
         self._behind: dict[int, Pod] = {}
         self._networks: list[Prefix] = []
@@ -53,6 +56,7 @@ class Lookup:
         self._at = {_number(address): pod for pod in self._local for address in (pod.ipv4, pod.ipv6) if address}
         self._behind = {pod.ifindex: pod for pod in self._local}
         self._networks = [prefix(cidr) for pool in self._pools() for cidr in pool.cidrs]
+        self._service_at.cache_clear()
         await asyncio.gather(
             self._learn_pods(events),
             self._directory.policies.learn(event.cookie for event in events if event.cookie),
@@ -120,6 +124,10 @@ class Lookup:
         """Return the keys of the policies behind an event, if it is a default deny."""
         subject = self._isolated(event)
         return (subject and self._directory.isolating.get(subject)) or ()
+
+    def service(self, event: Event) -> str:
+        """Return the name of the service that has an event's frontend; empty if none has."""
+        return self._service_at(event.frontend, event.frontend_port, event.protocol)
 
     def device(self, index: int) -> str:
         """Return the name of a device of the node; empty if it is gone."""

@@ -61,6 +61,10 @@ class Names(Protocol):
         """Return the keys of the policies behind an event, if it is a default deny."""
         ...
 
+    def service(self, event: Event) -> str:
+        """Return the name of the service that has an event's frontend; empty if none has."""
+        ...
+
     def device(self, index: int) -> str:
         """Return the name of a device of the node; empty if it is gone."""
         ...
@@ -137,6 +141,9 @@ def flow_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flo
         source_id=source.id,
         destination_id=destination.id,
         hook=HOOKS.get(event.hook, ""),
+        service=names.service(event) if event.frontend_port else "",
+        frontend=_address(event.frontend, event.family) if event.frontend_port else "",
+        frontend_port=event.frontend_port,
     )
 
 

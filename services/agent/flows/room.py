@@ -14,6 +14,7 @@ from cilia.contracts.tables import ONE_SHARD
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from cilia.pace import in_steps
+from services.agent.balancer.room import BalancerRoom
 from services.agent.config import Config
 from services.agent.conntrack.room import ConntrackRoom
 from services.agent.endpoint.store import Endpoints
@@ -45,6 +46,7 @@ class FlowRoom(Room):
         policy: PolicyReconciler,
         *,
         conntrack: ConntrackRoom,
+        balancer: BalancerRoom,
     ) -> None:
         self._ring = kernel.objects.ring(EVENTS, record_size=EVENT.size, limit=DRAIN)
         lookup = Lookup(
@@ -52,6 +54,7 @@ class FlowRoom(Room):
             node.directory,
             pools=lambda: node.tables.pools.rows(ONE_SHARD).values(),
             in_force=lambda subject: policy.realised.get(subject, 0),
+            service_at=balancer.service_at,
         )
         self._records = bool(config.distinct_flows)
         self._recent = RecentFlows(config.recent_flows)

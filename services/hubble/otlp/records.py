@@ -62,6 +62,8 @@ def _attributes(flow: Flow) -> Iterator[tuple[str, str | int | tuple[str, ...] |
     yield "network.type", flow.source and ("ipv6" if ":" in flow.source else "ipv4")
     for field in ("kind", "verdict", "direction", "reason", "policy", "isolated_by", "bytes", "tcp_flags", "sequence"):
         yield f"{EVENT}.{field}", getattr(flow, field)
+    yield f"{EVENT}.frontend.address", flow.frontend
+    yield f"{EVENT}.frontend.port", flow.frontend_port
     for side, end in zip(("source", "destination"), ends_of(flow), strict=True):
         namespace, _, name = end.pod.partition("/")
         yield f"{side}.address", end.address
@@ -70,4 +72,5 @@ def _attributes(flow: Flow) -> Iterator[tuple[str, str | int | tuple[str, ...] |
         yield f"cilia.{side}.namespace", namespace
         yield f"cilia.{side}.workload", workload_name(name)
         yield f"cilia.{side}.pod", name
+        yield f"cilia.{side}.service", end.service
         yield f"cilia.{side}.labels", end.labels

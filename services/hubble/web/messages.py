@@ -41,7 +41,7 @@ class Volume(Message, frozen=True):
 
 
 class Party(Message, frozen=True):
-    """End of a flow; its address is with the port."""
+    """End of a flow; its address is with the port, and with the service that led there."""
 
     name: str
     workload: str

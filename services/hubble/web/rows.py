@@ -8,6 +8,7 @@ from cilia.commands.observe.words import (
     by_role,
     describe_cause,
     describe_packet,
+    describe_service,
     describe_verdict,
     name_end,
     name_port,
@@ -67,4 +68,6 @@ def _cut(text: str) -> str:
 
 def _party(flow: Flow, end: End, workload: str) -> Party:
     address = with_port(end.address, end.port) if flow.protocol.upper() in TRANSPORTS else end.address
+    if end.service:
+        address += f" via {_cut(describe_service(flow))}"
     return Party(name_end(end), workload, address, end.identity, end.labels)

@@ -8,6 +8,8 @@ slow, and never wrong. Pure.
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeVar
 
+from msgspec.structs import replace
+
 from cilia.contracts.flow_events import ANY_PEER, FlowFilter, ObserveFlows, PeerFilter
 from cilia.selection import End, PeerSelection, Selection
 
@@ -65,7 +67,8 @@ class Pushdown:
 
     def _end(self, wanted: PeerFilter, column: str, terms: Terms) -> str:
         ports = _among(f"{column}_port", wanted.ports) if wanted.ports else "1"
-        return _all((ports, self._term(_only(wanted, _OF_PEER), column, terms)))
+        services = self._term(replace(FlowFilter(), **{column: _only(wanted, ("services",))}), "context", terms)
+        return _all((ports, services, self._term(_only(wanted, _OF_PEER), column, terms)))
 
     def _term(self, wanted: FlowFilter | PeerFilter, column: str, terms: Terms) -> str:
         if wanted in (ANY_PEER, FlowFilter()):
@@ -88,7 +91,7 @@ def _is_exact(wanted: FlowFilter) -> bool:
     """Tell whether all of a filter is pushed down, as it must be to be negated."""
     ends = [getattr(wanted, end) for end in _ENDS]
     is_known = wanted == _only(wanted, (*_OF_CONTEXT, *_ENDS))
-    return is_known and all(end == _only(end, (*_OF_PEER, "ports")) for end in ends)
+    return is_known and all(end == _only(end, (*_OF_PEER, "ports", "services")) for end in ends)
 
 
 def _only(wanted: F, fields: Iterable[str]) -> F:

@@ -32,8 +32,15 @@ async def lookup(*events: Event) -> Lookup:
         policy_names=lambda _: PoliciesNamed(((0xAB, "NetworkPolicy/shop/web"),)),
         policy_isolation=lambda _: ISOLATED,
     )
+    services = iter(("shop/first", "shop/successor"))
     pools = [Pool("10.0.0.0/8", 24)]
-    lookup = Lookup(Endpoints([WEB]), Directory(bus.as_bus()), pools=lambda: pools, in_force=lambda _: 1)
+    lookup = Lookup(
+        Endpoints([WEB]),
+        Directory(bus.as_bus()),
+        pools=lambda: pools,
+        in_force=lambda _: 1,
+        service_at=lambda *_: next(services),
+    )
     await lookup.learn(events or [event(cookie=0xAB)])
     return lookup
 
@@ -80,3 +87,10 @@ async def test_policies_are_named_by_their_cookies() -> None:
     names = await lookup()
     assert names.policy(0xAB) == "NetworkPolicy/shop/web"
     assert names.policy(0xAC) == "#000000ac"
+
+
+async def test_a_frontend_is_looked_up_once_for_a_batch_and_anew_for_the_next() -> None:
+    names, balanced = await lookup(), event()._replace(frontend_port=443)
+    assert names.service(balanced) == names.service(balanced._replace(source=bytes(16))) == "shop/first"
+    await names.learn([balanced])
+    assert names.service(balanced) == "shop/successor"

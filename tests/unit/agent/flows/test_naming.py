@@ -28,6 +28,9 @@ class PlainNames:
     def isolating(self, event: Event) -> tuple[str, ...]:
         return ()
 
+    def service(self, event: Event) -> str:
+        return "shop/db"
+
     def device(self, index: int) -> str:
         return f"eth{index}"
 
@@ -136,3 +139,10 @@ async def test_names_in_bulk_are_those_of_each_alone_and_follow_the_clock(monkey
         monkeypatch.setattr(UnixClock, "now", partial(UnixClock, offset))
         alone = [flow_of(each, NodeName("node1"), UnixClock(offset), NAMES) for each in events]
         assert await namer.name(events, [0] * 5) == alone
+
+
+def test_a_flow_has_a_service_only_if_its_event_has_a_frontend() -> None:
+    flow = named(event()._replace(frontend=packed(number("10.96.0.7")), frontend_port=443))
+    assert (flow.service, flow.frontend, flow.frontend_port) == ("shop/db", "10.96.0.7", 443)
+    assert (flow.destination, flow.destination_port) == ("10.2.0.5", 80)
+    assert (named(event()).service, named(event()).frontend) == ("", "")

@@ -28,6 +28,7 @@ from tests.unit.hubble.history.archives import ALL, NOW, bulky, flow, in_memory,
 
 OF_PEERS: dict[str, list[Any]] = {
     "pods": ["shop/app0", "shop/app1", "shop/*"],
+    "services": ["shop/db", "shop/*"],
     "identities": [300, 302, 2**70],
     "prefixes": ["10.0.0.0/31", "10.0.0.2", "fd00::/8"],
     "ports": [80, 443, -1, 2**70],
@@ -57,6 +58,7 @@ def some_flow(random: Random, number: int) -> Flow:
         }
         ends |= {f"{end}_labels": (f"k8s:app={pod}",), f"{end}_port": random.choice((80, 443, 40_000))}
     rest = {field: random.choice(OF_FLOWS[f"{field}s"]) for field in ("verdict", "kind", "node", "reason")}
+    rest["service"] = random.choice(("", "shop/db", "shop/web"))
     rest["icmp_error"] = random.choice((0, 3))
     return flow(number, tcp_flags=random.choice((2, 18)), is_reply=random.random() < 0.5, **ends, **rest)
 

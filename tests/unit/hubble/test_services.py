@@ -1,0 +1,69 @@
+"""A flow's service, wherever flows are shown or chosen."""
+
+import argparse
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.commands.observe.filters import add_filters, wanted_flows
+from cilia.commands.observe.words import describe_flow
+from cilia.contracts.flow_events import ObserveFlows
+from cilia.hubble.filters import read_filter
+from cilia.hubble.flows import as_hubble
+from cilia.hubble.schema import message_class
+from cilia.selection import Selection
+from services.hubble.otlp.records import record_of
+from services.hubble.web.rows import row_of
+from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS
+
+ASKED, ANSWER = (
+    replace(FLOWS[each], service="default/store", frontend="10.96.0.7", frontend_port=443) for each in "ar"
+)
+VIA = "via default/store (10.96.0.7:443)"
+
+
+def chosen(wanted: ObserveFlows) -> list[str]:
+    flows = {"asked": ASKED, "answer": ANSWER, "plain": ALLOWED}
+    return [name for name, flow in flows.items() if Selection(wanted).matches(flow)]
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ("--service store", ["asked", "answer"]),
+        ("--to-service default/sto", ["asked"]),
+        ("--from-service store", ["answer"]),
+        ("--service shop/store", []),
+        ("--service db", []),
+        ("--not --service default/", ["plain"]),
+    ],
+)
+def test_the_command_line_chooses_by_service(options: str, expected: list[str]) -> None:
+    add_filters(parser := argparse.ArgumentParser())
+    assert chosen(wanted_flows(parser.parse_args(options.split()))) == expected
+
+
+@pytest.mark.parametrize(("field", "expected"), [("destination_service", "asked"), ("source_service", "answer")])
+def test_hubble_has_the_service_at_the_end_that_answers(field: str, expected: str) -> None:
+    filters = read_filter(message_class("flow.FlowFilter")(**{field: ["store"]}))
+    assert chosen(ObserveFlows(tuple(filters))) == [expected]
+    shown = as_hubble(ASKED if expected == "asked" else ANSWER, "c")["flow"]
+    assert {key: shown[key] for key in shown if "service" in key} == {field: {"name": "store", "namespace": "default"}}
+
+
+@pytest.mark.parametrize(
+    ("ours", "number", "name"),
+    [("no-backend", 158, "SERVICE_BACKEND_NOT_FOUND"), ("source-range", 177, "DENIED_BY_LB_SRC_RANGE_CHECK")],
+)
+def test_drops_of_services_have_the_peers_names(ours: str, number: int, name: str) -> None:
+    shown = as_hubble(replace(DENIED, reason=ours), "c")["flow"]
+    assert (shown["drop_reason"], shown["drop_reason_desc"]) == (number, name)
+
+
+def test_lines_the_page_and_records_name_backend_service_and_frontend() -> None:
+    assert f"-> default/db:80 {VIA} TCP" in describe_flow(ASKED)
+    assert f"<- default/db:80 {VIA} TCP" in describe_flow(ANSWER)
+    assert "db:80 via 10.96.0.7:443 TCP" in describe_flow(replace(ASKED, service=""))
+    assert row_of(1, ANSWER).destination.address == f"10.0.1.3:80 {VIA}"
+    texts = {each.key: each.value.string_value for each in record_of(ASKED, 1).attributes}
+    assert (texts["cilia.destination.service"], texts["cilia.flow.frontend.address"]) == ("default/store", "10.96.0.7")
