@@ -57,6 +57,7 @@ class MismatchKind(StrEnum):
     CLUSTER = "cluster"
     ENTITY = "entity"
     CIDR = "cidr"
+    SERVICE = "service"
     EXCEPT = "except"
     PORT = "port"
     PROTOCOL = "protocol"
@@ -95,6 +96,8 @@ class VerdictReason(StrEnum):
     """No rule denies, and no policy isolates the subject."""
     HOST = "host"
     """Its own node always reaches a pod that no rule closes to it."""
+    HAIRPIN = "hairpin"
+    """A pod always reaches itself by its service."""
     MODE = "mode"
     """Enforcement is off."""
     PROHIBITED = "prohibited"
@@ -121,6 +124,17 @@ class Side(Message, frozen=True):
     """
     audited: bool = False
     """Denied, for the reason given, but let through and reported by an audit."""
+    services: tuple[str, ...] = ()
+    """Services that the rules name and of which the peer is a backend."""
+
+
+class BackendVerdict(Message, frozen=True):
+    """Verdict on a flow if it goes to one backend of a service."""
+
+    address: str
+    port: int
+    pod: str
+    allowed: bool
 
 
 class Explained(Message, frozen=True):
@@ -135,3 +149,8 @@ class Explained(Message, frozen=True):
     ingress: Side
     revision: Revision = Revision(0)
     """Revision of the state that was judged."""
+    service: str = ""
+    """Service that the command line was asked about; the destination is then one of its backends,
+    a denied one if there is any.
+    """
+    backends: tuple[BackendVerdict, ...] = ()

@@ -199,7 +199,7 @@ def of_admin(subjects: Subjects, name: str) -> Permissions:
 def of_observer(subjects: Subjects, name: str) -> Permissions:
     """Return what a person may who looks."""
     asked = [subjects.request("policy", call) for call in ("explain", "blame", "history", "wait", "known")]
-    asked += [subjects.request("policy", call) for call in ("states", "summary", "selectors", "isolation")]
+    asked += [subjects.request("policy", call) for call in ("states", "summary", "selectors", "isolation", "services")]
     asked += [subjects.request("hubble", call) for call in TIMELINE_CALLS]
     asked += [subjects.request("loadbalancer", call) for call in ("get", "history", "wait")]
     shown = ("status", "endpoint-list", "endpoint-get", "policy-get", "map-list", "map-get", "settings-get", "flows")

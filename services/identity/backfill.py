@@ -2,12 +2,14 @@
 name.
 
 Whoever applies a policy asks for its prefixes' before; this loop makes good what that missed, after
-a restore, or for a policy that was written otherwise. On the elected replica only.
+a restore, or for a policy that was written otherwise. Backends that a named service gains get
+theirs here, at once. On the elected replica only.
 """
 
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -32,8 +34,13 @@ class Backfill:
 
     async def run(self) -> None:
         """Look now and then, until cancelled; of two replicas at once the second finds it done."""
+        is_due = asyncio.Event()
+        self.cache.on_listed = is_due.set
         while True:
-            await asyncio.sleep(ROUND_SECONDS)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ROUND_SECONDS):
+                    await is_due.wait()
+            is_due.clear()
             if self.elected():
                 await self._backfill()
 

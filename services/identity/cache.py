@@ -5,7 +5,7 @@ decides.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -14,6 +14,7 @@ from cilia.contracts.identities import node_range, prefix_range
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import from_canonical
+from cilia.contracts.service_parts import read_part
 from cilia.contracts.tables import (
     IDENTITIES,
     PREFIXES,
@@ -25,6 +26,9 @@ from cilia.contracts.tables import (
     PrefixRow,
 )
 from cilia.owner.cache import RowChange
+from cilia.policy.engine.service_index import ServiceIndex
+from cilia.policy.engine.service_peers import listed_prefixes
+from cilia.policy.stored.policies import services_of
 from services.identity.address_labels import node_labels, node_prefixes, prefix_labels, prefix_of
 from services.identity.endpoints import EndpointIndex
 from services.identity.member import Blocks
@@ -49,8 +53,11 @@ class IdentityCache:
             keys.endpoints,
             keys.policies,
             keys.nodes,
+            keys.services,
         )
         """Prefixes of the keys that it folds."""
+        self.on_listed: Callable[[], None] = lambda: None
+        """Is called when backends of a service that a policy names may lack an identity."""
         self.clear()
 
     def clear(self) -> None:
@@ -63,6 +70,7 @@ class IdentityCache:
         self._marks: dict[Identity, Revision] = {}
         self._canonical: dict[Identity, str] = {}
         self._required_by: dict[str, tuple[str, ...]] = {}
+        self._services = ServiceIndex()
         self._required: Counter[str] = Counter()
         self._nodes: dict[str, tuple[str, tuple[str, ...]]] = {}
         """Key of a node -> its canonical labels and its addresses as prefixes."""
@@ -127,7 +135,11 @@ class IdentityCache:
             self._marks[identity] = revision
             return self._prefix_changes(identity)
         elif key.startswith(keys.policies):
-            self._require(key, tuple(map(prefix_labels, _POLICY.decode(value).prefixes)))
+            policy = _POLICY.decode(value)
+            self._require(key, tuple(map(prefix_labels, policy.prefixes)))
+            self._require_listed(self._services.refer(key, services_of(policy)))
+        elif key.startswith(keys.services):
+            self._require_listed(self._services.put(key, read_part(value)))
         elif key.startswith(keys.nodes):
             row = _NODE.decode(value)
             self.blocks[row.name] = Blocks(revision, row.pod_cidrs)
@@ -151,6 +163,9 @@ class IdentityCache:
             return self._prefix_changes(identity)
         elif key.startswith(keys.policies):
             self._require(key, ())
+            self._require_listed(self._services.refer(key, frozenset()))
+        elif key.startswith(keys.services):
+            self._require_listed(self._services.put(key, None))
         elif key.startswith(keys.nodes):
             self.blocks.pop(NodeName(key.removeprefix(keys.nodes)), None)
             return self._put_node(key, "", ())
@@ -202,8 +217,16 @@ class IdentityCache:
         self._require(key, (labels,) if labels else ())
         return tuple(map(self._change_at, {*before, *node[1]}))
 
+    def _require_listed(self, services: Iterable[str]) -> None:
+        """Note the listed backends of some services, as far as policies name these."""
+        for service in services:
+            listed = listed_prefixes(self._services.parts_of(service)) if self._services.is_named(service) else []
+            self._require(service, tuple(prefix_labels(str(prefix)) for prefix in listed))
+            if listed:
+                self.on_listed()
+
     def _require(self, key: str, labels: tuple[str, ...]) -> None:
-        """Note the canonical labels that need an identity on account of a policy or a node."""
+        """Note the canonical labels that need an identity for a policy, a service or a node."""
         for each in self._required_by.pop(key, ()):
             self._required[each] -= 1
             if not self._required[each]:

@@ -7,6 +7,7 @@ moment, and any number of them may run.
 from cilia.bus import Bus
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
+from cilia.contracts.service_parts import ListServiceParts
 from cilia.contracts.tables import ONE_SHARD, POLICIES, RESOLVED, PolicyEntry, SubjectKey
 from cilia.metrics import Metrics
 from cilia.notify import Broadcast
@@ -27,6 +28,7 @@ from services.policy.realisation.waiter import RevisionWaiter
 from services.policy.requests import Parse, Requests
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.informer import PolicyInformer, Resolver
+from services.policy.resolution.services import ResolvedServices
 from services.policy.resolution.turns import Turns
 
 
@@ -56,7 +58,8 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
         newest = NewestRevision(lambda: ledger.newest, waiter.progress, progressed, propagation.note)
         prefixes = PrefixReservation(bus, nodes, informer.named_prefixes, informer.reach)
         admission = Admission(resolver, turns, nodes, capacities.of)
-        store = Store(etcd, keys, admission, prefixes.reserve, informer.stored)
+        services = ResolvedServices(informer)
+        store = Store(etcd, keys, admission, prefixes.reserve, informer.stored, services.prefixes_of)
         _measure(metrics, informer)
         measure(metrics, lambda: newest.progress, propagation)
         measure_unreadable(metrics, informer.unreadable)
@@ -65,7 +68,11 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
         owner = Owner(
             resources=resources,
             publishers=(informer.policies, informer.resolved),
-            calls={**requests.calls, **Inspector(informer, waiter).calls},
+            calls={
+                **requests.calls,
+                **Inspector(informer, waiter).calls,
+                "services": (ListServiceParts, services.list_parts),
+            },
             loops={
                 "informer": informer.run,
                 "acknowledgements": lambda: hear_acknowledgements(bus, ledger, capacities.learn, progressed),

@@ -45,8 +45,8 @@ async def run(config: Config) -> None:
             await asyncio.Event().wait()
 
         async def follow_etcd() -> None:
-            async for _ in resources.mirror.follow((keys.leaders,)):
-                pass
+            async for step in resources.mirror.follow((keys.leaders, keys.services)):
+                shadows.take_services(step, keys.services)
 
         async def record() -> None:
             await ready.wait()

@@ -1,11 +1,16 @@
-"""Policies in shadow, as the table of policies has them now."""
+"""Policies in shadow, as the table of policies has them now, and etcd their services."""
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 
 from cilia.contracts.flows import RecordedFlow, ShadowVerdict
+from cilia.contracts.service_parts import read_part
 from cilia.contracts.tables import PolicyObject
+from cilia.kvstore import Changes, Reset
+from cilia.owner.unreadable import Unreadable
 from cilia.policy.engine.options import Options
+from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.parse import ParsedPolicy, decode_object
 from cilia.policy.observed.shadow import Shadows
@@ -21,7 +26,10 @@ class ShadowPolicies:
         self._table = policies
         self._remember = remember
         self._policies: dict[str, ParsedPolicy] = {}
-        self._shadows = Shadows({})
+        self._services = ServiceIndex()
+        self._unreadable = Unreadable()
+        self._shadows: Shadows | None = None
+        """None: something has changed since they were made."""
 
     @property
     def count(self) -> int:
@@ -34,6 +42,8 @@ class ShadowPolicies:
         Raises:
             BadFlows: An end of a flow is none.
         """
+        if self._shadows is None:
+            self._shadows = self._read() if self.count else Shadows({})
         return self._shadows.judge_all(flows)
 
     async def watch(self) -> None:
@@ -42,18 +52,36 @@ class ShadowPolicies:
             for change in changes:
                 for key in change.removes:
                     self._policies.pop(key, None)
+                    self._services.refer(key, frozenset())
                 for key, row in change.upserts.items():
                     self._take(key, row)
-            self._shadows = self._read() if self.count else Shadows({})
+            self._shadows = None
+
+    def take_services(self, step: Reset | Changes, prefix: str) -> None:
+        """Take what etcd tells of the objects of services, which are below a prefix."""
+        values: dict[str, bytes | None]
+        if isinstance(step, Reset):
+            values = dict.fromkeys(self._services.parts) | {each.key: each.value for each in step.records}
+        else:
+            values = {each.key: None if each.removed else each.record.value for each in step.events}
+        for key, value in values.items():
+            if key.startswith(prefix):
+                part = None if value is None else self._unreadable.guard(key, partial(read_part, value), None)
+                if self._services.concerned_by(key, part):
+                    self._shadows = None
+                self._services.put(key, part)
 
     def _read(self) -> Shadows:
         policies = {key: each.policy for key, each in self._policies.items()}
         modes = [each.enforcement.mode for each in self._policies.values() if each.enforcement is not None]
-        return Shadows(policies, Options(mode=modes[0]) if modes else None, remember=self._remember)
+        named = self._services.find(each for policy in policies.values() for each in policy.services)
+        services = {key: part for key, part in self._services.parts.items() if part.service in named}
+        return Shadows(policies, Options(mode=modes[0]) if modes else None, remember=self._remember, services=services)
 
     def _take(self, key: str, row: PolicyObject) -> None:
         try:
             self._policies[key] = decode_object(row)
+            self._services.refer(key, self._policies[key].policy.services)
         except BadPolicy as error:  # another version accepted it
             log.error("policy %s can't be judged: %s", key, error)
             self._policies.pop(key, None)

@@ -25,6 +25,7 @@ from cilia.policy.engine.events import (
     ModeSet,
     PolicyPut,
     PolicyRemoved,
+    ServiceChanged,
 )
 from cilia.policy.engine.groups import Group, GroupKey
 from cilia.policy.engine.options import Mode, Options
@@ -33,6 +34,8 @@ from cilia.policy.engine.pod_addresses import PodAddresses
 from cilia.policy.engine.reserved import reserved_labels
 from cilia.policy.engine.rules import CIDR, CIDR_GROUP, RESERVED, LabelView, Policy, Prefix, PrefixGroup, Selector, Spec
 from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Peer, Seen, Selection, SelectorIndex, view_peer
+from cilia.policy.engine.service_index import ServiceIndex
+from cilia.policy.engine.service_peers import with_peers
 
 INIT: Final = Identity(Reserved.INIT)
 NO_PORTS: Final = frozenset[ContainerPort]()
@@ -60,6 +63,8 @@ class Engine:
         self._prefix_groups: dict[str, PrefixGroup] = {}
         self._named: dict[Prefix, LabelView] = {}
         self._prefixes: set[Prefix] | None = None
+        self.services = ServiceIndex()
+        self._stale_policies: set[str] = set()
         self._stale_subjects: set[Identity] = set()
         self._seen_before: dict[Identity, Seen | None] = {}
         """Peers that the batch under way changed, as they were."""
@@ -169,6 +174,8 @@ class Engine:
         """
         for event in events:
             self._take(event)
+        while self._stale_policies:
+            self._put_policy(self.policy(self._stale_policies.pop()))
         moves = {
             identity: (before, now)
             for identity, before in self._seen_before.items()
@@ -204,6 +211,9 @@ class Engine:
                 self._remove_identity(identity)
             case EndpointsChanged():
                 self._put_endpoints(event)
+            case ServiceChanged(key, part):
+                self._stale_policies |= self.services.concerned_by(key, part)
+                self.services.put(key, part)
             case ModeSet(mode, audit):
                 if (mode, audit) != (self._mode, self._audit):
                     self._mode, self._audit = mode, audit
@@ -231,7 +241,8 @@ class Engine:
     def _put_policy(self, policy: Policy) -> None:
         self._prefixes = None
         self._put_group(policy.key, policy.group)
-        self._stale_subjects |= self._specs.put(policy)
+        self.services.refer(policy.key, frozenset() if policy.shadow else policy.services)
+        self._stale_subjects |= self._specs.put(with_peers(policy, self.services))
 
     def _put_identity(self, identity: Identity, labels: Labels) -> None:
         self._labels[identity] = labels

@@ -1,9 +1,10 @@
-"""Events that the engine takes: policies, identities, endpoints and the enforcement mode."""
+"""Events that the engine takes: policies, identities, endpoints, services, the enforcement mode."""
 
 from dataclasses import dataclass
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Labels
+from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.rules import Policy
 from cilia.policy.engine.selectors import ContainerPort
@@ -55,6 +56,14 @@ class EndpointsChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class ServiceChanged:
+    """The object of a service or a slice was written, or is gone (None)."""
+
+    key: str
+    part: ServicePart | None
+
+
+@dataclass(frozen=True, slots=True)
 class ModeSet:
     """The enforcement mode was changed; with ``audit`` denials are let through and reported,
     whoever's they are.
@@ -64,4 +73,4 @@ class ModeSet:
     audit: bool = False
 
 
-Event = PolicyPut | PolicyRemoved | IdentityPut | IdentityRemoved | EndpointsChanged | ModeSet
+Event = PolicyPut | PolicyRemoved | IdentityPut | IdentityRemoved | EndpointsChanged | ServiceChanged | ModeSet

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import Final
 
-from cilia.policy.engine.rules import Block, Prefix
+from cilia.policy.engine.rules import AddressList, Block, Prefix
 
 NO_ADDRESSES: Final[Collection[str]] = ()
 
@@ -45,6 +45,11 @@ class PodAddresses(Collection[Prefix]):
             return False
         return not any(self._touch(hole) for hole in block.excepts if hole.version == block.cidr.version)
 
+    def count_among(self, version: int, listed: frozenset[int]) -> tuple[int, int]:
+        """Return how many addresses of a family are listed, and how many there are."""
+        held = self._ipv4 if version == 4 else self._ipv6
+        return len(listed.intersection(held)), len(held)
+
     def _touch(self, prefix: Prefix) -> bool:
         held, (first, last) = self._of_family(prefix), _span(prefix)
         place = bisect_left(held, first)
@@ -67,6 +72,20 @@ class PodAddresses(Collection[Prefix]):
 
     def __len__(self) -> int:
         return len(self._ipv4) + len(self._ipv6)
+
+
+def are_listed(addresses: Collection[Prefix], listed: AddressList) -> bool:
+    """Tell whether a list has all addresses of one family, or one if that suffices."""
+    counts = (_count_among(addresses, *each) for each in ((4, listed.ipv4), (6, listed.ipv6)))
+    return any(found and (listed.one_suffices or found == total) for found, total in counts)
+
+
+def _count_among(addresses: Collection[Prefix], version: int, listed: frozenset[int]) -> tuple[int, int]:
+    if isinstance(addresses, PodAddresses):
+        return addresses.count_among(version, listed)
+    spans = [_span(prefix) for prefix in addresses if prefix.version == version]
+    found = sum(first <= address <= last for first, last in spans for address in listed)
+    return found, sum(last - first + 1 for first, last in spans)
 
 
 def _span(prefix: Prefix) -> tuple[int, int]:

@@ -5,6 +5,7 @@ names. Everything is frozen and compares by value, so that an unchanged spec is 
 object is written again.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from enum import Enum
 from functools import lru_cache
@@ -74,16 +75,41 @@ class Block:
 
 
 @dataclass(frozen=True, slots=True)
+class AddressList:
+    """Single addresses, as numbers, that select an identity if all of its pods have one."""
+
+    ipv4: frozenset[int]
+    ipv6: frozenset[int]
+    one_suffices: bool
+    """One pod selects all of its identity, as a denial needs it."""
+
+
+@dataclass(frozen=True, slots=True)
 class Selector:
-    """A conjunction: every requirement holds, and the peer's addresses lie in the block if there is
-    one.
+    """A conjunction: every requirement holds, and the peer's addresses lie in the block, or in the
+    list, if there is one.
     """
 
     requirements: tuple[Requirement, ...] = ()
     block: Block | None = None
+    listed: AddressList | None = None
+
+    @property
+    def is_by_address(self) -> bool:
+        """Tell whether addresses of pods matter to it."""
+        return self.block is not None or self.listed is not None
 
 
 EVERYTHING: Final = Selector()
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceReference:
+    """An element of ``toServices``; an empty namespace or name is any."""
+
+    namespace: str
+    name: str = ""
+    labels: Selector = EVERYTHING
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +143,7 @@ class Rule:
         peers: Any of these; None is any peer at all, also from outside of the cluster; () is none.
         ports: Any of these; None is every protocol and port.
         path: Field of the policy that it comes from, such as ``spec.ingress[0]``.
+        services: Services whose backends are its peers; the engine fills those in.
     """
 
     egress: bool
@@ -124,6 +151,7 @@ class Rule:
     peers: tuple[Selector, ...] | None
     ports: Ports | None
     path: str = ""
+    services: tuple[ServiceReference, ...] = ()
 
     @property
     def prefixes(self) -> frozenset[Prefix]:
@@ -198,15 +226,24 @@ class Policy:
     shadow: bool = False
     group: PrefixGroup | None = None
 
+    def with_rules(self, change: Callable[[Rule], Rule]) -> "Policy":
+        """Return it with each rule changed."""
+        return replace(self, specs=tuple(replace(spec, rules=tuple(map(change, spec.rules))) for spec in self.specs))
+
     @property
     def cookie(self) -> int:
         """Names the policy in map entries."""
         return policy_cookie(self.key)
 
     @property
+    def services(self) -> frozenset[ServiceReference]:
+        """References to services of all its rules."""
+        return frozenset(each for spec in self.specs for rule in spec.rules for each in rule.services)
+
+    @property
     def names_blocks(self) -> bool:
         """Tell whether addresses of pods matter to it."""
-        return any(peer.block is not None for spec in self.specs for rule in spec.rules for peer in rule.peers or ())
+        return any(peer.is_by_address for spec in self.specs for rule in spec.rules for peer in rule.peers or ())
 
     @property
     def prefixes(self) -> frozenset[Prefix]:

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TypeVar
 from cilia.contracts.identities import Reserved, is_any_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, Labels
-from cilia.policy.engine.pod_addresses import PodAddresses
+from cilia.policy.engine.pod_addresses import PodAddresses, are_listed
 from cilia.policy.engine.rules import (
     ANY_SOURCE,
     CIDR,
@@ -113,6 +113,8 @@ def selects(selector: Selector, peer: Peer) -> bool:
     block = selector.block
     if block is not None and not _holds_all(block, peer.prefixes):
         return False
+    if selector.listed is not None and not are_listed(peer.prefixes, selector.listed):
+        return False
     return all(requirement.admits(peer.labels) for requirement in selector.requirements)
 
 
@@ -126,7 +128,7 @@ def may_select_pods(selector: Selector) -> bool:
 
 def _selects_every_pod(selector: Selector) -> bool:
     """Tell whether a selector asks no more of a pod than that it has a namespace."""
-    return selector.block is None and all(
+    return not selector.is_by_address and all(
         item.operator is Operator.EXISTS and (item.source, item.key) in ANY_POD.labels for item in selector.requirements
     )
 
@@ -230,9 +232,9 @@ class SelectorIndex:
         return (identity for identity in candidates if selects(selector, self._peers[identity]))
 
     def _file(self, selection: Selection) -> None:
-        if selection.selector.block is not None:
+        if selection.selector.is_by_address:
             self._of_blocks.add(selection)
-            if selection.selector.block.excepts:
+            if selection.selector.block is None or selection.selector.block.excepts:
                 self._with_exceptions.add(selection)
         anchors = _anchors(selection.selector)
         if not anchors:
@@ -278,8 +280,8 @@ class SelectorIndex:
         blocks are asked.
 
         Args:
-            outermost: The outermost addresses are others; if not, only blocks with exceptions are
-                asked.
+            outermost: The outermost addresses are others; if not, only blocks with exceptions, and
+                lists, are asked.
 
         Returns:
             The selectors that select it no longer, or now.

@@ -4,18 +4,29 @@ This doesn't look at map states. So it can name all rules that decide, tell what
 none does, and, since it must agree with the map states always, each of the two proves the other.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from msgspec import structs
 
 from cilia.contracts.direction import Direction
-from cilia.contracts.explanations import Criterion, Explained, ExplainFlow, Mismatch, NearRule, Side, VerdictReason
+from cilia.contracts.explanations import (
+    Criterion,
+    Explained,
+    ExplainFlow,
+    Mismatch,
+    NearRule,
+    RulePath,
+    Side,
+    VerdictReason,
+)
 from cilia.contracts.protocols import protocol_name
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.groups import lookup_in
 from cilia.policy.engine.mapstate import NameLookup
 from cilia.policy.engine.rules import Rule, Spec
+from cilia.policy.engine.selectors import selects
+from cilia.policy.engine.service_peers import peers_of
 from cilia.policy.explain.judgement import Judge
 from cilia.policy.explain.mismatch import differ_from_peers, differ_from_ports, differ_from_selector
 from cilia.policy.explain.packet import Packet, read_port
@@ -71,6 +82,7 @@ def explain_side(judge: Judge, subject: Party, peer: Party, packet: Packet, *, e
         judged.rules,
         judged.isolated_by,
         audited=judged.audited,
+        services=_services(judge, subject, peer, judged.rules),
     )
     if judged.allowed or judged.rules or judged.because is VerdictReason.PROHIBITED:
         return side
@@ -79,6 +91,19 @@ def explain_side(judge: Judge, subject: Party, peer: Party, packet: Packet, *, e
         nearest=tuple(_nearest(judge.engine, subject, peer, packet, egress=egress)),
         suggestion=allow_policy(subject, peer, packet, egress=egress),
     )
+
+
+def _services(judge: Judge, subject: Party, peer: Party, deciding: Sequence[RulePath]) -> tuple[str, ...]:
+    """Return the services by which some rules mean a peer."""
+    index = judge.engine.services
+    found = {
+        service
+        for path, rule in judge.applying(subject).rules
+        if path in deciding
+        for service in index.find(rule.services)
+        if any(selects(each, peer.peer) for each in peers_of(index.parts_of(service), deny=rule.deny))
+    }
+    return tuple(sorted(found))
 
 
 def _specs(engine: Engine) -> Iterator[tuple[str, Spec]]:
@@ -101,7 +126,8 @@ def _nearest(engine: Engine, subject: Party, peer: Party, packet: Packet, *, egr
             if rule.deny or rule.egress != egress:
                 continue
             of_flow = _differ(rule, subject, peer, packet)
-            weight = SUBJECT_WEIGHT * len(of_subject) + len(of_flow) + (NOBODY_WEIGHT if rule.peers == () else 0)
+            names_nobody = rule.peers == () and not rule.services
+            weight = SUBJECT_WEIGHT * len(of_subject) + len(of_flow) + (NOBODY_WEIGHT if names_nobody else 0)
             found.append((weight, key, rule.path, NearRule(key, rule.path, (*of_subject, *of_flow))))
     return [near for *_, near in sorted(found, key=lambda item: item[:3])[:MOST_NEAR]]
 

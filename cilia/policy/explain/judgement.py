@@ -81,7 +81,7 @@ class Judge:
     def rules(self) -> Iterator[RulePath]:
         """Every rule that can match something, once."""
         for key, policy in sorted(self._policies.items()):
-            paths = (rule.path for spec in policy.specs for rule in spec.rules if rule.peers != ())
+            paths = (rule.path for spec in policy.specs for rule in spec.rules if rule.peers != () or rule.services)
             yield from (RulePath(key, path) for path in dict.fromkeys(paths))
 
     def judge(self, source: Party, destination: Party, packet: Packet) -> Judgement:

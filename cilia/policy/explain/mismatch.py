@@ -16,8 +16,10 @@ from cilia.policy.engine.rules import (
     Requirement,
     Rule,
     Selector,
+    ServiceReference,
     within,
 )
+from cilia.policy.engine.selectors import selects
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import Party
 
@@ -60,6 +62,12 @@ def describe_selector(selector: Selector) -> str:
     if selector.block is not None:
         parts += [str(selector.block.cidr), *(f"not {hole}" for hole in selector.block.excepts)]
     return ", ".join(parts) or "everybody"
+
+
+def describe_service(reference: ServiceReference) -> str:
+    """Return a reference to services in words."""
+    name = f"{reference.namespace or '*'}/{reference.name or '*'}"
+    return f"{name} with {describe_selector(reference.labels)}" if reference.labels.requirements else name
 
 
 def _describe(item: Requirement) -> str:
@@ -111,6 +119,15 @@ def differ_from_peers(rule: Rule, peer: Party) -> tuple[Mismatch, ...]:
     """Return what keeps the nearest of a rule's peers from being this one."""
     if rule.peers is None:
         return ()
+    if rule.services:
+        if any(selects(selector, peer.peer) for selector in rule.peers):
+            return ()
+        wanted = f"a backend of {' or '.join(map(describe_service, rule.services))}"
+        return (
+            Mismatch(
+                Criterion.PEER, MismatchKind.SERVICE, wanted + ("" if rule.peers else " (there is none)"), peer.name
+            ),
+        )
     if not rule.peers:
         return (Mismatch(Criterion.PEER, MismatchKind.NOBODY, "no peer at all", peer.name),)
     return min((differ_from_selector(selector, peer, Criterion.PEER) for selector in rule.peers), key=len)

@@ -11,13 +11,13 @@ from cilia.policy.language.documents import Field, Mapping, path_in_object, read
 from cilia.policy.language.entities import read_entities
 from cilia.policy.language.ports import cilium_ports, icmp_types
 from cilia.policy.language.selectors import cilium_key, read_selector, read_subject, scope_peer, select_nodes
+from cilia.policy.language.services import read_service
 
 SECTIONS: Final = ("ingress", "ingressDeny", "egress", "egressDeny")
 _PEER_KINDS: Final = ("Endpoints", "CIDR", "CIDRSet", "Entities", "Groups", "Nodes", "Services", "FQDNs")
 _EGRESS_ONLY: Final = ("Services", "FQDNs")
 _UNENFORCED_PEERS: Final = {
     "Groups": layer7.check_group,
-    "Services": layer7.check_service,
     "FQDNs": layer7.check_fqdn,
 }
 
@@ -131,6 +131,8 @@ def _rule(at: Field, section: str, scope: Scope) -> Rule:
         peers = None if deny else ()  # a rule that can't be enforced yet opens nothing
     elif not present and ports is None:
         peers = ()  # an empty rule isolates and says nothing else
+    elif len(present) == 1 and (services := _section(body, "toServices")):
+        return Rule(egress, deny, (), ports, path_in_object(at), tuple(map(read_service, services)))
     return Rule(egress, deny, peers, ports, path=path_in_object(at))
 
 
@@ -174,6 +176,11 @@ def _nodes(at: Field, _: Scope) -> list[Selector]:
     return read_each(at.items(), select_nodes)
 
 
+def _services(at: Field, _: Scope) -> list[Selector]:
+    read_each(at.items(), read_service)
+    return []  # the engine knows whom they stand for
+
+
 def _unenforced(check: Callable[[Field], None]) -> "PeerReader":
     def read(at: Field, _: Scope) -> list[Selector]:
         for item in at.items():
@@ -191,6 +198,7 @@ _READERS: Final[dict[str, PeerReader]] = {
     "CIDR": _cidrs,
     "CIDRSet": _cidr_sets,
     "Nodes": _nodes,
+    "Services": _services,
     **{kind: _unenforced(check) for kind, check in _UNENFORCED_PEERS.items()},
 }
 

@@ -1,5 +1,5 @@
-"""Fields that are valid in the language and have no effect yet: layer 7, names, services, groups,
-TLS, authentication.
+"""Fields that are valid in the language and have no effect yet: layer 7, names, groups, TLS,
+authentication.
 
 They are checked as far as their mistakes would be refused later anyway, then marked; none is passed
 over in silence.
@@ -9,7 +9,6 @@ import re
 from typing import Final
 
 from cilia.policy.language.documents import Field, Mapping
-from cilia.policy.language.selectors import cilium_key, read_selector
 
 FIELDS: Final = ("rules", "terminatingTLS", "originatingTLS", "serverNames", "listener")
 _FQDN_NAME: Final = re.compile(r"[-_a-zA-Z0-9.]{1,255}")
@@ -27,19 +26,6 @@ def check_fqdn(at: Field) -> None:
         name.refuse("is no DNS name")
     if pattern is not None and not _FQDN_PATTERN.fullmatch(pattern.text()):
         pattern.refuse("is no pattern of DNS names")
-
-
-def check_service(at: Field) -> None:
-    """Check an element of ``toServices``: by name or by selector."""
-    body = at.mapping().only("k8sService", "k8sServiceSelector")
-    by_name, by_label = body.get("k8sService"), body.get("k8sServiceSelector")
-    if (by_name is None) == (by_label is None):
-        at.refuse("needs exactly one of k8sService and k8sServiceSelector")
-    if by_name is not None:
-        by_name.mapping().only("serviceName", "namespace").require("serviceName").text()
-    if by_label is not None:
-        fields = by_label.mapping().only("selector", "namespace")
-        read_selector(fields.require("selector"), cilium_key)
 
 
 def check_group(at: Field) -> None:

@@ -1,11 +1,13 @@
 """Verdicts on recorded flows under one set of policies, in force or only proposed."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from itertools import starmap
 
 from cilia.contracts.explanations import RulePath
 from cilia.contracts.flows import RecordedPeer
+from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.events import PolicyPut
+from cilia.policy.engine.events import PolicyPut, ServiceChanged
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.explain.judgement import Judge, Judgement
@@ -15,11 +17,16 @@ from cilia.policy.observed.parties import RecordedParties
 
 
 class FlowJudge:
-    """Judges recorded flows under one set of policies."""
+    """Judges recorded flows under one set of policies, and the services that these name."""
 
-    def __init__(self, policies: Iterable[Policy], options: Options | None = None) -> None:
+    def __init__(
+        self,
+        policies: Iterable[Policy],
+        options: Options | None = None,
+        services: Mapping[str, ServicePart] | None = None,
+    ) -> None:
         engine = Engine(options)
-        engine.apply([PolicyPut(policy) for policy in policies])
+        engine.apply([*starmap(ServiceChanged, (services or {}).items()), *map(PolicyPut, policies)])
         self._judge = Judge(engine)
         self._parties = RecordedParties(engine)
 

@@ -7,6 +7,7 @@ from msgspec import structs
 
 from cilia.contracts.flows import RecordedFlow, ShadowVerdict
 from cilia.contracts.protocols import protocol_number
+from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.explain.judgement import Judgement
@@ -21,11 +22,18 @@ class Shadows:
     remembers, bounded.
     """
 
-    def __init__(self, policies: Mapping[str, Policy], options: Options | None = None, *, remember: int = 0) -> None:
+    def __init__(
+        self,
+        policies: Mapping[str, Policy],
+        options: Options | None = None,
+        *,
+        remember: int = 0,
+        services: Mapping[str, ServicePart] | None = None,
+    ) -> None:
         self._keys = frozenset(key for key, policy in policies.items() if policy.shadow)
         in_force = [policy for policy in policies.values() if not policy.shadow]
-        self._now = FlowJudge(in_force, options)
-        self._then = FlowJudge((replace(policy, shadow=False) for policy in policies.values()), options)
+        self._now = FlowJudge(in_force, options, services)
+        self._then = FlowJudge((replace(policy, shadow=False) for policy in policies.values()), options, services)
         self._known: dict[object, Known] = {}
         self._remember = remember
 

@@ -9,18 +9,20 @@ from cilia.contracts.identities import FIRST_ALLOCATED, Reserved, node_range, pr
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import CLUSTER, Label, Labels, named_port_labels, node, parse_labels, workload
 from cilia.contracts.protocols import TRANSPORTS
+from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.events import EndpointsChanged, IdentityPut, ModeSet, PolicyPut
+from cilia.policy.engine.events import EndpointsChanged, IdentityPut, ModeSet, PolicyPut, ServiceChanged
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.reserved import labels_of_prefix, world_of
 from cilia.policy.engine.rules import Policy, Prefix, within
 from cilia.policy.engine.selectors import ContainerPort
+from cilia.policy.engine.service_peers import with_peers
 from cilia.policy.engine.verdict import StateLookup, Verdict
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import ENTITIES, Owner
 from cilia.policy.explain.prohibited import is_prohibited
 from cilia.policy.language.parse import ParsedPolicy, parse_policies
-from cilia.policy.simulate.description import BadDescription, DescribedPort, Description
+from cilia.policy.simulate.description import BadDescription, DescribedPort, DescribedService, Description
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,9 +64,10 @@ class DescribedCluster:
 
     def __init__(self, description: Description, policies: Sequence[ParsedPolicy]) -> None:
         self.description = description
-        self.policies = {item.key: item.policy for item in policies}
         options = Options(mode=description.mode, dual_stack=description.dual_stack)
         self.engine = Engine(options)
+        self.engine.apply(map(_service, description.services))
+        self.policies = {item.key: with_peers(item.policy, self.engine.services) for item in policies}
         self._labels: dict[Labels, Identity] = {}
         self._numbers = count(FIRST_ALLOCATED)
         self._members: dict[Identity, tuple[set[str], set[ContainerPort]]] = {}
@@ -214,6 +217,11 @@ def build_cluster(description: Description, *, source: str = "", more_policies: 
         return DescribedCluster(description, parsed)
     except ValueError as error:  # labels and addresses
         raise BadDescription(source, str(error)) from error
+
+
+def _service(item: DescribedService) -> ServiceChanged:
+    name, addresses = f"{item.namespace}/{item.name}", tuple(str(ip_address(each)) for each in item.backends)
+    return ServiceChanged(name, ServicePart(name, labels=item.labels, selector=item.selector, addresses=addresses))
 
 
 def _named(ports: Iterable[DescribedPort]) -> frozenset[ContainerPort]:

@@ -67,6 +67,16 @@ class DescribedNode(Described, frozen=True, kw_only=True):
     addresses: tuple[str, ...] = ()
 
 
+class DescribedService(Described, frozen=True, kw_only=True):
+    """Service as ``toServices`` sees it; ``backends`` are addresses."""
+
+    name: str
+    namespace: str = "default"
+    labels: dict[str, str] = {}
+    selector: dict[str, str] = {}
+    backends: tuple[str, ...] = ()
+
+
 class Expected(StrEnum):
     """Expected verdict on a flow."""
 
@@ -105,6 +115,7 @@ class Description(Described, frozen=True, kw_only=True):
     pods: tuple[DescribedPod, ...] = ()
     identities: tuple[DescribedIdentity, ...] = ()
     nodes: tuple[DescribedNode, ...] = ()
+    services: tuple[DescribedService, ...] = ()
     addresses: tuple[str, ...] = ()
     entities: tuple[str, ...] = ()
     policies: tuple[dict[str, Any], ...] = ()

@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.events import ModeSet, PolicyPut
-from cilia.policy.engine.rules import Policy
+from cilia.policy.engine.rules import Policy, ServiceReference
 from cilia.policy.errors import BadPolicy
-from cilia.policy.language.parse import ParsedPolicy
+from cilia.policy.language.parse import ParsedPolicy, decode_object
 
 log = logging.getLogger(__name__)
 
@@ -22,3 +22,18 @@ def put_policy(key: str, row: PolicyObject, read: Callable[[PolicyObject], Parse
     if parsed.enforcement is not None:
         return ModeSet(parsed.enforcement.mode, parsed.enforcement.audit)
     return PolicyPut(parsed.policy)
+
+
+def may_name_services(row: PolicyObject | None) -> bool:
+    """Tell, without parsing it, whether a row may refer to services."""
+    return row is not None and '"toServices"' in row.document
+
+
+def services_of(row: PolicyObject | None) -> frozenset[ServiceReference]:
+    """Return the references to services of a row; only one that may have some is parsed."""
+    if row is None or not may_name_services(row):
+        return frozenset()
+    try:
+        return decode_object(row).policy.services
+    except BadPolicy:  # it is not in force
+        return frozenset()

@@ -1,20 +1,30 @@
 """Rows of one moment, and the verdicts that they give."""
 
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from typing import NamedTuple
 
-from cilia.contracts.explanations import Explained, ExplainFlow
+from cilia.contracts.explanations import Explained, ExplainFlow, RulePath
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.labels import Label
 from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node, PolicyObject
 from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.events import Event, IdentityPut
+from cilia.policy.engine.events import Event, IdentityPut, PolicyPut
 from cilia.policy.engine.options import Options
+from cilia.policy.engine.rules import EVERYTHING, Policy
+from cilia.policy.errors import PolicyError
 from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.language.parse import decode_object
 from cilia.policy.stored.directory import ClusterDirectory
 from cilia.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
 from cilia.policy.stored.policies import put_policy
+
+
+class ServicesUnknown(PolicyError):
+    """A verdict depends on services, of which a stored state has nothing."""
+
+    def __init__(self, rule: RulePath) -> None:
+        super().__init__(f"the verdict depends on toServices of {rule.policy} {rule.rule}: past services are not kept")
 
 
 class StoredState(NamedTuple):
@@ -29,15 +39,33 @@ class StoredState(NamedTuple):
         """Explain a flow by an engine that is made for it.
 
         Raises:
-            PolicyError: An end or the port is unknown.
+            PolicyError: An end or the port is unknown, or the verdict depends on services.
         """
         engine = Engine(options)
         engine.apply(self._events())
         directory = ClusterDirectory(self.endpoints.values(), [*self.nodes.values()], engine.labels)
-        return explain_flow(engine, request, directory)
+        explained = explain_flow(engine, request, directory)
+        passes = _passes(explained)
+        if naming := [policy for policy in engine.policies.values() if policy.services]:
+            engine.apply([PolicyPut(_with_any_backend(policy, deny=passes)) for policy in naming])
+            otherwise = explain_flow(engine, request, directory)
+            if _passes(otherwise) != passes:
+                raise ServicesUnknown(otherwise.egress.rules[0])
+        return explained
 
     def _events(self) -> Iterator[Event]:
         yield from (put_policy(key, row, decode_object) for key, row in self.policies.items())
         for identity, row in self.identities.items():
             yield IdentityPut(identity, frozenset(map(Label.parse, row.labels)))
         yield from IdentityEndpoints().take([EndpointEvent(*each) for each in self.endpoints.items()])
+
+
+def _passes(explained: Explained) -> bool:
+    return explained.egress.allowed and not explained.egress.audited
+
+
+def _with_any_backend(policy: Policy, *, deny: bool) -> Policy:
+    """Return a policy as if everybody served the services that it denies, or that it allows."""
+    return policy.with_rules(
+        lambda rule: replace(rule, peers=(EVERYTHING,), services=()) if rule.services and rule.deny == deny else rule
+    )

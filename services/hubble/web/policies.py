@@ -47,11 +47,13 @@ async def explain(session: Session, question: Question, time_ns: int) -> Explana
 def ruling_of(side: Side) -> Ruling:
     """Return one side's verdict in the words of ``cilia policy explain``."""
     reason = describe_reason(side).strip(": ")
+    if side.rules:
+        reason = f"as a backend of {', '.join(side.services)}, by a rule of" if side.services else "by a rule of"
     return Ruling(
         direction=side.direction,
         subject=side.subject,
         verdict=FlowVerdict.AUDIT if side.audited else FlowVerdict.FORWARDED if side.allowed else FlowVerdict.DROPPED,
-        reason="by a rule of" if side.rules else reason,
+        reason=reason,
         deciding=[*(Citation(path.policy, path.rule) for path in side.rules), *map(Citation, side.isolated_by)],
         nearest=[
             Citation(near.policy, near.rule, (*map(describe_mismatch, near.mismatches),)) for near in side.nearest

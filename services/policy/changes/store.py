@@ -72,6 +72,7 @@ class Store:
     Attributes:
         known: Policies of which this replica has heard; etcd may be ahead. Enough to begin with: a
             transaction says what it builds on.
+        listed: Gives the prefixes that a change names by way of services.
     """
 
     etcd: Etcd
@@ -79,6 +80,7 @@ class Store:
     admission: Admits
     reserve: Reserve
     known: Mapping[str, StoredPolicy]
+    listed: Callable[[DesiredPolicies], Awaitable[Iterable[str]]]
     queues: KeyQueues = field(default_factory=KeyQueues)
 
     async def apply(self, objects: Sequence[PolicyObject], request: ApplyPolicies = PLAINLY) -> PoliciesChanged:
@@ -166,7 +168,8 @@ class Store:
             txn = self._transaction(plan)
             if request.dry_run:
                 return PoliciesChanged(now, plan.shown, await self.admission.forecast(plan.changed))
-            await self.reserve(plan.prefixes)  # before it is tried: what is tried, is what comes
+            prefixes = (*plan.prefixes, *await self.listed(plan.changed))
+            await self.reserve(prefixes)  # before it is tried: what is tried, is what comes
             outcome = await self._make(plan.changed, txn)
             if outcome.succeeded:
                 return PoliciesChanged(Revision(outcome.revision), plan.changes)

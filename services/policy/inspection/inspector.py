@@ -30,8 +30,9 @@ from cilia.contracts.realisation import WaitRealised
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Unavailable
 from cilia.pace import Pace
-from cilia.policy.engine.rules import Selector
-from cilia.policy.explain.mismatch import describe_selector
+from cilia.policy.engine.rules import Selector, ServiceReference
+from cilia.policy.engine.service_peers import peers_of
+from cilia.policy.explain.mismatch import describe_selector, describe_service
 from cilia.policy.explain.subjects import find_isolation, guess_label
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.language.enforcement import Enforcement
@@ -108,9 +109,9 @@ class Inspector:
         policies = (await self._read(request)).values()
         rows = [each.row for each in policies if each.subjects is not None]
         found = await asyncio.to_thread(lambda: [each for row in rows for each in _selectors_of(row)])
-        selected = self._in_turns(found, lambda each: self._select([each[2]]))
+        selected = self._in_turns(found, lambda each: self._select(self._peers(each[2])))
         uses = [
-            SelectorUse(key, field, describe_selector(selector), len(identities), endpoints)
+            SelectorUse(key, field, _describe(selector), len(identities), endpoints)
             async for (key, field, selector), (identities, endpoints) in selected
         ]
         return SelectorUses(tuple(uses))
@@ -143,6 +144,13 @@ class Inspector:
         engine, counts = self._informer.resolver.current(), self._informer.nodes.counts
         identities = {identity for selector in selectors for identity in engine.select(selector)}
         return identities, sum(sum(counts[identity].values()) for identity in identities if identity in counts)
+
+    def _peers(self, named: Selector | ServiceReference) -> list[Selector]:
+        """Return a selector, or those that select a backend of some services."""
+        if isinstance(named, Selector):
+            return [named]
+        services = self._informer.resolver.current().services
+        return [peer for each in services.find([named]) for peer in peers_of(services.parts_of(each), deny=True)]
 
     def _lacks(self, node: NodeName, key: str, subjects: Set[Identity] | None) -> bool:
         """Tell whether a node that is late lacks a policy, or the mode under which it stands."""
@@ -185,10 +193,15 @@ class Inspector:
                 yield pair
 
 
-def _selectors_of(row: PolicyObject) -> Iterable[tuple[str, str, Selector]]:
+def _describe(named: Selector | ServiceReference) -> str:
+    return describe_selector(named) if isinstance(named, Selector) else f"service {describe_service(named)}"
+
+
+def _selectors_of(row: PolicyObject) -> Iterable[tuple[str, str, Selector | ServiceReference]]:
     """Return key, field and selector of each selector of a policy, once."""
-    key, found = object_key(row), []
+    key, found = object_key(row), list[tuple[str, str, Selector | ServiceReference]]()
     for spec in decode_object(row).policy.specs:
         found.append((key, "subject", spec.subject))
         found += [(key, rule.path, peer) for rule in spec.rules for peer in rule.peers or ()]
+        found += [(key, rule.path, service) for rule in spec.rules for service in rule.services]
     return dict.fromkeys(found)

@@ -1,4 +1,4 @@
-"""Events of etcd that resolved policy depends on: policies, identities, endpoints. Pure."""
+"""Events of etcd that resolution depends on: policies, identities, endpoints, services. Pure."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -9,7 +9,9 @@ import msgspec
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.keys import Cause, Keys
 from cilia.contracts.labels import Labels, from_canonical
+from cilia.contracts.service_parts import read_part
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
+from cilia.policy.engine.events import ServiceChanged
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 
 _ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
@@ -40,7 +42,7 @@ class CauseEvent:
     cause: Cause
 
 
-Event = PolicyEvent | IdentityEvent | EndpointEvent | CauseEvent
+Event = PolicyEvent | IdentityEvent | EndpointEvent | ServiceChanged | CauseEvent
 
 
 def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
@@ -50,6 +52,8 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
     if key.startswith(keys.identities):
         identity = Identity(int(key.removeprefix(keys.identities)))
         return IdentityEvent(identity, None if value is None else from_canonical(value.decode()))
+    if key.startswith(keys.services):
+        return ServiceChanged(key.removeprefix(keys.services), None if value is None else read_part(value))
     if key == keys.policy_cause:
         return None if value is None else CauseEvent(_CAUSE.decode(value))
     if key.startswith(keys.endpoints):

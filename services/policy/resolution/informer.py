@@ -1,5 +1,5 @@
-"""Informer of policy: follows policies, identities and endpoints in etcd's order, and is the only
-writer of what is resolved.
+"""Informer of policy: follows policies, identities, endpoints and services in etcd's order, and is
+the only writer of what is resolved.
 
 Resolved policy is a function of etcd's state at a revision. So each revision is one commit of both
 tables, and every replica commits the same.
@@ -105,7 +105,7 @@ class PolicyInformer:
     async def run(self) -> None:
         """Follow etcd until cancelled."""
         keys = self.keys
-        prefixes = (keys.policies, keys.policy_cause, keys.identities, keys.endpoints)
+        prefixes = (keys.policies, keys.policy_cause, keys.identities, keys.endpoints, keys.services)
         async for step in self.mirror.follow(prefixes):
             if isinstance(step, Reset):
                 await self._restart(step)

@@ -27,12 +27,13 @@ from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.reserved import labels_of_prefix
 from cilia.policy.engine.rules import parse_prefix
+from cilia.policy.engine.service_peers import prefixes_behind
 from cilia.policy.errors import PolicyError
 from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.stored.directory import ClusterDirectory
 from cilia.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
-from cilia.policy.stored.policies import put_policy
+from cilia.policy.stored.policies import put_policy, services_of
 from services.policy.resolution.events import CauseEvent, Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.subject_changes import NO_CHANGES, Differences, ResolvedChanges, resolved_changes
@@ -149,11 +150,15 @@ class EngineResolver:
     def _may_decide(self, change: engine.Event) -> bool:
         """Tell whether a change may alter resolved policy, with what is on trial or without it.
 
-        As a rule, pods that come and go don't: their identity is known.
+        As a rule, pods that come and go don't: their identity is known. Nor do services.
         """
+        before = (event.policy for trial in self._trials for event in trial.undo if isinstance(event, engine.PolicyPut))
+        if isinstance(change, engine.ServiceChanged):
+            return bool(self._engine.services.concerned_by(change.key, change.part)) or any(
+                each.services for each in before
+            )
         if not isinstance(change, engine.EndpointsChanged) or self._engine.is_concerned_by(change):
             return True
-        before = (event.policy for trial in self._trials for event in trial.undo if isinstance(event, engine.PolicyPut))
         return any(policy.names_blocks for policy in before)
 
     @property
@@ -203,7 +208,8 @@ class EngineResolver:
 
     def _identities_missing(self, desired: DesiredPolicies) -> Iterator[engine.IdentityPut]:
         """Yield provisional identities for the prefixes of a change that have none."""
-        prefixes = sorted({prefix for row in desired.values() if row is not None for prefix in row.prefixes})
+        listed = prefixes_behind({each for row in desired.values() for each in services_of(row)}, self._engine.services)
+        prefixes = sorted(listed | {prefix for row in desired.values() if row is not None for prefix in row.prefixes})
         if prefixes:
             there = {labels for identity, labels in self._engine.labels.items() if identity >= PREFIX_SCOPE}
             wanted = (labels_of_prefix(parse_prefix(prefix)) for prefix in prefixes)
@@ -250,6 +256,8 @@ class EngineResolver:
                     yield engine.IdentityRemoved(identity)
                 case IdentityEvent(identity, labels) if labels is not None:
                     yield engine.IdentityPut(identity, labels)
+                case engine.ServiceChanged():
+                    yield event
                 case EndpointEvent():
                     endpoints.append(event)
         yield from self._endpoints.take(endpoints)

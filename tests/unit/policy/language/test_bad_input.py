@@ -151,7 +151,6 @@ UNENFORCED = [
     (http("terminatingTLS: {secret: {name: s}}"), "spec.egress[0].toPorts[0].terminatingTLS"),
     (http("listener: {name: l, envoyConfig: {name: c}}"), "spec.egress[0].toPorts[0].listener"),
     (peer("toFQDNs: [{matchName: a.example}]"), "spec.egress[0].toFQDNs"),
-    (peer("toServices: [{k8sService: {serviceName: s}}]"), "spec.egress[0].toServices"),
     (peer("toGroups: [{aws: {region: r}}]"), "spec.egress[0].toGroups"),
     (peer("toEndpoints: [{}], authentication: {mode: required}"), "spec.egress[0].authentication"),
 ]
@@ -174,7 +173,7 @@ def test_what_has_no_effect_yet_opens_nothing_where_it_is_allowed(text: str, pat
 
 
 def test_a_deny_rule_that_can_not_be_enforced_yet_denies_every_peer() -> None:
-    text = cnp("egressDeny: [{toServices: [{k8sService: {serviceName: s}}]}]")
+    text = cnp("egressDeny: [{toGroups: [{aws: {region: r}}]}]")
     (parsed,) = parse_policies(text, allow_unenforced=True)
     assert parsed.policy.specs[0].rules[0].peers is None
 

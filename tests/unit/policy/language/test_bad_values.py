@@ -200,6 +200,18 @@ MORE = [
         "spec.egress[0].toFQDNs",
         "can't be combined with toCIDR in one rule",
     ),
+    *(
+        (
+            peer(f"toServices: [{{k8sService: {fields}}}]"),
+            f"spec.egress[0].toServices[0].k8sService.{field}",
+            "is no name",
+        )
+        for fields, field in (
+            ("{serviceName: ''}", "serviceName"),
+            ("{serviceName: shop/db}", "serviceName"),
+            ("{serviceName: db, namespace: '*'}", "namespace"),
+        )
+    ),
     (peer("toServices: [{k8sService: {foo: 1}}]"), "spec.egress[0].toServices[0].k8sService.foo", "unknown field"),
     (
         peer("toServices: [{k8sService: {serviceName: s}, k8sServiceSelector: {selector: {}}}]"),

@@ -42,8 +42,6 @@ def http(**rule: Json) -> Json:
         ("egress", on(WEB, serverNames=["example.com"]), "toPorts[0].serverNames"),
         ("egress", on(WEB, originatingTLS=SECRET), "toPorts[0].originatingTLS"),
         ("egress", {"toFQDNs": [{"matchName": "example.com"}]}, "toFQDNs"),
-        ("egress", {"toServices": [{"k8sService": {"serviceName": "db", "namespace": "shop"}}]}, "toServices"),
-        ("egress", {"toServices": [{"k8sServiceSelector": {"selector": {}, "namespace": "shop"}}]}, "toServices"),
         ("ingress", {"fromGroups": [{"aws": {"region": "here"}}]}, "fromGroups"),
         ("ingress", {"authentication": {"mode": "required"}}, "authentication"),
     ],

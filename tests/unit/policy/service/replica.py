@@ -27,6 +27,7 @@ from tests.fakes.bus import Broker
 from tests.fakes.clock import settle
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.policy.service.changes_of import endpoint, identity, new_resolver, outside
+from tests.unit.policy.service.stores import none_listed
 
 KEYS = Keys("test")
 
@@ -97,7 +98,7 @@ async def replica(etcd: FakeEtcd, *, capacity: int = 10_000) -> AsyncIterator[Re
             if etcd.value(KEYS.identity(event.identity)) is None:
                 await informer.reach(Revision(put_fact(etcd, event)))
 
-    store = Store(etcd, KEYS, Admission(resolver, turns, nodes, capacities), reserve, informer.stored)
+    store = Store(etcd, KEYS, Admission(resolver, turns, nodes, capacities), reserve, informer.stored, none_listed)
     running = asyncio.create_task(informer.run())
     try:
         await informer.ready.wait()

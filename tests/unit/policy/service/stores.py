@@ -33,6 +33,10 @@ async def reserve_nothing(_: Iterable[str]) -> None:
     """Let policies name prefixes without an identity."""
 
 
+async def none_listed(_: DesiredPolicies) -> Iterable[str]:
+    return ()
+
+
 def store_in(etcd: Etcd, keys: Keys, known: Mapping[str, StoredPolicy] | None = None) -> Store:
     """Return a store that knows nothing, or ``known``."""
-    return Store(etcd, keys, Admitted(), reserve_nothing, known or {})
+    return Store(etcd, keys, Admitted(), reserve_nothing, known or {}, none_listed)

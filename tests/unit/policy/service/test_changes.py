@@ -25,7 +25,7 @@ from services.policy.history.revisions import documents_at, find_origin
 from services.policy.resolution.trial import DesiredPolicies
 from tests.fakes.clock import in_fake_time
 from tests.fakes.etcd import FakeEtcd
-from tests.unit.policy.service.stores import Admitted, reserve_nothing, store_in
+from tests.unit.policy.service.stores import Admitted, none_listed, reserve_nothing, store_in
 
 KEYS = Keys("test")
 
@@ -63,7 +63,7 @@ async def test_a_lost_transaction_is_planned_on_what_is_there() -> None:
 async def test_a_row_that_is_stored_already_costs_a_look_and_no_transaction() -> None:
     etcd = FakeEtcd()
     first = await store_in(etcd, KEYS).apply([row("a")])
-    known = Store(etcd, KEYS, Admitted(), reserve_nothing, {})
+    known = Store(etcd, KEYS, Admitted(), reserve_nothing, {}, none_listed)
     again = await known.apply([row("a")])
     assert (again.revision, etcd.revision) == (first.revision, first.revision)
 
@@ -75,7 +75,7 @@ async def test_nothing_is_stored_while_etcd_is_away_or_no_identity_is_made() -> 
         raise Unavailable("identity", "nobody serves 'prefixes'")
 
     with pytest.raises(Unavailable, match="identity"):
-        await Store(etcd, KEYS, Admitted(), refuse, {}).apply([row("a")])
+        await Store(etcd, KEYS, Admitted(), refuse, {}, none_listed).apply([row("a")])
     etcd.away = True
     with pytest.raises(Unavailable, match="etcd"):
         await store_in(etcd, KEYS).apply([row("a")])
@@ -84,7 +84,7 @@ async def test_nothing_is_stored_while_etcd_is_away_or_no_identity_is_made() -> 
 
 async def test_a_dry_run_is_only_forecast_and_what_is_not_made_is_withdrawn() -> None:
     etcd, admission = FakeEtcd(), Admitted()
-    store, wanted = Store(etcd, KEYS, admission, reserve_nothing, {}), {key("a"): row("a")}
+    store, wanted = Store(etcd, KEYS, admission, reserve_nothing, {}, none_listed), {key("a"): row("a")}
     await store.apply([row("a")], ApplyPolicies("", dry_run=True))
     assert (admission.forecasts, admission.withdrawn) == ([wanted], [])
     etcd.failures.append(Unavailable("etcd", "away"))
@@ -107,7 +107,7 @@ async def test_prefixes_are_reserved_before_a_change_is_tried_and_never_for_a_dr
     async def reserve(prefixes: Iterable[str]) -> None:
         acts.extend(prefixes)
 
-    store = Store(FakeEtcd(), KEYS, Noted(), reserve, {})
+    store = Store(FakeEtcd(), KEYS, Noted(), reserve, {}, none_listed)
     wanted = [replace(row("a"), prefixes=("192.0.2.0/24",))]
     await store.apply(wanted, ApplyPolicies("", dry_run=True))
     assert acts == []

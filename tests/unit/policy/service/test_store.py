@@ -16,7 +16,7 @@ from laboratory.servers import start_etcd
 from services.policy.changes.plan import plan_apply
 from services.policy.changes.store import Store
 from services.policy.resolution.stored import StoredPolicy
-from tests.unit.policy.service.stores import Admitted, store_in
+from tests.unit.policy.service.stores import Admitted, none_listed, store_in
 
 
 def policy(name: str, document: str = "{}") -> PolicyObject:
@@ -45,7 +45,7 @@ async def test_policies_are_stored_and_removed_all_or_none(tmp_path: Path) -> No
             async def reserve(prefixes: Iterable[str]) -> None:
                 reserved.extend(prefixes)
 
-            store = Store(etcd, Keys("test"), Admitted(), reserve, {})
+            store = Store(etcd, Keys("test"), Admitted(), reserve, {}, none_listed)
             applied = await store.apply([policy("a"), policy("b")])
             assert [change.action for change in applied.changes] == ["created", "created"]
             again = await store.apply([policy("a"), policy("b")])

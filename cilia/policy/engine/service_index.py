@@ -1,0 +1,120 @@
+"""Services and the policies that name them, found without trying all pairs.
+
+A reference is filed under its namespace and name, either of which may be any. So a service that
+changes looks in four places, and one that nobody names costs no more than that.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Set
+from dataclasses import dataclass, field
+from itertools import product
+
+from cilia.contracts.service_parts import ServicePart
+from cilia.policy.engine.rules import ANY_SOURCE, ServiceReference
+
+
+@dataclass(slots=True)
+class _Use:
+    services: set[str]
+    policies: set[str] = field(default_factory=set)
+
+
+class ServiceIndex:
+    """Parts of services by the keys of their objects, and references by the keys of policies."""
+
+    def __init__(self) -> None:
+        self._parts: dict[str, ServicePart] = {}
+        self._services: dict[str, ServicePart] = {}
+        self._slices: dict[str, dict[str, ServicePart]] = {}
+        self._references: dict[str, Set[ServiceReference]] = {}
+        self._uses: dict[tuple[str, str], dict[ServiceReference, _Use]] = {}
+
+    @property
+    def parts(self) -> Mapping[str, ServicePart]:
+        """Parts of all services."""
+        return self._parts
+
+    def parts_of(self, service: str) -> tuple[ServicePart, ...]:
+        """Return a service and then its slices; nothing if it is missing, whatever slices say."""
+        own = self._services.get(service)
+        return () if own is None else (own, *self._slices.get(service, {}).values())
+
+    def find(self, references: Iterable[ServiceReference]) -> set[str]:
+        """Return the services that one of some references means, be they in use or not."""
+        return {service for reference in references for service in self._find(reference)}
+
+    def is_named(self, service: str) -> bool:
+        """Tell whether a service is there, and some policy names it."""
+        return any(self._uses_of(self._services.get(service)))
+
+    def concerned_by(self, key: str, part: ServicePart | None) -> set[str]:
+        """Return the policies whose peers may be others after :meth:`put`."""
+        before = self._parts.get(key)
+        changed = () if before == part else filter(None, (before, part))
+        services = (self._services.get(each.service) if each.is_slice else each for each in changed)
+        return {policy for each in services for use in self._uses_of(each) for policy in use.policies}
+
+    def put(self, key: str, part: ServicePart | None) -> set[str]:
+        """Take an object, or that it is gone; return the services that it was and is part of."""
+        before = self._parts.pop(key, None)
+        if before is not None:
+            self._remove(key, before)
+        if part is not None:
+            self._add(key, part)
+        return {each.service for each in (before, part) if each is not None}
+
+    def refer(self, policy: str, references: Set[ServiceReference]) -> set[str]:
+        """Take all references of a policy; return the services of those that came or went."""
+        before, services = self._references.pop(policy, frozenset()), set[str]()
+        if references:
+            self._references[policy] = references
+        for reference in before ^ references:
+            uses = self._uses.setdefault((reference.namespace, reference.name), {})
+            use = uses.setdefault(reference, _Use({*self._find(reference)}))
+            use.policies ^= {policy}
+            services |= use.services
+            if not use.policies:
+                del uses[reference]
+            if not uses:
+                del self._uses[reference.namespace, reference.name]
+        return services
+
+    def _add(self, key: str, part: ServicePart) -> None:
+        self._parts[key] = part
+        if part.is_slice:
+            self._slices.setdefault(part.service, {})[key] = part
+            return
+        self._services[part.service] = part
+        for use in self._uses_of(part):
+            use.services.add(part.service)
+
+    def _remove(self, key: str, part: ServicePart) -> None:
+        if part.is_slice:
+            del self._slices[part.service][key]
+            if not self._slices[part.service]:
+                del self._slices[part.service]
+            return
+        for use in self._uses_of(self._services.pop(part.service, None)):
+            use.services.discard(part.service)
+
+    def _find(self, reference: ServiceReference) -> Iterable[str]:
+        place = (reference.namespace, reference.name)
+        if use := self._uses.get(place, {}).get(reference):
+            return use.services
+        if all(place):
+            return self._services.keys() & {"/".join(place)}
+        return (name for name, each in self._services.items() if place in _places(name) and _admits(reference, each))
+
+    def _uses_of(self, service: ServicePart | None) -> Iterator[_Use]:
+        if service is not None:
+            for place in _places(service.service):
+                yield from (use for each, use in self._uses.get(place, {}).items() if _admits(each, service))
+
+
+def _places(service: str) -> Iterator[tuple[str, str]]:
+    namespace, _, name = service.partition("/")
+    return product((namespace, ""), (name, ""))
+
+
+def _admits(reference: ServiceReference, service: ServicePart) -> bool:
+    labels = {(source, key): value for key, value in service.labels.items() for source in ("k8s", ANY_SOURCE)}
+    return all(each.admits(labels) for each in reference.labels.requirements)

@@ -1,0 +1,59 @@
+"""Peers that services stand for in ``toServices`` (the peer's pkg/policy/k8s/service.go).
+
+A selector stands for itself in the service's namespace, a listed backend for its address. Unlike
+the peer's, a listed address means a pod that has it, too: a denial would miss it otherwise.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+
+from cilia.contracts.labels import NAMESPACE
+from cilia.contracts.service_parts import ServicePart
+from cilia.policy.engine.rules import (
+    CIDR,
+    NAMESPACED,
+    AddressList,
+    Operator,
+    Policy,
+    Prefix,
+    Requirement,
+    Rule,
+    Selector,
+    ServiceReference,
+    parse_prefix,
+)
+from cilia.policy.engine.service_index import ServiceIndex
+
+
+def with_peers(policy: Policy, services: ServiceIndex) -> Policy:
+    """Return a policy whose rules have the peers that their services stand for now."""
+
+    def filled(rule: Rule) -> Rule:
+        parts = map(services.parts_of, sorted(services.find(rule.services)))
+        peers = dict.fromkeys(peer for each in parts for peer in peers_of(each, deny=rule.deny))
+        return replace(rule, peers=tuple(peers)) if rule.services else rule
+
+    return policy.with_rules(filled) if policy.services else policy
+
+
+def peers_of(parts: Sequence[ServicePart], *, deny: bool) -> Iterator[Selector]:
+    """Yield the peers of a service, which is the first of its parts."""
+    service, listed = parts[0], listed_prefixes(parts)
+    yield from (Selector((Requirement(CIDR, str(prefix), Operator.EXISTS),)) for prefix in listed)
+    if service.selector:
+        labels = sorted((*service.selector.items(), (NAMESPACE, service.service.partition("/")[0])))
+        yield Selector(tuple(Requirement("k8s", key, Operator.IN, (value,)) for key, value in labels))
+    listed += (parse_prefix(address) for part in parts for address in part.pod_addresses)
+    if listed:
+        ipv4, ipv6 = (frozenset(int(each[0]) for each in listed if each.version == version) for version in (4, 6))
+        yield Selector((NAMESPACED,), listed=AddressList(ipv4, ipv6, one_suffices=deny))
+
+
+def listed_prefixes(parts: Sequence[ServicePart]) -> list[Prefix]:
+    """Return the addresses of a service that need an identity while a policy names it."""
+    return [*map(parse_prefix, sorted({address for part in parts for address in part.addresses}))]
+
+
+def prefixes_behind(references: Iterable[ServiceReference], services: ServiceIndex) -> set[str]:
+    """Return the same for all services that some references mean."""
+    return {str(each) for service in services.find(references) for each in listed_prefixes(services.parts_of(service))}

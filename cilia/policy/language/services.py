@@ -1,0 +1,41 @@
+"""Elements of ``toServices``. One without a namespace means all namespaces, as the peer's does."""
+
+import re
+from typing import Final
+
+from cilia.policy.engine.rules import ANY_SOURCE, ServiceReference
+from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.selectors import cilium_key, read_selector
+
+_NAME: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
+
+
+def read_service(at: Field) -> ServiceReference:
+    """Read a reference by name or by labels."""
+    body = at.mapping().only("k8sService", "k8sServiceSelector")
+    by_name = body.get("k8sService")
+    if (by_name is None) == (body.get("k8sServiceSelector") is None):
+        at.refuse("needs exactly one of k8sService and k8sServiceSelector")
+    if by_name is not None:
+        fields = by_name.mapping().only("serviceName", "namespace")
+        return ServiceReference(_namespace(fields), _name(fields.require("serviceName")))
+    fields = body.require("k8sServiceSelector").mapping().only("selector", "namespace")
+    return ServiceReference(_namespace(fields), labels=read_selector(fields.require("selector"), _key))
+
+
+def _namespace(fields: Mapping) -> str:
+    at = fields.get("namespace")
+    return _name(at) if at is not None and at.text() else ""
+
+
+def _name(at: Field) -> str:
+    if not _NAME.fullmatch(at.text()):
+        at.refuse("is no name: at most 63 small letters, digits and '-', with a letter or digit at both ends")
+    return at.text()
+
+
+def _key(at: Field, text: str) -> tuple[str, str]:
+    source, key = cilium_key(at, text)
+    if source not in ("k8s", ANY_SOURCE):
+        at.refuse(f"services have no labels of the source {source!r}")
+    return source, key

@@ -1,0 +1,53 @@
+"""Services as this replica has resolved them, for changes of policies and for who judges flows."""
+
+import asyncio
+from collections.abc import Mapping, Set
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from cilia.contracts.ids import Revision
+from cilia.contracts.service_parts import ListServiceParts, ServicePart, ServiceParts
+from cilia.policy.engine.service_peers import prefixes_behind
+from cilia.policy.stored.policies import may_name_services, services_of
+from services.policy.resolution.informer import PolicyInformer
+from services.policy.resolution.trial import DesiredPolicies
+
+PAGE_BYTES: Final = 256 << 10
+
+
+@dataclass(frozen=True, slots=True)
+class ResolvedServices:
+    """Reader of the engine's services, in turns."""
+
+    informer: PolicyInformer
+
+    async def prefixes_of(self, desired: DesiredPolicies) -> Set[str]:
+        """Return the listed backends of the services that a change names, as etcd has them now.
+
+        Raises:
+            Unavailable: This replica doesn't get that far.
+        """
+        informer, rows = self.informer, [*filter(may_name_services, desired.values())]
+        if not rows:
+            return frozenset()
+        references = await asyncio.to_thread(lambda: {each for row in rows for each in services_of(row)})
+        await informer.reach_in_time(Revision(await informer.etcd.put(informer.keys.progress("policy"), b"")))
+        return await informer.turns.run(lambda: prefixes_behind(references, informer.resolver.current().services))
+
+    async def list_parts(self, request: ListServiceParts) -> ServiceParts:
+        """Answer ``policy.services``."""
+        current = self.informer.resolver.current
+        return await self.informer.turns.run(lambda: page_of(current().services.parts, request.after))
+
+
+def page_of(parts: Mapping[str, ServicePart], after: str) -> ServiceParts:
+    """Return the parts behind a key that fit into an answer; one at least, if there is one."""
+    page, room = dict[str, ServicePart](), PAGE_BYTES
+    for key in sorted(key for key in parts if key > after):
+        room -= len(key) + len(msgspec.json.encode(parts[key]))
+        if page and room < 0:
+            break
+        page[key] = parts[key]
+    return ServiceParts(page)

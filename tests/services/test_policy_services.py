@@ -1,0 +1,46 @@
+"""``toServices`` by the services of policy and identity together, over objects in etcd."""
+
+import asyncio
+import json
+
+import pytest
+
+from cilia.contracts.inspection import InspectPolicies, SelectorUses
+from cilia.contracts.keys import Keys
+from cilia.contracts.service_parts import ListServiceParts, ServiceParts
+from laboratory.services import Stage
+from tests.services.ask import ask
+from tests.services.test_policy_prefixes import apply, prefixes_of
+from tests.unit.policy.services import (
+    ANYBODY,
+    KEY,
+    by_name,
+    of_clients,
+    service,
+    slice_of,
+    stored,
+)
+
+
+async def test_listed_backends_have_identities_before_their_policy_and_as_they_come(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys = Keys(stage.cluster)
+    monkeypatch.setattr("services.identity.backfill.ROUND_SECONDS", 3600)
+    async with stage.inside("identity"), stage.inside("policy"):
+        for spec in (service("192.0.2.9", name="unnamed"), service("192.0.2.1")):
+            await stage.kvstore.put(keys.services + spec.key, stored(spec))
+        changed = await apply(stage, json.dumps(of_clients(ANYBODY, by_name())))
+        (identity,), _ = await stage.kvstore.range(keys.identities)
+        assert identity.mod_revision < changed.revision
+        uses = await ask(
+            stage.bus, "policy", "selectors", InspectPolicies((KEY,), at_least=changed.revision), SelectorUses
+        )
+        assert (uses.selectors[-1].selector, uses.selectors[-1].identities) == ("service x/db", 1)
+        listed = await ask(stage.bus, "policy", "services", ListServiceParts(), ServiceParts)
+        assert [*listed.parts] == ["Service/x/db", "Service/x/unnamed"]
+        more = slice_of("db", "192.0.2.2")
+        await stage.kvstore.put(keys.services + more.key, stored(more))
+        async with asyncio.timeout(60):
+            while len(await prefixes_of(stage)) != 2:  # noqa: ASYNC110 - nobody announces it
+                await asyncio.sleep(0.02)

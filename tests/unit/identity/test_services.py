@@ -1,0 +1,57 @@
+"""Listed backends need identities while a policy names their service, and only then."""
+
+from itertools import permutations
+
+import msgspec
+import pytest
+
+from cilia.contracts.ids import Revision
+from cilia.contracts.keys import Keys
+from services.identity.address_labels import prefix_labels
+from services.identity.cache import IdentityCache
+from tests.unit.policy.services import (
+    KEY,
+    by_name,
+    row_of,
+    service,
+    slice_of,
+    stored,
+)
+
+KEYS = Keys("test")
+VALUES = {KEYS.policy(KEY): msgspec.json.encode(row_of(by_name()))} | {
+    KEYS.services + spec.key: stored(spec) for spec in (service("192.0.2.1"), slice_of("db", "2001:db8::1"))
+}
+POLICY, SERVICE, SLICE = VALUES
+OWN, OF_SLICE = map(prefix_labels, ("192.0.2.1/32", "2001:db8::1/128"))
+
+
+def cache_of(*keys: str) -> IdentityCache:
+    cache = IdentityCache(KEYS)
+    for key in keys:
+        cache.put(key, VALUES[key], Revision(1))
+    return cache
+
+
+def test_the_order_of_policy_service_and_slice_has_no_meaning() -> None:
+    assert all({*cache_of(*order).missing()} == {OWN, OF_SLICE} for order in permutations(VALUES))
+
+
+@pytest.mark.parametrize(("gone", "left"), [(POLICY, ()), (SERVICE, ()), (SLICE, (OWN,))])
+def test_what_is_named_no_more_needs_none(gone: str, left: tuple[str, ...]) -> None:
+    cache = cache_of(*VALUES)
+    cache.delete(gone)
+    assert cache.missing() == left == cache_of(*VALUES.keys() - {gone}).missing()
+
+
+def test_backends_that_name_their_pods_need_none() -> None:
+    cache = cache_of(*VALUES)
+    cache.put(SLICE, stored(slice_of("db", "10.0.0.1", pod="db-1")), Revision(2))
+    assert cache.missing() == (OWN,)
+
+
+def test_an_address_that_is_none_leaves_the_service_as_it_was() -> None:
+    cache = cache_of(POLICY, SERVICE)
+    with pytest.raises(ValueError, match="/8"):
+        cache.put(SERVICE, stored(service("10.0.0.0/8")), Revision(2))
+    assert cache.missing() == (OWN,)

@@ -1,0 +1,33 @@
+"""A past state has no services, and gives only verdicts that hold whatever they were."""
+
+import pytest
+
+from cilia.contracts.explanations import ExplainFlow, PeerSelector
+from cilia.policy.engine.options import Options
+from cilia.policy.stored.state import ServicesUnknown, StoredState
+from tests.unit.policy.services import (
+    ANYBODY,
+    KEY,
+    Json,
+    by_name,
+    row_of,
+)
+
+AT_80 = by_name(toPorts=[{"ports": [{"port": "80"}]}])
+
+
+def passes(allowed: list[Json], denied: list[Json], port: str) -> bool:
+    flow = ExplainFlow(PeerSelector(labels=("app=client",), namespace="x"), PeerSelector("192.0.2.1"), port)
+    return StoredState({KEY: row_of(allowed, denied)}, {}, {}, {}).explain(flow, Options()).allowed
+
+
+@pytest.mark.parametrize(("allowed", "denied", "rule"), [(AT_80, [], "egress"), (ANYBODY, AT_80, "egressDeny")])
+def test_a_verdict_that_depends_on_a_service_is_refused(allowed: list[Json], denied: list[Json], rule: str) -> None:
+    with pytest.raises(ServicesUnknown, match=rf"{KEY} spec.{rule}\[0\]"):
+        passes(allowed, denied, "80")
+    assert passes(allowed, denied, "81") is bool(denied)
+
+
+def test_one_that_another_rule_settles_is_given() -> None:
+    assert passes([*AT_80, *ANYBODY], [], "80")
+    assert not passes(AT_80, ANYBODY, "80")

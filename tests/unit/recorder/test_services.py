@@ -1,0 +1,39 @@
+"""Policies in shadow follow the services that they name."""
+
+import asyncio
+
+import msgspec
+from msgspec.structs import replace
+
+from cilia.contracts.flows import RecordedFlow
+from cilia.kvstore import Changes, Event, Record, Reset
+from cilia.policy.language.parse import decode_object, put_in_shadow
+from tests.fakes.clock import in_fake_time
+from tests.unit.policy.observed.record import flow, pod
+from tests.unit.policy.services import (
+    KEY,
+    by_name,
+    row_of,
+    service,
+    stored,
+)
+from tests.unit.recorder.test_recorder import KEYS, recording
+
+FLOW = msgspec.convert(flow(pod("x", "client"), pod("x", "db"), "80/TCP"), RecordedFlow)
+DB = Record(KEYS.services + service().key, stored(service(selector={"app": "db"})), 1, 1)
+
+
+@in_fake_time
+async def test_a_verdict_in_shadow_goes_with_the_service() -> None:
+    async with recording() as stage:
+        row = row_of(by_name())
+        stage.policies.commit(6, {KEY: replace(row, document=put_in_shadow(decode_object(row), True).document)})
+        await asyncio.sleep(1)
+        for step, would_pass in (
+            (Reset(1, (DB,)), True),
+            (Changes(1, 2, (Event(DB, True),)), False),
+            (Changes(2, 3, (Event(DB, False),)), True),
+            (Reset(4, ()), False),
+        ):
+            stage.shadows.take_services(step, KEYS.services)
+            assert [each.would_be for each in stage.shadows.judge_all([FLOW])] == [would_pass]
