@@ -14,7 +14,6 @@ from cilia.commands.policy.recorded import Recorded, add_recorded, with_recorded
 from cilia.contracts.tables import policy_name
 from cilia.errors import BadInput
 from cilia.policy.observed.comparison import FlowChange, PolicyDiff, change_policies, compare
-from cilia.policy.observed.judge import FlowJudge
 from cilia.policy.observed.usage import RuleUse, use_rules
 
 
@@ -87,9 +86,9 @@ def run_diff(arguments: argparse.Namespace, recorded: Recorded) -> int:
         raise BadInput("--delete", "with --flows, name the policies in force by --policies")
     puts = read_given(arguments) if arguments.files else {}
     removes = [find_named(arguments, recorded.policies or {}, name) for name in arguments.delete]
-    before = None if recorded.policies is None else FlowJudge(recorded.in_force.values(), recorded.options)
+    before = None if recorded.policies is None else recorded.judge(recorded.in_force.values())
     policies = change_policies(recorded.in_force, (replace(put.policy, shadow=False) for put in puts.values()), removes)
-    after = FlowJudge(policies, recorded.options)
+    after = recorded.judge(policies)
     found = compare(recorded.observed, before, after)
     if arguments.output.is_data:
         arguments.output.data(found)
@@ -137,7 +136,7 @@ def run_unused(arguments: argparse.Namespace, recorded: Recorded) -> int:
     """Print the rules with their last hits; exit code 1 with ``--fail`` if one has none."""
     if recorded.policies is None:
         raise BadInput("--flows", "name the policies in force by --policies")
-    uses = use_rules(FlowJudge(recorded.in_force.values(), recorded.options), recorded.observed)
+    uses = use_rules(recorded.judge(recorded.in_force.values()), recorded.observed)
     unused = [use for use in uses if not use.flows]
     ordered = sorted(uses, key=lambda use: (use.last_ns, use.policy, use.rule))
     if arguments.output.is_data:

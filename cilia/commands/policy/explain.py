@@ -6,7 +6,9 @@ from collections.abc import Iterator
 from typing import assert_never
 
 from cilia.commands.arguments import Nouns, add_namespace, add_output, command
+from cilia.commands.observe.words import with_port
 from cilia.commands.output import say
+from cilia.commands.policy.frontends import explain_in_cluster
 from cilia.commands.policy.verdicts import add_description, read_cluster
 from cilia.commands.session import Session, with_session
 from cilia.contracts.explanations import Criterion, Explained, ExplainFlow, Mismatch, PeerSelector, Side, VerdictReason
@@ -35,6 +37,7 @@ def add_verbs(verbs: Nouns) -> None:
         "why a flow is allowed or denied, and what would allow it",
         "  cilia policy explain --from shop/web --to shop/db --port 5432/TCP\n"
         "  cilia policy explain 192.0.2.7 shop/web http/TCP --expect denied\n"
+        "  cilia policy explain shop/web service/shop/db 5432\n"
         "  cilia policy explain shop/web shop/db 5432 --yaml | cilia policy apply -f -\n"
         "  cilia policy explain --from-labels app=web --from-namespace lab --to shop/db --port 5432/TCP\n"
         "  # without a cluster:\n  cilia policy explain -f cluster.yaml --from host --to shop/db --port 8/ICMP\n",
@@ -100,7 +103,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise BadInput("--policies", "belongs to a described cluster: name one by -f")
 
     async def ask(arguments: argparse.Namespace, session: Session) -> int:
-        return report(arguments, await session.request("policy", "explain", request, Explained))
+        return report(arguments, await explain_in_cluster(session, request))
 
     return with_session(ask)(arguments)
 
@@ -122,6 +125,11 @@ def report(arguments: argparse.Namespace, explained: Explained) -> int:
 def describe_explanation(explained: Explained) -> Iterator[str]:
     """Yield an explanation as lines for people."""
     verdict = "ALLOWED" if explained.allowed else "DENIED"
+    if explained.service:
+        yield f"{explained.source} -> service {explained.service}: {verdict}"
+    for each in explained.backends:
+        backend = f"{with_port(each.address, each.port)} {each.pod}".strip()
+        yield f"  backend {backend}: {'allowed' if each.allowed else 'denied'}"
     yield f"{explained.source} -> {explained.destination} {explained.port}/{explained.protocol}: {verdict}"
     for side in (explained.egress, explained.ingress):
         yield from _describe_side(side)
@@ -131,6 +139,8 @@ def _describe_side(side: Side) -> Iterator[str]:
     verdict = "denied, but let through by an audit" if side.audited else "allowed" if side.allowed else "denied"
     yield f"{side.direction} of {side.subject}: {verdict}{describe_reason(side)}"
     yield from (f"    {path.policy}  {path.rule}" for path in side.rules)
+    if side.services:
+        yield f"  as a backend of {', '.join(side.services)}"
     yield from (f"    {key}" for key in side.isolated_by)
     if side.allowed and not side.audited:
         return
@@ -172,6 +182,8 @@ def describe_reason(side: Side) -> str:
             return f": no rule denies it, and no policy isolates {side.subject} in this direction"
         case VerdictReason.HOST:
             return ": a node always reaches its own pods"
+        case VerdictReason.HAIRPIN:
+            return ": a pod always reaches itself by its service"
         case VerdictReason.MODE:
             return ": enforcement is off"
         case VerdictReason.PROHIBITED:

@@ -2,21 +2,24 @@
 
 import argparse
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cache
 
 from cilia.commands.arguments import add_since
 from cilia.commands.observe.record import add_addresses, fetch_flows
-from cilia.commands.output import count, note_if_slow
+from cilia.commands.output import count, note, note_if_slow
 from cilia.commands.policy.files import read_file, read_manifests
 from cilia.commands.session import open_session
 from cilia.contracts.flows import ListFlows, RecordedFlow
+from cilia.contracts.service_parts import ListServiceParts, ServicePart, ServiceParts
 from cilia.contracts.tables import POLICIES
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.language.manifests import PolicyManifests
 from cilia.policy.language.parse import decode_object
 from cilia.policy.observed.flows import ObservedFlow, gather
+from cilia.policy.observed.judge import FlowJudge
 from cilia.policy.observed.record import read_flows
 
 
@@ -27,11 +30,17 @@ class Recorded:
     Attributes:
         policies: Policies by key; None where none were given: the recorded verdicts stand for them.
         options: Options of the engine, with the enforcement mode of the cluster.
+        services: Gives all services; it is asked only where a policy names some.
     """
 
     flows: list[RecordedFlow]
     policies: Mapping[str, Policy] | None
     options: Options = field(default_factory=Options)
+    services: Callable[[], Mapping[str, ServicePart]] = dict
+
+    def judge(self, policies: Collection[Policy]) -> FlowJudge:
+        """Return the judge of flows under some policies."""
+        return FlowJudge(policies, self.options, self.services() if any(each.services for each in policies) else {})
 
     @property
     def in_force(self) -> dict[str, Policy]:
@@ -85,7 +94,12 @@ def _from_files(arguments: argparse.Namespace) -> Recorded:
     flows = [flow for flow in read_flows(read_file(arguments.flows), arguments.flows) if _is_since(arguments, flow)]
     files = getattr(arguments, "policies", [])
     policies = {key: each.policy for key, each in read_manifests(files, PolicyManifests(allow_unenforced=True)).items()}
-    return Recorded(flows, policies if files else None)
+    return Recorded(flows, policies if files else None, services=cache(_no_services))
+
+
+def _no_services() -> dict[str, ServicePart]:
+    note("with --flows no service is known: toServices allows and denies nobody here")
+    return {}
 
 
 def _is_since(arguments: argparse.Namespace, flow: RecordedFlow) -> bool:
@@ -99,4 +113,15 @@ async def _from_cluster(arguments: argparse.Namespace) -> Recorded:
         parsed = {key: decode_object(row) for key, row in rows.items()}
         modes = [each.enforcement.mode for each in parsed.values() if each.enforcement is not None]
         options = Options(mode=modes[0]) if modes else Options()
-        return Recorded(flows, {key: each.policy for key, each in parsed.items()}, options)
+        services = cache(lambda: asyncio.run(_fetch_services(arguments)))
+        return Recorded(flows, {key: each.policy for key, each in parsed.items()}, options, services)
+
+
+async def _fetch_services(arguments: argparse.Namespace) -> dict[str, ServicePart]:
+    parts: dict[str, ServicePart] = {}
+    async with open_session(arguments) as session:
+        while True:
+            page = await session.request("policy", "services", ListServiceParts(max(parts, default="")), ServiceParts)
+            if not page.parts:
+                return parts
+            parts |= page.parts

@@ -24,7 +24,6 @@ from cilia.errors import BadInput
 from cilia.policy.language.parse import decode_object, put_in_shadow
 from cilia.policy.observed.comparison import FlowChange, PolicyDiff, change_policies, compare
 from cilia.policy.observed.flows import name_of
-from cilia.policy.observed.judge import FlowJudge
 
 
 class ShadowView(Struct, frozen=True):
@@ -95,9 +94,9 @@ def show(arguments: argparse.Namespace, recorded: Recorded) -> None:
         if key not in shadows:
             raise NotInShadow(key)
         shadows = {key: shadows[key]}
-    before, observed = FlowJudge(recorded.in_force.values(), recorded.options), recorded.observed
+    before, observed = recorded.judge(recorded.in_force.values()), recorded.observed
     found = {
-        key: compare(observed, before, FlowJudge(change_policies(recorded.in_force, [policy], ()), recorded.options))
+        key: compare(observed, before, recorded.judge(change_policies(recorded.in_force, [policy], ())))
         for key, policy in sorted(shadows.items())
     }
     if arguments.output.is_data:

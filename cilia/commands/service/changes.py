@@ -10,7 +10,7 @@ from cilia.commands.output import count, warn
 from cilia.commands.policy.apply import ValidObject, print_valid
 from cilia.commands.policy.changes import add_change, add_wait, await_realised, conclude, is_dry, print_changes
 from cilia.commands.policy.files import add_files, join_documents, read_files
-from cilia.commands.service.names import NAME, find_services
+from cilia.commands.service_names import NAME, find_services
 from cilia.commands.session import CHANGE_SECONDS, Session, with_session
 from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, MapForecast, MarkBackend, ServicesChanged
 from cilia.contracts.messages import Message

@@ -2,9 +2,9 @@
 
 import re
 from collections.abc import Iterable, Sequence
-from ipaddress import ip_address
 from typing import NamedTuple
 
+from cilia.commands.service_names import as_address
 from cilia.commands.session import choose_endpoint
 from cilia.contracts.loadbalancer import TraceService
 from cilia.contracts.protocols import TRANSPORTS, protocol_name
@@ -41,14 +41,6 @@ class Client(NamedTuple):
     addresses: tuple[str, ...]
     node: Node
     is_external: bool = False
-
-
-def as_address(text: str) -> str:
-    """Return an address as its canonical text; an empty text for anything else."""
-    try:
-        return str(ip_address(text))
-    except ValueError:
-        return ""
 
 
 def find_node(name: str, nodes: Sequence[Node]) -> Node:

@@ -4,7 +4,7 @@ import argparse
 
 from cilia.commands.arguments import Nouns, command, qualify
 from cilia.commands.policy.history import add_history, ask_history, history_query, print_history
-from cilia.commands.service.names import NAME, find_services
+from cilia.commands.service_names import NAME, find_services
 from cilia.commands.session import Session, with_session
 
 

@@ -14,13 +14,12 @@ from cilia.commands.policy.explain import describe_explanation
 from cilia.commands.service.ends import (
     Client,
     Destination,
-    as_address,
     find_client,
     find_node,
     flow_to_address,
     flow_to_service,
 )
-from cilia.commands.service.names import find_services, with_port
+from cilia.commands.service_names import as_address, find_services, with_port
 from cilia.commands.session import Session, if_known, with_session
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.contracts.loadbalancer import ServiceTraced, TracedBackend, TraceService

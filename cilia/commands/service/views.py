@@ -8,8 +8,8 @@ from msgspec.structs import asdict
 
 from cilia.commands.arguments import Nouns, add_listing, add_scope, qualify
 from cilia.commands.output import Output, format_time, say
-from cilia.commands.service.names import find_services, with_port
 from cilia.commands.service.words import describe_choices, describe_port, list_frontends
+from cilia.commands.service_names import find_services, with_port
 from cilia.commands.session import Session, with_session
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
 from cilia.contracts.service_objects import ServiceSpec, SliceSpec

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from cilia.commands.service.names import with_port
+from cilia.commands.service_names import with_port
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.services import Algorithm, Service, ServicePort, ServiceType
 

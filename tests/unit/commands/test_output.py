@@ -118,7 +118,7 @@ def test_arguments_are_read_or_refused() -> None:
     [
         ("spec.egress[0].toPorts[0].rules", "spec.egress[0] allows nobody"),
         ("specs[2].ingress[1].fromNodes", "specs[2].ingress[1] allows nobody"),
-        ("spec.egressDeny[0].toServices", "spec.egressDeny[0] denies everybody on its ports"),
+        ("spec.egressDeny[0].toGroups", "spec.egressDeny[0] denies everybody on its ports"),
         ("spec.nodeSelector", "its spec selects nobody"),
         ("spec.endpointSelector.matchLabels.node:a", "no pod has a label of this source"),
     ],

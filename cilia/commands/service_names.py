@@ -1,6 +1,7 @@
 """Names of services and their frontends, as people give them and as they are shown."""
 
 from collections.abc import Sequence
+from ipaddress import ip_address
 
 from cilia.commands.session import Session
 from cilia.contracts.services import SERVICES, Service, shard_of
@@ -25,3 +26,11 @@ async def find_services(session: Session, names: Sequence[str]) -> dict[str, Ser
 def with_port(address: str, port: object) -> str:
     """Return ``address:port``, an address of IPv6 in brackets."""
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+
+
+def as_address(text: str) -> str:
+    """Return an address as its canonical text; an empty text for anything else."""
+    try:
+        return str(ip_address(text))
+    except ValueError:
+        return ""

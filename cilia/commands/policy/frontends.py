@@ -1,0 +1,118 @@
+"""Explanations of flows to services: policy judges each backend at its own port."""
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from cilia.commands.output import warn
+from cilia.commands.service_names import as_address, find_services
+from cilia.commands.session import Session, if_known
+from cilia.contracts.direction import Direction
+from cilia.contracts.explanations import BackendVerdict, Explained, ExplainFlow, PeerSelector, Side, VerdictReason
+from cilia.contracts.protocols import protocol_name
+from cilia.contracts.services import BACKENDS, SERVICES, Backend, BackendKey, Service, shard_of
+from cilia.errors import BadInput, Failure
+from cilia.policy.explain.packet import read_port
+
+MOST_JUDGED: Final = 256
+
+
+class Frontend(NamedTuple):
+    """Port of a service, by its place among the service's.
+
+    Attributes:
+        address: Empty: of both families.
+        node: The node whose HostPort it is.
+    """
+
+    name: str
+    service: Service
+    place: int
+    address: str = ""
+    node: str = ""
+
+    def leads_to(self, key: BackendKey, backend: Backend) -> bool:
+        """Tell whether a backend, in whatever state, is one of its own."""
+        return (
+            (key.service, backend.generation) == (self.name, self.service.generation)
+            and bool(key.ports[self.place])
+            and (not self.address or (":" in key.address) == (":" in self.address))
+            and self.node in ("", backend.node)
+        )
+
+
+class NoBackend(Failure):
+    """Error of a frontend about which policy is never asked."""
+
+    def __init__(self, service: str, port: str) -> None:
+        super().__init__(f"the service {service} has no backend for {port}: its flows end before policy is asked")
+
+
+async def explain_in_cluster(session: Session, request: ExplainFlow) -> Explained:
+    """Explain a flow, whose destination may be a frontend or ``service/NAMESPACE/NAME``."""
+    frontend = await _find(session, request)
+    if frontend is None:
+        return await session.request("policy", "explain", request, Explained)
+    rows = await session.read(BACKENDS, shards={shard_of(frontend.name)})
+    backends = sorted(
+        (key.address, key.ports[frontend.place], row.pod) for key, row in rows.items() if frontend.leads_to(key, row)
+    )
+    if not backends:
+        raise NoBackend(frontend.name, request.port)
+    if len(backends) > MOST_JUDGED:
+        warn(f"only the first {MOST_JUDGED} of {len(backends)} backends are judged")
+    protocol = protocol_name(frontend.service.ports[frontend.place].protocol)
+    judged = [
+        await _judge(session, request, address, f"{port}/{protocol}") for address, port, _ in backends[:MOST_JUDGED]
+    ]
+    verdicts = tuple(BackendVerdict(*backend, each.allowed) for backend, each in zip(backends, judged, strict=False))
+    return replace(min(judged, key=lambda each: each.allowed), service=frontend.name, backends=verdicts)
+
+
+async def _judge(session: Session, request: ExplainFlow, address: str, port: str) -> Explained:
+    request = replace(request, destination=PeerSelector(address), port=port)
+    explained = await session.request("policy", "explain", request, Explained)
+    if explained.source != explained.destination or explained.egress.because is VerdictReason.NOT_ENFORCED:
+        return explained
+    egress, ingress = (
+        Side(Direction.of(each), explained.source, True, VerdictReason.HAIRPIN) for each in (True, False)
+    )
+    return replace(explained, allowed=True, egress=egress, ingress=ingress)
+
+
+async def _find(session: Session, request: ExplainFlow) -> Frontend | None:
+    kind, _, name = request.destination.name.partition("/")
+    if kind == "service" and "/" in name:
+        service, (port, protocol) = (await find_services(session, [name]))[name], read_port(request.port)
+        for place, each in enumerate(service.ports):
+            if port == each.name or (port, protocol) == (str(each.port), each.protocol):
+                return Frontend(name, service, place)
+        ports = ", ".join(f"{each.port}/{protocol_name(each.protocol)}" for each in service.ports)
+        raise BadInput(f"--port {request.port}", f"is no port of {name}, which has {ports or 'none'}")
+    if not (address := as_address(request.destination.name)):
+        return None
+    services = await if_known(f"whether {address} is a service's", session.read(SERVICES))
+    return await _find_at(session, services or {}, address, *read_port(request.port))
+
+
+async def _find_at(
+    session: Session, services: Mapping[str, Service], address: str, port: str, protocol: int
+) -> Frontend | None:
+    ports = [
+        (Frontend(name, service, place, address), each)
+        for name, service in services.items()
+        if any((":" in own) == (":" in address) for own in service.cluster_ips)
+        for place, each in enumerate(service.ports)
+        if each.protocol == protocol
+    ]
+    for frontend, each in ports:
+        row = frontend.service
+        if port in (str(each.port), each.name) and address in (*row.cluster_ips, *row.balancer_ips, *row.external_ips):
+            return frontend
+    for frontend, each in ports:
+        if port != "0" and port in (str(each.node_port), str(each.host_port)):
+            for node in await session.nodes():
+                if address in (node.ipv4, node.ipv6, *node.gateways, *node.addresses):
+                    return frontend if port == str(each.node_port) else frontend._replace(node=node.name)
+    return None
