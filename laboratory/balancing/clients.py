@@ -88,6 +88,12 @@ class Flow:
         backend, source, port = heard.decode().split()
         return Answer(backend, source, int(port))
 
+    def finish(self) -> None:
+        """End a connection, and wait until the backend has, too."""
+        if self.target.protocol == "tcp":
+            self.socket.shutdown(socket.SHUT_WR)
+            self.socket.recv(1)
+
     def retransmissions(self) -> int:
         """Return the segments that TCP has sent again, which hide a loss."""
         if self.target.protocol != "tcp":

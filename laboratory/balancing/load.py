@@ -47,6 +47,7 @@ class Load:
                 if flow.retransmissions():
                     self.failures.append(f"{self.made}, {way}: its SYN was sent again")
                 self.answered[flow.ask().backend] += 1
+                flow.finish()
         except OSError as error:
             self.failures.append(f"{self.made}, {way}: {error}")
         self.made += 1

@@ -91,13 +91,13 @@ def test_no_node_makes_a_client_a_pod_or_this_host(edge: Edge, talk: Talk) -> No
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_a_pod_answers_only_as_a_frontend_whose_backend_it_is(edge: Edge, talk: Talk) -> None:
+def test_a_pod_answers_only_as_a_frontend_but_before_it_is_known_as_its_backend(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.local)
     for frontend in (talk.frontend.at(81), talk.stranger.at(30_080), End(WEB.cluster_ips[talk.is_ipv6], 80)):
         assert edge.from_peer(first(talk, Way.DSR, frontend=frontend)) is DropReason.NO_BACKEND
     assert edge.from_peer(first(talk, Way.LOCAL)) is DropReason.INVALID_EXTENSION
     edge.serve(talk.remote)
-    assert edge.from_peer(first(talk, Way.DSR)) is DropReason.NO_BACKEND
+    assert got(edge.from_peer(first(talk, Way.DSR)), POD)
 
 
 @pytest.mark.parametrize("talk", TCPS, ids=str)

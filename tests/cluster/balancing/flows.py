@@ -13,12 +13,12 @@ from laboratory.layout import netns_path
 from laboratory.machine import Machine
 
 ETH_P_ALL = 3
-_long_ports = cycle(range(10_000, 30_000))
+LONG_PORTS = cycle(range(10_000, 30_000))
 
 
 def long_flow(way: Way) -> Flow:
     """Open a flow from a port that no other has: under DSR a backend couldn't tell them apart."""
-    return Flow(*way, source_port=next(_long_ports))
+    return Flow(*way, source_port=next(LONG_PORTS))
 
 
 def ways_of(clients: Iterable[Machine], targets: list[Target]) -> list[Way]:

@@ -6,12 +6,15 @@ from contextlib import closing, contextmanager
 import pytest
 
 from cilia.contracts.services import BACKENDS, SERVICES, BackendState
+from laboratory.balancing.clients import REFUSED, outcome
 from laboratory.balancing.load import repeating, under_load
+from laboratory.balancing.manifests import endpoint_slices
 from laboratory.balancing.site import Site
 from laboratory.cluster import LocalCluster
 from laboratory.wait import block_until
 from tests.cluster.balancing.churn import MODES, Churn
 from tests.cluster.balancing.extent import is_whole
+from tests.cluster.balancing.flows import expect
 
 pytestmark = pytest.mark.cluster
 
@@ -90,3 +93,12 @@ def test_no_connection_fails_while_backends_churn(churn: Churn) -> None:
             churn.step(load)
     assert len(load.answered) == 4
     print(f"{load.made} connections during {churn.steps} changes")
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_backend_is_reached_before_its_own_node_has_heard_that_it_is_one(site: Site, mode: str) -> None:
+    ways, late = site.ways(site.expose("web", {"forwarding-mode": mode}, selector=None)), site.web[1]
+    with outage(site.cluster, (f"agent/{late.node}",), "frozen"):
+        site.services.store(*endpoint_slices("web", {address: {} for address in late.addresses}))
+        block_until(lambda: all(outcome(*way) != REFUSED for way in ways if way.client is site.client))
+        expect(ways, late.name)

@@ -19,7 +19,7 @@ from laboratory.namespaces import ip
 from laboratory.pool import Configuration
 from services.agent.balancer.frontends import Kind
 from tests.cluster.balancing.extent import is_whole
-from tests.cluster.balancing.flows import frames_of, long_flow, ways_of
+from tests.cluster.balancing.flows import LONG_PORTS, frames_of, long_flow, ways_of
 
 pytestmark = pytest.mark.cluster
 
@@ -121,3 +121,17 @@ def test_the_world_is_not_served_at_a_cluster_ip(site: Site) -> None:
     finally:
         ip(hub, [f"route del {route}" for route in routes])
     assert outcomes.isdisjoint(pod.name for pod in site.web)
+
+
+@every_service
+def test_one_port_of_a_client_reaches_a_backend_by_one_frontend_after_the_other(
+    site: Site, row: Service, backend: str
+) -> None:
+    port = next(LONG_PORTS)
+    for way in (way for way in site.ways(row) * 2 if way.target.protocol == "udp"):
+        with closing(Flow(*way, source_port=port)) as flow:
+            assert flow.ask().backend == f"shop/{backend}", way
+    for way in ways_of([site.world], [each for each in site.targets(row, *PUBLIC) if each.protocol == "tcp"]):
+        with closing(Flow(*way, source_port=port)) as flow:
+            assert (flow.retransmissions(), flow.ask().backend) == (0, f"shop/{backend}"), way
+            flow.finish()
