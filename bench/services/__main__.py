@@ -1,0 +1,54 @@
+"""Services beside kube-proxy's rules for nftables and iptables, in one run.
+
+``python -m bench.services [PART ...] [--quick] [--json]``; docs/services/measurements.md says what
+each figure is.
+"""
+
+import argparse
+import sys
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from bench.report import Figure, report_until_interrupted
+from bench.services.packets import measure_packets
+from bench.services.programming import measure_programming
+from bench.services.scale import measure_scale
+from bench.services.traffic import measure_traffic
+from laboratory.turns import Turns
+
+
+class Extent(NamedTuple):
+    """Size of a run."""
+
+    rounds: int
+    traffic_counts: tuple[int, ...]
+    services: int
+    idle_seconds: float
+
+
+WHOLE: Final = Extent(7, (10, 1000, 10_000), 20_000, 15)
+QUICK: Final = Extent(3, (1000,), 2000, 2)
+PARTS: Final[dict[str, Callable[[Turns, Extent], Iterator[Figure]]]] = {
+    "packets": lambda turns, extent: measure_packets(turns, 6 * extent.rounds, extent.traffic_counts[-1]),
+    "programming": lambda turns, extent: measure_programming(turns, extent.rounds),
+    "traffic": lambda turns, extent: measure_traffic(turns, extent.rounds, extent.traffic_counts),
+    "scale": lambda _, extent: measure_scale(extent.services, extent.idle_seconds),
+}
+
+
+def main() -> int:
+    """Measure and print."""
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} (default: all)")
+    parser.add_argument("--quick", action="store_true", help="a tenth of the services, fewer rounds: under a minute")
+    parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    arguments = parser.parse_args()
+    for unknown in set(arguments.parts) - PARTS.keys():
+        parser.error(f"no part {unknown!r}; there are: {', '.join(PARTS)}")
+    turns, extent = Turns(), QUICK if arguments.quick else WHOLE
+    parts = (PARTS[name] for name in arguments.parts or PARTS if not turns.interrupted)
+    return report_until_interrupted((each for part in parts for each in part(turns, extent)), as_json=arguments.json)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

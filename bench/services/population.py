@@ -1,0 +1,66 @@
+"""Services in numbers, the same for us and for our rivals. Pure."""
+
+from collections.abc import Iterable
+from ipaddress import IPv4Address
+from socket import IPPROTO_TCP
+from typing import Final, NamedTuple
+
+from cilia.contracts.services import ServicePort, ServiceType
+from laboratory.balancing.manifests import NAMESPACE, Manifest, service
+from laboratory.service_maps import service_view
+from services.agent.balancer.directory import ServiceView
+
+PORT: Final = 20_100
+"""Port of frontends and backends; traffic without a service has another."""
+FIRST_FRONTEND: Final = IPv4Address("10.96.1.0")
+FIRST_BACKEND: Final = IPv4Address("100.64.0.0")
+MOST_BACKENDS: Final = 16
+
+
+class Numbered(NamedTuple):
+    """A ClusterIP of IPv4 with one port of TCP."""
+
+    number: int
+    backends: tuple[str, ...]
+
+    @property
+    def name(self) -> str:
+        """Its name within the namespace."""
+        return f"s{self.number}"
+
+    @property
+    def address(self) -> str:
+        """Its ClusterIP."""
+        return str(FIRST_FRONTEND + self.number)
+
+    def manifest(self) -> Manifest:
+        """Return it as a user applies it."""
+        return service(
+            self.name,
+            type=None,
+            ipFamilyPolicy=None,
+            selector=None,
+            clusterIP=self.address,
+            ports=[{"port": PORT}],
+            backends=[{"address": address} for address in self.backends],
+        )
+
+    def view(self) -> ServiceView:
+        """Return it as an agent hears it."""
+        return service_view(
+            self.backends,
+            f"{NAMESPACE}/{self.name}",
+            id=self.number + 1,
+            type=ServiceType.CLUSTER_IP,
+            ports=(ServicePort("", IPPROTO_TCP, PORT),),
+            cluster_ips=(self.address,),
+            balancer_ips=(),
+        )
+
+
+def numbered(numbers: Iterable[int], backends: int) -> list[Numbered]:
+    """Return services with so many backends each, which no other has and nobody runs."""
+    return [
+        Numbered(number, tuple(str(FIRST_BACKEND + number * MOST_BACKENDS + each) for each in range(backends)))
+        for number in numbers
+    ]

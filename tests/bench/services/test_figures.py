@@ -1,0 +1,41 @@
+"""The parts of bench.services measure what they say."""
+
+import asyncio
+
+import pytest
+
+from bench.services.packets import measure_packets
+from bench.services.population import numbered
+from bench.services.programming import program
+from bench.services.traffic import figures_of
+from bench.traffic import Sample
+from cilia.abi import maps
+from laboratory.turns import Turns
+from tests.bpf.datapath.rig import SIZES, node
+
+
+def test_each_packet_takes_the_path_that_its_figure_names() -> None:
+    names = {figure.name for figure in measure_packets(Turns(lambda _: None), rounds=2, services=10)}
+    subjects = ("forward", "reply", "new", "nodeport.tc", "nodeport.xdp")
+    assert names >= {f"services.{subject}.{unit}" for subject in subjects for unit in ("ns", "ratio")}
+
+
+def test_programming_has_a_time_only_if_the_maps_took_all() -> None:
+    with node(max_entries=SIZES | {maps.SLOTS.name: 1000}) as here:
+        for first in (0, 100):
+            assert asyncio.run(program(here.objects, numbered(range(first, first + 100), 10))) > 0
+        with pytest.raises(AssertionError):
+            asyncio.run(program(here.objects, numbered(range(101), 10)))
+
+
+def test_a_ratio_above_one_says_that_ours_is_faster() -> None:
+    rates = {"direct": 1000, "tc": 800, "sock": 900, "nft": 400, "iptables": 100}
+    samples = {name: [Sample(rate, 1, 1, 1, 1)] for name, rate in rates.items()}
+    values = {figure.name: figure.value for figure in figures_of(samples, "rr", 10, is_last=True)}
+    assert {name: value for name, value in values.items() if name.endswith("ratio")} == {
+        "services.rr.nft.10.ratio": 2,
+        "services.rr.iptables.10.ratio": 8,
+        "services.rr.ratio": 0.8,
+        "services.sock.rr.ratio": 0.9,
+    }
+    assert values["services.direct.10.packet.ns"] == 500_000

@@ -1,0 +1,39 @@
+"""The rivals of bench.services do what kube-proxy's rules do."""
+
+import os
+from collections import Counter
+from contextlib import closing
+
+import pytest
+
+from bench.plain import CLIENT, SERVER, address
+from bench.services.kube_proxy import RIVALS, iptables_rules, kube_proxy
+from bench.services.population import PORT, numbered
+from laboratory.balancing.backends import Backends
+from laboratory.balancing.clients import Target, ask, outcome
+from laboratory.layout import Layout
+from laboratory.machine import Machine
+from laboratory.namespaces import namespaces_of
+
+
+@pytest.mark.parametrize("backends", [1, 3])
+@pytest.mark.parametrize("rival", RIVALS)
+def test_the_middle_service_leads_to_the_server_and_no_other_does(rival: str, backends: int) -> None:
+    layout, services = Layout(f"test-rules-{os.getpid()}"), numbered(range(5), backends)
+    with kube_proxy(layout, rival, services) as (way, _), closing(Backends()) as servers:
+        client = Machine(name="client", ipv4=address(CLIENT), network=way.client.name)
+        servers.serve(Machine(name="server", ipv4=address(SERVER), network=way.server.name), PORT)
+        assert way.address == services[2].address
+        assert {ask(client, Target(way.address, way.port))[:2] for _ in range(20)} == {("server", client.ipv4)}
+        assert outcome(client, Target(services[1].address, PORT), seconds=0.05) != "server"
+    assert not namespaces_of(layout)
+
+
+def test_the_statistic_chain_gives_each_backend_the_same_share() -> None:
+    draws = [rule.split() for rule in iptables_rules(numbered([0], 4)) if "--probability" in rule]
+    assert [float(words[-3]) for words in draws] == pytest.approx([1 / 4, 1 / 3, 1 / 2])
+
+
+def test_no_two_services_share_an_address() -> None:
+    addresses = Counter(each for service in numbered(range(600), 10) for each in (service.address, *service.backends))
+    assert len(addresses) == 600 * 11
