@@ -86,7 +86,7 @@ __noinline int probe_port(const struct packet *packet, __u32 try)
 
 /* Find a port from which the client talks to the backend that was chosen; returns who holds its
  * key. */
-static __always_inline int find_port(const struct packet *packet)
+__noinline int find_port(const struct packet *packet)
 {
 	int holder = BACK_TAKEN;
 
@@ -96,13 +96,20 @@ static __always_inline int find_port(const struct packet *packet)
 	return holder;
 }
 
-/* Find the backend of a connection that has lost its front, among the first of its frontend. */
-__noinline int recover_back(const struct packet *packet)
+/* Probe the backend in a slot of the frontend. */
+__noinline int probe_slot(const struct packet *packet, __u32 index)
 {
 	struct scratch *room = scratch();
 
-	for (__u32 i = 0; room && i < SLOTS_SEARCHED && take_slot(&room->visit.choice, i); i++)
-		if (probe_port(packet, 0) == BACK_OWN)
+	return room && take_slot(&room->visit.choice, index) ? probe_port(packet, 0) : BACK_TAKEN;
+}
+
+/* Find the backend of a connection that has lost its front, among the first of so many slots. */
+__noinline int recover_back(const struct packet *packet, __u32 slots)
+{
+#pragma nounroll
+	for (__u32 i = 0; i < SLOTS_SEARCHED && i < slots; i++)
+		if (probe_slot(packet, i) == BACK_OWN)
 			return true;
 	return false;
 }

@@ -149,7 +149,7 @@ __noinline int choose_for_visit(struct __sk_buff *ctx, struct packet *packet)
 	if (room->visit.aside) {
 		choice->backend.address = packet->destination;
 		choice->backend.port = packet->destination_port;
-	} else if (may_begin(packet) || !recover_back(packet)) {
+	} else if (may_begin(packet) || !recover_back(packet, choice->frontend.count)) {
 		verdict = choose_backend(choice);
 		if (verdict)
 			return refuse_pod(ctx, packet, verdict,

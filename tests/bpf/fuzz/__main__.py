@@ -1,5 +1,5 @@
-"""``python -m tests.bpf.fuzz [--packets N] [--nearly SHARE] [--broken SHARE] [--seed N]``: a
-campaign as long as one likes.
+"""``python -m tests.bpf.fuzz [--packets N] [--nearly SHARE] [--broken SHARE] [--seed N]
+[--services]``: a campaign as long as one likes.
 """
 
 from argparse import ArgumentParser
@@ -7,6 +7,7 @@ from time import monotonic
 
 from cilia.abi.enums import DropReason
 from tests.bpf.fuzz.campaign import Shares, laboratory, run
+from tests.bpf.fuzz.service_campaign import TRANSLATED, run_with_services
 
 
 def main() -> None:
@@ -15,13 +16,17 @@ def main() -> None:
     arguments.add_argument("--nearly", type=float, default=0.5, help="share of nearly valid frames, 0..1")
     arguments.add_argument("--broken", type=float, default=0.05, help="share of broken frames, 0..1")
     arguments.add_argument("--seed", type=int, default=1)
+    arguments.add_argument("--services", action="store_true", help="with services in the maps")
     given = arguments.parse_args()
     began = monotonic()
     with laboratory() as node:
-        outcomes = run(node, given.seed, given.packets, Shares(given.nearly, given.broken))
+        outcomes = (run_with_services if given.services else run)(
+            node, given.seed, given.packets, Shares(given.nearly, given.broken)
+        )
+    translated = outcomes.pop(TRANSLATED, 0)
     for reason, frames in outcomes.most_common():
         print(f"{frames:>9}  {DropReason(reason).name.lower() if reason else 'forwarded'}")
-    print(f"{given.packets:>9}  frames, none different, in {monotonic() - began:.0f} s")
+    print(f"{given.packets:>9}  frames, {translated} translated, none different, in {monotonic() - began:.0f} s")
 
 
 if __name__ == "__main__":

@@ -38,8 +38,8 @@ class Difference(AssertionError):
 
 @contextmanager
 def laboratory() -> Iterator[Node]:
-    """Give a node with the pods of the worlds."""
-    with node(pods=PODS) as made:
+    """Give a node with the pods of the worlds, on which no second passes."""
+    with node(pods=PODS, variables={"ticks_per_second": 10**6}) as made:
         yield made
 
 
@@ -76,7 +76,12 @@ def compare_one(node: Node, model: Model, pick: Random, shares: Shares, where: s
     pod = pick.choice(speech.pods)
     hook = pick.choices((Hook.FROM_POD, Hook.TO_POD, Hook.FROM_OVERLAY), (80, 19, 1))[0]
     frame = frame_of(pick, speech, pod, shares, is_sent=hook == Hook.FROM_POD)
-    device = pod.device if hook != Hook.FROM_OVERLAY else "overlay"
+    return compare_frame(node, model, frame, (hook, pod.device if hook != Hook.FROM_OVERLAY else "overlay"), where)
+
+
+def compare_frame(node: Node, model: Model, frame: bytes, place: tuple[Hook, str], where: str) -> int:
+    """Send a frame by a hook of a device; return its drop reason."""
+    hook, device = place
     expected = model.receive(frame, hook, node.devices[device])
     ran = node.run(PROGRAMS[hook], frame, device)
     where = f"{where}, {PROGRAMS[hook]} of {device}: {frame.hex()}"
@@ -106,6 +111,8 @@ def compare_report(events: list[Event], expected: Outcome, where: str) -> None:
         kind = EventKind.DROP if expected.reason else EventKind.VERDICT
         if (event.kind, event.reason) != (kind, expected.reason):
             raise Difference("report", (event.kind, event.reason), (kind, expected.reason), where)
+        if (frontend := (int.from_bytes(event.frontend, "big"), event.frontend_port)) != expected.frontend:
+            raise Difference("frontend", frontend, expected.frontend, where)
         if expected.ends and expected.judged:
             got = event.identity, event.endpoint, (event.direction, event.cookie, bool(event.audited))
             source, target = expected.ends

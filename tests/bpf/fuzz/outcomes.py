@@ -32,6 +32,7 @@ class Outcome:
     is_reported: bool = False
     ends: tuple[End, End] | None = None
     judged: tuple[int, int, bool] | None = None
+    frontend: tuple[int, int] = (0, 0)
 
 
 def dropped(frame: bytes, reason: int) -> Outcome:

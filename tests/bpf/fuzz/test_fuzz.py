@@ -7,6 +7,7 @@ import pytest
 from cilia.abi.enums import DropReason
 from tests.bpf.datapath.rig import Node
 from tests.bpf.fuzz.campaign import Shares, laboratory, run
+from tests.bpf.fuzz.service_campaign import TRANSLATED, run_with_services
 
 
 @pytest.fixture(scope="module")
@@ -38,3 +39,8 @@ def test_nearly_valid_packets_are_read_as_the_rfcs_have_it(node: Node) -> None:
         DropReason.UNKNOWN_ICMP_TYPE,
     )
     assert all(outcomes[reason] > 20 for reason in (0, *of_reading)), outcomes
+
+
+def test_with_services_in_the_maps_all_kinds_of_packets_meet_what_the_model_says(node: Node) -> None:
+    outcomes = run_with_services(node, seed=4, packets=8_000, shares=Shares(nearly=0.1, broken=0.3))
+    assert all(outcomes[each] > 100 for each in (TRANSLATED, DropReason.NO_BACKEND, DropReason.POLICY_DENIED)), outcomes

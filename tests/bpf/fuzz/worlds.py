@@ -83,11 +83,11 @@ def as_number(address: str) -> int:
 class World:
     """One node and its model; each method changes both."""
 
-    def __init__(self, node: Node, random: Random) -> None:
+    def __init__(self, node: Node, random: Random, model: type[Model] = Model) -> None:
         self._node, self._random = node, random
         self._revision = 0
         own = frozenset(map(as_number, (NODE, GATEWAY, NODE6, GATEWAY6)))
-        self.model = Model(own, as_number(GATEWAY), as_number(GATEWAY6), node.devices["overlay"])
+        self.model = model(own, as_number(GATEWAY), as_number(GATEWAY6), node.devices["overlay"])
         for pod in (*PODS, *PODS6):
             self.place(pod)
         if random.random() < 0.5:
