@@ -20,7 +20,8 @@
 #include "lib/packet.h"
 #include "lib/rewrite.h"
 
-#define CHECKSUM_PARTIAL 3 /* linux/skbuff.h of the kernel, as all of this */
+#define CHECKSUM_COMPLETE 2 /* linux/skbuff.h of the kernel, as all of this */
+#define CHECKSUM_PARTIAL  3
 
 enum {
 	GSO_TCPV4 = 1 << 0,
@@ -46,6 +47,17 @@ struct skb_shared_info {
 
 extern void *bpf_cast_to_kern_ctx(void *ctx) __ksym __weak;
 extern void *bpf_rdonly_cast(const void *object, __u32 btf_id) __ksym __weak;
+
+/* State of a packet's checksum; where that can't be read, the one that only the kernel can keep. */
+static __always_inline __u32 checksum_state(struct __sk_buff *ctx)
+{
+	const struct sk_buff___offload *skb;
+
+	if (!reads_offload)
+		return CHECKSUM_COMPLETE;
+	skb = bpf_cast_to_kern_ctx(ctx);
+	return BPF_CORE_READ_BITFIELD(skb, ip_summed);
+}
 
 /* Tell whether a checksum that is summed up from `start` on, and written `field` bytes behind that,
  * is that of the packet's own header, or lies behind all that was read: a pod's own tunnel has it

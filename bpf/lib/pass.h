@@ -115,6 +115,12 @@ __noinline int aim(struct packet *packet, struct ct_entry *entry, __u32 from, __
 	return true;
 }
 
+static __always_inline bool follow_role(struct packet *packet, struct ct_entry *entry, __u32 from,
+					bool is_trusted)
+{
+	return !entry->role || packet->translation || aim(packet, entry, from, is_trusted);
+}
+
 /* Let go of what a closed connection holds. */
 static __always_inline void close_flow(const struct packet *packet, const union ct_key *key,
 				       struct ct_entry *entry)
@@ -166,7 +172,6 @@ static __always_inline __u32 flow_key_of(const struct packet *packet, union ct_k
 __noinline int pass_known(struct __sk_buff *ctx, struct packet *packet, __u32 source_ifindex)
 {
 	__u32 from, generation, tag, word = change_word();
-	bool is_expected, is_fresh;
 	struct ct_entry *entry;
 	union ct_key key = {};
 
@@ -174,28 +179,33 @@ __noinline int pass_known(struct __sk_buff *ctx, struct packet *packet, __u32 so
 		return TC_ACT_SHOT;
 	from = flow_key_of(packet, &key);
 	entry = lookup_flow(packet, &key);
-	packet->is_known = false;
-	if (!entry)
+	if (!entry) {
+		packet->is_known = false;
 		return drop_remembered(ctx, packet) ? TC_ACT_SHOT : defer(&key, from, word);
-	generation = *(volatile __u32 *)&entry->generation;
-	tag = tag_of(packet->family, &key);
-	is_fresh = is_stamped(entry->stamp, word, tag);
-	if (!is_fresh && !entry->role && !packet->translation &&
-	    has_missed_frontend(packet, entry, from)) {
-		forget_flow(packet, &key, entry);
-		return defer(&key, from, word);
 	}
 	packet->is_known = true;
+	generation = *(volatile __u32 *)&entry->generation;
+	tag = tag_of(packet->family, &key);
 	if (is_reopening(entry, packet, from))
 		return defer(&key, from, word);
-	is_expected = is_from(side_of(entry, from), side_of(entry, !from), identity_of(entry, from),
-			      packet, source_ifindex);
-	if (entry->role && !packet->translation &&
-	    !aim(packet, entry, from, is_expected && is_fresh))
+	if (!is_from(side_of(entry, from), side_of(entry, !from), identity_of(entry, from), packet,
+		     source_ifindex)) {
+		follow_role(packet, entry, from, false);
 		return defer(&key, from, word);
-	if (!is_expected ||
-	    (!is_fresh && (entry->state & CT_DENIED || !is_current(generation, entry, tag, word))))
+	}
+	if (!is_stamped(entry->stamp, word, tag)) {
+		if (!entry->role && !packet->translation &&
+		    has_missed_frontend(packet, entry, from)) {
+			forget_flow(packet, &key, entry);
+			packet->is_known = false;
+			return defer(&key, from, word);
+		}
+		if (!follow_role(packet, entry, from, false) || entry->state & CT_DENIED ||
+		    !is_current(generation, entry, tag, word))
+			return defer(&key, from, word);
+	} else if (!follow_role(packet, entry, from, true)) {
 		return defer(&key, from, word);
+	}
 	if (entry->state & CT_DENIED)
 		return drop_denied(ctx, packet, entry, from);
 	return pass_current(ctx, packet, &key, from, entry, generation);

@@ -59,10 +59,9 @@ static __always_inline int make_reset(struct __sk_buff *ctx, const struct packet
 	return 0;
 }
 
-/* Write the IP header of a reset; returns the sum of its pseudo-header, or a negative number. */
-static __noinline __s64 write_reset_ip(struct __sk_buff *ctx, const struct packet *packet)
+/* Write the IP header of a reset; non-zero on failure. */
+static __noinline int write_reset_ip(struct __sk_buff *ctx, const struct packet *packet)
 {
-	const __u32 rest = bpf_htons(IPPROTO_TCP + TCP_HEADER_BYTES);
 	void *frame = frame_bytes(ctx, ETH_HLEN + sizeof(struct ipv6hdr)); /* or IPv4 and TCP */
 	struct ipv6hdr *ipv6 = frame + ETH_HLEN;
 	struct iphdr *ip = frame + ETH_HLEN;
@@ -78,7 +77,7 @@ static __noinline __s64 write_reset_ip(struct __sk_buff *ctx, const struct packe
 		};
 		*(struct address *)&ipv6->saddr = packet->destination;
 		*(struct address *)&ipv6->daddr = packet->source;
-		return bpf_csum_diff(NULL, 0, (void *)&ipv6->saddr, 2 * sizeof(ipv6->saddr), rest);
+		return 0;
 	}
 	*ip = (struct iphdr){
 	    .version = 4,
@@ -91,7 +90,7 @@ static __noinline __s64 write_reset_ip(struct __sk_buff *ctx, const struct packe
 	    .daddr = ipv4_of(&packet->source),
 	};
 	ip->check = checksum(ip, sizeof(*ip));
-	return bpf_csum_diff(NULL, 0, &ip->saddr, 2 * sizeof(ip->saddr), rest);
+	return 0;
 }
 
 /* Turn a segment into its reset; non-zero on failure. The kernel adds the checksum's two parts,
@@ -108,10 +107,12 @@ static __always_inline int write_reset(struct __sk_buff *ctx, const struct packe
 		return -1;
 	if (options && bpf_skb_adjust_room(ctx, -options, BPF_ADJ_ROOM_NET, 0))
 		return -1;
-	if (bpf_skb_store_bytes(ctx, l4, &tcp, sizeof(tcp), 0))
+	if (bpf_skb_store_bytes(ctx, l4, &tcp, sizeof(tcp), 0) || write_reset_ip(ctx, packet))
 		return -1;
-	sum = write_reset_ip(ctx, packet);
-	if (sum < 0 || bpf_l4_csum_replace(ctx, l4 + TCP_CHECKSUM_OFFSET, 0, sum, BPF_F_PSEUDO_HDR))
+	/* source and destination in a row; the prefix of mapped addresses adds nothing */
+	sum = bpf_csum_diff(NULL, 0, (void *)&packet->source, 2 * sizeof(struct address),
+			    bpf_htons(IPPROTO_TCP + TCP_HEADER_BYTES));
+	if (bpf_l4_csum_replace(ctx, l4 + TCP_CHECKSUM_OFFSET, 0, sum, BPF_F_PSEUDO_HDR))
 		return -1;
 	sum = bpf_csum_diff(NULL, 0, (void *)&tcp, sizeof(tcp), 0);
 	return bpf_l4_csum_replace(ctx, l4 + TCP_CHECKSUM_OFFSET, 0, sum, 0);

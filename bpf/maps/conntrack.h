@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Conntrack: what was decided about each flow, and where its packets go.
  *
- * One entry a flow, under a key that both directions share: the end that is lower in memory order
- * of {address, port} is end 0. A packet of an established flow costs one lookup here, the check
- * that `generation` still is the sum that it was, and a redirect. Counters are plain adds: two CPUs
- * that carry one direction of one flow at the same time may lose a count, never a verdict.
+ * One entry a flow (and a front, if it is a pod's to a service: lib/twin.h), under a key that both
+ * directions share: the end that is lower in memory order of {address, port} is end 0. A packet of
+ * an established flow costs one lookup here, the check that `generation` still is the sum that it
+ * was, and a redirect. Counters are plain adds: two CPUs that carry one direction of one flow at
+ * the same time may lose a count, never a verdict.
  *
  * Writers: the programs; the agent removes what has expired. Lifetime: pinned; outlives the agent.
  */
