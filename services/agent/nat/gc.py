@@ -22,24 +22,19 @@ from cilia.datapath.errors import MapError
 from cilia.datapath.maps import Map
 from cilia.datapath.objects import LoadedObject
 from cilia.metrics import counter
-from services.agent.address import MAPPED, packed, unpacked
+from services.agent.conntrack.twins import key_between
 
 log = logging.getLogger(__name__)
 
 STEP: Final = 128
-IPV4_MASK: Final = 0xFFFF_FFFF
 OTHER_IDENTIFIER: Final = 0xFFFF
 NODE_ECHO_SECONDS: Final = 60
 """Time for which an identifier that the node uses is kept for it."""
 
 
 def flow_of(key: NatKey) -> Ct4Key | Ct6Key:
-    """Return the flow of what a pod sends: the lower end first (bpf/lib/conntrack.h)."""
-    ends = (unpacked(key.local), _flow_port(key)), (unpacked(key.remote), key.remote_port)
-    (low, low_port), (high, high_port) = sorted(ends)
-    if low >> 32 == high >> 32 == MAPPED >> 32:
-        return Ct4Key((low & IPV4_MASK, high & IPV4_MASK), (low_port, high_port), key.protocol)
-    return Ct6Key((packed(low), packed(high)), (low_port, high_port), key.protocol)
+    """Return the flow of what a pod sends."""
+    return key_between((key.local, _flow_port(key)), (key.remote, key.remote_port), key.protocol)
 
 
 def _flow_port(key: NatKey) -> int:
