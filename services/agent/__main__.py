@@ -114,7 +114,7 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     probes = opened(ProbeRoom(kernel, endpoints))
     rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]
     rooms += [balancer, sockets, probes, events, health]
-    rooms.append(opened(CheckRoom(bus, balancer.directory, events.log)))
+    rooms.append(opened(CheckRoom(config, node, balancer.directory, events.log)))
     rooms.append(AnnouncerRoom(config.cluster, kernel, bus, balancer.directory, events.log))
     rooms += map(opened, _optional_rooms(config, flows, events))
     status = _status(config, kernel, node, endpoints, cni, health, rooms)

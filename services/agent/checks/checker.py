@@ -36,7 +36,7 @@ class CheckCounters:
 
     passed: int = counter("checks that a backend passed")
     failed: int = counter("checks that a backend failed")
-    skipped: int = counter("checks for which the node had no socket")
+    skipped: int = counter("checks that said nothing about their backend")
 
 
 class Checker:

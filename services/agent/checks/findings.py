@@ -22,6 +22,8 @@ class Target(NamedTuple):
     port: int
     check: HealthCheck
     pod: str = ""
+    absent_node: str = ""
+    """Node of the backend, if the checker only stands in for its agent."""
 
 
 @dataclass(slots=True)
@@ -56,5 +58,6 @@ def targets_of(view: ServiceView | None, node: str) -> dict[Target, bool]:
             served = zip(view.service.ports, key.ports, strict=False)
             of_tcp = (number for port, number in served if number and port.protocol == IPPROTO_TCP)
             if number := check.port or next(of_tcp, 0):
-                targets[Target(key, number, check, backend.pod)] = PASSES[backend.state]
+                absent_node = "" if backend.node == node else backend.node
+                targets[Target(key, number, check, backend.pod, absent_node)] = PASSES[backend.state]
     return targets

@@ -4,6 +4,7 @@ import asyncio
 import errno
 import re
 import socket
+from collections.abc import Awaitable, Callable
 from typing import Final
 from urllib.parse import quote
 
@@ -16,11 +17,15 @@ STATUS: Final = re.compile(rb"(?:HTTP/1\.1 1\d\d(?:[^\r]*+\r\n)(?:[^\r]++\r\n)*+
 OWN_FAULTS: Final = frozenset((errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM))
 
 
-async def probe(target: Target) -> str:
+async def probe(target: Target, is_alive: Callable[[str], Awaitable[bool]]) -> str:
     """Return why a backend fails its check; empty: it passes.
 
+    Args:
+        is_alive: Tells whether the kernel of a node answers.
+
     Raises:
-        OSError: This node has no socket for it, which says nothing about the backend.
+        OSError: Nothing can be said: this node has no socket, or policy may keep it from a pod of
+            another node, which forwards without its agent.
     """
     address, loop = target.backend.address, asyncio.get_running_loop()
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as opened:
@@ -33,6 +38,8 @@ async def probe(target: Target) -> str:
                 await loop.sock_sendall(opened, _request(target))
                 return await _judge_answer(opened)
         except TimeoutError:
+            if target.absent_node and await is_alive(target.absent_node):
+                raise
             return f"no answer in {target.check.timeout_seconds:g} s"
         except OSError as error:
             if error.errno in OWN_FAULTS:

@@ -4,9 +4,10 @@ from collections.abc import Iterable
 from functools import partial
 from itertools import islice
 
-from cilia.bus import Bus
 from cilia.contracts.agent_events import AgentEventKind
+from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
+from cilia.contracts.tables import ONE_SHARD
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from services.agent.balancer.directory import ServiceDirectory
@@ -14,17 +15,21 @@ from services.agent.checks.checker import Checker
 from services.agent.checks.findings import Target
 from services.agent.checks.ports import HealthPorts
 from services.agent.checks.probe import probe
+from services.agent.config import Config
 from services.agent.events.log import EventLog
+from services.agent.health.paths import Probe
+from services.agent.health.sockets import send_probe
+from services.agent.node.room import NodeRoom
 from services.agent.room import Room
 
 
 class CheckRoom(Room):
     """Active checks of backends, and the ports at which this node is checked."""
 
-    def __init__(self, bus: Bus, directory: ServiceDirectory, events: EventLog) -> None:
-        self._events = events
-        send = partial(bus.request, bus.subjects.request("loadbalancer", "health"), reply_type=Empty)
-        self._checker = Checker(events.node, probe, send, self._note_finding)
+    def __init__(self, config: Config, node: NodeRoom, directory: ServiceDirectory, events: EventLog) -> None:
+        self._config, self._nodes, self._events = config, node.tables.nodes, events
+        send = partial(node.bus.request, node.bus.subjects.request("loadbalancer", "health"), reply_type=Empty)
+        self._checker = Checker(events.node, partial(probe, is_alive=self._is_alive), send, self._note_finding)
         self._ports = HealthPorts(events.node, self._note_port)
         directory.listeners += [self._checker.follow, self._ports.follow]
 
@@ -47,6 +52,12 @@ class CheckRoom(Room):
     def close(self) -> None:
         """End the connections of balancers."""
         self._ports.close()
+
+    async def _is_alive(self, node: str) -> bool:
+        if (row := self._nodes.rows(ONE_SHARD).get(NodeName(node))) is None:
+            return False
+        asked = Probe("node", "tcp", "ipv4", self._config.ipv4, row.ipv4)
+        return await send_probe(self._config.health, asked) is not None
 
     def _note_finding(self, target: Target, failure: str) -> None:
         kind = AgentEventKind.BACKEND_FAILING if failure else AgentEventKind.BACKEND_PASSING

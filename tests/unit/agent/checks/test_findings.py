@@ -55,3 +55,9 @@ def test_the_port_is_the_named_one_or_the_first_of_tcp(
 ) -> None:
     view = service_view({"10.0.0.1": Backend(1, checker="here")}, ports=ports, balancing=Balancing(check=check))
     assert [target.port for target in targets_of(view, "here")] == checked
+
+
+@pytest.mark.parametrize(("node", "absent"), [("here", ""), ("", ""), ("there", "there")])
+def test_the_checker_of_another_nodes_backend_stands_in(node: str, absent: str) -> None:
+    view = service_view({"10.0.0.1": Backend(1, node=node, checker="here")}, balancing=Balancing(check=HealthCheck()))
+    assert [target.absent_node for target in targets_of(view, "here")] == [absent]

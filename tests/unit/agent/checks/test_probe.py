@@ -14,6 +14,10 @@ from services.agent.checks.findings import Target
 from services.agent.checks.probe import probe
 
 
+async def is_alive(node: str) -> bool:
+    return node == "alive"
+
+
 def target_at(server: socket.socket, path: str, seconds: float = 30) -> Target:
     address, port = server.getsockname()[:2]
     return Target(BackendKey("shop/web", address, ()), port, HealthCheck(path, timeout_seconds=seconds))
@@ -34,7 +38,7 @@ async def check(parts: Iterable[bytes], path: str = "/", address: str = "127.0.0
 
     server = listen(address, 0)
     async with await asyncio.start_server(answer, sock=server):
-        return await probe(target_at(server, path)), await request
+        return await probe(target_at(server, path), is_alive), await request
 
 
 @pytest.mark.parametrize(
@@ -66,7 +70,16 @@ async def test_a_path_adds_no_line_to_the_request() -> None:
 async def test_a_silent_server_passes_by_tcp_alone_and_a_closed_port_by_neither() -> None:
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
-        assert await probe(target_at(server, "")) == "ECONNREFUSED"
+        assert await probe(target_at(server, ""), is_alive) == "ECONNREFUSED"
         server.listen()
-        assert await probe(target_at(server, "")) == ""
-        assert await probe(target_at(server, "/", 0.02)) == "no answer in 0.02 s"
+        assert await probe(target_at(server, ""), is_alive) == ""
+        assert await probe(target_at(server, "/", 0.02), is_alive) == "no answer in 0.02 s"
+
+
+async def test_a_stand_in_counts_silence_only_if_the_node_is_silent_too() -> None:
+    with listen("127.0.0.1", 0) as server:
+        target = target_at(server, "/", 0.02)
+        assert await probe(target._replace(absent_node="dead"), is_alive)
+        with pytest.raises(TimeoutError):
+            await probe(target._replace(absent_node="alive"), is_alive)
+    assert await probe(target._replace(absent_node="alive"), is_alive) == "ECONNREFUSED"
