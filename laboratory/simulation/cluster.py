@@ -53,6 +53,7 @@ RESTART_SECONDS: Final = 2.0
 """Pause of the supervisor before it starts a process again that failed."""
 Program = Callable[[], Coroutine[Any, Any, object]]
 BUS, KVSTORE = "nats", "etcd"
+BALANCER: Final = "loadbalancer"
 CLUSTER: Final = "simulation"
 NATS: Final = BusConfig(urls=(f"nats://{BUS}:{PORT}",))
 ETCD: Final = EtcdConfig(endpoints=(KVSTORE,))
@@ -62,7 +63,7 @@ SERVICES: Final[dict[str, tuple[Any, Any]]] = {
     "policy": (policy, PolicyConfig),
     "recorder": (recorder, RecorderConfig),
     "operator": (operator, OperatorConfig),
-    "loadbalancer": (loadbalancer, LoadbalancerConfig),
+    BALANCER: (loadbalancer, LoadbalancerConfig),
 }
 
 

@@ -2,36 +2,39 @@
 
 from collections.abc import Mapping
 from copy import deepcopy
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from cilia.bus import Bus
 from cilia.contracts.agent import CreateEndpoint, EndpointReference, LocalEndpoint, RelabelEndpoint
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.ipam import UnregisterNode
+from cilia.contracts.loadbalancer import ApplyServices, DeleteServices
 from cilia.contracts.messages import Empty, Message, ProblemCode, Revised
-from cilia.contracts.policies import ApplyPolicies, DeletePolicies, PoliciesChanged
+from cilia.contracts.policies import ApplyPolicies, DeletePolicies
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore.schema import message
-from laboratory.simulation.cluster import KVSTORE, Cluster
+from laboratory.simulation.cluster import BALANCER, KVSTORE, Cluster
 from laboratory.simulation.servers.etcd import SYNC_SECONDS, back_up
 from laboratory.simulation.servers.store import Store
-from laboratory.simulation.world.model import Model, Pod, Rule
+from laboratory.simulation.world.model import Exposure, Model, Pod, Rule
 from laboratory.simulation.world.register import Register, Request
 
 R = TypeVar("R", bound=Message)
+V = TypeVar("V")
 
 NETNS: Final = "/proc/self/ns/net"
 """A network namespace for all pods: links are in memory."""
 CALL_SECONDS: Final = 5.0
 WAIT_SECONDS: Final = 10.0
 POLICY: Final = "CiliumNetworkPolicy/default/"
+SERVICE: Final = "Service/default/"
 UNCERTAIN: Final = frozenset((ProblemCode.UNAVAILABLE, ProblemCode.INTERNAL))
 """Problems after which nobody knows what became of a request."""
 
 
-Backup = tuple[Store, dict[str, list[Rule | None]]]
-"""Copy of etcd's state, and what each policy may have been then."""
+Backup = tuple[Store, dict[str, list[Any]]]
+"""Copy of etcd's state, and what each policy and service may have been then."""
 
 
 class Acts:
@@ -92,14 +95,24 @@ class Acts:
     async def apply(self, name: str, rule: str) -> None:
         """Apply a policy, and wait until it is in force."""
         wanted = Rule.parse(rule)
-        await self._change(name, wanted, "apply", ApplyPolicies(wanted.document(name)))
+        await self._change(self._model.policy(name), wanted, "policy", "apply", ApplyPolicies(wanted.document(name)))
 
     async def delete(self, name: str) -> None:
         """Delete a policy, and wait likewise."""
-        await self._change(name, None, "delete", DeletePolicies((POLICY + name,)))
+        await self._change(self._model.policy(name), None, "policy", "delete", DeletePolicies((POLICY + name,)))
+
+    async def expose(self, name: str, app: str, traffic_policy: str) -> None:
+        """Apply a service, and wait likewise."""
+        wanted = Exposure(app, traffic_policy == "Local")
+        await self._change(self._model.service(name), wanted, BALANCER, "apply", ApplyServices(wanted.document(name)))
+
+    async def withdraw(self, name: str) -> None:
+        """Delete a service, and wait likewise."""
+        await self._change(self._model.service(name), None, BALANCER, "delete", DeleteServices((SERVICE + name,)))
 
     async def remove(self, node: str) -> None:
         """Remove a node from the cluster, as ``cilia node delete --force``."""
+        self._model.removed.add(node)
         for pod in self._model.pods.values():
             pod.is_known &= pod.node != node
             pod.is_outside |= pod.node == node
@@ -108,23 +121,22 @@ class Acts:
         except (Refused, Unavailable):
             return
 
-    async def _change(self, name: str, value: Rule | None, call: str, message: Message) -> None:
-        register = self._model.policy(name)
+    async def _change(self, register: Register[V], value: V, owner: str, call: str, message: Message) -> None:
         request = register.begin(value)
         try:
-            changed = await self._ask("policy", call, message, PoliciesChanged)
+            changed = await self._ask(owner, call, message, Revised)
         except Refused:
             register.refuse(request)
         except Unavailable:
             register.give_up(request)
         else:
             register.accept(request, changed.revision)
-            await self._wait(register, request)
+            await self._wait(owner, register, request)
 
-    async def _wait(self, register: Register[Rule | None], request: Request[Rule | None]) -> None:
+    async def _wait(self, owner: str, register: Register[V], request: Request[V]) -> None:
         asked = WaitRealised(Revision(request.revision), WAIT_SECONDS)
         try:
-            if (await self._ask("policy", "wait", asked, Realised, WAIT_SECONDS + 1)).complete:
+            if (await self._ask(owner, "wait", asked, Realised, WAIT_SECONDS + 1)).complete:
                 register.hold(request)
         except (Refused, Unavailable):
             return
@@ -208,18 +220,14 @@ class Acts:
 
     async def backup(self) -> None:
         """Take a backup of etcd."""
-        self._backup = (
-            back_up(self._cluster.disk),
-            {name: register.stored() for name, register in self._model.policies.items()},
-        )
+        self._backup = back_up(self._cluster.disk), self._model.stored()
 
     async def restore(self) -> None:
         """Restore the backup, with etcd away for a moment and all others running."""
-        store, policies = self._backup
+        store, stored = self._backup
         await self.kill(KVSTORE)
         self._cluster.disk.store = deepcopy(store)
-        for name, register in self._model.policies.items():
-            self._model.policies[name] = register.restored(policies.get(name, [None]))
+        self._model.restore(stored)
         await self.start(KVSTORE)
 
     async def empty(self) -> None:
@@ -227,8 +235,8 @@ class Acts:
         whole = message("RequestOp")(request_delete_range=message("DeleteRangeRequest")(key=b"\0", range_end=b"\0"))
         for pod in self._model.pods.values():
             pod.is_known, pod.is_outside = False, True
-        for name, register in self._model.policies.items():
-            self._model.policies[name] = register.restored([None])
+        self._model.restore({})
+        self._model.removed.update(self._cluster.nodes)
         if self._cluster.etcd.server is not None:
             self._cluster.etcd.server.call("KV/Txn", message("TxnRequest")(success=[whole]))
 

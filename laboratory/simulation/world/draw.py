@@ -8,11 +8,12 @@ from itertools import chain
 from random import Random
 from typing import Final
 
-from laboratory.simulation.cluster import BUS, KVSTORE, SERVICES
+from laboratory.simulation.cluster import BALANCER, BUS, KVSTORE, SERVICES
 from laboratory.simulation.world.history import Act
 
 APPS: Final = ("a", "b", "c", "d")
 POLICIES: Final = ("p1", "p2", "p3")
+EXPOSED: Final = ("s1", "s2", "s3")
 MOST_PODS: Final = 10
 FIRST_PODS: Final = 4
 """Pods that are there from the beginning."""
@@ -69,13 +70,16 @@ FAULTS: Final[dict[str, Fault]] = {
 
 
 def draw(seed: int, minutes: float, nodes: int, replicas: int) -> tuple[Act, ...]:
-    """Return the history of a seed."""
+    """Return the history of a seed; odd ones have services, and pay for loadbalancers."""
     chance = Random(seed)
     names = tuple(f"node{number}" for number in range(1, nodes + 1))
-    services = tuple(f"{service}-{replica}" for service in SERVICES for replica in range(1, replicas + 1))
+    owners = [each for each in SERVICES if seed % 2 or each != BALANCER]
+    services = tuple(f"{service}-{replica}" for service in owners for replica in range(1, replicas + 1))
     processes = (BUS, KVSTORE, *services, *names)
     seconds = minutes * 60
-    return tuple(sorted(chain(_people(chance, seconds, names), _faults(chance, seconds, processes)), key=_time))
+    exposures = _exposures(chance, seconds) if BALANCER in owners else ()
+    acts = chain(_people(chance, seconds, names), _faults(chance, seconds, processes), exposures)
+    return tuple(sorted(acts, key=_time))
 
 
 def _time(act: Act) -> float:
@@ -102,6 +106,15 @@ def _people(chance: Random, seconds: float, nodes: tuple[str, ...]) -> Iterator[
             yield Act(at, "apply", (chance.choice(POLICIES), f"{chance.choice(APPS)}<{','.join(sorted(peers))}"))
         elif kind == "delete":
             yield Act(at, "delete", (chance.choice(POLICIES),))
+
+
+def _exposures(chance: Random, seconds: float) -> Iterator[Act]:
+    """Yield services that come, change and go."""
+    pause, at = 2 * chance.uniform(SHORTEST_PAUSE, LONGEST_PAUSE), 0.0
+    while at < seconds:
+        name, app, policy = chance.choice(EXPOSED), chance.choice(APPS), chance.choice(("Cluster", "Local"))
+        yield Act(at, "expose", (name, app, policy)) if chance.randrange(4) else Act(at, "withdraw", (name,))
+        at += chance.expovariate(1 / pause)
 
 
 def _faults(chance: Random, seconds: float, processes: tuple[str, ...]) -> Iterator[Act]:

@@ -4,6 +4,7 @@
 
     2.0 pod node1 web a             connect a pod of app a
     3.0 apply p1 a<b,c              a policy: pods of app a hear b and c on port 80, and nobody else
+    3.5 expose s1 a Local           a service of the pods of app a, and its internalTrafficPolicy
     4.0 freeze policy-1             SIGSTOP
     9.0 thaw policy-1
 

@@ -6,10 +6,10 @@ pass if some choice lets it, and must pass if every choice does.
 """
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import product
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from laboratory.simulation.world.register import Register
 
@@ -50,6 +50,32 @@ class Rule:
         return json.dumps(policy)
 
 
+@dataclass(frozen=True, slots=True)
+class Exposure:
+    """A service, named ``s1`` and so on, of the pods of an app; its port tells name and app."""
+
+    app: str
+    is_local: bool
+
+    @classmethod
+    def at(cls, port: int, *, is_local: bool) -> tuple[str, Self]:
+        """Return name and service of a port."""
+        return f"s{port // 1000}", cls(chr(port % 1000), is_local)
+
+    def port(self, name: str) -> int:
+        """Return its port under a name."""
+        return int(name.removeprefix("s")) * 1000 + ord(self.app)
+
+    def document(self, name: str) -> str:
+        """Return it as a user writes it."""
+        spec = {
+            "selector": {"app": self.app},
+            "ports": [{"port": self.port(name), "targetPort": PORT}],
+            "internalTrafficPolicy": "Local" if self.is_local else "Cluster",
+        }
+        return json.dumps({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
+
+
 @dataclass(slots=True)
 class Pod:
     """A pod, as who asked for it knows it."""
@@ -68,10 +94,26 @@ class Pod:
 
 @dataclass(slots=True)
 class Model:
-    """All pods and policies."""
+    """All pods, policies and services."""
 
     pods: dict[str, Pod] = field(default_factory=dict)
     policies: dict[str, Register[Rule | None]] = field(default_factory=dict)
+    services: dict[str, Register[Exposure | None]] = field(default_factory=dict)
+    removed: set[str] = field(default_factory=set)
+    """Nodes that were removed at some time, for which a change may not have waited."""
+
+    def service(self, name: str) -> Register[Exposure | None]:
+        """Return the register of a service, which isn't there at first."""
+        return self.services.setdefault(name, Register.of(None))
+
+    def stored(self) -> dict[str, list[Any]]:
+        """Return what each policy and service may be in etcd."""
+        return {name: each.stored() for name, each in (self.policies | self.services).items()}
+
+    def restore(self, stored: Mapping[str, list[Any]]) -> None:
+        """Go back to what :meth:`stored` gave once."""
+        self.policies = {name: each.restored(stored.get(name, [None])) for name, each in self.policies.items()}
+        self.services = {name: each.restored(stored.get(name, [None])) for name, each in self.services.items()}
 
     def policy(self, name: str) -> Register[Rule | None]:
         """Return the register of a policy, which isn't there at first."""

@@ -12,6 +12,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Endpoint, Node, PolicyEntry, PolicyKey, PolicyObject
 from cilia.policy.engine.options import Options
 from laboratory.simulation.cluster import CLUSTER, Cluster
+from laboratory.simulation.world.balancing import service_differences
 from laboratory.simulation.world.model import Model, Rule
 from services.agent.address import text, unpacked
 from services.agent.policy.maps import PolicyMaps
@@ -42,6 +43,7 @@ def differences(cluster: Cluster, model: Model) -> Iterator[str]:
     yield from _policies(values, model)
     yield from _pods(rows, model, _blocks(values))
     yield from _shared_addresses(cluster)
+    yield from service_differences(cluster, model, values, rows)
     resolved = resolve(KEYS, values)
     for name, node in cluster.nodes.items():
         if cluster.processes[name].is_held:

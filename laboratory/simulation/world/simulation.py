@@ -17,9 +17,10 @@ from typing import Any, Final
 from zlib import crc32
 
 from cilia.bus import connect_bus
-from laboratory.simulation.cluster import CLUSTER, NATS, SERVICES, Cluster
+from laboratory.simulation.cluster import BALANCER, CLUSTER, NATS, SERVICES, Cluster
 from laboratory.simulation.machine.loop import OWNER
 from laboratory.simulation.world.acts import Acts, healing
+from laboratory.simulation.world.balancing import unacknowledged
 from laboratory.simulation.world.history import Act
 from laboratory.simulation.world.invariants import Invariants
 from laboratory.simulation.world.model import Model
@@ -105,7 +106,8 @@ class Simulation:
     async def _run(self, history: Sequence[Act]) -> None:
         cluster = self.cluster
         cluster.add_servers()
-        for service in SERVICES:
+        has_services = any(word in str(act) for act in history for word in ("expose", "withdraw", BALANCER))
+        for service in (each for each in SERVICES if has_services or each != BALANCER):
             for replica in range(1, REPLICAS + 1):
                 cluster.add_service(service, replica, **self._settings.get(service, {}))
         for number in range(1, self._nodes + 1):
@@ -136,6 +138,8 @@ class Simulation:
             await getattr(acts, act.name)(*words)
         self._note("is done", told)
         self.invariants.check()
+        for wrong in unacknowledged(self.cluster, self.model):
+            self._break(wrong)
 
     def _named(self, word: str) -> str:
         """Return a word with the name of the process that ``leader:<service>`` means now."""

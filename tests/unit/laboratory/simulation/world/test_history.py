@@ -23,7 +23,7 @@ def test_remarks_and_empty_lines_say_nothing() -> None:
 
 def test_every_kind_of_fault_comes_in_some_history() -> None:
     seen = {act.name for seed in range(60) for act in draw(seed, 10, 3, 2)}
-    assert FAULTS.keys() <= seen
+    assert {*FAULTS, "expose", "withdraw"} <= seen
 
 
 @given(st.sets(st.integers(0, 30), min_size=1, max_size=4), st.integers(31, 60))
