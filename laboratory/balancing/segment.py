@@ -1,0 +1,99 @@
+"""The nodes' link as its router sees it: who answers for an address, and whom it believes."""
+
+import json
+import select
+import socket
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+from cilia.contracts.services import SERVICES, Service
+from cilia.netns import inside
+from laboratory.balancing.manifests import NAMESPACE, PUBLIC_NETWORKS, address_pool, service
+from laboratory.balancing.site import Site
+from laboratory.layout import HUB_ADDRESS, netns_path
+from laboratory.namespaces import ip
+from services.agent.announcer.neighbours import ARP, BROADCAST, ETH_P_ARP, ETHERNET, IPV4_ON_ETHERNET, REPLY, REQUEST
+from services.agent.netlink.queries import mac_of
+
+BRIDGE: Final = "br0"
+LISTEN_SECONDS: Final = 0.15
+
+
+class Segment:
+    """A site whose router looks for the public addresses on the link, until ``route_via``."""
+
+    def __init__(self, site: Site) -> None:
+        self._site, self._hub = site, site.cluster.layout.hub
+        self._nodes: dict[str, str] = {}
+        for node in site.cluster.state.nodes:
+            with inside(netns_path(site.cluster.layout.namespace(node.name))):
+                self._nodes[mac_of("eth0")] = node.name
+        self._ip(*(f"route replace {network} dev {BRIDGE}" for network in PUBLIC_NETWORKS))
+        self.forget()
+
+    def announce(self, **spec: Any) -> Service:
+        """Put a service in force whose addresses are announced, and return its row."""
+        self._site.services.apply(address_pool(announce=True), service(**spec))
+        return self._site.services.read(SERVICES)[f"{NAMESPACE}/web"]
+
+    def believed(self, address: str) -> str:
+        """Return the node that the router's cache has for an address, asking nobody; or nothing."""
+        entries = json.loads(subprocess.check_output(["ip", "-n", self._hub, "-json", "neigh", "show", address]))
+        return "".join(self._nodes.get(each.get("lladdr"), "") for each in entries)
+
+    def forget(self) -> None:
+        """Empty the router's cache of public addresses."""
+        for network in PUBLIC_NETWORKS:
+            self._ip(f"neigh flush to {network}")
+
+    def mislead(self, address: str) -> None:
+        """Have the router believe in a MAC address of nobody's."""
+        self._ip(f"neigh replace {address} dev {BRIDGE} lladdr 02:00:00:00:00:01 nud stale")
+
+    def arping(self, address: str) -> list[str]:
+        """Ask once for an address of IPv4, and return the nodes that answer soon."""
+        with self._site.cluster.entered(), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as opened:
+            opened.bind((BRIDGE, ETH_P_ARP))
+            mac, target = opened.getsockname()[4], socket.inet_aton(address)
+            request = ARP.pack(IPV4_ON_ETHERNET, REQUEST, mac, socket.inet_aton(str(HUB_ADDRESS)), bytes(6), target)
+            opened.send(ETHERNET.pack(BROADCAST, mac, ETH_P_ARP) + request)
+            time.sleep(LISTEN_SECONDS)
+            nodes = []
+            while select.select([opened], [], [], 0)[0]:
+                _, operation, sender_mac, sender, _, _ = ARP.unpack_from(opened.recv(128), ETHERNET.size)
+                if (operation, sender) == (REPLY, target):
+                    nodes.append(self._nodes[sender_mac.hex(":")])
+            return nodes
+
+    @contextmanager
+    def unplugged(self, node: str) -> Iterator[None]:
+        """Take a node's carrier away for the block."""
+        self._ip(f"link set to-{node} down")
+        try:
+            yield
+        finally:
+            self._ip(f"link set to-{node} up")
+
+    @contextmanager
+    def frozen(self, node: str) -> Iterator[None]:
+        """Have a node's agent hang for the block."""
+        self._site.cluster.freeze(f"agent/{node}")
+        try:
+            yield
+        finally:
+            self._site.cluster.thaw(f"agent/{node}")
+
+    @contextmanager
+    def killed(self, node: str) -> Iterator[None]:
+        """Have a node's agent dead for the block."""
+        self._site.cluster.kill(f"agent/{node}")
+        try:
+            yield
+        finally:
+            self._site.cluster.start(f"agent/{node}")
+
+    def _ip(self, *commands: str) -> None:
+        ip(f"-n {self._hub}", commands)

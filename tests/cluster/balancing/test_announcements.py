@@ -1,0 +1,70 @@
+"""L2 announcements on a real link, with a router's kernel as the neighbour."""
+
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from laboratory.balancing.clients import Target, ask, outcome
+from laboratory.balancing.manifests import PORT
+from laboratory.balancing.segment import Segment
+from laboratory.balancing.site import Site
+from laboratory.partitions import partition
+from laboratory.wait import block_until
+from services.agent.address import parse_packed
+from services.agent.announcer.election import REPEAT_SECONDS
+from services.agent.announcer.rank import Candidate, candidate_id
+
+pytestmark = pytest.mark.cluster
+NODES = ("node1", "node2", "node3")
+
+
+def ranking(site: Site, address: str) -> list[str]:
+    each = {node: Candidate(candidate_id(site.cluster.layout.name, node, "eth0")) for node in NODES}
+    return sorted(each, key=lambda node: sum(other.beats(each[node], parse_packed(address)) for other in each.values()))
+
+
+def test_one_node_answers_through_faults_and_the_router_is_told_of_each_gain(site: Site) -> None:
+    """Trap 23; a minute without the bus is in tests/unit/agent/announcer/test_election.py."""
+    segment = Segment(site)
+    ipv4, ipv6 = "203.0.113.7", "2001:db8:80::7"  # one group, so one holder
+    segment.announce(annotations={"lbipam.cilium.io/ips": f"{ipv4},{ipv6}"}, externalTrafficPolicy="Local")
+    first, second, third = ranking(site, ipv4)
+
+    def is_held_by(node: str) -> None:
+        block_until(lambda: segment.believed(ipv4) == segment.believed(ipv6) == node)
+        block_until(lambda: segment.arping(ipv4) == [node])
+
+    block_until(lambda: segment.arping(ipv4) == [first])
+    for address in (ipv4, ipv6):
+        assert ask(site.world, Target(address, PORT)).source in site.world.addresses
+    with ExitStack() as faults:  # it has its carrier, and goes on believing that it holds them
+        for other in (second, third):
+            faults.enter_context(partition(site.cluster, first, other))
+        block_until(lambda: segment.believed(ipv4) == segment.believed(ipv6) == second)
+    is_held_by(first)
+    with ExitStack() as faults:
+        site.cluster.freeze("nats")
+        faults.callback(site.cluster.thaw, "nats")
+        faults.enter_context(segment.frozen(first))
+        is_held_by(second)
+    is_held_by(first)
+
+
+def test_the_address_follows_the_only_backend_is_announced_on_link_up_and_goes_with_its_service(site: Site) -> None:
+    """Trap 23: there is no rival here who could provoke the announcement."""
+    segment = Segment(site)
+    ipv4, ipv6 = segment.announce(externalTrafficPolicy="Local", selector={"name": "web2"}).announced_ips
+    block_until(lambda: segment.arping(ipv4) == ["node2"])
+    time.sleep(REPEAT_SECONDS)
+    with segment.unplugged("node2"):
+        segment.mislead(ipv4)
+        segment.mislead(ipv6)
+    block_until(lambda: segment.believed(ipv4) == segment.believed(ipv6) == "node2")
+    segment.announce(externalTrafficPolicy="Local", selector={"name": "web3"})
+    block_until(lambda: segment.arping(ipv4) == ["node3"])
+    time.sleep(REPEAT_SECONDS)  # so that the router depends on answers
+    segment.forget()
+    assert [outcome(site.world, Target(address, PORT)) for address in (ipv4, ipv6)] == [site.web[2].name] * 2
+    site.services.delete_all()
+    block_until(lambda: not segment.arping(ipv4))
