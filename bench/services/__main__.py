@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from bench.report import Figure, report_until_interrupted
+from bench.services.failover import measure_failover
 from bench.services.packets import measure_packets
 from bench.services.programming import measure_programming
 from bench.services.scale import measure_scale
@@ -32,6 +33,7 @@ PARTS: Final[dict[str, Callable[[Turns, Extent], Iterator[Figure]]]] = {
     "packets": lambda turns, extent: measure_packets(turns, 6 * extent.rounds, extent.traffic_counts[-1]),
     "programming": lambda turns, extent: measure_programming(turns, extent.rounds),
     "traffic": lambda turns, extent: measure_traffic(turns, extent.rounds, extent.traffic_counts),
+    "failover": lambda *_: measure_failover(),
     "scale": lambda _, extent: measure_scale(extent.services, extent.idle_seconds),
 }
 

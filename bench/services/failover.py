@@ -3,39 +3,39 @@
 Nothing is sent meanwhile, so it is the gratuitous ARP or advertisement that moves the router.
 """
 
+import os
 import time
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing
 from typing import Final
 
+from bench.report import Figure, summarize
 from laboratory.balancing.clients import Target, ask
 from laboratory.balancing.manifests import PORT
 from laboratory.balancing.segment import Segment
 from laboratory.balancing.site import Site
+from laboratory.cluster import LocalCluster
 from laboratory.wait import block_until
 
 SETTLE_SECONDS: Final = 1.5
 
 
-def measure_failover(site: Site) -> dict[str, float]:
-    """Return the seconds for a holder that is killed, frozen and unplugged, in both families.
-
-    The site is left without services.
-    """
-    segment = Segment(site)
-    try:
+def measure_failover() -> Iterator[Figure]:
+    """Measure a holder that is killed, one that is frozen, and one that is unplugged."""
+    with ExitStack() as stack:
+        cluster = LocalCluster.up(f"bench-{os.getpid()}", external_host=True)
+        stack.callback(cluster.down)
+        site = stack.enter_context(closing(Site(cluster)))
+        segment = Segment(site)
         ipv4, ipv6 = segment.announce(externalTrafficPolicy="Local").announced_ips
-        time.sleep(SETTLE_SECONDS)
-        faults = {segment.killed: ipv4, segment.frozen: ipv6, segment.unplugged: ipv4}
-        return {fault.__name__: _fail_over(site, segment, address, fault) for fault, address in faults.items()}
-    finally:
-        site.route_via("node1")
-        site.services.delete_all()
+        faults = ((ipv4, segment.killed), (ipv6, segment.frozen), (ipv4, segment.unplugged))
+        yield summarize("services.l2.failover.s", "s", [_fail_over(site, segment, *each) for each in faults])
 
 
 def _fail_over(
     site: Site, segment: Segment, address: str, fault: Callable[[str], AbstractContextManager[None]]
 ) -> float:
+    time.sleep(SETTLE_SECONDS)
     former = ask(site.world, Target(address, PORT)).backend
     holder, began = segment.believed(address), time.monotonic()
     with fault(holder):
@@ -43,5 +43,4 @@ def _fail_over(
         assert ask(site.world, Target(address, PORT)).backend != former
         seconds = time.monotonic() - began
     block_until(lambda: segment.believed(address) == holder)
-    time.sleep(SETTLE_SECONDS)
     return seconds
