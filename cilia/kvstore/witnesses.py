@@ -48,15 +48,16 @@ class Witnesses:
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         while True:
             try:
-                return await self.check(etcd, revision)
+                await self.check(etcd, revision)
+                return
             except Restored:
                 raise
             except Unavailable as error:
                 log.debug("what etcd knows is looked at later: %s", error)
             await backoff.pause()
 
-    async def check(self, etcd: Etcd, revision: int = 0) -> None:
-        """Make sure that etcd knows what happened up to ``revision``, and last.
+    async def check(self, etcd: Etcd, revision: int = 0) -> int:
+        """Make sure that etcd knows what happened up to ``revision``, and last; return its own.
 
         Raises:
             Restored: It doesn't.
@@ -73,7 +74,8 @@ class Witnesses:
             if record is None and not event.removed and not await _was_there(etcd, event):
                 raise Restored(event.revision, f"{event.key} has never been there")
             if record is not None or not event.removed:
-                return
+                break
+        return outcome.revision
 
 
 async def _was_there(etcd: Etcd, event: Event) -> bool:

@@ -63,15 +63,18 @@ class Mirror:
         """Note that somebody knows a revision; if etcd doesn't, it was restored."""
         self._expected = max(self._expected, revision)
 
-    async def confirm(self) -> None:
+    async def confirm(self) -> int:
         """Make sure that etcd is the one that all this comes from: for a moment after a restore a
         replica knows nothing of it, while others change things there already.
+
+        Returns:
+            Its revision.
 
         Raises:
             Restored: It isn't; a new history will begin.
             Unavailable: It doesn't answer.
         """
-        await self._witnesses.check(self._etcd)
+        return await self._witnesses.check(self._etcd)
 
     async def follow(
         self, prefixes: Sequence[str], survivors: Survivors | None = None

@@ -4,6 +4,7 @@ It pauses within a large step, and so do those who plan a large change; so they 
 """
 
 import asyncio
+import time
 from contextlib import suppress
 from typing import Any, Final
 
@@ -12,7 +13,7 @@ from cilia.contracts.ids import Revision
 from cilia.contracts.principals import Role
 from cilia.contracts.services import BACKENDS, SERVICES
 from cilia.errors import Unavailable
-from cilia.kvstore import Changes, Etcd, Event, Reset, Txn, get
+from cilia.kvstore import Changes, Etcd, Event, Reset
 from cilia.notify import Broadcast
 from cilia.owner.informer import commit_step
 from cilia.owner.mirror import Mirror
@@ -66,8 +67,7 @@ class Informer:
         Raises:
             Unavailable: etcd doesn't answer, or was restored and isn't read again yet.
         """
-        await self._mirror.confirm()
-        now = (await self.etcd.txn(Txn((), [get(self.keys.head)]))).revision
+        now = await self._mirror.confirm()
         if now <= self.publishers[0].changelog.heads.start or not await self._reaches(now, WATCH_SECONDS):
             now = await self.etcd.put(self.keys.progress(Role.LOADBALANCER), b"")
             if not await self._reaches(now, REACH_SECONDS):
@@ -85,6 +85,7 @@ class Informer:
             self.cache.clear()
             difference = await in_steps(self.cache.fold(Event(record, removed=False) for record in step.records))
         else:
+            self.cache.heard_ns = time.time_ns()
             difference = await in_steps(self.cache.fold(step.events))
         services, backends = self.publishers
         commit_step(services, difference.services, step, self._mirror.epoch)

@@ -126,13 +126,14 @@ class Waiter:
             self._asked.discard(node)
 
     def _progress(self, revision: Revision, asked_ns: int, *, is_complete: bool) -> Realised:
-        since_ns = self._informer.cache.accepted_ns.get(revision, asked_ns)
+        since_ns, heard_ns = self._informer.cache.recent.get(revision, (asked_ns, 0))
         nodes = tuple(
             NodeRealised(NodeName(node), answer.endpoints, max(answer.realised_ns - since_ns, 0) / 1e6)
             for node, (at, answer) in sorted(self._answers.items())
             if at >= revision
         )
-        return Realised(revision, is_complete, nodes, tuple(map(NodeName, sorted(self._late(revision)))))
+        stragglers = tuple(map(NodeName, sorted(self._late(revision))))
+        return Realised(revision, is_complete, nodes, stragglers, max(heard_ns - since_ns, 0) / 1e6)
 
 
 def _sequences(heads: Heads, revision: Revision) -> dict[str, Revision]:

@@ -34,7 +34,8 @@ class Cache:
     """State and tables as of one revision.
 
     Attributes:
-        accepted_ns: Revision of a recent change -> Unix time at which it was accepted.
+        recent: Revision of a change -> Unix times in ns at which it was accepted, and heard of.
+        heard_ns: Time at which the events came that are folded; 0: not known.
         precedence: Revision at which a change asked the others to wait; 0: none does.
     """
 
@@ -63,7 +64,8 @@ class Cache:
         self.pod_pools: dict[str, PodPool] = {}
         self.head, self.precedence = Head(), 0
         self.head_record: Record | None = None
-        self.accepted_ns: dict[int, int] = {}
+        self.recent: dict[int, tuple[int, int]] = {}
+        self.heard_ns = 0
 
     def fold(self, events: Iterable[Event]) -> Steps[Difference]:
         """Fold events in; return what they change of the tables, all together."""
@@ -112,9 +114,9 @@ class Cache:
         if not rest:
             self.head = self._read(event, _HEAD.decode) or Head()
             self.head_record = None if event.removed else event.record
-            self.accepted_ns[event.revision] = self.head.accepted_ns
-            if len(self.accepted_ns) > RECENT_CHANGES:
-                del self.accepted_ns[next(iter(self.accepted_ns))]
+            self.recent[event.revision] = self.head.accepted_ns, self.heard_ns
+            if len(self.recent) > RECENT_CHANGES:
+                del self.recent[next(iter(self.recent))]
 
     def _fold_precedence(self, rest: str, event: Event) -> None:
         if not rest:

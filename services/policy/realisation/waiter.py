@@ -43,7 +43,7 @@ class RevisionWaiter:
     ledger: RealisationLedger
     reach: Callable[[Revision], Awaitable[None]]
     """Waits until this replica has resolved a revision."""
-    confirm: Callable[[], Awaitable[None]]
+    confirm: Callable[[], Awaitable[object]]
     """Makes sure that etcd is still the one whose revisions this replica knows."""
     progressed: Broadcast
     """News of resolved revisions and of acknowledgements."""

@@ -50,6 +50,7 @@ async def test_fifty_who_wait_cost_each_node_one_question() -> None:
         (realised,) = set(await asyncio.gather(*(agents.wait(revision) for _ in range(50))))
         await asyncio.sleep(5)
         assert realised.complete
+        assert realised.storing_milliseconds > 0
         assert [(each.node, each.milliseconds) for each in realised.nodes] == [("n1", 7), ("n2", 7)]
         assert [node for node, _ in agents.asked] == ["n1", "n2"]
 
