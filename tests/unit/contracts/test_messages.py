@@ -12,6 +12,7 @@ from msgspec.structs import fields
 
 from cilia.contracts.ipam import Granted
 from cilia.contracts.messages import Problem, ProblemCode, Reply
+from cilia.contracts.services import ServiceType
 from tests.unit.contracts.drawing import MESSAGES, enum_in, fields_where, is_required, sample_of, structs_of
 
 every_message = pytest.mark.parametrize("kind", MESSAGES, ids=lambda kind: kind.__name__)
@@ -144,7 +145,7 @@ def test_a_choice_travels_as_its_text(kind: type[Struct], name: str, choice: typ
     body = fields_of(sample_of(kind))
     is_many = get_origin(get_type_hints(kind)[name]) is tuple
     for each in choice:
-        assert each.value == each.value.lower()
+        assert each.value == each.value.lower() or choice is ServiceType  # Kubernetes' words
         found = getattr(decode(kind, {**body, name: [each.value] if is_many else each.value}), name)
         assert (found[0] if is_many else found) is each
 
