@@ -50,8 +50,13 @@ def peers_of(parts: Sequence[ServicePart], *, deny: bool) -> Iterator[Selector]:
 
 
 def listed_prefixes(parts: Sequence[ServicePart]) -> list[Prefix]:
-    """Return the addresses of a service that need an identity while a policy names it."""
-    return [*map(parse_prefix, sorted({address for part in parts for address in part.addresses}))]
+    """Return the addresses of a service that need an identity while a policy names it.
+
+    Pods beside a selector are taken to be ours; without one they may be another cluster's.
+    """
+    listed = {address for part in parts for address in part.addresses}
+    listed.update(address for part in parts if not parts[0].selector for address in part.pod_addresses)
+    return [*map(parse_prefix, sorted(listed))]
 
 
 def prefixes_behind(references: Iterable[ServiceReference], services: ServiceIndex) -> set[str]:

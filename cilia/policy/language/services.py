@@ -1,13 +1,9 @@
 """Elements of ``toServices``. One without a namespace means all namespaces, as the peer's does."""
 
-import re
-from typing import Final
-
+from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.policy.engine.rules import ANY_SOURCE, ServiceReference
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.selectors import cilium_key, read_selector
-
-_NAME: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 
 
 def read_service(at: Field) -> ServiceReference:
@@ -29,8 +25,8 @@ def _namespace(fields: Mapping) -> str:
 
 
 def _name(at: Field) -> str:
-    if not _NAME.fullmatch(at.text()):
-        at.refuse("is no name: at most 63 small letters, digits and '-', with a letter or digit at both ends")
+    if not is_label(at.text()):
+        at.refuse(f"is no name: {LABEL_IN_WORDS}")
     return at.text()
 
 

@@ -44,9 +44,11 @@ def test_what_is_named_no_more_needs_none(gone: str, left: tuple[str, ...]) -> N
     assert cache.missing() == left == cache_of(*VALUES.keys() - {gone}).missing()
 
 
-def test_backends_that_name_their_pods_need_none() -> None:
+def test_backends_that_name_their_pods_need_none_beside_a_selector() -> None:
     cache = cache_of(*VALUES)
     cache.put(SLICE, stored(slice_of("db", "10.0.0.1", pod="db-1")), Revision(2))
+    assert {*cache.missing()} == {OWN, prefix_labels("10.0.0.1/32")}
+    cache.put(SERVICE, stored(service("192.0.2.1", selector={"app": "db"})), Revision(3))
     assert cache.missing() == (OWN,)
 
 

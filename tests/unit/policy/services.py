@@ -11,7 +11,7 @@ from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.events import ServiceChanged
 from tests.unit.policy.observed.record import policy
 
-Json = dict[str, Any]
+Json = Any
 KEY = "CiliumNetworkPolicy/x/out"
 ANYBODY: list[Json] = [{"toEntities": ["all"]}]
 
