@@ -11,6 +11,7 @@ from msgspec.structs import fields
 
 from cilia.contracts.distribution import Beacon, Delta, DeltaBatch, SnapshotChunk, SnapshotRequest
 from cilia.contracts.ids import EndpointId, Identity, NodeName
+from cilia.contracts.services import Backend, BackendKey, Balancing, HealthCheck, Service, ServicePort
 from cilia.contracts.tables import (
     Endpoint,
     EndpointKey,
@@ -57,6 +58,37 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
         "prefixes",
     ),
     SubjectKey: ("subject", "key"),
+    Service: (
+        "id",
+        "generation",
+        "type",
+        "ports",
+        "cluster_ips",
+        "has_backends",
+        "balancing",
+        "external_ips",
+        "balancer_ips",
+        "announced_ips",
+        "health_port",
+        "pending",
+    ),
+    ServicePort: ("name", "protocol", "port", "target", "node_port", "host_port"),
+    Balancing: (
+        "algorithm",
+        "maglev_size",
+        "affinity_seconds",
+        "source_ranges",
+        "denies_ranges",
+        "internal_local",
+        "external_local",
+        "preference",
+        "rejects",
+        "forwarding",
+        "check",
+    ),
+    HealthCheck: ("path", "port", "interval_seconds", "timeout_seconds", "rise", "fall"),
+    BackendKey: ("service", "address", "ports"),
+    Backend: ("generation", "state", "weight", "node", "zone", "pod", "for_zones", "for_nodes", "checker"),
     Beacon: ("epoch", "since", "sequence", "heads"),
     SnapshotRequest: ("epoch", "since", "at_least"),
     Delta: ("epoch", "previous", "sequence", "upserts", "removes", "part", "parts", "batch", "together"),
