@@ -152,6 +152,7 @@ def test_a_denial_names_what_isolates_what_comes_near_and_what_would_allow_it(cl
         (VerdictReason.CLOSED, "the enforcement mode (or a pod without labels yet) closes shop/db"),
         (VerdictReason.OPEN, "no policy isolates shop/db in this direction"),
         (VerdictReason.HOST, "a node always reaches its own pods"),
+        (VerdictReason.HAIRPIN, "a pod always reaches itself by its service"),
         (VerdictReason.MODE, "enforcement is off"),
         (VerdictReason.PROHIBITED, "such packets never pass between them, whatever policies say"),
         (VerdictReason.NOT_ENFORCED, "shop/db is no endpoint of the cluster; no policy is enforced there"),
