@@ -52,6 +52,8 @@ x-agent: &agent
   tmpfs: /run
 
 x-pods: &pods /run/docker/netns:/run/docker/netns:ro,rslave
+# The machine's root cgroup, at which a node's sockets are balanced: a container's own is only the agent's.
+x-cgroups: &cgroups /sys/fs/cgroup:/run/cgroup:ro
 
 services:
   # Each `up` makes the certificates that are missing, and tells NATS and etcd who may do what.
@@ -136,17 +138,17 @@ services:
     <<: *agent
     network_mode: service:node1
     environment: {<<: *environment, CILIA_NODE: node1}
-    volumes: ["pins1:/sys/fs/bpf", "state1:/var/lib/cilia", *pods, {<<: *tls, volume: {subpath: agent.node1}}]
+    volumes: ["pins1:/sys/fs/bpf", "state1:/var/lib/cilia", *pods, *cgroups, {<<: *tls, volume: {subpath: agent.node1}}]
   agent2:
     <<: *agent
     network_mode: service:node2
     environment: {<<: *environment, CILIA_NODE: node2}
-    volumes: ["pins2:/sys/fs/bpf", "state2:/var/lib/cilia", *pods, {<<: *tls, volume: {subpath: agent.node2}}]
+    volumes: ["pins2:/sys/fs/bpf", "state2:/var/lib/cilia", *pods, *cgroups, {<<: *tls, volume: {subpath: agent.node2}}]
   agent3:
     <<: *agent
     network_mode: service:node3
     environment: {<<: *environment, CILIA_NODE: node3}
-    volumes: ["pins3:/sys/fs/bpf", "state3:/var/lib/cilia", *pods, {<<: *tls, volume: {subpath: agent.node3}}]
+    volumes: ["pins3:/sys/fs/bpf", "state3:/var/lib/cilia", *pods, *cgroups, {<<: *tls, volume: {subpath: agent.node3}}]
 
   frontend:
     <<: &example

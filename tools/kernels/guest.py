@@ -18,6 +18,7 @@ PYTEST: Final = ("-m", "pytest", "-q", "-p", "no:cacheprovider", "--timeout", "9
 STEPS: Final = {
     "load": ("-m", "tools.complexity", "--check"),
     "binding": (*PYTEST, "tests/bpf/binding"),
+    "sockets": (*PYTEST, "tests/bpf/sockets"),
     "packets": (*PYTEST, "tests/bpf/datapath", "tests/bpf/internal"),
     "fuzz": ("-m", "tests.bpf.fuzz", "--packets", "2000"),
     "agent": (*PYTEST, "tests/cluster/agent/test_agent.py", "-k", "talks or killed or deleted or denied"),

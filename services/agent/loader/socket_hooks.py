@@ -69,8 +69,10 @@ class SocketHooks(Companion):
 
     def _attach(self, objects: LoadedObject) -> str:
         held = {name: self._update(objects, name) for name in HOOKS}
-        if self._config.balancer.cgroup:
-            self._move(objects, held, Path(self._config.balancer.cgroup))
+        if named := self._config.balancer.cgroup:
+            if not _is_cgroup(Path(named)):
+                return f"balancer.cgroup: {named} is no directory of cgroup2"
+            self._move(objects, held, Path(named))
             return ""
         if {*held.values()} != {ROOT_CGROUP}:
             top = top_cgroup()
@@ -107,8 +109,11 @@ class SocketHooks(Companion):
 
 def top_cgroup() -> Path | None:
     """Return the highest cgroup that is mounted: a parent is older than its children."""
-    visible = [path for path in mount_points(b"cgroup2") if os.path.exists(path / "cgroup.controllers")]
-    return min(visible, key=lambda path: path.stat().st_ino, default=None)
+    return min(filter(_is_cgroup, mount_points(b"cgroup2")), key=lambda path: path.stat().st_ino, default=None)
+
+
+def _is_cgroup(directory: Path) -> bool:
+    return os.path.exists(directory / "cgroup.controllers")
 
 
 def is_hooked() -> bool:

@@ -14,6 +14,7 @@ from services.agent.loader import programs as module
 from services.agent.loader.attachments import AttachPoint, attach_points
 from services.agent.loader.devices import NodeDevices
 from services.agent.loader.programs import Programs, foreign_filters, missing_links, unbound_devices
+from services.agent.loader.xdp_hooks import XdpHooks
 from services.agent.netlink.tc import HANDLE, INFO, Filter, Side, TcBlocks
 
 BLOCKS = TcBlocks(0xC111A, 0xC111B)
@@ -221,6 +222,18 @@ def test_maps_without_their_pins_are_pinned_again_before_programs_are_loaded(set
     shutil.rmtree(setting.pins)
     setting.programs.reconfigure(Config(node=NodeName("node1"), ipv4="192.0.2.1"))
     assert setting.made == []
+
+
+@pytest.mark.parametrize("remade", [(), ("cilia_nat",)])
+def test_xdp_leaves_before_tc_goes_over_to_new_maps_and_only_then(
+    setting: Setting, monkeypatch: pytest.MonkeyPatch, remade: tuple[str, ...]
+) -> None:
+    objects, former, when_it_left = FakeObjects(900), dict(setting.links), []
+    objects.remade = remade
+    monkeypatch.setattr(setting, "_load", lambda: objects)
+    monkeypatch.setattr(XdpHooks, "detach", lambda _: when_it_left.append(dict(setting.links)))
+    setting.programs.install()
+    assert (former in when_it_left) is bool(remade)
 
 
 def test_devices_are_unbound_unless_both_sides_are_on_the_blocks() -> None:

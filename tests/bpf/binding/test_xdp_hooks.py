@@ -1,0 +1,106 @@
+"""XDP at real uplinks: attached natively where it loses nothing, and else the status says why."""
+
+import json
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.contracts.ids import NodeName
+from cilia.datapath.descriptor import Descriptor
+from cilia.datapath.features import kernel_version
+from cilia.datapath.links import Link
+from cilia.netns import inside, new_netns
+from laboratory.namespaces import ip
+from laboratory.offloads import Offload, serve_xdp_peer, set_offload
+from services.agent.config import BalancerConfig, Config
+from services.agent.loader import datapath
+from services.agent.loader.attachments import XDP_LINKS
+from services.agent.loader.devices import NodeDevices
+from services.agent.loader.xdp_hooks import XdpHooks, obstacle_at
+from services.agent.netlink.drivers import Driver, read_drivers
+
+pytestmark = pytest.mark.skipif(kernel_version() < (6, 3), reason="devices tell their XDP features since Linux 6.3")
+UPLINK, BRIDGE = 20, 21
+NATIVE = 1
+
+
+@pytest.fixture
+def config(pins: Path) -> Iterator[Config]:
+    """Settings of a node, in whose namespace the test runs: eth0 with its other end, and br0."""
+    with Descriptor(new_netns()) as netns, inside(f"/proc/self/fd/{netns.fileno()}"):
+        made = [f"link add eth0 index {UPLINK} type veth peer name port", f"link add br0 index {BRIDGE} type bridge"]
+        ip("", [*made, "link set port up", "link set eth0 up"])
+        serve_xdp_peer("port")
+        yield Config(
+            node=NodeName("here"), ipv4="192.0.2.1", pin_directory=str(pins), balancer=BalancerConfig(xdp=True)
+        )
+
+
+def started(config: Config, *uplinks: int) -> closing[XdpHooks]:
+    hooks = XdpHooks(config, NodeDevices(host=0, net=0, vxlan=0, uplinks=uplinks, mtu_bytes=1500))
+    hooks.install(config)
+    return closing(hooks)
+
+
+def program() -> int:
+    """Return the id of the program in the driver of eth0; 0: none."""
+    (device,) = json.loads(subprocess.check_output(["ip", "-j", "link", "show", "eth0"]))
+    return int(device["xdp"]["prog"]["id"]) if device.get("xdp", {}).get("mode") == NATIVE else 0
+
+
+def test_the_program_outlives_its_agent_is_replaced_by_the_next_and_goes_when_turned_off(config: Config) -> None:
+    with started(config, UPLINK, BRIDGE) as hooks:
+        assert hooks.status().desired == 1
+        assert hooks.status().last_error.startswith("TC balances in place of XDP: br0: its driver has no XDP")
+    assert (first := program())
+    with started(config, UPLINK) as hooks:
+        assert program() not in (0, first)
+        with Link.open_pinned(next(Path(config.pin_directory, XDP_LINKS).iterdir())) as link:
+            link.detach()
+        assert hooks.repair() == [f"link_balance_xdp_{UPLINK} was detached or replaced"]
+        assert program()
+    with started(replace(config, balancer=BalancerConfig()), UPLINK):
+        assert not program()
+
+
+def test_it_follows_what_the_uplink_can_do(config: Config) -> None:
+    """Trap 21: the other end without NAPI, and jumbo frames."""
+    with started(config, UPLINK) as hooks:
+
+        def look() -> str:
+            assert hooks.repair() == []
+            assert bool(program()) is not bool(hooks.status().last_error)
+            return hooks.status().last_error
+
+        assert look() == ""
+        set_offload("port", Offload.GRO, is_on=False)
+        assert "eth0: its other end needs GRO" in look()
+        ip("", ["link set port mtu 9000", "link set eth0 mtu 9000"])
+        serve_xdp_peer("port")
+        assert "eth0: its MTU is too large" in look()
+        ip("", ["link set port mtu 1500", "link set eth0 mtu 1500"])
+        assert look() == ""
+
+
+def test_a_former_program_goes_if_ours_cant_be_loaded(
+    config: Config, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    with started(config, UPLINK) as hooks:
+        monkeypatch.setattr(datapath, "OBJECTS", tmp_path)
+        hooks.install(config)
+        assert "load xdp.o: ENOENT" in hooks.status().last_error
+        assert not program()
+
+
+@pytest.mark.usefixtures("config")
+def test_an_uplink_that_carries_vlans_is_left_to_tc() -> None:
+    """Trap 21; not every kernel can make such a device."""
+    drivers = read_drivers()
+    assert drivers[UPLINK] == Driver("eth0", "veth", socket.if_nametoindex("port"))
+    assert obstacle_at(UPLINK, drivers | {99: Driver("br0.7", "vlan", BRIDGE)}) == ""
+    assert "carries eth0.7" in obstacle_at(UPLINK, drivers | {99: Driver("eth0.7", "vlan", UPLINK)})
