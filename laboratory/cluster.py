@@ -37,7 +37,7 @@ from laboratory.pod import Pod, create_pod
 from laboratory.procfs import marked_pids, start_time
 from laboratory.secured import make_credentials
 from laboratory.state import ClusterState, StartedProcess, UnderlayNode, load_state
-from laboratory.underlay import create_underlay, prepare_for_xdp
+from laboratory.underlay import create_underlay
 
 STARTUP_SECONDS: Final = 120.0
 NO_SETTINGS: Final[Mapping[str, str]] = {}
@@ -128,9 +128,7 @@ class LocalCluster:
             cluster.state.save()
             pki = cluster._make_credentials() if secure else None
             processes.write_nats_config(layout, pki)
-            create_underlay(layout, members)
-            if agent_settings.get("balancer-xdp") == "true":
-                prepare_for_xdp(layout, members)
+            create_underlay(layout, members, has_xdp=agent_settings.get("balancer-xdp") == "true")
             if external_host:
                 create_external_host(layout, members)
             commands = processes.commands(layout, members, replicas, otlp, agent_settings, service_settings, pki)

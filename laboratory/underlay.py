@@ -9,7 +9,7 @@ from laboratory.offloads import serve_xdp_peer
 from laboratory.state import UnderlayNode
 
 
-def create_underlay(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
+def create_underlay(layout: Layout, nodes: Sequence[UnderlayNode], *, has_xdp: bool = False) -> None:
     """Make the hub with its bridge, and each node with a device ``eth0`` on it.
 
     Raises:
@@ -45,6 +45,8 @@ def create_underlay(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
                 "link set eth0 up",
             ],
         )
+    if has_xdp:
+        prepare_for_xdp(layout, nodes)
 
 
 def prepare_for_xdp(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:

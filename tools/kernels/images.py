@@ -23,6 +23,7 @@ PACKAGES: Final = {"6.1": "linux-image-amd64", "6.12": "linux-image-6.12-amd64"}
 MODULES: Final = (
     *("virtio_pci", "9pnet_virtio", "9p", "overlay"),  # this machine's root
     *("veth", "vxlan", "cls_bpf", "sch_ingress", "tun", "bridge"),  # the data plane and its tests
+    *("tcp_diag", "udp_diag"),  # the end of sockets
 )
 BUSYBOX: Final = Path("/bin/busybox")
 
@@ -57,7 +58,7 @@ def prepare(version: str) -> Image:
 
 
 def _modules(release: str) -> Path:
-    return CACHE / f"{release}.modules"
+    return CACHE / f"{release}.{len(MODULES)}.modules"  # a longer list fills the cache anew
 
 
 def run(command: list[str], directory: Path | None = None) -> str:

@@ -1,8 +1,6 @@
 """Offloads as a way around policy: what a pod asks to have done to its packets later."""
 
-import array
 import asyncio
-import fcntl
 import socket
 import struct
 from collections.abc import Iterator
@@ -15,6 +13,7 @@ from scapy.packet import Raw
 from cilia.netns import inside
 from laboratory.cluster import LocalCluster
 from laboratory.layout import netns_path
+from laboratory.offloads import Offload, set_offload
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.raw_frames import sending_frames
@@ -23,7 +22,6 @@ pytestmark = pytest.mark.cluster
 
 ALLOWED, DENIED = 443, 9999
 SOL_PACKET, PACKET_VNET_HDR, NEEDS_CHECKSUM = 263, 15, 1
-SIOCETHTOOL, ETHTOOL_STXCSUM = 0x8946, 0x17
 ETHERNET, IPV4 = 14, 20
 ETH_P_IP, GSO_TCPV4 = 0x0800, 1
 LONG = 3000
@@ -45,25 +43,18 @@ def configuration() -> Configuration:
     return Configuration(nodes=2)
 
 
-def set_checksum_offload(opened: socket.socket, device: str, value: int) -> None:
-    """Have a device sum up what it sends, or its driver (0)."""
-    command = array.array("I", [ETHTOOL_STXCSUM, value])
-    request = struct.pack("16sP8x", device.encode(), command.buffer_info()[0])
-    fcntl.ioctl(opened, SIOCETHTOOL, request)
-
-
 @contextmanager
 def without_checksum_offload(network: str, device: str) -> Iterator[None]:
     """Have a device of a namespace send packets with their checksums made, as one does that can't
     look into tunnels.
     """
-    with inside(netns_path(network)), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as opened:
-        set_checksum_offload(opened, device, 0)
+    with inside(netns_path(network)):
+        set_offload(device, Offload.TX_CHECKSUM, is_on=False)
     try:
         yield
     finally:
-        with inside(netns_path(network)), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as opened:
-            set_checksum_offload(opened, device, 1)
+        with inside(netns_path(network)):
+            set_offload(device, Offload.TX_CHECKSUM, is_on=True)
 
 
 def virtio_header(start: int, field: int) -> bytes:

@@ -46,7 +46,7 @@ def test_the_nodes_sockets_have_ended_when_their_backends_removal_is_acknowledge
     assert [flow.ask()[:2] for flow in doomed] == [flow.ask()[:2] for flow in direct]
     site.expose(selector={"name": "nobody"})
     assert errors_of(doomed) == {errno.ECONNABORTED}
-    assert backends_of(direct) == {"web2"}
+    assert backends_of(direct) == {"shop/web2"}
     assert {outcome(site.node, target) for target in targets} == {REFUSED}
 
 
@@ -61,11 +61,11 @@ def test_a_cache_on_the_node_serves_it_asks_upstream_and_is_replaced_when_it_die
     def answering() -> set[str]:
         return {outcome(client, target) for client in (site.node, site.client) for target in dns}
 
-    assert answering() == {"web1"}
-    assert {ask(cache, target).backend for target in upstream} == {"web2"}
+    assert answering() == {"shop/web1"}
+    assert {ask(cache, target).backend for target in upstream} == {"shop/web2"}
     site.backends.stop(cache)
-    block_until(lambda: outcome(site.node, dns[0]) in ("web2", "web3"))
-    block_until(lambda: answering() <= {"web2", "web3"})
+    block_until(lambda: outcome(site.node, dns[0]) in ("shop/web2", "shop/web3"))
+    block_until(lambda: answering() <= {"shop/web2", "shop/web3"})
 
 
 def test_pods_sockets_through_a_migration_an_absence_and_to_themselves(
@@ -83,14 +83,14 @@ def test_pods_sockets_through_a_migration_an_absence_and_to_themselves(
         clients = (site.node, site.client, late)
         flows += [stack.enter_context(closing(Flow(client, target))) for client in clients for target in targets]
         site.services.store(service(selector={"name": "web3"}))
-        assert backends_of(flows) == {"web2"}
+        assert backends_of(flows) == {"shop/web2"}
         site.cluster.start(AGENT, settings={"balancer-sockets": "pods"})
         assert site.services.wait().complete
         assert errors_of(flows) == {errno.ECONNABORTED}
         policies.apply(DENY_ALL)
         for number, target in enumerate(itself * 125):
             with closing(Flow(site.web[0], target, source_port=20_000 + number % 3)) as flow:
-                assert flow.ask()[:2] == ("web1", site.web[0].addresses[target.is_ipv6])
+                assert flow.ask()[:2] == ("shop/web1", site.web[0].addresses[target.is_ipv6])
                 flow.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         assert outcome(site.client, itself[0], seconds=SILENCE_SECONDS) == SILENT
     finally:

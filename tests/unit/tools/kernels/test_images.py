@@ -130,7 +130,7 @@ def test_a_kernel_is_fetched_once_with_the_modules_that_the_tests_need(
     assert first == again == packed[0]
     assert first.release == "6.1.0-9-amd64"
     assert first.kernel.read_bytes() == b"kernel"
-    assert sorted(path.name for path in (cache / "6.1.0-9-amd64.modules").iterdir()) == [
+    assert sorted(path.name for path in cache.glob("6.1.0-9-amd64.*.modules/*")) == [
         "00-udp_tunnel.ko",
         "01-vxlan.ko",
     ]

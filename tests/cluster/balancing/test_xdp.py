@@ -1,0 +1,77 @@
+"""XDP on a cluster of veths: nothing is lost by it, and TC takes over where it can't run."""
+
+import socket
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+from cilia.netns import inside
+from laboratory.balancing.clients import Flow, ask
+from laboratory.balancing.site import Site
+from laboratory.command_line import cilia
+from laboratory.layout import netns_path
+from laboratory.offloads import Offload, set_offload
+from laboratory.pool import Configuration
+from laboratory.wait import block_until
+from services.agent.balancer.frontends import Kind
+from tests.cluster.balancing.flows import frames_of
+from tests.cluster.balancing.test_matrix import forwarded_by_xdp
+
+ALTERS_CLUSTER = True
+PORT, TAG = "to-node1", bytes.fromhex("81000007")
+
+
+@pytest.fixture(scope="module")
+def configuration() -> Configuration:
+    return Configuration(
+        nodes=2, external_host=True, agent_settings=(("balancer-xdp", "true"), ("drift-seconds", "0.2"))
+    )
+
+
+@pytest.fixture
+def flow(site: Site) -> Iterator[Flow]:
+    """Datagrams, which nobody sends twice, from the world by node1 to node2."""
+    targets = site.targets(site.expose(selector={"name": "web2"}), Kind.NODE_PORT)
+    with closing(Flow(site.world, next(each for each in targets if each.protocol == "udp"))) as flow:
+        yield flow
+
+
+def test_tagged_frames_pass_as_they_came(site: Site, flow: Flow) -> None:
+    """Trap 21."""
+    hub = site.cluster.layout.hub
+    with frames_of(hub, PORT) as frames:
+        flow.ask(100)
+    question = next(frame for frame in frames if frame.endswith(b"\n".rjust(100)))
+
+    def arriving(frame: bytes) -> int:
+        with (
+            inside(netns_path(hub)),
+            socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as wire,
+            frames_of(site.node.network, "eth0") as seen,
+        ):
+            for _ in range(20):
+                wire.sendto(frame, (PORT, 0))
+            ask(site.world, flow.target)
+        return seen.count(question)  # the kernel takes tags off for those who listen
+
+    assert arriving(question) < 20
+    assert arriving(question[:12] + TAG + question[12:]) == 20
+
+
+def test_no_packet_is_lost_and_the_flow_goes_on_by_tc_when_the_other_end_stops_taking_frames(
+    site: Site, flow: Flow
+) -> None:
+    """Trap 21."""
+    enough = forwarded_by_xdp(site) + 10_000
+
+    def forwarded_after_questions() -> int:
+        assert {flow.ask().backend for _ in range(1000)} == {"shop/web2"}
+        return forwarded_by_xdp(site)
+
+    block_until(lambda: forwarded_after_questions() >= enough)
+    with inside(netns_path(site.cluster.layout.hub)):
+        set_offload(PORT, Offload.GRO, is_on=False)
+    warning = "TC balances in place of XDP: eth0: its other end needs GRO"
+    block_until(lambda: warning in cilia("--cluster", site.cluster.layout.name, "status").stdout)
+    assert forwarded_by_xdp(site) == forwarded_after_questions()
