@@ -21,7 +21,7 @@ _SPECIAL: Final = {
     }.items()
     for network in networks
 }
-_PRIVATE: Final = re.compile(r"(?:10|100|172|192|198)(?:\.(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])){3}")
+USUAL: Final = re.compile(r"(?:10|100|172|192|198)(?:\.(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])){3}")
 """Most backends' addresses, canonical and not special: a tenth of the time of :mod:`ipaddress`."""
 
 
@@ -33,7 +33,7 @@ def family_of(address: str) -> int:
 def read_address(at: Field) -> str:
     """Read an address; return its canonical text."""
     text = at.text()
-    if _PRIVATE.fullmatch(text):
+    if USUAL.fullmatch(text):
         return text
     if "%" in text:
         at.refuse("a zone has no meaning in a cluster")

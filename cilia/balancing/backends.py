@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Final
 
-from cilia.balancing.addresses import FAMILIES, family_of, read_address
+from cilia.balancing.addresses import FAMILIES, USUAL, family_of, read_address
 from cilia.balancing.annotations import WEIGHT, as_number, read_annotations
 from cilia.balancing.fields import (
     MOST_WEIGHT,
@@ -47,6 +47,9 @@ def read_listed(spec: Mapping) -> tuple[ListedBackend, ...]:
 def _listed(at: Field) -> ListedBackend:
     if isinstance(at.value, str):
         return ListedBackend(read_address(at))
+    alone = at.value.get("address") if isinstance(at.value, dict) and len(at.value) == 1 else None
+    if isinstance(alone, str) and USUAL.fullmatch(alone):  # most of a large text, which needs no paths
+        return ListedBackend(alone)
     body = at.mapping().only("address", "port", "state", "weight", "nodeName", "zone")
     return ListedBackend(
         address=read_address(body.require("address")),

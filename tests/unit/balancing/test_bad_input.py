@@ -179,6 +179,7 @@ def test_no_field_takes_a_special_address(address: str, kind: str) -> None:
         service(f"clusterIP: '{address}'"),
         service(f"externalIPs: ['{address}']"),
         service(f"backends: ['{address}']"),
+        service(f"backends: [{{address: '{address}'}}]"),
         balancer(f"loadBalancerIP: '{address}'"),
         sliced(addresses=f"'{address}'"),
         pool(f"{{start: '{address}'}}"),
