@@ -2,9 +2,10 @@
 
 from typing import Any
 
+import hypothesis
 import msgspec
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import Struct
 from msgspec.structs import fields
@@ -108,7 +109,7 @@ def test_no_row_is_without_a_layout() -> None:
     assert [kind.__name__ for kind in ROWS if kind not in LAYOUTS] == []
 
 
-@settings(max_examples=100, suppress_health_check=list(HealthCheck), deadline=None)
+@settings(max_examples=100, suppress_health_check=list(hypothesis.HealthCheck), deadline=None)
 @given(row=st.one_of(*map(structs_of, ROWS)))
 def test_any_row_is_the_same_after_its_way(row: Struct) -> None:
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(row), type=type(row)) == row
