@@ -27,6 +27,6 @@ int balance_xdp(struct xdp_md *ctx)
 	else if (ethernet->h_proto == bpf_htons(ETH_P_IPV6))
 		action = express(ctx, 6);
 	if (action == XDP_TX)
-		count(FORWARDED, HOOK_XDP, ctx->data_end - ctx->data);
+		count(FORWARDED, HOOK_XDP, xdp_length(ctx));
 	return action;
 }

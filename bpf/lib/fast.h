@@ -129,8 +129,11 @@ static __always_inline int send_plain(struct __sk_buff *ctx, const struct ct_sid
 	return side->ifindex ? deliver_to_pod(ctx, side) : NOT_PLAIN;
 }
 
-/* Send a plain packet the way that an entry had at `stamp`, and account for it; returns a TC action or NOT_PLAIN. An entry that is reused for another key meanwhile shows another stamp, before anything of it is believed. */
-static __always_inline int forward_plain(struct __sk_buff *ctx, const struct plain *plain, struct ct_entry *entry, __u32 stamp, __u32 now)
+/* Send a plain packet the way that an entry had at `stamp`, and account for it; returns a TC action
+ * or NOT_PLAIN. An entry that is reused for another key meanwhile shows another stamp, before
+ * anything of it is believed. */
+static __always_inline int forward_plain(struct __sk_buff *ctx, const struct plain *plain,
+					 struct ct_entry *entry, __u32 stamp, __u32 now)
 {
 	struct ct_side *side = side_of(entry, plain->from), known;
 	__u32 identity = identity_of(entry, plain->from);
@@ -151,26 +154,31 @@ static __always_inline int forward_plain(struct __sk_buff *ctx, const struct pla
 	return verdict;
 }
 
-/* Pass a plain packet of a flow, translated if that is a service's; returns a TC action or NOT_PLAIN. */
-static __always_inline int pass_plain_of(struct __sk_buff *ctx, const struct plain *plain, struct ct_entry *entry, __u32 family)
+/* Pass a plain packet of a flow, translated if that is a service's; returns a TC action or
+ * NOT_PLAIN. */
+static __always_inline int pass_plain_of(struct __sk_buff *ctx, const struct plain *plain,
+					 struct ct_entry *entry, __u32 family)
 {
 	const struct ct_side *side = side_of(entry, plain->from);
 	__u32 stamp = *(volatile __u32 *)&entry->stamp, now = coarse_now(), role;
 	struct ct_twin twin;
 	int verdict;
 
-	if (!is_stamped(stamp, change_word(), tag_of(family, &plain->key)) || entry->state & CT_CARE || is_closed(entry))
+	if (!is_stamped(stamp, change_word(), tag_of(family, &plain->key)) ||
+	    entry->state & CT_CARE || is_closed(entry))
 		return NOT_PLAIN;
 	if (side->source_ifindex != ctx->ifindex || is_trace_due(side, now))
 		return NOT_PLAIN;
 	role = entry->role;
 	if (!role)
 		return forward_plain(ctx, plain, entry, stamp, now);
-	if (role & CT_MOVED || (role & CT_FRONT ? !stands_in(entry, now) : entry->initiator == plain->from))
+	if (role & CT_MOVED ||
+	    (role & CT_FRONT ? !stands_in(entry, now) : entry->initiator == plain->from))
 		return NOT_PLAIN;
 	twin = entry->twin;
 	verdict = forward_plain(ctx, plain, entry, stamp, now);
-	if (verdict == NOT_PLAIN || !rewrite_plain(ctx, family, role & CT_BACK, &twin.address, twin.port))
+	if (verdict == NOT_PLAIN ||
+	    !rewrite_plain(ctx, family, role & CT_BACK, &twin.address, twin.port))
 		return verdict;
 	count(DROP_INVALID_PACKET, HOOK_FROM_POD, ctx->len);
 	return TC_ACT_SHOT;
