@@ -30,8 +30,8 @@ class Member(Struct, frozen=True, gc=False):
     tag: str
     """Name for its marks, which neither the next pod of its address nor the next service has."""
     rank: tuple[int, int, str]
-    """Of two with one address and the same ports the higher counts: by hand before a slice before
-    the selector, the fitter of two in slices, the later of two pods.
+    """Rank among those with one address and the same ports: by hand before a slice before the
+    selector, the fitter of two in slices, the later of two pods.
     """
 
     @property
