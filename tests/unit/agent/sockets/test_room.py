@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -22,13 +22,18 @@ class Agent:
 
     def __init__(self) -> None:
         self.free = asyncio.Event()
-        self.kernel: Any = SimpleNamespace(
+        self.kernel = SimpleNamespace(
             objects=MemoryObjects().loaded, hook_sockets=self._work, readers=SimpleNamespace(run=self._work)
         )
-        self.balancer: Any = SimpleNamespace(
+        self.balancer = SimpleNamespace(
             barriers=[], maps=SimpleNamespace(held={}, listeners=[]), reconciler=SimpleNamespace(written=Broadcast())
         )
-        self.room = SocketRoom(Config(node=NodeName("here"), ipv4="192.0.2.1"), self.kernel, self.balancer, Endpoints())
+        self.room = SocketRoom(
+            Config(node=NodeName("here"), ipv4="192.0.2.1"),
+            cast(Any, self.kernel),
+            cast(Any, self.balancer),
+            Endpoints(),
+        )
 
     async def _work(self, *_: object) -> int:
         await self.free.wait()
