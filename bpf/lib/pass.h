@@ -186,6 +186,12 @@ __noinline int pass_known(struct __sk_buff *ctx, struct packet *packet, __u32 so
 	packet->is_known = true;
 	generation = *(volatile __u32 *)&entry->generation;
 	tag = tag_of(packet->family, &key);
+	if (!is_stamped(entry->stamp, word, tag) && !entry->role && !packet->translation &&
+	    has_missed_frontend(packet, entry, from)) {
+		forget_flow(packet, &key, entry);
+		packet->is_known = false;
+		return defer(&key, from, word);
+	}
 	if (is_reopening(entry, packet, from))
 		return defer(&key, from, word);
 	if (!is_from(side_of(entry, from), side_of(entry, !from), identity_of(entry, from), packet,
@@ -194,12 +200,6 @@ __noinline int pass_known(struct __sk_buff *ctx, struct packet *packet, __u32 so
 		return defer(&key, from, word);
 	}
 	if (!is_stamped(entry->stamp, word, tag)) {
-		if (!entry->role && !packet->translation &&
-		    has_missed_frontend(packet, entry, from)) {
-			forget_flow(packet, &key, entry);
-			packet->is_known = false;
-			return defer(&key, from, word);
-		}
 		if (!follow_role(packet, entry, from, false) || entry->state & CT_DENIED ||
 		    !is_current(generation, entry, tag, word))
 			return defer(&key, from, word);
