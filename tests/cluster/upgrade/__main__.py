@@ -18,26 +18,27 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from itertools import product
 from pathlib import Path
 from random import Random
 from typing import Final
 
-from cilia.abi.maps import CT4, CT6
-from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry
+from cilia.abi.structs import CtEntry
 from cilia.contracts.protocols import IpProtocol
 from cilia.datapath.descriptor import get_pinned
 from cilia.datapath.map_info import open_map_info
-from cilia.datapath.maps import Map
+from cilia.datapath.raw_map import RawMap
 from laboratory import processes
 from laboratory.cluster import LocalCluster
 from laboratory.former_tree import ROOT, former_tree
 from laboratory.policies import Policies
+from services.agent.conntrack.quota import FAMILIES
 from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, watched_traffic
 
 REVISION: Final = "c0abde222a5c84fa"
 """First revision whose processes speak today's contracts: subjects end with their signer's name."""
-ALTERED: Final = frozenset({"cilia_ct4", "cilia_ct6", "cilia_scratch"})
+ALTERED: Final = frozenset({"cilia_ct4", "cilia_ct6", "cilia_scratch", "cilia_nat_scratch"})
 """Maps whose layout has changed since: they are made anew each way, with all that is in them."""
 FORMER_FLOWS: Final = "150000"
 """Size of the maps of flows that former agents want in every other round."""
@@ -76,7 +77,7 @@ class Upgrade:
                 for flow, count in packets.items()
                 if now.get(flow, 0) < count
             ]
-            remade = {name for name, identity in self._maps().items() if maps.get(name) != identity}
+            remade = {name for name, identity in self._maps().items() if maps.get(name, identity) != identity}
             self.remade += len(remade)
             problems += [f"{name} was made anew" for name in remade if name.partition("/")[2] not in ALTERED]
             await self._change(f"{number}{'former' if tree == self._former else 'today'}")
@@ -101,10 +102,11 @@ class Upgrade:
 
     def _packets(self) -> Iterator[tuple[str, int]]:
         """Give the established flows of each node, with the packets that it has counted of them."""
-        for pins in self._pins:
-            with Map(get_pinned(pins / CT4.name), CT4) as flows4, Map(get_pinned(pins / CT6.name), CT6) as flows6:
-                flows: list[tuple[Ct4Key | Ct6Key, CtEntry]] = [*flows4.items(), *flows6.items()]
-            for key, entry in flows:
+        for pins, layout in product(self._pins, FAMILIES):
+            with RawMap(get_pinned(pins / layout.name), layout.name) as table:
+                flows = [(layout.key.unpack(key), bytes(value)) for key, value in table.pairs()]
+            for key, value in flows:
+                entry = CtEntry.unpack(value.ljust(layout.value.size, b"\0"))  # it has grown at its end
                 if key.protocol == IpProtocol.UDP and PORT in key.port:
                     yield f"{pins.name}: {key}", sum(side.packets for side in entry.side)
 
