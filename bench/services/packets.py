@@ -19,6 +19,7 @@ from bench.services.population import numbered
 from bench.services.replay import Replay, loaded_replay
 from cilia.abi import maps
 from cilia.contracts.services import ServicePort
+from cilia.datapath.features import reads_kernel_context
 from cilia.datapath.objects import load
 from cilia.datapath.programs import RunResult
 from laboratory.service_maps import WEB, service_view, set_services
@@ -42,7 +43,7 @@ def measure_packets(turns: Turns, rounds: int, services: int) -> Iterator[Figure
     """Measure all in turns; the pods' node has so many services."""
     with ExitStack() as stack:
         replay = stack.enter_context(loaded_replay())
-        here = stack.enter_context(node(max_entries={}, variables=SHIPPED))
+        here = stack.enter_context(node(max_entries={}, variables=SHIPPED | {"reads_offload": reads_kernel_context()}))
         subjects = _of_pods(replay, here, services)
         subjects |= _of_node_port(replay, stack.enter_context(wired(has_overlay=False)))
         subjects |= _floors(replay, here, stack)
