@@ -52,7 +52,7 @@ struct slot {
 	struct address address;
 	__be16 port;
 	__u16 weight;
-	__u16 yields; /* of 65536 draws of this slot, those that go to `alias` */
+	__u16 yields; /* draws of this slot, of 65536, that go to `alias` */
 	__u16 alias;
 };
 

@@ -96,7 +96,7 @@ class Balancing(Row, frozen=True):
     """``externalTrafficPolicy: Local``."""
     preference: Preference = Preference.NONE
     rejects: bool = True
-    """Without a backend clients get a reset or an ICMP error; false: no answer."""
+    """Clients get a reset or an ICMP error if there is no backend; false: no answer."""
     forwarding: Forwarding = Forwarding.SNAT
     check: HealthCheck | None = None
 

@@ -36,7 +36,7 @@ def maglev_table(backends: Sequence[tuple[bytes, int]], size: int) -> "array[int
         seed = int.from_bytes(blake2b(name, digest_size=8).digest())
         dither = seed / (1 << 64)  # else all would get room for one more at the same moment
         preferences.append((seed, weight, ceil(OVERLOAD * size * weight / total + dither)))
-    price = 1 << (total // len(backends)).bit_length()  # of a turn: about the mean weight, and seldom another
+    price = 1 << (total // len(backends)).bit_length()  # cost of a turn: about the mean weight, and seldom another
     table = array("H", bytes(2 * size))
     lib.cilia_maglev_populate(
         ffi.from_buffer("uint16_t[]", table),
