@@ -72,7 +72,7 @@ def _render_struct(struct: Struct) -> str:
         for member in struct.members
         if not is_padding(member)
     )
-    return f'''_{constant} = Struct("{flat.format}")
+    return f'''{constant}_FORMAT = Struct("{flat.format}")
 
 
 class {name}(NamedTuple):
@@ -81,7 +81,7 @@ class {name}(NamedTuple):
 {fields}
 
     def pack(self) -> bytes:
-        return _{constant}.pack({", ".join(flat.values)})
+        return {constant}_FORMAT.pack({", ".join(flat.values)})
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -90,11 +90,11 @@ class {name}(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_{constant}.unpack(data))
+        return cls.of({constant}_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _{constant}.iter_unpack(data))
+        return map(cls.of, {constant}_FORMAT.iter_unpack(data))
 
 
 {constant}: Final = Codec("struct {struct.name}", {struct.size}, {name}.pack, {name}.unpack)

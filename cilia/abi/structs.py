@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from cilia.abi.codec import Buffer, Codec, exact, fit
 
-_AFFINITY = Struct("=16sIH2x")
+AFFINITY_FORMAT = Struct("=16sIH2x")
 
 
 class Affinity(NamedTuple):
@@ -24,7 +24,7 @@ class Affinity(NamedTuple):
     port: int  # __be16
 
     def pack(self) -> bytes:
-        return _AFFINITY.pack(exact(self.address, 16), self.used, htons(self.port))
+        return AFFINITY_FORMAT.pack(exact(self.address, 16), self.used, htons(self.port))
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -33,17 +33,17 @@ class Affinity(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_AFFINITY.unpack(data))
+        return cls.of(AFFINITY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _AFFINITY.iter_unpack(data))
+        return map(cls.of, AFFINITY_FORMAT.iter_unpack(data))
 
 
 AFFINITY: Final = Codec("struct affinity", 24, Affinity.pack, Affinity.unpack)
 
 
-_AFFINITY_KEY = Struct("=I16sHB1x")
+AFFINITY_KEY_FORMAT = Struct("=I16sHB1x")
 
 
 class AffinityKey(NamedTuple):
@@ -55,7 +55,7 @@ class AffinityKey(NamedTuple):
     protocol: int  # __u8
 
     def pack(self) -> bytes:
-        return _AFFINITY_KEY.pack(self.service, exact(self.client, 16), htons(self.port), self.protocol)
+        return AFFINITY_KEY_FORMAT.pack(self.service, exact(self.client, 16), htons(self.port), self.protocol)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -64,17 +64,17 @@ class AffinityKey(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_AFFINITY_KEY.unpack(data))
+        return cls.of(AFFINITY_KEY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _AFFINITY_KEY.iter_unpack(data))
+        return map(cls.of, AFFINITY_KEY_FORMAT.iter_unpack(data))
 
 
 AFFINITY_KEY: Final = Codec("struct affinity_key", 24, AffinityKey.pack, AffinityKey.unpack)
 
 
-_BACKEND = Struct("=I16sHB1x")
+BACKEND_FORMAT = Struct("=I16sHB1x")
 
 
 class Backend(NamedTuple):
@@ -86,7 +86,7 @@ class Backend(NamedTuple):
     protocol: int  # __u8
 
     def pack(self) -> bytes:
-        return _BACKEND.pack(self.service, exact(self.address, 16), htons(self.port), self.protocol)
+        return BACKEND_FORMAT.pack(self.service, exact(self.address, 16), htons(self.port), self.protocol)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -95,17 +95,17 @@ class Backend(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_BACKEND.unpack(data))
+        return cls.of(BACKEND_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _BACKEND.iter_unpack(data))
+        return map(cls.of, BACKEND_FORMAT.iter_unpack(data))
 
 
 BACKEND: Final = Codec("struct backend", 24, Backend.pack, Backend.unpack)
 
 
-_CT4_KEY = Struct("=IIHHB3x")
+CT4_KEY_FORMAT = Struct("=IIHHB3x")
 
 
 class Ct4Key(NamedTuple):
@@ -116,7 +116,7 @@ class Ct4Key(NamedTuple):
     protocol: int  # __u8
 
     def pack(self) -> bytes:
-        return _CT4_KEY.pack(
+        return CT4_KEY_FORMAT.pack(
             htonl(self.address[0]), htonl(self.address[1]), htons(self.port[0]), htons(self.port[1]), self.protocol
         )
 
@@ -127,17 +127,17 @@ class Ct4Key(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_CT4_KEY.unpack(data))
+        return cls.of(CT4_KEY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _CT4_KEY.iter_unpack(data))
+        return map(cls.of, CT4_KEY_FORMAT.iter_unpack(data))
 
 
 CT4_KEY: Final = Codec("struct ct4_key", 16, Ct4Key.pack, Ct4Key.unpack)
 
 
-_CT6_KEY = Struct("=16s16sHHB3x")
+CT6_KEY_FORMAT = Struct("=16s16sHHB3x")
 
 
 class Ct6Key(NamedTuple):
@@ -148,7 +148,7 @@ class Ct6Key(NamedTuple):
     protocol: int  # __u8
 
     def pack(self) -> bytes:
-        return _CT6_KEY.pack(
+        return CT6_KEY_FORMAT.pack(
             exact(self.address[0], 16),
             exact(self.address[1], 16),
             htons(self.port[0]),
@@ -163,17 +163,17 @@ class Ct6Key(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_CT6_KEY.unpack(data))
+        return cls.of(CT6_KEY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _CT6_KEY.iter_unpack(data))
+        return map(cls.of, CT6_KEY_FORMAT.iter_unpack(data))
 
 
 CT6_KEY: Final = Codec("struct ct6_key", 40, Ct6Key.pack, Ct6Key.unpack)
 
 
-_CT_SIDE = Struct("=QQIIII6sBBII")
+CT_SIDE_FORMAT = Struct("=QQIIII6sBBII")
 
 
 class CtSide(NamedTuple):
@@ -192,7 +192,7 @@ class CtSide(NamedTuple):
     fin: int  # __u32
 
     def pack(self) -> bytes:
-        return _CT_SIDE.pack(
+        return CT_SIDE_FORMAT.pack(
             self.packets,
             self.bytes_,
             self.source_ifindex,
@@ -213,17 +213,17 @@ class CtSide(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_CT_SIDE.unpack(data))
+        return cls.of(CT_SIDE_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _CT_SIDE.iter_unpack(data))
+        return map(cls.of, CT_SIDE_FORMAT.iter_unpack(data))
 
 
 CT_SIDE: Final = Codec("struct ct_side", 48, CtSide.pack, CtSide.unpack)
 
 
-_CT_TWIN = Struct("=16sHH")
+CT_TWIN_FORMAT = Struct("=16sHH")
 
 
 class CtTwin(NamedTuple):
@@ -234,7 +234,7 @@ class CtTwin(NamedTuple):
     client_port: int  # __be16
 
     def pack(self) -> bytes:
-        return _CT_TWIN.pack(exact(self.address, 16), htons(self.port), htons(self.client_port))
+        return CT_TWIN_FORMAT.pack(exact(self.address, 16), htons(self.port), htons(self.client_port))
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -243,17 +243,17 @@ class CtTwin(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_CT_TWIN.unpack(data))
+        return cls.of(CT_TWIN_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _CT_TWIN.iter_unpack(data))
+        return map(cls.of, CT_TWIN_FORMAT.iter_unpack(data))
 
 
 CT_TWIN: Final = Codec("struct ct_twin", 20, CtTwin.pack, CtTwin.unpack)
 
 
-_CT_ENTRY = Struct("=IHHIIIIIIIHBBBBBBIHHIQQIIII6sBBIIQQIIII6sBBII16sHHI")
+CT_ENTRY_FORMAT = Struct("=IHHIIIIIIIHBBBBBBIHHIQQIIII6sBBIIQQIIII6sBBII16sHHI")
 
 
 class CtEntry(NamedTuple):
@@ -281,7 +281,7 @@ class CtEntry(NamedTuple):
     service: int  # __u32
 
     def pack(self) -> bytes:
-        return _CT_ENTRY.pack(
+        return CT_ENTRY_FORMAT.pack(
             self.generation,
             self.policy_slot[0],
             self.policy_slot[1],
@@ -365,17 +365,17 @@ class CtEntry(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_CT_ENTRY.unpack(data))
+        return cls.of(CT_ENTRY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _CT_ENTRY.iter_unpack(data))
+        return map(cls.of, CT_ENTRY_FORMAT.iter_unpack(data))
 
 
 CT_ENTRY: Final = Codec("struct ct_entry", 176, CtEntry.pack, CtEntry.unpack)
 
 
-_ENDPOINT = Struct("=IIHH6sB1x")
+ENDPOINT_FORMAT = Struct("=IIHH6sB1x")
 
 
 class Endpoint(NamedTuple):
@@ -389,7 +389,9 @@ class Endpoint(NamedTuple):
     flags: int  # __u8
 
     def pack(self) -> bytes:
-        return _ENDPOINT.pack(self.ifindex, self.identity, self.id, self.policy_slot, exact(self.mac, 6), self.flags)
+        return ENDPOINT_FORMAT.pack(
+            self.ifindex, self.identity, self.id, self.policy_slot, exact(self.mac, 6), self.flags
+        )
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -398,17 +400,17 @@ class Endpoint(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_ENDPOINT.unpack(data))
+        return cls.of(ENDPOINT_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _ENDPOINT.iter_unpack(data))
+        return map(cls.of, ENDPOINT_FORMAT.iter_unpack(data))
 
 
 ENDPOINT: Final = Codec("struct endpoint", 20, Endpoint.pack, Endpoint.unpack)
 
 
-_ENDPOINT_KEY = Struct("=16s")
+ENDPOINT_KEY_FORMAT = Struct("=16s")
 
 
 class EndpointKey(NamedTuple):
@@ -417,7 +419,7 @@ class EndpointKey(NamedTuple):
     address: bytes  # struct address
 
     def pack(self) -> bytes:
-        return _ENDPOINT_KEY.pack(exact(self.address, 16))
+        return ENDPOINT_KEY_FORMAT.pack(exact(self.address, 16))
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -426,17 +428,17 @@ class EndpointKey(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_ENDPOINT_KEY.unpack(data))
+        return cls.of(ENDPOINT_KEY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _ENDPOINT_KEY.iter_unpack(data))
+        return map(cls.of, ENDPOINT_KEY_FORMAT.iter_unpack(data))
 
 
 ENDPOINT_KEY: Final = Codec("struct endpoint_key", 16, EndpointKey.pack, EndpointKey.unpack)
 
 
-_EVENT = Struct("=QBBBBBBBBIIIIHHHHI16s16sBBH16s")
+EVENT_FORMAT = Struct("=QBBBBBBBBIIIIHHHHI16s16sBBH16s")
 
 
 class Event(NamedTuple):
@@ -465,7 +467,7 @@ class Event(NamedTuple):
     frontend: bytes  # struct address
 
     def pack(self) -> bytes:
-        return _EVENT.pack(
+        return EVENT_FORMAT.pack(
             self.time_ns,
             self.kind,
             self.reason,
@@ -524,17 +526,17 @@ class Event(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_EVENT.unpack(data))
+        return cls.of(EVENT_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _EVENT.iter_unpack(data))
+        return map(cls.of, EVENT_FORMAT.iter_unpack(data))
 
 
 EVENT: Final = Codec("struct event", 96, Event.pack, Event.unpack)
 
 
-_EVENT_BUDGET = Struct("=II")
+EVENT_BUDGET_FORMAT = Struct("=II")
 
 
 class EventBudget(NamedTuple):
@@ -544,7 +546,7 @@ class EventBudget(NamedTuple):
     credit: int  # __u32
 
     def pack(self) -> bytes:
-        return _EVENT_BUDGET.pack(self.refilled, self.credit)
+        return EVENT_BUDGET_FORMAT.pack(self.refilled, self.credit)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -553,17 +555,17 @@ class EventBudget(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_EVENT_BUDGET.unpack(data))
+        return cls.of(EVENT_BUDGET_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _EVENT_BUDGET.iter_unpack(data))
+        return map(cls.of, EVENT_BUDGET_FORMAT.iter_unpack(data))
 
 
 EVENT_BUDGET: Final = Codec("struct event_budget", 8, EventBudget.pack, EventBudget.unpack)
 
 
-_NAT_KEY = Struct("=16s16sHHBB2x")
+NAT_KEY_FORMAT = Struct("=16s16sHHBB2x")
 
 
 class NatKey(NamedTuple):
@@ -577,7 +579,7 @@ class NatKey(NamedTuple):
     is_reply: int  # __u8
 
     def pack(self) -> bytes:
-        return _NAT_KEY.pack(
+        return NAT_KEY_FORMAT.pack(
             exact(self.remote, 16),
             exact(self.local, 16),
             htons(self.remote_port),
@@ -593,17 +595,17 @@ class NatKey(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_NAT_KEY.unpack(data))
+        return cls.of(NAT_KEY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _NAT_KEY.iter_unpack(data))
+        return map(cls.of, NAT_KEY_FORMAT.iter_unpack(data))
 
 
 NAT_KEY: Final = Codec("struct nat_key", 40, NatKey.pack, NatKey.unpack)
 
 
-_HOP = Struct("=II12sHB1x")
+HOP_FORMAT = Struct("=II12sHB1x")
 
 
 class Hop(NamedTuple):
@@ -616,7 +618,7 @@ class Hop(NamedTuple):
     is_resolved: int  # __u8
 
     def pack(self) -> bytes:
-        return _HOP.pack(self.checked, self.ifindex, exact(self.macs, 12), self.mtu, self.is_resolved)
+        return HOP_FORMAT.pack(self.checked, self.ifindex, exact(self.macs, 12), self.mtu, self.is_resolved)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -625,17 +627,17 @@ class Hop(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_HOP.unpack(data))
+        return cls.of(HOP_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _HOP.iter_unpack(data))
+        return map(cls.of, HOP_FORMAT.iter_unpack(data))
 
 
 HOP: Final = Codec("struct hop", 24, Hop.pack, Hop.unpack)
 
 
-_EXTERNAL_FLOW = Struct("=16s16sHHBB2x16s16sHHBB2xII12sHB1xII12sHB1xIIIIIIIBBBB")
+EXTERNAL_FLOW_FORMAT = Struct("=16s16sHHBB2x16s16sHHBB2xII12sHB1xII12sHB1xIIIIIIIBBBB")
 
 
 class ExternalFlow(NamedTuple):
@@ -658,7 +660,7 @@ class ExternalFlow(NamedTuple):
     is_load: int  # __u8
 
     def pack(self) -> bytes:
-        return _EXTERNAL_FLOW.pack(
+        return EXTERNAL_FLOW_FORMAT.pack(
             exact(self.outer.remote, 16),
             exact(self.outer.local, 16),
             htons(self.outer.remote_port),
@@ -720,17 +722,17 @@ class ExternalFlow(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_EXTERNAL_FLOW.unpack(data))
+        return cls.of(EXTERNAL_FLOW_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _EXTERNAL_FLOW.iter_unpack(data))
+        return map(cls.of, EXTERNAL_FLOW_FORMAT.iter_unpack(data))
 
 
 EXTERNAL_FLOW: Final = Codec("struct external_flow", 160, ExternalFlow.pack, ExternalFlow.unpack)
 
 
-_FLOW_ACCOUNT = Struct("=IIIIIIIIIII")
+FLOW_ACCOUNT_FORMAT = Struct("=IIIIIIIIIII")
 
 
 class FlowAccount(NamedTuple):
@@ -746,7 +748,7 @@ class FlowAccount(NamedTuple):
     is_pressed: int  # __u32
 
     def pack(self) -> bytes:
-        return _FLOW_ACCOUNT.pack(
+        return FLOW_ACCOUNT_FORMAT.pack(
             self.created[0],
             self.created[1],
             self.removed[0],
@@ -767,17 +769,17 @@ class FlowAccount(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_FLOW_ACCOUNT.unpack(data))
+        return cls.of(FLOW_ACCOUNT_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _FLOW_ACCOUNT.iter_unpack(data))
+        return map(cls.of, FLOW_ACCOUNT_FORMAT.iter_unpack(data))
 
 
 FLOW_ACCOUNT: Final = Codec("struct flow_account", 44, FlowAccount.pack, FlowAccount.unpack)
 
 
-_FLOW_SHARE = Struct("=II")
+FLOW_SHARE_FORMAT = Struct("=II")
 
 
 class FlowShare(NamedTuple):
@@ -787,7 +789,7 @@ class FlowShare(NamedTuple):
     removed: int  # __u32
 
     def pack(self) -> bytes:
-        return _FLOW_SHARE.pack(self.created, self.removed)
+        return FLOW_SHARE_FORMAT.pack(self.created, self.removed)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -796,17 +798,17 @@ class FlowShare(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_FLOW_SHARE.unpack(data))
+        return cls.of(FLOW_SHARE_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _FLOW_SHARE.iter_unpack(data))
+        return map(cls.of, FLOW_SHARE_FORMAT.iter_unpack(data))
 
 
 FLOW_SHARE: Final = Codec("struct flow_share", 8, FlowShare.pack, FlowShare.unpack)
 
 
-_FRAGMENT = Struct("=16s16sIIHHHBB")
+FRAGMENT_FORMAT = Struct("=16s16sIIHHHBB")
 
 
 class Fragment(NamedTuple):
@@ -822,7 +824,7 @@ class Fragment(NamedTuple):
     icmp_type: int  # __u8
 
     def pack(self) -> bytes:
-        return _FRAGMENT.pack(
+        return FRAGMENT_FORMAT.pack(
             exact(self.source, 16),
             exact(self.destination, 16),
             htonl(self.id),
@@ -841,17 +843,17 @@ class Fragment(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_FRAGMENT.unpack(data))
+        return cls.of(FRAGMENT_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _FRAGMENT.iter_unpack(data))
+        return map(cls.of, FRAGMENT_FORMAT.iter_unpack(data))
 
 
 FRAGMENT: Final = Codec("struct fragment", 48, Fragment.pack, Fragment.unpack)
 
 
-_FRONTEND = Struct("=IIQQIHH")
+FRONTEND_FORMAT = Struct("=IIQQIHH")
 
 
 class Frontend(NamedTuple):
@@ -866,7 +868,7 @@ class Frontend(NamedTuple):
     flags: int  # __u16
 
     def pack(self) -> bytes:
-        return _FRONTEND.pack(
+        return FRONTEND_FORMAT.pack(
             self.service, self.maglev, self.set, self.ranges, self.affinity_seconds, self.count_, self.flags
         )
 
@@ -877,17 +879,17 @@ class Frontend(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_FRONTEND.unpack(data))
+        return cls.of(FRONTEND_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _FRONTEND.iter_unpack(data))
+        return map(cls.of, FRONTEND_FORMAT.iter_unpack(data))
 
 
 FRONTEND: Final = Codec("struct frontend", 32, Frontend.pack, Frontend.unpack)
 
 
-_FRONTEND_KEY = Struct("=16sHBB")
+FRONTEND_KEY_FORMAT = Struct("=16sHBB")
 
 
 class FrontendKey(NamedTuple):
@@ -899,7 +901,7 @@ class FrontendKey(NamedTuple):
     is_external: int  # __u8
 
     def pack(self) -> bytes:
-        return _FRONTEND_KEY.pack(exact(self.address, 16), htons(self.port), self.protocol, self.is_external)
+        return FRONTEND_KEY_FORMAT.pack(exact(self.address, 16), htons(self.port), self.protocol, self.is_external)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -908,17 +910,17 @@ class FrontendKey(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_FRONTEND_KEY.unpack(data))
+        return cls.of(FRONTEND_KEY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _FRONTEND_KEY.iter_unpack(data))
+        return map(cls.of, FRONTEND_KEY_FORMAT.iter_unpack(data))
 
 
 FRONTEND_KEY: Final = Codec("struct frontend_key", 20, FrontendKey.pack, FrontendKey.unpack)
 
 
-_HOST_ADDRESS_KEY = Struct("=16s")
+HOST_ADDRESS_KEY_FORMAT = Struct("=16s")
 
 
 class HostAddressKey(NamedTuple):
@@ -927,7 +929,7 @@ class HostAddressKey(NamedTuple):
     address: bytes  # struct address
 
     def pack(self) -> bytes:
-        return _HOST_ADDRESS_KEY.pack(exact(self.address, 16))
+        return HOST_ADDRESS_KEY_FORMAT.pack(exact(self.address, 16))
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -936,17 +938,17 @@ class HostAddressKey(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_HOST_ADDRESS_KEY.unpack(data))
+        return cls.of(HOST_ADDRESS_KEY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _HOST_ADDRESS_KEY.iter_unpack(data))
+        return map(cls.of, HOST_ADDRESS_KEY_FORMAT.iter_unpack(data))
 
 
 HOST_ADDRESS_KEY: Final = Codec("struct host_address_key", 16, HostAddressKey.pack, HostAddressKey.unpack)
 
 
-_IPCACHE_ENTRY = Struct("=IIHH")
+IPCACHE_ENTRY_FORMAT = Struct("=IIHH")
 
 
 class IpcacheEntry(NamedTuple):
@@ -958,7 +960,7 @@ class IpcacheEntry(NamedTuple):
     owner: int  # __u16
 
     def pack(self) -> bytes:
-        return _IPCACHE_ENTRY.pack(self.identity, htonl(self.tunnel), self.flags, self.owner)
+        return IPCACHE_ENTRY_FORMAT.pack(self.identity, htonl(self.tunnel), self.flags, self.owner)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -967,17 +969,17 @@ class IpcacheEntry(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_IPCACHE_ENTRY.unpack(data))
+        return cls.of(IPCACHE_ENTRY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _IPCACHE_ENTRY.iter_unpack(data))
+        return map(cls.of, IPCACHE_ENTRY_FORMAT.iter_unpack(data))
 
 
 IPCACHE_ENTRY: Final = Codec("struct ipcache_entry", 12, IpcacheEntry.pack, IpcacheEntry.unpack)
 
 
-_IPCACHE_KEY = Struct("=I16s")
+IPCACHE_KEY_FORMAT = Struct("=I16s")
 
 
 class IpcacheKey(NamedTuple):
@@ -987,7 +989,7 @@ class IpcacheKey(NamedTuple):
     address: bytes  # struct address
 
     def pack(self) -> bytes:
-        return _IPCACHE_KEY.pack(self.prefixlen, exact(self.address, 16))
+        return IPCACHE_KEY_FORMAT.pack(self.prefixlen, exact(self.address, 16))
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -996,17 +998,17 @@ class IpcacheKey(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_IPCACHE_KEY.unpack(data))
+        return cls.of(IPCACHE_KEY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _IPCACHE_KEY.iter_unpack(data))
+        return map(cls.of, IPCACHE_KEY_FORMAT.iter_unpack(data))
 
 
 IPCACHE_KEY: Final = Codec("struct ipcache_key", 20, IpcacheKey.pack, IpcacheKey.unpack)
 
 
-_METRIC = Struct("=QQ")
+METRIC_FORMAT = Struct("=QQ")
 
 
 class Metric(NamedTuple):
@@ -1016,7 +1018,7 @@ class Metric(NamedTuple):
     bytes_: int  # __u64
 
     def pack(self) -> bytes:
-        return _METRIC.pack(self.packets, self.bytes_)
+        return METRIC_FORMAT.pack(self.packets, self.bytes_)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -1025,17 +1027,17 @@ class Metric(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_METRIC.unpack(data))
+        return cls.of(METRIC_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _METRIC.iter_unpack(data))
+        return map(cls.of, METRIC_FORMAT.iter_unpack(data))
 
 
 METRIC: Final = Codec("struct metric", 16, Metric.pack, Metric.unpack)
 
 
-_NAT_ENTRY = Struct("=IIIHH16sB3x")
+NAT_ENTRY_FORMAT = Struct("=IIIHH16sB3x")
 
 
 class NatEntry(NamedTuple):
@@ -1050,7 +1052,7 @@ class NatEntry(NamedTuple):
     is_node: int  # __u8
 
     def pack(self) -> bytes:
-        return _NAT_ENTRY.pack(
+        return NAT_ENTRY_FORMAT.pack(
             self.tag, self.checked, self.number, self.endpoint, htons(self.port), exact(self.address, 16), self.is_node
         )
 
@@ -1061,17 +1063,17 @@ class NatEntry(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_NAT_ENTRY.unpack(data))
+        return cls.of(NAT_ENTRY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _NAT_ENTRY.iter_unpack(data))
+        return map(cls.of, NAT_ENTRY_FORMAT.iter_unpack(data))
 
 
 NAT_ENTRY: Final = Codec("struct nat_entry", 36, NatEntry.pack, NatEntry.unpack)
 
 
-_NAT_PORTS = Struct("=HHHH")
+NAT_PORTS_FORMAT = Struct("=HHHH")
 
 
 class NatPorts(NamedTuple):
@@ -1083,7 +1085,7 @@ class NatPorts(NamedTuple):
     highest: int  # __u16
 
     def pack(self) -> bytes:
-        return _NAT_PORTS.pack(self.first, self.last, self.lowest, self.highest)
+        return NAT_PORTS_FORMAT.pack(self.first, self.last, self.lowest, self.highest)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -1092,17 +1094,17 @@ class NatPorts(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_NAT_PORTS.unpack(data))
+        return cls.of(NAT_PORTS_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _NAT_PORTS.iter_unpack(data))
+        return map(cls.of, NAT_PORTS_FORMAT.iter_unpack(data))
 
 
 NAT_PORTS: Final = Codec("struct nat_ports", 8, NatPorts.pack, NatPorts.unpack)
 
 
-_NAT_TURN = Struct("=IH2x")
+NAT_TURN_FORMAT = Struct("=IH2x")
 
 
 class NatTurn(NamedTuple):
@@ -1112,7 +1114,7 @@ class NatTurn(NamedTuple):
     endpoint: int  # __u16
 
     def pack(self) -> bytes:
-        return _NAT_TURN.pack(self.number, self.endpoint)
+        return NAT_TURN_FORMAT.pack(self.number, self.endpoint)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -1121,17 +1123,17 @@ class NatTurn(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_NAT_TURN.unpack(data))
+        return cls.of(NAT_TURN_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _NAT_TURN.iter_unpack(data))
+        return map(cls.of, NAT_TURN_FORMAT.iter_unpack(data))
 
 
 NAT_TURN: Final = Codec("struct nat_turn", 8, NatTurn.pack, NatTurn.unpack)
 
 
-_NAT_USAGE = Struct("=II")
+NAT_USAGE_FORMAT = Struct("=II")
 
 
 class NatUsage(NamedTuple):
@@ -1141,7 +1143,7 @@ class NatUsage(NamedTuple):
     tail: int  # __u32
 
     def pack(self) -> bytes:
-        return _NAT_USAGE.pack(self.head, self.tail)
+        return NAT_USAGE_FORMAT.pack(self.head, self.tail)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -1150,17 +1152,17 @@ class NatUsage(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_NAT_USAGE.unpack(data))
+        return cls.of(NAT_USAGE_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _NAT_USAGE.iter_unpack(data))
+        return map(cls.of, NAT_USAGE_FORMAT.iter_unpack(data))
 
 
 NAT_USAGE: Final = Codec("struct nat_usage", 8, NatUsage.pack, NatUsage.unpack)
 
 
-_PACKET = Struct("=16s16sHHHHBBBBBBBBIIII16sHHI")
+PACKET_FORMAT = Struct("=16s16sHHHHBBBBBBBBIIII16sHHI")
 
 
 class Packet(NamedTuple):
@@ -1190,7 +1192,7 @@ class Packet(NamedTuple):
     translation: int  # __u32
 
     def pack(self) -> bytes:
-        return _PACKET.pack(
+        return PACKET_FORMAT.pack(
             exact(self.source, 16),
             exact(self.destination, 16),
             htons(self.source_port),
@@ -1248,17 +1250,17 @@ class Packet(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_PACKET.unpack(data))
+        return cls.of(PACKET_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _PACKET.iter_unpack(data))
+        return map(cls.of, PACKET_FORMAT.iter_unpack(data))
 
 
 PACKET: Final = Codec("struct packet", 88, Packet.pack, Packet.unpack)
 
 
-_POLICY_ENTRY = Struct("=IIBBB1x")
+POLICY_ENTRY_FORMAT = Struct("=IIBBB1x")
 
 
 class PolicyEntry(NamedTuple):
@@ -1271,7 +1273,7 @@ class PolicyEntry(NamedTuple):
     is_member: int  # __u8
 
     def pack(self) -> bytes:
-        return _POLICY_ENTRY.pack(self.precedence, self.cookie, self.deny, self.audit, self.is_member)
+        return POLICY_ENTRY_FORMAT.pack(self.precedence, self.cookie, self.deny, self.audit, self.is_member)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -1280,17 +1282,17 @@ class PolicyEntry(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_POLICY_ENTRY.unpack(data))
+        return cls.of(POLICY_ENTRY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _POLICY_ENTRY.iter_unpack(data))
+        return map(cls.of, POLICY_ENTRY_FORMAT.iter_unpack(data))
 
 
 POLICY_ENTRY: Final = Codec("struct policy_entry", 12, PolicyEntry.pack, PolicyEntry.unpack)
 
 
-_POLICY_KEY = Struct("=HBBIHBB")
+POLICY_KEY_FORMAT = Struct("=HBBIHBB")
 
 
 class PolicyKey(NamedTuple):
@@ -1305,7 +1307,7 @@ class PolicyKey(NamedTuple):
     shape: int  # __u8
 
     def pack(self) -> bytes:
-        return _POLICY_KEY.pack(
+        return POLICY_KEY_FORMAT.pack(
             self.slot, self.set, self.direction, self.identity, htons(self.port), self.protocol, self.shape
         )
 
@@ -1316,17 +1318,17 @@ class PolicyKey(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_POLICY_KEY.unpack(data))
+        return cls.of(POLICY_KEY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _POLICY_KEY.iter_unpack(data))
+        return map(cls.of, POLICY_KEY_FORMAT.iter_unpack(data))
 
 
 POLICY_KEY: Final = Codec("struct policy_key", 12, PolicyKey.pack, PolicyKey.unpack)
 
 
-_POLICY_VERSION = Struct("=II")
+POLICY_VERSION_FORMAT = Struct("=II")
 
 
 class PolicyVersion(NamedTuple):
@@ -1340,7 +1342,7 @@ class PolicyVersion(NamedTuple):
     shapes: int  # __u32 : 18
 
     def pack(self) -> bytes:
-        return _POLICY_VERSION.pack(
+        return POLICY_VERSION_FORMAT.pack(
             self.revision,
             fit(self.set, 1)
             | fit(self.audit, 1) << 1
@@ -1358,17 +1360,17 @@ class PolicyVersion(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_POLICY_VERSION.unpack(data))
+        return cls.of(POLICY_VERSION_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _POLICY_VERSION.iter_unpack(data))
+        return map(cls.of, POLICY_VERSION_FORMAT.iter_unpack(data))
 
 
 POLICY_VERSION: Final = Codec("struct policy_version", 8, PolicyVersion.pack, PolicyVersion.unpack)
 
 
-_POLICY_SLOT = Struct("=IIIIII")
+POLICY_SLOT_FORMAT = Struct("=IIIIII")
 
 
 class PolicySlot(NamedTuple):
@@ -1380,7 +1382,7 @@ class PolicySlot(NamedTuple):
     identity: int  # __u32
 
     def pack(self) -> bytes:
-        return _POLICY_SLOT.pack(
+        return POLICY_SLOT_FORMAT.pack(
             self.current.revision,
             fit(self.current.set, 1)
             | fit(self.current.audit, 1) << 1
@@ -1416,17 +1418,17 @@ class PolicySlot(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_POLICY_SLOT.unpack(data))
+        return cls.of(POLICY_SLOT_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _POLICY_SLOT.iter_unpack(data))
+        return map(cls.of, POLICY_SLOT_FORMAT.iter_unpack(data))
 
 
 POLICY_SLOT: Final = Codec("struct policy_slot", 24, PolicySlot.pack, PolicySlot.unpack)
 
 
-_SLOT = Struct("=16sHHHH")
+SLOT_FORMAT = Struct("=16sHHHH")
 
 
 class Slot(NamedTuple):
@@ -1439,7 +1441,7 @@ class Slot(NamedTuple):
     alias: int  # __u16
 
     def pack(self) -> bytes:
-        return _SLOT.pack(exact(self.address, 16), htons(self.port), self.weight, self.yields, self.alias)
+        return SLOT_FORMAT.pack(exact(self.address, 16), htons(self.port), self.weight, self.yields, self.alias)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -1448,17 +1450,17 @@ class Slot(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_SLOT.unpack(data))
+        return cls.of(SLOT_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _SLOT.iter_unpack(data))
+        return map(cls.of, SLOT_FORMAT.iter_unpack(data))
 
 
 SLOT: Final = Codec("struct slot", 24, Slot.pack, Slot.unpack)
 
 
-_SLOT_KEY = Struct("=IIQ")
+SLOT_KEY_FORMAT = Struct("=IIQ")
 
 
 class SlotKey(NamedTuple):
@@ -1469,7 +1471,7 @@ class SlotKey(NamedTuple):
     set: int  # __u64
 
     def pack(self) -> bytes:
-        return _SLOT_KEY.pack(self.service, self.index_, self.set)
+        return SLOT_KEY_FORMAT.pack(self.service, self.index_, self.set)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -1478,17 +1480,17 @@ class SlotKey(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_SLOT_KEY.unpack(data))
+        return cls.of(SLOT_KEY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _SLOT_KEY.iter_unpack(data))
+        return map(cls.of, SLOT_KEY_FORMAT.iter_unpack(data))
 
 
 SLOT_KEY: Final = Codec("struct slot_key", 16, SlotKey.pack, SlotKey.unpack)
 
 
-_SOCKET_POD = Struct("=16s16s")
+SOCKET_POD_FORMAT = Struct("=16s16s")
 
 
 class SocketPod(NamedTuple):
@@ -1498,7 +1500,7 @@ class SocketPod(NamedTuple):
     ipv6: bytes  # struct address
 
     def pack(self) -> bytes:
-        return _SOCKET_POD.pack(exact(self.ipv4, 16), exact(self.ipv6, 16))
+        return SOCKET_POD_FORMAT.pack(exact(self.ipv4, 16), exact(self.ipv6, 16))
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -1507,17 +1509,17 @@ class SocketPod(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_SOCKET_POD.unpack(data))
+        return cls.of(SOCKET_POD_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _SOCKET_POD.iter_unpack(data))
+        return map(cls.of, SOCKET_POD_FORMAT.iter_unpack(data))
 
 
 SOCKET_POD: Final = Codec("struct socket_pod", 32, SocketPod.pack, SocketPod.unpack)
 
 
-_SOURCE_RANGE_KEY = Struct("=IIQ16s")
+SOURCE_RANGE_KEY_FORMAT = Struct("=IIQ16s")
 
 
 class SourceRangeKey(NamedTuple):
@@ -1529,7 +1531,7 @@ class SourceRangeKey(NamedTuple):
     address: bytes  # struct address
 
     def pack(self) -> bytes:
-        return _SOURCE_RANGE_KEY.pack(self.prefixlen, self.service, self.ranges, exact(self.address, 16))
+        return SOURCE_RANGE_KEY_FORMAT.pack(self.prefixlen, self.service, self.ranges, exact(self.address, 16))
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
@@ -1538,11 +1540,11 @@ class SourceRangeKey(NamedTuple):
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(_SOURCE_RANGE_KEY.unpack(data))
+        return cls.of(SOURCE_RANGE_KEY_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, _SOURCE_RANGE_KEY.iter_unpack(data))
+        return map(cls.of, SOURCE_RANGE_KEY_FORMAT.iter_unpack(data))
 
 
 SOURCE_RANGE_KEY: Final = Codec("struct source_range_key", 32, SourceRangeKey.pack, SourceRangeKey.unpack)
