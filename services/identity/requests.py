@@ -259,6 +259,10 @@ def check_endpoint(row: Endpoint) -> None:
         raise BadField("endpoint.name", row.name, f"an endpoint's name is {SUBDOMAIN_IN_WORDS}")
     if len(row.named_ports) > MOST_NAMED_PORTS:
         raise BadField("endpoint.named_ports", str(len(row.named_ports)), f"are more than {MOST_NAMED_PORTS}")
+    for name, protocol, port in row.named_ports:  # each becomes a label, in which ";" would begin another
+        if not (is_label(name.lower()) and is_label(protocol.lower()) and 1 <= port <= 65_535):
+            reason = f"name and protocol are {LABEL_IN_WORDS}, and a port is 1 to 65535"
+            raise BadField("endpoint.named_ports", f"{name}/{protocol}/{port}", reason)
     if not 1 <= row.id <= 65_535:
         raise BadField("endpoint.id", str(row.id), "an endpoint's number is 1 to 65535")
     for field, address, kind in (("ipv4", row.ipv4, IPv4Address), ("ipv6", row.ipv6, IPv6Address)):

@@ -1,0 +1,18 @@
+"""Named ports come from agents, and become labels of an identity."""
+
+import pytest
+
+from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName
+from cilia.contracts.tables import Endpoint
+from cilia.errors import Refused
+from services.identity.requests import check_endpoint
+
+
+@pytest.mark.parametrize(
+    "port",
+    [("a;reserved:host=;b", "TCP", 80), ("http", "TCP;A", 80), ("http", "TCP", 1 << 64), ("a" * 64, "TCP", 80)],
+)
+def test_a_port_that_would_forge_a_label_or_fits_no_table_is_refused(port: NamedPort) -> None:
+    with pytest.raises(Refused) as refused:
+        check_endpoint(Endpoint(NodeName("n1"), EndpointId(1), Identity(0), "10.0.0.2", named_ports=(port,)))
+    assert refused.value.problem.field == "endpoint.named_ports"
