@@ -45,7 +45,10 @@ class ServiceReconciler(Reconciler[int, Entries]):
     ) -> None:
         self._directory, self._here, self._wait_tables = directory, here, wait_tables
         self._wanted: dict[int, Entries] = {}
-
+        self._inherited = set(maps.held)
+        """Ids that a former agent left, and that no row has named."""
+        self._displaced: dict[str, int] = {}
+        """Services whose id another has too: a restored etcd gives it again, and shards differ."""
         self.names: dict[int, str] = {}
         self.unreadable: dict[str, str] = {}
         self.realised_ns = 0
@@ -63,8 +66,11 @@ class ServiceReconciler(Reconciler[int, Entries]):
 
     async def step(self) -> bool:
         """Write one batch; tell whether there may be another."""
+        failures = self.failures
         if has_written := await super().step():
             self.realised_ns = time.time_ns()
+        if self.failures != failures and self.plan.is_complete:  # the maps may have adopted retired sets
+            self.plan.touch(self.plan.applied.keys() - self._wanted.keys() - self.plan.unapplied())
         return has_written or bool(self._directory.changed)
 
     def unrealised(self) -> set[str]:
@@ -80,7 +86,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
         """Wait until the kernel has what the directory was fed of some shards, and nothing that a
         former agent left.
         """
-        await self.written.wait_until(lambda: self.plan.is_complete or self.plan.applied.keys() <= self.names.keys())
+        await self.written.wait_until(lambda: self.plan.applied.keys().isdisjoint(self._inherited))
         await self._wait_past(lambda: {name for name in self.unrealised() if not name or shard_of(name) in shards})
 
     def touch_all(self) -> None:
@@ -97,7 +103,8 @@ class ServiceReconciler(Reconciler[int, Entries]):
         awaited = behind()
 
         def have_passed() -> bool:
-            if len(self._directory.changed) <= LONG_BACKLOG:  # else each step would look at all of it
+            if awaited and len(self._directory.changed) <= LONG_BACKLOG:  # else each step would look at all of it
+                awaited.add("")  # one of them may have lost its name, and still be in the kernel
                 awaited.intersection_update(behind())
             return not awaited
 
@@ -105,15 +112,23 @@ class ServiceReconciler(Reconciler[int, Entries]):
 
     def _settle(self) -> Iterable[int]:
         self._directory.settle(BATCH)
+        for name, service in list(self._displaced.items()):
+            if service not in self.names:
+                self._follow(name, None, self._directory.views[name])
         return ()
 
     def _follow(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
         self.unreadable.pop(name, None)
+        self._displaced.pop(name, None)
         if before is not None and self.names.get(before.service.id) == name:
             del self.names[before.service.id]
             self._wanted.pop(before.service.id, None)
         if after is not None:
+            if (other := self.names.get(after.service.id)) is not None:
+                self._displaced[other] = after.service.id
+                self._wanted.pop(after.service.id, None)
             self.names[after.service.id] = name
+            self._inherited.discard(after.service.id)
             if (entries := self._entries_of(name, after)) != NO_ENTRIES:
                 self._wanted[after.service.id] = entries
         self.plan.touch(view.service.id for view in (before, after) if view is not None)

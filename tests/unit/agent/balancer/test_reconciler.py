@@ -8,6 +8,7 @@ import pytest
 from cilia.abi import maps, structs
 from cilia.contracts.services import Algorithm, Backend, BackendState, Balancing, ServicePort, shard_of
 from cilia.datapath.errors import MapError
+from cilia.reconcile import plan
 from laboratory.service_maps import HERE, service_view
 from laboratory.simulation.kernel.maps import MemoryObjects
 from services.agent.address import parse_packed
@@ -102,6 +103,9 @@ async def test_a_write_that_the_kernel_breaks_off_is_finished_later(monkeypatch:
         raise MapError("cilia_frontends", "update", errno.ENOMEM)
 
     rig, fresh = Rig(), Rig()
+    list(rig.reconciler.plan.complete())
+    for view in (service_view(PODS, "default/gone", id=2), None):  # its set is retired
+        await rig.apply(view, "default/gone")
     await rig.apply(service_view(PODS[:2]))
     monkeypatch.setattr(rig.objects.map(maps.FRONTENDS), "update_packed", refuse)
     await rig.apply(service_view(PODS[2:]))
@@ -169,3 +173,47 @@ async def test_meddling_is_found_and_mended(meddling: int | str) -> None:
     await rig.reconciler.step()
     assert rig.contents() == before
     assert [each.total for each in await drift.look()] == [0]
+
+
+@in_fake_time
+async def test_a_removal_that_failed_is_not_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise MapError("cilia_frontends", "delete", errno.ENOMEM)
+
+    rig = Rig()
+    await rig.apply(service_view(PODS))
+    monkeypatch.setattr(rig.objects.map(maps.FRONTENDS), "delete_packed", refuse)
+    rig.hear_service(None)
+    waiting = asyncio.create_task(rig.reconciler.wait_realised(SHARD))
+    await settle()
+    await rig.reconciler.step()
+    await settle()
+    assert (rig.served(), waiting.done()) == (PODS, False)
+    monkeypatch.undo()
+    rig.reconciler.plan.touch([1])
+    await rig.reconciler.step()
+    await waiting
+
+
+@in_fake_time
+async def test_nothing_is_acknowledged_between_two_slices_of_pruning(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(plan, "SLICE", 1)
+    former = Rig()
+    await former.apply(service_view(PODS))
+    await former.apply(service_view([], id=2, cluster_ips=("10.96.9.9",)), "default/other")
+    rig = Rig(former.objects)
+    waiting = asyncio.create_task(rig.reconciler.wait_realised(SHARD))
+    for _ in rig.reconciler.plan.complete():
+        assert not waiting.done()
+        await rig.reconciler.step()
+        await settle()
+    await waiting
+
+
+@in_fake_time
+async def test_a_service_gets_its_id_back_from_one_that_a_restore_has_undone() -> None:
+    rig = Rig()
+    await rig.apply(service_view(PODS[:1]))
+    await rig.apply(service_view(PODS[1:], "default/lost"), "default/lost")  # its shard is behind
+    await rig.apply(None, "default/lost")
+    assert (rig.served(), rig.reconciler.names) == (PODS[:1], {1: "default/web"})
