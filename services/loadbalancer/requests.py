@@ -31,8 +31,8 @@ from cilia.kvstore import OutOfSpace
 from cilia.owner.history import check_text
 from cilia.pace import Steps, in_steps
 from cilia.policy.errors import BadPolicy
-from services.loadbalancer.changes.marks import judge_health, plan_mark
-from services.loadbalancer.changes.plan import plan_objects
+from services.loadbalancer.changes.marks import is_stand_in, judge_health, plan_mark, plan_quarantines
+from services.loadbalancer.changes.plan import OVERHEAD, plan_objects
 from services.loadbalancer.changes.store import Store
 from services.loadbalancer.config import Config
 from services.loadbalancer.errors import Missing
@@ -105,7 +105,10 @@ class Requests:
             begun, ended = await in_steps(judge_health(informer.keys, report, informer.cache))
         if ended:
             await informer.etcd.delete_many(ended)
-        if begun:
+        if begun and is_stand_in(report, informer.cache):  # two at once would each count on the other's backend
+            planner = partial(plan_quarantines, informer.keys, report, informer.etcd.limits.group.operations - OVERHEAD)
+            await self.store.change(planner, _cause("", "", ""))
+        elif begun:
             await informer.etcd.put_many((key, QUARANTINE) for key in begun)
         return Empty()
 

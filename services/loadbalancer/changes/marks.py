@@ -69,10 +69,22 @@ def judge_health(keys: OwnKeys, report: ReportHealth, cache: Cache) -> Steps[tup
     return list(begun.values()), list(ended.values())
 
 
+def is_stand_in(report: ReportHealth, cache: Cache) -> bool:
+    """Tell whether a report would quarantine a backend of a stale node."""
+    rows = map(cache.tables.backends.get, report.failing)
+    return any(row and row.checker == report.node and row.node in cache.topology.stale for row in rows)
+
+
+def plan_quarantines(keys: OwnKeys, report: ReportHealth, most: int, cache: Cache) -> Steps[Plan]:
+    """Plan the first quarantines that a report begins."""
+    begun, _ = yield from judge_health(keys, report, cache)
+    return Plan(dict.fromkeys(begun[:most], Mark(BackendState.QUARANTINED)), cache.head.cursors, ())
+
+
 def find_orphans(keys: OwnKeys, cache: Cache) -> Steps[dict[str, int]]:
     """Return the keys of the marks whose backends are gone, with the revisions that wrote them."""
     orphans: dict[str, int] = {}
-    for name in list(cache.tables.suspects):
+    for name in cache.tables.suspects.keys() - cache.tables.frozen:
         tags = cache.tables.rosters[name].tags() if name in cache.tables.rosters else set()
         found = {keys.mark(name, tag): at for tag, (_, at) in cache.catalog.marks[name].items() if tag not in tags}
         if not found:

@@ -85,5 +85,6 @@ class Store:
         try:
             self._informer.etcd.limits.check(txn.request())
         except TransactionTooLarge as error:
-            raise BadObject("", "text", len(steps), f"objects are too much at once: {error}") from error
+            reason = f"objects are too many at once: {error}; nothing was changed, send them in parts"
+            raise BadObject("", "text", len(steps), reason) from error
         return txn

@@ -8,9 +8,10 @@ from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec, Slic
 from cilia.label_filter import read_label_filter
 from cilia.pace import Steps
 from services.loadbalancer.allocation.draft import Draft
-from services.loadbalancer.state.catalog import service_of
+from services.loadbalancer.state.catalog import key_of, service_of
 from services.loadbalancer.state.spans import family_of
 from services.loadbalancer.tables.cache import Cache
+from services.loadbalancer.tables.derivation import FROZEN
 from services.loadbalancer.tables.members import target_of
 
 MOST_WARNINGS: Final = 20
@@ -19,7 +20,8 @@ _FILTER: Final = read_label_filter(())
 
 def warnings_of(cache: Cache, draft: Draft, specs: Iterable[AnySpec]) -> Steps[tuple[str, ...]]:
     """Return the first warnings about objects as they will be."""
-    found: list[str] = []
+    frozen = sorted(cache.tables.frozen.difference(draft.allocations))
+    found = [f"{key_of(name)}: {FROZEN.pending}" for name in frozen[:MOST_WARNINGS]]
     for spec in specs:
         if not isinstance(spec, PoolSpec):
             found += (f"{spec.key}: {text}" for text in _of_object(cache, draft, spec))

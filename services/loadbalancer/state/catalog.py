@@ -73,14 +73,13 @@ class Catalog:
 
     def set_object(self, key: str, new: ServiceObject | None) -> list[str]:
         """Take an object's change; return the services whose backends it concerns."""
-        concerned = []
+        concerned = [key.removeprefix(key_of(""))] if key.startswith(key_of("")) else []
         for each, is_there in ((self.objects.get(key), False), (new, True)):
             match each and each.spec:
                 case PoolSpec() as pool:
                     assign(self.pools, pool.name, BalancerPool.of(pool) if is_there else None)
                 case ServiceSpec() as spec:
                     assign(self.specs, service_of(spec), spec if is_there else None)
-                    concerned.append(service_of(spec))
                 case SliceSpec() as part:
                     self.slices.set(service_of(part), key, part if is_there else None)
                     concerned.append(service_of(part))

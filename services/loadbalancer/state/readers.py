@@ -52,6 +52,8 @@ def read_endpoint(value: bytes) -> Endpoint:
     """Read a pod's row."""
     found = decode(value, type=Endpoint)
     _check(*filter(None, (found.ipv4, found.ipv6)))
+    if any(number >> 32 for number in (found.id, found.identity, *(port for _, _, port in found.named_ports))):
+        raise ValueError("it has a number beyond 32 bits")  # JSON's may have any size
     return found
 
 

@@ -1,7 +1,7 @@
 """Cache of the loadbalancer: etcd's keys folded into its state, and from that into its tables.
 
 A value that can't be read counts as absent, also where a readable one was before it: replicas must
-agree, whenever each has started.
+agree, whenever each has started. Its service is frozen then: nodes remember what replicas may not.
 """
 
 from collections.abc import Callable, Iterable

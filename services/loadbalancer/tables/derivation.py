@@ -4,13 +4,13 @@ service if its objects or marks changed, single addresses for a pod or a node.
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cilia.contracts.services import Backend, BackendKey, Service
+from cilia.contracts.services import Backend, BackendKey, Service, ServiceType
 from cilia.pace import Steps
-from services.loadbalancer.state.catalog import Catalog, pool_with
+from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
 from services.loadbalancer.state.index import Index, assign
 from services.loadbalancer.state.pods import Pod, Pods
 from services.loadbalancer.state.spans import Span
@@ -18,6 +18,17 @@ from services.loadbalancer.state.topology import Topology
 from services.loadbalancer.tables.demand import NO_DEMAND, Demand, demand_of, exchange
 from services.loadbalancer.tables.members import members_of, pod_members
 from services.loadbalancer.tables.roster import Roster
+
+FROZEN: Final = Service(
+    id=0,
+    generation=-1,
+    type=ServiceType.CLUSTER_IP,
+    ports=(),
+    cluster_ips=(),
+    has_backends=True,
+    pending="it can't be read; nodes keep what they have of it, and no wait ends, until it is applied again or deleted",
+)
+"""Row of a service that can't be read: no backends go with it, so no node takes it."""
 
 
 class Difference(NamedTuple):
@@ -33,6 +44,7 @@ class Derivation:
     Attributes:
         outdated: Services whose rosters are to be made anew.
         suspects: Services that may have marks of former backends.
+        frozen: Services whose row is FROZEN.
     """
 
     def __init__(self, catalog: Catalog, pods: Pods, topology: Topology) -> None:
@@ -43,6 +55,7 @@ class Derivation:
         self.demands: dict[str, Demand] = {}
         self.demand = NO_DEMAND
         self.outdated: set[str] = set()
+        self.frozen: set[str] = set()
         self.suspects: dict[str, bool] = {}
         self._touched: dict[str, set[str]] = {}
         self._derived = Index[str, str, tuple[tuple[BackendKey, ...], tuple[int, ...]]]()
@@ -122,6 +135,9 @@ class Derivation:
                 roster.service, has_backends=bool(roster.members), announced_ips=self._announced(roster.service)
             )
             demand = demand_of(row, roster.targets)
+        elif name in self._catalog.specs or key_of(name) in self._catalog.damaged:
+            row = FROZEN
+        (self.frozen.add if row is FROZEN else self.frozen.discard)(name)
         if self.services.get(name) != row:
             assign(self.services, name, row)
             changed[name] = row

@@ -152,3 +152,26 @@ def test_nothing_is_given_twice_without_the_head(world: World) -> None:
     world.write({KEYS.head: b"{"})
     world.apply(service("b"))
     assert (world.row("b").id, world.row("b").cluster_ips) == (2, ("10.96.1.2",))
+
+
+@pytest.mark.parametrize("key", [KEYS.services + "Service/shop/web", KEYS.allocations + "shop/web"])
+def test_a_damaged_service_stays_on_nodes_with_its_marks_and_is_named(world: World, key: str) -> None:
+    world.pod(2)
+    world.apply(service())
+    world.mark("p2", "maintenance")
+    sound, backends = world.records[key].value, world.backends()
+    world.write({key: b"{"})
+    assert not any(is_whole(world.row(), each.values()) for each in (backends, world.backends()))
+    assert world.restarted().tables.services == world.tables.services
+    assert world.apply(service("other")).warnings[0].startswith("Service/shop/web: it can't be read")
+    world.collect()
+    world.write({key: sound})
+    assert world.backends() == backends
+    world.write({key: b"{"})
+    assert (world.delete("web").warnings, list(world.tables.services), world.collect()) == ((), ["shop/other"], 0)
+
+
+def test_a_pod_with_a_number_beyond_64_bits_is_left_out(world: World) -> None:
+    world.apply(service())
+    world.pod(2, ports=(("http", "TCP", 1 << 64),))
+    assert (world.backends(), len(world.restarted().unreadable)) == ({}, 1)

@@ -87,7 +87,7 @@ async def test_nothing_is_stored_after_the_caller_has_given_up() -> None:
 async def test_more_than_a_transaction_takes_is_refused_whole(dry_run: bool) -> None:
     async with running() as replica:
         replica.etcd.limits = Limits(16, 100_000)
-        with pytest.raises(Refused, match=r"8 objects are too much at once: .*max-txn-ops"):
+        with pytest.raises(Refused, match=r"8 objects are too many at once: .*max-txn-ops.*nothing was changed"):
             await replica.apply(*map(service, "abcdefgh"), dry_run=dry_run)
         assert await replica.rows() == {}
 
@@ -172,3 +172,16 @@ async def test_after_a_restore_services_are_as_the_backup_says() -> None:
         await asyncio.sleep(10)
         assert await replica.rows() == before
         assert (await replica.apply(service("new"))).revision > lost.revision
+
+
+@in_fake_time
+async def test_stand_ins_that_report_at_once_leave_a_service_its_last_backend() -> None:
+    async with running() as one, running(one.etcd) as other:
+        one.etcd.set(KEYS.stale + "n1", b"[1]")
+        await one.apply(service("web", CHECKED, backends=["10.244.1.3"]))
+        await asyncio.sleep(1)
+        backends = one.informer.cache.tables.backends
+        first, second = (ReportHealth(NodeName("n2"), (key,)) for key in backends)
+        await asyncio.gather(one.requests.health(first), other.requests.health(second))
+        await one.rows()
+        assert sorted(row.state for row in backends.values()) == [BackendState.ACTIVE, BackendState.QUARANTINED]
