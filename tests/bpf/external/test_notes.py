@@ -80,13 +80,13 @@ def test_policy_tells_clients_apart_that_come_by_one_port_of_one_node(edge: Edge
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
-def test_no_node_makes_a_client_a_pod_or_this_host(edge: Edge, talk: Talk) -> None:
+def test_no_node_makes_a_client_a_pod_or_a_host(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.local)
     edge.here.allow(A, INGRESS)
     edge.here.locate(talk.node.address, HOST)
-    for client, identity in ((talk.remote, WORLD), (talk.node, REMOTE_NODE)):
+    for client in (talk.remote, talk.node, talk.peer):
         assert got(edge.from_peer(first(talk, Way.SNAT, client)), POD)
-        assert edge.events[-1].identity[0] == identity
+        assert edge.events[-1].identity[0] == WORLD
         assert edge.from_peer(first(talk, Way.DSR, client)) is DropReason.INVALID_SOURCE
 
 
@@ -149,3 +149,25 @@ def test_a_guest_that_is_forgotten_does_not_become_its_node(native: Edge, talk: 
     assert native.from_peer(talk.packet(talk.peer, talk.local, "A")) is DropReason.POLICY_DENIED
     native.here.note_change()
     assert native.from_pod(talk.packet(talk.local, talk.peer, "A")) is DropReason.POLICY_DENIED
+
+
+def test_who_comes_to_a_frontend_with_a_nodes_address_is_the_world(edge: Edge, talk: Talk) -> None:
+    """Trap 17: so comes a masqueraded pod to a HostPort. Its denial isn't the node's."""
+    edge.serve(talk.local)
+    empty(edge.here.policy)
+    edge.here.allow(A, INGRESS, REMOTE_NODE)
+    assert edge.from_world(talk.packet(talk.peer, talk.node_port)) is DropReason.POLICY_DENIED
+    assert got(edge.from_world(talk.packet(talk.peer.at(40_000), talk.local)), POD)
+    edge.here.allow(A, INGRESS, WORLD)
+    assert got(edge.from_world(talk.packet(talk.peer, talk.node_port)), POD)
+
+
+@pytest.mark.parametrize("talk", UDPS, ids=str)
+def test_a_masqueraded_pod_inherits_no_verdict_from_a_guest_that_had_its_port(edge: Edge, talk: Talk) -> None:
+    edge.serve(talk.local)
+    empty(edge.here.policy)
+    edge.here.locate(talk.client.address, PREFIX)
+    edge.here.allow(A, INGRESS, PREFIX)
+    assert got(edge.from_peer(first(talk, Way.SNAT)), POD)
+    edge.idle(2)
+    assert edge.from_world(talk.packet(talk.peer, talk.node_port)) is DropReason.POLICY_DENIED
