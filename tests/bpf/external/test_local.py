@@ -6,7 +6,8 @@ import pytest
 from scapy.layers.inet import TCP
 
 from cilia.abi.enums import DropReason
-from laboratory.service_maps import WEB
+from cilia.contracts.services import ServicePort
+from laboratory.service_maps import WEB, service_view, set_services
 from tests.bpf.datapath.rig import (
     INGRESS,
     TC_ACT_SHOT,
@@ -139,3 +140,10 @@ def test_no_client_is_loopback_the_node_or_one_of_its_pods(native: Edge, talk: T
     assert native.from_world(talk.packet(talk.node, talk.frontend)) is DropReason.OWN_SOURCE
     assert native.from_world(talk.packet(talk.local, talk.frontend)) is DropReason.INVALID_SOURCE
     assert native.from_world(talk.packet(talk.client.at(8472), talk.frontend)) is DropReason.ENCAP_PROHIBITED
+
+
+def test_a_host_port_may_lead_to_the_same_port_of_the_node(native: Edge, talk: Talk) -> None:
+    ports = (ServicePort("", talk.protocol, 80, 8080, host_port=8080),)
+    set_services(native.here.objects, service_view([talk.node.address], ports=ports))
+    for flags in ("S", "A"):
+        assert native.is_for_host(framed(talk.packet(talk.client, talk.node.at(8080), flags)))
