@@ -73,17 +73,23 @@ class ExternalFlows:
                     self._remove(flow)
                     continue
                 found[maps.EXTERNAL.name] += 1
-                found[maps.EXTERNAL_KEYS.name] += 1 if flow.way in (Way.DSR, Way.GUEST) else 2
+                found[maps.EXTERNAL_KEYS.name] += (
+                    1 if flow.way in (Way.DSR, Way.GUEST) else len({flow.outer, flow.inner})
+                )
                 if flow.is_load:
                     loads[backend_of(flow)] += 1
             await asyncio.sleep(REST_SECONDS)
         self.found, self.loads = found, loads
 
     def _remove(self, flow: ExternalFlow) -> None:
-        """Remove a flow, unless it went on or its number became another's since it was read."""
+        """Remove a flow, unless it went on or its number became another's since it was read.
+
+        Its keys go first: no sweep would find them without it.
+        """
         if self._flows.lookup(flow.number) != flow:
             return
-        self._flows.delete(flow.number)
         for key in (flow.outer, flow.inner):
             if self._keys.lookup(key) == flow.number:
                 self._keys.delete(key)
+        if self._flows.lookup(flow.number) == flow:
+            self._flows.delete(flow.number)

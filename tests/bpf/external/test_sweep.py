@@ -1,6 +1,7 @@
 """Sweeps of the agent over flows that the programs made."""
 
 from contextlib import closing
+from typing import Any
 
 import pytest
 
@@ -50,3 +51,22 @@ async def test_a_half_open_connection_goes_soon(native: Edge) -> None:
 async def test_a_guest_outlives_its_flow_at_the_other_node(native: Edge) -> None:
     native.from_peer(UDP.noted(UDP.packet(UDP.peer, UDP.local), Way.SNAT))
     await assert_lifetime(native, 60)
+
+
+async def test_an_agent_that_dies_within_a_removal_leaves_no_key_for_ever(native: Edge) -> None:
+    native.serve(TCP.local)
+    native.from_world(TCP.packet(TCP.client, TCP.frontend))
+    ((_, flow),) = native.flows.items()
+    delete = type(native.flows).delete
+
+    def delete_and_die(table: Any, key: Any) -> None:
+        delete(table, key)
+        raise InterruptedError
+
+    with closing(ExternalFlows(native.here.objects, lambda: flow.last_seen + 21 * TICKS_PER_SECOND)) as external:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(type(native.flows), "delete", delete_and_die)
+            with pytest.raises(InterruptedError):
+                await external.sweep(TIMEOUTS)
+        await external.sweep(TIMEOUTS)
+    assert [*native.flows.keys(), *native.keys.keys()] == []
