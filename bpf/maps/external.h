@@ -36,6 +36,7 @@ enum external_state {
 	EXTERNAL_RESET = 0x04,    /* and nothing came since */
 	EXTERNAL_CLIENT_ENDED = 0x08,
 	EXTERNAL_BACKEND_ENDED = 0x10,
+	EXTERNAL_RELAYED = 0x20, /* DSR: a packet has left for the backend */
 	EXTERNAL_ENDED = EXTERNAL_CLIENT_ENDED | EXTERNAL_BACKEND_ENDED,
 };
 

@@ -108,6 +108,7 @@ class ExternalState(IntEnum):
     RESET = 4
     CLIENT_ENDED = 8
     BACKEND_ENDED = 16
+    RELAYED = 32
     ENDED = 24
 
 

@@ -166,3 +166,16 @@ def test_xdp_leaves_an_unfinished_checksum_and_an_old_hop_to_tc(native: Edge, ta
     for by_xdp in (0, 1):
         assert got(native.from_world(talk.packet(talk.client, talk.frontend, "A")), PEER)
         assert native.by_xdp() - before == by_xdp
+
+
+@pytest.mark.parametrize("talk", TCPS, ids=str)
+@pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
+def test_a_note_stays_due_until_a_packet_leaves_with_it(native: Edge, talk: Talk, way: Way) -> None:
+    native.serve(talk.remote, forwarding=Forwarding[way.name])
+    native.connect(talk)
+    native.idle(8000)
+    assert native.from_world(talk.packet(talk.client, talk.frontend, "A", hops=1)) is DropReason.TTL_EXCEEDED
+    assert native.events[-1].frontend_port == talk.frontend.port
+    assert native.from_world(talk.packet(talk.client, talk.frontend, "A", size=1500)) is DropReason.TOO_BIG
+    assert got(native.fate(), ROUTER)
+    assert native.from_world(talk.packet(talk.client, talk.frontend, "A")) == (PEER, talk.relayed(way, "A"))

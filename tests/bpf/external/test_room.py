@@ -112,3 +112,13 @@ def test_a_connection_is_a_load_until_it_ends(native: Edge, way: Way) -> None:
     for flags, load in (("S", 1), ("S", 1), ("FA", 0), ("R", 0), ("S", 1)):
         native.from_world(talk.packet(talk.client, talk.frontend, flags))
         assert [(key.address, flows) for key, flows in native.loads.items()] == [(mapped(talk.remote.address), load)]
+
+
+def test_a_client_that_vanished_loses_its_place_soon_after_the_backend_has_closed(native: Edge) -> None:
+    talk = TCPS[0]
+    native.serve(talk.remote)
+    native.connect(talk)
+    assert got(native.from_peer(talk.packet(talk.remote, talk.node, "FA")), ROUTER)
+    assert native.from_world(talk.packet(talk.stranger, talk.frontend)) is DropReason.NAT_NO_PORT
+    native.idle(300)
+    assert got(native.from_world(talk.packet(talk.stranger, talk.frontend)), PEER)
