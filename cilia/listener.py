@@ -10,6 +10,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from cilia.notify import wait_readable
+
 log = logging.getLogger(__name__)
 
 MOST_HANDSHAKES: Final = 256
@@ -47,14 +49,8 @@ async def accept(
 
 async def _next_connection(listening: socket.socket) -> socket.socket:
     """Wait for a connection; ``sock_accept`` loses one that comes while it is cancelled."""
-    loop = asyncio.get_running_loop()
     while True:
-        readable = asyncio.Event()
-        loop.add_reader(listening, readable.set)
-        try:
-            await readable.wait()
-        finally:
-            loop.remove_reader(listening)
+        await wait_readable(listening)
         try:
             with suppress(BlockingIOError, ConnectionError):
                 return listening.accept()[0]

@@ -5,6 +5,7 @@ worth it.
 """
 
 import asyncio
+import socket
 from collections.abc import Callable
 
 
@@ -53,3 +54,13 @@ class Broadcast:
         """Wait until ``holds`` does, looking again after each notification; bound it likewise."""
         while not holds():
             await self._event.wait()
+
+
+async def wait_readable(opened: socket.socket) -> None:
+    """Wait for data or an error at a socket; after an error uvloop calls a reader no more."""
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(opened, readable.set)
+    try:
+        await readable.wait()
+    finally:
+        loop.remove_reader(opened)

@@ -1,6 +1,5 @@
 """Notices of the kernel that something changed in a network namespace."""
 
-import asyncio
 import errno
 import socket
 import struct
@@ -8,6 +7,7 @@ from collections.abc import Callable
 from enum import IntFlag
 from typing import Final, Self
 
+from cilia.notify import wait_readable
 from services.agent.netlink.rtnetlink import RECEIVE_BYTES
 
 TYPE: Final = struct.Struct("=4xH")
@@ -63,14 +63,7 @@ class Notices:
 
     async def watch(self, notice: Callable[[], None]) -> None:
         """Call ``notice`` after each change, perhaps once for several, until cancelled."""
-        loop = asyncio.get_running_loop()
-
-        def readable() -> None:
+        while True:
+            await wait_readable(self._socket)
             if self.drain():
                 notice()
-
-        loop.add_reader(self._socket.fileno(), readable)
-        try:
-            await asyncio.Event().wait()
-        finally:
-            loop.remove_reader(self._socket.fileno())

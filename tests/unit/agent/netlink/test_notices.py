@@ -3,6 +3,8 @@
 import asyncio
 import socket
 
+import uvloop
+
 from services.agent.netlink.notices import Notices, Subject
 from services.agent.netlink.requests import RTM_DELLINK
 from tests.bpf.datapath.namespace import Namespace
@@ -30,7 +32,11 @@ async def test_a_notice_comes_for_each_way_in_which_addresses_change(namespace: 
                 noticed.clear()
 
 
-async def test_notices_that_found_no_room_are_no_end_to_noticing(namespace: Namespace) -> None:
+def test_notices_that_found_no_room_are_no_end_to_noticing(namespace: Namespace) -> None:
+    uvloop.run(notice_after_overflow())
+
+
+async def notice_after_overflow() -> None:
     noticed = asyncio.Event()
     with Notices(Subject.ADDRESSES) as notices:
         notices._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
