@@ -31,7 +31,8 @@ class SocketRoom(Room):
         if has_pods:
             endpoints.listeners.append(self._pods.follow)
         balancer.maps.listeners.append(self._termination.note)
-        balancer.barriers += [self._wait_hooked, self._termination.wait_done]
+        if config.balancer.sockets is not SocketScope.OFF:
+            balancer.barriers += [self._wait_hooked, self._termination.wait_done]
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop that waits for the first service, and those that end sockets."""

@@ -1,6 +1,7 @@
 """Stale sockets, whose backends have gone: found and destroyed. Blocks, so for a worker thread."""
 
-from collections.abc import Iterator, Mapping, Set
+import errno
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -16,6 +17,13 @@ from services.agent.netlink.sock_diag import Connected, SockDiag
 CONNECTIONS, UDP_BACKENDS = "socket_connections", "socket_udp_backends"
 """Maps in which sockets have their backends (bpf/lib/socket_memory.h)."""
 NODE: Final = "/proc/thread-self/ns/net"
+UNSUPPORTED: Final = frozenset((errno.EOPNOTSUPP, errno.ENOENT, errno.EPROTONOSUPPORT))
+"""Answers of a kernel without CONFIG_INET_DIAG_DESTROY, a protocol's module, or sock_diag."""
+
+
+def is_unsupported(error: Exception) -> bool:
+    """Tell whether no further attempt can succeed on this kernel."""
+    return isinstance(error, OSError) and error.errno in UNSUPPORTED
 
 
 def destroy_stale(pins: Path, pods: Mapping[int, str], gone: Mapping[Backend, int]) -> int:
@@ -26,25 +34,29 @@ def destroy_stale(pins: Path, pods: Mapping[int, str], gone: Mapping[Backend, in
         gone: Backend -> bits of the namespaces that are worth a search.
 
     Raises:
-        DatapathError, OSError: The kernel refuses.
+        DatapathError, OSError: The kernel refuses; other namespaces and protocols were searched.
     """
-    destroyed = 0
+    destroyed, errors = 0, list[OSError]()
     with (
         Descriptor(get_pinned(pins / CONNECTIONS)) as storage,
         RawMap(get_pinned(pins / UDP_BACKENDS), UDP_BACKENDS) as of_udp,
     ):
         for cookie, netns in {**pods, own_netns_cookie(): NODE}.items():
             bit = 1 << cookie % SocketConstant.NETNS_BITS
-            if backends := {backend for backend, bits in gone.items() if bits & bit}:
-                with suppress(NoNetworkNamespace), inside(netns), SockDiag() as diag:
-                    destroyed += diag.destroy(_connected_to(backends, diag, storage, of_udp))
+            backends = {backend for backend, bits in gone.items() if bits & bit}
+            for protocol in {each.protocol for each in backends}:
+                try:
+                    with suppress(NoNetworkNamespace), inside(netns), SockDiag() as diag:
+                        peers = {(each.address, each.port) for each in backends if each.protocol == protocol}
+                        found = diag.connected(protocol, storage.fileno(), peers)
+                        destroyed += diag.destroy(each for each in found if _backend_of(each, of_udp) in backends)
+                except OSError as error:
+                    errors.append(error)
+    if errors:
+        raise min(errors, key=is_unsupported)
     return destroyed
 
 
-def _connected_to(backends: Set[Backend], diag: SockDiag, storage: Descriptor, of_udp: RawMap) -> Iterator[Connected]:
-    for protocol in {each.protocol for each in backends}:
-        peers = {(each.address, each.port) for each in backends if each.protocol == protocol}
-        for found in diag.connected(protocol, storage.fileno(), peers):
-            stored = found.stored or of_udp.lookup_bytes(U64.pack(found.cookie))
-            if stored and Backend.unpack(stored[: BACKEND.size]) in backends:
-                yield found
+def _backend_of(found: Connected, of_udp: RawMap) -> Backend | None:
+    stored = found.stored or of_udp.lookup_bytes(U64.pack(found.cookie))
+    return Backend.unpack(stored[: BACKEND.size]) if stored else None

@@ -15,11 +15,13 @@ from cilia.abi.structs import Backend
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.objects import LoadedObject
 from cilia.notify import Broadcast
+from services.agent.sockets.stale import is_unsupported
 
 log = logging.getLogger(__name__)
 
 LINGER_SECONDS: Final = 0.5
 """Time until the second search, for a connect() that had its backend and wasn't done."""
+RETRY_SECONDS: Final = 0.5
 
 
 class Termination:
@@ -37,7 +39,7 @@ class Termination:
         self._noted = self._done = 0
         self._changed = Broadcast()
         self.destroyed = self.failures = 0
-        self.last_error = ""
+        self.last_error = self._unsupported = ""
         self.note(self._in_use(backend for backend, _ in self._connected.items()))
 
     @property
@@ -59,7 +61,7 @@ class Termination:
         self._changed.notify()
 
     async def wait_done(self) -> None:
-        """Wait until the sockets of the backends that went so far were searched for."""
+        """Wait until the sockets of the backends that went so far have ended, if any ever can."""
         noted = self._noted
         await self._changed.wait_until(lambda: self._done >= noted)
 
@@ -68,9 +70,12 @@ class Termination:
         while True:
             await self._changed.wait_until(lambda: self._done < self._noted)
             noted, due, self._due = self._noted, self._due, set()
-            await self._search(self._in_use(due))
-            self._done = noted
-            self._changed.notify()
+            if await self._search(self._in_use(due)):
+                self._done = noted
+                self._changed.notify()
+            else:
+                self._due |= due
+                await asyncio.sleep(RETRY_SECONDS)
 
     async def recheck(self) -> None:
         """Search once more and forget the backends, until cancelled."""
@@ -78,8 +83,10 @@ class Termination:
             await self._changed.wait_until(lambda: bool(self._lingering))
             lingering, self._lingering = self._lingering, set()
             await asyncio.sleep(LINGER_SECONDS)
-            await self._search(used := self._in_use(lingering))
-            self._connected.delete_many(self._in_use(used).keys() - self._lingering)
+            if await self._search(used := self._in_use(lingering)):
+                self._connected.delete_many(self._in_use(used).keys() - self._lingering)
+            else:
+                self._lingering.update(used)
 
     def _in_use(self, backends: Iterable[Backend]) -> dict[Backend, int]:
         """Return the bits of those that had sockets, and haven't come back."""
@@ -90,13 +97,18 @@ class Termination:
             and not (self._backends.lookup(backend) or 0) & BackendFlag.KEEPS_FLOWS
         }
 
-    async def _search(self, gone: Mapping[Backend, int]) -> None:
+    async def _search(self, gone: Mapping[Backend, int]) -> bool:
+        """Have sockets destroyed; tell whether all is done that this kernel can do."""
         try:
             destroyed = await self._destroy(gone) if gone else 0
         except (DatapathError, OSError) as error:
             self.failures += 1
-            self.last_error = f"sockets stay connected to backends that are gone: {error}"
-            log.error("%s", self.last_error)
-        else:
-            self.destroyed += destroyed
-            self.last_error = "" if destroyed else self.last_error
+            former, self.last_error = self.last_error, f"sockets stay connected to backends that are gone: {error}"
+            if self.last_error != former:
+                log.error("%s", self.last_error)
+            if is_unsupported(error):
+                self._unsupported = self.last_error
+            return is_unsupported(error)
+        self.destroyed += destroyed
+        self.last_error = self._unsupported = "" if destroyed else self._unsupported
+        return True

@@ -2,6 +2,7 @@
 
 import errno
 import socket
+from collections.abc import Collection, Iterator
 from itertools import product
 
 import pytest
@@ -12,7 +13,7 @@ from cilia.abi.structs import Backend
 from cilia.datapath.raw_map import RawMap
 from cilia.netns import inside
 from services.agent.address import parse_packed
-from services.agent.netlink.sock_diag import MOST_FILTERED, SockDiag
+from services.agent.netlink.sock_diag import MOST_FILTERED, Connected, Peer, SockDiag
 from services.agent.sockets.stale import CONNECTIONS, UDP_BACKENDS, destroy_stale
 from tests.bpf.sockets.node import KINDS, ONE, TWO, VIP4, VIPS, Node
 
@@ -81,3 +82,16 @@ def test_closed_sockets_leave_the_index_and_a_full_one_leaves_pods_to_their_link
             b"".join(U64.pack(1 << 60 | at) for at in range(room)), bytes(room * index.element_bytes), room
         )
     assert [each.open(socket.SOCK_DGRAM, VIP4).connect_ex((VIP4, 80)) for each in (node, pod)] == [0, errno.ENETUNREACH]
+
+
+def test_a_kernel_without_udp_diag_still_ends_those_of_tcp(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    def only_tcp(diag: SockDiag, protocol: int, storage: int, peers: Collection[Peer]) -> Iterator[Connected]:
+        return real(diag, protocol if protocol == socket.IPPROTO_TCP else socket.IPPROTO_EGP, storage, peers)
+
+    real, pod = SockDiag.connected, node.add_pod()
+    monkeypatch.setattr(SockDiag, "connected", only_tcp)
+    node.serve(ONE)
+    of_tcp, _ = ([where.connect(kind, VIP4) for where in (node, pod)] for kind in KINDS)
+    with inside(node.path), pytest.raises(FileNotFoundError):
+        destroy_stale(node.pins, {pod.cookie: str(pod.path)}, connected(node))
+    assert errors_of(of_tcp) == {errno.ECONNABORTED}

@@ -53,6 +53,7 @@ class Node:
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> Node:
     monkeypatch.setattr(module, "LINGER_SECONDS", 0.01)
+    monkeypatch.setattr(module, "RETRY_SECONDS", 0.01)
     return Node()
 
 
@@ -103,3 +104,15 @@ async def test_a_kernel_that_destroys_no_sockets_is_told_of_and_holds_nothing_up
         node.connect(TWO)
         termination.note([TWO])
         await wait_while(lambda: termination.last_error)
+
+
+async def test_a_search_that_failed_is_repeated_before_the_removal_counts(node: Node) -> None:
+    node.connect(ONE)
+    node.error = OSError(errno.EMFILE, "Too many open files")
+    async with node.running() as termination:
+        await wait_until(lambda: termination.failures >= 2)
+        assert (termination.pending, node.connected.lookup(ONE)) == (1, 4)
+        node.error = None
+        await termination.wait_done()
+        assert (node.sockets, termination.last_error) == ([], "")
+        await wait_while(node.connected.items)
