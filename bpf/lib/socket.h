@@ -117,9 +117,14 @@ static __always_inline int translate_datagram(struct bpf_sock_addr *ctx, struct 
 	struct peer frontend = *peer;
 	struct choice choice = {};
 
-	if (connection && is_same_peer(&connection->frontend, peer)) {
-		*peer = peer_of(&connection->backend);
-		return 1;
+	if (connection) {
+		/* The kernel names the backend itself at each send() of IPv6 to a peer of IPv4. */
+		struct peer backend = peer_of(&connection->backend);
+
+		if (is_same_peer(&connection->frontend, peer) || is_same_peer(&backend, peer)) {
+			*peer = backend;
+			return 1;
+		}
 	}
 	if (!is_of_node(ctx))
 		return 0;

@@ -146,3 +146,13 @@ def test_a_pods_link_keeps_datagrams_counted_flows_and_a_family_without_an_addre
         pod.open(SOCK_DGRAM, VIP4).sendto(b"?", (VIP4, 80))
     node.serve(ONE, algorithm=Algorithm.LEAST_LOADED)
     assert pod.open(SOCK_STREAM, VIP4).connect_ex((VIP4, 80)) == UNTOUCHED
+
+
+def test_a_connected_socket_is_not_balanced_again_if_its_backend_is_a_frontend_too(node: Node) -> None:
+    node.serve(ONE)
+    clients = [node.connect(SOCK_DGRAM, vip) for vip in (VIP4, f"::ffff:{VIP4}")]
+    node.serve(TWO)
+    with node.objects.map(maps.FRONTENDS) as frontends:
+        key = structs.FrontendKey(parse_packed(VIP4), 80, 17, is_external=False)
+        frontends.update(key._replace(address=parse_packed(ONE[0]), port=8080), dict(frontends.items())[key])
+    assert [*map(node.backend_of, clients)] == [ONE[0]] * 2
