@@ -10,7 +10,7 @@ from collections.abc import Iterator, Set
 from contextlib import ExitStack, suppress
 from typing import Final
 
-from services.agent.announcer.neighbours import ETH_P_ARP, ETH_P_IPV6, ETHERNET, IPV6, SOLICITATION
+from services.agent.announcer.neighbours import ETH_P_ARP, ETH_P_IPV6, ETHERNET, IPV6, ON_LINK_HOPS, SOLICITATION
 
 ETH_P_ADVERT: Final = 0x88B5
 """IEEE 802's first EtherType for local use."""
@@ -26,13 +26,15 @@ GROUPS_PER_SOCKET: Final = 256
 LOAD_BYTE, JUMP_IF_EQUAL, RETURN = 0x30, 0x15, 0x06
 ONLY_SOLICITATIONS: Final = (
     (LOAD_BYTE, 0, 0, ETHERNET.size + 6),
-    (JUMP_IF_EQUAL, 0, 3, socket.IPPROTO_ICMPV6),
+    (JUMP_IF_EQUAL, 0, 5, socket.IPPROTO_ICMPV6),
+    (LOAD_BYTE, 0, 0, ETHERNET.size + 7),
+    (JUMP_IF_EQUAL, 0, 3, ON_LINK_HOPS),
     (LOAD_BYTE, 0, 0, ETHERNET.size + IPV6.size),
     (JUMP_IF_EQUAL, 0, 1, SOLICITATION),
     (RETURN, 0, 0, FRAME_BYTES),
     (RETURN, 0, 0, 0),
 )
-"""Classic socket filter that leaves the rest of IPv6 in the kernel."""
+"""Classic socket filter that keeps out the rest of IPv6, and all from beyond the link."""
 
 
 class LinkSockets:

@@ -35,7 +35,8 @@ def ends() -> Iterator[Ends]:
 def test_only_questions_of_this_link_reach_the_agent(ends: Ends) -> None:
     own, peer = ends
     tagged = request()[:12] + b"\x81\x00\x00\x07" + request(pdst="192.0.2.7")[12:]
-    for frame in (solicitation({"nh": 17}), solicitation({}, type=128), solicitation({}), tagged, request()):
+    others = (solicitation({"nh": 17}), solicitation({"hlim": 254}), solicitation({}, type=128))
+    for frame in (*others, solicitation({}), tagged, request()):
         peer.send(frame)
     for opened, frame in ((own.solicitations, solicitation({})), (own.arp, request())):
         heard: list[bytes] = []
