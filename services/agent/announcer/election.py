@@ -102,7 +102,8 @@ class Election:
 
     def _contend(self, address: bytes, now: float) -> bool:
         """Tell whether an address should be ours, and plan its claim or drop that."""
-        if address not in self._wanted or any(each.beats(self._own, address) for each in self._claims.rivals(address)):
+        wins = Candidate.beats if address in self.held else Candidate.deters
+        if address not in self._wanted or any(wins(each, self._own, address) for each in self._claims.rivals(address)):
             self._claim_at.pop(address, None)
             return False
         if address not in self.held:

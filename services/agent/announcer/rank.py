@@ -52,6 +52,12 @@ class Candidate(NamedTuple):
             return self.standing < other.standing
         return _rank(self.id, address[-1] % GROUPS) < _rank(other.id, address[-1] % GROUPS)
 
+    def deters(self, other: "Candidate", address: bytes) -> bool:
+        """Tell whether this one's claim keeps the other from making one. Who is cut off takes
+        nothing from who isn't: three standings can beat each other in a circle.
+        """
+        return self.standing < other.standing == Standing.CUT_OFF or self.beats(other, address)
+
     def skew_seconds(self, address: bytes) -> float:
         """Return its wait before a claim. Each step has twice the nodes of the one before, so a
         few claim first and silence the rest, whether there are three or thousands.

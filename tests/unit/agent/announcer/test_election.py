@@ -154,3 +154,12 @@ def test_after_any_history_the_holders_are_those_of_a_fresh_start(acts: list[tup
     link.run(3)
     assert held == {name: set(node.held) for name, node in link.nodes.items()}
     assert link.holders().keys() == {address for name in held for address in link.wanted[name]}
+
+
+def test_no_address_goes_round_among_nodes_of_all_three_standings(link: Link) -> None:
+    for node, standing in zip(link.nodes.values(), Standing, strict=True):
+        node.stand(standing)
+    link.run(3)
+    link.run(3)
+    assert not link.gains
+    assert link.holders().keys() == {*ALL}
