@@ -24,6 +24,8 @@ log = logging.getLogger(__name__)
 MOST_AT_ONCE: Final = 256
 MOST_OF_A_SERVICE: Final = 32
 """Checks of one service at once: its backends may all hang, and others' still get their turn."""
+MOST_OF_A_NAMESPACE: Final = 128
+"""Checks of one namespace at once: its owner chooses how many services hang, and how long."""
 GAP_SECONDS: Final = 0.002
 """Least time between the beginnings of two checks; beyond that rate, intervals stretch."""
 MOST_REPORTED: Final = 256
@@ -103,9 +105,11 @@ class Checker:
     async def _watch(self, target: Target) -> None:
         clock, interval = asyncio.get_running_loop().time, target.check.interval_seconds
         share = self._shares.setdefault(target.backend.service, asyncio.Semaphore(MOST_OF_A_SERVICE))
+        namespace = target.backend.service.partition("/")[0]
+        namespace_share = self._shares.setdefault(f"{namespace}/", asyncio.Semaphore(MOST_OF_A_NAMESPACE))
         await asyncio.sleep(random.uniform(0, interval))
         while True:
-            async with share, self._turns:
+            async with share, namespace_share, self._turns:
                 async with self._gap:
                     await asyncio.sleep(GAP_SECONDS)
                 began = clock()

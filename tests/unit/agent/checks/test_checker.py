@@ -158,3 +158,12 @@ async def test_many_checks_are_spread_and_all_are_reported_in_bounded_messages()
     assert times[299] > 0.9
     assert max(len(report.failing) for report in rig.reports) == MOST_REPORTED
     assert len({key for report in rig.reports for key in report.failing}) == 300
+
+
+@in_fake_time
+async def test_services_that_hang_delay_no_other_namespace() -> None:
+    async with checking() as rig:
+        for number in range(10):
+            rig.put(f"hanging/{number}", count=MOST_OF_A_SERVICE)
+        rig.put("shop/ill")
+        assert await rig.reported_in(4) == {"shop/ill fails"}

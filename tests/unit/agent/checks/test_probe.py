@@ -11,7 +11,7 @@ import pytest
 from cilia.contracts.services import BackendKey, HealthCheck
 from cilia.listener import listen
 from services.agent.checks.findings import Target
-from services.agent.checks.probe import probe
+from services.agent.checks.probe import _judge_answer, probe
 
 
 async def is_alive(node: str) -> bool:
@@ -83,3 +83,19 @@ async def test_a_stand_in_counts_silence_only_if_the_node_is_silent_too() -> Non
         with pytest.raises(TimeoutError):
             await probe(target._replace(absent_node="alive"), is_alive)
     assert await probe(target._replace(absent_node="alive"), is_alive) == "ECONNREFUSED"
+
+
+async def test_an_answer_that_trickles_is_read_ever_more_seldom(monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses: list[float] = []
+
+    async def trickle(seconds: float) -> None:
+        pauses.append(seconds)
+        server.send(b"x" if sum(pauses) < 2 else bytes(4096))
+
+    server, client = socket.socketpair()
+    with server, client, monkeypatch.context() as patch:
+        patch.setattr(asyncio, "sleep", trickle)
+        client.setblocking(False)
+        server.send(b"x")
+        assert await _judge_answer(client) == "no answer of HTTP"
+    assert len(pauses) < 15
