@@ -42,7 +42,7 @@ class ServiceMaps:
     Attributes:
         held: Service -> its entries in the kernel, but for retired ones.
         counts: Entries of each map, with these.
-        listeners: Called after a write with the backends whose flows can't go on.
+        listeners: Called after a write, even a failed one, with backends whose flows it was to end.
     """
 
     def __init__(self, objects: LoadedObject) -> None:
@@ -100,10 +100,10 @@ class ServiceMaps:
             return WriteResult(dict.fromkeys(changes, str(error)))
         finally:
             self._change.note()
-        ended = [key for key, flags in updates[BACKENDS].items() if not U32.unpack(flags)]
-        if gone := list(map(structs.Backend.unpack, (*removals[BACKENDS], *ended))):
-            for listener in self.listeners:
-                listener(gone)
+            ended = [key for key, flags in updates[BACKENDS].items() if not U32.unpack(flags)]
+            if gone := list(map(structs.Backend.unpack, (*removals[BACKENDS], *ended))):
+                for listener in self.listeners:
+                    listener(gone)
         return WriteResult(refused)
 
     @property

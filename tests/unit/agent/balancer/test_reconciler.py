@@ -217,3 +217,16 @@ async def test_a_service_gets_its_id_back_from_one_that_a_restore_has_undone() -
     await rig.apply(service_view(PODS[1:], "default/lost"), "default/lost")  # its shard is behind
     await rig.apply(None, "default/lost")
     assert (rig.served(), rig.reconciler.names) == (PODS[:1], {1: "default/web"})
+
+
+@in_fake_time
+async def test_flows_that_a_broken_off_write_has_ended_are_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise MapError("cilia_frontends", "update", errno.ENOMEM)
+
+    rig, gone = Rig(), list[structs.Backend]()
+    rig.maps.listeners.append(gone.extend)
+    await rig.apply(service_view(PODS[:2]))
+    monkeypatch.setattr(rig.objects.map(maps.FRONTENDS), "update_packed", refuse)
+    await rig.apply(service_view({PODS[0]: Backend(1, BackendState.QUARANTINED)}))
+    assert parse_packed(PODS[0]) in {each.address for each in gone}
