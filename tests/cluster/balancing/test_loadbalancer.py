@@ -1,5 +1,7 @@
 """The loadbalancer with real agents: what a wait says is in their kernels."""
 
+from pathlib import Path
+
 import pytest
 
 from cilia.abi import maps
@@ -7,6 +9,8 @@ from cilia.datapath.descriptor import get_pinned
 from cilia.datapath.maps import Map
 from cilia.errors import Refused
 from laboratory.balancing.site import Site
+from laboratory.etcd_backups import restore_snapshot, save_snapshot
+from tests.cluster.balancing.flows import expect, open_flows
 from tests.unit.loadbalancer.world import service, text_of
 
 pytestmark = pytest.mark.cluster
@@ -36,3 +40,18 @@ def test_a_thousand_services_come_at_once_or_not_at_all_and_follow_a_pod(site: S
     finally:
         site.services.delete(*(each.key for each in changed.changes))
     assert backends_in_kernels(site) == [0] * 3
+
+
+def test_flows_outlast_a_restore_and_an_id_that_is_given_again_leads_right(site: Site, tmp_path: Path) -> None:
+    kept = site.expose("kept", selector={"name": "web1"})
+    save_snapshot(site.cluster, tmp_path / "backup")
+    lost = site.expose("lost", selector={"name": "web2"})
+    with open_flows(site.ways(kept)) as flows:
+        before = [flow.ask() for flow in flows]
+        restore_snapshot(site.cluster, tmp_path / "backup")
+        assert site.services.wait().complete
+        assert backends_in_kernels(site) == [4] * 3
+        new = site.expose("new", selector={"name": "web3"})
+        assert (new.id, new.cluster_ips) == (lost.id, lost.cluster_ips)
+        expect(site.ways(new), "shop/web3")
+        assert [flow.ask() for flow in flows] == before
