@@ -33,7 +33,7 @@ def describe_choices(service: Service) -> Iterator[str]:
     chosen = service.balancing
     is_public = service.type is not ServiceType.CLUSTER_IP or service.external_ips
     lines = (
-        (service.pending, f"no address yet: {service.pending}"),
+        (service.pending, f"pending: {service.pending}"),
         (True, f"algorithm: {chosen.algorithm}"),
         (chosen.algorithm is Algorithm.MAGLEV, f"places in the table: {chosen.maglev_size}"),
         (chosen.affinity_seconds, f"session affinity: {chosen.affinity_seconds} s"),

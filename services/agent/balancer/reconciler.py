@@ -8,6 +8,7 @@ import logging
 import struct
 import time
 from collections.abc import Awaitable, Callable, Container, Iterable
+from itertools import count
 from typing import Final
 
 from cilia.backoff import Backoff
@@ -100,7 +101,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
 
     async def _wait_past(self, behind: Callable[[], set[str]]) -> None:
         """Wait until each service that is behind now has once not been; others may be by then."""
-        awaited = behind()
+        awaited, steps = behind(), count()
 
         def have_passed() -> bool:
             if awaited and len(self._directory.changed) <= LONG_BACKLOG:  # else each step would look at all of it

@@ -230,3 +230,16 @@ async def test_flows_that_a_broken_off_write_has_ended_are_told_of(monkeypatch: 
     monkeypatch.setattr(rig.objects.map(maps.FRONTENDS), "update_packed", refuse)
     await rig.apply(service_view({PODS[0]: Backend(1, BackendState.QUARANTINED)}))
     assert parse_packed(PODS[0]) in {each.address for each in gone}
+
+
+@in_fake_time
+async def test_a_change_is_acknowledged_though_others_never_stop_coming() -> None:
+    rig, view = Rig(), service_view(PODS)
+    rig.hear_service(view)
+    rig.hear_backends(view)
+    waiting = asyncio.create_task(rig.reconciler.wait_realised(SHARD))
+    for turn in range(100):
+        rig.directory.feed_services({}, [f"other/{turn}-{each}" for each in range(64 if turn else 1000)])
+        await settle()
+        await rig.reconciler.step()
+    assert waiting.done()

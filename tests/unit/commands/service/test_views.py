@@ -66,7 +66,7 @@ def test_one_service_is_shown_with_its_frontends_and_backends(cluster: FakeClust
 def test_every_choice_that_is_not_the_usual_one_is_said() -> None:
     service = replace(SERVICES["shop/late"], balancing=read(REFERENCE[0]).balancing, health_port=30999)
     assert [*describe_choices(service)] == [
-        "no address yet: pool public is full",
+        "pending: pool public is full",
         "algorithm: maglev",
         "places in the table: 1021",
         "session affinity: 600 s",
