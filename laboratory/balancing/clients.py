@@ -3,6 +3,7 @@
 import socket
 import struct
 from contextlib import closing
+from itertools import cycle
 from typing import Final, NamedTuple
 
 from cilia.reach.echo import LONGEST_DATAGRAM
@@ -14,6 +15,8 @@ SILENCE_SECONDS: Final = 0.3
 """Time for one that mustn't."""
 REFUSED: Final = "refused"
 SILENT: Final = "silent"
+DISTINCT_PORTS: Final = cycle(range(10_000, 30_000))
+"""Source ports that the kernel gives to nobody."""
 _TOTAL_RETRANS: Final = struct.Struct("=100xI")  # struct tcp_info, linux/tcp.h
 _KINDS: Final = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
 
@@ -104,6 +107,15 @@ class Flow:
     def close(self) -> None:
         """Close the socket."""
         self.socket.close()
+
+
+def distinct_flow(way: Way) -> Flow:
+    """Open a flow from a port that no other has, or had of late.
+
+    UDP from a port that comes again is the former flow; and under DSR one port reaches a backend
+    by one frontend at a time.
+    """
+    return Flow(*way, source_port=next(DISTINCT_PORTS))
 
 
 def reset_on_close(opened: socket.socket) -> None:

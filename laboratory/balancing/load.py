@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 from itertools import cycle
 from threading import Event
 
-from laboratory.balancing.clients import Flow, Way
+from laboratory.balancing.clients import Flow, Way, distinct_flow
 from laboratory.wait import block_until
 
 
@@ -43,7 +43,7 @@ class Load:
         """Make the next flow."""
         way = next(self._ways)
         try:
-            with closing(Flow(*way)) as flow:
+            with closing(Flow(*way) if way.target.protocol == "tcp" else distinct_flow(way)) as flow:
                 if flow.retransmissions():
                     self.failures.append(f"{self.made}, {way}: its SYN was sent again")
                 self.answered[flow.ask().backend] += 1

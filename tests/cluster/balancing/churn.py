@@ -11,14 +11,13 @@ from random import Random
 
 from cilia.contracts.messages import ProblemCode
 from cilia.errors import Refused, Unavailable
-from laboratory.balancing.clients import Flow, Way, reset_on_close
+from laboratory.balancing.clients import Flow, Way, distinct_flow, reset_on_close
 from laboratory.balancing.control import Services
 from laboratory.balancing.load import Load
 from laboratory.balancing.manifests import endpoint_slices
 from laboratory.balancing.site import Site
 from laboratory.pod import Pod
 from laboratory.wait import block_until
-from tests.cluster.balancing.flows import long_flow
 
 MODES = ("snat", "dsr")
 TERMINATING = {"ready": False, "serving": True, "terminating": True}
@@ -92,7 +91,7 @@ def _flow_to(pod: Pod, way: Way) -> Flow:
     """Open flows until one gets a backend that is one of two."""
     for _ in range(64):
         with ExitStack() as stack:
-            flow = stack.enter_context(closing(long_flow(way)))
+            flow = stack.enter_context(closing(distinct_flow(way)))
             reset_on_close(flow.socket)
             if flow.ask().backend == pod.name:
                 stack.pop_all()

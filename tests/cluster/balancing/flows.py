@@ -4,21 +4,24 @@ import socket
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
-from itertools import cycle, product
+from itertools import product
 
 from cilia.netns import inside
 from cilia.reach.echo import BUFFER_BYTES, SO_RCVBUFFORCE
-from laboratory.balancing.clients import SILENCE_SECONDS, SILENT, Flow, Target, Way, outcome
+from laboratory.balancing.clients import (
+    ANSWER_SECONDS,
+    SILENCE_SECONDS,
+    SILENT,
+    Flow,
+    Target,
+    Way,
+    distinct_flow,
+    outcome,
+)
 from laboratory.layout import netns_path
 from laboratory.machine import Machine
 
 ETH_P_ALL = 3
-LONG_PORTS = cycle(range(10_000, 30_000))
-
-
-def long_flow(way: Way) -> Flow:
-    """Open a flow from a port that no other has: under DSR a backend couldn't tell them apart."""
-    return Flow(*way, source_port=next(LONG_PORTS))
 
 
 def ways_of(clients: Iterable[Machine], targets: list[Target]) -> list[Way]:
@@ -27,9 +30,9 @@ def ways_of(clients: Iterable[Machine], targets: list[Target]) -> list[Way]:
 
 def expect(ways: list[Way], wanted: str) -> None:
     """Assert that a new flow by each way has an outcome."""
-    patience = {"seconds": SILENCE_SECONDS} if wanted == SILENT else {}
+    seconds = SILENCE_SECONDS if wanted == SILENT else ANSWER_SECONDS
     with ThreadPoolExecutor(len(ways)) as threads:
-        outcomes = threads.map(lambda way: outcome(*way, **patience), ways)
+        outcomes = threads.map(lambda way: outcome(*way, seconds=seconds), ways)
         others = [f"{way}: {got}" for way, got in zip(ways, outcomes, strict=True) if got != wanted]
     assert not others, f"not {wanted}: {others}"
 
@@ -37,7 +40,7 @@ def expect(ways: list[Way], wanted: str) -> None:
 @contextmanager
 def open_flows(ways: list[Way]) -> Iterator[list[Flow]]:
     with ExitStack() as stack:
-        yield [stack.enter_context(closing(long_flow(way))) for way in ways]
+        yield [stack.enter_context(closing(distinct_flow(way))) for way in ways]
 
 
 @contextmanager

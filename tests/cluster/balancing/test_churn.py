@@ -19,7 +19,7 @@ from tests.cluster.balancing.flows import expect
 pytestmark = pytest.mark.cluster
 
 CONNECTIONS = 100_000 if is_whole() else 3000
-FLOWS_OF_AN_OUTAGE = 1000 if is_whole() else 200
+FLOWS_OF_AN_OUTAGE = 600 if is_whole() else 200
 VICTIMS = {
     "loadbalancer": ("service/loadbalancer-1",),
     "entry agent": ("agent/node1",),

@@ -11,7 +11,17 @@ from cilia.abi import maps
 from cilia.abi.enums import Hook, Outcome
 from cilia.contracts.services import Service
 from cilia.datapath.per_cpu_map import PerCpuMap
-from laboratory.balancing.clients import SILENCE_SECONDS, Answer, Flow, Target, Way, ask, outcome
+from laboratory.balancing.clients import (
+    DISTINCT_PORTS,
+    SILENCE_SECONDS,
+    Answer,
+    Flow,
+    Target,
+    Way,
+    ask,
+    distinct_flow,
+    outcome,
+)
 from laboratory.balancing.manifests import EXTERNAL_IPS, TARGET_PORT
 from laboratory.balancing.site import Site
 from laboratory.machine import Machine
@@ -19,7 +29,7 @@ from laboratory.namespaces import ip
 from laboratory.pool import Configuration
 from services.agent.balancer.frontends import Kind
 from tests.cluster.balancing.extent import is_whole
-from tests.cluster.balancing.flows import LONG_PORTS, frames_of, long_flow, ways_of
+from tests.cluster.balancing.flows import frames_of, ways_of
 
 pytestmark = pytest.mark.cluster
 
@@ -57,7 +67,7 @@ def flaws(ways: list[Way], backend: str, sources: tuple[str, ...]) -> Iterator[s
     """Yield the ways by which another than the backend answers, or it sees another source."""
     for way in ways:
         try:
-            with closing(long_flow(way)) as flow:
+            with closing(distinct_flow(way)) as flow:
                 answers = {ask_within_mtu(flow, size) for size in SIZES[way.target.protocol]}
         except OSError as error:
             yield f"{way}: {error}"
@@ -105,7 +115,7 @@ def test_replies_pass_the_entry_node_under_snat_alone_and_xdp_forwards_where_it_
     for way in ways_of([site.world], site.targets(row, *PUBLIC)):
         is_direct = forwarding == "dsr" or (forwarding, way.target.protocol) == ("hybrid", "tcp")
         before = forwarded_by_xdp(site)
-        with frames_of(site.cluster.layout.hub, "to-node1") as frames, closing(long_flow(way)) as flow:
+        with frames_of(site.cluster.layout.hub, "to-node1") as frames, closing(distinct_flow(way)) as flow:
             for _ in range(20):
                 flow.ask()
         assert any(b"shop/web2 " in frame for frame in frames) != is_direct, way
@@ -127,7 +137,7 @@ def test_the_world_is_not_served_at_a_cluster_ip(site: Site) -> None:
 def test_one_port_of_a_client_reaches_a_backend_by_one_frontend_after_the_other(
     site: Site, row: Service, backend: str
 ) -> None:
-    port = next(LONG_PORTS)
+    port = next(DISTINCT_PORTS)
     for way in (way for way in site.ways(row) * 2 if way.target.protocol == "udp"):
         with closing(Flow(*way, source_port=port)) as flow:
             assert flow.ask().backend == f"shop/{backend}", way
