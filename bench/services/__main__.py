@@ -42,13 +42,14 @@ def main() -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} (default: all)")
-    parser.add_argument("--quick", action="store_true", help="a tenth of the services, fewer rounds: under a minute")
+    parser.add_argument("--quick", action="store_true", help="a tenth of the services, fewer rounds, no failover")
     parser.add_argument("--json", action="store_true", help="one JSON object a line")
     arguments = parser.parse_args()
     for unknown in set(arguments.parts) - PARTS.keys():
         parser.error(f"no part {unknown!r}; there are: {', '.join(PARTS)}")
     turns, extent = Turns(), QUICK if arguments.quick else WHOLE
-    parts = (PARTS[name] for name in arguments.parts or PARTS if not turns.interrupted)
+    usual = [name for name in PARTS if not (arguments.quick and name == "failover")]
+    parts = (PARTS[name] for name in arguments.parts or usual if not turns.interrupted)
     return report_until_interrupted((each for part in parts for each in part(turns, extent)), as_json=arguments.json)
 
 

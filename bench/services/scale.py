@@ -32,11 +32,11 @@ class Timing(NamedTuple):
     """Milliseconds of one change."""
 
     answered: float
-    """From the request until its answer, which comes once etcd has it."""
+    """Time from the request until its answer, which comes once etcd has it."""
     in_force: float
-    """From its acceptance until the slowest node's kernel has it."""
+    """Time from its acceptance until the slowest node's kernel has it."""
     acknowledged: float
-    """From the request until the caller knows that."""
+    """Time from the request until the caller knows that."""
 
 
 def measure_scale(count: int, idle_seconds: float) -> Iterator[Figure]:
