@@ -6,10 +6,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from cilia.abi import maps
 from cilia.abi.codec import U64
-from cilia.abi.enums import SocketConstant
+from cilia.abi.enums import BackendFlag, SocketConstant
 from cilia.abi.structs import BACKEND, Backend
 from cilia.datapath.descriptor import Descriptor, get_pinned
+from cilia.datapath.maps import Map
 from cilia.datapath.raw_map import RawMap
 from cilia.netns import NoNetworkNamespace, inside, own_netns_cookie
 from services.agent.netlink.sock_diag import Connected, SockDiag
@@ -40,6 +42,7 @@ def destroy_stale(pins: Path, pods: Mapping[int, str], gone: Mapping[Backend, in
     with (
         Descriptor(get_pinned(pins / CONNECTIONS)) as storage,
         RawMap(get_pinned(pins / UDP_BACKENDS), UDP_BACKENDS) as of_udp,
+        Map.open_pinned(pins, maps.BACKENDS) as present,
     ):
         for cookie, netns in {**pods, own_netns_cookie(): NODE}.items():
             bit = 1 << cookie % SocketConstant.NETNS_BITS
@@ -49,7 +52,7 @@ def destroy_stale(pins: Path, pods: Mapping[int, str], gone: Mapping[Backend, in
                     with suppress(NoNetworkNamespace), inside(netns), SockDiag() as diag:
                         peers = {(each.address, each.port) for each in backends if each.protocol == protocol}
                         found = diag.connected(protocol, storage.fileno(), peers)
-                        destroyed += diag.destroy(each for each in found if _backend_of(each, of_udp) in backends)
+                        destroyed += diag.destroy(each for each in found if _is_stale(each, backends, of_udp, present))
                 except OSError as error:
                     errors.append(error)
     if errors:
@@ -57,6 +60,10 @@ def destroy_stale(pins: Path, pods: Mapping[int, str], gone: Mapping[Backend, in
     return destroyed
 
 
-def _backend_of(found: Connected, of_udp: RawMap) -> Backend | None:
+def _is_stale(found: Connected, gone: set[Backend], of_udp: RawMap, present: Map[Backend, int]) -> bool:
+    """Tell whether a socket's backend is still gone: it may have come back during the search."""
     stored = found.stored or of_udp.lookup_bytes(U64.pack(found.cookie))
-    return Backend.unpack(stored[: BACKEND.size]) if stored else None
+    if not stored:
+        return False
+    backend = Backend.unpack(stored[: BACKEND.size])
+    return backend in gone and not (present.lookup(backend) or 0) & BackendFlag.KEEPS_FLOWS

@@ -56,6 +56,14 @@ def test_a_backend_that_leaves_one_service_keeps_its_sockets_of_another(node: No
     assert errors_of(clients) == {0}
 
 
+def test_a_backend_that_is_back_by_the_time_of_the_search_keeps_its_sockets(node: Node) -> None:
+    node.serve(ONE)
+    clients = [node.connect(kind, VIP4) for kind in KINDS]
+    with inside(node.path):
+        assert destroy_stale(node.pins, {}, connected(node)) == 0
+    assert errors_of(clients) == {0}
+
+
 def test_the_kernel_filters_by_peer_and_spares_the_successor_of_a_socket(node: Node) -> None:
     first, *_ = [node.connect(socket.SOCK_DGRAM, address, 8080) for address in (*ONE, *TWO)]
     peers = [(parse_packed(address), 8080) for address in ONE]
@@ -92,6 +100,7 @@ def test_a_kernel_without_udp_diag_still_ends_those_of_tcp(node: Node, monkeypat
     monkeypatch.setattr(SockDiag, "connected", only_tcp)
     node.serve(ONE)
     of_tcp, _ = ([where.connect(kind, VIP4) for where in (node, pod)] for kind in KINDS)
+    node.serve(TWO)
     with inside(node.path), pytest.raises(FileNotFoundError):
         destroy_stale(node.pins, {pod.cookie: str(pod.path)}, connected(node))
     assert errors_of(of_tcp) == {errno.ECONNABORTED}

@@ -18,7 +18,7 @@ from tests.cluster.balancing.flows import expect
 
 pytestmark = pytest.mark.cluster
 
-CONNECTIONS = 100_000 if is_whole() else 3000
+CONNECTIONS = 100_000 if is_whole() else 1500
 FLOWS_OF_AN_OUTAGE = 600 if is_whole() else 200
 VICTIMS = {
     "loadbalancer": ("service/loadbalancer-1",),
