@@ -270,7 +270,8 @@ static __always_inline int enter_flow(const struct packet *packet, const union c
 /* Let a flow pass from now on. Returns 0 or a verdict. */
 static __always_inline int admit_flow(struct __sk_buff *ctx, const struct packet *packet,
 				      const union ct_key *key, __u32 from,
-				      struct decision *decision, struct ct_entry *entry)
+				      struct decision *decision, struct ct_entry *entry,
+				      bool is_charged)
 {
 	struct ct_side *side = side_of(entry, from);
 
@@ -282,7 +283,7 @@ static __always_inline int admit_flow(struct __sk_buff *ctx, const struct packet
 	    !decision->event)
 		decision->event = EVENT_TRACE;
 	side->traced = entry->last_seen; /* its verdict is reported */
-	if (!packet->is_known)
+	if (!is_charged)
 		return enter_flow(packet, key, decision, entry);
 	return update_flow(packet, key, entry, BPF_ANY) ? -DROP_CT_CREATE : 0;
 }
@@ -403,6 +404,12 @@ static __always_inline int decide_flow(struct __sk_buff *ctx, const struct packe
 	verdict = consult_both(decision, packet, is_reply);
 	if (verdict && !former)
 		return verdict;
+	/* A new back inherits no charge: it may bring one more front, which the quota must admit.
+	 */
+	if (known && !former && packet->translation) {
+		forget_flow(packet, key, known);
+		known = NULL;
+	}
 	fill_flow(packet, key, from, former, decision, entry);
 	if (known)
 		keep_charge(entry, known);
@@ -412,7 +419,7 @@ static __always_inline int decide_flow(struct __sk_buff *ctx, const struct packe
 		return deny_flow(packet, key, decision, entry, verdict);
 	if (!former || former->state & CT_DENIED || !is_as_before(former, entry))
 		decision->event = EVENT_VERDICT;
-	return admit_flow(ctx, packet, key, from, decision, entry);
+	return admit_flow(ctx, packet, key, from, decision, entry, known);
 }
 
 /* Report a decision, and take the packet to its exit; returns a TC action. A function of its own,

@@ -10,13 +10,15 @@ from cilia.abi.enums import CtRole
 from cilia.abi.offsets import FlowAccountOffset
 from cilia.abi.structs import Backend, Event
 from cilia.contracts.flow_events import Flow
-from cilia.contracts.services import Algorithm
+from cilia.contracts.services import Algorithm, ServicePort
+from laboratory.service_maps import service_view, set_services
 from services.agent.address import number
 from services.agent.api.mapview import contents
 from services.agent.conntrack.gc import FlowTable
 from services.agent.flows.records.meter import Meter, Reading
 from services.agent.flows.records.naming import name_records
 from tests.bpf.datapath.masquerading import idle
+from tests.bpf.datapath.packets import sent
 from tests.bpf.datapath.rig import mapped
 from tests.bpf.datapath.test_quota import Agent
 from tests.bpf.internal.scene import BACK_PORT, FRONT_PORT, PORT, Scene
@@ -127,3 +129,15 @@ def test_people_read_in_each_entry_where_its_twin_is(udp: Scene) -> None:
     udp.reach()
     shown = {value["role"]: value["twin.address"] for _, value in contents(udp.node.objects, udp.flows.name, 9).entries}
     assert shown == {CtRole.FRONT: udp.local.address, CtRole.BACK: udp.vip.address}
+
+
+async def test_closed_connections_are_no_way_to_more_fronts_than_the_share(tcp: Scene, agent: Agent) -> None:
+    await agent.gc.sweep()
+    with tcp.node.objects.array(maps.FLOW_ACCOUNT) as account:
+        account.store_u32(0, 8, FlowAccountOffset.CAPACITY + 4 * tcp.is_ipv6)
+    ports = tuple(ServicePort(f"p{port}", 6, port, BACK_PORT) for port in range(80, 90))
+    set_services(tcp.node.objects, service_view([tcp.local.address], ports=ports))
+    for port in range(80, 90):
+        for flags in ("S", "FR"):
+            tcp.send(sent(tcp.client, tcp.vip, tcp.header(PORT, port, flags)))
+    assert 0 < len(tcp.flows.items()) == agent.held(tcp.client, family=tcp.is_ipv6) <= 3
