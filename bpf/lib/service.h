@@ -26,19 +26,21 @@ static __always_inline bool may_begin(const struct packet *packet)
 }
 
 /* Look up the front that stands aside for a flow whose key a service's has, or had when it began.
- */
+ * Its responder's packets make the same key, and have none. */
 static __always_inline struct ct_entry *lookup_aside(const struct packet *packet,
 						     struct visit *visit)
 {
 	struct ct_twin own = {packet->destination, packet->destination_port, packet->source_port};
+	struct ct_entry *front;
 
 	twin_key((union ct_key *)&visit->front, &packet->source, &own, packet->protocol | CT_ASIDE);
-	return lookup_flow(packet, (union ct_key *)&visit->front);
+	front = lookup_flow(packet, (union ct_key *)&visit->front);
+	return front && front->initiator == visit->from ? front : NULL;
 }
 
 /* Begin a visit with what its front says, if it has one; false if the packet is of another kind of
  * flow. Global, as are those below, so that the verifier looks at each once. */
-__noinline int begin_visit(const struct packet *packet)
+__noinline int begin_visit(const struct packet *packet, __u32 ifindex)
 {
 	struct scratch *room = scratch();
 	struct ct_entry *entry;
@@ -61,8 +63,9 @@ __noinline int begin_visit(const struct packet *packet)
 	} else if (!entry->role || entry->initiator != room->from) {
 		return false;
 	} else if (entry->role & CT_BACK) {
-		if (packet->protocol == IPPROTO_UDP) /* nothing else leads to the front */
-			entry->last_seen = coarse_now();
+		if (packet->protocol == IPPROTO_UDP &&
+		    side_of(entry, room->from)->source_ifindex == ifindex)
+			entry->last_seen = coarse_now(); /* nothing else leads to the front */
 		visit->aside = CT_ASIDE;
 		entry = lookup_aside(packet, visit);
 	}
@@ -187,7 +190,7 @@ __noinline int visit_service(struct __sk_buff *ctx, struct packet *packet)
 
 	if (!packet || !room || packet->translation ||
 	    (packet->protocol != IPPROTO_TCP && packet->protocol != IPPROTO_UDP) ||
-	    !begin_visit(packet))
+	    !begin_visit(packet, ctx->ifindex))
 		return UNDECIDED;
 	visit = &room->visit;
 	visit->choice.to = (struct frontend_key){packet->destination, packet->destination_port,

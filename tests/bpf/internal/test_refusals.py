@@ -6,6 +6,7 @@ from cilia.abi import maps
 from cilia.abi.enums import DropReason
 from cilia.contracts.services import Algorithm, Backend, Balancing, ServicePort
 from laboratory.service_maps import service_view, set_services
+from tests.bpf.datapath.masquerading import idle
 from tests.bpf.datapath.packets import PAYLOAD, sent
 from tests.bpf.datapath.rig import EGRESS, INGRESS, mapped
 from tests.bpf.internal.scene import BACK_PORT, FRONT_PORT, PORT, Scene, same
@@ -96,8 +97,10 @@ def test_what_is_forged_or_denied_leaves_no_flow_no_affinity_and_no_load(scene: 
 def test_nobody_speaks_for_the_client_or_the_frontend_of_a_flow(scene: Scene) -> None:
     scene.serve(scene.local)
     scene.connect(scene.local)
+    idle(scene.node, 5)
     before = dict(scene.flows.items())
     for flags in ("A", "S", "R"):
+        assert not scene.send(scene.forth(scene.local, flags), scene.local)
         assert not scene.send(scene.forth(scene.vip, flags), scene.local)
         assert not scene.send(scene.back(scene.vip, flags), scene.local)
         assert not scene.send(scene.back(scene.vip, flags), scene.world)

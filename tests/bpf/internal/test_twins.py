@@ -89,3 +89,15 @@ def test_new_flows_go_where_the_fewest_are(udp: Scene) -> None:
     for port in range(PORT, PORT + 15):
         udp.reach(port=port)
     assert udp.loads() == [3] * 5
+
+
+def test_a_front_that_stands_aside_is_not_its_backends(tcp: Scene) -> None:
+    tcp.serve(tcp.local)
+    tcp.connect(tcp.local)
+    former = list(tcp.flows.keys())
+    tcp.send(tcp.forth(tcp.local, "S"))
+    tcp.flows.delete_many(former)
+    tcp.deny_all()
+    before = dict(tcp.flows.items())
+    assert not tcp.send(tcp.back(tcp.local), tcp.local)
+    assert dict(tcp.flows.items()) == before
