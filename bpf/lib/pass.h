@@ -188,6 +188,8 @@ __noinline int pass_known(struct __sk_buff *ctx, struct packet *packet, __u32 so
 	tag = tag_of(packet->family, &key);
 	if (!is_stamped(entry->stamp, word, tag) && !entry->role && !packet->translation &&
 	    has_missed_frontend(packet, entry, from)) {
+		if (entry->initiator != from) /* an answer would begin it the other way round */
+			return drop(ctx, packet, NULL, -DROP_CT_INVALID);
 		forget_flow(packet, &key, entry);
 		packet->is_known = false;
 		return defer(&key, from, word);

@@ -75,7 +75,10 @@ class ServiceModel(Model):
         if header.protocol not in (TCP, UDP):
             return super().follow(frame, header, hook, ifindex)
         key, sender, receiver = flow_key_of(header)
-        self.forget_missed(key)
+        if self.has_missed(key):
+            if self.flows[key].initiator != sender:
+                return dropped(frame, DropReason.CT_INVALID)
+            del self.flows[key]
         flow, front = self.flows.get(key), self.fronts.get((sender, receiver, header.protocol))
         goes_on = flow is not None and not flow.reopens(sender, header)
         back = self.backs.get(key) if goes_on else None
@@ -107,16 +110,15 @@ class ServiceModel(Model):
             self.backs.pop(key, None)
         return outcome
 
-    def forget_missed(self, key: FlowKey) -> None:
-        """Forget a flow that went to a frontend before there was one, unless it is a connection."""
+    def has_missed(self, key: FlowKey) -> bool:
+        """Tell whether a flow went to a frontend before there was one, and is no connection."""
         flow = self.flows.get(key)
-        if (
+        return bool(
             flow
             and flow.ends[flow.initiator].slot
             and self.offers.keys() & (flow.ends.keys() - {flow.initiator})
             and not all(each.tcp_flags & ACK for each in flow.sent.values())
-        ):
-            del self.flows[key]
+        )
 
     def stray(self, frame: bytes, header: Header, hook: Hook, ifindex: int) -> Outcome:
         """Drop a packet that has a key of a service's flow; a fault of its ends counts first."""

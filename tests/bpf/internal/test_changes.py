@@ -40,12 +40,14 @@ def test_datagrams_of_one_socket_follow_the_service_through_none_to_another_back
     assert udp.reach() == udp.vip.address
 
 
-@pytest.mark.parametrize("hears_error", [False, True])
-def test_a_flow_that_began_before_its_frontend_finds_it(scene: Scene, hears_error: bool) -> None:
-    """Trap 1, also if a router is the first to speak after the change."""
+@pytest.mark.parametrize("first", ["client", "router", "responder"])
+def test_a_flow_that_began_before_its_frontend_finds_it(scene: Scene, first: str) -> None:
+    """Trap 1, also if another is the first to speak after the change."""
     assert scene.reach("S") == scene.vip.address
     scene.serve(scene.local)
-    if hears_error:
+    if first == "responder":
+        scene.send(scene.back(scene.vip, "SA"), scene.vip)
+    if first == "router":
         scene.send(scene.unreachable(scene.host, scene.client, scene.forth(scene.vip)[14:]), scene.host)
     scene.connect(scene.local)
 
@@ -98,3 +100,15 @@ def test_a_front_learns_the_new_way_of_its_flow(udp: Scene) -> None:
     udp.node.add_pod(moved)
     udp.node.renew(moved.address)
     assert [udp.send(udp.forth(udp.vip))[:6] for _ in range(2)] == [moved.mac] * 2
+
+
+@pytest.mark.parametrize("end", ["client", "local"])
+def test_the_next_pod_at_the_address_of_either_end_inherits_no_flow(scene: Scene, end: str) -> None:
+    scene.serve(scene.local)
+    scene.connect(scene.local)
+    for key, endpoint in scene.node.endpoints.items():
+        if endpoint.policy_slot == getattr(scene, end).slot:
+            scene.node.endpoints.update(key, endpoint._replace(id=endpoint.id + 100))
+    scene.node.renew(getattr(scene, end).address)
+    assert not scene.send(scene.back(scene.local), scene.local)
+    scene.connect(scene.local)
