@@ -104,7 +104,8 @@ class ServiceReconciler(Reconciler[int, Entries]):
         awaited, steps = behind(), count()
 
         def have_passed() -> bool:
-            if awaited and len(self._directory.changed) <= LONG_BACKLOG:  # else each step would look at all of it
+            is_due = len(self._directory.changed) <= LONG_BACKLOG or not next(steps) % BATCH  # a look reads all of it
+            if awaited and is_due:
                 awaited.add("")  # one of them may have lost its name, and still be in the kernel
                 awaited.intersection_update(behind())
             return not awaited
