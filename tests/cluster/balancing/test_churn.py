@@ -87,6 +87,7 @@ def test_a_fault_amid_churn_costs_no_flow_and_no_change(site: Site, churn: Churn
     assert {key.address for key in site.services.read(BACKENDS)} == listed
 
 
+@pytest.mark.timeout(800)
 def test_no_connection_fails_while_backends_churn(churn: Churn) -> None:
     with under_load([way for way in churn.ways if way.target.protocol == "tcp"], pause_seconds=0) as load:
         while (load.made < CONNECTIONS or churn.steps < 4) and not load.failures:
