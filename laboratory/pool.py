@@ -9,8 +9,6 @@ from itertools import count
 from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
 
-MOST_RUNNING = 2
-
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
@@ -31,7 +29,7 @@ class Configuration:
 
 
 class ClusterPool:
-    """Running clusters, one for each configuration; those used longest ago make room."""
+    """The cluster that was lent last. A second would cost more by idling than a start does."""
 
     def __init__(self, start: Callable[[str, Configuration], LocalCluster] | None = None) -> None:
         self._start_cluster = start or start_cluster
@@ -64,8 +62,7 @@ class ClusterPool:
             self._running.popitem()[1].down()
 
     def _start(self, configuration: Configuration) -> LocalCluster:
-        while len(self._running) >= MOST_RUNNING:
-            self._running.pop(next(iter(self._running))).down()
+        self.close()
         return self._start_cluster(f"test{next(self._numbers)}-{os.getpid()}", configuration)
 
 

@@ -12,7 +12,7 @@ from laboratory.policies import Policies
 from laboratory.pool import ClusterPool, Configuration, clear
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def cluster_pool() -> Iterator[ClusterPool]:
     pool = ClusterPool()
     try:

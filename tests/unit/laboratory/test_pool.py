@@ -5,7 +5,7 @@ import pytest
 from laboratory import pool
 from laboratory.cluster import LocalCluster
 from laboratory.layout import Layout
-from laboratory.pool import MOST_RUNNING, ClusterPool, Configuration
+from laboratory.pool import ClusterPool, Configuration
 from laboratory.state import ClusterState
 
 
@@ -47,9 +47,8 @@ def lend(clusters: ClusterPool, *configurations: Configuration, alters_cluster: 
 
 
 def test_a_cluster_is_lent_again_by_its_configuration(clusters: ClusterPool, started: list[FakeCluster]) -> None:
-    lend(clusters, ONE, TWO, ONE, TWO)
+    lend(clusters, ONE, ONE, TWO, TWO)
     assert [each.configuration for each in started] == [ONE, TWO]
-    assert all(each.runs for each in started)
 
 
 def test_a_cluster_that_was_altered_ends_with_who_altered_it(clusters: ClusterPool, started: list[FakeCluster]) -> None:
@@ -75,10 +74,9 @@ def test_a_cluster_under_which_a_test_failed_is_not_lent_again(
     assert [each.runs for each in started] == [False]
 
 
-def test_the_cluster_used_longest_ago_makes_room(clusters: ClusterPool, started: list[FakeCluster]) -> None:
-    lend(clusters, ONE, TWO, ONE, THREE)
-    assert {each.configuration: each.runs for each in started} == {ONE: True, TWO: False, THREE: True}
-    assert sum(each.runs for each in started) == MOST_RUNNING
+def test_a_cluster_makes_room_for_the_next(clusters: ClusterPool, started: list[FakeCluster]) -> None:
+    lend(clusters, ONE, TWO, THREE)
+    assert [each.runs for each in started] == [False, False, True]
 
 
 def test_all_end_with_the_pool(clusters: ClusterPool, started: list[FakeCluster]) -> None:
