@@ -5,10 +5,11 @@ import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatch
+from os.path import normpath
 from pathlib import Path
 from typing import Final
 
-PAPERS: Final = ("*.md", "docs/*.md", "bpf/*.md")
+PAPERS: Final = ("*.md", "docs/*.md", "docs/services/*.md", "bpf/*.md")
 NO_PATHS: Final = frozenset({"services/bad-empty"})
 """Names of other things that look like paths: a case of a corpus of policies."""
 _CODE: Final = re.compile(r"```.*?```|`([^`\n]+)`", re.S)
@@ -53,7 +54,7 @@ def dead_names(text: str, tree: Tree, directory: str = "") -> Iterator[str]:
     Links are relative to the paper, paths in code start at the root or are the last part of one.
     """
     for link in _LINK.findall(text):
-        path = str(Path(directory, link))
+        path = normpath(Path(directory, link))
         if "://" not in link and path not in tree.files | tree.directories:
             yield link
     for code in (found[0].strip("`") for found in _CODE.finditer(text)):

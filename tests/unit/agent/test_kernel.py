@@ -36,6 +36,7 @@ class Setting:
         self.install_error: Exception | None = None
         self.repaired: list[dict[int, str]] = []
         self.settled: list[Any] = []
+        self.companions = ()
         monkeypatch.setattr(module, "drop_former_links", lambda _pins: None)
         monkeypatch.setattr(module, "ensure_devices", self._ensure_devices)
         monkeypatch.setattr(module, "Programs", lambda *_: self)

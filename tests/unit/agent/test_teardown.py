@@ -80,7 +80,7 @@ class Node:
         monkeypatch.setattr(module, "IPRoute", lambda: self.netlink)
         monkeypatch.setattr(module, "RouteTable", lambda: self.routes)
         monkeypatch.setattr(module, "TrafficControl", lambda: self.netlink)
-        monkeypatch.setattr(module, "drop_links", lambda pins: self.dropped.append(f"links of {pins.name}"))
+        monkeypatch.setattr(module, "drop_all_links", lambda pins: self.dropped.append(f"links of {pins.name}"))
         monkeypatch.setattr(module, "drop_filters", lambda _: self.dropped.append("filters"))
 
     def fill(self) -> None:

@@ -237,7 +237,8 @@ async def test_the_loop_looks_by_itself_and_comes_at_once_when_much_has_piled_up
 
 
 @in_fake_time
-async def test_all_that_is_in_the_ring_is_taken_in_one_round(setting: Setting) -> None:
+async def test_all_that_is_in_the_ring_is_taken_in_one_round(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("time.thread_time", lambda: 0.0)  # else a collection of garbage earns a rest
     reader = setting.reader()
     setting.ring.events.extend(events(*range(5 * DRAIN)))
     running = asyncio.create_task(reader.run())
