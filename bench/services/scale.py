@@ -37,6 +37,8 @@ class Timing(NamedTuple):
     """Time from its acceptance until the slowest node's kernel has it."""
     acknowledged: float
     """Time from the request until the caller knows that."""
+    storing: float
+    """Part of ``in_force`` until etcd had it."""
 
 
 def measure_scale(count: int, idle_seconds: float) -> Iterator[Figure]:
@@ -73,7 +75,8 @@ def apply(cluster: LocalCluster, services: Sequence[Numbered]) -> Timing:
         realised = await session.request("loadbalancer", "wait", wait, Realised, timeout=PATIENCE_SECONDS)
         assert realised.complete, realised
         in_force = max(node.milliseconds for node in realised.nodes)
-        return Timing((answered - began) * 1e3, in_force, (time.perf_counter() - began) * 1e3)
+        acknowledged = (time.perf_counter() - began) * 1e3
+        return Timing((answered - began) * 1e3, in_force, acknowledged, realised.storing_milliseconds)
 
     return Services(cluster).run(timed)
 
@@ -87,6 +90,7 @@ def _changes(cluster: LocalCluster, count: int) -> Iterator[Figure]:
     with Map.open_pinned(cluster.layout.pins / "node1", maps.BACKENDS) as backends:
         assert len(list(backends.keys())) == count * BACKENDS
     yield summarize("services.endpoint_changed.ms", "ms", [each.in_force for each in timings])
+    yield summarize("services.endpoint_changed.storing.ms", "ms", [each.storing for each in timings])
     yield summarize("services.endpoint_changed.answered.ms", "ms", [each.answered for each in timings])
     yield summarize("services.endpoint_changed.acknowledged.ms", "ms", [each.acknowledged for each in timings])
 

@@ -9,6 +9,8 @@ DRAWS: Final = 1 << 16
 def alias_columns(weights: Sequence[int]) -> list[tuple[int, int]]:
     """Return for each weight (above 0) how many of DRAWS it yields, and to which index."""
     columns = [(0, 0)] * len(weights)
+    if len(set(weights)) == 1:
+        return columns
     total = sum(weights)
     heights = [weight * len(weights) for weight in weights]
     short = [index for index, height in enumerate(heights) if height < total]

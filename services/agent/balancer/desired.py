@@ -97,6 +97,8 @@ class _Draft:
             for (address, port), weight, (yields, alias) in zip(targets, weights, alias_columns(weights), strict=True)
         ]
         name = _name_of(b"".join(slots) + U32.pack(self._maglev))
+        if structs.SLOT_KEY_FORMAT.pack(self._id, 0, name) in self._parts[SLOTS]:
+            return name
         self._add_numbered(SLOTS, name, slots)
         if self._maglev:
             table = maglev_of(eligible, self._maglev).tobytes()

@@ -28,6 +28,7 @@ from services.agent.balancer.entries import (
 from services.agent.change import ChangeWord
 
 PARTS: Final = range(len(LAYOUTS))
+NO_FLAGS: Final = U32.pack(0)
 
 
 def service_of(part: int, key: bytes, value: bytes) -> int:
@@ -100,7 +101,7 @@ class ServiceMaps:
             return WriteResult(dict.fromkeys(changes, str(error)))
         finally:
             self._change.note()
-            ended = [key for key, flags in updates[BACKENDS].items() if not U32.unpack(flags)]
+            ended = [key for key, flags in updates[BACKENDS].items() if flags == NO_FLAGS]
             if gone := list(map(structs.Backend.unpack, (*removals[BACKENDS], *ended))):
                 for listener in self.listeners:
                     listener(gone)
