@@ -3,8 +3,6 @@
 import asyncio
 import json
 
-import pytest
-
 from cilia.contracts.inspection import InspectPolicies, SelectorUses
 from cilia.contracts.keys import Keys
 from cilia.contracts.service_parts import ListServiceParts, ServiceParts
@@ -22,15 +20,9 @@ from tests.unit.policy.services import (
 )
 
 
-async def test_listed_backends_have_identities_before_their_policy_and_as_they_come(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_listed_backends_have_identities_before_their_policy_and_as_they_come(stage: Stage) -> None:
     keys = Keys(stage.cluster)
-    monkeypatch.setattr("services.identity.backfill.ROUND_SECONDS", 3600)
     async with stage.inside("identity"), stage.inside("policy"):
-        async with asyncio.timeout(60):  # without rounds, what comes before the election stays undone
-            while not (await stage.kvstore.range(keys.leader("identity")))[0]:  # noqa: ASYNC110
-                await asyncio.sleep(0.02)
         for spec in (service("192.0.2.9", name="unnamed"), service("192.0.2.1")):
             await stage.kvstore.put(keys.services + spec.key, stored(spec))
         changed = await apply(stage, json.dumps(of_clients(ANYBODY, by_name())))
