@@ -46,8 +46,9 @@ class Pauses:
         return silence if silence > PAUSE_SECONDS else 0.0
 
     async def run(self) -> None:
-        """Ask the server now and then, until cancelled."""
+        """Ask the server now and then, and as soon as it is back, until cancelled."""
         while True:
+            await self._bus.wait_connected()
             asked = self._clock()
             try:
                 await self._bus.flush(timeout=PAUSE_SECONDS)
@@ -55,4 +56,5 @@ class Pauses:
                     self._answered = asked
             except Unavailable:  # asked again soon
                 pass
-            await asyncio.sleep(TICK_SECONDS)
+            if self._bus.connected:
+                await asyncio.sleep(TICK_SECONDS)

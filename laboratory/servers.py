@@ -78,6 +78,15 @@ class Server:
         """Ask it to end."""
         self._end(signal.SIGTERM)
 
+    def freeze(self) -> None:
+        """Have it hang (SIGSTOP); all of its threads do on return."""
+        os.kill(self.pid, signal.SIGSTOP)
+        os.waitpid(self.pid, os.WUNTRACED)
+
+    def thaw(self) -> None:
+        """Have it go on after :meth:`freeze`."""
+        os.kill(self.pid, signal.SIGCONT)
+
     async def restart(self, *, after_seconds: float = 0.0) -> None:
         """kill -9, wait, start again; the event loop runs on meanwhile."""
         await asyncio.to_thread(self.kill)

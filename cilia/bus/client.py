@@ -51,7 +51,6 @@ class Bus:
         self._connected = asyncio.Event()
         self._lost = asyncio.Event()
         self._listeners: list[Callable[[], None]] = []
-        self._flushes: set[asyncio.Task[None]] = set()
 
     @property
     def connected(self) -> bool:
@@ -117,30 +116,22 @@ class Bus:
         """Wait until the server has seen all that was sent.
 
         Raises:
-            Unavailable: The connection broke meanwhile, or ``timeout`` seconds passed.
+            Unavailable: The connection is away or broke meanwhile, or ``timeout`` seconds passed.
         """
         self._require_opened()
-        # Never cancel nats-py's own flush on a live connection: the late PONG would set a cancelled
-        # future, and the InvalidStateError would end its read loop. A lost connection forgets its
-        # PONGs, so then it is safe.
+        if not self.connected:  # nats-py would ask nobody, and say that all is well
+            raise Unavailable("bus", "the connection is away")
         flush = asyncio.create_task(self._client.flush(timeout=86_400))
         lost = asyncio.create_task(self._lost.wait())
-        self._flushes.add(flush)
-        flush.add_done_callback(self._flush_done)
+        flush.add_done_callback(_log_failure)
         try:
             await asyncio.wait((flush, lost), timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
         finally:
             lost.cancel()
-        if flush.done() and flush.exception() is None:
-            return
-        if not self.connected:
             flush.cancel()
+        if flush.done() and flush.exception() is None and self._client.is_connected:
+            return
         raise Unavailable("bus", f"not flushed within {timeout:g} s" if self.connected else "the connection broke")
-
-    def _flush_done(self, flush: "asyncio.Task[None]") -> None:
-        self._flushes.discard(flush)
-        if not flush.cancelled() and flush.exception():
-            log.debug("flush: %s", flush.exception())
 
     async def request(self, subject: str, message: Message, reply_type: type[R], *, timeout: float = 5.0) -> R:
         """Ask and await the answer.
@@ -228,5 +219,8 @@ class Bus:
             await self._client.close()
         except _BROKEN as error:
             log.debug("closed already: %s", error)
-        for flush in self._flushes:
-            flush.cancel()
+
+
+def _log_failure(flush: "asyncio.Task[None]") -> None:
+    if not flush.cancelled() and flush.exception():
+        log.debug("flush: %s", flush.exception())

@@ -77,6 +77,19 @@ class Link(Client):  # type: ignore[misc]
         finally:
             impatience.cancel()
 
+    async def _process_pong(self) -> None:
+        """Take the answer to a flush that was given up, too: nats-py's reader would fail at it."""
+        if self._pongs and self._pongs[0].cancelled():
+            self._pongs[0] = asyncio.Future()
+        await super()._process_pong()
+
+    async def _read_loop(self) -> None:
+        """Connect again after a failure of the reader: nats-py stays deaf until it misses pings."""
+        reader = self._reading_task
+        await super()._read_loop()
+        if self.is_connected and not reader.cancelling():
+            await self._process_op_err(nats.errors.Error("nats: the reader failed"))
+
     async def _attempt_reconnect(self) -> None:
         self._abort()
         await super()._attempt_reconnect()

@@ -76,9 +76,10 @@ async def test_a_server_that_is_away_is_awaited_and_pauses_add_up() -> None:
         for _ in range(2):
             setting.pause(30)
             await asyncio.sleep(10)
+        await asyncio.sleep(TICK_SECONDS / 2)
         assert setting.pauses.longest_wait() >= 60
         setting.bus.reconnect()
-        await asyncio.sleep(2 * TICK_SECONDS)
+        await asyncio.sleep(0.001)
         assert setting.pauses.longest_wait() == 0
 
 

@@ -7,6 +7,7 @@ import pytest
 from nats.aio.msg import Msg
 
 from cilia.bus import Bus, BusConfig, connect_bus
+from cilia.bus.link import Link
 from cilia.calls import serve
 from cilia.contracts.ipam import Granted, GrowBlocks
 from cilia.contracts.messages import Empty, Problem, ProblemCode
@@ -129,6 +130,63 @@ async def test_the_connection_comes_back_and_a_flush_across_the_break_does_not_h
                 await again.wait()
                 await bus.flush()
             assert bus.counters.disconnects == 1
+
+
+async def test_a_server_that_is_gone_has_seen_nothing() -> None:
+    with start_nats() as server:
+        async with connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="tests") as bus:
+            server.kill()
+            await wait_until(lambda: not bus.connected)
+            with pytest.raises(Unavailable, match="the connection is away"):
+                await bus.flush()
+
+
+async def test_a_flush_in_the_midst_of_a_return_leaves_a_connection_that_hears(monkeypatch: pytest.MonkeyPatch) -> None:
+    shake_hands, shaken, heard = Link._process_connect_init, asyncio.Event(), asyncio.Queue[Msg]()
+
+    async def shake_hands_and_hang(link: Link) -> None:
+        await shake_hands(link)
+        monkeypatch.undo()
+        server.freeze()
+        shaken.set()
+
+    with start_nats() as server:
+        async with connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="tests") as bus:
+            await bus.subscribe("echo", heard.put)
+            monkeypatch.setattr(Link, "_process_connect_init", shake_hands_and_hang)
+            await server.restart()
+            await shaken.wait()
+            with pytest.raises(Unavailable):
+                await bus.flush()
+            await asyncio.sleep(0.01)
+            server.thaw()
+            async with asyncio.timeout(10):
+                await bus.wait_connected()
+                await bus.publish("echo", b"")
+                await heard.get()
+            assert bus.counters.disconnects == 1
+
+
+async def test_the_late_answer_to_a_flush_that_was_given_up_harms_nothing() -> None:
+    with start_nats() as server:
+        async with connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="tests") as bus:
+            server.freeze()
+            with pytest.raises(Unavailable, match="not flushed within"):
+                await flush_until_it_fails(bus)
+            await asyncio.sleep(0.01)
+            server.thaw()
+            await bus.flush()
+            assert bus.counters.disconnects == 0
+
+
+async def test_a_connection_whose_reader_fails_is_made_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+    with start_nats() as server:
+        config = BusConfig(urls=(server.url,), ping_seconds=3600)
+        async with connect_bus(config, cluster="test", name="tests") as bus:
+            await bus.subscribe("echo", asyncio.Queue[Msg]().put)
+            monkeypatch.setattr(Link, "_process_msg", None)
+            await bus.publish("echo", b"")
+            await wait_until(lambda: bus.counters.reconnects == 1)
 
 
 async def test_a_connection_that_is_back_is_logged_without_its_password(caplog: pytest.LogCaptureFixture) -> None:
