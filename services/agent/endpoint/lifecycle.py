@@ -262,14 +262,14 @@ class EndpointLifecycle:
         nothing is left of it.
 
         Raises:
-            Unavailable: Its row can't be withdrawn yet.
+            Unavailable: Its row isn't withdrawn within ``request.timeout_seconds``.
         """
         if known.disconnecting or (known.netns == request.netns and known.netns_cookie not in (0, cookie)):
             pass
         elif not known.ifindex or await self._has_link(known):
             return False
         log.warning("endpoint %s is replaced: its network namespace or link is gone", known.full_name)
-        await self._undo(known)
+        await self._undo(known, seconds=request.timeout_seconds)
         if self._parts.endpoints.get(known.id) is not None:
             raise Unavailable("identity", f"the row of the former {known.full_name} is not withdrawn yet")
         return True
@@ -395,11 +395,11 @@ class EndpointLifecycle:
             self._release(known.identity)
         return pod
 
-    async def _undo(self, pod: Pod) -> None:
+    async def _undo(self, pod: Pod, *, seconds: float = WITHDRAWAL_SECONDS) -> None:
         """Disconnect a pod and wait, for a while, until nothing is left of it."""
         done = await self.disconnect(pod)
         try:
-            async with asyncio.timeout(WITHDRAWAL_SECONDS):
+            async with asyncio.timeout(seconds):
                 await done.wait()
         except TimeoutError:
             log.info("endpoint is disconnected; its row goes later", extra={"endpoint": pod.full_name})

@@ -292,6 +292,17 @@ async def test_the_name_is_not_free_before_the_former_row_is_withdrawn() -> None
 
 
 @in_fake_time
+async def test_a_successor_waits_for_the_withdrawal_for_as_long_as_its_caller_does() -> None:
+    node = Node()
+    await node.create()
+    node.services.withdraws = False
+    await node.lifecycle.delete(named("web"))
+    asyncio.get_running_loop().call_later(6, node.services.answer_withdrawals)
+    assert (await node.create()).id == 2
+    assert now() == 8
+
+
+@in_fake_time
 async def test_the_policy_of_an_identity_stays_until_its_last_pod_goes() -> None:
     node = Node()
     await node.create("one", labels={"app": "web"})
