@@ -202,7 +202,7 @@ int from_uplink(struct __sk_buff *ctx)
 	if (origin)
 		return drop(ctx, &packet, NULL, origin);
 	if (verdict)
-		return TC_ACT_UNSPEC;
+		return leave_to_stack(ctx, &packet);
 	if (masquerades && is_node(&packet.destination)) {
 		if (packet.fragment == FRAGMENT_FIRST)
 			returned = 1 << 16 | packet.destination_port;
@@ -218,7 +218,7 @@ int from_uplink(struct __sk_buff *ctx)
 		return finish(ctx, &packet, verdict);
 	if (!is_to_pod) {
 		if (!packet.frontend_port || !is_local(&packet.destination))
-			return TC_ACT_UNSPEC;
+			return leave_to_stack(ctx, &packet);
 		returned = 0;
 	}
 	if (returned)

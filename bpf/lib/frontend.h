@@ -74,6 +74,14 @@ __noinline int find_frontend(struct choice *choice)
 	return true;
 }
 
+/* Tell whether an address is some service's LoadBalancer or external one. */
+static __always_inline bool is_public_address(const struct address *address)
+{
+	struct frontend_key key = {.address = *address, .is_external = true};
+
+	return bpf_map_lookup_elem(&cilia_frontends, &key);
+}
+
 /* Flags of a backend, enum backend_flag; 0: it is none. */
 static __always_inline __u32 backend_flags(const struct backend *backend)
 {

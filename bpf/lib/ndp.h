@@ -45,6 +45,14 @@ struct neighbour_message {
 
 _Static_assert(sizeof(struct neighbour_message) == 86, "neighbour_message");
 
+/* Tell whether a packet is of neighbour discovery, and has passed no router. */
+static __always_inline bool is_from_neighbour(struct __sk_buff *ctx, const struct packet *packet)
+{
+	const struct neighbour_message *message = frame_bytes(ctx, ETH_HLEN + sizeof(message->ip));
+
+	return message && is_neighbour_discovery(packet) && message->ip.hop_limit == ND_HOP_LIMIT;
+}
+
 static __always_inline void write_advertisement(struct neighbour_message *message)
 {
 	__builtin_memcpy(message->ethernet.h_dest, message->ethernet.h_source, ETH_ALEN);

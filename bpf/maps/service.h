@@ -15,6 +15,7 @@
 
 #include "maps/address.h"
 
+/* A LoadBalancer or external address has an entry of its own, with neither port nor protocol. */
 struct frontend_key {
 	struct address address; /* 0.0.0.0 or ::, of a port of nodes */
 	__be16 port;

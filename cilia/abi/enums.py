@@ -81,6 +81,7 @@ class DropReason(IntEnum):
     CT_QUOTA = 246
     INVALID_OFFLOAD = 247
     BARRED = 248
+    NO_FRONTEND = 249
     NAT_QUOTA = 250
     NAT_NO_ROOM = 251
 

@@ -42,6 +42,8 @@ def entries_of(view: ServiceView, here: Place) -> Entries:
     draft = _Draft(view.service)
     for route in routes_of(view, here.node):
         draft.add_route(route, here)
+    for address in view.service.balancer_ips + view.service.external_ips:
+        draft.add_public_address(address)
     return draft.finish()
 
 
@@ -81,6 +83,10 @@ class _Draft:
         for (address, port), bits in flags.items():
             key = structs.BACKEND_FORMAT.pack(self._id, address, htons(port), route.protocol)
             self._flags[key] = self._flags.get(key, 0) | bits
+
+    def add_public_address(self, address: str) -> None:
+        key = structs.FrontendKey(parse_packed(address), port=0, protocol=0, is_external=True)
+        self._parts[FRONTENDS][key.pack()] = structs.Frontend(self._id, 0, 0, 0, 0, 0, 0).pack()
 
     def _add_frontend(self, frontend: Frontend, protocol: int, name: int, count: int) -> None:
         key = structs.FrontendKey(parse_packed(frontend.address), frontend.port, protocol, frontend.is_external)

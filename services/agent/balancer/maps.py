@@ -54,7 +54,9 @@ class ServiceMaps:
         """Key -> number of the sweep that removes it."""
         self._sweeps = 0
         self._claims: dict[bytes, dict[int, bytes]] = {}
-        """Frontends that pass from one service to another, whose shard is ahead; the last holds."""
+        """Addresses that services share, and frontends that pass from one to another, whose shard
+        is ahead; the last holds.
+        """
         self.held: dict[int, Entries] = {}
         self.counts = [0 for _ in PARTS]
         self.adopt()
@@ -82,7 +84,7 @@ class ServiceMaps:
         self.held.update((service, tuple(parts)) for service, parts in found.items())
 
     def is_contested(self, frontend: bytes) -> bool:
-        """Tell whether two services have a frontend for the moment."""
+        """Tell whether several services have an entry of cilia_frontends."""
         return frontend in self._claims
 
     def write(self, changes: Mapping[int, Entries | None]) -> WriteResult[int]:

@@ -32,11 +32,12 @@ def demand_of(service: Service, targets: int) -> Demand:
     targets *= bool(families)
     balanced = max(len(service.balancer_ips), families * (service.type is ServiceType.LOAD_BALANCER))
     at_nodes = sum(bool(port.node_port) + bool(port.host_port) for port in ports)
-    public = len(ports) * (balanced + len(service.external_ips)) + families * at_nodes
+    addresses = balanced + len(service.external_ips)
+    public = len(ports) * addresses + families * at_nodes
     sets = 1 + (balancing.internal_local or balancing.external_local or any(port.host_port for port in ports))
     pages = ceil(balancing.maglev_size / PLACES_IN_PAGE) * (balancing.algorithm is Algorithm.MAGLEV)
     return (
-        families * len(ports) + 2 * public,
+        families * len(ports) + 2 * public + addresses,
         targets,
         targets * sets,
         pages * families * len(ports) * sets,

@@ -3,7 +3,9 @@
 import socket
 
 import pytest
-from scapy.layers.inet import TCP
+from scapy.layers.inet import ICMP, TCP
+from scapy.layers.inet6 import ICMPv6EchoRequest, ICMPv6ND_NS
+from scapy.layers.l2 import GRE
 
 from cilia.abi.enums import DropReason
 from cilia.contracts.services import ServicePort
@@ -24,7 +26,9 @@ from tests.bpf.external.edge import (
     framed,
     got,
 )
-from tests.bpf.external.talk import TCPS, UDPS, End, Talk
+from tests.bpf.external.talk import ROUTERS, TCPS, UDPS, End, Talk
+
+SECONDARY = ("192.0.2.77", "2001:db8::77")
 
 
 def test_a_backend_sees_the_client_and_answers_as_the_frontend(edge: Edge, talk: Talk) -> None:
@@ -126,6 +130,39 @@ def test_what_is_for_no_external_frontend_of_this_node_is_left_alone(native: Edg
         assert native.is_for_host(framed(talk.packet(talk.client, to)))
     assert native.is_for_host(framed(talk.packet(talk.client, talk.frontend), to=PEER_MAC))
     assert not native.is_for_host(framed(talk.packet(talk.client, talk.frontend)))
+
+
+def test_what_is_for_a_public_address_and_no_frontend_is_not_routed_back(edge: Edge, talk: Talk) -> None:
+    """As users of the peer report it: cilium/cilium#14118, #14176, #20436, #32195."""
+    edge.serve(talk.local)
+    elsewhere, ip = talk.frontend.at(81), talk.ip(talk.client.address, talk.frontend.address)
+    for packet in (
+        talk.packet(talk.client, elsewhere),
+        talk.error(talk.packet(elsewhere, talk.client)),
+        talk.fragments(talk.stranger, elsewhere)[1],
+        bytes(ip / (ICMPv6EchoRequest() if talk.is_ipv6 else ICMP())),
+        bytes(ip / GRE()),
+    ):
+        assert edge.from_world(packet) is DropReason.NO_FRONTEND
+    set_services(edge.here.objects)
+    assert got(edge.from_world(talk.packet(talk.client, elsewhere)), ROUTER)
+
+
+def test_a_public_address_that_the_node_has_keeps_its_other_ports(native: Edge, talk: Talk) -> None:
+    own = End(SECONDARY[talk.is_ipv6], 22)
+    native.here.own(own.address)
+    set_services(native.here.objects, service_view([talk.local.address], external_ips=(own.address,)))
+    assert native.is_for_host(framed(talk.packet(talk.client, own)))
+    native.here.disown(own.address)
+    assert not native.is_for_host(framed(talk.packet(talk.client, own)))
+
+
+@pytest.mark.parametrize(("hops", "is_heard"), [(255, True), (254, False)])
+def test_only_neighbours_ask_for_a_public_address_at_that_address(native: Edge, hops: int, is_heard: bool) -> None:
+    talk = Talk(True, socket.IPPROTO_ICMPV6)
+    native.serve(talk.local)
+    probe = talk.ip(ROUTERS[True], talk.frontend.address, hops) / ICMPv6ND_NS(tgt=talk.frontend.address)
+    assert native.is_for_host(framed(bytes(probe))) is is_heard
 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)

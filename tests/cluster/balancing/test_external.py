@@ -4,6 +4,7 @@ import errno
 import socket
 from collections.abc import Iterator
 from contextlib import closing
+from ipaddress import ip_address
 
 import pytest
 
@@ -14,6 +15,7 @@ from laboratory.balancing.site import Site
 from laboratory.namespaces import ip
 from laboratory.policies import Policies
 from services.agent.balancer.frontends import Kind
+from tests.cluster.balancing.flows import frames_of
 
 IP_MTU_DISCOVER, IP_MTU, IPV6_MTU = 10, 14, 24
 POLICY = """
@@ -93,6 +95,14 @@ def test_a_download_gets_through_a_narrow_router(site: Site, way: str) -> None:
                 assert {flow.ask(10_000).backend for _ in range(100)} == {"shop/web2"}
     finally:
         ip(hub, [f"route del {address}" for address in site.world.addresses])
+
+
+def test_a_packet_for_another_port_of_a_balancer_address_crosses_the_link_once(site: Site) -> None:
+    for target in site.targets(site.expose(), Kind.LOAD_BALANCER)[1::2]:
+        assert ask(site.world, target)
+        with frames_of(site.node.network, "eth0") as frames:
+            assert outcome(site.world, target._replace(port=81), seconds=SILENCE_SECONDS) == SILENT
+        assert sum(ip_address(target.address).packed in frame for frame in frames) == 1
 
 
 def test_connections_from_the_number_of_a_node_port_get_their_answers(site: Site) -> None:

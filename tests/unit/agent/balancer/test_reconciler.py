@@ -9,7 +9,7 @@ from cilia.abi import maps, structs
 from cilia.contracts.services import Algorithm, Backend, BackendState, Balancing, ServicePort, shard_of
 from cilia.datapath.errors import MapError
 from cilia.reconcile import plan
-from laboratory.service_maps import HERE, service_view
+from laboratory.service_maps import HERE, WEB, service_view
 from laboratory.simulation.kernel.maps import MemoryObjects
 from services.agent.address import parse_packed
 from services.agent.balancer.desired import entries_of
@@ -173,6 +173,24 @@ async def test_meddling_is_found_and_mended(meddling: int | str) -> None:
     await rig.reconciler.step()
     assert rig.contents() == before
     assert [each.total for each in await drift.look()] == [0]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("order", [(1, 2), (2, 1)])
+@in_fake_time
+async def test_a_shared_address_is_public_until_its_last_service_goes(order: tuple[int, int], restarts: bool) -> None:
+    rig, address = Rig(), structs.FrontendKey(parse_packed(WEB.balancer_ips[0]), 0, 0, is_external=True)
+    for _ in range(1 + restarts):
+        rig = Rig(rig.objects)
+        for each in (1, 2):
+            await rig.apply(service_view([], id=each, ports=(ServicePort("", 6, each),)), f"a/{each}")
+    list(rig.reconciler.plan.complete())
+    for each in order:
+        assert rig.objects.map(maps.FRONTENDS).lookup(address)
+        assert not any(drift.total for drift in await ServiceDrift(rig.maps, rig.reconciler).look())
+        await rig.apply(None, f"a/{each}")
+    assert not any(rig.contents())
+    assert not any(rig.maps.counts)
 
 
 @in_fake_time
