@@ -90,6 +90,23 @@ async def test_a_node_that_registers_as_its_leavings_are_removed_keeps_all() -> 
 
 
 @in_fake_time
+async def test_a_node_that_is_removed_during_a_look_is_no_orphan(monkeypatch: pytest.MonkeyPatch) -> None:
+    setting = Setting()
+    await setting.fill()
+    children = setting.etcd.children
+
+    async def answer_late(prefix: str) -> Sequence[str]:
+        found = await children(prefix)
+        await setting.replica.removal.remove(N1)
+        setting.replica.catch_up()
+        return found
+
+    monkeypatch.setattr(setting.etcd, "children", answer_late)
+    await setting.look()
+    assert KEYS.stale_node(N1) not in setting.etcd.keys()
+
+
+@in_fake_time
 async def test_the_mark_of_a_name_of_which_nothing_is_left_goes() -> None:
     setting = Setting()
     others = await setting.fill()
