@@ -23,7 +23,6 @@ from laboratory.cluster import LocalCluster
 from laboratory.external_host import ADDRESS, IPV6
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
-from laboratory.wait import block_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
@@ -128,11 +127,26 @@ def test_a_policy_that_comes_late_fails(cluster: LocalCluster, monkeypatch: pyte
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_test_leaves_nothing(cluster: LocalCluster, policies: Policies, number: signal.Signals) -> None:
-    command = [sys.executable, "-m", "cilia.commands.cli", "--cluster", cluster.layout.name, "connectivity", "test"]
+    command = ["env", "--default-signal=INT", sys.executable]  # a job in the background ignores it
+    command += ["-m", "cilia.commands.cli", "--cluster", cluster.layout.name, "connectivity", "test"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         assert process.stdout.readline().startswith("without policy"), "its second step is under way"
-        block_until(lambda: not is_clean(policies))
         process.send_signal(number)
         assert process.wait(60) == 128 + number
+    assert is_clean(policies)
+
+
+def test_an_interruption_amid_the_cleaning_up_lets_that_finish(
+    cluster: LocalCluster, policies: Policies, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clean_up = running.clean_up
+
+    def interrupt_at_the_end(_: Check) -> None:
+        command = asyncio.current_task()
+        assert command is not None
+        monkeypatch.setattr(running, "clean_up", lambda *arguments: command.cancel() and clean_up(*arguments))
+
+    with pytest.raises(asyncio.CancelledError):
+        check(cluster, interrupt_at_the_end, steps=())
     assert is_clean(policies)

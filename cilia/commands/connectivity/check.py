@@ -3,10 +3,10 @@
 import asyncio
 import secrets
 from collections import deque
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeVar
 
 from cilia.commands.connectivity.judgement import find_drop, find_problem
 from cilia.commands.connectivity.steps import STEPS, Step
@@ -23,6 +23,8 @@ from cilia.contracts.probes import Attempt, Attempted, CloseProbes, OpenProbe, P
 from cilia.contracts.tables import POLICIES, Node
 from cilia.errors import Failure, Refused, Unavailable
 from cilia.notify import Broadcast
+
+T = TypeVar("T")
 
 NAMESPACE: Final = "cilia-test-"
 """Beginning of the names of the tests' namespaces."""
@@ -88,7 +90,7 @@ class Check:
         if not step.policy:
             return
         request = ApplyPolicies(step.policy, "the connectivity test", self.namespace, author=self._session.person)
-        changed = await self._session.change("apply", request)
+        changed = await _finish(self._session.change("apply", request))
         realised = await await_realised(self._session, changed.revision, REALISATION_SECONDS)
         if not realised.complete:
             raise NotInForce(step.name, realised.stragglers)
@@ -189,7 +191,17 @@ async def open_check(
             yield Check(session, namespace, (*pods, *hosts, *beyond), drops)
     finally:
         if not keep:
-            await clean_up(session, namespace, [node.name for node in nodes])
+            await _finish(clean_up(session, namespace, [node.name for node in nodes]))
+
+
+async def _finish(work: Awaitable[T]) -> T:
+    """Do work that would leave something behind if it were cut short: one interruption waits."""
+    working = asyncio.ensure_future(work)
+    try:
+        return await asyncio.shield(working)
+    except asyncio.CancelledError:
+        await asyncio.gather(working, return_exceptions=True)
+        raise
 
 
 @asynccontextmanager
