@@ -91,6 +91,7 @@ def _changes(cluster: LocalCluster, count: int) -> Iterator[Figure]:
         assert len(list(backends.keys())) == count * BACKENDS
     yield summarize("services.endpoint_changed.ms", "ms", [each.in_force for each in timings])
     yield summarize("services.endpoint_changed.storing.ms", "ms", [each.storing for each in timings])
+    yield summarize("services.endpoint_changed.stored.ms", "ms", [each.in_force - each.storing for each in timings])
     yield summarize("services.endpoint_changed.answered.ms", "ms", [each.answered for each in timings])
     yield summarize("services.endpoint_changed.acknowledged.ms", "ms", [each.acknowledged for each in timings])
 
