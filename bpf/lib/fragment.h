@@ -166,8 +166,6 @@ static __noinline int parse_fragment(struct __sk_buff *ctx, struct packet *packe
 
 	if (!tracks_fragments)
 		return -DROP_FRAGMENT;
-	if (offset > end)
-		return -DROP_INVALID_PACKET;
 	if (!packet->is_error && (!bytes || (fragment & HAS_MORE_FRAGMENTS && bytes % 8) ||
 				  start + bytes > LONGEST_PACKET))
 		return -DROP_INVALID_FRAGMENT;

@@ -56,6 +56,8 @@ __noinline int parse_extensions(struct __sk_buff *ctx, struct packet *packet, __
 		return -DROP_INVALID_EXTENSION;
 	if (!is_protocol(packet))
 		return -DROP_UNKNOWN_L4;
+	if (cursor.offset > end)
+		return -DROP_INVALID_PACKET;
 	pull(ctx, cursor.offset + TCP_HEADER_BYTES, cursor.offset + TCP_HEADER_BYTES);
 	if (is_last)
 		fragment = bpf_ntohs(header.fragment) & (FRAGMENT_START | HAS_MORE_FRAGMENTS);

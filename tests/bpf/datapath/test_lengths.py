@@ -1,5 +1,7 @@
 """Ends of packets: what the frame has behind the IP packet is never read."""
 
+from socket import IPPROTO_GRE
+
 import pytest
 
 from cilia.abi.enums import DropReason
@@ -82,6 +84,13 @@ def test_an_extension_header_that_reaches_behind_the_packet_is_not_read(open_por
     whole = tcp(A6, B6)
     extended = whole[:20] + bytes((DESTINATION_OPTIONS,)) + whole[21:54] + bytes((6, 0, 1, 4, 0, 0, 0, 0))
     frame = fit(extended[: 54 + length]) + extended[54 + length :] + whole[54:]
+    assert open_port.run("from_pod", frame, "lxc1").retval == TC_ACT_SHOT
+    assert [event.reason for event in open_port.events()] == [DropReason.INVALID_PACKET]
+
+
+def test_an_extension_header_ends_within_the_packet_also_if_nothing_behind_it_is_read(open_port: Node) -> None:
+    whole, options = tcp(A6, B6), bytes((IPPROTO_GRE, 1, 1, 12)) + bytes(12)
+    frame = fit(whole[:20] + bytes((DESTINATION_OPTIONS,)) + whole[21:54] + options[:8]) + options[8:]
     assert open_port.run("from_pod", frame, "lxc1").retval == TC_ACT_SHOT
     assert [event.reason for event in open_port.events()] == [DropReason.INVALID_PACKET]
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 import pytest
-from scapy.layers.inet import ICMP, TCP, UDP
+from scapy.layers.inet import ICMP, IP, TCP, UDP
 from scapy.layers.inet6 import (
     ICMPv6PacketTooBig,
     IPv6ExtHdrDestOpt,
@@ -100,6 +100,12 @@ def test_eight_bytes_of_a_quoted_header_are_enough_and_fewer_are_not(open_port: 
     for length in range(header + 8):
         assert reason_of(open_port, too_big(quoted[:length], target, source)) == DropReason.INVALID_PACKET, length
     assert reason_of(open_port, too_big(quoted[: header + 8], target, source)) == 0
+
+
+@pytest.mark.parametrize("options", [bytes((1, 1, 1, 1)), bytes((131, 3, 4, 0))], ids=["harmless", "source route"])
+def test_options_of_a_quoted_header_are_not_read_behind_the_error(open_port: Node, options: bytes) -> None:
+    header = bytes(IP(src=A.address, dst=B.address, proto="gre", ihl=6, len=100))
+    assert reason_of(open_port, too_big(header, B, A) + options) == DropReason.INVALID_PACKET
 
 
 def behind(*headers: type) -> bytes:

@@ -121,6 +121,7 @@ def read_ipv4(ip: bytes, at: int, *, is_quoted: bool = False) -> Header:
     ip = whole(ip, number(ip, 2, 2), is_quoted=is_quoted)
     if ip[9] in (ICMP6, *EXTENSIONS):
         raise Unreadable(DropReason.UNKNOWN_L4)
+    need(ip, length)
     read_options(ip, length)
     header = Header(MAPPED | number(ip, 12, 4), MAPPED | number(ip, 16, 4), ip[9])
     bits = number(ip, 6, 2)
@@ -170,6 +171,7 @@ def read_ipv6(ip: bytes, at: int, *, is_quoted: bool = False) -> Header:
         raise Unreadable(DropReason.INVALID_EXTENSION)
     if header.protocol == ICMP:
         raise Unreadable(DropReason.UNKNOWN_L4)
+    need(ip, offset)
     header = replace(header, at=at + offset)
     if fragment is None or not number(fragment, 2, 2) & 0xFFF9:
         return read_payload(ip[offset:], header, is_quoted=is_quoted)
