@@ -85,7 +85,7 @@ static __always_inline int parse_ipv4(struct __sk_buff *ctx, struct packet *pack
 		return -DROP_UNKNOWN_L4;
 	next = cursor->offset + header;
 	if (header > sizeof(*ip)) {
-		if (next > cursor->end) /* of a quoted packet */
+		if (next > cursor->end) /* a quoted packet may be cut anywhere */
 			return -DROP_INVALID_PACKET;
 		verdict = parse_options(ctx, cursor->offset + sizeof(*ip), next);
 		if (verdict)

@@ -103,7 +103,7 @@ async def test_a_node_that_is_removed_during_a_look_is_no_orphan(monkeypatch: py
 
     monkeypatch.setattr(setting.etcd, "children", answer_late)
     await setting.look()
-    assert KEYS.stale_node(N1) not in setting.etcd.keys()
+    assert setting.etcd.value(KEYS.stale_node(N1)) is None
 
 
 @in_fake_time
