@@ -5,9 +5,12 @@ and ``>`` mean others' subjects, so no name holds one of them unless it stands l
 """
 
 import re
+import zlib
 from collections.abc import Iterable
 from difflib import get_close_matches
 from typing import Final
+
+from cilia.contracts.ids import NodeName
 
 LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 """RFC 1123 label: nodes, pools, namespaces, clusters."""
@@ -20,6 +23,8 @@ _RANDOM: Final = "bcdfghjklmnpqrstvwxz2456789"
 _COPY: Final = re.compile(rf"(-[{_RANDOM}]{{8,10}})?-[{_RANDOM}]{{5}}$|-\d+$")
 """Endings that Kubernetes' controllers give to the names of pods."""
 
+LONGEST_NODE: Final = 58
+"""Characters of a node's name that, after ``agent.``, fit into a certificate's common name."""
 MOST_TEXT: Final = 1024
 TEXT_IN_WORDS: Final = f"one line of at most {MOST_TEXT:,} printable characters"
 
@@ -32,6 +37,14 @@ def is_label(text: str) -> bool:
 def is_subdomain(text: str) -> bool:
     """Tell whether a text may be the name of a policy or a pod."""
     return SUBDOMAIN.fullmatch(text) is not None
+
+
+def node_name(in_kubernetes: str) -> NodeName:
+    """Return our name of a node of Kubernetes, whose names may have dots and 253 characters."""
+    name = in_kubernetes.replace(".", "-")
+    if len(name) > LONGEST_NODE:
+        name = f"{name[: LONGEST_NODE - 9]}-{zlib.crc32(in_kubernetes.encode()):08x}"
+    return NodeName(name)
 
 
 def is_text(text: str) -> bool:

@@ -28,6 +28,7 @@ from cilia.contracts.tables import (
     STALE_NODES,
     Table,
 )
+from cilia.contracts.workloads import MACHINES, WORKLOADS
 
 TABLES: Final[Mapping[str, tuple[Table[Any, Any], ...]]] = {
     "ipam": (NODES, STALE_NODES, POOLS),
@@ -36,11 +37,14 @@ TABLES: Final[Mapping[str, tuple[Table[Any, Any], ...]]] = {
     "recorder": (),
     "operator": (FINDINGS,),
     "loadbalancer": (services.SERVICES, services.BACKENDS),
+    "kubernetes": (WORKLOADS, MACHINES),
 }
 """Service -> the tables that it publishes."""
 INBOXES: Final = "_INBOX.>"
 TIMELINE_CALLS: Final = ("timeline", "policies-at", "identities-at", "endpoints-at", "verdict-at")
 _READ_BY_AGENTS: Final = (NODES, POOLS, PREFIXES, ADDRESSES, RESOLVED, services.SERVICES, services.BACKENDS)
+_BY_NODE: Final = (ENDPOINTS, WORKLOADS, MACHINES)
+"""Tables of which an agent reads its own node's shard."""
 
 
 def inbox(client: str) -> str:
@@ -94,6 +98,8 @@ def on_the_bus(subjects: Subjects, principal: Principal) -> Permissions | None:
             return of_observer(subjects, principal.name)
         case Role.HUBBLE:
             return of_hubble(subjects)
+        case Role.KUBERNETES:
+            return of_kubernetes(subjects)
         case role if role in SERVICES:
             return of_service(subjects, role)
         case _:
@@ -111,6 +117,7 @@ def in_etcd(keys: Keys, service: Role) -> KeyPermissions:
         Role.RECORDER: (keys.flows,),
         Role.OPERATOR: (keys.findings,),
         Role.LOADBALANCER: (keys.services, keys.loadbalancer, keys.service_revisions),
+        Role.KUBERNETES: (),
     }
     own = (keys.history(service), keys.progress(service), keys.leader(service))
     return KeyPermissions((keys.root,), (*owned[service], *own))
@@ -129,7 +136,7 @@ def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
             subjects.request("identity", "owners"),
             subjects.node(NodeName("*"), "addresses-wait"),
             *(subjects.snapshot(table) for table in _READ_BY_AGENTS),
-            subjects.snapshot(ENDPOINTS, node),
+            *(subjects.snapshot(table, node) for table in _BY_NODE),
             subjects.ack(node),
             subjects.flow("*", node),
             subjects.drift(node),
@@ -138,7 +145,7 @@ def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
         ),
         subscribe=(
             *(subjects.delta(table) for table in _READ_BY_AGENTS),
-            subjects.delta(ENDPOINTS, node),
+            *(subjects.delta(table, node) for table in _BY_NODE),
             subjects.delta_batch(RESOLVED, node),
             subjects.every("beacon"),
             subjects.node(node),
@@ -176,6 +183,24 @@ def of_service(subjects: Subjects, service: str) -> Permissions:
             subjects.ack(),
             f"{inbox(f'{service}.*')}.>",
         ),
+    )
+
+
+def of_kubernetes(subjects: Subjects) -> Permissions:
+    """Return what the watcher of an API server may: what a service may, and the calls by which
+    objects become ours, in its own name.
+    """
+    service = of_service(subjects, Role.KUBERNETES)
+    owners = ("policy", "loadbalancer")
+    return Permissions(
+        publish=(
+            *service.publish,
+            *(f"{subjects.request(owner, call)}.{Role.KUBERNETES}" for owner in owners for call in ("apply", "delete")),
+            *(subjects.request("policy", call) for call in ("states", "wait")),
+            f"{subjects.request('ipam', 'unregister')}.*",
+            subjects.observe(),
+        ),
+        subscribe=(*service.subscribe, subjects.flow("*")),
     )
 
 

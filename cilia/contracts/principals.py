@@ -20,6 +20,8 @@ class Role(StrEnum):
     RECORDER = "recorder"
     OPERATOR = "operator"
     LOADBALANCER = "loadbalancer"
+    KUBERNETES = "kubernetes"
+    """Watcher of an API server: a service that only clusters of Kubernetes have."""
     HUBBLE = "hubble"
     """Relay of flows: an observer to the bus, and a server to people."""
     AGENT = "agent"
@@ -35,6 +37,9 @@ class Role(StrEnum):
 
 
 SERVICES: Final = (Role.IPAM, Role.IDENTITY, Role.POLICY, Role.RECORDER, Role.OPERATOR, Role.LOADBALANCER)
+"""Services that every cluster has."""
+ELECTED: Final = (*SERVICES, Role.KUBERNETES)
+"""Services whose replicas elect one of them, and so are users of etcd."""
 SERVERS: Final = (Role.NATS, Role.ETCD)
 PEOPLE: Final = (Role.ADMIN, Role.OBSERVER)
 _NAMED: Final = (Role.AGENT, *PEOPLE)

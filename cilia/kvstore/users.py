@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.permissions import KeyPermissions, in_etcd
-from cilia.contracts.principals import SERVICES, Role
+from cilia.contracts.principals import ELECTED, Role
 from cilia.kvstore.channel import Channel
 from cilia.kvstore.config import EtcdConfig
 from cilia.kvstore.operations import prefix_end
@@ -36,7 +36,7 @@ async def enforce_permissions(config: EtcdConfig, cluster: str) -> None:
         users = _Users(channel)
         await users.add(ROOT, ROOT)
         await users.add(Role.KEEPER, ROOT)
-        for service in SERVICES:
+        for service in ELECTED:
             role = f"{cluster}.{service}"
             await users.permit(role, _grants(in_etcd(Keys(cluster), service)))
             await users.add(service, role)

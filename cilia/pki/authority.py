@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from cilia.contracts.principals import HUBBLE_HOST, SERVERS, SERVICES, Principal, Role, read_principal
+from cilia.contracts.principals import ELECTED, HUBBLE_HOST, SERVERS, Principal, Role, read_principal
 
 AUTHORITY_LIFE: Final = timedelta(days=3650)
 LIFE: Final = timedelta(days=365)
@@ -77,7 +77,7 @@ def issue(
     if principal.role is Role.HUBBLE:  # under a name of its own: it must not pass for NATS or etcd
         hosts, purposes = (HUBBLE_HOST,), [*purposes, ExtendedKeyUsageOID.SERVER_AUTH]
     elif not serves:
-        hosts = (ETCD_CLIENT,) if principal.role in (*SERVICES, Role.KEEPER) else ()
+        hosts = (ETCD_CLIENT,) if principal.role in (*ELECTED, Role.KEEPER) else ()
     if hosts:
         builder = builder.add_extension(x509.SubjectAlternativeName([_host(host) for host in hosts]), critical=False)
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)

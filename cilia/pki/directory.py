@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Final
 
 from cilia.contracts.permissions import on_the_bus
-from cilia.contracts.principals import SERVERS, SERVICES, Principal, Role, read_principal
+from cilia.contracts.principals import ELECTED, SERVERS, Principal, Role, read_principal
 from cilia.contracts.subjects import Subjects
 from cilia.pki.authority import (
     Holder,
@@ -43,7 +43,7 @@ from cilia.pki.authority import (
 from cilia.pki.errors import AuthorityExpired, BadPrincipal, DamagedCertificate, NoAuthority, NotRevocable, WrongPhase
 from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
 
-EVERYWHERE: Final = tuple(Principal(role) for role in (*SERVERS, *SERVICES, Role.HUBBLE, Role.KEEPER))
+EVERYWHERE: Final = tuple(Principal(role) for role in (*SERVERS, *ELECTED, Role.HUBBLE, Role.KEEPER))
 """Principals that every cluster has."""
 _NATS: Final = Principal(Role.NATS)
 NATS_CONFIG: Final = "nats.conf"
