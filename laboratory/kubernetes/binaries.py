@@ -1,0 +1,50 @@
+"""Kubernetes' programs and helm, from conda-forge, in a cache outside of the tree."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Final
+
+from cilia.errors import Failure
+
+VERSION: Final = "1.34.3"
+PACKAGES: Final = (f"kubernetes={VERSION}", "kubernetes-helm=4.2.0")
+PROGRAMS: Final = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kubectl", "helm")
+CACHE: Final = Path(os.environ.get("LABORATORY_CACHE", "/var/cache/cilia"))
+"""Directory of what takes long to fetch or to build; all checkouts share it."""
+PREFIX: Final = CACHE / f"kubernetes-{VERSION}"
+
+
+class NoKubernetes(Failure):
+    """Kubernetes can't be had on this machine."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(f"no Kubernetes {VERSION} on this machine: {reason}")
+
+
+def find_binaries() -> Path:
+    """Return the directory of the programs; micromamba fetches them the first time.
+
+    Raises:
+        NoKubernetes: They are neither here nor to be had.
+    """
+    directory = PREFIX / "bin"
+    if all((directory / name).exists() for name in PROGRAMS):
+        return directory
+    if shutil.which("micromamba") is None:
+        raise NoKubernetes(f"put micromamba on PATH, or {', '.join(PROGRAMS)} into {directory}")
+    command = ["micromamba", "create", "-y", "-p", str(PREFIX), "-c", "conda-forge", *PACKAGES]
+    fetched = subprocess.run(command, check=False, capture_output=True, text=True)
+    if fetched.returncode:
+        raise NoKubernetes(f"{' '.join(command)}: {fetched.stderr.strip()[-600:]}")
+    return directory
+
+
+def program(name: str) -> str:
+    """Return the path of one of the programs.
+
+    Raises:
+        NoKubernetes: It is neither here nor to be had.
+    """
+    return str(find_binaries() / name)
