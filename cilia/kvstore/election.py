@@ -58,6 +58,8 @@ class Election:
         self._unfit = unfit
         self._clock = clock
         self._until = -1.0
+        self.term = 0
+        """Revision at which this replica last won: that of the key, for as long as it leads."""
 
     @property
     def leading(self) -> bool:
@@ -102,7 +104,7 @@ class Election:
             won = await self._etcd.txn(Txn((absent(self._key),), (put(self._key, self._name.encode(), lease),)))
             if won.succeeded:
                 log.info("%s leads %s", self._name, self._key)
-                self._until = asked + self._ttl_seconds
+                self.term, self._until = won.revision, asked + self._ttl_seconds
                 await self._hold(lease)
         finally:
             self._until = -1.0

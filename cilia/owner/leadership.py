@@ -31,6 +31,11 @@ class Elected(Protocol):
         """True while this replica leads."""
         ...
 
+    @property
+    def term(self) -> int:
+        """Number that changes whenever it is elected anew."""
+        ...
+
 
 async def publish_while_elected(election: Elected, publishers: Sequence[TablePublisher[Any, Any]]) -> None:
     """Have the tables published while this replica is elected; until cancelled.
@@ -50,15 +55,15 @@ async def publish_while_elected(election: Elected, publishers: Sequence[TablePub
 
 
 async def run_while_elected(election: Elected, run: Callable[[], Awaitable[None]]) -> None:
-    """Have ``run`` run while this replica is elected, again after Unavailable; until cancelled."""
+    """Have ``run`` run in each term of this replica, again after Unavailable; until cancelled."""
     backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
     while True:
         if not election.leading:
             await asyncio.sleep(POLL_SECONDS)
             continue
-        running = asyncio.ensure_future(run())
+        term, running = election.term, asyncio.ensure_future(run())
         try:
-            while election.leading and not running.done():
+            while election.leading and election.term == term and not running.done():
                 await asyncio.wait((running,), timeout=POLL_SECONDS)
             if running.done():
                 await running

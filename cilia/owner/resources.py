@@ -1,7 +1,7 @@
 """Connections of a replica, opened first and closed last: its loops may still flush."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from signal import SIGINT, SIGTERM
@@ -9,6 +9,7 @@ from signal import SIGINT, SIGTERM
 from cilia.bus import Bus, connect_bus
 from cilia.contracts.keys import Keys
 from cilia.kvstore import Election, Etcd, connect_kvstore
+from cilia.kvstore.election import fit
 from cilia.lifecycle import stop_on_signals
 from cilia.owner.config import OwnerConfig
 from cilia.owner.mirror import Mirror
@@ -33,8 +34,13 @@ class Resources:
 
 
 @asynccontextmanager
-async def open_resources(service: str, config: OwnerConfig) -> AsyncIterator[Resources]:
+async def open_resources(
+    service: str, config: OwnerConfig, *, unfit: Callable[[], str] = fit
+) -> AsyncIterator[Resources]:
     """Connect to the bus and to etcd.
+
+    Args:
+        unfit: Returns why the replica must not lead, beside its vital signs, or an empty text.
 
     Raises:
         Unavailable: One of them doesn't answer.
@@ -52,7 +58,7 @@ async def open_resources(service: str, config: OwnerConfig) -> AsyncIterator[Res
             keys.leader(service),
             config.replica,
             ttl_seconds=config.election_seconds,
-            unfit=vitals.ailment,
+            unfit=lambda: vitals.ailment() or unfit(),
             clock=clock,
         )
         yield Resources(service, config, stop, bus, etcd, mirror, vitals, election)

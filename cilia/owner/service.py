@@ -1,7 +1,7 @@
 """A replica of a service that owns tables: all its loops, joined under the supervisor."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -9,6 +9,7 @@ from cilia.calls import Calls, serve, serve_alone
 from cilia.contracts.messages import Empty, OwnCertificate
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.health import serve_health
+from cilia.kvstore.election import fit
 from cilia.lifecycle import Loop, supervise
 from cilia.metrics import Metrics, measure_process
 from cilia.owner.config import OWN_SETTINGS
@@ -31,6 +32,7 @@ class Owner:
         publishers: Publishers of its tables.
         calls: Calls that it answers once it is ``ready``: its cache holds the whole state.
         loops: Its own, beside those that every owner has; one of them is the informer.
+        ailment: Returns what it lacks beside etcd and the bus, or an empty text.
     """
 
     resources: Resources
@@ -39,6 +41,7 @@ class Owner:
     loops: Mapping[str, Loop]
     ready: asyncio.Event
     metrics: Metrics
+    ailment: Callable[[], str] = fit
 
     async def run(self) -> None:
         """Run all loops until the replica is told to stop."""
@@ -96,4 +99,4 @@ class Owner:
                     self.resources.mirror.expect(publisher.changelog.expected)
 
     def _ailment(self) -> str:
-        return self.resources.vitals.ailment() if self.ready.is_set() else "no state yet"
+        return (self.resources.vitals.ailment() or self.ailment()) if self.ready.is_set() else "no state yet"

@@ -20,6 +20,7 @@ WORDS = Table[str, str]("words", "tests", str, str, lambda _: ONE_SHARD)
 @dataclass
 class Candidate:
     leading: bool = False
+    term: int = 0
 
 
 class Work:
@@ -38,6 +39,17 @@ class Work:
             await asyncio.Event().wait()
         finally:
             self.log.append(("ends", round(now(), 1)))
+
+
+@in_fake_time
+async def test_work_begins_anew_in_a_term_that_follows_the_former_at_once() -> None:
+    candidate, work = Candidate(leading=True), Work()
+    running = asyncio.create_task(run_while_elected(candidate, work.run))
+    await asyncio.sleep(5)
+    candidate.term += 1
+    await asyncio.sleep(5)
+    assert [act for act, _ in work.log] == ["begins", "ends", "begins"]
+    await end(running)
 
 
 @in_fake_time
