@@ -1,0 +1,180 @@
+"""Client of the API servers: one request, whichever of them answers it."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Final, TypeVar
+
+import aiohttp
+import msgspec
+
+from cilia.errors import BadConfig
+from services.kubernetes.api.config import ApiConfig
+from services.kubernetes.api.credentials import Credentials, read_credentials
+from services.kubernetes.api.errors import Away, Deposed, error_of
+from services.kubernetes.api.objects import Status
+
+T = TypeVar("T")
+
+JSON: Final = "application/json"
+CONNECT_SECONDS: Final = 3.0
+CREDENTIALS_SECONDS: Final = 300.0
+"""Age at which credentials are read again; the shortest token of a service account lives 600."""
+LONGEST_RETRY_AFTER_SECONDS: Final = 30.0
+ATTEMPTS: Final = 3
+"""Attempts of a request beside one for each further server."""
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A request.
+
+    Attributes:
+        lasts_seconds: Time that the server was told to take, beside that which any answer may.
+        fence: Tells whether it may still be sent; asked before each attempt.
+    """
+
+    method: str
+    path: str
+    query: Mapping[str, str | int] = field(default_factory=dict)
+    body: object = None
+    content_type: str = JSON
+    accept: str = JSON
+    lasts_seconds: float = 0.0
+    fence: Callable[[], bool] = lambda: True
+
+    def __str__(self) -> str:
+        return f"{self.method} {self.path}"
+
+
+class Client:
+    """Sends requests to the server that answered last, and to the next when that fails."""
+
+    def __init__(self, session: aiohttp.ClientSession, config: ApiConfig, credentials: Credentials) -> None:
+        self.config = config
+        self.requests = 0
+        """Requests that were sent, each attempt counted."""
+        self._session = session
+        self._clock = asyncio.get_running_loop().time
+        self._credentials, self._read_at = credentials, self._clock()
+        self._reading = asyncio.Lock()
+        self._server = 0
+        self._not_before = 0.0
+
+    async def call(self, request: Request, answer: type[T]) -> T:
+        """Send a request and decode its answer.
+
+        Raises:
+            Away, Deposed, Rejected: See :mod:`~.errors`.
+        """
+        async with self.open(request) as body:
+            data = await body.read()
+        try:
+            return msgspec.json.decode(data, type=answer)
+        except msgspec.DecodeError as error:
+            raise Away(f"{request}: the answer can't be read: {error}") from error
+
+    @asynccontextmanager
+    async def open(self, request: Request) -> AsyncIterator[aiohttp.StreamReader]:
+        """Send a request and give its answer as it comes; raises like :meth:`call`."""
+        server, response = await self._send(request)
+        try:
+            async with response:
+                yield response.content
+        except (aiohttp.ClientError, TimeoutError) as error:
+            self._pass_over(server)
+            raise Away(f"{request}: {str(error) or 'no end in time'}") from error
+
+    async def _send(self, request: Request) -> tuple[int, aiohttp.ClientResponse]:
+        """Try until a server takes the request; again only where it is certain that none has."""
+        problem: Exception = Away(str(request))
+        for _ in range(len(self._credentials.servers) - 1 + ATTEMPTS):
+            await asyncio.sleep(max(0.0, self._not_before - self._clock()))
+            await self._renew(older_than=self._clock() - CREDENTIALS_SECONDS)
+            server, began = self._server, self._clock()
+            try:
+                response = await self._attempt(request, server)
+                if response.status < HTTPStatus.MULTIPLE_CHOICES:
+                    return server, response
+                problem = error_of(str(request), await _status_of(response))
+            except (aiohttp.ClientError, TimeoutError) as error:
+                self._pass_over(server)
+                problem = Away(f"{request}: {str(error) or 'no answer in time'}")
+                if isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
+                    continue
+                raise problem from error
+            if response.status == HTTPStatus.UNAUTHORIZED:
+                await self._renew(older_than=began)
+            elif response.status == HTTPStatus.TOO_MANY_REQUESTS:
+                self._not_before = self._clock() + _retry_after(response)
+            else:
+                if isinstance(problem, Away):
+                    self._pass_over(server)
+                break
+        raise problem
+
+    async def _attempt(self, request: Request, server: int) -> aiohttp.ClientResponse:
+        if not request.fence():
+            raise Deposed
+        known, seconds = self._credentials, self.config.request_seconds
+        self.requests += 1
+        async with asyncio.timeout(seconds):
+            return await self._session.request(
+                request.method,
+                known.servers[server % len(known.servers)] + request.path,
+                params=request.query,
+                data=None if request.body is None else msgspec.json.encode(request.body),
+                headers={**known.headers, "Accept": request.accept, "Content-Type": request.content_type},
+                ssl=known.tls,
+                server_hostname=known.server_name,
+                proxy=known.proxy,
+                allow_redirects=False,
+                timeout=aiohttp.ClientTimeout(total=seconds + request.lasts_seconds, connect=CONNECT_SECONDS),
+            )
+
+    def _pass_over(self, server: int) -> None:
+        """Take the next server, unless another request has found this one failing already."""
+        self._server = max(self._server, server + 1)
+
+    async def _renew(self, *, older_than: float) -> None:
+        """Read credentials again, once for all who found them old."""
+        async with self._reading:
+            if self._read_at > older_than:
+                return
+            try:
+                async with asyncio.timeout(self.config.request_seconds):
+                    self._credentials = await read_credentials(self.config)
+            except (BadConfig, TimeoutError) as error:
+                raise Away(f"no new credentials: {str(error) or 'their plugin hangs'}") from error
+            finally:
+                self._read_at = self._clock()  # those that we have may still do
+
+
+async def _status_of(response: aiohttp.ClientResponse) -> Status:
+    """Return a refusal, also one of a proxy that has words of its own."""
+    async with response:
+        data = await response.read()
+    try:
+        status = msgspec.json.decode(data, type=Status)
+    except msgspec.DecodeError:
+        status = Status(message=data[:200].decode(errors="replace").strip())
+    return msgspec.structs.replace(status, code=response.status)
+
+
+def _retry_after(response: aiohttp.ClientResponse) -> float:
+    seconds = response.headers.get("Retry-After", "")
+    return min(float(seconds), LONGEST_RETRY_AFTER_SECONDS) if seconds.isdecimal() else 1.0
+
+
+@asynccontextmanager
+async def connect_api(config: ApiConfig) -> AsyncIterator[Client]:
+    """Give a client; no server has to answer yet.
+
+    Raises:
+        BadConfig: There are no credentials.
+    """
+    credentials = await read_credentials(config)
+    async with aiohttp.ClientSession(headers={"User-Agent": "cilia-kubernetes"}) as session:
+        yield Client(session, config, credentials)

@@ -1,0 +1,67 @@
+"""Credentials for the API server. kubernetes-asyncio reads them, with all that a kubeconfig may say
+(certificates, tokens, exec plugins, OIDC); its models and its watch are not used.
+"""
+
+import os
+import ssl
+from dataclasses import dataclass
+from typing import Final
+
+import yaml
+from kubernetes_asyncio.client.configuration import Configuration
+from kubernetes_asyncio.config.config_exception import ConfigException
+from kubernetes_asyncio.config.incluster_config import load_incluster_config
+from kubernetes_asyncio.config.kube_config import load_kube_config
+
+from cilia.errors import BadConfig
+from services.kubernetes.api.config import ApiConfig
+
+ANY_SERVER: Final = {"KUBERNETES_SERVICE_HOST": "kubernetes.default.svc", "KUBERNETES_SERVICE_PORT": "443"}
+"""Environment for the loader, which insists on a server, where the settings name theirs."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Credentials:
+    """All that a request needs to be let in."""
+
+    servers: tuple[str, ...]
+    tls: ssl.SSLContext
+    server_name: str | None
+    """Name in the servers' certificates; None: that of their URLs."""
+    proxy: str | None
+    headers: dict[str, str]
+
+
+async def read_credentials(config: ApiConfig) -> Credentials:
+    """Read credentials as they are now; an exec plugin is run.
+
+    Raises:
+        BadConfig: There are none, or they can't be read.
+    """
+    found = Configuration()
+    try:
+        if config.kubeconfig:
+            await load_kube_config(config.kubeconfig, client_configuration=found, persist_config=False)
+        else:
+            load_incluster_config(found, try_refresh_token=False, environ=ANY_SERVER if config.servers else os.environ)
+        tls = _context(found)
+    except (ConfigException, OSError, ValueError, TypeError, yaml.YAMLError) as error:
+        reason = str(error) if config.kubeconfig else f"name one, or run in a pod: {error}"
+        raise BadConfig("api.kubeconfig", config.kubeconfig, source="configuration", reason=reason) from error
+    token = found.api_key.get("BearerToken")
+    return Credentials(
+        servers=tuple(server.rstrip("/") for server in config.servers or (found.host,)),
+        tls=tls,
+        server_name=found.tls_server_name,
+        proxy=found.proxy,
+        headers={"Authorization": token.strip()} if token else {},
+    )
+
+
+def _context(found: Configuration) -> ssl.SSLContext:
+    context = ssl.create_default_context(cafile=found.ssl_ca_cert)
+    if found.cert_file:
+        context.load_cert_chain(found.cert_file, found.key_file)
+    if not found.verify_ssl:
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context

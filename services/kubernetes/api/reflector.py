@@ -1,0 +1,197 @@
+"""Reflector, as client-go calls it: the loop that lists one kind, and watches it from there on.
+
+A watch is resumed from the last version heard of, a bookmark's too. The kind is listed again when
+the server has forgotten that version, and when it may be another server: one that was away may have
+been restored from a backup, and would keep quiet about versions that it is yet to reach. A list is
+taken as a difference: what is the same causes nothing, and what is missing goes after the last
+page.
+"""
+
+import asyncio
+import logging
+import math
+import random
+from collections.abc import AsyncIterator, Callable
+from typing import Final, TypeVar
+
+import aiohttp
+import msgspec
+from msgspec import Raw
+
+from cilia.backoff import Backoff
+from cilia.errors import Unavailable
+from cilia.pace import Pace
+from services.kubernetes.api.client import JSON, Client, Request
+from services.kubernetes.api.errors import Away, Expired, NotFound, error_of
+from services.kubernetes.api.objects import Metadata, Object, Page, Part, Status, WatchEvent
+from services.kubernetes.api.resources import Resource
+from services.kubernetes.api.store import Store
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+FIRST_PAUSE_SECONDS: Final = 0.1
+LONGEST_PAUSE_SECONDS: Final = 5.0
+SOUND_SECONDS: Final = 1.0
+"""Life of a watch after which the next begins without a pause."""
+METADATA_ONLY: Final = f"{JSON};as=PartialObjectMetadata%s;g=meta.k8s.io;v=v1,{JSON}"
+_OBJECT: Final = msgspec.json.Decoder(Object)
+_EVENT: Final = msgspec.json.Decoder(WatchEvent)
+
+
+class Reflector(Store[T]):
+    """Store that follows the API server. ``run`` goes to the supervisor.
+
+    Args:
+        read: Gives what we keep of an object's JSON, which it must not hold on to; None for one
+            that doesn't concern us. One that it can't decode stays what it was.
+        metadata_only: The server is asked to send nothing else.
+    """
+
+    def __init__(
+        self, client: Client, resource: Resource, read: Callable[[Raw], T | None], *, metadata_only: bool = False
+    ) -> None:
+        super().__init__()
+        self.resource = resource
+        self.complete = asyncio.Event()
+        """Set once a whole list is here."""
+        self.problem = "not listed yet"
+        """Reason why it is behind the server; empty: none is known."""
+        self.lists = 0
+        self._client = client
+        self._read = read
+        self._metadata_only = metadata_only
+        self._clock = asyncio.get_running_loop().time
+        self._heard_at = self._clock()
+        self._version = ""
+        """Version from which the next watch goes on; empty: a list is due."""
+        self._is_short = False
+
+    @property
+    def age_seconds(self) -> float:
+        """Time since the server last showed that we have all; on a quiet kind, up to a watch's."""
+        return self._clock() - self._heard_at
+
+    async def is_gone(self, key: str) -> bool:
+        """Tell whether the server itself says that there is no such object; ask before anything is
+        removed for its absence. One that it has was missed, and the kind is listed again.
+
+        Raises:
+            Unavailable: It says nothing about this object.
+        """
+        try:
+            await self._client.call(Request("GET", self.resource.path(key), accept=self._accept("")), Part)
+        except NotFound as error:
+            if error.status.details.name != key.rpartition("/")[2]:  # a proxy's, or of the whole kind
+                raise
+            return key not in self.objects
+        self._is_short |= key not in self.objects
+        return False
+
+    async def run(self) -> None:
+        """List and watch until cancelled."""
+        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        while True:
+            try:
+                await (self._resume() if self._version and not self._is_short else self._list())
+                began = self._clock()
+                try:
+                    await self._watch()
+                finally:
+                    if self._clock() - began >= SOUND_SECONDS:
+                        backoff.reset()
+                if self._clock() - began >= SOUND_SECONDS:
+                    continue
+            except Unavailable as error:
+                if error.reason != self.problem:
+                    log.warning("%s: %s", self.resource.plural, error)
+                self.problem = error.reason
+                if isinstance(error, Expired):
+                    self._version = ""
+            await backoff.pause()
+
+    async def _list(self) -> None:
+        self._version, self._is_short = "", False
+        missing, query, pace = set(self.objects), {"limit": str(self._client.config.page_objects)}, Pace()
+        while True:
+            page = await self._client.call(self._request(query, "List"), Page)
+            for item in page.items or ():
+                key = _metadata(item).key
+                missing.discard(key)
+                self._take(key, item)
+                await pace.keep()
+            if not page.metadata.rest:
+                break
+            query = {**query, "continue": page.metadata.rest}
+        for key in missing:
+            self.put(key, None)
+            await pace.keep()
+        self._version, self._heard_at = page.metadata.resource_version, self._clock()
+        self.lists += 1
+        self.complete.set()
+
+    async def _resume(self) -> None:
+        """Make sure that the server knows our version, by a list that no object is in."""
+        query = {"resourceVersion": self._version, "resourceVersionMatch": "NotOlderThan"}
+        try:
+            await self._client.call(self._request(query | {"fieldSelector": "metadata.name=-"}, "List"), Page)
+        except Away:
+            self._version = ""
+            raise
+
+    async def _watch(self) -> None:
+        seconds = math.ceil(self._client.config.watch_seconds * random.uniform(0.5, 1))
+        query = {"watch": "1", "allowWatchBookmarks": "1", "resourceVersion": self._version}
+        request, pace = self._request(query | {"timeoutSeconds": str(seconds)}, "", seconds), Pace()
+        async with self._client.open(request) as body:
+            self.problem = ""
+            async for line in _lines(body):
+                self._take_event(request, line)
+                self._heard_at = self._clock()
+                await pace.keep()
+        self._heard_at = self._clock()
+
+    def _take_event(self, request: Request, line: bytes) -> None:
+        try:
+            event = _EVENT.decode(line)
+            if event.type == "ERROR":
+                raise error_of(str(request), msgspec.json.decode(event.object, type=Status))
+        except msgspec.DecodeError as error:
+            raise Expired(str(request), Status(message=f"an event can't be read: {error}")) from error
+        metadata = _metadata(event.object)
+        if event.type == "DELETED":
+            self.put(metadata.key, None)
+        elif event.type != "BOOKMARK":
+            self._take(metadata.key, event.object)
+        self._version = metadata.resource_version
+
+    def _take(self, key: str, text: Raw) -> None:
+        try:
+            found = self._read(text)
+        except msgspec.DecodeError as error:
+            log.error("%s %s can't be read, and stays what it was: %s", self.resource.kind, key, error)
+        else:
+            self.put(key, found)
+
+    def _request(self, query: dict[str, str], shape: str, seconds: float = 0.0) -> Request:
+        return Request("GET", self.resource.path(), query, accept=self._accept(shape), lasts_seconds=seconds)
+
+    def _accept(self, shape: str) -> str:
+        return METADATA_ONLY % shape if self._metadata_only else JSON
+
+
+def _metadata(text: Raw) -> Metadata:
+    try:
+        return _OBJECT.decode(text).metadata
+    except msgspec.DecodeError as error:
+        raise Expired("an object", Status(message=f"its metadata can't be read: {error}")) from error
+
+
+async def _lines(body: aiohttp.StreamReader) -> AsyncIterator[bytes]:
+    """Yield whole lines, however long; half of one at the end is none."""
+    rest = b""
+    async for data in body.iter_any():
+        *lines, rest = (rest + data).split(b"\n")
+        for line in filter(None, lines):
+            yield line

@@ -1,0 +1,44 @@
+"""Store of the objects of one kind, as far as we care for them. Pure."""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
+
+
+class Store(Generic[T]):
+    """Objects by key; its reflector is the only writer."""
+
+    def __init__(self) -> None:
+        self._objects: dict[str, T] = {}
+        self._subscribers: list[Callable[[str], None]] = []
+
+    @property
+    def objects(self) -> Mapping[str, T]:
+        """Live view, by ``namespace/name``, or by name where the kind has no namespaces."""
+        return self._objects
+
+    @contextmanager
+    def subscribe(self, changed: Callable[[str], None]) -> Iterator[None]:
+        """Have ``changed`` called with the key of each object that there is, and then of each that
+        comes, changes or goes. It notes the key, and leaves the work to a loop.
+        """
+        for key in self._objects:
+            changed(key)
+        self._subscribers.append(changed)
+        try:
+            yield
+        finally:
+            self._subscribers.remove(changed)
+
+    def put(self, key: str, found: T | None) -> None:
+        """Take an object, None for none; nobody hears of one that is what it was."""
+        if self._objects.get(key) == found:
+            return
+        if found is None:
+            del self._objects[key]
+        else:
+            self._objects[key] = found
+        for changed in self._subscribers:
+            changed(key)

@@ -1,0 +1,67 @@
+"""Writer of objects, for as long as a term lasts.
+
+The API server knows nothing of our election. So a write is sent only while the lease holds by our
+own clock, and one that builds on an object names its ``resourceVersion``: should it be held up on
+its way, it lands on nothing that a successor wrote.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum
+
+from services.kubernetes.api.client import JSON, Client, Request
+from services.kubernetes.api.objects import Metadata, Object, Part
+from services.kubernetes.api.resources import Resource
+
+
+class Patch(StrEnum):
+    """Ways in which a patch is read, by their media types."""
+
+    MERGE = "application/merge-patch+json"
+    """RFC 7386: a list is replaced as a whole."""
+    STRATEGIC = "application/strategic-merge-patch+json"
+    """Conditions are merged by their type; only for kinds that are built in."""
+
+
+@dataclass(frozen=True, slots=True)
+class Writer:
+    """Requests that change objects; each raises what :meth:`.Client.call` does.
+
+    Attributes:
+        leading: Tells whether the term still lasts.
+    """
+
+    client: Client
+    leading: Callable[[], bool]
+
+    async def create(self, resource: Resource, body: dict[str, object], namespace: str = "") -> Metadata:
+        """Make an object; Conflict if there is one of its name."""
+        return await self._write("POST", resource.path(f"{namespace}/"), _typed(resource, body), JSON)
+
+    async def replace(self, resource: Resource, key: str, body: dict[str, object]) -> Metadata:
+        """Put an object in place of the version that its metadata names; Conflict if that's old."""
+        return await self._write("PUT", resource.path(key), _typed(resource, body), JSON)
+
+    async def patch(
+        self, resource: Resource, known: Metadata, body: dict[str, object], *, of: str = "", way: Patch = Patch.MERGE
+    ) -> Metadata:
+        """Change an object beside its metadata; Conflict unless it still is the one known.
+
+        Args:
+            of: Its subresource, such as ``status``.
+        """
+        fenced = {**body, "metadata": {"resourceVersion": known.resource_version}}
+        return await self._write("PATCH", resource.path(known.key, of), fenced, way)
+
+    async def delete(self, resource: Resource, known: Metadata) -> None:
+        """Remove an object; Conflict unless it still is the one known."""
+        body = {"preconditions": {"uid": known.uid, "resourceVersion": known.resource_version}}
+        await self.client.call(Request("DELETE", resource.path(known.key), body=body, fence=self.leading), Part)
+
+    async def _write(self, method: str, path: str, body: object, content_type: str) -> Metadata:
+        request = Request(method, path, body=body, content_type=content_type, fence=self.leading)
+        return (await self.client.call(request, Object)).metadata
+
+
+def _typed(resource: Resource, body: dict[str, object]) -> dict[str, object]:
+    return {"apiVersion": resource.api_version, "kind": resource.kind, **body}

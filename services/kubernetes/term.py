@@ -1,0 +1,44 @@
+"""Term of the elected replica: the time in which it acts, and all that it acts with."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+from cilia.bus import Bus
+from cilia.contracts.ids import Revision
+from cilia.kvstore import Etcd
+from cilia.lifecycle import Loop
+from cilia.owner.leadership import run_while_elected
+from cilia.owner.resources import Resources
+from services.kubernetes.api.client import Client
+from services.kubernetes.api.writer import Writer
+
+
+@dataclass(frozen=True, slots=True)
+class Term:
+    """One term.
+
+    Attributes:
+        revision: Revision that wrote the leader's key; greater for each term. It fences our writes.
+        api: Writer that sends nothing once the term is over.
+    """
+
+    revision: Revision
+    bus: Bus
+    etcd: Etcd
+    api: Writer
+
+
+Work = Callable[[Term], Awaitable[None]]
+"""Work of a room: it runs until it is cancelled, and begins anew after it raised Unavailable."""
+
+
+def in_office(resources: Resources, client: Client, work: Work) -> Loop:
+    """Return the loop that does a room's work in each of this replica's terms."""
+    election = resources.election
+
+    def begin() -> Awaitable[None]:
+        revision = election.term
+        api = Writer(client, lambda: election.leading and election.term == revision)
+        return work(Term(Revision(revision), resources.bus, resources.etcd, api))
+
+    return lambda: run_while_elected(election, begin)

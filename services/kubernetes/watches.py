@@ -1,0 +1,56 @@
+"""Watches of a replica: one for each kind, whatever the number of nodes. Both replicas keep them,
+so that a new leader has nothing to list.
+"""
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from msgspec import Raw
+
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from services.kubernetes.api.client import Client
+from services.kubernetes.api.reflector import Reflector
+from services.kubernetes.api.resources import Resource
+
+T = TypeVar("T")
+
+
+class Watches:
+    """Reflectors that the rooms have asked for, while they were built."""
+
+    def __init__(self, client: Client, metrics: Metrics) -> None:
+        self._client = client
+        self._metrics = metrics
+        self._reflectors: dict[str, Reflector[Any]] = {}
+        metrics.gauge("api_requests", "requests sent to the API server", lambda: client.requests)
+
+    def watch(
+        self, resource: Resource, read: Callable[[Raw], T | None], *, metadata_only: bool = False
+    ) -> Reflector[T]:
+        """Return the reflector of a kind, which nobody has asked for before."""
+        assert resource.plural not in self._reflectors, f"{resource.plural} are watched once"
+        found = self._reflectors[resource.plural] = Reflector(self._client, resource, read, metadata_only=metadata_only)
+        gauge, kind = self._metrics.gauge, resource.kind
+        gauge(
+            "watch_age_seconds",
+            "time since the API server showed that we have all",
+            lambda: found.age_seconds,
+            kind=kind,
+        )
+        gauge("watch_objects", "objects that we keep", lambda: len(found.objects), kind=kind)
+        gauge("watch_lists", "times that all objects were listed", lambda: found.lists, kind=kind)
+        return found
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops to supervise."""
+        return {f"watch of {name}": each.run for name, each in self._reflectors.items()}
+
+    def ailment(self) -> str:
+        """Return which kinds are behind the API server and why, or an empty text."""
+        behind = [each for each in self._reflectors.values() if each.problem]
+        if not behind:
+            return ""
+        oldest = max(behind, key=lambda each: each.age_seconds)
+        others = f" and {len(behind) - 1} more kinds" if len(behind) > 1 else ""
+        return f"{oldest.resource.plural}{others} are {oldest.age_seconds:.0f} s old: {oldest.problem}"

@@ -1,0 +1,127 @@
+"""Pods and namespaces, as far as they make an identity. Pure.
+
+A pod is some 5 kB of JSON that changes with each of its containers' states; what is kept of it
+changes with its labels, and shares them with the other pods of its workload.
+"""
+
+import sys
+from functools import lru_cache
+from typing import Final, TypeVar
+
+import msgspec
+from msgspec import Raw, Struct
+
+from cilia.contracts.ids import NamedPort, NodeName
+from cilia.contracts.labels import is_platform_key
+from cilia.contracts.names import node_name
+from cilia.contracts.workloads import Pairs
+from services.kubernetes.api.objects import Part
+
+T = TypeVar("T")
+
+ENDED: Final = ("Succeeded", "Failed")
+
+
+class Pod(Struct, frozen=True, gc=False):
+    """A pod that is bound to a node, and has a network of its own or will."""
+
+    node: NodeName
+    uid: str
+    sandbox_uid: str
+    """Uid by which its runtime knows it: a static pod's differs from its mirror's."""
+    labels: Pairs
+    service_account: str
+    named_ports: tuple[NamedPort, ...]
+
+
+class _Annotations(Part, frozen=True, rename={"mirror": "kubernetes.io/config.mirror"}):
+    mirror: str = ""
+
+
+class _Metadata(Part, frozen=True):
+    uid: str = ""
+    labels: dict[str, str] | None = None
+    annotations: _Annotations | None = None
+
+
+class _Port(Part, frozen=True):
+    container_port: int
+    name: str = ""
+    protocol: str = "TCP"
+
+
+class _Container(Part, frozen=True):
+    ports: tuple[_Port, ...] = ()
+    restart_policy: str = ""
+
+
+class _Spec(Part, frozen=True):
+    node_name: str = ""
+    host_network: bool = False
+    service_account_name: str = ""
+    containers: tuple[_Container, ...] = ()
+    init_containers: tuple[_Container, ...] = ()
+
+
+class _Status(Part, frozen=True):
+    phase: str = ""
+
+
+class _Object(Part, frozen=True):
+    metadata: _Metadata
+    spec: _Spec = _Spec()
+    status: _Status = _Status()
+
+
+class _Namespace(Part, frozen=True):
+    metadata: _Metadata
+
+
+_POD: Final = msgspec.json.Decoder(_Object)
+_NAMESPACE: Final = msgspec.json.Decoder(_Namespace)
+
+
+def read_pod(text: Raw) -> Pod | None:
+    """Return what is kept of a pod; None for one that no agent will be asked to connect.
+
+    Labels by which the platform vouches for a pod are left out: its owner can't give them.
+    """
+    found = _POD.decode(text)
+    metadata, spec = found.metadata, found.spec
+    if not spec.node_name or spec.host_network or found.status.phase in ENDED:
+        return None
+    labels = sorted(pair for pair in (metadata.labels or {}).items() if not is_platform_key(pair[0]))
+    return Pod(
+        node=NodeName(sys.intern(node_name(spec.node_name))),
+        uid=metadata.uid,
+        sandbox_uid=(metadata.annotations and metadata.annotations.mirror) or metadata.uid,
+        labels=_shared(tuple(map(_shared, labels))),
+        service_account=sys.intern(spec.service_account_name),
+        named_ports=_shared(_named_ports(spec)),
+    )
+
+
+def read_namespace(text: Raw) -> Pairs:
+    """Return a namespace's labels."""
+    return tuple(sorted((_NAMESPACE.decode(text).metadata.labels or {}).items()))
+
+
+def _named_ports(spec: _Spec) -> tuple[NamedPort, ...]:
+    """Return the ports of containers and sidecars; of two of one name the first, as a Service's."""
+    sidecars = (each for each in spec.init_containers if each.restart_policy == "Always")
+    ports: dict[tuple[str, str], int] = {}
+    for container in (*spec.containers, *sidecars):
+        for port in container.ports:
+            if port.name:
+                ports.setdefault((port.name, port.protocol), port.container_port)
+    return tuple(sorted((name, protocol, number) for (name, protocol), number in ports.items()))
+
+
+@lru_cache(maxsize=1 << 16)
+def _first_seen(value: object) -> object:
+    return value
+
+
+def _shared(value: T) -> T:
+    """Return an equal value that others have already, if there is a recent one."""
+    return _first_seen(value)  # type: ignore[return-value]

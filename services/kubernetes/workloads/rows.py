@@ -1,0 +1,53 @@
+"""Rows of the table of workloads, and which of them a change concerns. Pure."""
+
+import sys
+from collections.abc import Iterable, Mapping
+
+from cilia.contracts.workloads import Pairs, Workload, WorkloadKey
+from services.kubernetes.workloads.pods import Pod
+
+
+class Rows:
+    """Rows of live views of pods and namespaces.
+
+    A pod whose namespace isn't known has no row, rather than one that lacks the namespace's labels.
+    """
+
+    def __init__(self, pods: Mapping[str, Pod], namespaces: Mapping[str, Pairs]) -> None:
+        self._pods = pods
+        self._namespaces = namespaces
+        self.by_node: dict[str, dict[WorkloadKey, Workload]] = {}
+        self._members: dict[str, dict[str, WorkloadKey]] = {}
+        """Namespace -> name -> key of each pod that :meth:`derive` has seen."""
+
+    def pods_of(self, namespace: str) -> Iterable[str]:
+        """Return the keys of the pods that a change of a namespace concerns."""
+        return (f"{namespace}/{name}" for name in self._members.get(namespace, ()))
+
+    def derive(self, pod: str) -> dict[WorkloadKey, Workload | None]:
+        """Bring a pod's row up to date; return what changed, None for a row that went."""
+        namespace, _, name = pod.partition("/")
+        members, found = self._members.setdefault(namespace, {}), self._pods.get(pod)
+        former = members.pop(name, None)
+        rows: dict[WorkloadKey, Workload | None] = {} if former is None else {former: None}
+        if found is not None:
+            key = members[name] = WorkloadKey(found.node, sys.intern(namespace), name)
+            rows[key] = _row_of(found, self._namespaces.get(namespace))
+        elif not members:
+            del self._members[namespace]
+        return {key: row for key, row in rows.items() if self._put(key, row)}
+
+    def _put(self, key: WorkloadKey, row: Workload | None) -> bool:
+        shard = self.by_node.setdefault(key.node, {})
+        before = shard.pop(key, None)
+        if row is not None:
+            shard[key] = row
+        elif not shard:
+            del self.by_node[key.node]
+        return before != row
+
+
+def _row_of(pod: Pod, namespace_labels: Pairs | None) -> Workload | None:
+    if namespace_labels is None:
+        return None
+    return Workload(pod.sandbox_uid, pod.labels, namespace_labels, pod.service_account, pod.named_ports)

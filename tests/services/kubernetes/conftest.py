@@ -1,0 +1,15 @@
+"""A double of the API server for each test."""
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from laboratory.kubernetes.double.server import Double, start_double
+
+
+@pytest.fixture
+async def api(tmp_path: Path) -> AsyncIterator[Double]:
+    """An API server of this test alone: ``stage.inside("kubernetes", api_kubeconfig=...)``."""
+    async with start_double(tmp_path) as double:
+        yield double

@@ -1,0 +1,98 @@
+"""Workloads and machines from the API server to an agent's copy, through faults of all between."""
+
+import asyncio
+import signal
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import TypeVar
+
+from cilia.contracts.ids import NodeName
+from cilia.contracts.keys import Keys
+from cilia.contracts.tables import Table
+from cilia.contracts.workloads import MACHINES, WORKLOADS, Machine, Workload, WorkloadKey
+from cilia.table.subscriber import TableSubscriber
+from laboratory.kubernetes.double.objects import namespace, node, pod
+from laboratory.kubernetes.double.server import Double, start_double
+from laboratory.services import Stage
+from laboratory.wait import wait_until
+from tests.fakes.clock import end
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+WEB = WorkloadKey(NodeName("node1"), "shop", "web")
+
+
+@asynccontextmanager
+async def subscribed(stage: Stage, table: Table[K, V], shard: str = "node1") -> AsyncIterator[TableSubscriber[K, V]]:
+    subscriber = TableSubscriber(stage.bus, table, (shard,))
+    running = asyncio.create_task(subscriber.run())
+    try:
+        yield subscriber
+    finally:
+        await end(running)
+
+
+async def wait_labels(table: TableSubscriber[WorkloadKey, Workload], **labels: str) -> None:
+    await wait_until(lambda: WEB in table.rows("node1") and dict(table.rows("node1")[WEB].labels) == labels)
+
+
+async def leader(stage: Stage) -> str:
+    record = await stage.kvstore.get(Keys(stage.cluster).leader("kubernetes"))
+    return record.value.decode() if record else ""
+
+
+async def test_an_agent_hears_of_its_own_node_and_pods_as_they_change(stage: Stage, api: Double) -> None:
+    api.apply(namespace("shop", team="a"), pod("shop/web", app="web"), pod("shop/far", "node2"))
+    api.apply(node("node1", "10.0.1.0/24", zone="a"), node("node2"))
+    async with (
+        stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig)),
+        subscribed(stage, WORKLOADS) as workloads,
+        subscribed(stage, MACHINES) as machines,
+    ):
+        await wait_labels(workloads, app="web")
+        uid = api.get("Pod", "shop/web")["metadata"]["uid"]
+        assert workloads.rows("node1") == {WEB: Workload(uid, (("app", "web"),), (("team", "a"),))}
+        await wait_until(lambda: machines.rows("node1") == {"node1": Machine((("zone", "a"),), ("10.0.1.0/24",))})
+        api.apply(namespace("shop", team="b"), node("node1", "10.0.1.0/24"))
+        await wait_until(lambda: workloads.rows("node1")[WEB].namespace_labels == (("team", "b"),))
+        await wait_until(lambda: not machines.rows("node1")[NodeName("node1")].labels)
+        api.delete("Pod", "shop/web")
+        await wait_until(lambda: not workloads.rows("node1"))
+
+
+async def test_a_frozen_leader_is_succeeded_without_a_list_and_undoes_nothing(stage: Stage, api: Double) -> None:
+    """Trap 27, for the tables."""
+    api.apply(namespace("shop"), pod("shop/web", v="1"))
+    async with AsyncExitStack() as stack:
+        workloads = await stack.enter_async_context(subscribed(stage, WORKLOADS))
+        first = await stack.enter_async_context(stage.service("kubernetes", "a", api_kubeconfig=str(api.kubeconfig)))
+        await wait_labels(workloads, v="1")
+        await stack.enter_async_context(stage.inside("kubernetes", "b", api_kubeconfig=str(api.kubeconfig)))
+        await wait_until(lambda: sum(call[:2] == ("watch", "pods") for call in api.calls) >= 2)
+        first.process.send_signal(signal.SIGSTOP)
+        try:
+            for version in "23":
+                api.apply(pod("shop/web", v=version))
+                await wait_labels(workloads, v=version)
+        finally:
+            first.process.send_signal(signal.SIGCONT)
+        api.apply(pod("shop/web", v="4"))
+        await wait_labels(workloads, v="4")
+        assert sum(call[:2] == ("list", "pods") and "limit" in call.query for call in api.calls) == 2
+
+
+async def test_the_leader_stays_while_nobody_has_the_api_server_and_yields_to_one_who_has(
+    stage: Stage, api: Double
+) -> None:
+    api.apply(namespace("shop"), pod("shop/web", v="1"))
+    async with stage.inside("kubernetes", "a", api_kubeconfig=str(api.kubeconfig)):
+        async with subscribed(stage, WORKLOADS) as workloads:
+            await wait_labels(workloads, v="1")
+        await api.stop()
+        async with subscribed(stage, WORKLOADS) as restarted, start_double(stage.directory / "other") as other:
+            await wait_labels(restarted, v="1")
+            other.apply(namespace("shop"), pod("shop/web", v="2"))
+            async with stage.inside("kubernetes", "b", api_kubeconfig=str(other.kubeconfig)):
+                await wait_labels(restarted, v="2")
+                assert await leader(stage) == "b"
