@@ -14,7 +14,7 @@ from cilia.contracts.tables import Node, Pool
 class RegisterNode(NodeMessage, frozen=True):
     """``ipam.register``: enter the cluster, or come back. Idempotent.
 
-    Incarnation and blocks of a node that is registered stay.
+    Incarnation and blocks of a node that is registered stay, unless others are ``assigned``.
     """
 
     name: NodeName
@@ -31,6 +31,10 @@ class RegisterNode(NodeMessage, frozen=True):
     """
     blocks: tuple[str, ...] = ()
     """Blocks that its pods have addresses of; it gets them again unless they are others' now."""
+    assigned: tuple[str, ...] = ()
+    """Blocks that Kubernetes gave it, one of each of its pools: it gets these and loses all others.
+    None: ipam chooses.
+    """
 
     @property
     def signer(self) -> NodeName:

@@ -127,9 +127,9 @@ class IpamCache:
         """
         memory = self.former_grants.get(node)
         former = dict.fromkeys((*(memory.row.cidrs if memory else ()), *claimed))
-        return tuple(cidr for cidr in former if self._holder(cidr) in (None, node))
+        return tuple(cidr for cidr in former if self.holder(cidr) in (None, node))
 
-    def _holder(self, cidr: str) -> NodeName | None:
+    def holder(self, cidr: str) -> NodeName | None:
         """Return the node that has a block; empty: there is no such block."""
         pool = self.pool_of(cidr)
         if pool is None:

@@ -13,6 +13,7 @@
     +-- NodeLives           the node is not stale, so it isn't removed by mistake
     +-- BlockNotHeld        the node gives back what it doesn't have
     +-- BlockInUse          the node gives back what a pod has an address of
+    +-- BlockTaken          the block that Kubernetes gave a node is still another's
     +-- AddressNotFree      nobody may have an address, or its block is another node's
     +-- BadField            a field of the request makes no sense
     +-- TooContended        others were faster, time and again
@@ -107,6 +108,15 @@ class BlockInUse(Refused):
     def __init__(self, cidr: str, endpoint: Endpoint) -> None:
         text = f"block {cidr}: endpoint {endpoint.namespace}/{endpoint.name} has an address of it"
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="cidr", value=cidr))
+
+
+class BlockTaken(Refused):
+    """The block that Kubernetes gave a node is another node's."""
+
+    def __init__(self, cidr: str, holder: str) -> None:
+        whose = f"that of node {holder!r}" if holder else "another node's"
+        text = f"podCIDR {cidr} is still {whose}; it comes once that node is removed, or has another"
+        super().__init__(Problem(ProblemCode.CONFLICT, text, field="assigned", value=cidr))
 
 
 class AddressNotFree(Refused):

@@ -28,6 +28,7 @@ from services.ipam.errors import (
     BadField,
     BlockInUse,
     BlockNotHeld,
+    BlockTaken,
     NodeConflict,
     NoSuchNode,
     NoSuchPool,
@@ -37,7 +38,7 @@ from services.ipam.errors import (
     TooContended,
     WrongFamily,
 )
-from services.ipam.pools import AddressPool, choose_block
+from services.ipam.pools import AddressPool, check_assigned, choose_block
 
 ATTEMPTS: Final = 20
 FIRST_PAUSE_SECONDS: Final = 0.002
@@ -68,7 +69,8 @@ class Grants:
         """Enter a node, or find it again with the incarnation and the blocks that it has.
 
         Raises:
-            BadField: Its address is one for pods.
+            BadField: Its address is one for pods, or what is assigned is no block of its pools.
+            BlockTaken: What is assigned to it is another node's.
             NodeConflict: The name belongs to another machine; one that shows its incarnation is the
                 same.
             NoSuchPool, WrongFamily, PoolExhausted: There is no block to begin with; for a node that
@@ -78,6 +80,8 @@ class Grants:
         for field, address in (("ipv4", request.ipv4), ("ipv6", request.ipv6)):
             if address and self.cache.is_for_pods(address):
                 raise BadField(field, address, "lies in a pool, whose addresses are for pods")
+        if request.assigned:
+            check_assigned(request.assigned, self._pools_of(request))
         lost: set[str] = set()
         backoff = self._backoff()
         for _ in range(ATTEMPTS):
@@ -195,8 +199,7 @@ class Grants:
 
     async def _enter(self, request: RegisterNode, lost: set[str]) -> Registration | None:
         """Register a node that has no row; None if another registration or grant came first."""
-        regained = self._regainable(request, (), lost)
-        cidrs = (*regained, *self._choose_missing(request, regained, lost))
+        cidrs = self._further(request, (), lost)
         row = Node(request.name, request.ipv4, request.ipv6, request.labels, cidrs)
         revision = await self._write(row, modified=None, granted=cidrs, lost=lost)
         return None if revision is None else Registration(row, Incarnation(revision), revision)
@@ -206,8 +209,12 @@ class Grants:
         went meanwhile.
         """
         former = found.row.pod_cidrs
-        regained = self._regainable(request, former, lost)
-        granted = (*regained, *self._choose_missing(request, (*former, *regained), lost))
+        if request.assigned and (returned := [cidr for cidr in former if cidr not in request.assigned]):
+            # They go by themselves, first: two nodes may each have been given the other's.
+            row = msgspec.structs.replace(found.row, pod_cidrs=tuple(c for c in former if c not in returned))
+            await self._write(row, modified=found.revision, returned=returned)
+            return None
+        granted = self._further(request, former, lost)
         cidrs = (*former, *granted)
         row = msgspec.structs.replace(
             found.row, ipv4=request.ipv4, ipv6=request.ipv6, labels=request.labels, pod_cidrs=cidrs
@@ -254,6 +261,24 @@ class Grants:
             lost.update(cidr for cidr, key in blocks.items() if outcome.value(key) is not None)
         return None
 
+    def _further(self, request: RegisterNode, held: Sequence[str], lost: set[str]) -> tuple[str, ...]:
+        """Return the blocks that a registration grants beside those that the node holds."""
+        if not request.assigned:
+            regained = self._regainable(request, held, lost)
+            return (*regained, *self._choose_missing(request, (*held, *regained), lost))
+        wanted = tuple(cidr for cidr in request.assigned if cidr not in held)
+        for cidr in lost.intersection(wanted):
+            raise BlockTaken(cidr, self.cache.holder(cidr) or "")
+        return wanted
+
+    def _pools_of(self, request: RegisterNode) -> tuple[AddressPool, ...]:
+        """Return the pools that a node asks for, IPv4's first."""
+        wanted = {"pool": (request.pool, 4), "pool6": (request.pool6, 6)}
+        for field, (name, version) in wanted.items():
+            if name and self._pool(name, field).version != version:
+                raise WrongFamily(field, name, version)
+        return tuple(self._pool(name) for name, _ in wanted.values() if name)
+
     def _regainable(self, request: RegisterNode, held: Sequence[str], lost: set[str]) -> tuple[str, ...]:
         """Return the free blocks beside ``held`` that a node had, as we know or as it says."""
         known = self.cache.regainable(request.name, request.blocks)
@@ -271,12 +296,8 @@ class Grants:
 
     def _choose_missing(self, request: RegisterNode, cidrs: Sequence[str], lost: set[str]) -> tuple[str, ...]:
         """Choose a block of each pool that a node asks for and that none of its ``cidrs`` is of."""
-        wanted = {"pool": (request.pool, 4), "pool6": (request.pool6, 6)}
-        for field, (name, version) in wanted.items():
-            if name and self._pool(name, field).version != version:
-                raise WrongFamily(field, name, version)
         present = {self.cache.pool_of(cidr) for cidr in cidrs}
-        missing = [name for name, _ in wanted.values() if name and name not in present]
+        missing = [pool.name for pool in self._pools_of(request) if pool.name not in present]
         try:
             return tuple(self._choose(name, request.name, lost) for name in missing)
         except PoolExhausted:

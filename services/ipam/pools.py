@@ -12,7 +12,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_label
 from cilia.contracts.tables import Pool
 from cilia.errors import BadConfig
-from services.ipam.errors import PoolExhausted
+from services.ipam.errors import BadField, PoolExhausted
 from services.ipam.ranges import BlockRange, Network, lies_in
 
 SMALLEST_BLOCK_BITS: Final = 2
@@ -138,6 +138,27 @@ def choose_block(
                 if cidr not in avoided:
                     return cidr
     raise PoolExhausted(pool=pool.name, networks=pool.networks, block_prefix=pool.block_prefix, blocks=pool.blocks)
+
+
+def check_assigned(cidrs: Sequence[str], pools: Sequence[AddressPool]) -> None:
+    """Make sure that the blocks which Kubernetes gave a node are one of each of its pools.
+
+    Raises:
+        BadField: Names the block, and what the pool would have to be.
+    """
+    blocks = {block.version: block for block in map(ip_network, cidrs)}
+    if len(cidrs) != len(pools) or blocks.keys() != {pool.version for pool in pools}:
+        raise BadField("podCIDRs", ",".join(cidrs), f"must be one block of each of {', '.join(map(str, pools))}")
+    for pool in pools:
+        block = blocks[pool.version]
+        if str(block) not in cidrs:
+            raise BadField("podCIDRs", ",".join(cidrs), f"write it as {block}")
+        if not any(lies_in(block, network) for network in pool.networks):
+            reason = f"lies outside of ipam's pool {pool}, whose network must be Kubernetes' --cluster-cidr"
+            raise BadField("podCIDR", str(block), reason)
+        if block.prefixlen != pool.block_prefix:
+            reason = f"ipam's pool {pool} has blocks of /{pool.block_prefix}, not of Kubernetes' --node-cidr-mask-size"
+            raise BadField("podCIDR", str(block), reason)
 
 
 def parse_pools(texts: Sequence[str], *, field: str = "pools") -> Mapping[str, AddressPool]:

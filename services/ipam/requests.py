@@ -57,6 +57,8 @@ class Requests:
         _check_labels(request.labels)
         for cidr in request.blocks:
             _check_block("blocks", cidr)
+        for cidr in request.assigned:
+            _check_block("assigned", cidr)
         if not (request.pool or request.pool6):
             raise BadField("pool", request.pool, "a node's pods have addresses of one pool at least")
         registration = await self.grants.register(request)
