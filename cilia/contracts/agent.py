@@ -81,6 +81,9 @@ class CreateEndpoint(Message, frozen=True):
     """Most that it gets in the long run, in bits per second; 0: no limit."""
     egress_rate: int = 0
     """Most that it sends, likewise."""
+    uid: str = ""
+    """UID of its pod in Kubernetes, whose labels it follows from then on; empty: it is none's."""
+    service_account: str = ""
 
 
 class EndpointReference(Message, frozen=True):
@@ -289,6 +292,7 @@ class LoopName(StrEnum):
     DRIFT = "drift"
     FLOWS = "flows"
     FLOW_QUOTA = "flow quota"
+    POD_LABELS = "pod labels"
 
 
 class LoopStatus(Message, frozen=True):

@@ -42,6 +42,7 @@ from services.agent.probes.room import ProbeRoom
 from services.agent.room import Room, join_loops
 from services.agent.routes.room import RouteRoom
 from services.agent.sockets.room import SocketRoom
+from services.agent.workloads.room import WorkloadRoom
 
 R = TypeVar("R", bound=Room)
 
@@ -110,10 +111,11 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     node.feeds += [ipcache.feed_nodes, routes.reconciler.feed, nat.reconciler.feed, health.feed]
     node.registered += [ipcache.registered, routes.registered, host.registered]
     node.comparisons.append(endpoints.compare)
-    cni = opened(CniRoom(config, kernel, node, endpoints, deletions))
+    workloads = WorkloadRoom(config, node, endpoints, balancer) if config.kubernetes.enabled else None
+    cni = opened(CniRoom(config, kernel, node, endpoints, deletions, workloads.pods if workloads else None))
     probes = opened(ProbeRoom(kernel, endpoints))
     rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]
-    rooms += [balancer, sockets, probes, events, health]
+    rooms += [balancer, sockets, probes, events, health, *filter(None, [workloads])]
     rooms.append(opened(CheckRoom(config, node, balancer.directory, events.log)))
     rooms.append(AnnouncerRoom(config.cluster, kernel, bus, balancer.directory, events.log))
     rooms += map(opened, _optional_rooms(config, flows, events))

@@ -7,13 +7,14 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final, NoReturn
 
 from msgspec import Struct
+from msgspec.structs import force_setattr
 
 from cilia.bus import BusConfig
 from cilia.config import Sources
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import BadLabel
 from cilia.contracts.labels import node as node_labels
-from cilia.contracts.names import LABEL_IN_WORDS, is_label
+from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_name
 from cilia.errors import BadConfig
 from cilia.logs import LogConfig
 from cilia.telemetry import TelemetryConfig
@@ -191,10 +192,33 @@ class CniConfig(Struct, frozen=True, kw_only=True):
             _refuse("cni.chained", "bandwidth", "pods' packets pass its queues by; cilia-cni limits rates itself")
 
 
+class KubernetesConfig(Struct, frozen=True, kw_only=True):
+    """Pods and node as Kubernetes describes them (docs/kubernetes/pods.md)."""
+
+    enabled: bool = False
+    """Runtimes' containers are Kubernetes' pods, and have the labels that it tells, and no others.
+    """
+    pod_cidrs: bool = False
+    """The node's blocks are its Node's ``podCIDRs``."""
+    node_labels: tuple[str, ...] = ("topology.kubernetes.io/region", "node-role.kubernetes.io/*")
+    """Keys of the Node's labels that the node takes besides its zone; ``*`` is any text. Nodes that
+    differ in one have different identities.
+    """
+    wait_seconds: float = 10.0
+    """Longest wait of a new pod for what Kubernetes says of it."""
+
+    def __post_init__(self) -> None:
+        if self.pod_cidrs and not self.enabled:
+            _refuse("kubernetes.pod_cidrs", "true", "needs kubernetes.enabled")
+        if not 0 < self.wait_seconds <= 60:
+            _refuse("kubernetes.wait_seconds", self.wait_seconds, "seconds, above 0 and up to 60")
+
+
 class Config(Struct, frozen=True, kw_only=True):
     """An agent runs in its node's network namespace."""
 
     node: NodeName
+    """The node's name; with ``kubernetes.enabled`` it may be given as Kubernetes has it."""
     ipv4: str
     """The node's address on the underlay, and the end of its tunnels."""
     ipv6: str = ""
@@ -262,6 +286,7 @@ class Config(Struct, frozen=True, kw_only=True):
     nats: BusConfig = BusConfig()
     balancer: BalancerConfig = BalancerConfig()
     cni: CniConfig = CniConfig()
+    kubernetes: KubernetesConfig = KubernetesConfig()
     health: HealthConfig = HealthConfig()
     flow_metrics: FlowMetricsConfig = FlowMetricsConfig()
     maps: MapSizes = MapSizes()
@@ -271,6 +296,10 @@ class Config(Struct, frozen=True, kw_only=True):
     sources: Sources = Sources()
 
     def __post_init__(self) -> None:
+        if self.kubernetes.enabled and is_subdomain(self.node):
+            force_setattr(self, "node", node_name(self.node))
+        if self.kubernetes.enabled and self.cni.hooks:
+            _refuse("cni.hooks", self.cni.hooks, "with kubernetes.enabled no annotation gives labels")
         if not is_label(self.node):
             _refuse("node", self.node, f"a node's name is {LABEL_IN_WORDS}")
         _check_address("ipv4", self.ipv4, IPv4Address)

@@ -36,6 +36,7 @@ from services.agent.netlink.worker import open_worker
 from services.agent.node.registration import MEMBERSHIP_FILE, read_membership
 from services.agent.routes.table import RouteTable
 from services.agent.state_owner import owner_file
+from services.agent.workloads.machine import MACHINE_FILE
 
 log = logging.getLogger(__name__)
 
@@ -52,7 +53,7 @@ async def run(config: Config) -> None:
         await worker.run(tear_down, config)
     if kept.incarnation:
         await leave(config, kept.incarnation)
-    for file in (membership, owner_file(config)):
+    for file in (membership, membership.with_name(MACHINE_FILE), owner_file(config)):
         file.unlink(missing_ok=True)
 
 

@@ -74,7 +74,7 @@ def _remarks_on(loop: LoopStatus) -> Iterator[str]:
             yield f"{loop.failures} events were not shown: {loop.last_error}"
         case LoopName.FLOW_QUOTA if loop.pending:
             yield f"{loop.last_error}: has its share of flows, and new ones only as others end"
-        case LoopName.SOCKET_HOOKS | LoopName.SOCKETS | LoopName.XDP if loop.last_error:
+        case LoopName.SOCKET_HOOKS | LoopName.SOCKETS | LoopName.XDP | LoopName.POD_LABELS if loop.last_error:
             yield loop.last_error
         case LoopName.RECORDS:
             if loop.last_error:

@@ -90,6 +90,13 @@ class ServiceReconciler(Reconciler[int, Entries]):
         await self.written.wait_until(lambda: self.plan.applied.keys().isdisjoint(self._inherited))
         await self._wait_past(lambda: {name for name in self.unrealised() if not name or shard_of(name) in shards})
 
+    def move(self, here: Place) -> None:
+        """Have every service's backends chosen anew, as from another place."""
+        if here != self._here:
+            self._here = here
+            self._directory.changed.update(dict.fromkeys(self._directory.views))
+            self.wake()
+
     def touch_all(self) -> None:
         """Compare every service anew with what the maps hold."""
         self.plan.touch([*self._wanted, *(self.plan.applied if self.plan.is_complete else ())])

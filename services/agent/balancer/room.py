@@ -6,6 +6,7 @@ that backends which come and go cost no message back.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -13,7 +14,7 @@ from typing import Any, Final
 from cilia.abi.structs import FrontendKey
 from cilia.calls import Calls
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce, TraceService
+from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce, ServiceTraced, TraceService
 from cilia.contracts.services import BACKENDS, SERVICES, ZONE_LABEL
 from cilia.contracts.tables import ONE_SHARD
 from cilia.datapath.errors import DatapathError
@@ -66,6 +67,11 @@ class BalancerRoom(Room):
         self._frontends = FrontendLookup(kernel.objects, self._is_node)
         self._tracer = Tracer(kernel.objects, self._frontends, self.reconciler.names, self.directory.views, here)
 
+    def set_zone(self, zone: str) -> None:
+        """Have backends chosen as from a zone."""
+        self._tracer = replace(self._tracer, here=self._tracer.here._replace(zone=zone))
+        self.reconciler.move(self._tracer.here)
+
     def service_at(self, address: bytes, port: int, protocol: int) -> str:
         """Return the name of the service that has a frontend; empty: none has it any more."""
         found = self._frontends.match(FrontendKey(address, port, protocol, is_external=False))
@@ -85,7 +91,10 @@ class BalancerRoom(Room):
 
     def calls(self) -> Calls:
         """Return the calls about services."""
-        return {"services-await": (AwaitServices, self._await), "services-trace": (TraceService, self._tracer.trace)}
+        return {
+            "services-await": (AwaitServices, self._await),
+            "services-trace": (TraceService, self._trace),
+        }
 
     def looks(self) -> dict[str, Look]:
         """Return the look at the maps."""
@@ -114,6 +123,9 @@ class BalancerRoom(Room):
         """Give the maps back."""
         self.maps.close()
         self._frontends.close()
+
+    async def _trace(self, flow: TraceService) -> ServiceTraced:
+        return await self._tracer.trace(flow)
 
     def _count_entries(self, part: int) -> int:
         return self.maps.counts[part]

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from cilia.abi import defaults
 from cilia.contracts.agent import CreateEndpoint
@@ -12,11 +13,13 @@ from cilia.contracts.names import is_subdomain
 from services.agent.cni.errors import CniError, Code
 from services.agent.cni.request import Request, Result
 from services.agent.endpoint.store import Pod
+from services.agent.workloads.pods import KubernetesPods
 
 LABEL: Final = "LABEL."
 """Prefix of the keys in ``CNI_ARGS`` that are labels, such as ``LABEL.app=web``."""
 LABELS: Final = "cilia.io/labels"
 """Annotation of a pod with its labels, such as ``app=web,tier=backend``."""
+OF_POD: Final = ("K8S_POD_NAMESPACE", "K8S_POD_NAME", "K8S_POD_UID")
 ANY: Final = {4: "0.0.0.0/0", 6: "::/0"}
 
 
@@ -26,6 +29,26 @@ def endpoint_of(request: Request) -> CreateEndpoint:
     Raises:
         CniError: It wants what there isn't, or gives a label two values.
     """
+    return replace(_attached(request), labels=_labels(request), namespace_labels=request.network.namespace_labels)
+
+
+async def endpoint_of_pod(request: Request, pods: KubernetesPods) -> CreateEndpoint:
+    """Return the endpoint of a pod of Kubernetes; no label is taken from the runtime.
+
+    Raises:
+        CniError: It doesn't say which pod it is, or wants what there isn't.
+        Unavailable: Kubernetes hasn't told of that pod in time.
+    """
+    for key in OF_POD:
+        if not request.arguments.get(key):
+            raise CniError(
+                Code.INVALID_ENVIRONMENT, f"CNI_ARGS lacks {key}: this node connects pods of Kubernetes only"
+            )
+    return await pods.describe(replace(_attached(request), uid=request.arguments["K8S_POD_UID"]))
+
+
+def _attached(request: Request) -> CreateEndpoint:
+    """Return the endpoint that a runtime wants, without labels."""
     network, arguments = request.network, request.arguments
     _refuse_mac(request)
     rates = _rates(network.runtime_config.bandwidth or network.bandwidth)
@@ -33,8 +56,6 @@ def endpoint_of(request: Request) -> CreateEndpoint:
         namespace=arguments.get("K8S_POD_NAMESPACE") or network.namespace,
         name=name_of(arguments.get("K8S_POD_NAME", ""), request.container),
         netns=request.netns,
-        labels=_labels(request),
-        namespace_labels=network.namespace_labels,
         interface=request.interface,
         attachment=request.attachment,
         addresses=_addresses(request),

@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from cilia.contracts.agent import EndpointReference
 from services.agent.api.validation import check_endpoint
-from services.agent.cni.attachment import endpoint_of, result_of
+from services.agent.cni.attachment import endpoint_of, endpoint_of_pod, result_of
 from services.agent.cni.deletions import Deletions
 from services.agent.cni.errors import CniError, Code, told_to_runtimes
 from services.agent.cni.hook import Hook
@@ -23,6 +23,7 @@ from services.agent.endpoint.lifecycle import EndpointLifecycle
 from services.agent.endpoint.removals import Removals
 from services.agent.endpoint.store import Endpoints, Pod
 from services.agent.endpoint.turns import Turns
+from services.agent.workloads.pods import KubernetesPods
 
 log = logging.getLogger(__name__)
 
@@ -45,6 +46,7 @@ class Plugin:
         check_link: See :data:`CheckLink`.
         has_process: See :data:`HasProcess`.
         missing: Returns what a new pod would have to wait for, or an empty text.
+        pods: What Kubernetes says of its pods; None: runtimes say who their containers are.
     """
 
     def __init__(
@@ -57,7 +59,9 @@ class Plugin:
         check_link: CheckLink,
         has_process: HasProcess,
         missing: Callable[[], str],
+        pods: KubernetesPods | None = None,
     ) -> None:
+        self._pods = pods
         self._endpoints = endpoints
         self._lifecycle = lifecycle
         self._removals = removals
@@ -71,7 +75,7 @@ class Plugin:
     async def answer(self, environment: Mapping[str, str], configuration: bytes) -> tuple[int, bytes]:
         """Return the plugin's exit status, and what it prints: a result, an error or nothing."""
         try:
-            if environment.get("CNI_COMMAND") == HOOK:
+            if environment.get("CNI_COMMAND") == HOOK and self._pods is None:
                 with told_to_runtimes():
                     await self._hook.connect(configuration)
                 return 0, b""
@@ -104,8 +108,8 @@ class Plugin:
         return self._turns.of(f"{request.container}/{request.interface}")
 
     async def _add(self, request: Request) -> Pod:
-        endpoint = endpoint_of(request)
         with told_to_runtimes():
+            endpoint = endpoint_of(request) if self._pods is None else await endpoint_of_pod(request, self._pods)
             check_endpoint(endpoint)
             for pod in self._endpoints:  # its device may have the name that is wanted now
                 if pod.disconnecting and pod.netns == request.netns:

@@ -20,6 +20,7 @@ from services.agent.kernel import Kernel
 from services.agent.netlink.notices import Subject
 from services.agent.node.room import NodeRoom
 from services.agent.room import Room
+from services.agent.workloads.pods import KubernetesPods
 
 LOOK_SECONDS: Final = 0.2
 RETRY_SECONDS: Final = 30.0
@@ -29,13 +30,20 @@ class CniRoom(Room):
     """The CNI plugin's side of the agent."""
 
     def __init__(
-        self, config: Config, kernel: Kernel, node: NodeRoom, endpoints: EndpointRoom, deletions: Deletions
+        self,
+        config: Config,
+        kernel: Kernel,
+        node: NodeRoom,
+        endpoints: EndpointRoom,
+        deletions: Deletions,
+        pods: KubernetesPods | None,
     ) -> None:
         self._config = config
         self._kernel = kernel
         self._node = node
         self._deletions = deletions
         self._installation_error = ""
+        self._is_installed = not places(config.cni)
         self._plugin = Plugin(
             endpoints.endpoints,
             endpoints.lifecycle,
@@ -44,12 +52,21 @@ class CniRoom(Room):
             check_link=self._check_link,
             has_process=self._has_process,
             missing=self.missing,
+            pods=pods,
         )
         self._unprotected = UnprotectedContainers(kernel.notices(Subject.LINKS), kernel.readers, kernel.devices.uplinks)
         self._socket = PluginSocket(Path(config.cni_socket), self._plugin.answer)
 
     def missing(self) -> str:
         """Return what a new pod would have to wait for, or an empty text."""
+        if unready := self._unready():
+            return unready
+        if self._node.registration.draining:
+            return "the node is drained"
+        return "no pod address is free" if self._node.pool.lacking() else ""
+
+    def _unready(self) -> str:
+        """Return what the node lacks to connect pods at all, or an empty text."""
         registration, tables = self._node.registration, self._node.table_statuses()
         if not self._node.bus.connected:
             return "the bus is away"
@@ -57,9 +74,7 @@ class CniRoom(Room):
             return registration.last_error or "the node is not registered yet"
         if incomplete := [table.name for table in tables if not table.complete]:
             return f"not all is known of {', '.join(incomplete)}"
-        if registration.draining:
-            return "the node is drained"
-        return "no pod address is free" if self._node.pool.lacking() else ""
+        return ""
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that serve, carry out kept deletions, install the plugin, and find
@@ -90,22 +105,26 @@ class CniRoom(Room):
         self._unprotected.close()
 
     def errors(self) -> Iterable[str]:
-        """Return why runtimes don't find the plugin."""
-        return (self._installation_error,)
+        """Return why runtimes don't find the plugin; for Kubernetes, which sends pods to a node as
+        soon as its agent is ready, also what they would wait for.
+        """
+        yield self._installation_error
+        if self._config.kubernetes.enabled and not (self._installation_error or any(self._node.errors())):
+            yield self._unready() or ("" if self._is_installed else "the CNI plugin is not installed yet")
 
     async def _install(self) -> None:
         """Install the plugin once a pod would be connected, and then wait until cancelled."""
         config = self._config
-        is_due = bool(places(config.cni))
-        while is_due:
-            if self.missing():
+        missing = self._unready if config.kubernetes.enabled else self.missing  # a full node is ready
+        while not self._is_installed:
+            if missing():
                 await asyncio.sleep(LOOK_SECONDS)
                 continue
             self._installation_error = await asyncio.to_thread(
                 install, config.cni, Path(config.cni_socket), Path(config.cni_deletions)
             )
-            is_due = bool(self._installation_error)
-            if is_due:
+            self._is_installed = not self._installation_error
+            if not self._is_installed:
                 await asyncio.sleep(RETRY_SECONDS)
         await asyncio.Event().wait()
 

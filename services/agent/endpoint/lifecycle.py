@@ -31,7 +31,7 @@ from services.agent.endpoint.stages import (
 from services.agent.endpoint.store import Pod
 from services.agent.endpoint.turns import Turns
 from services.agent.endpoint.veth import random_mac
-from services.agent.errors import AgentError, TooSlow, UnknownEndpoint
+from services.agent.errors import AgentError, BadField, TooSlow, UnknownEndpoint
 
 log = logging.getLogger(__name__)
 
@@ -62,7 +62,7 @@ class EndpointLifecycle:
             Refused, Unavailable: The identity service said no, or nothing; nothing is left of it.
             TooSlow: ``request.timeout_seconds`` passed; nothing is left of it.
         """
-        labels = security_labels(request.namespace, request.labels, request.namespace_labels)
+        labels = security_labels(request.namespace, request.labels, request.namespace_labels, request.service_account)
         async with self._turns.of(key_of(request)):
             deadline = asyncio.get_running_loop().time() + request.timeout_seconds
             known = self._parts.endpoints.keyed(key_of(request))
@@ -131,7 +131,7 @@ class EndpointLifecycle:
         """Give a pod other labels; return once the policy of its new identity is in force for it.
 
         Raises:
-            UnknownEndpoint, BadLabel, Refused, Unavailable: Nothing has changed.
+            UnknownEndpoint, BadLabel, BadField, Refused, Unavailable: Nothing has changed.
         """
         pod = self._parts.endpoints.find(request.endpoint)
         labels = security_labels(pod.namespace, request.labels, request.namespace_labels)
@@ -141,19 +141,24 @@ class EndpointLifecycle:
         """Change some labels of a pod, like :meth:`relabel`; of changes at once none is lost."""
         return await self._change(request.endpoint, lambda pod: replace(pod, labels=patch_labels(pod, request)))
 
-    async def describe(self, endpoint: EndpointId, namespace: str, labels: tuple[str, ...]) -> Pod:
+    async def describe(self, endpoint: EndpointId, namespace: str, labels: tuple[str, ...], uid: str = "") -> Pod:
         """Give a pod other security labels, like :meth:`relabel`; one that has an attachment may
         change its namespace.
+
+        Args:
+            uid: Pod of Kubernetes whose labels they are; its endpoints take no others.
         """
         reference = EndpointReference(endpoint)
-        return await self._change(reference, lambda pod: replace(pod, namespace=namespace, labels=labels))
+        return await self._change(reference, lambda pod: replace(pod, namespace=namespace, labels=labels), uid)
 
-    async def _change(self, reference: EndpointReference, change: Callable[[Pod], Pod]) -> Pod:
+    async def _change(self, reference: EndpointReference, change: Callable[[Pod], Pod], uid: str = "") -> Pod:
         pod = self._parts.endpoints.find(reference)
         async with self._turns.of(pod.key):
             known = self._parts.endpoints.find(EndpointReference(pod.id))
             if known.disconnecting:
                 raise UnknownEndpoint("name", known.full_name)
+            if known.uid != uid:
+                raise BadField("endpoint", known.full_name, "its labels are those of its pod: use 'kubectl label'")
             pod = change(known)
             published = await self._parts.publisher.publish(pod, await self._incarnation(RELABEL_SECONDS))
             return await self._adopt_identity(known, pod, published)

@@ -16,7 +16,7 @@ from ipaddress import ip_address
 
 from cilia.contracts.agent import CreateEndpoint, EndpointState, LabelEndpoint
 from cilia.contracts.ids import EndpointId
-from cilia.contracts.labels import POOLS, parse_labels, split_workload, workload
+from cilia.contracts.labels import DEFAULT_SOURCE, POOLS, SERVICE_ACCOUNT, Label, parse_labels, split_workload, workload
 from cilia.errors import Unavailable
 from services.agent.endpoint.store import Pod
 from services.agent.endpoint.veth import PodLink
@@ -62,13 +62,16 @@ def state_of(pod: Pod, *, in_force: bool) -> EndpointState:
     return EndpointState.READY if in_force else EndpointState.WAITING_FOR_POLICY
 
 
-def security_labels(namespace: str, labels: Mapping[str, str], namespace_labels: Mapping[str, str]) -> tuple[str, ...]:
+def security_labels(
+    namespace: str, labels: Mapping[str, str], namespace_labels: Mapping[str, str], service_account: str = ""
+) -> tuple[str, ...]:
     """Return the security labels of a pod, sorted.
 
     Raises:
         BadLabel: A label is none.
     """
-    found = tuple(sorted(map(str, workload(namespace, labels, namespace_labels))))
+    account = {Label(DEFAULT_SOURCE, SERVICE_ACCOUNT, service_account)} if service_account else set()
+    found = tuple(sorted(map(str, workload(namespace, labels, namespace_labels) | account)))
     parse_labels(found)
     return found
 
@@ -124,6 +127,7 @@ def new_pod(
         attachment=request.attachment,
         ingress_rate=request.ingress_rate,
         egress_rate=request.egress_rate,
+        uid=request.uid,
     )
 
 
@@ -151,7 +155,7 @@ def check_repeated(pod: Pod, request: CreateEndpoint) -> None:
     """
     if pod.disconnecting:
         raise Unavailable("identity", f"the row of the former {pod.full_name} is not withdrawn yet")
-    if pod.netns != request.netns or pod.interface != request.interface:
+    if pod.netns != request.netns or pod.interface != request.interface or pod.uid != request.uid:
         raise NameTaken(pod.key, pod.netns)
     if not set(request.addresses) <= set(pod.addresses):
         raise ExistsOtherwise(pod.key, "addresses", ",".join(filter(None, pod.addresses)))

@@ -53,6 +53,8 @@ class Pod(Struct, frozen=True, kw_only=True):
     ingress_rate: int = 0
     egress_rate: int = 0
     """Most that it gets, and sends, in bits per second; 0: no limit."""
+    uid: str = ""
+    """UID of its pod in Kubernetes; empty: it is none's."""
 
     @property
     def addresses(self) -> Addresses:

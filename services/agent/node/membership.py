@@ -24,6 +24,7 @@ from cilia.contracts.ipam import Heartbeat, Registered, RegisterNode
 from cilia.contracts.messages import ProblemCode
 from cilia.errors import Refused, Unavailable
 
+NOT_YET: Final = "not registered yet"
 FIRST_PAUSE_SECONDS: Final = 0.2
 LONGEST_PAUSE_SECONDS: Final = 10.0
 BEATS: Final = 3
@@ -54,7 +55,7 @@ class Membership:
         self.own = own
         self.answer: Registered | None = None
         """Answer to the registration that holds; None: the node is no member."""
-        self.last_error = "not registered yet"
+        self.last_error = NOT_YET
         self._uniform = uniform
         self._backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS, uniform)
         self._has_failed = False
@@ -113,6 +114,11 @@ class Membership:
         self.last_error = str(error)
         self._has_failed = True
         return is_news
+
+    def describe(self, labels: tuple[str, ...], assigned: tuple[str, ...]) -> bool:
+        """Note the node's labels and assigned blocks; tell whether ipam has to hear of them."""
+        before, self.own = self.own, replace(self.own, labels=labels, assigned=assigned)
+        return self.own != before
 
     def beaten(self) -> None:
         """Note that a heartbeat was heard."""

@@ -24,7 +24,7 @@ from cilia.disk import replace_file, set_aside, sync_files
 from cilia.errors import Refused, Unavailable
 from cilia.notify import Broadcast, Wakeup
 from services.agent.errors import AddressTaken, NodeDrains, PoolExhausted
-from services.agent.node.membership import LONGEST_PAUSE_SECONDS, Action, Membership
+from services.agent.node.membership import LONGEST_PAUSE_SECONDS, NOT_YET, Action, Membership
 from services.agent.node.pool import ANY, Addresses, AddressPool, Wish
 
 log = logging.getLogger(__name__)
@@ -80,7 +80,10 @@ class Registration:
         """Held while a block comes or goes."""
         self._leaving = ""
         """Block that is being given back: no address of it is given, whatever ipam answers."""
-        self._returns = 0
+        self._changes = 0
+        """Number of changes of blocks or labels: an answer from before one is out of date."""
+        self._is_described = asyncio.Event()
+        self._is_described.set()
         self.draining = False
         """The node takes no new pods."""
         self._draining_at = 0
@@ -124,6 +127,23 @@ class Registration:
             self._leave()
             self._beat_due.set()
 
+    def await_description(self, reason: str) -> None:
+        """Have the first registration wait for :meth:`describe`, for a reason that people read."""
+        self._is_described.clear()
+        self._membership.last_error = reason
+
+    def describe(self, labels: tuple[str, ...], assigned: tuple[str, ...]) -> None:
+        """Have the node registered with these labels, and with exactly the blocks that are assigned
+        to it, if any are.
+        """
+        if not self._is_described.is_set():
+            self._membership.last_error = NOT_YET
+            self._is_described.set()
+        if self._membership.describe(labels, assigned):
+            self._changes += 1
+            self._leave()
+            self._beat_due.set()
+
     def learn_draining(self, *, draining: bool, sequence: int) -> None:
         """Note whether the node takes new pods; what is older than we know doesn't count."""
         if sequence >= self._draining_at:
@@ -131,6 +151,7 @@ class Registration:
 
     async def run(self) -> None:
         """Register, and show that the node lives, until cancelled."""
+        await self._is_described.wait()
         while True:
             match self._membership.next_action(is_connected=self._bus.connected):
                 case Action.AWAIT_BUS:
@@ -160,7 +181,7 @@ class Registration:
                 for version in self._pool.lacking(wish):
                     await self._add_block(version, wish)
         addresses = self._pool.allocate(wish)
-        if self._pool.low:
+        if self._pool.low and not self._membership.own.assigned:
             self._low.set()
         return addresses
 
@@ -181,6 +202,8 @@ class Registration:
         """Give back blocks that the node can do without, until cancelled."""
         while True:
             await asyncio.sleep(SPARE_LOOK_SECONDS)
+            if self._membership.own.assigned:
+                continue
             async with self._growing:
                 self._leaving = self._leaving or self._pool.spare() or ""
                 if self._leaving and self.is_registered:
@@ -201,10 +224,15 @@ class Registration:
                 log.warning("block %s stays: %s", cidr, refused)
                 self._pool.add_block(cidr)
         self._leaving = ""
-        self._returns += 1
+        self._changes += 1
 
     async def _add_block(self, version: int, wish: Wish = ANY) -> None:
         own = self._membership.own
+        if own.assigned:
+            reason = "the node has its podCIDRs, and no other blocks"
+            if version in wish.fixed:
+                raise AddressTaken(wish.fixed[version], reason)
+            raise PoolExhausted(self._pool.blocks, self._pool.used, reason)
         incarnation = await self.incarnation()
         pool = wish.pools.get(version) or (own.pool if version == 4 else own.pool6)
         address, blocks = wish.fixed.get(version, ""), self._pool.blocks
@@ -222,6 +250,7 @@ class Registration:
             raise PoolExhausted(self._pool.blocks, self._pool.used, "the node was removed meanwhile; try again")
         await self._hear_of_pool(granted.cidr)
         self._pool.add_block(granted.cidr)
+        self._changes += 1
         await self._keep()
 
     async def _hear_of_pool(self, cidr: str) -> None:
@@ -238,15 +267,15 @@ class Registration:
             raise PoolExhausted(self._pool.blocks, self._pool.used, reason) from error
 
     async def _register(self) -> None:
-        subject, returns = self._bus.subjects.request("ipam", "register"), self._returns
+        subject, changes = self._bus.subjects.request("ipam", "register"), self._changes
         try:
             answer = await self._bus.request(subject, self._membership.own, Registered, timeout=ANSWER_SECONDS)
         except (Refused, Unavailable) as error:
             if self._membership.not_registered(error):
                 log.warning("not registered: %s", error)
             return
-        if self._returns != returns:
-            return  # a block went meanwhile, and the answer may still name it: ask again
+        if self._changes != changes:
+            return  # the answer may name a block that went, or lack one that came: ask again
         self._membership.registered(answer)
         self.learn_draining(draining=answer.node.draining, sequence=answer.revision)
         self._pool.hold(cidr for cidr in answer.node.pod_cidrs if cidr != self._leaving)

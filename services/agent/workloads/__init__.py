@@ -1,0 +1,1 @@
+"""Pods and node as Kubernetes describes them (cilia.contracts.workloads)."""

@@ -1,0 +1,82 @@
+"""Desired labels, ports and blocks of pods and node, by the rows that Kubernetes has of them: pure.
+
+Whoever owns a pod chooses its labels, so those of keys by which the platform vouches count for
+nothing (CVE-2023-39347); namespace and service account come from the object's own fields.
+"""
+
+from fnmatch import fnmatchcase
+from ipaddress import ip_network
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from cilia.contracts.agent import CreateEndpoint
+from cilia.contracts.ids import NamedPort
+from cilia.contracts.labels import NAME_OF_NAMESPACE, is_platform_key
+from cilia.contracts.labels import node as node_labels
+from cilia.contracts.services import ZONE_LABEL
+from cilia.contracts.workloads import Machine, Workload
+from services.agent.config import Config
+from services.agent.endpoint.stages import security_labels
+
+
+class Description(NamedTuple):
+    """Labels, zone and assigned blocks of the node."""
+
+    labels: tuple[str, ...]
+    zone: str
+    assigned: tuple[str, ...]
+
+
+def described(request: CreateEndpoint, row: Workload) -> CreateEndpoint:
+    """Return the request for an endpoint with all that its pod's row says."""
+    ports: dict[tuple[str, str], NamedPort] = {}
+    for port in row.named_ports:  # two containers may use one name; Kubernetes means the first's
+        ports.setdefault((port[0], port[1].upper()), port)
+    return replace(
+        request,
+        labels=_own(row),
+        namespace_labels=_of_namespace(row),
+        service_account=row.service_account,
+        named_ports=tuple(ports.values()),
+    )
+
+
+def labels_of(namespace: str, row: Workload) -> tuple[str, ...]:
+    """Return the security labels of a pod, sorted.
+
+    Raises:
+        BadLabel: A label is none, or they are too many.
+    """
+    return security_labels(namespace, _own(row), _of_namespace(row), row.service_account)
+
+
+def _own(row: Workload) -> dict[str, str]:
+    return {key: value for key, value in row.labels if not is_platform_key(key)}
+
+
+def _of_namespace(row: Workload) -> dict[str, str]:
+    return {key: value for key, value in row.namespace_labels if key != NAME_OF_NAMESPACE}
+
+
+def description_of(machine: Machine, config: Config) -> Description:
+    """Return what the node says of itself; labels of its settings go before Kubernetes'.
+
+    Raises:
+        ValueError: It lacks a podCIDR that it needs, or a label or a podCIDR is none.
+    """
+    patterns = (ZONE_LABEL, *config.kubernetes.node_labels)
+    labels = {key: value for key, value in machine.labels if any(fnmatchcase(key, each) for each in patterns)}
+    labels |= dict(label.partition("=")[::2] for label in config.labels)
+    texts = tuple(f"{key}={value}" for key, value in sorted(labels.items()))
+    node_labels(texts)
+    assigned = _blocks(machine, config.versions) if config.kubernetes.pod_cidrs else ()
+    return Description(texts, labels.get(ZONE_LABEL, ""), assigned)
+
+
+def _blocks(machine: Machine, versions: tuple[int, ...]) -> tuple[str, ...]:
+    blocks = {block.version: str(block) for block in map(ip_network, machine.pod_cidrs)}
+    for version in versions:
+        if version not in blocks:
+            raise ValueError(f"it has no podCIDR of IPv{version}; kube-controller-manager needs --allocate-node-cidrs")
+    return tuple(blocks[version] for version in versions)

@@ -1,0 +1,55 @@
+"""Pods of Kubernetes on this node: each one's row, by name and UID.
+
+A name may come back, as a StatefulSet's does, while the former pod still has its endpoint, or
+before the new one's row has come. So a row is a pod's only if it has the pod's UID.
+"""
+
+import asyncio
+
+from cilia.contracts.agent import CreateEndpoint
+from cilia.contracts.ids import NodeName
+from cilia.contracts.workloads import Workload, WorkloadKey
+from cilia.errors import Unavailable
+from cilia.table.subscriber import TableSubscriber
+from services.agent.endpoint.store import Pod
+from services.agent.workloads.desired import described
+
+
+class KubernetesPods:
+    """Rows of the node's shard of the table of workloads."""
+
+    def __init__(self, table: TableSubscriber[WorkloadKey, Workload], node: NodeName, wait_seconds: float) -> None:
+        self._table = table
+        self._node = node
+        self._wait_seconds = wait_seconds
+
+    def row_of(self, pod: Pod | CreateEndpoint) -> Workload | None:
+        """Return the row of an endpoint's pod; None: nothing is known of it."""
+        row = self._named(pod)
+        return row if row is not None and pod.uid and row.uid == pod.uid else None
+
+    async def describe(self, request: CreateEndpoint) -> CreateEndpoint:
+        """Return the request for an endpoint with its pod's labels and ports; wait for them.
+
+        Raises:
+            Unavailable: They haven't come in time; says what is missing.
+        """
+        try:
+            async with asyncio.timeout(self._wait_seconds):
+                while (row := self.row_of(request)) is None:
+                    await self._table.wait_until(lambda: self.row_of(request) is not None)
+        except TimeoutError as error:
+            pod = f"pod {request.namespace}/{request.name} with UID {request.uid}"
+            reason = f"nothing is known of {pod} after {self._wait_seconds:g} s: {self._why_unknown(request)}"
+            raise Unavailable("kubernetes", reason) from error
+        return described(request, row)
+
+    def _named(self, pod: Pod | CreateEndpoint) -> Workload | None:
+        return self._table.rows(self._node).get(WorkloadKey(self._node, pod.namespace, pod.name))
+
+    def _why_unknown(self, request: CreateEndpoint) -> str:
+        if not self._table.complete:
+            return "cilia-kubernetes has not been heard"
+        if (other := self._named(request)) is not None:
+            return f"the pod of this name has the UID {other.uid}"
+        return f"cilia-kubernetes has told of no such pod on node {self._node}"

@@ -1,0 +1,99 @@
+"""Reconciler of pods' labels: an endpoint follows the row of its pod for as long as there is one.
+
+Nothing counts as applied at a start, so what changed while no agent ran is found; a pod that has
+its row's labels costs a comparison. Without a row a pod stays as it is.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from cilia.backoff import Backoff
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.contracts.ids import EndpointId
+from cilia.contracts.labels import BadLabel
+from cilia.contracts.workloads import Workload
+from cilia.datapath.errors import DatapathError
+from cilia.errors import Refused, Unavailable
+from cilia.notify import Wakeup
+from cilia.reconcile.plan import Plan, WriteResult
+from services.agent.endpoint.lifecycle import EndpointLifecycle
+from services.agent.endpoint.store import Endpoints, Pod
+from services.agent.errors import AgentError
+from services.agent.workloads.desired import labels_of
+
+log = logging.getLogger(__name__)
+
+AT_ONCE: Final = 32
+"""Pods whose changes are under way at a time."""
+CHANGE_SECONDS: Final = 10.0
+"""Longest wait for a pod's new identity and its policy; then the change is undone, and retried."""
+FIRST_RETRY_SECONDS: Final = 0.5
+LONGEST_RETRY_SECONDS: Final = 10.0
+
+
+class LabelReconciler:
+    """Keeps endpoints' labels as their rows say. ``run`` goes to the supervisor.
+
+    Args:
+        row_of: Returns the row of an endpoint's pod, if there is one.
+    """
+
+    def __init__(
+        self, endpoints: Endpoints, lifecycle: EndpointLifecycle, row_of: Callable[[Pod], Workload | None]
+    ) -> None:
+        self._endpoints = endpoints
+        self._lifecycle = lifecycle
+        self._row_of = row_of
+        self._desired: dict[EndpointId, Workload] = {}
+        self._plan = Plan(self._desired, {}, new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, LONGEST_RETRY_SECONDS))
+        self._wakeup = Wakeup()
+        endpoints.listeners.append(lambda _, pod: self.look_at([pod]))
+
+    def look_at(self, pods: Iterable[Pod]) -> None:
+        """Note pods that came or go, or whose rows may have changed."""
+        for pod in pods:
+            row = None if pod.disconnecting else self._row_of(pod)
+            if row == self._desired.get(pod.id):
+                continue
+            if row is None:
+                del self._desired[pod.id]
+            else:
+                self._desired[pod.id] = row
+            self._plan.touch([pod.id])
+            self._wakeup.set()
+
+    def status(self) -> LoopStatus:
+        """Return how many pods lack their labels, and why the first does."""
+        plan = self._plan
+        _, reason = plan.first_refusal() or (0, "")
+        return LoopStatus(LoopName.POD_LABELS, plan.desired, plan.pending, plan.failures, reason)
+
+    async def run(self) -> None:
+        """Change what differs or is due again, until cancelled."""
+        plan, clock = self._plan, asyncio.get_running_loop().time
+        while True:
+            batch = plan.take(clock(), AT_ONCE)
+            reasons = await asyncio.gather(*(self._follow(*each) for each in batch.items()))
+            refused = {endpoint: reason for endpoint, reason in zip(batch, reasons, strict=True) if reason}
+            plan.finish(batch, WriteResult(refused), clock())
+            if not (batch or plan.has_more):
+                retry_at = plan.next_retry()
+                await self._wakeup.wait(None if retry_at is None else max(0.0, retry_at - clock()))
+
+    async def _follow(self, endpoint: EndpointId, row: Workload | None) -> str:
+        """Give a pod the labels of its row; return why that failed, or an empty text."""
+        pod = self._endpoints.get(endpoint)
+        if row is None or pod is None:
+            return ""
+        try:
+            async with asyncio.timeout(CHANGE_SECONDS):
+                if (labels := labels_of(pod.namespace, row)) != pod.labels:
+                    await self._lifecycle.describe(endpoint, pod.namespace, labels, row.uid)
+        except (AgentError, BadLabel, DatapathError, Refused, Unavailable, TimeoutError) as error:
+            why = str(error) or f"the policy of the new ones is not in force after {CHANGE_SECONDS:g} s"
+            reason = f"pod {pod.full_name} keeps its former labels: {why}"
+            log.warning("%s", reason)
+            return reason
+        return ""
