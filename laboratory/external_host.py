@@ -56,10 +56,12 @@ def create_external_host(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
         ],
     )
     for node in nodes:
-        ip(
-            f"-n {layout.namespace(node.name)}",
-            [f"route add default via {HUB_ADDRESS}", f"route add default via {HUB_IPV6}"],
-        )
+        route_by_hub(layout, node)
+
+
+def route_by_hub(layout: Layout, node: UnderlayNode) -> None:
+    """Have a node send by the hub what it has no route for."""
+    ip(f"-n {layout.namespace(node.name)}", [f"route add default via {hub}" for hub in (HUB_ADDRESS, HUB_IPV6)])
 
 
 def external_host_of(layout: Layout) -> Machine:

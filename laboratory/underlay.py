@@ -27,26 +27,27 @@ def create_underlay(layout: Layout, nodes: Sequence[UnderlayNode], *, has_xdp: b
         ],
     )
     for node in nodes:
-        namespace = layout.namespace(node.name)
-        create_namespace(namespace)
-        port = f"to-{node.name}"
-        ip(
-            f"-n {hub}",
-            [
-                f"link add {port} type veth peer name eth0 netns {namespace}",
-                f"link set {port} master br0 up",
-            ],
-        )
-        ip(
-            f"-n {namespace}",
-            [
-                f"addr add {node.ipv4}/{UNDERLAY_PREFIX} dev eth0",
-                f"addr add {node.ipv6}/{UNDERLAY_IPV6_PREFIX} dev eth0 nodad",
-                "link set eth0 up",
-            ],
-        )
+        plug_node(layout, node)
     if has_xdp:
         prepare_for_xdp(layout, nodes)
+
+
+def plug_node(layout: Layout, node: UnderlayNode) -> None:
+    """Make a node's namespace, with a device ``eth0`` on the hub's bridge."""
+    namespace, port = layout.namespace(node.name), f"to-{node.name}"
+    create_namespace(namespace)
+    ip(
+        f"-n {layout.hub}",
+        [f"link add {port} type veth peer name eth0 netns {namespace}", f"link set {port} master br0 up"],
+    )
+    ip(
+        f"-n {namespace}",
+        [
+            f"addr add {node.ipv4}/{UNDERLAY_PREFIX} dev eth0",
+            f"addr add {node.ipv6}/{UNDERLAY_IPV6_PREFIX} dev eth0 nodad",
+            "link set eth0 up",
+        ],
+    )
 
 
 def prepare_for_xdp(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:

@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -33,9 +34,9 @@ class Clients:
 
     @property
     def environment(self) -> dict[str, str]:
-        """Environment in which kubectl and helm are found, and find the server."""
+        """Environment in which kubectl, helm and cilia are found, and find the server."""
         cache = str(self.kubeconfig.parent / "cache")
-        path = f"{find_binaries()}:{os.environ['PATH']}"
+        path = f"{find_binaries()}:{Path(sys.executable).parent}:{os.environ['PATH']}"
         direct = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
         return direct | {"KUBECONFIG": str(self.kubeconfig), "KUBECACHEDIR": cache, "PATH": path}
 

@@ -1,0 +1,50 @@
+"""A Kubernetes cluster that stays until it is removed: ``python -m laboratory.kubernetes``."""
+
+import argparse
+import os
+import sys
+from pathlib import Path
+
+from cilia.errors import Failure
+from laboratory.kubernetes.cluster import NAME, KubernetesCluster
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m laboratory.kubernetes", description=__doc__)
+    parser.add_argument("--name", default=NAME, help="of the cluster")
+    verbs = parser.add_subparsers(dest="verb", required=True)
+    verbs.add_parser("up", help="start it, without a network plugin")
+    verbs.add_parser("down", help="remove it")
+    verbs.add_parser("load", help="give the nodes images").add_argument("archive", type=Path)
+    verbs.add_parser("reboot", help="cut a node's power, and boot it").add_argument("node")
+    run = verbs.add_parser("run", help="run a command where kubectl, helm and cilia find the cluster")
+    run.add_argument("command", nargs=argparse.REMAINDER)
+    on = verbs.add_parser("on", help="run a command on a node")
+    on.add_argument("node")
+    on.add_argument("command", nargs=argparse.REMAINDER)
+    given = parser.parse_args()
+    cluster = KubernetesCluster(given.name)
+    nodes = {node.name: node for node in cluster.nodes}
+    if "node" in given and given.node not in nodes:
+        parser.error(f"node = {given.node}: there are {', '.join(nodes)}")
+    match given.verb:
+        case "up":
+            cluster.up()
+        case "down":
+            cluster.down()
+        case "load":
+            cluster.load(given.archive)
+        case "reboot":
+            cluster.power_off(nodes[given.node])
+            cluster.power_on(nodes[given.node])
+        case "run":
+            os.execvpe(cluster.enter[0], [*cluster.enter, *given.command], cluster.environment)
+        case "on":
+            os.execvp("sh", [*nodes[given.node].enter(), *given.command])
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except Failure as failure:
+        sys.exit(str(failure))

@@ -1,0 +1,115 @@
+"""A real Kubernetes cluster of two nodes on one machine, without a network plugin and kube-proxy.
+
+::
+
+    world --- hub: etcd, API server,        node1, node2: containerd, kubelet
+              controller-manager, scheduler
+              br0 172.31.0.1 -------------- eth0 172.31.0.11, .12
+
+It is known by its name alone, so one process can start it, others use it, and any remove it.
+"""
+
+import shutil
+from pathlib import Path
+from typing import Final
+
+from cilia.errors import Failure
+from laboratory.external_host import create_external_host, route_by_hub
+from laboratory.kubernetes.binaries import CACHE, NoKubernetes, find_binaries
+from laboratory.kubernetes.clients import Clients
+from laboratory.kubernetes.control_plane import ControlPlane
+from laboratory.kubernetes.node import Node
+from laboratory.layout import Layout, node_addresses, node_names
+from laboratory.namespaces import delete_namespace, ip, namespaces_of
+from laboratory.runtimes.cgroups import CGROUPS
+from laboratory.runtimes.image import write_image
+from laboratory.state import UnderlayNode
+from laboratory.underlay import create_underlay, plug_node
+from laboratory.wait import block_until
+
+NAME: Final = "kubernetes"
+NODES: Final = 2
+
+
+class ClusterExists(Failure):
+    """A cluster of the name is there already."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"cluster {name} exists; 'python -m laboratory.kubernetes --name {name} down' removes it")
+
+
+def check_machine() -> None:
+    """Make sure that a cluster can run here.
+
+    Raises:
+        NoKubernetes: It can't; says why.
+    """
+    find_binaries()
+    for name in ("containerd", "ctr", "runc", "etcd", "etcdctl", "/usr/lib/cni/loopback"):
+        if shutil.which(name) is None:
+            raise NoKubernetes(f"{name} is not installed; 'make setup' installs it")
+    if not (CGROUPS / "unified").is_dir():
+        raise NoKubernetes(f"nodes are made for cgroup v1 with v2 at {CGROUPS}/unified")
+
+
+class KubernetesCluster(Clients):
+    """Cluster, running or not, and its administrator's clients, which run in the hub."""
+
+    def __init__(self, name: str = NAME) -> None:
+        self.layout = Layout(name)
+        self.directory = CACHE / "clusters" / name
+        """Credentials, logs, and the nodes' disks."""
+        self.control_plane = ControlPlane(self.layout, self.directory)
+        self.nodes = tuple(
+            Node(self.layout, UnderlayNode(node, *map(str, node_addresses(index))), self.directory)
+            for index, node in enumerate(node_names(NODES))
+        )
+        super().__init__(self.control_plane.kubeconfig, self.control_plane.enter)
+
+    def up(self) -> None:
+        """Start it, and wait until the nodes have registered; they are ready with a network plugin.
+
+        Raises:
+            ClusterExists: It is there already.
+            NoKubernetes: It can't run here.
+        """
+        check_machine()
+        if self.directory.exists() or namespaces_of(self.layout):
+            raise ClusterExists(self.layout.name)
+        underlay = [node.underlay for node in self.nodes]
+        self.control_plane.prepare()
+        create_underlay(self.layout, underlay)
+        create_external_host(self.layout, underlay)
+        self.control_plane.start()
+        for node in self.nodes:
+            node.prepare(self.kubeconfig)
+            node.boot()
+        self.load(write_image(self.directory))
+        block_until(lambda: len(self.kubectl("get", "nodes", "-o", "jsonpath={..podCIDR}").split()) == NODES)
+
+    def down(self) -> None:
+        """Remove whatever there is of it."""
+        for node in self.nodes:
+            node.power_off()
+        self.control_plane.kill()
+        for namespace in namespaces_of(self.layout):
+            delete_namespace(namespace)
+        if self.directory.exists():
+            shutil.rmtree(self.directory)
+
+    def load(self, image: Path) -> None:
+        """Give all nodes the images of an archive."""
+        for node in self.nodes:
+            node.ctr("images", "import", "-", source=image)
+
+    def power_off(self, node: Node) -> None:
+        """Cut a node's power: its processes, links, routes, maps and /run are gone."""
+        ip(f"-n {self.layout.hub}", [f"link del to-{node.name}"])  # first, so that nobody hears a FIN
+        node.power_off()
+        delete_namespace(node.network)
+
+    def power_on(self, node: Node) -> None:
+        """Boot a node from its disk."""
+        plug_node(self.layout, node.underlay)
+        route_by_hub(self.layout, node.underlay)
+        node.boot()

@@ -1,0 +1,87 @@
+"""Control plane of a Kubernetes cluster, as processes in the hub's network namespace."""
+
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Final
+
+from cilia.netns import inside
+from laboratory.kubernetes.apiserver import SERVICE_CIDRS, command_line, is_ready, server_command
+from laboratory.kubernetes.credentials import Credentials
+from laboratory.kubernetes.daemon import Daemon
+from laboratory.layout import HUB_ADDRESS, HUB_IPV6, Layout, netns_path
+from laboratory.wait import block_until
+
+PORT: Final = 6443
+URL: Final = f"https://{HUB_ADDRESS}:{PORT}"
+SERVICE_ADDRESS: Final = "10.96.0.1"
+"""ClusterIP of the service ``kubernetes``."""
+POD_CIDRS: Final = ("10.244.0.0/16", "fd00:244::/48")
+ETCD: Final = "http://127.0.0.1:2379"
+START_SECONDS: Final = 180.0
+
+
+class ControlPlane:
+    """etcd, API server, controller-manager and scheduler; all act as the administrator."""
+
+    def __init__(self, layout: Layout, directory: Path) -> None:
+        self.credentials = Credentials(directory / "credentials")
+        self.kubeconfig = self.credentials.kubeconfig("admin")
+        self.enter = ("nsenter", f"--net={netns_path(layout.hub)}")
+        self.etcd, self.apiserver = Daemon(directory, "etcd"), Daemon(directory, "apiserver")
+        self._controllers, self._scheduler = Daemon(directory, "controllers"), Daemon(directory, "scheduler")
+        self._hub, self._data = netns_path(layout.hub), directory / "etcd"
+
+    def prepare(self) -> None:
+        """Make its credentials."""
+        self.credentials.create([str(HUB_ADDRESS), str(HUB_IPV6), SERVICE_ADDRESS])
+        self.credentials.write_kubeconfig("admin", URL, self.credentials.admin_token)
+
+    def start(self, port: int = PORT) -> None:
+        """Start what doesn't run, and wait until the API server is ready."""
+        if not self.etcd.pid:
+            self.etcd.start([*self.enter, "etcd", f"--data-dir={self._data}", "--unsafe-no-fsync"])
+        if not self.apiserver.pid:
+            options = {
+                "etcd-servers": ETCD,
+                "advertise-address": HUB_ADDRESS,
+                "secure-port": port,
+                "kubelet-preferred-address-types": "InternalIP",
+            }
+            self.apiserver.start([*self.enter, *server_command(self.credentials, options)])
+        block_until(lambda: self._is_ready(port), seconds=START_SECONDS)
+        client = {"kubeconfig": self.kubeconfig, "leader-elect": "false", "secure-port": 0}
+        if not self._scheduler.pid:
+            self._scheduler.start([*self.enter, *command_line("kube-scheduler", client)])
+        if not self._controllers.pid:
+            duties = {
+                "allocate-node-cidrs": "true",
+                "cluster-cidr": ",".join(POD_CIDRS),
+                "service-cluster-ip-range": ",".join(SERVICE_CIDRS),
+                "root-ca-file": self.credentials.authority,
+                "service-account-private-key-file": self.credentials.signing_key,
+                "flex-volume-plugin-dir": self._data.with_name("volume-plugins"),
+            }
+            self._controllers.start([*self.enter, *command_line("kube-controller-manager", {**client, **duties})])
+
+    def kill(self) -> None:
+        """kill -9 for all of it."""
+        for daemon in (self._controllers, self._scheduler, self.apiserver, self.etcd):
+            daemon.kill()
+
+    def etcdctl(self, *arguments: str) -> str:
+        """Run etcd's client, and return its output."""
+        return subprocess.run([*self.enter, "etcdctl", *arguments], check=True, capture_output=True, text=True).stdout
+
+    def restore(self, snapshot: Path) -> None:
+        """Kill all of it, and start it from a snapshot of etcd: revisions go back."""
+        self.kill()
+        shutil.rmtree(self._data)
+        self.etcdctl("snapshot", "restore", str(snapshot), f"--data-dir={self._data}")
+        self.start()
+
+    def _is_ready(self, port: int) -> bool:
+        self.etcd.check()
+        self.apiserver.check()
+        with inside(self._hub):
+            return is_ready(self.credentials, str(HUB_ADDRESS), port)

@@ -1,0 +1,59 @@
+"""Processes that outlive the one that starts them, found again by a file."""
+
+import os
+import signal
+import subprocess
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from laboratory.procfs import start_time
+from laboratory.wait import block_until
+
+
+@dataclass(frozen=True, slots=True)
+class Daemon:
+    """Process with its log and its pid file in a directory."""
+
+    directory: Path
+    name: str
+
+    @property
+    def log(self) -> Path:
+        """File of its output."""
+        return self.directory / f"{self.name}.log"
+
+    @property
+    def pid(self) -> int:
+        """Pid; 0 if it doesn't run."""
+        with suppress(FileNotFoundError):
+            pid, started = self.log.with_suffix(".pid").read_text().split()
+            if str(start_time(int(pid))) == started != "None":
+                return int(pid)
+        return 0
+
+    def start(self, command: Sequence[str]) -> None:
+        """Start it, in a session of its own and with nothing of our environment but PATH."""
+        self.directory.mkdir(parents=True, exist_ok=True)
+        script = f'"$@" >>{self.log} 2>&1 </dev/null & echo $!'
+        started = subprocess.run(
+            ["sh", "-c", script, "sh", "setsid", *command],
+            env={"PATH": os.environ["PATH"]},
+            cwd="/",
+            check=True,
+            capture_output=True,
+        )
+        pid = int(started.stdout)
+        self.log.with_suffix(".pid").write_text(f"{pid} {start_time(pid)}")
+
+    def check(self) -> None:
+        """Fail with the end of its log unless it runs."""
+        assert self.pid, f"{self.name} has ended:\n{self.log.read_text()[-2000:]}"
+
+    def kill(self) -> None:
+        """kill -9, and wait until it is gone."""
+        if pid := self.pid:
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        block_until(lambda: not self.pid)

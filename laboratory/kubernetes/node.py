@@ -1,0 +1,152 @@
+"""Node of a Kubernetes cluster: containerd and kubelet in namespaces and a cgroup of their own.
+
+Its first process is node.sh; all others end with that, and so do its mounts and pinned maps.
+"""
+
+import json
+import shutil
+import subprocess
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import Final
+
+from laboratory.kubernetes.apiserver import command_line
+from laboratory.kubernetes.clients import CommandFailed
+from laboratory.kubernetes.daemon import Daemon
+from laboratory.layout import Layout, netns_path
+from laboratory.namespaces import ip
+from laboratory.runtimes.cgroups import CGROUPS, remove_empty
+from laboratory.runtimes.image import IMAGE as PAUSE
+from laboratory.state import UnderlayNode
+from laboratory.wait import block_until
+
+BOOT: Final = Path(__file__).with_suffix(".sh")
+UNSHARE: Final = "unshare --mount --propagation private --pid --mount-proc --cgroup --ipc --uts --fork --kill-child"
+DNS: Final = "10.96.0.10"
+"""Address that pods ask for names; nobody serves it unless a test does."""
+STATIC_PODS: Final = "/etc/kubernetes/manifests"
+CONTAINERD: Final = f"""
+version = 2
+[plugins."io.containerd.grpc.v1.cri"]
+  sandbox_image = "{PAUSE}"
+  restrict_oom_score_adj = true
+  disable_apparmor = true
+[plugins."io.containerd.grpc.v1.cri".cni]
+  bin_dir = "/opt/cni/bin"
+  conf_dir = "/etc/cni/net.d"
+"""
+KUBELET: Final = {
+    "apiVersion": "kubelet.config.k8s.io/v1beta1",
+    "kind": "KubeletConfiguration",
+    "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
+    "authorization": {"mode": "AlwaysAllow"},
+    "cgroupDriver": "cgroupfs",
+    "cgroupsPerQOS": False,
+    "enforceNodeAllocatable": [],
+    "clusterDNS": [DNS],
+    "clusterDomain": "cluster.local",
+    "resolvConf": "",
+    "staticPodPath": STATIC_PODS,
+    "maxPods": 150,
+    "makeIPTablesUtilChains": False,
+    # The machine is not the node's own: its swap, its disk and its limits are as they are.
+    "failSwapOn": False,
+    "oomScoreAdj": 0,
+    "evictionHard": {"memory.available": "100Mi"},
+    "imageGCHighThresholdPercent": 100,
+    "localStorageCapacityIsolation": False,
+}
+
+
+class Node:
+    """Node, running or not.
+
+    Args:
+        directory: The cluster's; the node's disk is below it.
+    """
+
+    def __init__(self, layout: Layout, underlay: UnderlayNode, directory: Path) -> None:
+        self.underlay, self.name = underlay, underlay.name
+        self.network = layout.namespace(underlay.name)
+        """Name of its network namespace, and of its cgroup."""
+        self.disk = directory / underlay.name
+        self._daemon = Daemon(directory, underlay.name)
+
+    def path(self, inside: str) -> Path:
+        """Return where this machine sees a file of the running node."""
+        return Path(f"/proc/{self._first_process()}/root{inside}")
+
+    def prepare(self, kubeconfig: Path) -> None:
+        """Write its disk."""
+        settings = self.disk / "etc"
+        for directory in ("containerd", "kubernetes/manifests"):
+            (settings / directory).mkdir(parents=True)
+        (settings / "containerd/config.toml").write_text(CONTAINERD)
+        (settings / "kubernetes/kubelet.json").write_text(json.dumps(KUBELET))
+        shutil.copy(kubeconfig, settings / "kubernetes/kubelet.conf")
+
+    def boot(self) -> None:
+        """Start it in its network namespace, and wait until containerd answers."""
+        mac = ":".join(f"{byte:02x}" for byte in (2, 0, *IPv4Address(self.underlay.ipv4).packed))
+        ip(f"-n {self.network}", [f"link set eth0 address {mac}"])  # the same after each boot
+        for hierarchy in _hierarchies():
+            (hierarchy / self.network).mkdir(exist_ok=True)
+            for name in ("cpuset.cpus", "cpuset.mems"):  # of cgroup v1: nobody may join before
+                if (hierarchy / name).exists():
+                    (hierarchy / self.network / name).write_text((hierarchy / name).read_text())
+        options = {
+            "config": "/etc/kubernetes/kubelet.json",
+            "kubeconfig": "/etc/kubernetes/kubelet.conf",
+            "node-ip": f"{self.underlay.ipv4},{self.underlay.ipv6}",
+        }
+        network = ("nsenter", f"--net={netns_path(self.network)}")
+        boot = (str(BOOT), self.name, str(self.disk), *command_line("kubelet", options))
+        self._daemon.start([*self._join_cgroups(), *network, *UNSHARE.split(), *boot])
+        block_until(lambda: self.path("/run/booted").exists())
+
+    def power_off(self) -> None:
+        """End all its processes at once; its disk stays."""
+        self._daemon.kill()
+        block_until(self._remove_cgroups)
+
+    def enter(self) -> list[str]:
+        """Return the prefix of a command that runs on the node."""
+        return [*self._join_cgroups(), "nsenter", f"--target={self._first_process()}", "--all"]
+
+    def run(self, *command: str, source: Path = Path("/dev/null")) -> str:
+        """Run a command on the node, with a file of this machine as input; return its output.
+
+        Raises:
+            CommandFailed: It ended with an error.
+        """
+        with source.open("rb") as given:
+            done = subprocess.run([*self.enter(), *command], stdin=given, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise CommandFailed(command, done)
+        return done.stdout
+
+    def ctr(self, *arguments: str, source: Path = Path("/dev/null")) -> str:
+        """Run containerd's client on what is kubelet's."""
+        return self.run("ctr", "-n", "k8s.io", *arguments, source=source)
+
+    def _first_process(self) -> int:
+        def children() -> list[str]:
+            self._daemon.check()
+            pid = self._daemon.pid
+            return Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+
+        return int(block_until(children)[0])
+
+    def _join_cgroups(self) -> list[str]:
+        """Return the prefix that moves a command to the node's cgroups."""
+        files = " ".join(str(hierarchy / self.network / "cgroup.procs") for hierarchy in _hierarchies())
+        return ["sh", "-ec", f'for file in {files}; do echo $$ >$file; done; exec "$@"', "sh"]
+
+    def _remove_cgroups(self) -> bool:
+        remove_empty(self.network)
+        return not any((hierarchy / self.network).exists() for hierarchy in _hierarchies())
+
+
+def _hierarchies() -> list[Path]:
+    """Return where cgroups are mounted."""
+    return [path for path in CGROUPS.iterdir() if (path / "cgroup.procs").exists() and not path.is_symlink()]

@@ -1,0 +1,48 @@
+#!/bin/bash
+# First process of a node: node.sh NAME DISK KUBELET...; the caller has made namespaces for it.
+# DISK is the directory of what outlives a reboot. What the node mounts, nobody else sees.
+set -eu
+name=$1 disk=$2
+shift 2
+hostname "$name"
+
+hierarchies=$(findmnt -rn -t cgroup,cgroup2 -o TARGET,FSTYPE,FS-OPTIONS)
+umount -l /sys
+mount -t sysfs sysfs /sys
+mount -t bpf bpf /sys/fs/bpf
+mount -t tmpfs tmpfs /sys/fs/cgroup
+while read -r target type options; do # anew, so that their roots are the node's cgroup
+	mkdir -p "$target"
+	mount -t "$type" -o "$(sed 's/,release_agent=[^,]*//' <<<"$options")" "$type" "$target"
+done <<<"$hierarchies"
+
+for directory in /opt /var/lib /var/log /etc /cni /work; do
+	mkdir -p "$disk$directory"
+done
+mount -t overlay -o "lowerdir=/etc,upperdir=$disk/etc,workdir=$disk/work" overlay /etc
+for directory in /opt /var/lib /var/log; do
+	mount --bind "$disk$directory" $directory
+done
+mkdir -p /etc/cni
+mount --bind "$disk/cni" /etc/cni # without the networks of this machine
+mount -t tmpfs tmpfs /run
+mkdir -p /opt/cni/bin
+cp /usr/lib/cni/loopback /opt/cni/bin
+
+# kubelet would set these for the whole machine.
+for setting in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_max{keys,bytes}; do
+	cat "/proc/sys/$setting" >"/run/${setting##*/}"
+	mount --bind "/run/${setting##*/}" "/proc/sys/$setting"
+done
+mount --make-rshared /
+
+keep() {
+	while :; do
+		"$@" >>"/var/log/${1##*/}.log" 2>&1 || sleep 1
+	done
+}
+keep containerd &
+until ctr version >/dev/null 2>&1; do sleep 0.1; done
+keep "$@" &
+touch /run/booted
+wait

@@ -1,0 +1,132 @@
+"""Images for the nodes: ``python -m tests.kubernetes.images`` gives a cluster those of this tree.
+
+The Dockerfile's are built by a real engine, and kept until what they depend on changes. That takes
+minutes, so the tree's own packages lie on top as one more layer, which takes seconds.
+"""
+
+import argparse
+import compileall
+import hashlib
+import io
+import json
+import subprocess
+import tarfile
+import tempfile
+import tomllib
+from pathlib import Path
+from typing import Any, Final
+
+from laboratory.kubernetes.binaries import CACHE
+from laboratory.kubernetes.cluster import NAME, KubernetesCluster
+from laboratory.runtimes.image import archive, pack_image
+from tests.compose.engine import start_engine
+from tests.compose.packages import PROGRAMS, prepare_programs
+from tools.tree import ROOT
+
+PROJECT: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+VERSION: Final[str] = PROJECT["version"]
+IMAGES: Final = ("cilia", "cilia-etcd", "cilia-nats")
+INPUTS: Final = ("Dockerfile", "requirements.lock", "deploy/on-change")
+"""Files that the images depend on, but for those of the top layer."""
+LIBRARY: Final = "docker.io/library"
+WORKLOAD: Final = "localhost/busybox:1"
+PACKAGES: Final = "opt/cilia/lib/python3.11/site-packages"
+SCRIPT: Final = "#!/opt/cilia/bin/python3\nimport sys\nfrom {0} import {1}\nsys.exit({1}())\n"
+OCI: Final = "application/vnd.oci.image"
+
+
+def build_images() -> Path:
+    """Return the directory with an archive of each image; they are built unless they are there.
+
+    Raises:
+        CannotPrepare: No engine runs here, or it reaches no registry.
+    """
+    prepare_programs()
+    digest = hashlib.sha256(b"".join((ROOT / name).read_bytes() for name in INPUTS)).hexdigest()
+    directory = CACHE / "images" / digest[:12]
+    if not directory.exists():
+        fresh = directory.with_suffix(".new")
+        fresh.mkdir(parents=True, exist_ok=True)
+        with start_engine() as engine:
+            engine.run("docker", "compose", "build", seconds=3600)
+            for name in IMAGES:
+                engine.run("docker", "save", "-o", str(fresh / f"{name}.tar"), name)
+        fresh.rename(directory)
+    return directory
+
+
+def load_images(cluster: KubernetesCluster, version: str = VERSION) -> None:
+    """Give the nodes Cilia's images under a version, and the workload's; pods keep what they run."""
+    built = build_images()
+    for node in cluster.nodes:
+        held = node.ctr("content", "list", "-q").split()
+        for name in IMAGES:
+            if _read(built / f"{name}.tar")[0]["config"]["digest"] not in held:
+                node.ctr("images", "import", "-", source=built / f"{name}.tar")
+            if name != "cilia":
+                node.ctr("images", "tag", "--force", f"{LIBRARY}/{name}:latest", f"{LIBRARY}/{name}:{version}")
+    with tempfile.TemporaryDirectory() as scratch:
+        image = Path(scratch, "image.tar")
+        image.write_bytes(_put_on_top(built / "cilia.tar", _tree_layer(version), f"{LIBRARY}/cilia:{version}"))
+        cluster.load(image)
+        cluster.load(pack_image(image, WORKLOAD, _busybox_layer(), {"Env": ["PATH=/bin"]}))
+
+
+def _busybox_layer() -> bytes:
+    busybox = PROGRAMS / "bin/busybox"
+    names = subprocess.run([busybox, "--list"], check=True, capture_output=True, text=True).stdout.split()
+    links = {f"bin/{name}": "busybox" for name in names if name != "busybox"}
+    return archive({"bin/busybox": busybox.read_bytes(), "tmp/.keep": b""}, links)
+
+
+def _tree_layer(version: str) -> bytes:
+    """Return the layer that replaces the installed packages and commands by the tree's."""
+    files = {f"opt/cilia/bin/{name}": SCRIPT.format(*at.split(":")).encode() for name, at in PROJECT["scripts"].items()}
+    files |= {f"{PACKAGES}/{package}/.wh..wh..opq": b"" for package in ("cilia", "services")}  # hide what is below
+    layer = io.BytesIO(archive({**files, "opt/cilia/release": version.encode()}))
+    with tarfile.open(fileobj=layer, mode="a", dereference=True) as packed:
+        for package in ("cilia", "services"):
+            compileall.compile_dir(ROOT / package, quiet=1)
+            packed.add(ROOT / package, f"{PACKAGES}/{package}")
+    return layer.getvalue()
+
+
+def _read(image: Path) -> tuple[Any, Any]:
+    """Return the manifest and the configuration of an archive in OCI's layout."""
+    with tarfile.open(image) as packed:
+
+        def member(name: str) -> Any:
+            file = packed.extractfile(name)
+            assert file is not None
+            return json.load(file)
+
+        manifest = member(_blob(member("index.json")["manifests"][0]["digest"]))
+        return manifest, member(_blob(manifest["config"]["digest"]))
+
+
+def _put_on_top(base: Path, layer: bytes, name: str) -> bytes:
+    """Return the archive of an image with one more layer, for a node that has the others."""
+    files = {"oci-layout": b'{"imageLayoutVersion": "1.0.0"}'}
+
+    def add(kind: str, content: bytes) -> dict[str, object]:
+        digest = f"sha256:{hashlib.sha256(content).hexdigest()}"
+        files[_blob(digest)] = content
+        return {"mediaType": f"{OCI}.{kind}", "digest": digest, "size": len(content)}
+
+    manifest, config = _read(base)
+    manifest["layers"].append(add("layer.v1.tar", layer))
+    config["rootfs"]["diff_ids"].append(manifest["layers"][-1]["digest"])
+    config["history"].append({"created_by": "the packages of a working tree"})
+    manifest["config"] = add("config.v1+json", json.dumps(config).encode())
+    entry = add("manifest.v1+json", json.dumps(manifest).encode()) | {"annotations": {"io.containerd.image.name": name}}
+    return archive({**files, "index.json": json.dumps({"schemaVersion": 2, "manifests": [entry]}).encode()})
+
+
+def _blob(digest: str) -> str:
+    return f"blobs/{digest.replace(':', '/')}"
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--name", default=NAME, help="of the cluster")
+    load_images(KubernetesCluster(parser.parse_args().name))
