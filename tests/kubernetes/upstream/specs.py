@@ -1,0 +1,47 @@
+"""Choice among upstream's specs, by their names: the groups, and what can't apply here and why."""
+
+import re
+from typing import Final
+
+GROUPS: Final = {
+    "policies": r"NetworkPolicy ",
+    "services": r"Services |Service endpoints |ESIPP |SCTP ",
+    "networking": r"Networking Granular |Conntrack |NoSNAT ",
+}
+"""Group -> what the names of its specs begin with, after ``[sig-network]``."""
+
+INAPPLICABLE: Final = {
+    "it sends SCTP, which Cilia doesn't balance and the kernel may lack": ("[Feature:SCTPConnectivity]",),
+    "it reads rules of iptables, for SCTP": (
+        "should create a ClusterIP Service with SCTP ports",
+        "should create a Pod with SCTP HostPort",
+    ),
+    "it needs a cloud's load balancer": (
+        "ESIPP [Slow] should",
+        "should be able to change the type and ports of a service",
+        "should be able to create an internal type load balancer",
+        "should be able to create and tear down a standard-tier load balancer",
+        "should handle load balancer cleanup finalizer for service",
+        "should only allow access from service loadbalancer source ranges",
+        "should reconcile LB health check interval",
+    ),
+    "it deletes a pod that this cluster doesn't have": (
+        "should work after restarting kube-proxy",
+        "should work after restarting apiserver",
+    ),
+    "upstream skips it everywhere (its issue 95565)": ("should function for pod-Service(hostNetwork): udp",),
+}
+"""Reason -> parts of the names of the specs that aren't run."""
+
+ALONE: Final = ("Service endpoints latency",)
+"""Parts of the names of specs that run after all others: they measure time."""
+
+
+def find_group(name: str) -> str | None:
+    """Return the group of a spec; None: it is about something else than Cilia."""
+    return next((group for group, start in GROUPS.items() if re.match(rf"\[sig-network\] ({start})", name)), None)
+
+
+def find_excuse(name: str) -> str | None:
+    """Return why a spec can't apply; None: it must pass."""
+    return next((reason for reason, parts in INAPPLICABLE.items() if any(part in name for part in parts)), None)

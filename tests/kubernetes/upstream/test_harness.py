@@ -1,0 +1,47 @@
+"""The harness can't pass what didn't pass, and excuses no more than it says."""
+
+from pathlib import Path
+
+import pytest
+
+from laboratory.kubernetes.clients import Clients
+from tests.kubernetes.upstream.build import find_suite
+from tests.kubernetes.upstream.debian import NotBuilt
+from tests.kubernetes.upstream.edits import Edit
+from tests.kubernetes.upstream.runner import Runner, Verdict
+from tests.kubernetes.upstream.specs import ALONE, INAPPLICABLE, find_excuse, find_group
+
+pytestmark = pytest.mark.timeout(3600)  # the first one may have to build the specs
+
+
+@pytest.fixture
+def runner(tmp_path: Path) -> Runner:
+    """Runner that has no cluster."""
+    (tmp_path / "kubeconfig").touch()
+    try:
+        return Runner(find_suite() / "e2e.test", Clients(tmp_path / "kubeconfig"), tmp_path)
+    except NotBuilt as reason:
+        pytest.skip(str(reason))
+
+
+def test_every_excuse_names_a_spec(runner: Runner) -> None:
+    names = [name for name in runner.list_specs() if find_group(name)]
+    parts = [*ALONE, *(part for parts in INAPPLICABLE.values() for part in parts)]
+    assert [part for part in parts if not any(part in name for name in names)] == []
+
+
+def test_no_spec_of_policies_is_excused_but_those_that_send_sctp(runner: Runner) -> None:
+    names = [name for name in runner.list_specs() if "NetworkPolicy" in name]
+    assert {find_group(name) for name in names} == {"policies"}
+    assert [name for name in names if find_excuse(name)] == [name for name in names if "using SCTP" in name]
+
+
+def test_a_spec_fails_without_a_cluster(runner: Runner) -> None:
+    name = next(name for name in runner.list_specs() if find_group(name))
+    assert runner.run_spec(name).verdict is Verdict.FAILED
+
+
+def test_an_edit_that_finds_nothing_stops_the_build(tmp_path: Path) -> None:
+    (tmp_path / "util.go").write_text("package framework\n")
+    with pytest.raises(NotBuilt, match=r"util\.go: nothing matches 'Secrets'"):
+        Edit("none", "util.go", "Secrets").apply(tmp_path)
