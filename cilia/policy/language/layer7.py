@@ -9,6 +9,7 @@ import re
 from typing import Final
 
 from cilia.policy.language.documents import Field, Mapping
+from cilia.policy.language.ports import port_text
 
 FIELDS: Final = ("rules", "terminatingTLS", "originatingTLS", "serverNames", "listener")
 _FQDN_NAME: Final = re.compile(r"[-_a-zA-Z0-9.]{1,255}")
@@ -81,7 +82,7 @@ def _check_rules(body: Mapping, rules: Field, *, egress: bool) -> None:
 
 def _check_l7_port(port: Mapping, *, is_dns: bool) -> None:
     number, end, protocol = port.require("port"), port.get("endPort"), port.get("protocol")
-    if number.text() in ("", "0"):
+    if port_text(number) in ("", "0"):
         number.refuse("rules of layer 7 need a port")
     name = protocol.text().upper() if protocol is not None else "ANY"
     if not is_dns and name != "TCP":

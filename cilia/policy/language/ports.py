@@ -80,12 +80,17 @@ def _cilium_port(at: Field) -> Ports:
         protocol.refuse(f"must be one of {', '.join(_PROTOCOLS)}{suggest(name, _PROTOCOLS)}")
     number, end = body.get("port"), body.get("endPort")
     if name in PORTLESS:
-        if number is not None and number.text() not in ("", "0"):
+        if number is not None and port_text(number) not in ("", "0"):
             number.refuse(f'must be "0": {name} has no ports')
         return (PortRange(PORTLESS[name]),)
     port = body.require("port")
     protocols = _ANY_TRANSPORT if name == "ANY" else (TRANSPORTS[name],)
-    return _numbered_or_named(port, port.text(), end, protocols)
+    return _numbered_or_named(port, port_text(port), end, protocols)
+
+
+def port_text(at: Field) -> str:
+    """Read ``port`` of Cilium's language, where 80 is as good as "80"."""
+    return str(at.integer(0, LAST_PORT)) if type(at.value) is int else at.text()
 
 
 def _numbered_or_named(port: Field, text: str, end: Field | None, protocols: Sequence[int]) -> Ports:

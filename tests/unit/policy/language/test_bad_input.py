@@ -80,7 +80,8 @@ BAD = [
     (peer("toEndpoints: [{}], toCIDR: [10.0.0.0/8]"), "spec.egress[0].toCIDR", "can't be combined with toEndpoints"),
     (peer("toEndpoints: [{}], toEntities: [all]"), "spec.egress[0].toEntities", "can't be combined with toEndpoints"),
     # ports
-    (ports("{port: 80}"), f"{PORT}.port", "must be a string"),
+    (ports("{port: true}"), f"{PORT}.port", "must be a string"),
+    (ports("{port: 65536}"), f"{PORT}.port", "must be 0 to 65535"),
     (ports("{protocol: TCP}"), f"{PORT}.port", "is required"),
     (ports("{port: '65536'}"), f"{PORT}.port", "0 to 65535"),
     (ports("{port: '99999', protocol: TCP}"), f"{PORT}.port", "0 to 65535"),

@@ -51,6 +51,7 @@ SCHEMA_ONLY = {
     "l7/none": "its agent takes rules that say nothing, only its schema doesn't",
 }
 """The peer's agent takes them, only its schema doesn't; they are harmless and clear."""
+NUMBERS = {"port/number": 'a port may be 80 or "80", as in a NetworkPolicy'}
 BEHIND_FLAGS = {
     "unit:TestL7RulesWithNodeSelector#2": "node selectors aren't enforced at all yet",
     "peers/ingress/fromNodes": "nodes with labels always have identities by which they are selected",
@@ -126,12 +127,12 @@ def test_policies_are_accepted_and_refused_as_by_the_peer_but_for_those_that_are
         theirs[case["name"]] = case["accepted"] and case["schema_ok"]
     differ = {name for name, accepted in ours.items() if accepted != theirs[name]}
     assert {name for name in differ if not ours[name]} == STRICTER.keys()
-    assert {name for name in differ if ours[name]} == SCHEMA_ONLY.keys() | BEHIND_FLAGS.keys()
+    assert {name for name in differ if ours[name]} == SCHEMA_ONLY.keys() | NUMBERS.keys() | BEHIND_FLAGS.keys()
 
 
 def test_every_difference_is_documented_with_its_reason() -> None:
     page = (Path(__file__).parents[4] / "docs" / "policy.md").read_text()
-    for effect, cases in (("refused", STRICTER), ("accepted", SCHEMA_ONLY | BEHIND_FLAGS)):
+    for effect, cases in (("refused", STRICTER), ("accepted", SCHEMA_ONLY | NUMBERS | BEHIND_FLAGS)):
         listed = re.findall(rf"^\| `([^`]+)` \| {effect} \| (.+) \|$", page, re.MULTILINE)
         assert dict(listed) == cases
     verdicts = re.findall(r"^\| `([^`]+)`, every cluster of that name \|", page, re.MULTILINE)
