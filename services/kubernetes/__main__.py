@@ -14,6 +14,7 @@ from cilia.owner.service import Owner
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.resources import NODES
 from services.kubernetes.config import Config
+from services.kubernetes.definitions.room import keep_registered
 from services.kubernetes.fitness import Fitness
 from services.kubernetes.node import read_node
 from services.kubernetes.term import Work, in_office
@@ -31,6 +32,7 @@ async def run(config: Config) -> None:
             nodes = watches.watch(NODES, read_node)
             workloads = Workloads(resources.bus, watches, nodes, metrics)
             elected: dict[str, Work] = {
+                "definitions": keep_registered,
                 "workloads": workloads.publish,
             }
             loops = {

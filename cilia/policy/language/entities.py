@@ -16,11 +16,12 @@ _MEMBERS: Final[dict[str, tuple[str, ...]]] = {
     "cluster": _NODES,
     **{name: (name,) for name in _NODES},
 }
+ENTITIES: Final = (_ALL, *_MEMBERS)
 
 
 def read_entities(at: Field, cluster: str) -> tuple[Selector, ...] | None:
     """Return the selectors of a list of entities; None if ``all`` is among them."""
-    names = [item.one_of((_ALL, *_MEMBERS)) for item in at.items()]
+    names = [item.one_of(ENTITIES) for item in at.items()]
     if _ALL in names:
         return None
     selectors = [_reserved(member) for name in names for member in _MEMBERS[name]]

@@ -1,0 +1,1 @@
+"""Custom resources of the peer's group: their schemas, and their registration."""

@@ -1,0 +1,101 @@
+"""Schemas of policies' specs, after :mod:`cilia.policy.language.cilium`."""
+
+from typing import Final
+
+from cilia.contracts.names import LABEL
+from cilia.policy.language.cilium import SECTIONS
+from cilia.policy.language.entities import ENTITIES
+from cilia.policy.language.parse import MOST_RULES
+from services.kubernetes.definitions.blocks import (
+    ANYTHING,
+    BOOLEAN,
+    TEXT,
+    Schema,
+    choice,
+    count_of,
+    exactly_one,
+    explained,
+    is_filled,
+    items,
+    lenient,
+    mapping,
+    matching,
+)
+from services.kubernetes.definitions.ports import FQDN, ICMP_RULE, port_rule
+from services.kubernetes.definitions.selectors import CIDR, CIDR_OR_ADDRESS, SELECTOR
+
+_CIDR_SET: Final = mapping(
+    {"cidr": CIDR, "except": items(CIDR), "cidrGroupRef": TEXT, "cidrGroupSelector": SELECTOR},
+    exactly_one("cidr", "cidrGroupRef", "cidrGroupSelector"),
+)
+_AWS: Final = mapping(dict.fromkeys(("labels", "securityGroupsIds", "securityGroupsNames", "region"), ANYTHING))
+_NAMESPACE: Final = matching(f"({LABEL.pattern})?")
+_SERVICE: Final = mapping(
+    {
+        "k8sService": mapping(
+            {"serviceName": matching(LABEL.pattern), "namespace": _NAMESPACE}, required=("serviceName",)
+        ),
+        "k8sServiceSelector": mapping({"selector": SELECTOR, "namespace": _NAMESPACE}, required=("selector",)),
+    },
+    exactly_one("k8sService", "k8sServiceSelector"),
+)
+_PEERS: Final = {
+    "Endpoints": SELECTOR,
+    "CIDR": CIDR_OR_ADDRESS,
+    "CIDRSet": _CIDR_SET,
+    "Entities": choice(*ENTITIES),
+    "Groups": mapping({"aws": _AWS}, required=("aws",)),
+    "Nodes": SELECTOR,
+}
+_AUTHENTICATION: Final = mapping({"mode": choice("disabled", "required", "test-always-fail")}, required=("mode",))
+_LABEL: Final = mapping({"key": TEXT, "value": ANYTHING, "source": ANYTHING, "cidr": ANYTHING}, required=("key",))
+
+
+def _rule(section: str, *, with_cel: bool) -> Schema:
+    egress, deny = section.startswith("egress"), section.endswith("Deny")
+    prefix = "to" if egress else "from"
+    kinds = _PEERS | ({"Services": _SERVICE} if egress else {}) | ({"FQDNs": FQDN} if egress and not deny else {})
+    peers = {prefix + kind: items(schema) for kind, schema in kinds.items()}
+    rule = lenient(
+        peers
+        | {f"{prefix}Requires": items(TEXT, 0)}
+        | {"toPorts": items(port_rule(egress=egress, deny=deny)), "icmps": items(ICMP_RULE)}
+        | ({} if deny else {"authentication": _AUTHENTICATION})
+    )
+    rules = {
+        "has several kinds of peers; write a rule for each": f"{count_of(map(is_filled, peers))} <= 1",
+        "icmps can't stand beside toPorts": f"!({is_filled('icmps')} && {is_filled('toPorts')})",
+    }
+    return explained(rule, rules) if with_cel else rule
+
+
+def _spec(*, clusterwide: bool, rules_with_cel: bool) -> Schema:
+    subjects = ("endpointSelector", "nodeSelector") if clusterwide else ("endpointSelector",)
+    fields = {
+        **dict.fromkeys(subjects, SELECTOR),
+        **{section: items(_rule(section, with_cel=rules_with_cel), MOST_RULES) for section in SECTIONS},
+        "enableDefaultDeny": mapping({"ingress": BOOLEAN, "egress": BOOLEAN}),
+        "labels": items(_LABEL),
+        "description": TEXT,
+        "log": mapping({"value": TEXT}, required=("value",)),
+    }
+    rules = {
+        f"needs {' or else '.join(subjects)}": f"{count_of(f'has(self.{name})' for name in subjects)} == 1",
+        f"needs at least one rule in {', '.join(SECTIONS)}": " || ".join(map(is_filled, SECTIONS)),
+    }
+    return explained(lenient(fields), rules)
+
+
+def policy_fields(*, clusterwide: bool) -> dict[str, Schema]:
+    """Return the schemas of ``spec`` and ``specs``.
+
+    The rules of ``specs`` are lists in a list, too many for the server's estimate of CEL.
+    """
+    return {
+        "spec": _spec(clusterwide=clusterwide, rules_with_cel=True),
+        "specs": items(_spec(clusterwide=clusterwide, rules_with_cel=False), MOST_RULES),
+    }
+
+
+HAS_SPEC: Final = {"the object has neither spec nor specs": f"has(self.spec) || {is_filled('specs')}"}
+CIDR_GROUP: Final = mapping({"externalCIDRs": items(CIDR_OR_ADDRESS)}, required=("externalCIDRs",))

@@ -1,0 +1,58 @@
+"""Registration of the definitions, by the elected replica.
+
+Helm never upgrades a chart's definitions, and deletes those among its templates with all their
+objects; so the chart has none. Here they are created and upgraded, and never deleted.
+"""
+
+import asyncio
+import logging
+from typing import Final
+
+from cilia.backoff import Backoff
+from cilia.errors import Unavailable
+from services.kubernetes.api import resources
+from services.kubernetes.api.client import Request
+from services.kubernetes.api.errors import NotFound
+from services.kubernetes.api.writer import Writer
+from services.kubernetes.definitions.resources import DEFINITIONS, EDITION, Definition
+from services.kubernetes.definitions.upgrade import Manifest, is_current, upgrade
+from services.kubernetes.term import Term
+
+log = logging.getLogger(__name__)
+
+LOOK_SECONDS: Final = 300.0
+"""Time after which a definition that somebody deleted or replaced is back."""
+
+
+async def register(api: Writer, definition: Definition) -> None:
+    """Create or upgrade a definition; nothing is written if it is current.
+
+    Raises:
+        Unavailable: The server refused, or the definition changed meanwhile.
+    """
+    kind = resources.DEFINITIONS
+    try:
+        found = await api.client.call(Request("GET", kind.path(definition.name)), Manifest)
+    except NotFound:
+        await api.create(kind, definition.manifest())
+    else:
+        if is_current(found["metadata"].get("labels", {})):
+            return
+        await api.replace(kind, definition.name, upgrade(found, definition))
+    log.info("definition is registered", extra={"definition": definition.name, "edition": EDITION})
+
+
+async def keep_registered(term: Term) -> None:
+    """Keep all definitions registered, until cancelled; one that is refused holds up no other."""
+    backoff = Backoff(0.5, 30.0)
+    while True:
+        is_done = True
+        for definition in DEFINITIONS:
+            try:
+                await register(term.api, definition)
+            except Unavailable as error:
+                log.warning("%s is not registered: %s", definition.name, error)
+                is_done = False
+        if is_done:
+            backoff.reset()
+        await asyncio.sleep(LOOK_SECONDS if is_done else backoff.next_seconds())

@@ -1,0 +1,33 @@
+"""Schemas of label selectors and addresses, as policies and pools have them."""
+
+from typing import Final
+
+from cilia.policy.engine.rules import Operator
+from services.kubernetes.definitions.blocks import TEXT, Schema, choice, having, items, mapping, matching, never
+
+_NAME: Final = "[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?"
+_VALUE: Final = matching(f"({_NAME})?")
+_EXPRESSION: Final = mapping(
+    {"key": TEXT | {"minLength": 1}, "operator": choice(*(each.value for each in Operator)), "values": items(_VALUE)},
+    {
+        "oneOf": [
+            having(operator={"enum": [Operator.IN.value, Operator.NOT_IN.value]}, values={"minItems": 1}),
+            having(operator={"enum": [Operator.EXISTS.value, Operator.ABSENT.value]})
+            | never(having(values={"minItems": 1})),
+        ]
+    },
+    required=("key", "operator"),
+)
+SELECTOR: Final = mapping(
+    {"matchLabels": {"type": "object", "additionalProperties": _VALUE}, "matchExpressions": items(_EXPRESSION)}
+)
+
+
+def _of_format(*names: str) -> Schema:
+    """Return the schema of addresses; the server's formats would take 010.0.0.1."""
+    return TEXT | {"anyOf": [{"format": name} for name in names]} | never({"pattern": r"^0[0-9]+\.|\.0[0-9]"})
+
+
+ADDRESS: Final = _of_format("ipv4", "ipv6")
+CIDR: Final = _of_format("cidr")
+CIDR_OR_ADDRESS: Final = _of_format("cidr", "ipv4", "ipv6")

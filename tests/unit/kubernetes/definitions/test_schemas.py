@@ -1,0 +1,85 @@
+"""Schemas against the parsers, as far as JSON Schema goes; ``tests/kubernetes/test_definitions.py``
+asks the real API server, which knows CEL too.
+"""
+
+import hashlib
+import json
+import re
+from collections.abc import Iterator
+from ipaddress import ip_network
+
+from jsonschema import Draft4Validator, FormatChecker
+
+from services.kubernetes.definitions.blocks import PRESERVE, RULES, Schema
+from services.kubernetes.definitions.resources import DEFINITIONS, EDITION
+from tests.unit.kubernetes.definitions import corpus
+
+FORMATS = FormatChecker(("ipv4", "ipv6"))
+FOR_CEL = re.compile(
+    r"^(spec(s\[\d+\])?\.)?(\w+\[\d+\]\.)?\w* (unknown field|can't be combined|can't stand beside toPorts"
+    r"|needs at least one rule|the object has neither|only a CiliumClusterwide|stands beside endpointSelector)"
+    r"|endpointSelector is required"
+)
+
+
+@FORMATS.checks("cidr", raises=ValueError)
+def _is_cidr(value: object) -> bool:
+    return not isinstance(value, str) or bool(re.fullmatch(r"[^%]+/\d+", value) and ip_network(value, strict=False))
+
+
+def _as_json_schema(schema: corpus.Json) -> corpus.Json:
+    if isinstance(schema, list):
+        return list(map(_as_json_schema, schema))
+    if not isinstance(schema, dict):
+        return schema
+    either = {"type": ["integer", "string"]} if "x-kubernetes-int-or-string" in schema else {}
+    return {key: _as_json_schema(value) for key, value in schema.items()} | either
+
+
+def _without_nulls(value: corpus.Json) -> corpus.Json:
+    if isinstance(value, dict):
+        return {key: _without_nulls(item) for key, item in value.items() if item is not None}
+    return list(map(_without_nulls, value)) if isinstance(value, list) else value
+
+
+def _parts(schema: Schema) -> Iterator[Schema]:
+    yield schema
+    for inner in (*schema.get("properties", {}).values(), *filter(None, [schema.get("items")])):
+        yield from _parts(inner)
+
+
+def test_schemas_refuse_what_the_parsers_refuse_and_nothing_else() -> None:
+    """Trap 29: one corpus of accepted and refused objects."""
+    validators = {
+        each.kind: Draft4Validator(_as_json_schema(each.schema), format_checker=FORMATS) for each in DEFINITIONS
+    }
+    too_strict, too_lax = [], []
+    for found in (*corpus.damaged(), *corpus.of_the_parser()):
+        reason, is_valid = corpus.refusal(found), validators[found["kind"]].is_valid(_without_nulls(found))
+        if not (reason or is_valid):
+            too_strict.append(found)
+        elif is_valid and reason and not (corpus.LEFT_TO_THE_PARSER.search(reason) or FOR_CEL.search(reason)):
+            too_lax.append(reason)
+    assert (too_strict, too_lax) == ([], [])
+
+
+def test_samples_are_sound() -> None:
+    assert [corpus.refusal(each) for each in corpus.SAMPLES] == [""] * len(corpus.SAMPLES)
+
+
+def test_no_mapping_has_its_unknown_fields_pruned() -> None:
+    """Trap 29: what the server doesn't refuse reaches the parser as it was written."""
+    mappings = [part for each in DEFINITIONS for part in _parts(each.schema) if "properties" in part]
+    assert len(mappings) > 100
+    assert all(part[PRESERVE] for part in mappings)
+
+
+def test_the_heads_of_what_users_write_are_counted_by_cel() -> None:
+    for definition in DEFINITIONS[:4]:
+        assert definition.schema[RULES][0]["message"].startswith("has an unknown field; known are apiVersion")
+
+
+def test_a_changed_definition_has_a_new_edition() -> None:
+    """Trap 33: without one, clusters would keep the former. Raise EDITION, and note the digest."""
+    manifests = json.dumps([each.manifest() for each in DEFINITIONS], sort_keys=True)
+    assert (EDITION, hashlib.sha256(manifests.encode()).hexdigest()[:12]) == (1, "50efc2b33d78")
