@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from cilia.balancing.backends import read_slice
 from cilia.balancing.pools import read_pool
 from cilia.balancing.services import read_service
@@ -19,12 +21,15 @@ KINDS: Final[dict[str, tuple[tuple[str, ...], Callable[[Mapping, str, str], AnyS
 """Kind -> its versions, and its reader."""
 
 
-def parse_objects(text: str, source: str = "", namespace: str = "default") -> list[ServiceObject]:
+def parse_objects(
+    text: str, source: str = "", namespace: str = "default", *, is_imported: bool = False
+) -> list[ServiceObject]:
     """Read YAML or JSON: one or many documents, each an object or a List of them.
 
     Args:
         source: Origin of the text, for messages.
         namespace: Namespace of objects that name none.
+        is_imported: They come from an API server of Kubernetes.
 
     Raises:
         BadPolicy: Something is wrong, or an object comes twice; nothing should be applied.
@@ -32,6 +37,7 @@ def parse_objects(text: str, source: str = "", namespace: str = "default") -> li
     check_namespace(namespace, source)
     parsed: dict[str, ServiceObject] = {}
     for document in read_documents(text, source or "services"):
+        document.document.is_imported = is_imported
         for at in list_objects(document, KINDS):
             found = parse_object(at, namespace)
             if parsed.setdefault(found.spec.key, found) is not found:
@@ -51,5 +57,6 @@ def parse_object(at: Field, default_namespace: str) -> ServiceObject:
     versions, read = KINDS[kind]
     body.require("apiVersion").one_of(versions)
     spec = read(body, *read_name(body, "" if kind == PoolSpec.kind else default_namespace))
+    spec = replace(spec, is_imported=at.document.is_imported)
     keeps_status = isinstance(spec, ServiceSpec) and bool(spec.balancer_class)
     return ServiceObject(spec, write_object(at, spec.namespace, keeps_status=keeps_status))

@@ -33,7 +33,9 @@ def read_ports(spec: Mapping, kind: ServiceType) -> tuple[ServicePort, ...]:
 
 
 def read_node_port(at: Field) -> int:
-    """Read a port of all nodes; 0 asks for any."""
+    """Read a port of all nodes; 0 asks for any. An API server has a range of its own."""
+    if at.document.is_imported:
+        return at.integer(0, LAST_PORT)
     return 0 if at.value == 0 else at.integer(NODE_PORTS[0], NODE_PORTS[-1])
 
 

@@ -85,7 +85,7 @@ def _with_balancer(service: ServiceSpec, body: Mapping, annotations: Mapping, st
     foreign = spec.read("loadBalancerClass", _foreign_class, "")
     if foreign:
         forbid(annotations, names.OF_IPAM, f"its address is given by {foreign}, its spec.loadBalancerClass")
-        given = [each for each in body.inner("status").inner("loadBalancer").each("ingress", _ingress) if each]
+        given = _in_status(body)
     else:
         given = [spec.require("loadBalancerIP")] if spec.read("loadBalancerIP", Field.text, "") else []
         given += annotations.read(names.IPS, as_list, list[Field]())
@@ -94,10 +94,12 @@ def _with_balancer(service: ServiceSpec, body: Mapping, annotations: Mapping, st
     if names.SHARING_KEY not in annotations:
         forbid(annotations, (names.SHARING_NAMESPACES,), f"needs {names.SHARING_KEY}")
     shared = annotations.read(names.SHARING_NAMESPACES, as_list, list[Field]())
+    former = _in_status(body) if body.at.document.is_imported and not foreign else []
     return replace(
         service,
         balancer_class=foreign,
         balancer_ips=tuple(dict.fromkeys(read_each(given, stack.read_frontend))),
+        former_ips=tuple(read_each(former, stack.read_frontend)),
         pool=annotations.read(names.POOL, read_subdomain, ""),
         sharing_key=annotations.read(names.SHARING_KEY, read_label_value, ""),
         sharing_namespaces=tuple("*" if each.value == "*" else read_label(each) for each in shared if each.value),
@@ -107,6 +109,10 @@ def _with_balancer(service: ServiceSpec, body: Mapping, annotations: Mapping, st
 
 def _foreign_class(at: Field) -> str:
     return "" if at.value in OUR_CLASSES else kubernetes_key(at, at.text())[1]
+
+
+def _in_status(body: Mapping) -> list[Field]:
+    return [each for each in body.inner("status").inner("loadBalancer").each("ingress", _ingress) if each]
 
 
 def _ingress(at: Field) -> Field | None:

@@ -29,6 +29,9 @@ key                                            value                      lease 
                                                ServiceObject`
 ``<root>/loadbalancer/...``                    allocations, marks and     none       loadbalancer
                                                health; nobody else reads
+``<root>/fences/<owner>``                      empty: its revision is     none       kubernetes
+                                               a :class:`~.origins.
+                                               Fence`'s token
 ``<root>/progress/<service>``                  empty: written to go on     none       each service
 ``<root>/leaders/<service>``                   replica's name             replica    each service
 ``cilia/history/v1/<cluster>/policies/         zlib of a                  none       policy
@@ -116,6 +119,7 @@ class Keys:
         """Prefix outside of the root, so that those who mirror the root are spared the flows."""
         self.flow_summary = self.flows + "summary"
         self.leaders = self.root + "leaders/"
+        self.fences = self.root + "fences/"
         self._progress = self.root + "progress/"
 
     def node(self, node: NodeName) -> str:
@@ -177,6 +181,10 @@ class Keys:
     def progress(self, service: str) -> str:
         """Key that a service writes to have a newer revision below the root."""
         return self._progress + service
+
+    def fence(self, owner: str) -> str:
+        """Key by which Kubernetes' watcher voids its former requests to an owner."""
+        return self.fences + owner
 
     def leader(self, service: str) -> str:
         """Key whose holder publishes a service's tables."""

@@ -6,6 +6,7 @@
 
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import AuthoredMessage, Count, Message, Natural, NodeMessage
+from cilia.contracts.origins import Fence
 from cilia.contracts.policies import PolicyChange
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.services import BackendKey, BackendState
@@ -22,6 +23,8 @@ class ApplyServices(AuthoredMessage, frozen=True):
     author: str = ""
     message: str = ""
     dry_run: bool = False
+    fence: Fence | None = None
+    """Fence of Kubernetes' watcher; people have none."""
 
 
 class DeleteServices(AuthoredMessage, frozen=True):
@@ -31,6 +34,8 @@ class DeleteServices(AuthoredMessage, frozen=True):
     author: str = ""
     message: str = ""
     dry_run: bool = False
+    fence: Fence | None = None
+    """Fence of Kubernetes' watcher; people have none."""
 
 
 class MarkBackend(AuthoredMessage, frozen=True):

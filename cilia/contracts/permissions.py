@@ -117,7 +117,7 @@ def in_etcd(keys: Keys, service: Role) -> KeyPermissions:
         Role.RECORDER: (keys.flows,),
         Role.OPERATOR: (keys.findings,),
         Role.LOADBALANCER: (keys.services, keys.loadbalancer, keys.service_revisions),
-        Role.KUBERNETES: (),
+        Role.KUBERNETES: (keys.fences,),
     }
     own = (keys.history(service), keys.progress(service), keys.leader(service))
     return KeyPermissions((keys.root,), (*owned[service], *own))

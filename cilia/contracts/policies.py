@@ -4,6 +4,7 @@ from enum import StrEnum
 
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import AuthoredMessage, Message
+from cilia.contracts.origins import Fence
 
 
 class ChangeOfPolicies(AuthoredMessage, frozen=True, kw_only=True):
@@ -13,6 +14,8 @@ class ChangeOfPolicies(AuthoredMessage, frozen=True, kw_only=True):
     """Act that is behind it, such as ``promote``; empty: the call itself."""
     message: str = ""
     """Reason in the author's words, one line."""
+    fence: Fence | None = None
+    """Fence of Kubernetes' watcher; people have none."""
 
 
 class ApplyPolicies(ChangeOfPolicies, frozen=True):

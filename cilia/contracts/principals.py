@@ -74,6 +74,8 @@ def read_principal(text: str) -> Principal:
         raise ValueError(f"say whose it is: {role}.NAME" if Role(role) in _NAMED else f"{role!r} has no name after it")
     if dot and not is_label(name):
         raise ValueError(f"{name!r} can't be a name: {LABEL_IN_WORDS}")
+    if Role(role) is Role.ADMIN and name == Role.KUBERNETES:
+        raise ValueError(f"{name!r} can't be an admin's name: it is the author of what comes from Kubernetes")
     if len(text) > LONGEST_NAME:
         raise ValueError(f"it has {len(text)} characters; a certificate takes {LONGEST_NAME}")
     return Principal(Role(role), name)

@@ -16,6 +16,10 @@ class Spec(Message, frozen=True, kw_only=True, tag=True, tag_field="spec", omit_
     kind: ClassVar[str]
     name: str
     namespace: str = ""
+    is_imported: bool = False
+    """It comes from Kubernetes, which allocates ClusterIPs and node ports, and lists all backends
+    in slices.
+    """
 
     @property
     def key(self) -> str:
@@ -58,6 +62,8 @@ class ServiceSpec(Spec, frozen=True, kw_only=True):
     cluster_ips: tuple[str, ...] = ()
     external_ips: tuple[str, ...] = ()
     balancer_ips: tuple[str, ...] = ()
+    former_ips: tuple[str, ...] = ()
+    """Addresses that its status in Kubernetes names: it gets them again, if they are free."""
     balancer_class: str = ""
     """Another balancer than ours, which gives it its address."""
     pool: str = ""

@@ -23,6 +23,7 @@ class ServicePart(Message, frozen=True, omit_defaults=True):
     """Listed backends in whatever state, but for those that name their pod."""
     pod_addresses: tuple[str, ...] = ()
     """Listed backends that do."""
+    is_imported: bool = False
 
 
 class ListServiceParts(Message, frozen=True):
@@ -49,5 +50,7 @@ def read_part(value: bytes) -> ServicePart | None:
     of_pods = tuple(str(ip_address(each.address)) for each in spec.backends if each.pod)
     others = tuple(str(ip_address(each.address)) for each in spec.backends if not each.pod)
     if isinstance(spec, SliceSpec):
-        return ServicePart(f"{spec.namespace}/{spec.service}", True, addresses=others, pod_addresses=of_pods)
-    return ServicePart(f"{spec.namespace}/{spec.name}", False, spec.labels, spec.selector, others, of_pods)
+        return ServicePart(f"{spec.namespace}/{spec.service}", True, {}, {}, others, of_pods, spec.is_imported)
+    return ServicePart(
+        f"{spec.namespace}/{spec.name}", False, spec.labels, spec.selector, others, of_pods, spec.is_imported
+    )

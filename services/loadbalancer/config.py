@@ -11,6 +11,8 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
 
     cluster_networks: tuple[str, ...] = ("10.96.0.0/16", "172.30.0.0/16", "fd00:96::/112")
     """Networks for ClusterIPs; of each family the first is used in which no pod may live."""
+    kubernetes_networks: tuple[str, ...] = ()
+    """Networks of which Kubernetes allocates ClusterIPs; services have no other address there."""
     external_networks: tuple[str, ...] = ("0.0.0.0/0", "::/0")
     """Networks in which services may have external addresses."""
     reserved_ports: tuple[int, ...] = (22, 2379, 2380, 4222, 4240, 6443, 8472, 10_250)
@@ -18,7 +20,7 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        for field in ("cluster_networks", "external_networks"):
+        for field in ("cluster_networks", "kubernetes_networks", "external_networks"):
             for cidr in getattr(self, field):
                 try:
                     ip_network(cidr)

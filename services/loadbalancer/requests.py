@@ -24,6 +24,7 @@ from cilia.contracts.loadbalancer import (
     ServicesChanged,
 )
 from cilia.contracts.messages import Empty, Problem, ProblemCode
+from cilia.contracts.origins import is_imported
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.services import BackendState
 from cilia.errors import Refused
@@ -70,13 +71,14 @@ class Requests:
         read = partial(_read, request, cause.applied_ns)
         objects = read() if len(request.text) <= SHORT_TEXT else await asyncio.to_thread(read)
         cause = replace(cause, applied_ns=time.time_ns())
-        return await self.store.change(partial(plan_objects, self.config, objects), cause, dry_run=request.dry_run)
+        planner = partial(plan_objects, self.config, objects, author=request.author)
+        return await self.store.change(planner, cause, dry_run=request.dry_run, fence=request.fence)
 
     async def delete(self, request: DeleteServices) -> ServicesChanged:
         """Remove objects, all or none."""
         cause = _cause("delete", request.author, request.message)
-        planner = partial(plan_objects, self.config, dict.fromkeys(request.keys))
-        return await self.store.change(planner, cause, dry_run=request.dry_run)
+        planner = partial(plan_objects, self.config, dict.fromkeys(request.keys), author=request.author)
+        return await self.store.change(planner, cause, dry_run=request.dry_run, fence=request.fence)
 
     async def mark(self, request: MarkBackend) -> ServicesChanged:
         """Set a backend's state or weight."""
@@ -122,7 +124,9 @@ def _cause(call: str, author: str, message: str) -> PolicyRevision:
 def _read(request: ApplyServices, now_ns: int) -> Mapping[str, ServiceObject]:
     check_text("source", request.source)
     try:
-        objects = parse_objects(request.text, source=request.source, namespace=request.namespace)
+        objects = parse_objects(
+            request.text, request.source, request.namespace, is_imported=is_imported(request.author)
+        )
     except BadPolicy as error:
         raise Refused(Problem(ProblemCode.INVALID, str(error), error.path, error.value)) from error
     if not objects:

@@ -34,9 +34,9 @@ class ServiceIndex:
         return self._parts
 
     def parts_of(self, service: str) -> tuple[ServicePart, ...]:
-        """Return a service and then its slices; nothing if it is missing, whatever slices say."""
-        own = self._services.get(service)
-        return () if own is None else (own, *self._slices.get(service, {}).values())
+        """Return a service and then the slices of its origin; nothing if it is missing."""
+        own, slices = self._services.get(service), self._slices.get(service, {}).values()
+        return () if own is None else (own, *(each for each in slices if each.is_imported == own.is_imported))
 
     def find(self, references: Iterable[ServiceReference]) -> set[str]:
         """Return the services that one of some references means, be they in use or not."""

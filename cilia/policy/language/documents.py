@@ -34,6 +34,8 @@ class Document:
     find_places: Callable[[], Places] = dict
     """Finds them for a message, if they weren't noted when it was read."""
     allow_unenforced: bool = False
+    is_imported: bool = False
+    """An API server of Kubernetes has accepted it."""
     unenforced: list[str] = field(default_factory=list)
     """Paths of accepted fields that have no effect yet."""
 

@@ -25,7 +25,7 @@ def families_of(draft: Draft, spec: ServiceSpec, former: Sequence[str]) -> tuple
     known = (*map(family_of, former), *draft.networks.cluster)
     asked = (*spec.families, *map(family_of, spec.cluster_ips)) or known[:1] or (4,)
     families = tuple(dict.fromkeys(asked + known * spec.prefers_dual_stack))
-    for family in set(families).difference(known):
+    for family in () if spec.is_imported else set(families).difference(known):
         reason = "needs a pool of pods, and beside it one of the setting cluster_networks"
         raise BadObject(spec.key, "spec.ipFamilies", f"IPv{family}", reason)
     for field, addresses in (("spec.externalIPs", spec.external_ips), ("spec.loadBalancerIP", spec.balancer_ips)):
@@ -44,7 +44,7 @@ def reserve_cluster_ips(draft: Draft, spec: ServiceSpec, former: Sequence[str]) 
     named = {family_of(address): address for address in (*former, *spec.cluster_ips)}
     addresses = {family: named.get(family, "") for family in families_of(draft, spec, former)}
     for address in filter(None, addresses.values()):
-        if address not in former and not _is_cluster_ip(draft, address):
+        if not spec.is_imported and address not in former and not _is_cluster_ip(draft, address):
             spans = " and ".join(map(str, draft.networks.cluster.values()))
             raise BadObject(spec.key, "spec.clusterIP", address, f"is outside of {spans}")
         draft.claim(spec, "spec.clusterIP", Claim(address))
@@ -106,10 +106,12 @@ def claim_frontends(draft: Draft, spec: ServiceSpec, address: str) -> None:
 def check_backends(draft: Draft, spec: ServiceSpec | SliceSpec) -> None:
     """Refuse a ClusterIP as a backend: a packet is translated once.
 
+    What Kubernetes lists is taken as it is: such a backend fails alone.
+
     Raises:
         BadObject: One is listed.
     """
-    for each in spec.backends:
+    for each in () if spec.is_imported else spec.backends:
         if _is_cluster_ip(draft, each.address):
             field = "endpoints" if isinstance(spec, SliceSpec) else "spec.backends"
             raise BadObject(spec.key, field, each.address, "is a ClusterIP, and no service is another's backend")

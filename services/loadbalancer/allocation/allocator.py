@@ -74,7 +74,8 @@ def _reserve(draft: Draft, spec: ServiceSpec) -> tuple[Service, dict[int, str]]:
     cluster_ips = addresses.reserve_cluster_ips(draft, spec, former.cluster_ips)
     own_ports, health_port = ports.reserve_ports(draft, spec, former)
     addresses.reserve_external_ips(draft, spec)
-    kept = [address for address in former.balancer_ips if family_of(address) in cluster_ips]
+    had = former.balancer_ips or pools.regained(draft, spec)
+    kept = [address for address in had if family_of(address) in cluster_ips]
     service = Service(
         id=former.id,
         generation=zlib.crc32(

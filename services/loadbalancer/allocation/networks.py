@@ -19,6 +19,7 @@ class Networks:
         self._pod_pools, self.topology = pod_pools, topology
         self.external = tuple(map(Span.of, config.external_networks))
         self.reserved_ports = config.reserved_ports
+        self._of_kubernetes = tuple(map(Span.of, config.kubernetes_networks))
         self.cluster: dict[int, Span] = {}
         families = {pool.spans[0].family for pool in pod_pools.values()} or {4, 6}
         for span in map(Span.of, config.cluster_networks):
@@ -29,6 +30,8 @@ class Networks:
         """Return in words whom some of these addresses are meant for; empty: nobody."""
         if any(map(span.overlaps, self.cluster.values())):
             return "the network of ClusterIPs"
+        if any(map(span.overlaps, self._of_kubernetes)):
+            return "the network of Kubernetes' ClusterIPs"
         return next((f"the pods' pool {name}" for name, pool in self._pod_pools.items() if pool.overlaps(span)), "")
 
     def owner_of(self, address: str) -> str:

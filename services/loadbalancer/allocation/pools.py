@@ -79,6 +79,12 @@ def reserve_balancer_ips(draft: Draft, spec: ServiceSpec, former: Sequence[str])
     return tuple(addresses)
 
 
+def regained(draft: Draft, spec: ServiceSpec) -> tuple[str, ...]:
+    """Return those of the addresses in a service's status that are of a pool which selects it."""
+    selecting = [pool for pool in draft.pools.values() if pool.selects(spec)]
+    return tuple(each for each in spec.former_ips if pool_with(selecting, each) and not draft.networks.owner_of(each))
+
+
 def allocate_balancer_ips(draft: Draft, spec: ServiceSpec, service: Service) -> Service:
     """Return a service with an address of each family, or with the reason why it lacks one."""
     if spec.type is not ServiceType.LOAD_BALANCER:

@@ -7,8 +7,10 @@ from typing import Final
 from msgspec import Struct
 
 from cilia.contracts.loadbalancer import MapForecast
+from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec
+from cilia.owner.origins import OtherOrigin
 from cilia.pace import Steps
 from services.loadbalancer.allocation.allocator import allocate
 from services.loadbalancer.allocation.draft import Draft
@@ -44,14 +46,17 @@ class Plan:
     warnings: tuple[str, ...] = ()
 
 
-def plan_objects(config: Config, desired: Mapping[str, ServiceObject | None], cache: Cache) -> Steps[Plan]:
+def plan_objects(
+    config: Config, desired: Mapping[str, ServiceObject | None], cache: Cache, *, author: str = ""
+) -> Steps[Plan]:
     """Plan that objects are as desired (None: gone), and that those who wait get what is free.
 
     Raises:
         BadObject: It can't be so.
+        OtherOrigin: One of them is not its author's to change.
     """
     catalog, keys = cache.catalog, OwnKeys(config.cluster)
-    changes = tuple(_change_of(catalog, key, new) for key, new in desired.items())
+    changes = tuple(_change_of(catalog, key, new, author) for key, new in desired.items())
     created = sum(each.action is ChangeAction.CREATED for each in changes)
     if created and (count := len(catalog.objects) + created) > MOST_OBJECTS:
         raise NoRoom("", "text", count, f"objects would be stored; a cluster has at most {MOST_OBJECTS:,}")
@@ -66,8 +71,10 @@ def plan_objects(config: Config, desired: Mapping[str, ServiceObject | None], ca
     return Plan(writes, draft.cursors, changes, forecast, warnings)
 
 
-def _change_of(catalog: Catalog, key: str, new: ServiceObject | None) -> PolicyChange:
+def _change_of(catalog: Catalog, key: str, new: ServiceObject | None, author: str) -> PolicyChange:
     old = catalog.objects.get(key)
+    if old and is_imported(old.author) != is_imported(author):
+        raise OtherOrigin(key, old.author)
     before, is_there = old.document if old else "", old is not None or key in catalog.damaged
     if new is None:
         if not is_there:

@@ -12,11 +12,14 @@ from cilia.contracts.history import PolicyRevision, PolicyStep
 from cilia.contracts.ids import Revision
 from cilia.contracts.loadbalancer import ServicesChanged
 from cilia.contracts.messages import Problem, ProblemCode
+from cilia.contracts.origins import Fence
 from cilia.contracts.policies import ChangeAction, PolicyChange
+from cilia.contracts.principals import Role
 from cilia.deadline import require_time
 from cilia.errors import Refused
-from cilia.kvstore import TransactionTooLarge, Txn, absent, delete, put, unchanged, value_is
+from cilia.kvstore import Compare, TransactionTooLarge, Txn, absent, delete, put, unchanged, value_is
 from cilia.owner.history import record_change
+from cilia.owner.origins import fence_conditions, require_fence
 from cilia.pace import Steps, in_steps
 from services.loadbalancer.changes.plan import Plan
 from services.loadbalancer.changes.precedence import Precedence
@@ -38,7 +41,12 @@ class Store:
         self._queue = asyncio.Lock()
 
     async def change(
-        self, planner: Callable[[Cache], Steps[Plan]], cause: PolicyRevision, *, dry_run: bool = False
+        self,
+        planner: Callable[[Cache], Steps[Plan]],
+        cause: PolicyRevision,
+        *,
+        dry_run: bool = False,
+        fence: Fence | None = None,
     ) -> ServicesChanged:
         """Plan a change on all that etcd has, and store it unless another came between.
 
@@ -50,6 +58,7 @@ class Store:
             Unavailable: It may have been.
         """
         informer = self._informer
+        fenced = fence_conditions(informer.keys, Role.LOADBALANCER, cause.author, fence)
         async with self._queue, aclosing(Precedence(informer)) as precedence:
             for _ in range(ATTEMPTS):
                 require_time()
@@ -57,10 +66,11 @@ class Store:
                 await precedence.give_way()
                 async with informer.turn:
                     plan, revision = await in_steps(planner(informer.cache)), informer.revision
-                    txn = await in_steps(self._transaction(plan, cause))
+                    txn = await in_steps(self._transaction(plan, cause, fenced))
                 if plan.writes and not dry_run:
                     outcome = await informer.etcd.txn(txn)
                     if not outcome.succeeded:
+                        await require_fence(informer.etcd, fenced, fence)
                         await precedence.ask()
                         continue
                     revision = Revision(outcome.revision)
@@ -70,7 +80,7 @@ class Store:
                 return ServicesChanged(revision, changes, plan.forecast, plan.warnings)
         raise Refused(CONTENDED)
 
-    def _transaction(self, plan: Plan, cause: PolicyRevision) -> Steps[Txn]:
+    def _transaction(self, plan: Plan, cause: PolicyRevision, fenced: list[Compare]) -> Steps[Txn]:
         keys, head = self._informer.keys, self._informer.cache.head_record
         writes = [put(keys.head, encode(Head(cause.applied_ns, plan.cursors)))]
         for key, value in plan.writes.items():
@@ -81,7 +91,7 @@ class Store:
             writes.append(record_change(keys.service_revisions, replace(cause, steps=steps)))
         # By its value too: an etcd that was restored gives a revision twice.
         same = [unchanged(head.key, head.mod_revision), value_is(head.key, head.value)] if head else [absent(keys.head)]
-        txn = Txn(same, writes)
+        txn = Txn([*fenced, *same], writes)
         try:
             self._informer.etcd.limits.check(txn.request())
         except TransactionTooLarge as error:

@@ -50,7 +50,7 @@ def _of_object(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) -> Ite
             {*former.cluster_ips, *former.balancer_ips} - {*service.cluster_ips, *service.balancer_ips}
         ):
             yield f"it gives up the address {address}"
-    if spec.selector:
+    if spec.selector and not spec.is_imported:
         yield from _of_selector(cache, spec)
 
 

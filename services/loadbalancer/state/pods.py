@@ -68,7 +68,7 @@ class Pods:
         """File a service under that term of its selector which the fewest others are under."""
         if service in self._filed:
             self._selectors.set(self._filed.pop(service), service, None)
-        if spec is not None and spec.selector:
+        if spec is not None and spec.selector and not spec.is_imported:
             terms = _terms(spec.namespace, spec.selector)
             self._filed[service] = min(terms, key=lambda term: len(self._selectors[term]))
             self._selectors.set(self._filed[service], service, terms)
@@ -80,8 +80,8 @@ class Pods:
         return [service for service, wanted in filed if all(term in terms for term in wanted)]
 
     def selected_by(self, spec: ServiceSpec) -> Iterator[Pod]:
-        """Yield the pods that a service selects."""
-        if wanted := _terms(spec.namespace, spec.selector):
+        """Yield the pods that a service selects, unless Kubernetes lists them in slices."""
+        if not spec.is_imported and (wanted := _terms(spec.namespace, spec.selector)):
             for identity, terms in min((self._identities[term] for term in wanted), key=len).items():
                 if all(term in terms for term in wanted):
                     yield from map(_POD.decode, self._pods[identity].values())

@@ -51,14 +51,14 @@ def checked_address(tag: str) -> str:
 
 
 def members_of(spec: ServiceSpec, service: Service, slices: Iterable[SliceSpec], pods: Pods) -> Iterator[Member]:
-    """Yield all members of a service."""
+    """Yield all members of a service; a slice of the other origin has none."""
     for pod in pods.selected_by(spec):
         yield from pod_members(service, pod)
     targets = tuple(0 if isinstance(port.target, str) else port.target or port.port for port in service.ports)
     lists: list[tuple[ServiceSpec | SliceSpec, int, tuple[int, ...]]] = [(spec, BY_HAND, targets)]
-    for part in slices:
+    for part in (each for each in slices if each.is_imported == spec.is_imported):
         named = tuple(part.ports.get(port.name, 0) for port in service.ports)
-        lists.append((part, BY_SLICE, named if part.ports else targets))
+        lists.append((part, BY_SLICE, named if part.ports or part.is_imported else targets))
     for origin, source, usual in lists:
         for each in origin.backends:
             ports = (each.port,) * len(usual) if each.port else usual

@@ -7,8 +7,10 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
+from cilia.contracts.origins import Fence, is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange, SyncPolicies
 from cilia.contracts.tables import PolicyObject, policy_object_key
+from cilia.owner.origins import OtherOrigin
 from cilia.policy.engine.rules import Policy
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.parse import decode_object
@@ -26,6 +28,7 @@ class ChangeCause:
     author: str
     time_ns: int = field(default_factory=time.time_ns)
     message: str = ""
+    fence: Fence | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +40,7 @@ class ChangeRequest:
         owner: The owner whose policies these are, for a sync; empty: nobody's in particular.
         adopt: The owner takes over what nobody owns.
         based_on: Key -> ``applied_ns`` that the stored policy must have; 0: there must be none.
+        spares_others: Policies of the other origin are left out, where they would be refused.
     """
 
     desired: DesiredPolicies
@@ -46,18 +50,27 @@ class ChangeRequest:
     owner: str = ""
     adopt: bool = False
     based_on: Mapping[str, int] = field(default_factory=dict)
+    spares_others: bool = False
 
     @property
     def needs_reading(self) -> bool:
         """Tell whether its answer depends on what is stored, so that no cache will do."""
         return bool(self.dry_run or self.must_exist or self.owner or self.based_on)
 
+    def of_other_origin(self, stored: Mapping[str, StoredPolicy]) -> list[str]:
+        """Return the keys of those of its policies that the other origin has stored."""
+        own = is_imported(self.cause.author)
+        return [key for key in self.desired if key in stored and is_imported(stored[key].row.author) != own]
+
     def plan(self, stored: Mapping[str, StoredPolicy]) -> "ChangePlan":
         """Plan the change of what is stored.
 
         Raises:
-            NoSuchPolicies, OwnedByOthers, ChangedMeanwhile: It must not be made.
+            NoSuchPolicies, OwnedByOthers, ChangedMeanwhile, OtherOrigin: It must not be made.
         """
+        others = self.of_other_origin(stored)
+        if others and not self.spares_others:
+            raise OtherOrigin(others[0], stored[others[0]].row.author)
         for key, applied_ns in self.based_on.items():
             if applied_ns != (stored[key].row.applied_ns if key in stored else 0):
                 raise ChangedMeanwhile(key)
@@ -68,6 +81,8 @@ class ChangeRequest:
             rows = check_owners(self.desired, stored, self.owner, adopt=self.adopt)
         else:
             rows = keep_owners(self.desired, stored)
+        for key in others:
+            del rows[key]
         return ChangePlan(rows, stored, self.cause, self.owner)
 
 

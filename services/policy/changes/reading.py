@@ -23,7 +23,7 @@ def read_cause(request: ChangeOfPolicies, call: str, author: str) -> ChangeCause
     """
     for field, text in (("author", author), ("cause", request.cause), ("message", request.message)):
         check_text(field, text)
-    return ChangeCause(request.cause or call, author, message=request.message)
+    return ChangeCause(request.cause or call, author, message=request.message, fence=request.fence)
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ from cilia.backoff import Backoff
 from cilia.contracts.history import RollbackPolicies
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
+from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import (
     ApplyPolicies,
     ChangeAction,
@@ -23,6 +24,7 @@ from cilia.contracts.policies import (
 from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import Etcd, TransactionTooLarge, Txn, TxnResult, get
 from cilia.owner.history import History
+from cilia.owner.origins import require_fence
 from services.policy.changes.errors import (
     ATTEMPTS,
     MOST_POLICIES,
@@ -34,7 +36,7 @@ from services.policy.changes.errors import (
 from services.policy.changes.plan import ChangePlan, ChangeRequest, by_key, plan_sync, restore
 from services.policy.changes.queues import KeyQueues
 from services.policy.changes.reading import read_cause
-from services.policy.changes.transaction import OVERHEAD, read_stored, write_change
+from services.policy.changes.transaction import OVERHEAD, fence_of, read_stored, write_change
 from services.policy.history.revisions import documents_at
 from services.policy.resolution.stored import StoredPolicy
 from services.policy.resolution.trial import DesiredPolicies
@@ -131,7 +133,7 @@ class Store:
         return await self._change(ChangeRequest(desired=dict.fromkeys(request.keys), cause=cause, must_exist=True))
 
     async def rollback(self, request: RollbackPolicies) -> PoliciesChanged:
-        """Make all policies what they were at a revision.
+        """Make all policies what they were at a revision, but for those from Kubernetes.
 
         Raises:
             HistoryTooShort, TooManyPolicies, ChangeTooLarge, TooManyEntries: Nothing was changed.
@@ -139,8 +141,10 @@ class Store:
         """
         rows = await History(self.etcd, self.keys.policy_revisions).since(request.revision)
         cause = read_cause(request, f"rollback to {request.revision}", request.author)
-        desired = restore(documents_at(rows, request.revision), cause)
-        return await self._change(ChangeRequest(desired=desired, cause=cause, dry_run=request.dry_run))
+        own = [row for row in rows if not is_imported(row.change.author)]
+        desired = restore(documents_at(own, request.revision), cause)
+        change = ChangeRequest(desired=desired, cause=cause, dry_run=request.dry_run, spares_others=True)
+        return await self._change(change)
 
     async def _change(self, request: ChangeRequest) -> PoliciesChanged:
         most = self.etcd.limits.operations - OVERHEAD
@@ -156,8 +160,9 @@ class Store:
             is_old: What this replica knows of the policies may be old.
         """
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        fence = fence_of(self.keys, request.cause)
         for attempt in range(ATTEMPTS):
-            is_read = bool(attempt or is_old or request.needs_reading)
+            is_read = bool(attempt or is_old or request.needs_reading or request.of_other_origin(self.known))
             keys = tuple(request.desired)
             stored, now = await self._read(keys) if is_read else (self._recall(keys), Revision(0))
             plan = request.plan(stored)
@@ -173,6 +178,7 @@ class Store:
             outcome = await self._make(plan.changed, txn)
             if outcome.succeeded:
                 return PoliciesChanged(Revision(outcome.revision), plan.changes)
+            await require_fence(self.etcd, fence, request.cause.fence)
             await backoff.pause()
         raise PoliciesContended
 

@@ -8,11 +8,13 @@ import msgspec
 from cilia.contracts.history import PolicyRevision, PolicyStep
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Cause, Keys
+from cilia.contracts.principals import Role
 from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import Compare, Op, Record, Txn, absent, delete, put, unchanged
 from cilia.owner.history import record_change
+from cilia.owner.origins import fence_conditions
 from cilia.telemetry import traceparent
-from services.policy.changes.plan import ChangePlan
+from services.policy.changes.plan import ChangeCause, ChangePlan
 from services.policy.resolution.stored import StoredPolicy
 
 OVERHEAD: Final = 2
@@ -23,7 +25,18 @@ _OBJECT: Final = msgspec.json.Decoder(PolicyObject)
 
 def write_change(keys: Keys, plan: ChangePlan) -> Txn:
     """Return the transaction that makes a change if the policies are as they were read."""
-    return Txn([_as_read(keys, plan, key) for key in plan.rows], _operations(keys, plan))
+    return Txn(
+        [*fence_of(keys, plan.cause), *(_as_read(keys, plan, key) for key in plan.rows)], _operations(keys, plan)
+    )
+
+
+def fence_of(keys: Keys, cause: ChangeCause) -> list[Compare]:
+    """Return the conditions that a change has for its author.
+
+    Raises:
+        Fenced: It poses as Kubernetes' watcher.
+    """
+    return fence_conditions(keys, Role.POLICY, cause.author, cause.fence)
 
 
 def _as_read(keys: Keys, plan: ChangePlan, key: str) -> Compare:
