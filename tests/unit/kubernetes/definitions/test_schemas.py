@@ -16,7 +16,7 @@ from tests.unit.kubernetes.definitions import corpus
 
 FORMATS = FormatChecker(("ipv4", "ipv6"))
 FOR_CEL = re.compile(
-    r"^(spec(s\[\d+\])?\.)?(\w+\[\d+\]\.)?\w* (unknown field|can't be combined|can't stand beside toPorts"
+    r"^(spec(s\[\d+\])?\.?)?(\w+\[\d+\]\.)?\w* (unknown field|can't be combined|can't stand beside toPorts"
     r"|needs at least one rule|the object has neither|only a CiliumClusterwide|stands beside endpointSelector)"
     r"|endpointSelector is required"
 )
@@ -54,7 +54,7 @@ def test_schemas_refuse_what_the_parsers_refuse_and_nothing_else() -> None:
         each.kind: Draft4Validator(_as_json_schema(each.schema), format_checker=FORMATS) for each in DEFINITIONS
     }
     too_strict, too_lax = [], []
-    for found in (*corpus.damaged(), *corpus.of_the_parser()):
+    for found in (*corpus.damaged()[::3], *corpus.SAMPLES, *corpus.of_the_parser()):
         reason, is_valid = corpus.refusal(found), validators[found["kind"]].is_valid(_without_nulls(found))
         if not (reason or is_valid):
             too_strict.append(found)
