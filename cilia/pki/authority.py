@@ -58,13 +58,20 @@ def make_authority(name: str, now: datetime) -> Issued:
 
 
 def issue(
-    authority: Issued, principal: Principal, hosts: Sequence[str], now: datetime, *, generation: str = ""
+    authority: Issued,
+    principal: Principal,
+    hosts: Sequence[str],
+    now: datetime,
+    *,
+    generation: str = "",
+    is_peer: bool = False,
 ) -> Issued:
     """Return a certificate for a principal; it expires with the authority, if not before.
 
     Args:
         hosts: Names and addresses at which a server is reached; nobody else gets any.
         generation: That of the principal's other certificates; empty: its name stands alone.
+        is_peer: A server also shows it to its peers, which have an authority of their own.
     """
     signer = x509.load_pem_x509_certificate(authority.certificate)
     signing = serialization.load_pem_private_key(authority.key, None)
@@ -74,6 +81,8 @@ def issue(
     builder = _builder(_name(str(principal), generation), signer.subject, key, now, end, signing)
     serves = principal.role in SERVERS
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH if serves else ExtendedKeyUsageOID.CLIENT_AUTH]
+    if serves and is_peer:
+        purposes.append(ExtendedKeyUsageOID.CLIENT_AUTH)
     if principal.role is Role.HUBBLE:  # under a name of its own: it must not pass for NATS or etcd
         hosts, purposes = (HUBBLE_HOST,), [*purposes, ExtendedKeyUsageOID.SERVER_AUTH]
     elif not serves:
@@ -97,10 +106,10 @@ class Holder:
     serial: int
     generation: str
 
-    @property
-    def subject(self) -> str:
-        """Subject as nats-server writes it, which is the name of a user there."""
-        return f"SERIALNUMBER={self.generation},CN={self.principal}" if self.generation else f"CN={self.principal}"
+
+def subject_of(principal: Principal, generation: str) -> str:
+    """Return a certificate's subject as nats-server writes it: the name of a user there."""
+    return f"SERIALNUMBER={generation},CN={principal}" if generation else f"CN={principal}"
 
 
 def read_certificate(pem: bytes) -> Holder:

@@ -39,6 +39,7 @@ from cilia.pki.authority import (
     read_certificate,
     read_revoked,
     revoke,
+    subject_of,
 )
 from cilia.pki.errors import AuthorityExpired, BadPrincipal, DamagedCertificate, NoAuthority, NotRevocable, WrongPhase
 from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
@@ -220,11 +221,12 @@ class PkiDirectory:
             _write(self.of(Principal(role)), {REVOKED: revoked})
 
     def _write_permissions(self) -> None:
-        config = nats_config(self.of(_NATS), self._subjects, self.holders().values())
+        generations = {principal: holder.generation for principal, holder in self.holders().items()}
+        config = nats_config(self.of(_NATS), self._subjects, generations)
         _write(self.of(_NATS), {NATS_CONFIG: json.dumps(config, indent=1).encode()})
 
 
-def nats_config(credentials: Path, subjects: Subjects, holders: Iterable[Holder]) -> Mapping[str, object]:
+def nats_config(credentials: Path, subjects: Subjects, generations: Mapping[Principal, str]) -> Mapping[str, object]:
     """Return nats-server's settings: mutual TLS, and the permissions that certificates give."""
     tls = {
         "cert_file": str(credentials / CERTIFICATE),
@@ -234,7 +236,7 @@ def nats_config(credentials: Path, subjects: Subjects, holders: Iterable[Holder]
         "handshake_first": True,
         "timeout": HANDSHAKE_SECONDS,
     }
-    allowed = {holder.subject: on_the_bus(subjects, holder.principal) for holder in holders}
+    allowed = {subject_of(each, generation): on_the_bus(subjects, each) for each, generation in generations.items()}
     users = [
         {"user": subject, "permissions": permissions.settings()}
         for subject, permissions in allowed.items()
