@@ -1,0 +1,36 @@
+"""An issuer: opens its resources, builds the parts, supervises the loops."""
+
+from signal import SIGINT, SIGTERM
+
+from cilia.health import serve_health
+from cilia.lifecycle import run_service, stop_on_signals, supervise
+from cilia.metrics import Metrics, measure_process
+from services.kubernetes.api.client import connect_api
+from services.kubernetes.enrolment.config import Config
+from services.kubernetes.enrolment.issuer import Issuer
+from services.kubernetes.enrolment.requests import Enrolment
+
+
+async def run(config: Config) -> None:
+    """Serve until told to stop."""
+    metrics = Metrics()
+    measure_process(metrics)
+    async with stop_on_signals(SIGTERM, SIGINT) as stop, connect_api(config.api) as client:
+        issuer = Issuer(client, config)
+
+        def ailment() -> str:
+            return "" if issuer.is_serving.is_set() else "the Secrets and the Nodes are not read yet"
+
+        loops = {
+            "nodes": issuer.nodes.run,
+            "credentials": issuer.keep_credentials,
+            "nats": issuer.keep_nats_users,
+            "etcd": issuer.keep_etcd_users,
+            "requests": Enrolment(client, config, issuer).serve,
+            "health": lambda: serve_health(config.health, metrics, ailment),
+        }
+        await supervise(loops, stop=stop)
+
+
+if __name__ == "__main__":
+    run_service("issuer", Config, run)

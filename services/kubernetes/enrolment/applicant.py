@@ -1,0 +1,113 @@
+"""Applicant: the process beside an agent that keeps the node's certificate.
+
+It shows an issuer the one that it has, and writes what it gets back; the agent reads that at its
+next handshake. The files are on the node, so an agent starts again while no issuer answers.
+"""
+
+import asyncio
+import logging
+import os
+import random
+import ssl
+from http import HTTPStatus
+from http.client import HTTPException, HTTPSConnection
+from pathlib import Path
+from signal import SIGINT, SIGTERM
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from cilia.backoff import Backoff
+from cilia.contracts.installation import ENROLMENT_PATH
+from cilia.disk import replace_file, sync_files
+from cilia.errors import Unavailable
+from cilia.lifecycle import run_service, stop_on_signals, supervise
+from cilia.logs import LogConfig
+from cilia.tls import AUTHORITIES, CERTIFICATE, KEY, Pair
+
+log = logging.getLogger(__name__)
+
+REQUEST_SECONDS: Final = 5.0
+_FILES: Final = (AUTHORITIES, CERTIFICATE, KEY)
+
+
+class Config(Struct, frozen=True, kw_only=True):
+    """Settings of an applicant."""
+
+    issuers: tuple[str, ...]
+    """``host:port`` of each."""
+    proof: Path = Path("/enrolment")
+    """Directory with the pod's ``token``, and ``ca.crt`` by which issuers are known."""
+    directory: Path = Path("/var/lib/cilia/tls")
+    period_seconds: float = 120.0
+    """Longest pause between two requests: a Node that was made anew needs another certificate."""
+    log: LogConfig = LogConfig()
+
+
+def apply(config: Config, issuer: str) -> None:
+    """Have the certificate that an issuer wants this node to have. Blocks.
+
+    Raises:
+        Unavailable: It doesn't answer, or refuses.
+    """
+    try:
+        headers = {"Authorization": f"Bearer {(config.proof / 'token').read_text().strip()}"}
+        trust = ssl.create_default_context(cafile=config.proof / AUTHORITIES)
+        connection = HTTPSConnection(issuer, timeout=REQUEST_SECONDS, context=trust)
+        try:
+            connection.request("POST", ENROLMENT_PATH, _usable_certificate(config.directory), headers)
+            answer = connection.getresponse()
+            body = answer.read()
+        finally:
+            connection.close()
+        if answer.status == HTTPStatus.OK:
+            _keep(config.directory, msgspec.json.decode(body, type=dict[str, bytes]))
+        elif answer.status != HTTPStatus.NO_CONTENT:
+            raise Unavailable(f"the issuer at {issuer}", body.decode(errors="replace"))
+    except (OSError, HTTPException) as error:
+        raise Unavailable(f"the issuer at {issuer}", str(error)) from error
+
+
+def _usable_certificate(directory: Path) -> bytes:
+    """Return the node's certificate; nothing if a file is missing, or doesn't fit the others."""
+    try:
+        pair = Pair(*((directory / name).read_bytes() for name in _FILES))
+        pair.context()
+    except (OSError, ValueError):
+        return b""
+    return pair.certificate
+
+
+def _keep(directory: Path, files: dict[str, bytes]) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    for name in _FILES:
+        replace_file(directory / name, files[name])
+    sync_files(directory / name for name in _FILES)
+    log.info("this node has a new certificate")
+
+
+async def keep_certificate(config: Config) -> None:
+    """Ask until cancelled: after a failure the next issuer, soon."""
+    backoff, turn = Backoff(0.2, 10.0), random.randrange(len(config.issuers))
+    while True:
+        try:
+            await asyncio.to_thread(apply, config, config.issuers[turn % len(config.issuers)])
+        except Unavailable as error:
+            log.warning("%s", error)
+            turn += 1
+            await backoff.pause()
+        else:
+            backoff.reset()
+            await asyncio.sleep(config.period_seconds * random.uniform(0.5, 1))
+
+
+async def run(config: Config) -> None:
+    """Keep the certificate until told to stop."""
+    os.umask(0o077)
+    async with stop_on_signals(SIGTERM, SIGINT) as stop:
+        await supervise({"certificate": lambda: keep_certificate(config)}, stop=stop)
+
+
+if __name__ == "__main__":
+    run_service("applicant", Config, run)

@@ -1,0 +1,56 @@
+"""Renewal of certificates: when one is due, and what follows it. Pure."""
+
+import secrets
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+from cryptography.x509 import ExtensionNotFound
+
+from cilia.contracts.principals import SERVERS, Principal
+from cilia.pki.authority import LIFE, Holder, Issued, expiry, issue, key_id, read_certificate
+from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
+
+Files = Mapping[str, bytes]
+"""Content of a Secret or a directory, by name."""
+
+
+def holder_of(certificate: bytes) -> Holder | None:
+    """Return what a certificate says; None if it is none of ours."""
+    try:
+        return read_certificate(certificate)
+    except (ValueError, ExtensionNotFound):
+        return None
+
+
+@dataclass(frozen=True, slots=True)
+class Signer:
+    """An authority, and the addresses that it gives to servers."""
+
+    authority: Issued
+    hosts: Sequence[str]
+    is_of_peers: bool = False
+
+    def is_current(self, holder: Holder, now: datetime) -> bool:
+        """Tell whether a certificate needs no successor: half of its life is left, or all that the
+        authority has.
+        """
+        return (
+            holder.authority == key_id(self.authority.certificate)
+            and holder.expires >= min(now + LIFE / 2, expiry(self.authority.certificate))
+            and (holder.principal.role not in SERVERS or set(holder.hosts) == set(self.hosts))
+        )
+
+    def issue(self, principal: Principal, generation: str, now: datetime) -> Files:
+        """Return new credentials."""
+        issued = issue(self.authority, principal, self.hosts, now, generation=generation, is_peer=self.is_of_peers)
+        return {AUTHORITIES: self.authority.certificate, KEY: issued.key, CERTIFICATE: issued.certificate}
+
+    def renew(self, principal: Principal, files: Files, now: datetime) -> Files:
+        """Return a principal's credentials as they are to be; those that replace none begin a new
+        generation, which shuts all former ones out.
+        """
+        holder = holder_of(files.get(CERTIFICATE, b""))
+        if holder is None or holder.principal != principal:
+            return self.issue(principal, secrets.token_hex(4), now)
+        return files if self.is_current(holder, now) else self.issue(principal, holder.generation, now)

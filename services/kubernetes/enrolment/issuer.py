@@ -1,0 +1,122 @@
+"""Issuer's state, and what the servers are told of it: who may do what."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from cilia.backoff import Backoff
+from cilia.contracts.principals import Principal, Role
+from cilia.contracts.subjects import Subjects
+from cilia.disk import replace_file
+from cilia.errors import Refused, Unavailable
+from cilia.kvstore import EtcdConfig
+from cilia.kvstore.users import enforce_permissions
+from cilia.notify import Wakeup
+from cilia.pki.directory import NATS_CONFIG, nats_config
+from services.kubernetes.api.client import Client
+from services.kubernetes.api.reflector import Reflector
+from services.kubernetes.api.resources import NODES
+from services.kubernetes.enrolment.certificates import Files
+from services.kubernetes.enrolment.config import Config
+from services.kubernetes.enrolment.roster import Member, admit, read_member
+from services.kubernetes.enrolment.secrets import Keyring, keep_secrets
+
+log = logging.getLogger(__name__)
+
+RELOAD_SECONDS: Final = 1.0
+"""Least pause between two lists of NATS's users: nodes that join together cost one reload."""
+
+
+class Issuer:
+    """Loops that follow the Secrets and the Nodes; while the API server is away all stays."""
+
+    def __init__(self, client: Client, config: Config) -> None:
+        self.nodes = Reflector(client, NODES, read_member, metadata_only=True)
+        self.keyring: Keyring | None = None
+        self.admitted: Mapping[Principal, Member] = {}
+        self.is_serving = asyncio.Event()
+        """Set once nats-server has all that it needs."""
+        self._client, self._config = client, config
+        self._members: dict[str, Member] = {}
+        self._files: dict[Role, Files] = {}
+        self._changed = Wakeup()
+
+    async def keep_credentials(self) -> None:
+        """Have the Secrets, and the certificates of this pod."""
+
+        async def refresh() -> None:
+            now = datetime.now(UTC)
+            keyring = await keep_secrets(self._client, self._config, now)
+            for role in (Role.NATS, Role.KEEPER):
+                self._files[role] = keyring.signer.renew(Principal(role), self._files.get(role, {}), now)
+                _write(self._config.directory / role, self._files[role])
+            _write(self._config.directory / Role.NATS, {f"peers-{name}": data for name, data in keyring.peers.items()})
+            if keyring != self.keyring:
+                self.keyring = keyring
+                self._changed.set()
+
+        await _repeat(refresh, self._config.refresh_seconds)
+
+    async def keep_nats_users(self) -> None:
+        """Have nats-server's users equal to the Secrets' holders and the Nodes' agents."""
+        await self.nodes.complete.wait()
+        with self.nodes.subscribe(lambda _: self._changed.set()):
+            while True:
+                await self._changed.wait()
+                self._members |= self.nodes.objects
+                await self._forget_deleted()
+                if self.keyring:
+                    self.admitted = admit(self._members.values())
+                    agents = {principal: member.generation for principal, member in self.admitted.items()}
+                    await asyncio.to_thread(self._write_users, {**self.keyring.generations, **agents})
+                    self.is_serving.set()
+                    await asyncio.sleep(RELOAD_SECONDS)
+
+    async def keep_etcd_users(self) -> None:
+        """Have etcd know the services, also one that has lost its data."""
+        etcd = EtcdConfig(endpoints=self._config.etcd_endpoints, tls=self._config.directory / Role.KEEPER)
+        await self.is_serving.wait()
+        await _repeat(lambda: enforce_permissions(etcd, self._config.cluster), self._config.refresh_seconds)
+
+    async def _forget_deleted(self) -> None:
+        """Shut out no node for a list that was short: the API server has to say that it is gone."""
+        try:
+            for name in self._members.keys() - self.nodes.objects.keys():
+                if await self.nodes.is_gone(name):
+                    del self._members[name]
+        except Unavailable as error:
+            log.warning("whether a node is deleted is not known: %s", error)
+        if self._members.keys() - self.nodes.objects.keys():
+            self._changed.set()
+
+    def _write_users(self, generations: Mapping[Principal, str]) -> None:
+        directory = self._config.directory / Role.NATS
+        config = nats_config(directory, Subjects(self._config.cluster), dict(sorted(generations.items())))
+        _write(directory, {NATS_CONFIG: msgspec.json.format(msgspec.json.encode(config), indent=1)})
+
+
+async def _repeat(act: Callable[[], Awaitable[None]], period_seconds: float) -> None:
+    """Act again and again, sooner after a failure."""
+    backoff = Backoff(0.2, 5.0)
+    while True:
+        try:
+            await act()
+        except (Refused, Unavailable) as error:
+            log.warning("%s", error)
+            await backoff.pause()
+        else:
+            backoff.reset()
+            await asyncio.sleep(period_seconds)
+
+
+def _write(directory: Path, files: Files) -> None:
+    """Write what differs, and only that: each change reloads nats-server."""
+    directory.mkdir(parents=True, exist_ok=True)
+    for name, data in files.items():
+        if not (directory / name).exists() or (directory / name).read_bytes() != data:
+            replace_file(directory / name, data)

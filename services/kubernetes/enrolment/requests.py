@@ -1,0 +1,127 @@
+"""Requests of nodes for their certificates.
+
+A node names nobody: the API server says on which node the pod runs whose token it shows. Who shows
+a certificate that needs no successor is told so, which costs the API server nothing.
+"""
+
+import asyncio
+import logging
+from datetime import UTC, datetime
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from cilia.contracts.installation import ENROLMENT_PATH
+from cilia.contracts.principals import Role
+from cilia.errors import Unavailable
+from cilia.tls import Credentials
+from services.kubernetes.api.client import Client, Request
+from services.kubernetes.api.objects import Part
+from services.kubernetes.api.resources import Resource
+from services.kubernetes.enrolment.certificates import holder_of
+from services.kubernetes.enrolment.config import Config
+from services.kubernetes.enrolment.issuer import Issuer
+from services.kubernetes.enrolment.roster import agent_of
+
+log = logging.getLogger(__name__)
+
+TOKEN_REVIEWS: Final = Resource("authentication.k8s.io/v1", "TokenReview", "tokenreviews")
+AUDIENCE: Final = "cilia-issuer"
+ACCOUNT: Final = "cilia-agent"
+NODE_NAME: Final = "authentication.kubernetes.io/node-name"
+MOST_REVIEWS: Final = 16
+"""Tokens that the API server is asked about at a time; whoever comes then is told to come again."""
+MOST_BYTES: Final = 8192
+
+
+class User(Part, frozen=True):
+    """Owner of a token."""
+
+    username: str = ""
+    extra: dict[str, list[str]] | None = None
+
+
+class Verdict(Part, frozen=True):
+    """Status of a TokenReview."""
+
+    authenticated: bool = False
+    audiences: tuple[str, ...] = ()
+    user: User = User()
+
+
+class Review(Part, frozen=True):
+    """Answer to a TokenReview."""
+
+    status: Verdict = Verdict()
+
+
+def node_of(verdict: Verdict, namespace: str) -> str:
+    """Return the node whose agent a token is of.
+
+    Raises:
+        web.HTTPForbidden: It is of none; says why.
+    """
+    account = f"system:serviceaccount:{namespace}:{ACCOUNT}"
+    if not verdict.authenticated or AUDIENCE not in verdict.audiences:
+        raise web.HTTPForbidden(text=f"the token is no good for {AUDIENCE}")
+    if verdict.user.username != account:
+        raise web.HTTPForbidden(text=f"the token is of {verdict.user.username}, not of {account}")
+    match (verdict.user.extra or {}).get(NODE_NAME):
+        case [node]:
+            return node
+        case _:
+            raise web.HTTPForbidden(text="the token is of no pod on a node")
+
+
+class Enrolment:
+    """Server of those requests."""
+
+    def __init__(self, client: Client, config: Config, issuer: Issuer) -> None:
+        self._client, self._config, self._issuer = client, config, issuer
+        self._reviews = asyncio.Semaphore(MOST_REVIEWS)
+
+    async def serve(self) -> None:
+        """Answer until cancelled, with nats-server's certificate: it is for the same addresses."""
+        await self._issuer.is_serving.wait()
+        application = web.Application(client_max_size=MOST_BYTES)
+        application.router.add_post(ENROLMENT_PATH, self._answer)
+        runner = web.AppRunner(application, access_log=None, shutdown_timeout=1, keepalive_timeout=10)
+        await runner.setup()
+        host, _, port = self._config.listen.rpartition(":")
+        tls = Credentials(self._config.directory / Role.NATS).server_context()
+        try:
+            await web.TCPSite(runner, host, int(port), ssl_context=tls).start()
+            await asyncio.Event().wait()
+        finally:
+            await runner.cleanup()
+
+    async def _answer(self, request: web.Request) -> web.Response:
+        shown, keyring, now = holder_of(await request.read()), self._issuer.keyring, datetime.now(UTC)
+        assert keyring is not None
+        member = self._issuer.admitted.get(shown.principal) if shown else None
+        if shown and member and shown.generation == member.generation and keyring.signer.is_current(shown, now):
+            return web.Response(status=web.HTTPNoContent.status_code)
+        node = await self._review(request.headers.get("Authorization", "").removeprefix("Bearer "))
+        member = self._issuer.admitted.get(agent_of(node))
+        if member is None:
+            raise web.HTTPForbidden(text=f"there is no Node {node}")
+        if member.name != node:
+            raise web.HTTPForbidden(text=f"Node {node} would be {member.principal}, which Node {member.name} is")
+        log.info("issued a certificate", extra={"node": node, "to": request.remote})
+        files = keyring.signer.issue(member.principal, member.generation, now)
+        return web.Response(body=msgspec.json.encode(files), content_type="application/json")
+
+    async def _review(self, token: str) -> str:
+        if not token.isascii() or not token:
+            raise web.HTTPForbidden(text="there is no token")
+        if self._reviews.locked():
+            raise web.HTTPTooManyRequests(text="too many nodes ask at once")
+        spec = {"token": token, "audiences": [AUDIENCE]}
+        body = {"apiVersion": TOKEN_REVIEWS.api_version, "kind": TOKEN_REVIEWS.kind, "spec": spec}
+        try:
+            async with self._reviews:
+                review = await self._client.call(Request("POST", TOKEN_REVIEWS.path(), body=body), Review)
+        except Unavailable as error:
+            raise web.HTTPServiceUnavailable(text=str(error)) from error
+        return node_of(review.status, self._config.namespace)

@@ -1,0 +1,53 @@
+"""Roster of the nodes that may have a certificate: the Nodes that there are.
+
+A certificate's generation follows from its Node's UID. So deleting a Node revokes its certificates,
+and a later Node of that name doesn't make them good again.
+"""
+
+import hashlib
+from collections.abc import Iterable, Mapping
+
+import msgspec
+from msgspec import Raw
+
+from cilia.contracts.names import node_name
+from cilia.contracts.principals import Principal, Role
+from services.kubernetes.api.objects import Part
+
+
+class Member(Part, frozen=True):
+    """Metadata of a Node that never changes."""
+
+    name: str
+    uid: str
+    creation_timestamp: str = ""
+
+    @property
+    def principal(self) -> Principal:
+        """Its agent."""
+        return agent_of(self.name)
+
+    @property
+    def generation(self) -> str:
+        """Generation of its certificates."""
+        return hashlib.sha256(self.uid.encode()).hexdigest()[:16]
+
+
+class _Node(Part, frozen=True):
+    metadata: Member
+
+
+def agent_of(node: str) -> Principal:
+    """Return the principal of the agent of a node of Kubernetes."""
+    return Principal(Role.AGENT, node_name(node))
+
+
+def read_member(text: Raw) -> Member:
+    """Return what is kept of a Node."""
+    return msgspec.json.decode(text, type=_Node).metadata
+
+
+def admit(members: Iterable[Member]) -> Mapping[Principal, Member]:
+    """Return whose each principal is: of ``a.b`` and ``a-b``, which have one, the older's."""
+    youngest_first = sorted(members, key=lambda member: (member.creation_timestamp, member.name), reverse=True)
+    return {member.principal: member for member in youngest_first}

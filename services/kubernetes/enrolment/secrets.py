@@ -1,0 +1,102 @@
+"""Secrets of the installation: what is missing is made, what is due is renewed.
+
+Issuers race for it. A write names the version that was read, so one wins and the others read again.
+"""
+
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
+from typing import Final
+
+from cilia.contracts.installation import ADMIN_SECRET, CLUSTER_KEY, SECRET_LABELS, URLS_KEY
+from cilia.contracts.principals import ELECTED, Principal, Role
+from cilia.errors import BadConfig
+from cilia.pki.authority import Issued, make_authority, read_certificate
+from cilia.tls import AUTHORITIES, CERTIFICATE
+from services.kubernetes.api.client import Client, Request
+from services.kubernetes.api.errors import Conflict, NotFound
+from services.kubernetes.api.objects import Metadata, Part
+from services.kubernetes.api.resources import Resource
+from services.kubernetes.enrolment.certificates import Files, Signer
+from services.kubernetes.enrolment.config import Config
+
+log = logging.getLogger(__name__)
+
+SECRETS: Final = Resource("v1", "Secret", "secrets")
+ADMIN: Final = Principal(Role.ADMIN, "kubectl")
+"""Whoever may read its Secret."""
+_AUTHORITIES: Final = ("cluster", "peers")
+
+
+class Secret(Part, frozen=True):
+    """A Secret; msgspec undoes base64."""
+
+    metadata: Metadata = Metadata()
+    data: dict[str, bytes] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Keyring:
+    """Content of the Secrets, as far as an issuer needs it."""
+
+    signer: Signer
+    peers: Files
+    """Credentials that NATS servers show each other, and so do etcd's members."""
+    generations: Mapping[Principal, str]
+
+
+async def keep_secrets(client: Client, config: Config, now: datetime) -> Keyring:
+    """Have all Secrets as they are to be.
+
+    Raises:
+        Unavailable: The API server doesn't answer, or refuses.
+        BadConfig: Somebody has taken a key from the authorities' Secret.
+    """
+    keep = partial(_keep, client, config.namespace)
+    keys = await keep("cilia-authority", lambda files: files or _make_authorities(config.cluster, now))
+    try:
+        of_cluster, of_peers = (Issued(keys[f"{name}.crt"], keys[f"{name}.key"]) for name in _AUTHORITIES)
+    except KeyError as error:
+        raise BadConfig("data", error.args[0], source="Secret cilia-authority", reason="it is missing") from None
+    signer, peer_signer = Signer(of_cluster, config.hosts), Signer(of_peers, config.hosts, is_of_peers=True)
+    # A Secret of its own: a node may read all of a Secret of which its pod mounts a part.
+    await keep("cilia-trust", lambda _: {AUTHORITIES: of_cluster.certificate})
+    peers = await keep("cilia-peers", partial(peer_signer.renew, Principal(Role.ETCD), now=now))
+    place = {URLS_KEY: config.nats_urls.encode(), CLUSTER_KEY: config.cluster.encode()}
+    kept = [
+        await keep(f"cilia-{role}", partial(signer.renew, Principal(role), now=now))
+        for role in (Role.ETCD, *ELECTED, Role.HUBBLE)
+    ]
+    kept.append(await keep(ADMIN_SECRET, lambda files: {**signer.renew(ADMIN, files, now), **place}))
+    holders = (read_certificate(files[CERTIFICATE]) for files in kept)
+    return Keyring(signer, peers, {holder.principal: holder.generation for holder in holders})
+
+
+def _make_authorities(cluster: str, now: datetime) -> Files:
+    files = {}
+    for name in _AUTHORITIES:
+        made = make_authority(f"cilia {cluster} {name}", now)
+        files |= {f"{name}.crt": made.certificate, f"{name}.key": made.key}
+    return files
+
+
+async def _keep(client: Client, namespace: str, name: str, desire: Callable[[Files], Files]) -> Files:
+    """Have a Secret hold what ``desire`` makes of its content, and return that."""
+    path = SECRETS.path(f"{namespace}/{name}")
+    while True:
+        found = Secret()
+        with suppress(NotFound):
+            found = await client.call(Request("GET", path), Secret)
+        desired, version = desire(found.data or {}), found.metadata.resource_version
+        if desired == found.data:
+            return desired
+        metadata = {"name": name, "labels": SECRET_LABELS, "resourceVersion": version}
+        body = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": desired}
+        method, target = ("PUT", path) if version else ("POST", SECRETS.path(f"{namespace}/"))
+        with suppress(Conflict):
+            await client.call(Request(method, target, body=body), Part)
+            log.info("wrote the Secret %s", name)
+            return desired
