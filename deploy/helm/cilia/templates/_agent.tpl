@@ -1,0 +1,49 @@
+{{/* Environment of the agent, and of what removes all that it made. */}}
+{{- define "cilia.agentEnvironment" -}}
+{{- $own := dict
+  "node" "$(NODE_NAME)"
+  "ipv4" "$(NODE_ADDRESS)"
+  "pool" (ternary "" "default" (empty .Values.ipam.ipv4))
+  "pool6" (ternary "" "default6" (empty .Values.ipam.ipv6))
+  "nats.tls" "/var/lib/cilia/tls"
+  "kubernetes.enabled" true
+  "kubernetes.pod_cidrs" (eq .Values.ipam.mode "kubernetes")
+  "cni.configuration" "/etc/cni/net.d/05-cilia.conflist"
+  "balancer.cgroup" "/run/cgroup"
+  "telemetry.listen" (printf "$(NODE_ADDRESS):%d" (int .Values.agent.port))
+}}
+{{- include "cilia.environment" (list (include "cilia.busSettings" . | fromJson) $own .Values.settings .Values.agent.settings) }}
+{{- end }}
+
+{{/* Part of the pods that run on every node. */}}
+{{- define "cilia.nodePod" -}}
+{{ include "cilia.pod" . }}
+priorityClassName: system-node-critical
+tolerations: [{operator: Exists}]
+automountServiceAccountToken: false
+securityContext: {runAsUser: 0, runAsGroup: 0, seccompProfile: {type: RuntimeDefault}}
+{{- end }}
+
+{{/* Security context of the agent; docs/security.md says why. Its credentials are root's here. */}}
+{{- define "cilia.agentContext" -}}
+{{ include "cilia.confined" (list "BPF" "NET_ADMIN" "NET_BIND_SERVICE" "NET_RAW" "PERFMON" "SYS_ADMIN") }}
+appArmorProfile: {type: Unconfined}
+seLinuxOptions: {type: spc_t}
+{{- end }}
+
+{{/* Directories of the node. The plugin finds `run` and `state` under the names that the agent has for them. */}}
+{{- define "cilia.nodeVolumes" -}}
+- {name: run, hostPath: {path: /run/cilia, type: DirectoryOrCreate}}
+- {name: state, hostPath: {path: /var/lib/cilia, type: DirectoryOrCreate}}
+- {name: bpffs, hostPath: {path: {{ .Values.agent.paths.bpffs | quote }}, type: DirectoryOrCreate}}
+- {name: cni-configuration, hostPath: {path: {{ .Values.agent.paths.cniConfiguration | quote }}, type: DirectoryOrCreate}}
+- {name: cni-programs, hostPath: {path: {{ .Values.agent.paths.cniPrograms | quote }}, type: DirectoryOrCreate}}
+{{- end }}
+
+{{/* Mounts of those directories, but for the plugins'. */}}
+{{- define "cilia.nodeMounts" -}}
+- {name: run, mountPath: /run/cilia}
+- {name: state, mountPath: /var/lib/cilia}
+- {name: bpffs, mountPath: /sys/fs/bpf}
+- {name: cni-configuration, mountPath: /etc/cni/net.d}
+{{- end }}

@@ -1,0 +1,87 @@
+{{- if not .Values.cleanup }}
+# An agent's account may do nothing at the API server: its token only tells the issuer which node asks.
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- include "cilia.metadata" (list . "agent") | nindent 2 }}
+automountServiceAccountToken: false
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {{- include "cilia.metadata" (list . "agent") | nindent 2 }}
+spec:
+  selector:
+    matchLabels: {{- include "cilia.selector" "agent" | nindent 6 }}
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: {{ toJson .Values.agent.maxUnavailable }}}}
+  minReadySeconds: 3
+  template:
+    metadata:
+      labels: {{- include "cilia.selector" "agent" | nindent 8 }}
+      annotations: {kubectl.kubernetes.io/default-container: agent}
+    spec:
+      {{- include "cilia.nodePod" . | nindent 6 }}
+      serviceAccountName: cilia-agent
+      terminationGracePeriodSeconds: 10
+      initContainers:
+        {{- if .Values.agent.mountBpffs }}
+        # Pins outlive the agent only in a bpffs of the node's.
+        - name: bpffs
+          {{- include "cilia.image" (list . "cilia") | nindent 10 }}
+          command: [sh, -c, '[ "$(stat -fc %T /sys/fs/bpf)" = bpf_fs ] || mount -t bpf bpf /sys/fs/bpf']
+          securityContext: {privileged: true, readOnlyRootFilesystem: true}
+          volumeMounts: [{name: bpffs, mountPath: /sys/fs/bpf, mountPropagation: Bidirectional}]
+        {{- end }}
+        # The programs only: the agent writes their configuration once it would connect a pod.
+        - name: cni
+          {{- include "cilia.image" (list . "cilia") | nindent 10 }}
+          command:
+            - sh
+            - -ec
+            - |
+              put() { cp "$1" "/opt/cni/bin/.$2.new"; chmod 755 "/opt/cni/bin/.$2.new"; mv "/opt/cni/bin/.$2.new" "/opt/cni/bin/$2"; }
+              put "$(python3 -c 'import cilia; print(*cilia.__path__)')/cni/cilia-cni" cilia-cni
+              # containerd before 2.0 calls it for each pod.
+              [ -e /opt/cni/bin/loopback ] || put /usr/lib/cni/loopback loopback
+          securityContext:
+            {{- include "cilia.confined" list | nindent 12 }}
+            seLinuxOptions: {type: spc_t}
+          volumeMounts: [{name: cni-programs, mountPath: /opt/cni/bin}]
+      containers:
+        - name: agent
+          {{- include "cilia.image" (list . "cilia") | nindent 10 }}
+          {{- if .Values.ipam.ipv6 }}
+          # It turns IPv6 on in pods, and runtimes mount /proc/sys read-only.
+          command: [sh, -ec, "mount --bind /proc/sys/net /proc/sys/net; mount -o remount,bind,rw /proc/sys/net; exec cilia-agent"]
+          {{- else }}
+          command: [cilia-agent]
+          {{- end }}
+          env: {{- include "cilia.agentEnvironment" . | nindent 12 }}
+          {{- include "cilia.probes" .Values.agent.port | nindent 10 }}
+          resources: {{ toJson .Values.agent.resources }}
+          securityContext: {{- include "cilia.agentContext" . | nindent 12 }}
+          volumeMounts:
+            {{- include "cilia.nodeMounts" . | nindent 12 }}
+            - {name: cni-programs, mountPath: /opt/cni/bin, readOnly: true}
+            - {name: cgroup, mountPath: /run/cgroup, readOnly: true}
+            - {name: namespaces, mountPath: {{ .Values.agent.paths.namespaces | quote }}, readOnly: true, mountPropagation: HostToContainer}
+        - name: enrolment
+          {{- include "cilia.image" (list . "cilia") | nindent 10 }}
+          command: [python3, -m, services.kubernetes.enrolment.applicant]
+          {{- $issuers := include "cilia.addresses" (list .Values.controlPlane "" .Values.ports.issuer) }}
+          env: {{- include "cilia.environment" (list (dict "issuers" $issuers)) | nindent 12 }}
+          resources: {requests: {cpu: 1m, memory: 24Mi}}
+          securityContext:
+            {{- include "cilia.confined" list | nindent 12 }}
+            seLinuxOptions: {type: spc_t}
+          volumeMounts:
+            - {name: state, mountPath: /var/lib/cilia/tls, subPath: tls}
+            - {name: enrolment, mountPath: /enrolment, readOnly: true}
+      volumes:
+        {{- include "cilia.nodeVolumes" . | nindent 8 }}
+        - {name: cgroup, hostPath: {path: {{ .Values.agent.paths.cgroup | quote }}, type: Directory}}
+        - {name: namespaces, hostPath: {path: {{ .Values.agent.paths.namespaces | quote }}, type: DirectoryOrCreate}}
+        - name: enrolment
+          projected:
+            sources:
+              - serviceAccountToken: {path: token, audience: cilia-issuer, expirationSeconds: 3600}
+              - secret: {name: cilia-trust}
+{{- end }}

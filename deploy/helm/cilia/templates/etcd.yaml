@@ -1,0 +1,83 @@
+{{- if not .Values.cleanup }}
+{{- $members := include "cilia.members" . | fromJsonArray }}
+# A member belongs to its node, by address and by disk: a DaemonSet, which no drain evicts.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {{- include "cilia.metadata" (list . "etcd") | nindent 2 }}
+  annotations: {cilia.io/members: {{ include "cilia.peers" . | quote }}}
+spec:
+  selector:
+    matchLabels: {{- include "cilia.selector" "etcd" | nindent 6 }}
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
+  minReadySeconds: 3
+  template:
+    metadata:
+      labels: {{- include "cilia.selector" "etcd" | nindent 8 }}
+    spec:
+      {{- include "cilia.controlPod" (list . $members) | nindent 6 }}
+      automountServiceAccountToken: false
+      initContainers:
+        - name: directory
+          {{- include "cilia.image" (list . "etcd") | nindent 10 }}
+          command: [sh, -ec, "[ -d /etcd/data ] || mkdir -m 700 /etcd/data; chown 65534:65534 /etcd/data"]
+          securityContext:
+            {{- include "cilia.confined" (list "CHOWN") | nindent 12 }}
+            runAsUser: 0
+            seLinuxOptions: {type: spc_t}
+          volumeMounts: [{name: data, mountPath: /etcd}]
+      containers:
+        - name: etcd
+          {{- include "cilia.image" (list . "etcd") | nindent 10 }}
+          command:
+            - etcd
+            - --name=$(NODE_NAME)
+            - --data-dir=/etcd/data
+            - --logger=zap
+            - --log-level=warn
+            - --listen-client-urls=https://$(NODE_ADDRESS):{{ .Values.ports.etcd }}
+            - --advertise-client-urls=https://$(NODE_ADDRESS):{{ .Values.ports.etcd }}
+            - --listen-metrics-urls=http://127.0.0.1:{{ .Values.ports.etcdMetrics }}
+            - --client-cert-auth
+            - --client-cert-allowed-hostname=etcd-client.cilia
+            - --enable-grpc-gateway=false
+            - --trusted-ca-file=/tls/ca.crt
+            - --cert-file=/tls/tls.crt
+            - --key-file=/tls/tls.key
+            - --initial-cluster={{ include "cilia.peers" . }}
+            - --listen-peer-urls=https://$(NODE_ADDRESS):{{ .Values.ports.etcdPeers }}
+            - --initial-advertise-peer-urls=https://$(NODE_ADDRESS):{{ .Values.ports.etcdPeers }}
+            - --peer-client-cert-auth
+            - --peer-trusted-ca-file=/peers/ca.crt
+            - --peer-cert-file=/peers/tls.crt
+            - --peer-key-file=/peers/tls.key
+            - --max-txn-ops=10000
+            - --max-request-bytes=10485760
+            - --auto-compaction-mode=periodic
+            - --auto-compaction-retention=10m
+          env: {{- include "cilia.environment" list | nindent 12 }}
+          ports:
+            - {name: clients, containerPort: {{ .Values.ports.etcd }}}
+            - {name: peers, containerPort: {{ .Values.ports.etcdPeers }}}
+          # /health fails without a quorum, which no restart mends.
+          readinessProbe:
+            httpGet: {host: 127.0.0.1, port: {{ .Values.ports.etcdMetrics }}, path: /health}
+            periodSeconds: 3
+            timeoutSeconds: 3
+          livenessProbe:
+            httpGet: {host: 127.0.0.1, port: {{ .Values.ports.etcdMetrics }}, path: /metrics}
+            periodSeconds: 30
+            timeoutSeconds: 10
+            failureThreshold: 6
+          resources: {{ toJson .Values.etcd.resources }}
+          securityContext:
+            {{- include "cilia.confined" list | nindent 12 }}
+            seLinuxOptions: {type: spc_t}
+          volumeMounts:
+            - {name: data, mountPath: /etcd}
+            - {name: tls, mountPath: /tls, readOnly: true}
+            - {name: peers, mountPath: /peers, readOnly: true}
+      volumes:
+        - {name: data, hostPath: {path: {{ .Values.etcd.path | quote }}, type: DirectoryOrCreate}}
+        - {name: tls, secret: {secretName: cilia-etcd, defaultMode: 0440}}
+        - {name: peers, secret: {secretName: cilia-peers, defaultMode: 0440}}
+{{- end }}

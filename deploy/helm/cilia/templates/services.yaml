@@ -1,0 +1,69 @@
+{{- if not .Values.cleanup }}
+{{- $replicas := min .Values.replicas (len .Values.controlPlane) }}
+{{- $pools := list }}
+{{- with .Values.ipam.ipv4 }}{{ $pools = append $pools (printf "default=%s" .) }}{{ end }}
+{{- with .Values.ipam.ipv6 }}{{ $pools = append $pools (printf "default6=%s" .) }}{{ end }}
+{{- $elected := dict
+  "expected_replicas" $replicas
+  "etcd.endpoints" (include "cilia.etcdEndpoints" .)
+  "etcd.tls" "/tls"
+  "etcd.max_txn_ops" 10000
+  "etcd.max_request_bytes" 10485760
+}}
+{{- $special := dict
+  "ipam" (dict "pools" $pools)
+  "kubernetes" (dict "api.servers" .Values.apiServers)
+  "hubble" (dict "api.listen" (printf "$(NODE_ADDRESS):%d" (int .Values.ports.hubble)) "api.tls" "/tls")
+}}
+{{- range $name, $service := .Values.services }}
+{{- if dig "enabled" true $service }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {{- include "cilia.metadata" (list $ $name) | nindent 2 }}
+spec:
+  replicas: {{ $replicas }}
+  selector:
+    matchLabels: {{- include "cilia.selector" $name | nindent 6 }}
+  # A node has room for one replica: its port is the node's.
+  strategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1, maxSurge: 0}}
+  minReadySeconds: 3
+  template:
+    metadata:
+      labels: {{- include "cilia.selector" $name | nindent 8 }}
+    spec:
+      {{- include "cilia.controlPod" (list $ $.Values.controlPlane) | nindent 6 }}
+      {{- if eq $name "kubernetes" }}
+      serviceAccountName: cilia-kubernetes
+      {{- else }}
+      automountServiceAccountToken: false
+      {{- end }}
+      containers:
+        - name: {{ $name }}
+          {{- include "cilia.image" (list $ "cilia") | nindent 10 }}
+          command: [cilia-{{ $name }}]
+          {{- $bus := include "cilia.busSettings" $ | fromJson }}
+          {{- $own := dict "telemetry.listen" (printf "$(NODE_ADDRESS):%d" (int $service.port)) }}
+          {{- $all := list $bus (ternary dict $elected (eq $name "hubble")) $own (dig $name dict $special) }}
+          env: {{- include "cilia.environment" (concat $all (list $.Values.settings $service.settings)) | nindent 12 }}
+          {{- include "cilia.probes" $service.port | nindent 10 }}
+          resources: {{ toJson $service.resources }}
+          securityContext: {{- include "cilia.confined" list | nindent 12 }}
+          volumeMounts:
+            - {name: tls, mountPath: /tls, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: tls, secret: {secretName: cilia-{{ $name }}, defaultMode: 0440}}
+        - {name: tmp, emptyDir: {}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {{- include "cilia.metadata" (list $ $name) | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: {{- include "cilia.selector" $name | nindent 6 }}
+{{- end }}
+{{- end }}
+{{- end }}

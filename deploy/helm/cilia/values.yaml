@@ -1,0 +1,103 @@
+# Values of Cilia's chart; docs/kubernetes/installation.md tells how the parts fit together.
+
+# Name of the cluster, in subjects and keys. It can't change after the installation.
+cluster: local
+
+# The stages of the Dockerfile. An image without a tag gets the chart's version.
+images:
+  cilia: cilia
+  etcd: cilia-etcd
+  nats: cilia-nats
+  pullPolicy: IfNotPresent
+  # Names of Secrets for the registry.
+  pullSecrets: []
+
+# Nodes that run the control plane and hold its keys: [{name: node1, address: 192.0.2.1}, ...], each with its
+# InternalIP. `cilia install` finds them. NATS runs on each; etcd on the first three, or with fewer on the first.
+controlPlane: []
+
+# URLs of the API servers, tried in turn; not the address of the Service `kubernetes`, which works only once
+# Cilia does. `cilia install` finds them.
+apiServers: []
+
+ipam:
+  # pools: Cilia gives nodes their blocks. kubernetes: blocks are the Nodes' podCIDRs.
+  mode: pools
+  # Network of the pods and the length of a node's block, for each family; empty: pods have no such address.
+  ipv4: 10.244.0.0/16/24
+  ipv6: ""
+
+# Ports on the nodes; all of Cilia is on their network.
+ports:
+  nats: 4222
+  natsRoutes: 4223
+  # On the loopback address only.
+  natsMonitor: 4224
+  issuer: 4225
+  hubble: 4245
+  # Kubernetes' own etcd has 2379 to 2381 on the same nodes.
+  etcd: 4379
+  etcdPeers: 4380
+  # On the loopback address only.
+  etcdMetrics: 4381
+
+# Keep pods from the ports of NATS, etcd and the issuer, by a CiliumClusterwideNetworkPolicy. It is installed
+# once its kind is known: by `cilia install`, or by the first `helm upgrade`.
+networkPolicy: true
+
+# Settings of the agents and all services, by the names that `cilia config` shows: {log.level: debug}.
+settings: {}
+
+agent:
+  # Port of /healthz and /metrics.
+  port: 9962
+  # Settings of the agents alone: {routing: native}.
+  settings: {}
+  resources: {requests: {cpu: 50m, memory: 128Mi}}
+  # Nodes whose agents are replaced at a time.
+  maxUnavailable: 1
+  # Mount bpffs on nodes that have none, by a privileged init container. systemd mounts one itself.
+  mountBpffs: true
+  # Directories of the node.
+  paths:
+    bpffs: /sys/fs/bpf
+    # cgroup2's root, at which the node's sockets are balanced.
+    cgroup: /sys/fs/cgroup
+    cniConfiguration: /etc/cni/net.d
+    cniPrograms: /opt/cni/bin
+    # Where the runtime keeps pods' network namespaces.
+    namespaces: /var/run/netns
+
+# Replicas of each service, on different nodes of controlPlane; no more than it has.
+replicas: 2
+
+# Each service has the port of its /healthz and /metrics, settings of its own, and resources.
+services:
+  identity: {port: 9971, settings: {}, resources: &small {requests: {cpu: 10m, memory: 96Mi}}}
+  ipam: {port: 9972, settings: {}, resources: *small}
+  # {exports: true} writes CiliumEndpoints, CiliumIdentities and CiliumNodes;
+  # {retaint: true} taints a node again whose agent has stopped.
+  kubernetes: {port: 9973, settings: {}, resources: *small}
+  loadbalancer: {port: 9974, settings: {}, resources: *small}
+  operator: {port: 9975, settings: {}, resources: *small}
+  policy: {port: 9976, settings: {}, resources: *small}
+  recorder: {port: 9977, settings: {}, resources: *small}
+  # Hubble's API at ports.hubble, for those who have a certificate (docs/hubble.md).
+  hubble: {enabled: false, port: 9978, settings: {}, resources: *small}
+
+etcd:
+  # Directory of its data, on its nodes.
+  path: /var/lib/cilia-etcd
+  resources: {requests: {cpu: 20m, memory: 64Mi}}
+
+nats:
+  resources: {requests: {cpu: 20m, memory: 64Mi}}
+
+issuer:
+  # Port of /healthz.
+  port: 9979
+  resources: *small
+
+# Run nothing but what removes Cilia from each node: pods lose their network, and etcd its data.
+# `cilia uninstall` sets it before it uninstalls the release.
+cleanup: false
