@@ -14,6 +14,7 @@ from nats.aio.msg import Msg
 from cilia.bus import Bus, BusConfig, connect_bus
 from cilia.bus.payload import read_reply
 from cilia.commands.identify import identify
+from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
 from cilia.commands.local_clusters import find_cluster
 from cilia.commands.output import note, note_if_slow, warn
 from cilia.contracts.agent import EndpointReference
@@ -275,23 +276,25 @@ class Session:
 
 @asynccontextmanager
 async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
-    """Connect to the cluster that the arguments mean: ``--nats URL`` anywhere, or a local one by
-    name.
+    """Connect to the cluster that the arguments mean: ``--nats URL`` anywhere, ``--cluster k8s``
+    the one of kubectl, or a local one by name.
     """
     credentials = arguments.tls or os.environ.get("CILIA_TLS")
-    if arguments.nats:
-        cluster, urls = (
-            arguments.cluster or os.environ.get("CILIA_CLUSTER") or "local",
-            tuple(arguments.nats.split(",")),
-        )
-    else:
-        local = find_cluster(arguments.cluster)
-        enter(local.hub_path)
-        cluster, urls, credentials = local.name, (local.nats,), credentials or local.credentials
-    patience = getattr(arguments, "connect_seconds", CONNECT_SECONDS)
-    config = BusConfig(urls=urls, tls=Path(credentials) if credentials else None, connect_seconds=patience)
-    principal = identify(config.tls)
     async with AsyncExitStack() as stack:
+        if is_kubernetes(arguments):
+            from cilia.commands.kubernetes.access import open_access  # no other cluster needs it
+
+            cluster, urls, found = stack.enter_context(open_access(cluster_named(arguments)))
+            urls, credentials = tuple(arguments.nats.split(",")) if arguments.nats else urls, credentials or found
+        elif arguments.nats:
+            cluster, urls = cluster_named(arguments) or "local", tuple(arguments.nats.split(","))
+        else:
+            local = find_cluster(arguments.cluster)
+            enter(local.hub_path)
+            cluster, urls, credentials = local.name, (local.nats,), credentials or local.credentials
+        patience = getattr(arguments, "connect_seconds", CONNECT_SECONDS)
+        config = BusConfig(urls=urls, tls=Path(credentials) if credentials else None, connect_seconds=patience)
+        principal = identify(config.tls)
         with note_if_slow(f"connecting to {', '.join(urls)}"):
             bus = await stack.enter_async_context(connect_bus(config, cluster=cluster, name=str(principal)))
         yield Session(bus, cluster, principal.name)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from cilia.commands.arguments import Nouns, add_output, add_seconds, sole_command
 from cilia.commands.cluster import look_at_machine
+from cilia.commands.kubernetes.choice import is_kubernetes
 from cilia.commands.output import Output, count, format_age, format_bytes, join_addresses, note, note_if_slow, say
 from cilia.commands.screen import terminal
 from cilia.commands.session import open_session
@@ -61,7 +62,7 @@ async def show(arguments: argparse.Namespace) -> int:
 
 
 async def _examine(arguments: argparse.Namespace) -> StatusReport:
-    nodes, ended = ((), ()) if arguments.nats else look_at_machine(arguments.cluster)
+    nodes, ended = ((), ()) if arguments.nats or is_kubernetes(arguments) else look_at_machine(arguments.cluster)
     local = [Check("process", Level.WARNING, f"{name} has ended; 'cilia cluster restart {name}'") for name in ended]
     try:
         async with open_session(arguments) as session:

@@ -1,0 +1,48 @@
+"""``cilia install``: the chart, with the addresses that a cluster without a network needs."""
+
+import argparse
+import json
+
+from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.kubernetes.choice import cluster_named
+from cilia.commands.kubernetes.objects import Items, Node, choose_control_plane
+from cilia.commands.kubernetes.programs import programs_for
+from cilia.commands.kubernetes.release import add_options, find_api_servers, installed_values, roll_out
+from cilia.commands.output import note
+from cilia.errors import Failure
+
+
+class AlreadyInstalled(Failure):
+    """Error of a cluster that has our release."""
+
+    def __init__(self, namespace: str) -> None:
+        super().__init__(f"Cilia is installed in the namespace {namespace} already; 'cilia upgrade' changes it")
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    examples = "  cilia install --wait\n  cilia install --control-plane node1,node2 --set ipam.mode=kubernetes\n"
+    parser = sole_command(nouns, "install", install, examples)
+    parser.add_argument(
+        "--control-plane",
+        default="",
+        metavar="NODE,...",
+        help="nodes that run the services and hold the keys (default: up to three of Kubernetes' control plane)",
+    )
+    add_options(parser)
+
+
+def install(arguments: argparse.Namespace) -> None:
+    """Install the chart in a namespace of its own."""
+    programs = programs_for(cluster_named(arguments))
+    if installed_values(programs) is not None:
+        raise AlreadyInstalled(programs.namespace)
+    named = [name for name in arguments.control_plane.split(",") if name]
+    chosen = choose_control_plane(programs.get(Items[Node], "nodes").items, named)
+    if len(chosen) == 1:
+        note(f"each service gets one replica, on {chosen[0]['name']}; --control-plane names more nodes")
+    if arguments.dry_run == "none":
+        metadata = {"name": programs.namespace, "labels": {"pod-security.kubernetes.io/enforce": "privileged"}}
+        namespace = json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
+        programs.kubectl("apply", "--server-side", "--field-manager=cilia", "--filename=-", text=namespace)
+    roll_out(programs, {"controlPlane": chosen, "apiServers": find_api_servers(programs)}, arguments)

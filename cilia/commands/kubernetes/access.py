@@ -1,0 +1,34 @@
+"""Access to an installation's bus, for whoever may read its admin's Secret."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from msgspec import Struct
+
+from cilia.commands.kubernetes.programs import ProgramFailed, programs_for
+from cilia.contracts.installation import ADMIN_SECRET, CLUSTER_KEY, URLS_KEY
+from cilia.errors import Unavailable
+from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
+
+
+class _Secret(Struct, frozen=True):
+    data: dict[str, bytes]
+
+
+@contextmanager
+def open_access(cluster: str) -> Iterator[tuple[str, tuple[str, ...], Path]]:
+    """Give the cluster's own name, its bus, and a directory of credentials for the block.
+
+    Raises:
+        Unavailable: The Secret can't be read, or isn't there yet.
+    """
+    try:
+        files = programs_for(cluster).get(_Secret, "secret", ADMIN_SECRET).data
+    except ProgramFailed as error:
+        raise Unavailable("Cilia in Kubernetes", str(error)) from error
+    with TemporaryDirectory(prefix="cilia-") as directory:
+        for name in (AUTHORITIES, CERTIFICATE, KEY):
+            Path(directory, name).write_bytes(files[name])
+        yield files[CLUSTER_KEY].decode(), tuple(files[URLS_KEY].decode().split(",")), Path(directory)

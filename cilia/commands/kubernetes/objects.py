@@ -1,0 +1,127 @@
+"""Objects of Kubernetes that an installation is made from, and what follows from them. Pure."""
+
+from collections.abc import Sequence
+from ipaddress import ip_address
+from typing import Final, Generic, TypeVar
+
+from msgspec import Struct
+
+from cilia.errors import BadInput, Unknown
+
+T = TypeVar("T")
+
+CONTROL_PLANE: Final = "node-role.kubernetes.io/control-plane"
+MOST_CHOSEN: Final = 3
+TAINT: Final = "node.cilium.io/agent-not-ready"
+CONDITION: Final = "NetworkUnavailable"
+
+
+class _Part(Struct, frozen=True, rename="camel"):
+    """Base of objects and their parts, in Kubernetes' spelling."""
+
+
+class Items(_Part, Generic[T], frozen=True):
+    """List of objects."""
+
+    items: tuple[T, ...] = ()
+
+
+class _Metadata(_Part, frozen=True):
+    name: str
+    labels: dict[str, str] = {}
+
+
+class _Entry(_Part, frozen=True):
+    """A taint, an address or a condition."""
+
+    key: str = ""
+    type: str = ""
+    address: str = ""
+
+
+class _NodeSpec(_Part, frozen=True):
+    taints: tuple[_Entry, ...] = ()
+
+
+class _NodeStatus(_Part, frozen=True):
+    addresses: tuple[_Entry, ...] = ()
+    conditions: tuple[_Entry, ...] = ()
+
+
+class Node(_Part, frozen=True):
+    """A Node."""
+
+    metadata: _Metadata
+    spec: _NodeSpec = _NodeSpec()
+    status: _NodeStatus = _NodeStatus()
+
+
+class _Endpoint(_Part, frozen=True):
+    addresses: tuple[str, ...]
+
+
+class _Port(_Part, frozen=True):
+    port: int
+
+
+class EndpointSlice(_Part, frozen=True):
+    """An EndpointSlice."""
+
+    endpoints: tuple[_Endpoint, ...] | None = None
+    ports: tuple[_Port, ...] | None = None
+
+
+def choose_control_plane(nodes: Sequence[Node], named: Sequence[str]) -> list[dict[str, str]]:
+    """Return the chart's ``controlPlane``: the named nodes, or up to three of Kubernetes' own
+    control plane, or of all where that is hidden.
+
+    Raises:
+        Unknown, BadInput: A node isn't there, or has no address.
+    """
+    by_name = {node.metadata.name: node for node in nodes}
+    own = [name for name, node in by_name.items() if CONTROL_PLANE in node.metadata.labels]
+    chosen = dict.fromkeys(named or sorted(own or by_name)[:MOST_CHOSEN])
+    for name in chosen:
+        if name not in by_name:
+            raise Unknown("node", name, by_name)
+    return [{"name": name, "address": _address(by_name[name])} for name in chosen]
+
+
+def _address(node: Node) -> str:
+    """Return the address that pods of the node are told as its ``hostIP``."""
+    found = next((each.address for each in node.status.addresses if each.type == "InternalIP"), "")
+    if not found or ":" in found:
+        raise BadInput(f"node {node.metadata.name}", f"its first InternalIP is {found!r}; Cilia needs one of IPv4")
+    return found
+
+
+def api_servers(slices: Sequence[EndpointSlice]) -> list[str]:
+    """Return the URLs behind the Service ``kubernetes``."""
+    found = {
+        (ip_address(address), port.port)
+        for each in slices
+        for endpoint in each.endpoints or ()
+        for address in endpoint.addresses
+        for port in each.ports or ()
+    }
+    return sorted(f"https://{f'[{host}]' if host.version == 6 else host}:{port}" for host, port in found)
+
+
+def without_taint(node: Node) -> list[dict[str, str]]:
+    """Return the JSON patch that removes our taints."""
+    return _removal("/spec/taints", "key", TAINT, [taint.key for taint in node.spec.taints])
+
+
+def without_condition(node: Node) -> list[dict[str, str]]:
+    """Return the JSON patch that removes the condition by which we said that the network works."""
+    return _removal("/status/conditions", "type", CONDITION, [each.type for each in node.status.conditions])
+
+
+def _removal(path: str, field: str, ours: str, found: Sequence[str]) -> list[dict[str, str]]:
+    """Remove entries by their places, last first; the patch fails if another has moved there."""
+    places = [f"{path}/{index}" for index, value in enumerate(found) if value == ours]
+    return [
+        step
+        for place in reversed(places)
+        for step in ({"op": "test", "path": f"{place}/{field}", "value": ours}, {"op": "remove", "path": place})
+    ]

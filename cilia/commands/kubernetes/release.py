@@ -1,0 +1,92 @@
+"""Release of the chart: the options of ``install`` and ``upgrade``, and what both do."""
+
+import argparse
+import json
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import cilia
+from cilia.commands.arguments import add_seconds
+from cilia.commands.kubernetes.objects import EndpointSlice, Items, api_servers
+from cilia.commands.kubernetes.programs import ProgramFailed, Programs
+from cilia.commands.output import note
+from cilia.errors import Failure
+
+RELEASE: Final = "cilia"
+POLICY_KIND: Final = "crd/ciliumclusterwidenetworkpolicies.cilium.io"
+POLICY: Final = "ciliumclusterwidenetworkpolicies.cilium.io/cilia-control-plane"
+ESTABLISHED: Final = '--for=jsonpath={.status.conditions[?(@.type=="Established")].status}=True'
+"""``--for=condition`` fails on a definition that has none yet."""
+
+Values = Mapping[str, Any]
+
+
+class NotInstalled(Failure):
+    """Error of a cluster without our release."""
+
+    def __init__(self, namespace: str) -> None:
+        super().__init__(f"Cilia is not installed in the namespace {namespace}; 'cilia install' does that")
+
+
+def chart() -> str:
+    """Return the chart's directory: a wheel has it within, a checkout beside the package."""
+    package = Path(cilia.__file__).parent
+    return str(package / "chart" if (package / "chart").exists() else package.parent / "deploy/helm/cilia")
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options of both commands."""
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a value of the chart")
+    parser.add_argument("-f", "--values", action="append", default=[], metavar="FILE", help="a file of values")
+    parser.add_argument("--dry-run", choices=("server", "client", "none"), default="none", help="only print it")
+    parser.add_argument("--wait", action="store_true", help="also wait for the agents of all nodes")
+    add_seconds(parser, "--timeout", 600.0, "of all waiting (default %(default)s)")
+
+
+def installed_values(programs: Programs) -> Values | None:
+    """Return the values that the release was given; None if there is no release."""
+    try:
+        return json.loads(programs.helm("get", "values", RELEASE, "--output=json")) or {}
+    except ProgramFailed as error:
+        if "release: not found" in error.words:
+            return None
+        raise
+
+
+def find_api_servers(programs: Programs) -> list[str]:
+    """Return the URLs of the API servers."""
+    selector = "--selector=kubernetes.io/service-name=kubernetes"
+    return api_servers(programs.get(Items[EndpointSlice], "endpointslices", "--namespace=default", selector).items)
+
+
+def put_release(programs: Programs, values: Values, *options: str) -> str:
+    """Install or upgrade the release; values in ``options`` win over ``values``."""
+    return programs.helm("upgrade", "--install", RELEASE, chart(), "--values=-", *options, text=json.dumps(values))
+
+
+def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) -> None:
+    """Put the release in place, and return once the control plane runs and is guarded."""
+    options = [*(f"--values={file}" for file in arguments.values), *(f"--set={pair}" for pair in arguments.set)]
+    if arguments.dry_run != "none":
+        print(put_release(programs, values, *options, f"--dry-run={arguments.dry_run}", "--hide-notes"), end="")
+        return
+    deadline = time.monotonic() + arguments.timeout
+
+    def wait(*words: str) -> None:
+        programs.kubectl(*words, f"--timeout={max(1, round(deadline - time.monotonic()))}s")
+
+    put_release(programs, values, *options)
+    note(f"waiting for the control plane; 'kubectl -n {programs.namespace} get pods' shows it")
+    wait("wait", "--for=create", POLICY_KIND)
+    wait("wait", ESTABLISHED, POLICY_KIND)
+    if not programs.kubectl("get", POLICY, "--ignore-not-found", "--output=name"):
+        put_release(programs, installed_values(programs) or {})  # now the chart finds its policy's kind
+    ours = "--selector=app.kubernetes.io/name=cilia"
+    wait("rollout", "status", "deployments,daemonsets", f"{ours},app.kubernetes.io/component!=agent")
+    if arguments.wait:
+        note("waiting for the agents")
+        wait("rollout", "status", "daemonset/cilia-agent")
+    context = f":{programs.context}" if programs.context else ""
+    note(f"done; 'cilia --cluster k8s{context} status' shows how it is")

@@ -1,0 +1,23 @@
+"""``cilia upgrade``: this version's chart, with the values that the release was given."""
+
+import argparse
+
+from cilia.commands.arguments import Nouns, sole_command
+from cilia.commands.kubernetes.choice import cluster_named
+from cilia.commands.kubernetes.programs import programs_for
+from cilia.commands.kubernetes.release import NotInstalled, add_options, installed_values, roll_out
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the noun."""
+    examples = "  cilia upgrade --wait\n  cilia upgrade --set services.hubble.enabled=true\n"
+    add_options(sole_command(nouns, "upgrade", upgrade, examples))
+
+
+def upgrade(arguments: argparse.Namespace) -> None:
+    """Upgrade the release; what nobody has set gets the new chart's default."""
+    programs = programs_for(cluster_named(arguments))
+    values = installed_values(programs)
+    if values is None:
+        raise NotInstalled(programs.namespace)
+    roll_out(programs, {**values, "cleanup": False}, arguments)
