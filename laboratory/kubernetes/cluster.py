@@ -66,6 +66,14 @@ class KubernetesCluster(Clients):
         )
         super().__init__(self.control_plane.kubeconfig, self.control_plane.enter)
 
+    def node(self, name: str) -> Node:
+        """Return a node by its name."""
+        return next(node for node in self.nodes if node.name == name)
+
+    def cilia(self, *arguments: str) -> str:
+        """Run a command of the Cilia that is installed, as :meth:`run` does."""
+        return self.run("cilia", "--cluster", "k8s", *arguments)
+
     def up(self) -> None:
         """Start it, and wait until the nodes have registered; they are ready with a network plugin.
 

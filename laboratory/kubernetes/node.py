@@ -129,6 +129,11 @@ class Node:
         """Run containerd's client on what is kubelet's."""
         return self.run("ctr", "-n", "k8s.io", *arguments, source=source)
 
+    def containers(self) -> dict[str, int]:
+        """Return the containers that run: id -> pid, as the node numbers it."""
+        rows = (line.split() for line in self.ctr("tasks", "list").splitlines())
+        return {row[0]: int(row[1]) for row in rows if row[2] == "RUNNING"}
+
     def _first_process(self) -> int:
         def children() -> list[str]:
             self._daemon.check()

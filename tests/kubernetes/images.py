@@ -56,7 +56,7 @@ def build_images() -> Path:
 
 
 def load_images(cluster: KubernetesCluster, version: str = VERSION) -> None:
-    """Give the nodes Cilia's images under a version, and the workload's; pods keep what they run."""
+    """Give the nodes the workload's image, and Cilia's as a version; pods keep what they run."""
     built = build_images()
     for node in cluster.nodes:
         held = node.ctr("content", "list", "-q").split()

@@ -1,0 +1,54 @@
+"""The running cluster, and namespaces that end with their test."""
+
+import os
+import secrets
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from laboratory.external_host import external_host_of
+from laboratory.kubernetes.cluster import KubernetesCluster
+from laboratory.machine import Machine
+from tests.kubernetes.scenarios.namespace import Namespace
+
+
+@pytest.fixture(scope="session")
+def cluster() -> KubernetesCluster:
+    if not (name := os.environ.get("LABORATORY_CLUSTER")):
+        pytest.skip("LABORATORY_CLUSTER names no cluster with Cilia; 'make kubernetes' starts one")
+    return KubernetesCluster(name)
+
+
+@pytest.fixture
+def world(cluster: KubernetesCluster) -> Machine:
+    return external_host_of(cluster.layout)
+
+
+@pytest.fixture
+def new_namespace(cluster: KubernetesCluster) -> Iterator[Callable[[], Namespace]]:
+    names: list[str] = []
+
+    def create() -> Namespace:
+        names.append(f"test-{secrets.token_hex(3)}")
+        cluster.kubectl("create", "namespace", names[-1])
+        cluster.kubectl("wait", "--for=create", "serviceaccount/default", "-n", names[-1], "--timeout=120s")
+        return Namespace(cluster, names[-1])
+
+    yield create
+    cluster.kubectl("delete", "namespace", *names, "--wait=false", "--ignore-not-found")
+
+
+@pytest.fixture
+def namespace(new_namespace: Callable[[], Namespace]) -> Namespace:
+    return new_namespace()
+
+
+@pytest.fixture
+def report(capsys: pytest.CaptureFixture[str]) -> Callable[[str], None]:
+    """Function that shows a measurement, which no test judges."""
+
+    def show(line: str) -> None:
+        with capsys.disabled():
+            print(f"\n    {line}")
+
+    return show

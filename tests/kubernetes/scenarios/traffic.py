@@ -1,0 +1,67 @@
+"""Requests from pods and hosts, by sockets that this process opens in their namespaces."""
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Final
+
+from laboratory.attempts import get
+from laboratory.machine import Machine
+from laboratory.wait import block_until
+from tests.kubernetes.scenarios.manifests import PORT
+
+ANSWER_SECONDS: Final = 10.0
+"""Time for an answer that is expected: the server may wait long for a processor."""
+SILENCE_SECONDS: Final = 1.5
+"""Time after which an answer that isn't expected is taken not to come."""
+
+
+def fetch(client: Machine, address: str, port: int = PORT, *, seconds: float = ANSWER_SECONDS) -> str | None:
+    """Return the name of the pod that answers; None if none does."""
+    return asyncio.run(get(client, address, port, seconds=seconds))
+
+
+def reaches(client: Machine, server: Machine) -> bool:
+    """Tell whether a pod answers at each of its addresses."""
+    return all(fetch(client, address, seconds=SILENCE_SECONDS) == server.name for address in server.addresses)
+
+
+def is_kept_from(client: Machine, server: Machine) -> bool:
+    """Tell whether a pod answers at none of its addresses."""
+    return not any(fetch(client, address, seconds=SILENCE_SECONDS) for address in server.addresses)
+
+
+def wait_for_answers(client: Machine, address: str, port: int, names: set[str]) -> None:
+    """Wait until these pods answer at a service's address, and only these."""
+
+    def answered() -> bool:
+        heard: set[str | None] = set()
+        for _ in range(20 * len(names)):
+            heard.add(fetch(client, address, port, seconds=SILENCE_SECONDS))
+            if not heard <= names:
+                return False
+        return heard == names
+
+    block_until(answered)
+
+
+@contextmanager
+def steady_requests(client: Machine, address: str, port: int) -> Iterator[list[str | None]]:
+    """Make one request after the other during the block; yields who answered each, or None."""
+    answers: list[str | None] = []
+    ended = threading.Event()
+
+    def ask() -> None:
+        while not ended.wait(0.05):
+            answers.append(fetch(client, address, port))
+
+    with ThreadPoolExecutor(1) as thread:
+        asking = thread.submit(ask)
+        try:
+            block_until(lambda: answers)
+            yield answers
+        finally:
+            ended.set()
+        asking.result()
