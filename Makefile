@@ -9,7 +9,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Tests mostly wait, for processes and for the kernel: more of them at a time than processors.
 PARALLEL := -n 4 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help setup build demo test test-cluster test-page pictures compose scan simulation screens abi complexity kernels format figures check bench proofs clean
+.PHONY: help setup build demo test test-cluster test-page pictures compose kubernetes scan simulation screens abi complexity kernels format figures check bench proofs clean
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  \1\t/'
@@ -38,6 +38,9 @@ pictures: ## take docs/web from the page, in both themes and three widths
 
 compose: setup ## compose.yaml from end to end, on a Docker engine of its own; some ten minutes
 	@$(PYTHON) -m tests.compose
+
+kubernetes: setup ## Cilia on real Kubernetes with two nodes, and upstream's conformance; about an hour
+	@$(PYTHON) -m tests.kubernetes
 
 scan: setup ## packages that the images carry, and which vulnerabilities of them are known
 	@$(PYTHON) -m tools.scan

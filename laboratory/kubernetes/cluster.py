@@ -74,6 +74,15 @@ class KubernetesCluster(Clients):
         """Run a command of the Cilia that is installed, as :meth:`run` does."""
         return self.run("cilia", "--cluster", "k8s", *arguments)
 
+    def check_absent(self) -> None:
+        """Make sure that nothing of it is there.
+
+        Raises:
+            ClusterExists: Something is.
+        """
+        if self.directory.exists() or namespaces_of(self.layout):
+            raise ClusterExists(self.layout.name)
+
     def up(self) -> None:
         """Start it, and wait until the nodes have registered; they are ready with a network plugin.
 
@@ -82,8 +91,7 @@ class KubernetesCluster(Clients):
             NoKubernetes: It can't run here.
         """
         check_machine()
-        if self.directory.exists() or namespaces_of(self.layout):
-            raise ClusterExists(self.layout.name)
+        self.check_absent()
         underlay = [node.underlay for node in self.nodes]
         self.control_plane.prepare()
         create_underlay(self.layout, underlay)

@@ -1,7 +1,9 @@
 """Control plane of a Kubernetes cluster, as processes in the hub's network namespace."""
 
+import json
 import shutil
 import subprocess
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
@@ -9,11 +11,13 @@ from cilia.netns import inside
 from laboratory.kubernetes.apiserver import SERVICE_CIDRS, command_line, is_ready, server_command
 from laboratory.kubernetes.credentials import Credentials
 from laboratory.kubernetes.daemon import Daemon
-from laboratory.layout import HUB_ADDRESS, HUB_IPV6, Layout, netns_path
+from laboratory.layout import HUB_ADDRESS, Layout, netns_path
 from laboratory.wait import block_until
 
 PORT: Final = 6443
 URL: Final = f"https://{HUB_ADDRESS}:{PORT}"
+SPARE_ADDRESS: Final = HUB_ADDRESS + 1
+"""Address that nobody has, but the API server's certificate."""
 SERVICE_ADDRESS: Final = "10.96.0.1"
 """ClusterIP of the service ``kubernetes``."""
 POD_CIDRS: Final = ("10.244.0.0/16", "fd00:244::/48")
@@ -34,22 +38,26 @@ class ControlPlane:
 
     def prepare(self) -> None:
         """Make its credentials."""
-        self.credentials.create([str(HUB_ADDRESS), str(HUB_IPV6), SERVICE_ADDRESS])
+        self.credentials.create([str(HUB_ADDRESS), str(SPARE_ADDRESS), SERVICE_ADDRESS])
         self.credentials.write_kubeconfig("admin", URL, self.credentials.admin_token)
 
-    def start(self, port: int = PORT) -> None:
-        """Start what doesn't run, and wait until the API server is ready."""
+    def start(self, advertised: IPv4Address = HUB_ADDRESS) -> None:
+        """Start what doesn't run, and wait until the API server is ready.
+
+        Args:
+            advertised: Backend of the service ``kubernetes``.
+        """
         if not self.etcd.pid:
             self.etcd.start([*self.enter, "etcd", f"--data-dir={self._data}", "--unsafe-no-fsync"])
         if not self.apiserver.pid:
             options = {
                 "etcd-servers": ETCD,
-                "advertise-address": HUB_ADDRESS,
-                "secure-port": port,
+                "advertise-address": advertised,
+                "secure-port": PORT,
                 "kubelet-preferred-address-types": "InternalIP",
             }
             self.apiserver.start([*self.enter, *server_command(self.credentials, options)])
-        block_until(lambda: self._is_ready(port), seconds=START_SECONDS)
+        block_until(self._is_ready, seconds=START_SECONDS)
         client = {"kubeconfig": self.kubeconfig, "leader-elect": "false", "secure-port": 0}
         if not self._scheduler.pid:
             self._scheduler.start([*self.enter, *command_line("kube-scheduler", client)])
@@ -73,6 +81,11 @@ class ControlPlane:
         """Run etcd's client, and return its output."""
         return subprocess.run([*self.enter, "etcdctl", *arguments], check=True, capture_output=True, text=True).stdout
 
+    def compact(self) -> None:
+        """Have etcd forget all history."""
+        (status,) = json.loads(self.etcdctl("endpoint", "status", "-w", "json"))
+        self.etcdctl("compact", "--physical", str(status["Status"]["header"]["revision"]))
+
     def restore(self, snapshot: Path) -> None:
         """Kill all of it, and start it from a snapshot of etcd: revisions go back."""
         self.kill()
@@ -80,8 +93,8 @@ class ControlPlane:
         self.etcdctl("snapshot", "restore", str(snapshot), f"--data-dir={self._data}")
         self.start()
 
-    def _is_ready(self, port: int) -> bool:
+    def _is_ready(self) -> bool:
         self.etcd.check()
         self.apiserver.check()
         with inside(self._hub):
-            return is_ready(self.credentials, str(HUB_ADDRESS), port)
+            return is_ready(self.credentials, str(HUB_ADDRESS), PORT)

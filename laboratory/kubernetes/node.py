@@ -76,13 +76,14 @@ class Node:
         """Return where this machine sees a file of the running node."""
         return Path(f"/proc/{self._first_process()}/root{inside}")
 
-    def prepare(self, kubeconfig: Path) -> None:
-        """Write its disk."""
+    def prepare(self, kubeconfig: Path, taint: str = "") -> None:
+        """Write its settings; it registers with a taint of the key ``taint``, if there is one."""
         settings = self.disk / "etc"
         for directory in ("containerd", "kubernetes/manifests"):
-            (settings / directory).mkdir(parents=True)
+            (settings / directory).mkdir(parents=True, exist_ok=True)
+        taints = [{"key": taint, "effect": "NoSchedule"}] if taint else []
         (settings / "containerd/config.toml").write_text(CONTAINERD)
-        (settings / "kubernetes/kubelet.json").write_text(json.dumps(KUBELET))
+        (settings / "kubernetes/kubelet.json").write_text(json.dumps({**KUBELET, "registerWithTaints": taints}))
         shutil.copy(kubeconfig, settings / "kubernetes/kubelet.conf")
 
     def boot(self) -> None:
@@ -108,6 +109,10 @@ class Node:
         """End all its processes at once; its disk stays."""
         self._daemon.kill()
         block_until(self._remove_cgroups)
+
+    def restart_kubelet(self) -> None:
+        """Kill kubelet, which starts again."""
+        self.run("sh", "-c", "kill -KILL $(cat /run/kubelet.pid)")
 
     def enter(self) -> list[str]:
         """Return the prefix of a command that runs on the node."""

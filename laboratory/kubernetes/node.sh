@@ -38,7 +38,9 @@ mount --make-rshared /
 
 keep() {
 	while :; do
-		"$@" >>"/var/log/${1##*/}.log" 2>&1 || sleep 1
+		"$@" >>"/var/log/${1##*/}.log" 2>&1 &
+		echo $! >"/run/${1##*/}.pid"
+		wait $! || sleep 1
 	done
 }
 keep containerd &

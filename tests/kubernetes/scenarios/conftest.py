@@ -9,7 +9,9 @@ import pytest
 from laboratory.external_host import external_host_of
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.machine import Machine
+from tests.kubernetes.scenarios.installation import Installation
 from tests.kubernetes.scenarios.namespace import Namespace
+from tests.kubernetes.scenarios.shop import Shop
 
 
 @pytest.fixture(scope="session")
@@ -52,3 +54,16 @@ def report(capsys: pytest.CaptureFixture[str]) -> Callable[[str], None]:
             print(f"\n    {line}")
 
     return show
+
+
+@pytest.fixture
+def installation(cluster: KubernetesCluster) -> Iterator[Installation]:
+    """Cilia's own pods, which have to be well again after the test."""
+    installed = Installation(cluster)
+    yield installed
+    installed.settle()
+
+
+@pytest.fixture
+def shop(namespace: Namespace) -> Shop:
+    return Shop(namespace)

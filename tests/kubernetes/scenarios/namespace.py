@@ -40,6 +40,11 @@ class Namespace:
         self.kubectl("wait", "--for=condition=Ready", f"pod/{name}", TIMEOUT)
         return block_until(lambda: self._machine(self.get("pod", name)), seconds=SECONDS)  # type: ignore[return-value]
 
+    def restarted(self, name: str) -> Machine:
+        """Return a pod when it is ready in its second sandbox."""
+        self.kubectl("wait", "--for=jsonpath={.status.containerStatuses[0].restartCount}=1", f"pod/{name}", TIMEOUT)
+        return self.pod(name)
+
     def names(self, app: str) -> set[str]:
         """Return the names of an app's pods."""
         return {each["metadata"]["name"] for each in self.get("pods", "-l", f"app={app}")["items"]}

@@ -21,7 +21,7 @@ from tests.kubernetes.scenarios.manifests import (
     server,
     service,
 )
-from tests.kubernetes.scenarios.namespace import SECONDS, TIMEOUT, Namespace
+from tests.kubernetes.scenarios.namespace import SECONDS, Namespace
 from tests.kubernetes.scenarios.traffic import fetch, is_kept_from, reaches, wait_for_answers
 
 
@@ -170,8 +170,7 @@ def test_a_pod_whose_sandbox_dies_gets_another(cluster: KubernetesCluster, names
     node = cluster.node("node1")
     wanted = f'labels."io.kubernetes.pod.namespace"=={namespace.name},labels."io.cri-containerd.kind"==sandbox'
     node.ctr("tasks", "kill", "-s", "KILL", node.ctr("containers", "list", "-q", wanted).strip())
-    namespace.kubectl("wait", "--for=jsonpath={.status.containerStatuses[0].restartCount}=1", "pod/web", TIMEOUT)
-    again = namespace.pod("web")
+    again = namespace.restarted("web")
     assert again.network != web.network
     block_until(lambda: reaches(friend, again))
     assert is_kept_from(stranger, again)

@@ -1,0 +1,108 @@
+"""Cilia with real Kubernetes: ``python -m tests.kubernetes``, or ``make kubernetes``.
+
+First the tests that need only an API server; then Cilia is installed on a cluster of two nodes, for
+the scenarios and upstream's specs. The exit code is 1 if anything fails. Where Kubernetes can't be
+had or run, that is a failure, too, unless ``--allow-skip`` is given.
+"""
+
+import argparse
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from laboratory.kubernetes.binaries import NoKubernetes, find_binaries
+from laboratory.kubernetes.cluster import NAME, ClusterExists, KubernetesCluster, check_machine
+from tests.kubernetes.images import build_images, load_images
+from tests.kubernetes.scenarios.installation import Installation
+from tests.kubernetes.upstream.conformance import check_conformance
+from tools.kernels.images import CannotPrepare
+from tools.tree import ROOT
+
+TESTS: Final = Path(__file__).parent
+SCENARIOS: Final = TESTS / "scenarios"
+
+
+def run_pytest(cluster: str, *arguments: str | Path) -> bool:
+    """Run tests, with the name of a cluster or none; tell whether all pass."""
+    command = [sys.executable, "-m", "pytest", "-v", *map(str, arguments)]
+    return not subprocess.run(
+        command, check=False, cwd=ROOT, env=os.environ | {"LABORATORY_CLUSTER": cluster}
+    ).returncode
+
+
+def check_api(_: KubernetesCluster) -> bool:
+    """Run the tests that need no nodes."""
+    return run_pytest("", TESTS, f"--ignore={SCENARIOS}")
+
+
+def check_scenarios(names: str, cluster: KubernetesCluster) -> bool:
+    """Run some modules of scenarios, in this order."""
+    return run_pytest(cluster.layout.name, *(SCENARIOS / f"test_{name}.py" for name in names.split()))
+
+
+PARTS: Final[dict[str, Callable[[KubernetesCluster], bool]]] = {
+    "api": check_api,
+    "workloads": partial(check_scenarios, "services pods"),
+    "rates": partial(check_scenarios, "rates"),
+    "upstream": check_conformance,
+    "faults": partial(check_scenarios, "api_faults nodes"),
+    "release": partial(check_scenarios, "release"),  # the last: it uninstalls
+}
+
+
+def carry_out(cluster: KubernetesCluster, parts: list[str], *, keep: bool) -> list[str]:
+    """Run parts, and return those that failed.
+
+    Raises:
+        NoKubernetes, CannotPrepare, ClusterExists: There is no way to run them.
+    """
+    find_binaries()
+    failed = ["api"] if "api" in parts and not check_api(cluster) else []
+    if parts == ["api"]:
+        return failed
+    check_machine()
+    cluster.check_absent()
+    build_images()
+    try:
+        cluster.up()
+        load_images(cluster)
+        began = time.monotonic()
+        Installation(cluster).install()
+        print(f"Cilia is installed and well after {time.monotonic() - began:.0f} s", flush=True)
+        return failed + [part for part in parts if part != "api" and not PARTS[part](cluster)]
+    finally:
+        if not keep:
+            cluster.down()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.kubernetes", description=__doc__.partition(":")[0])
+    which = parser.add_mutually_exclusive_group()
+    which.add_argument("--only", nargs="*", choices=PARTS, default=[*PARTS], help="parts to run; none: only install")
+    which.add_argument("--api-only", action="store_const", const=["api"], dest="only", help="start no nodes")
+    parser.add_argument("--name", default=NAME, help="of the cluster")
+    parser.add_argument("--keep", action="store_true", help="leave the cluster running")
+    parser.add_argument("--allow-skip", action="store_true", help="succeed where Kubernetes can't run, and say why")
+    given = parser.parse_args()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))  # as ^C does: nothing is left
+    try:
+        failed = carry_out(
+            KubernetesCluster(given.name), [part for part in PARTS if part in given.only], keep=given.keep
+        )
+    except (NoKubernetes, CannotPrepare) as reason:
+        print(f"{'skipped' if given.allow_skip else 'FAILED'}: {reason}")
+        return 0 if given.allow_skip else 1
+    except ClusterExists as reason:
+        sys.exit(str(reason))
+    print(f"FAILED: {', '.join(failed)}" if failed else "all passed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,70 @@
+"""Cilia's installation in the cluster, as an operator sees and disturbs it."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from laboratory.kubernetes.cluster import KubernetesCluster
+from laboratory.kubernetes.control_plane import POD_CIDRS
+from laboratory.wait import block_until
+from tests.kubernetes.scenarios.manifests import Manifest
+from tests.kubernetes.scenarios.namespace import SECONDS, TIMEOUT, Namespace
+
+NAMESPACE: Final = "cilia-system"
+TAINT: Final = "node.cilium.io/agent-not-ready"
+COMPONENT: Final = "app.kubernetes.io/component"
+VALUES: Final = {
+    "ipam.mode": "kubernetes",
+    "ipam.ipv4": f"{POD_CIDRS[0]}/24",
+    "ipam.ipv6": f"{POD_CIDRS[1]}/64",
+    r"agent.settings.balancer\.cgroup": "/run/cgroup/unified",  # a node's root is not the machine's
+    "services.kubernetes.settings.retaint": "true",
+}
+
+
+class Installation(Namespace):
+    """Namespace of Cilia's own pods."""
+
+    def __init__(self, cluster: KubernetesCluster) -> None:
+        super().__init__(cluster, NAMESPACE)
+
+    def install(self) -> None:
+        """Install Cilia, with its services on all nodes."""
+        nodes = ",".join(node.name for node in self.cluster.nodes)
+        values = (f"--set={name}={value}" for name, value in VALUES.items())
+        self.cluster.cilia("install", "--control-plane", nodes, "--wait", *values)
+        self.settle()
+
+    def settle(self) -> None:
+        """Wait until all of it runs, and says that it is well."""
+        self.cluster.cilia("status", "--wait", "--timeout", str(SECONDS))
+        self.kubectl("rollout", "status", "deployments,daemonsets", TIMEOUT)
+
+    def pods(self, component: str) -> list[Manifest]:
+        """Return the pods of the agent, or of a service, in the order of their nodes."""
+        found = self.get("pods", "-l", f"{COMPONENT}={component}")["items"]
+        return sorted(found, key=lambda each: each["spec"]["nodeName"])
+
+    def signal(self, name: str, component: str, node: str = "") -> None:
+        """Send a signal to the processes of a component, on one node or on all."""
+        wanted = f'labels."io.kubernetes.pod.namespace"=={NAMESPACE},labels."io.kubernetes.container.name"=={component}'
+        for each in (self.cluster.node(node),) if node else self.cluster.nodes:
+            for container in each.containers().keys() & each.ctr("containers", "list", "-q", wanted).split():
+                each.ctr("tasks", "kill", "--all", "-s", name, container)
+
+    @contextmanager
+    def frozen(self, component: str, node: str = "") -> Iterator[None]:
+        """Have a component hang for the block."""
+        self.signal("STOP", component, node)
+        try:
+            yield
+        finally:
+            self.signal("CONT", component, node)
+
+    def taints(self, node: str) -> set[str]:
+        """Return the keys of a node's taints."""
+        return {taint["key"] for taint in self.get("node", node)["spec"].get("taints", ())}
+
+    def wait_until_untainted(self, node: str) -> None:
+        """Wait until a node is without our taint."""
+        block_until(lambda: TAINT not in self.taints(node), seconds=SECONDS)

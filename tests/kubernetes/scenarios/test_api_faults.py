@@ -1,0 +1,112 @@
+"""The API server is killed, restored, compacted and moved, while traffic goes on."""
+
+from pathlib import Path
+
+import pytest
+
+from laboratory.kubernetes.cluster import KubernetesCluster
+from laboratory.kubernetes.control_plane import PORT, SERVICE_ADDRESS, SPARE_ADDRESS, URL
+from laboratory.layout import UNDERLAY_PREFIX
+from laboratory.namespaces import ip
+from laboratory.wait import block_until
+from tests.kubernetes.scenarios.installation import Installation
+from tests.kubernetes.scenarios.manifests import SERVICE_PORT, admit, of_app, pod, service
+from tests.kubernetes.scenarios.namespace import SECONDS
+from tests.kubernetes.scenarios.shop import Shop
+from tests.kubernetes.scenarios.traffic import is_kept_from, reaches, wait_for_answers
+
+pytestmark = pytest.mark.timeout(1500)
+AGENT_IS_READY = "busybox wget -qO- http://%s:9962/healthz 2>&1; echo exit $?"
+
+
+def test_all_goes_on_without_the_api_server_even_an_agents_start(installation: Installation, shop: Shop) -> None:
+    cluster, node = installation.cluster, installation.cluster.node("node2")
+    before = node.containers().keys()
+    with shop.undisturbed():
+        cluster.control_plane.apiserver.kill()
+        try:
+            installation.signal("KILL", "agent", node.name)
+            block_until(lambda: node.containers().keys() - before, seconds=SECONDS)
+            block_until(lambda: "exit 0" in node.run("sh", "-c", AGENT_IS_READY % node.underlay.ipv4), seconds=SECONDS)
+            assert is_kept_from(shop.stranger, shop.web)
+        finally:
+            cluster.control_plane.start()
+        shop.check_changes()
+
+
+def test_an_api_server_that_is_restored_is_followed_back(
+    cluster: KubernetesCluster, shop: Shop, tmp_path: Path
+) -> None:
+    """Its revisions go back, and it says nothing of what it has forgotten."""
+    namespace, snapshot = shop.namespace, tmp_path / "snapshot"
+    cluster.control_plane.etcdctl("snapshot", "save", str(snapshot))
+    shop.open()
+    namespace.apply(service("client"))
+    namespace.start(pod("later", "node2"))
+    block_until(lambda: reaches(shop.stranger, shop.web))
+    wait_for_answers(shop.stranger, namespace.cluster_ips("client")[0], SERVICE_PORT, {"client"})
+    with shop.undisturbed():
+        cluster.control_plane.restore(snapshot)
+        for node in cluster.nodes:  # as Kubernetes' manual says
+            node.restart_kubelet()
+        block_until(lambda: is_kept_from(shop.stranger, shop.web), seconds=SECONDS)
+        block_until(lambda: "client" not in cluster.cilia("service", "list", "-n", namespace.name, "-o", "name"))
+        block_until(lambda: len(namespace.endpoints()) == 3, seconds=SECONDS)
+        shop.check_changes()
+        (again,) = namespace.start(pod("later", "node2", app="client"))
+        block_until(lambda: reaches(again, shop.web))
+
+
+def test_what_was_compacted_away_is_caught_up(installation: Installation, shop: Shop) -> None:
+    """Trap 25: the watcher wakes up with versions that the server has forgotten."""
+    namespace, control_plane = shop.namespace, installation.cluster.control_plane
+    namespace.apply(admit("client", of_app("nobody")))
+    block_until(lambda: is_kept_from(shop.stranger, shop.client))
+
+    def expiries() -> int:
+        names = (each["metadata"]["name"] for each in installation.pods("kubernetes"))
+        return sum(installation.kubectl("logs", name).count("410 Expired") for name in names)
+
+    before = expiries()
+    with shop.undisturbed():
+        with installation.frozen("kubernetes"):
+            control_plane.apiserver.kill()  # with its cache, and with the watches that would buffer events
+            control_plane.start()
+            namespace.kubectl("delete", "networkpolicy", "client")
+            namespace.kubectl("label", "pod", "stranger", "app=client", "--overwrite")
+            control_plane.compact()
+        block_until(lambda: reaches(shop.stranger, shop.client) and reaches(shop.stranger, shop.web), seconds=SECONDS)
+    assert expiries() > before
+
+
+def test_the_watcher_starts_with_maps_and_a_list_that_name_a_dead_api_server(
+    installation: Installation, shop: Shop
+) -> None:
+    """Trap 32: the first of its servers is gone, and so is the backend of the service."""
+    cluster, control_plane = installation.cluster, installation.cluster.control_plane
+    hub, spare = f"-n {cluster.layout.hub}", f"{SPARE_ADDRESS}/{UNDERLAY_PREFIX} dev br0"
+
+    def nodes_reach_the_service() -> bool:
+        script = f"timeout 2 bash -c '</dev/tcp/{SERVICE_ADDRESS}/443' 2>&1; echo exit $?"
+        return all("exit 0" in node.run("sh", "-c", script) for node in cluster.nodes)
+
+    ip(hub, [f"addr add {spare}"])
+    control_plane.apiserver.kill()
+    control_plane.start(SPARE_ADDRESS)
+    cluster.cilia("upgrade", "--set", f"apiServers={{https://{SPARE_ADDRESS}:{PORT},{URL}}}")
+    block_until(
+        lambda: (
+            f"{SPARE_ADDRESS}:" in (seen := cluster.cilia("service", "get", "default/kubernetes"))
+            and URL[8:] not in seen
+        )
+    )
+    with shop.undisturbed():
+        with installation.frozen("kubernetes"):
+            control_plane.apiserver.kill()
+            ip(hub, [f"addr del {spare}"])
+            control_plane.start()
+            assert not nodes_reach_the_service()
+            for component in ("agent", "kubernetes"):
+                installation.signal("KILL", component)
+        block_until(nodes_reach_the_service, seconds=SECONDS)
+        shop.check_changes()
