@@ -24,6 +24,7 @@ ipam:
   # pools: Cilia gives nodes their blocks. kubernetes: blocks are the Nodes' podCIDRs.
   mode: pools
   # Network of the pods and the length of a node's block, for each family; empty: pods have no such address.
+  # With mode kubernetes: the controller manager's --cluster-cidr and --node-cidr-mask-size.
   ipv4: 10.244.0.0/16/24
   ipv6: ""
 
@@ -46,6 +47,7 @@ ports:
 networkPolicy: true
 
 # Settings of the agents and all services, by the names that `cilia config` shows: {log.level: debug}.
+# For --set, which takes a dot for a level, write an underscore: settings.log_level=debug.
 settings: {}
 
 agent:
@@ -61,7 +63,7 @@ agent:
   # Directories of the node.
   paths:
     bpffs: /sys/fs/bpf
-    # cgroup2's root, at which the node's sockets are balanced.
+    # cgroup2's root, at which the node's sockets are balanced; beside cgroup v1, /sys/fs/cgroup/unified.
     cgroup: /sys/fs/cgroup
     cniConfiguration: /etc/cni/net.d
     cniPrograms: /opt/cni/bin
@@ -70,6 +72,15 @@ agent:
 
 # Replicas of each service, on different nodes of controlPlane; no more than it has.
 replicas: 2
+
+# Taints that the services tolerate: they run before the network does, and leave a node that is drained or dead.
+tolerations:
+  - {key: node-role.kubernetes.io/control-plane, operator: Exists}
+  - {key: CriticalAddonsOnly, operator: Exists}
+  - {key: node.cilium.io/agent-not-ready, operator: Exists}
+  - {key: node.kubernetes.io/not-ready, operator: Exists}
+  - {key: node.kubernetes.io/network-unavailable, operator: Exists}
+  - {key: node.cloudprovider.kubernetes.io/uninitialized, operator: Exists}
 
 # Each service has the port of its /healthz and /metrics, settings of its own, and resources.
 services:

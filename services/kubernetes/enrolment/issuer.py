@@ -13,8 +13,9 @@ from cilia.backoff import Backoff
 from cilia.contracts.principals import Principal, Role
 from cilia.contracts.subjects import Subjects
 from cilia.disk import replace_file
-from cilia.errors import Refused, Unavailable
+from cilia.errors import Unavailable
 from cilia.kvstore import EtcdConfig
+from cilia.kvstore.errors import KvstoreError
 from cilia.kvstore.users import enforce_permissions
 from cilia.notify import Wakeup
 from cilia.pki.directory import NATS_CONFIG, nats_config
@@ -106,7 +107,7 @@ async def _repeat(act: Callable[[], Awaitable[None]], period_seconds: float) -> 
     while True:
         try:
             await act()
-        except (Refused, Unavailable) as error:
+        except (KvstoreError, Unavailable) as error:  # also a user that another issuer has just added
             log.warning("%s", error)
             await backoff.pause()
         else:

@@ -41,7 +41,6 @@ securityContext:
   runAsGroup: 65534
   fsGroup: 65534
   seccompProfile: {type: RuntimeDefault}
-tolerations: [{operator: Exists}]
 affinity:
   nodeAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:

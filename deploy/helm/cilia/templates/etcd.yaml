@@ -16,6 +16,7 @@ spec:
     spec:
       {{- include "cilia.controlPod" (list . $members) | nindent 6 }}
       automountServiceAccountToken: false
+      tolerations: [{operator: Exists}]
       initContainers:
         - name: directory
           {{- include "cilia.image" (list . "etcd") | nindent 10 }}

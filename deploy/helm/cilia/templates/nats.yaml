@@ -49,6 +49,7 @@ spec:
       {{- include "cilia.controlPod" (list . .Values.controlPlane) | nindent 6 }}
       serviceAccountName: cilia-issuer
       automountServiceAccountToken: false
+      tolerations: [{operator: Exists}]
       containers:
         - name: nats
           {{- include "cilia.image" (list . "nats") | nindent 10 }}

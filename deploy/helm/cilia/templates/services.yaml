@@ -33,6 +33,7 @@ spec:
       labels: {{- include "cilia.selector" $name | nindent 8 }}
     spec:
       {{- include "cilia.controlPod" (list $ $.Values.controlPlane) | nindent 6 }}
+      tolerations: {{ toJson $.Values.tolerations }}
       {{- if eq $name "kubernetes" }}
       serviceAccountName: cilia-kubernetes
       {{- else }}
