@@ -35,6 +35,8 @@ class RegisterNode(NodeMessage, frozen=True):
     """Blocks that Kubernetes gave it, one of each of its pools: it gets these and loses all others.
     None: ipam chooses.
     """
+    in_kubernetes: str = ""
+    """Name of its Node; empty: it is no node of Kubernetes."""
 
     @property
     def signer(self) -> NodeName:

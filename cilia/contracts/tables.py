@@ -42,6 +42,8 @@ class Node(Row, frozen=True):
     """
     draining: bool = False
     """The node takes no new pods."""
+    in_kubernetes: str = ""
+    """Name of its Node, which may have dots; empty: it is no node of Kubernetes."""
 
     @property
     def gateways(self) -> tuple[str, ...]:

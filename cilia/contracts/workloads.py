@@ -40,6 +40,8 @@ class Machine(Row, frozen=True):
     labels: Pairs = ()
     pod_cidrs: tuple[str, ...] = ()
     """Its ``spec.podCIDRs``; none where Kubernetes gives nodes no networks."""
+    name: str = ""
+    """Its name in Kubernetes."""
 
 
 WORKLOADS: Final = Table[WorkloadKey, Workload]("workloads", "kubernetes", WorkloadKey, Workload, lambda key: key.node)

@@ -200,7 +200,7 @@ class Grants:
     async def _enter(self, request: RegisterNode, lost: set[str]) -> Registration | None:
         """Register a node that has no row; None if another registration or grant came first."""
         cidrs = self._further(request, (), lost)
-        row = Node(request.name, request.ipv4, request.ipv6, request.labels, cidrs)
+        row = Node(request.name, request.ipv4, request.ipv6, request.labels, cidrs, in_kubernetes=request.in_kubernetes)
         revision = await self._write(row, modified=None, granted=cidrs, lost=lost)
         return None if revision is None else Registration(row, Incarnation(revision), revision)
 
@@ -217,7 +217,12 @@ class Grants:
         granted = self._further(request, former, lost)
         cidrs = (*former, *granted)
         row = msgspec.structs.replace(
-            found.row, ipv4=request.ipv4, ipv6=request.ipv6, labels=request.labels, pod_cidrs=cidrs
+            found.row,
+            ipv4=request.ipv4,
+            ipv6=request.ipv6,
+            labels=request.labels,
+            pod_cidrs=cidrs,
+            in_kubernetes=request.in_kubernetes,
         )
         if row == found.row:
             return found

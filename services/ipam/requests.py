@@ -20,7 +20,7 @@ from cilia.contracts.ipam import (
 )
 from cilia.contracts.labels import NODE, BadLabel, node
 from cilia.contracts.messages import Empty, Revised
-from cilia.contracts.names import LABEL_IN_WORDS, is_label
+from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_name
 from services.ipam.errors import BadField
 from services.ipam.grants import Grants
 from services.ipam.removal import Removal
@@ -59,6 +59,8 @@ class Requests:
             _check_block("blocks", cidr)
         for cidr in request.assigned:
             _check_block("assigned", cidr)
+        if (origin := request.in_kubernetes) and not (is_subdomain(origin) and node_name(origin) == request.name):
+            raise BadField("in_kubernetes", origin, f"is not the name of the Node of {request.name!r}")
         if not (request.pool or request.pool6):
             raise BadField("pool", request.pool, "a node's pods have addresses of one pool at least")
         registration = await self.grants.register(request)

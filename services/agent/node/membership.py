@@ -115,9 +115,9 @@ class Membership:
         self._has_failed = True
         return is_news
 
-    def describe(self, labels: tuple[str, ...], assigned: tuple[str, ...]) -> bool:
+    def describe(self, labels: tuple[str, ...], assigned: tuple[str, ...], in_kubernetes: str = "") -> bool:
         """Note the node's labels and assigned blocks; tell whether ipam has to hear of them."""
-        before, self.own = self.own, replace(self.own, labels=labels, assigned=assigned)
+        before, self.own = self.own, replace(self.own, labels=labels, assigned=assigned, in_kubernetes=in_kubernetes)
         return self.own != before
 
     def beaten(self) -> None:

@@ -132,14 +132,14 @@ class Registration:
         self._is_described.clear()
         self._membership.last_error = reason
 
-    def describe(self, labels: tuple[str, ...], assigned: tuple[str, ...]) -> None:
+    def describe(self, labels: tuple[str, ...], assigned: tuple[str, ...], in_kubernetes: str = "") -> None:
         """Have the node registered with these labels, and with exactly the blocks that are assigned
         to it, if any are.
         """
         if not self._is_described.is_set():
             self._membership.last_error = NOT_YET
             self._is_described.set()
-        if self._membership.describe(labels, assigned):
+        if self._membership.describe(labels, assigned, in_kubernetes):
             self._changes += 1
             self._leave()
             self._beat_due.set()

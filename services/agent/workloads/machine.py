@@ -76,7 +76,7 @@ class OwnMachine:
                 self._registration.await_description(reason)
             return False
         self._is_described, self.last_error = True, ""
-        self._registration.describe(description.labels, description.assigned)
+        self._registration.describe(description.labels, description.assigned, machine.name)
         self._set_zone(description.zone)
         return True
 

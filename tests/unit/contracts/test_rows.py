@@ -34,7 +34,7 @@ from tests.unit.contracts.drawing import ROWS, fields_where, is_required, sample
 every_row = pytest.mark.parametrize("kind", ROWS, ids=lambda kind: kind.__name__)
 
 LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
-    Node: ("name", "ipv4", "ipv6", "labels", "pod_cidrs", "addresses", "draining"),
+    Node: ("name", "ipv4", "ipv6", "labels", "pod_cidrs", "addresses", "draining", "in_kubernetes"),
     Staleness: ("since_ns", "dead_after_seconds"),
     IdentityRow: ("labels",),
     PrefixRow: ("identity",),
