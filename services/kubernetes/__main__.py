@@ -17,6 +17,7 @@ from services.kubernetes.config import Config
 from services.kubernetes.definitions.room import keep_registered
 from services.kubernetes.fitness import Fitness
 from services.kubernetes.node import read_node
+from services.kubernetes.nodes.room import Nodes
 from services.kubernetes.term import Work, in_office
 from services.kubernetes.watches import Watches
 from services.kubernetes.workloads.room import Workloads
@@ -31,12 +32,15 @@ async def run(config: Config) -> None:
         async with open_resources("kubernetes", config, unfit=fitness.unfit) as resources:
             nodes = watches.watch(NODES, read_node)
             workloads = Workloads(resources.bus, watches, nodes, metrics)
+            members = Nodes(resources.bus, nodes, retaint=config.retaint)
             elected: dict[str, Work] = {
                 "definitions": keep_registered,
+                "nodes": members.keep,
                 "workloads": workloads.publish,
             }
             loops = {
                 **watches.loops(),
+                **members.loops(),
                 "fitness": lambda: fitness.run(resources.bus),
                 "etcd": lambda: _follow_etcd(resources, ready),
                 "rows": workloads.derive,

@@ -8,3 +8,5 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """Settings of the watcher, beside those of every owner."""
 
     api: ApiConfig = ApiConfig()
+    retaint: bool = False
+    """A node whose agent has fallen silent gets the taint ``agent-not-ready`` again."""

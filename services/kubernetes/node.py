@@ -1,5 +1,7 @@
 """Node of Kubernetes, as far as any room cares for it."""
 
+from typing import Any
+
 import msgspec
 
 from services.kubernetes.api.objects import Metadata, Part
@@ -15,6 +17,21 @@ class NodeSpec(Part, frozen=True):
     """Spec of a node."""
 
     pod_cidrs: tuple[str, ...] = msgspec.field(default=(), name="podCIDRs")
+    taints: tuple[dict[str, Any], ...] = ()
+    """Taints with all their fields: they are written back as a whole."""
+
+
+class NodeCondition(Part, frozen=True):
+    """Condition of a node, without the times that each heartbeat changes."""
+
+    type: str
+    status: str = ""
+
+
+class NodeStatus(Part, frozen=True):
+    """Status of a node."""
+
+    conditions: tuple[NodeCondition, ...] = ()
 
 
 class Node(Part, frozen=True):
@@ -22,6 +39,7 @@ class Node(Part, frozen=True):
 
     metadata: LabelledMetadata
     spec: NodeSpec = NodeSpec()
+    status: NodeStatus = NodeStatus()
 
 
 read_node = msgspec.json.Decoder(Node).decode

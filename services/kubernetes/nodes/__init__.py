@@ -1,0 +1,1 @@
+"""Nodes of Kubernetes as Cilia finds them: their taint, their condition, and their end."""

@@ -1,0 +1,61 @@
+"""Tables of Cilia as stores, under the keys by which Kubernetes knows what their rows are about."""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Generic, TypeVar
+
+from cilia.bus import Bus
+from cilia.contracts.tables import Table
+from cilia.pace import Pace
+from cilia.table.shard import Change
+from cilia.table.subscriber import ALL, TableSubscriber
+from services.kubernetes.api.store import Store
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class TableStore(Store[V], Generic[K, V]):
+    """Store that follows a table. ``run`` goes to the supervisor.
+
+    Args:
+        key_of: Gives a row's key in the store; empty for one that doesn't concern us. Of rows with
+            the same key, the store has the latest.
+    """
+
+    def __init__(self, bus: Bus, table: Table[K, V], key_of: Callable[[K, V], str]) -> None:
+        super().__init__()
+        self.complete = asyncio.Event()
+        """Set once the whole table is here."""
+        self._subscriber = TableSubscriber(bus, table, ALL)
+        self._key_of = key_of
+        self._keys: dict[K, str] = {}
+        self._rows: dict[str, tuple[tuple[K, V], ...]] = {}
+
+    async def run(self) -> None:
+        """Follow until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._subscriber.run())
+            await self._subscriber.wait_complete()
+            await self.take(self._subscriber.take_changes())
+            self.complete.set()
+            async for changes in self._subscriber.changes():
+                await self.take(changes)
+
+    async def take(self, changes: Iterable[Change[K, V]]) -> None:
+        """Apply changes of the table."""
+        pace = Pace()
+        for change in changes:
+            for own, row in (*change.upserts.items(), *((each, None) for each in change.removes)):
+                self._take_row(own, row)
+                await pace.keep()
+
+    def _take_row(self, own: K, row: V | None) -> None:
+        before, after = self._keys.pop(own, ""), "" if row is None else self._key_of(own, row)
+        for key in {before, after} - {""}:
+            rows = tuple(each for each in self._rows.pop(key, ()) if each[0] != own)
+            if row is not None and key == after:
+                rows, self._keys[own] = (*rows, (own, row)), key
+            if rows:
+                self._rows[key] = rows
+            self.put(key, rows[-1][1] if rows else None)

@@ -1,0 +1,90 @@
+"""Work queue, as client-go calls it: keys of objects that need a look, by one worker each."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from cilia.backoff import Backoff
+from cilia.errors import Refused, Unavailable
+from cilia.pace import Pace
+from services.kubernetes.api.errors import Conflict
+
+log = logging.getLogger(__name__)
+
+FIRST_PAUSE_SECONDS: Final = 0.2
+QUIET_SECONDS: Final = 10.0
+"""Time after a warning in which there is none: all keys fail alike while a server is away."""
+
+
+class WorkQueue:
+    """Keys that wait, the oldest first; one that is added again meanwhile waits once.
+
+    Args:
+        name: Noun for one object, for the log.
+        look: Brings an object to what it should be now, and tells whether it is done. If it isn't,
+            or was refused, it gets another look after a pause of its own.
+    """
+
+    def __init__(self, name: str, look: Callable[[str], Awaitable[bool]], *, longest_pause_seconds: float) -> None:
+        self._name = name
+        self._look = look
+        self._longest = longest_pause_seconds
+        self._loop = asyncio.get_running_loop()
+        self._queue: asyncio.Queue[str] = asyncio.Queue()
+        self._waiting: set[str] = set()
+        self._taken: set[str] = set()
+        self._retries: dict[str, tuple[Backoff, asyncio.TimerHandle]] = {}
+        self._quiet_until = 0.0
+
+    def __len__(self) -> int:
+        """Return the number of objects that aren't done."""
+        return len(self._waiting | self._taken | self._retries.keys())
+
+    def add(self, key: str) -> None:
+        """Have an object looked at, after the look that is under way."""
+        if key not in self._waiting:
+            self._waiting.add(key)
+            if key not in self._taken:
+                self._queue.put_nowait(key)
+
+    async def run(self, workers: int) -> None:
+        """Work until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                for _ in range(workers):
+                    group.create_task(self._work())
+        finally:
+            for _, timer in self._retries.values():
+                timer.cancel()
+
+    async def _work(self) -> None:
+        pace = Pace()
+        while True:
+            key = await self._queue.get()
+            self._waiting.remove(key)
+            self._taken.add(key)
+            self._note(key, is_done=await self._attempt(key))
+            self._taken.remove(key)
+            if key in self._waiting:
+                self._queue.put_nowait(key)
+            await pace.keep()
+
+    async def _attempt(self, key: str) -> bool:
+        try:
+            return await self._look(key)
+        except Conflict:  # our copy is behind, and the watch brings the newer
+            pass
+        except (Unavailable, Refused) as error:
+            if self._loop.time() >= self._quiet_until:
+                self._quiet_until = self._loop.time() + QUIET_SECONDS
+                log.warning("%s %s is tried again: %s", self._name, key, error)
+        return False
+
+    def _note(self, key: str, *, is_done: bool) -> None:
+        backoff, timer = self._retries.pop(key, (None, None))
+        if timer is not None:
+            timer.cancel()
+        if not is_done:
+            backoff = backoff or Backoff(FIRST_PAUSE_SECONDS, self._longest)
+            self._retries[key] = backoff, self._loop.call_later(backoff.next_seconds(), self.add, key)

@@ -1,0 +1,63 @@
+"""Agents as the control plane meets them: they register, beat, answer and publish pods."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+
+from cilia.bus import Bus
+from cilia.calls import serve_node
+from cilia.contracts.agent import AgentState, AgentStatus
+from cilia.contracts.ipam import Heartbeat, Registered, RegisterNode
+from cilia.contracts.messages import Empty
+from cilia.contracts.names import node_name
+from cilia.errors import Refused, Unavailable
+from tests.fakes.clock import end
+
+STALE = {"stale_seconds": "1.5"}
+"""Settings of ipam under which silence soon shows."""
+
+
+@dataclass
+class Agent:
+    """An agent that says what a test wants it to."""
+
+    bus: Bus
+    registered: Registered
+    state: AgentState
+    asked: int = 0
+
+    async def status(self, _: Empty) -> AgentStatus:
+        self.asked += 1
+        node = self.registered.node
+        return AgentStatus(node.name, self.state, "", 1, 1.0, node.ipv4, node.pod_cidrs, 0, 0, 0, bus_connected=True)
+
+    async def beat(self) -> None:
+        beat = Heartbeat(self.registered.node.name, self.registered.incarnation)
+        while True:
+            with suppress(Unavailable, Refused):
+                await self.bus.request(self.bus.subjects.request("ipam", "heartbeat"), beat, Empty, timeout=1)
+            await asyncio.sleep(0.2)
+
+
+async def register(bus: Bus, name: str, number: int = 1, *, of_kubernetes: bool = True) -> Registered:
+    """Enter a node, once ipam is there."""
+    request = RegisterNode(node_name(name), f"192.0.2.{number}", in_kubernetes=name if of_kubernetes else "")
+    async with asyncio.timeout(30):
+        while True:
+            with suppress(Unavailable):
+                return await bus.request(bus.subjects.request("ipam", "register"), request, Registered)
+            await asyncio.sleep(0.05)
+
+
+@asynccontextmanager
+async def agent(bus: Bus, name: str, number: int = 1, state: AgentState = AgentState.READY) -> AsyncIterator[Agent]:
+    """Run the agent of a Node for the block."""
+    found = Agent(bus, await register(bus, name, number), state)
+    calls = {"status": (Empty, found.status)}
+    tasks = [asyncio.create_task(each) for each in (found.beat(), serve_node(bus, node_name(name), calls))]
+    try:
+        yield found
+    finally:
+        for task in tasks:
+            await end(task)

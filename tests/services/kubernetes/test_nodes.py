@@ -1,0 +1,137 @@
+"""Taint, condition and end of nodes, with a real ipam and agents that say what they are told to."""
+
+import pytest
+from aiohttp import web
+
+from cilia.contracts.agent import AgentState
+from cilia.contracts.ids import NodeName
+from cilia.contracts.ipam import Registered, RegisterNode
+from cilia.errors import Refused
+from laboratory.kubernetes.double.objects import node
+from laboratory.kubernetes.double.server import Call, Double
+from laboratory.kubernetes.double.storage import Json
+from laboratory.services import Stage
+from laboratory.wait import wait_until
+from services.kubernetes.nodes.marks import TAINT
+from tests.services.kubernetes.agents import STALE, agent, register
+
+OURS = {"key": TAINT, "value": "true", "effect": "NoExecute"}
+OTHERS = {"key": "example.org/maintenance", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z"}
+READY = {"type": "Ready", "status": "True"}
+
+
+def tainted(name: str, *taints: Json) -> Json:
+    return node(name) | {"spec": {"taints": list(taints)}}
+
+
+def taints(api: Double, name: str) -> list[Json]:
+    return list(api.get("Node", name)["spec"].get("taints", ()))
+
+
+def conditions(api: Double, name: str) -> dict[str, str]:
+    return {each["type"]: each["status"] for each in api.get("Node", name).get("status", {}).get("conditions", ())}
+
+
+def patches(api: Double) -> list[tuple[str, str]]:
+    return [(call.key, call.of) for call in api.writes if call.plural == "nodes"]
+
+
+async def test_the_marks_go_once_the_agent_is_ready_and_again_when_they_return(stage: Stage, api: Double) -> None:
+    """Trap 31: not before pods can be connected; and a taint that is added later goes too."""
+    unavailable = {"conditions": [READY, {"type": "NetworkUnavailable", "status": "True"}]}
+    api.apply(tainted("one.example.org", OTHERS, OURS) | {"status": unavailable}, tainted("alone", OURS))
+    async with (
+        stage.inside("ipam"),
+        stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig)),
+        agent(stage.bus, "one.example.org", state=AgentState.STARTING) as one,
+    ):
+        await wait_until(lambda: one.asked >= 1)
+        one.state, asked = AgentState.DEGRADED, one.asked
+        await wait_until(lambda: one.asked >= asked + 2)
+        assert patches(api) == []
+        one.state = AgentState.READY
+        await wait_until(lambda: taints(api, "one.example.org") == [OTHERS])
+        assert conditions(api, "one.example.org") == {"Ready": "True", "NetworkUnavailable": "False"}
+        api.apply(tainted("one.example.org", OURS))
+        await wait_until(lambda: not taints(api, "one.example.org"))
+    assert patches(api).count(("one.example.org", "status")) == 1
+    assert taints(api, "alone") == [OURS]
+
+
+async def test_a_taint_that_another_adds_meanwhile_survives(stage: Stage, api: Double) -> None:
+    """Trap 31: other controllers' taints survive concurrent edits."""
+
+    async def come_first(call: Call, _: web.BaseRequest) -> None:
+        if (call.verb, call.plural, call.of) == ("patch", "nodes", ""):
+            api.faults.clear()
+            api.apply(tainted("one", OURS, OTHERS))
+
+    api.apply(tainted("one", OURS))
+    api.faults.append(come_first)
+    api.refuse("patch", "nodes", 500)
+    api.faults.reverse()
+    async with (
+        stage.inside("ipam"),
+        stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig)),
+        agent(stage.bus, "one"),
+    ):
+        await wait_until(lambda: OURS not in taints(api, "one"))
+    assert taints(api, "one") == [OTHERS]
+
+
+async def test_the_agent_of_a_node_without_marks_is_not_asked(stage: Stage, api: Double) -> None:
+    well = {"status": {"conditions": [{"type": "NetworkUnavailable", "status": "False"}]}}
+    api.apply(node("a-well") | well, tainted("new", OURS) | well)
+    async with (
+        stage.inside("ipam"),
+        agent(stage.bus, "a-well") as first,
+        agent(stage.bus, "new", 2),
+        stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig)),
+    ):
+        await wait_until(lambda: not taints(api, "new"))
+        assert (first.asked, patches(api)) == (0, [("new", "")])
+
+
+async def test_a_silent_agent_has_its_node_tainted_until_it_returns(stage: Stage, api: Double) -> None:
+    """Trap 31: the taint comes back if so configured."""
+    api.apply(tainted("one", OTHERS, OURS))
+    async with (
+        stage.inside("ipam", **STALE),
+        stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig), retaint="true"),
+    ):
+        async with agent(stage.bus, "one"):
+            await wait_until(lambda: taints(api, "one") == [OTHERS])
+        await wait_until(lambda: taints(api, "one") == [OTHERS, OURS | {"effect": "NoSchedule"}])
+        async with agent(stage.bus, "one"):
+            await wait_until(lambda: taints(api, "one") == [OTHERS])
+
+
+async def test_only_a_silent_member_whose_node_is_really_deleted_is_removed(stage: Stage, api: Double) -> None:
+    async def hide(call: Call, _: web.BaseRequest) -> web.Response | None:
+        if (call.verb, call.plural) != ("list", "nodes"):
+            return None
+        items = [api.get("Node", "silent")]
+        return web.json_response({"metadata": {"resourceVersion": str(api.storage.version)}, "items": items})
+
+    async def is_removed() -> bool:
+        return "deleted-example-org" not in await stage.nodes()
+
+    api.apply(node("silent"), node("unlisted"))
+    api.faults.append(hide)
+    async with stage.inside("ipam", **STALE), agent(stage.bus, "alive"):
+        for number, name in enumerate(("deleted.example.org", "silent", "unlisted"), 2):
+            await register(stage.bus, name, number)
+        await register(stage.bus, "foreign", 9, of_kubernetes=False)
+        async with stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig)):
+            await wait_until(lambda: sum(call[:3] == ("get", "nodes", "unlisted") for call in api.calls) >= 2)
+            await wait_until(is_removed)
+        assert await stage.nodes() == {"alive", "silent", "unlisted", "foreign"}
+    assert patches(api) == []
+
+
+async def test_a_node_cannot_claim_the_node_of_another(stage: Stage) -> None:
+    async with stage.inside("ipam"):
+        await register(stage.bus, "one")
+        forged = RegisterNode(NodeName("two"), "192.0.2.2", in_kubernetes="one")
+        with pytest.raises(Refused, match="is not the name of the Node of 'two'"):
+            await stage.bus.request(stage.bus.subjects.request("ipam", "register"), forged, Registered)
