@@ -40,6 +40,7 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
             "pod_cidrs": ["10.244.0.0/26", "fd00:10::/64"],
             "addresses": [],
             "draining": False,
+            "in_kubernetes": "",
             "stale_since": None,
         },
         {
@@ -50,6 +51,7 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
             "pod_cidrs": ["10.244.0.64/26"],
             "addresses": [],
             "draining": False,
+            "in_kubernetes": "",
             "stale_since": None,
         },
     ]

@@ -29,12 +29,16 @@ from cilia.contracts.tables import (
     Staleness,
     SubjectKey,
 )
+from cilia.contracts.workloads import Machine, Workload, WorkloadKey
 from tests.unit.contracts.drawing import ROWS, fields_where, is_required, sample_of, structs_of, values_of
 
 every_row = pytest.mark.parametrize("kind", ROWS, ids=lambda kind: kind.__name__)
 
 LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
     Node: ("name", "ipv4", "ipv6", "labels", "pod_cidrs", "addresses", "draining", "in_kubernetes"),
+    Machine: ("labels", "pod_cidrs", "name"),
+    WorkloadKey: ("node", "namespace", "name"),
+    Workload: ("uid", "labels", "namespace_labels", "service_account", "named_ports"),
     Staleness: ("since_ns", "dead_after_seconds"),
     IdentityRow: ("labels",),
     PrefixRow: ("identity",),
