@@ -17,7 +17,7 @@ VALUES: Final = {
     "ipam.mode": "kubernetes",
     "ipam.ipv4": f"{POD_CIDRS[0]}/24",
     "ipam.ipv6": f"{POD_CIDRS[1]}/64",
-    r"agent.settings.balancer\.cgroup": "/run/cgroup/unified",  # a node's root is not the machine's
+    "agent.paths.cgroup": "/sys/fs/cgroup/unified",
     "services.kubernetes.settings.retaint": "true",
 }
 

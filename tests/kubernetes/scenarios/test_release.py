@@ -32,7 +32,7 @@ def test_uninstalling_leaves_only_the_users_objects(cluster: KubernetesCluster, 
     shop.namespace.apply(manifest("CiliumNetworkPolicy", "kept", {"endpointSelector": {}, "ingress": [{}]}))
     installation.signal("STOP", "kubernetes")
     cluster.kubectl("taint", "node", "node2", f"{TAINT}:NoSchedule")
-    cluster.cilia("uninstall")
+    cluster.cilia("uninstall", "--yes")
     assert shop.namespace.get("ciliumnetworkpolicy", "kept")
     assert not cluster.helm("list", "-n", NAMESPACE, "-q").strip()
     for node in cluster.nodes:
