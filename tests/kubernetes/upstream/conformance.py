@@ -23,11 +23,7 @@ AT_ONCE: Final = 8
 def check_conformance(cluster: KubernetesCluster, *, focus: str = "", at_once: int = AT_ONCE) -> bool:
     """Run the specs whose names match ``focus``, print verdicts and counts; tell if all is well."""
     suite = find_suite()
-    cluster.load(suite / "agnhost.tar")
-    for node in cluster.nodes:
-        node.ctr("images", "tag", "--force", IMAGE, PAUSE)
-    cluster.kubectl("apply", "-f", str(ADDITIONS))
-    cluster.kubectl("-n", "kube-system", "rollout", "status", "deployment/coredns", "--timeout=5m")
+    _prepare(cluster, suite)
     runner = Runner(suite / "e2e.test", cluster, LOGS)
     names = [name for name in runner.list_specs() if find_group(name) and re.search(focus, name)]
     outcomes = []
@@ -45,6 +41,17 @@ def summarize(outcomes: Sequence[Outcome]) -> str:
         f"upstream's {group}: " + ", ".join(f"{counts[group, verdict]} {verdict}" for verdict in Verdict)
         for group in GROUPS
     )
+
+
+def _prepare(cluster: KubernetesCluster, suite: Path) -> None:
+    """Add what the specs expect: images, DNS, and routes by which the API server reaches pods."""
+    cluster.load(suite / "agnhost.tar")
+    for node in cluster.nodes:
+        node.ctr("images", "tag", "--force", IMAGE, PAUSE)
+        pods = cluster.get("node", node.name)["spec"]["podCIDR"]
+        cluster.run("ip", "route", "replace", pods, "via", node.underlay.ipv4)
+    cluster.kubectl("apply", "-f", str(ADDITIONS))
+    cluster.kubectl("-n", "kube-system", "rollout", "status", "deployment/coredns", "--timeout=5m")
 
 
 def _run_specs(runner: Runner, names: Sequence[str], at_once: int) -> Iterator[Outcome]:

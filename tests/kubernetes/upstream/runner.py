@@ -32,9 +32,7 @@ class Outcome:
 
 
 def read_report(report: Path) -> dict[str, Verdict]:
-    """Return the verdicts in a report of JUnit by name; none if a crash left no report."""
-    if not report.exists():
-        return {}
+    """Return the verdicts in a report of JUnit by name."""
     marks = {"failure": Verdict.FAILED, "skipped": Verdict.SKIPPED}
     return {
         case.attrib["name"]: next((marks[mark.tag] for mark in case if mark.tag in marks), Verdict.PASSED)
@@ -59,21 +57,20 @@ class Runner:
         directory = self._directory / re.sub(r"\W+", "-", name.removeprefix("[sig-network] "))[:240]
         began = time.monotonic()
         verdicts = self._execute(directory, f"--ginkgo.focus={re.escape(name)}$")
-        if verdicts.get(name) is Verdict.PASSED and Verdict.FAILED not in verdicts.values():
+        if verdicts.get(name) is Verdict.PASSED:
             return Outcome(name, Verdict.PASSED, f"{time.monotonic() - began:.0f} s")
         return Outcome(name, Verdict.FAILED, str(directory / "log"))
 
     def _execute(self, directory: Path, choice: str) -> dict[str, Verdict]:
+        """Return the verdicts of a run that succeeds; of any other, none."""
         directory.mkdir(parents=True, exist_ok=True)
-        report = directory / "junit_01.xml"
-        report.unlink(missing_ok=True)
         command = [*self._clients.enter, str(self._program), choice, "--ginkgo.noColor", "--ginkgo.v"]
         command += ["--provider=skeleton", "--disable-log-dump", f"--report-dir={directory}"]
         with (directory / "log").open("w") as log:
             try:
                 subprocess.run(
-                    command, stdout=log, stderr=log, env=self._clients.environment, timeout=SPEC_SECONDS, check=False
+                    command, stdout=log, stderr=log, env=self._clients.environment, timeout=SPEC_SECONDS, check=True
                 )
-            except subprocess.TimeoutExpired:
+            except subprocess.SubprocessError:  # the report has an interrupted spec as passed
                 return {}
-        return read_report(report)
+        return read_report(directory / "junit_01.xml")

@@ -5,7 +5,7 @@ from typing import Final
 
 GROUPS: Final = {
     "policies": r"NetworkPolicy ",
-    "services": r"Services |Service endpoints |ESIPP |SCTP ",
+    "services": r"Services |Service endpoints |Proxy .* through a service |ESIPP |SCTP ",
     "networking": r"Networking Granular |Conntrack |NoSNAT ",
 }
 """Group -> what the names of its specs begin with, after ``[sig-network]``."""
