@@ -149,6 +149,8 @@ def describe_enforced_part(path: str) -> str:
     rule = _RULE.match(path)
     if rule is None:
         return "its spec selects nobody" if path.endswith("nodeSelector") else "no pod has a label of this source"
+    if "Entities[" in path and not rule["deny"]:
+        return f"{rule[0]} allows its other entities only; name an API server by toServices, or as a node"
     return f"{rule[0]} denies everybody on its ports" if rule["deny"] else f"{rule[0]} allows nobody"
 
 
