@@ -14,7 +14,8 @@ from services.policy.resolution.resolver import EngineResolver
 
 async def run(config: Config) -> None:
     """Serve until told to stop."""
-    cache, options = ParseCache(), Options(barred=frozenset(map(ip_network, config.barred)))
+    cache = ParseCache()
+    options = Options(barred=frozenset(map(ip_network, config.barred)), probes_pass=config.probes_pass)
     await service.run(config, EngineResolver(cache, options), PolicyReader(cache).read)
 
 

@@ -14,6 +14,10 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
 
     barred: tuple[str, ...] = ()
     """Addresses that agents keep from all pods, by their setting of this name; for explanations."""
+    probes_pass: bool = False
+    """A node reaches its own pods whatever a rule denies, so that no policy fails a probe of
+    Kubernetes; the same for all replicas.
+    """
 
     def __post_init__(self) -> None:
         super().__post_init__()

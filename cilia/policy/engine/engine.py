@@ -364,6 +364,7 @@ class Engine:
             admits_host=self._options.admit_host and (subject != INIT or _has_ingress(specs)),
             own_ports=self._own_ports(subject, specs),
             audited=self._audit,
+            probes_pass=self._options.probes_pass and _denies_ingress(specs),
         )
 
     def _own_ports(self, subject: Identity, specs: frozenset[BoundSpec]) -> frozenset[ContainerPort]:
@@ -426,6 +427,10 @@ def _closes(spec: Spec, *, egress: bool) -> bool:
 
 def _has_named_ingress(specs: Iterable[BoundSpec]) -> bool:
     return any(rule.is_named and not rule.egress for bound in specs for rule in bound.spec.rules)
+
+
+def _denies_ingress(specs: Iterable[BoundSpec]) -> bool:
+    return any(rule.deny and not rule.egress for bound in specs for rule in bound.spec.rules)
 
 
 def _has_ingress(specs: frozenset[BoundSpec]) -> bool:

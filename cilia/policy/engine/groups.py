@@ -33,6 +33,8 @@ from cilia.policy.engine.peersets import Layout, PeerEntries, lay_out, split_by_
 from cilia.policy.engine.rules import NamedPort, Rule
 from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Selection, SelectorIndex, may_select_pods
 
+FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=DENY)}
+"""Entry that allows all ingress at the rank of a denial, at which the search ends."""
 BY_DEFAULT = "\U0010ffff"
 """Key for entries of the enforcement mode, after every policy's, so that a policy's wins."""
 
@@ -50,6 +52,8 @@ class GroupKey:
     """Named ports of the subject, where a rule for ingress names ports."""
     audited: bool = False
     """Every denial is let through and reported."""
+    probes_pass: bool = False
+    """No rule denies the subject's own node."""
 
 
 def lookup_in(ports: frozenset[ContainerPort]) -> NameLookup:
@@ -160,7 +164,10 @@ class Group:
         rule_entries = list(self._rule_entries_of(peers))
         if self._audited_beside is not None:
             rule_entries = list(limit_audited_denials(rule_entries, self._audited_beside))
-        return merge_rule_entries(rule_entries, self.any_peer, audited=self.key.audited)
+        entries = merge_rule_entries(rule_entries, self.any_peer, audited=self.key.audited)
+        if peers.is_host and self.key.probes_pass:
+            return {match: entry for match, entry in entries.items() if match.egress} | FROM_HOST
+        return entries
 
     def _rule_entries_of(self, peers: PeerClass) -> Iterator[RuleEntry]:
         if peers.is_host and self.key.admits_host:

@@ -27,6 +27,7 @@ class Options:
         dual_stack: Outside addresses are world-ipv4 and world-ipv6, as agents have them; otherwise
             all are IPv4, and world, as in the peer's clusters of one family.
         admit_host: A node reaches its own pods unless a rule denies it.
+        probes_pass: It reaches them whatever a rule denies, as Kubernetes' probes need it.
         reserved_subjects: Reserved identities that can have endpoints.
         barred: Addresses with which no pod talks.
     """
@@ -34,5 +35,6 @@ class Options:
     mode: Mode = Mode.DEFAULT
     dual_stack: bool = True
     admit_host: bool = True
+    probes_pass: bool = False
     reserved_subjects: frozenset[Identity] = frozenset({Identity(Reserved.INIT)})
     barred: frozenset[Prefix] = frozenset()

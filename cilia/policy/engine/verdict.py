@@ -59,7 +59,7 @@ class StateLookup:
         """
         own = self._longest(self._set_of(peer, egress), egress, protocol, port)
         if own is not None and own[1].precedence == DENY:  # nothing overrules it, so the search ends
-            return Verdict(own[1].audit, *own)
+            return Verdict(not own[1].deny or own[1].audit, *own)
         other = self._longest(ANY_PEER, egress, protocol, port)
         if own is None or (other is not None and _rank(other) > _rank(own)):
             own = other

@@ -117,10 +117,12 @@ class Judge:
             for path, rule in applying.rules
             if rule.egress == egress and self._rule_matches(rule, subject, peer, packet)
         ]
+        denied, is_from_host = any(deny for _, deny in matching), not egress and peer.peer.identity == HOST
+        if denied and is_from_host and self.engine.options.probes_pass:
+            return SideVerdict(True, VerdictReason.HOST)
         if matching:
-            denied = any(deny for _, deny in matching)
             return SideVerdict(not denied, VerdictReason.RULE, tuple(path for path, deny in matching if deny == denied))
-        if not egress and peer.peer.identity == HOST and applying.admits_host:
+        if is_from_host and applying.admits_host:
             return SideVerdict(True, VerdictReason.HOST)
         isolating = applying.isolated_by[egress]
         if not isolating and self._mode is not Mode.ALWAYS and subject.peer.identity != INIT:

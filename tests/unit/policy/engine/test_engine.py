@@ -6,6 +6,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 import pytest
 
+from cilia.contracts.explanations import VerdictReason
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Label, Labels, node, workload
 from cilia.contracts.tables import PolicyKey, PolicyObject, policy_cookie
@@ -17,6 +18,9 @@ from cilia.policy.engine.pod_addresses import PodAddresses
 from cilia.policy.engine.rules import Block, Policy, PrefixGroup, Selector, cidr_label, parse_prefix
 from cilia.policy.engine.selectors import ContainerPort, selects, view_peer
 from cilia.policy.engine.verdict import decide
+from cilia.policy.explain.judgement import Judge
+from cilia.policy.explain.packet import Packet
+from cilia.policy.explain.parties import party_of_identity
 from cilia.policy.language.parse import decode_object, parse_policies
 
 WEB, DB, OTHER = Identity(256), Identity(257), Identity(258)
@@ -96,6 +100,29 @@ def test_empty_and_absent_mean_what_they_mean_to_the_peer(
     assert reach(engine) == tcp
     assert reach(engine, protocol=ICMP, port=8) == icmp
     assert allowed(engine, WEB, OTHER)
+
+
+DENIALS = [
+    "ingressDeny: [{fromEntities: [host]}]",
+    "ingressDeny: [{fromEntities: [all]}]",
+    "ingressDeny: [{fromEntities: [cluster], toPorts: [{ports: [{port: '80'}]}]}]",
+    "ingressDeny: [{toPorts: [{ports: [{port: '80'}]}]}], enableDefaultDeny: {ingress: false}",
+]
+
+
+@pytest.mark.parametrize("mode", [Mode.DEFAULT, Mode.ALWAYS])
+@pytest.mark.parametrize("denial", DENIALS)
+def test_where_probes_pass_no_denial_keeps_a_node_from_its_pods_and_nothing_else_changes(
+    denial: str, mode: Mode
+) -> None:
+    denying = policy(f"{DB_ONLY}, {denial}, egressDeny: [{{toEntities: [host]}}], egress: [{{toEntities: [all]}}]")
+    assert reach(engine_with(denying, options=Options(mode))) == set()
+    engine = engine_with(denying, options=Options(mode, probes_pass=True))
+    assert reach(engine) == {HOST}
+    assert not allowed(engine, DB, HOST, egress=True)
+    parties = (party_of_identity(engine, each, "") for each in (DB, HOST))
+    verdict = Judge(engine).judge_side(*parties, Packet(TCP, 80), egress=False)
+    assert (verdict.allowed, verdict.because) == (True, VerdictReason.HOST)
 
 
 def test_clusterwide_everything_is_all_workloads_and_nobody_else() -> None:
