@@ -54,6 +54,17 @@ class Call(Message, frozen=True):
     traceparent: str = ""
 
 
+class HostPort(Message, frozen=True):
+    """Port of a node that leads to one of its pods."""
+
+    port: int
+    target: int
+    """The pod's port."""
+    protocol: str = "TCP"
+    address: str = ""
+    """The node's address that has the port; empty: all of them."""
+
+
 class CreateEndpoint(Message, frozen=True):
     """Connection of a pod; idempotent for the same network namespace and the same namespace and
     name, or attachment.
@@ -84,6 +95,8 @@ class CreateEndpoint(Message, frozen=True):
     uid: str = ""
     """UID of its pod in Kubernetes, whose labels it follows from then on; empty: it is none's."""
     service_account: str = ""
+    host_ports: tuple[HostPort, ...] = ()
+    """Ports that a node of Kubernetes serves for it."""
 
 
 class EndpointReference(Message, frozen=True):

@@ -17,6 +17,8 @@ MAGLEV_SIZES: Final = (251, 509, 1021, 2039, 4093, 8191, 16_381, 32_749, 65_521,
 DEFAULT_WEIGHT: Final = 100
 MOST_BACKENDS: Final = 0xFFFF
 """Backends of one service in one family; Maglev's tables number them in 16 bits."""
+HOST_PORT_IDS: Final = 0xFFFF_0000
+"""First id that no service gets: nodes add an endpoint's to it, for that pod's host ports."""
 ZONE_LABEL: Final = "topology.kubernetes.io/zone"
 
 

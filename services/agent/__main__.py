@@ -111,7 +111,7 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     node.feeds += [ipcache.feed_nodes, routes.reconciler.feed, nat.reconciler.feed, health.feed]
     node.registered += [ipcache.registered, routes.registered, host.registered]
     node.comparisons.append(endpoints.compare)
-    workloads = WorkloadRoom(config, node, endpoints, balancer) if config.kubernetes.enabled else None
+    workloads = WorkloadRoom(config, node, endpoints, host, balancer) if config.kubernetes.enabled else None
     cni = opened(CniRoom(config, kernel, node, endpoints, deletions, workloads.pods if workloads else None))
     probes = opened(ProbeRoom(kernel, endpoints))
     rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]

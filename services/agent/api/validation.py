@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from ipaddress import ip_address
 from typing import Final
 
-from cilia.contracts.agent import CreateEndpoint
+from cilia.contracts.agent import CreateEndpoint, HostPort
 from cilia.contracts.ids import NamedPort
 from cilia.contracts.names import LABEL_IN_WORDS, SUBDOMAIN_IN_WORDS, is_label, is_subdomain
 from cilia.contracts.protocols import TRANSPORTS
@@ -46,6 +46,19 @@ def check_endpoint(request: CreateEndpoint) -> None:
         if not 1 <= port <= 65_535:
             raise BadField("named_ports", f"{name}: {port}", "a port is 1 to 65535")
     _check_port_names(request.named_ports)
+    for each in request.host_ports:
+        _check_host_port(each)
+
+
+def _check_host_port(port: HostPort) -> None:
+    if port.protocol not in TRANSPORTS:
+        raise BadField("host_ports", port.protocol, f"the protocol is one of {', '.join(TRANSPORTS)}")
+    if not (1 <= port.port <= 65_535 and 1 <= port.target <= 65_535):
+        raise BadField("host_ports", f"{port.port}:{port.target}", "a port is 1 to 65535")
+    try:
+        ip_address(port.address or "::")
+    except ValueError as error:
+        raise BadField("host_ports", port.address, str(error)) from error
 
 
 def _check_addresses(texts: Sequence[str]) -> None:

@@ -12,6 +12,8 @@ class ServiceView(NamedTuple):
 
     service: Service
     backends: Mapping[BackendKey, Backend]
+    host_addresses: tuple[str, ...] = ()
+    """Addresses of this node, one for each port, where the service is a pod's host ports."""
 
 
 Listener = Callable[[str, ServiceView | None, ServiceView | None], None]
@@ -33,6 +35,15 @@ class ServiceDirectory:
         self.torn: set[str] = set()
         self._services: dict[str, Service] = {}
         self._backends: dict[str, dict[BackendKey, Backend]] = {}
+        self._own: dict[str, ServiceView] = {}
+
+    def feed_own(self, name: str, view: ServiceView | None) -> None:
+        """Take a service of this node alone, which is in no table; None: it is gone."""
+        if view is None:
+            self._own.pop(name, None)
+        else:
+            self._own[name] = view
+        self.changed[name] = None
 
     def feed_services(self, upserts: Mapping[str, Service], removes: Iterable[str]) -> None:
         """Take changes of the table of services."""
@@ -67,6 +78,8 @@ class ServiceDirectory:
             before = self.views.pop(name, None)
             if service is not None:
                 self.views[name] = ServiceView(service, backends)
+            elif name in self._own:
+                self.views[name] = self._own[name]
             elif before is None:
                 continue
             for listener in self.listeners:

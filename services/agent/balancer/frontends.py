@@ -61,13 +61,20 @@ def routes_of(view: ServiceView, node: str) -> Iterator[Route]:
     for cluster_ip in view.service.cluster_ips:
         is_ipv6 = ":" in cluster_ip
         for index, port in enumerate(view.service.ports):
-            backends = {
-                (parse_packed(key.address), key.ports[index]): backend
-                for key, backend in view.backends.items()
-                if (":" in key.address) is is_ipv6 and key.ports[index]
-            }
+            backends = _targets(view, index, is_ipv6)
             is_hosted = bool(port.host_port) and any(each.node == node for each in backends.values())
             yield Route(port.protocol, list(_frontends(view.service, port, cluster_ip, is_hosted)), backends)
+    for index, address in enumerate(view.host_addresses):
+        port = view.service.ports[index]
+        yield Route(port.protocol, list(_host_frontends(address, port)), _targets(view, index, ":" in address))
+
+
+def _targets(view: ServiceView, index: int, is_ipv6: bool) -> Targets:
+    return {
+        (parse_packed(key.address), key.ports[index]): backend
+        for key, backend in view.backends.items()
+        if (":" in key.address) is is_ipv6 and key.ports[index]
+    }
 
 
 def _frontends(service: Service, port: ServicePort, cluster_ip: str, is_hosted: bool) -> Iterator[Frontend]:
@@ -82,5 +89,9 @@ def _frontends(service: Service, port: ServicePort, cluster_ip: str, is_hosted: 
             yield Frontend(kind, address, number, is_external=False, is_local=False)
             yield Frontend(kind, address, number, is_external=True, is_local=service.balancing.external_local)
     if is_hosted:
-        for is_external in (False, True):
-            yield Frontend(Kind.HOST_PORT, ANY_NODE[is_ipv6], port.host_port, is_external, is_local=True)
+        yield from _host_frontends(ANY_NODE[is_ipv6], port)
+
+
+def _host_frontends(address: str, port: ServicePort) -> Iterator[Frontend]:
+    for is_external in (False, True):
+        yield Frontend(Kind.HOST_PORT, address, port.host_port, is_external, is_local=True)

@@ -23,7 +23,7 @@ from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from cilia.table.shard import Change
 from cilia.table.subscriber import ALL, TableSubscriber
-from services.agent.balancer.directory import ServiceDirectory
+from services.agent.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.balancer.drift import ServiceDrift
 from services.agent.balancer.eligibility import Place
 from services.agent.balancer.entries import LAYOUTS
@@ -71,6 +71,11 @@ class BalancerRoom(Room):
         """Have backends chosen as from a zone."""
         self._tracer = replace(self._tracer, here=self._tracer.here._replace(zone=zone))
         self.reconciler.move(self._tracer.here)
+
+    def serve_own(self, name: str, view: ServiceView | None) -> None:
+        """Have a service of this node alone in force; None: no longer."""
+        self.directory.feed_own(name, view)
+        self.reconciler.wake()
 
     def service_at(self, address: bytes, port: int, protocol: int) -> str:
         """Return the name of the service that has a frontend; empty: none has it any more."""

@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cilia.abi import defaults
-from cilia.contracts.agent import CreateEndpoint
+from cilia.contracts.agent import CreateEndpoint, HostPort
 from cilia.contracts.names import is_subdomain
 from services.agent.cni.errors import CniError, Code
 from services.agent.cni.request import Request, Result
@@ -44,7 +44,15 @@ async def endpoint_of_pod(request: Request, pods: KubernetesPods) -> CreateEndpo
             raise CniError(
                 Code.INVALID_ENVIRONMENT, f"CNI_ARGS lacks {key}: this node connects pods of Kubernetes only"
             )
-    return await pods.describe(replace(_attached(request), uid=request.arguments["K8S_POD_UID"]))
+    ports = tuple(map(_host_port, request.network.runtime_config.port_mappings or ()))
+    return await pods.describe(replace(_attached(request), uid=request.arguments["K8S_POD_UID"], host_ports=ports))
+
+
+def _host_port(mapping: Mapping[str, int | str]) -> HostPort:
+    match {"protocol": "tcp", "hostip": "", **{name.lower(): value for name, value in mapping.items()}}:
+        case {"hostport": int(port), "containerport": int(target), "protocol": str(protocol), "hostip": str(address)}:
+            return HostPort(port, target, protocol.upper(), address)
+    raise CniError(Code.INVALID_CONFIGURATION, f"portMappings {mapping}: each has numbers hostPort and containerPort")
 
 
 def _attached(request: Request) -> CreateEndpoint:

@@ -48,9 +48,13 @@ class Listed(Struct, frozen=True):
     hook: Hooked = Hooked()
 
 
-def configuration(config: CniConfig, socket: Path, deletions: Path) -> bytes:
-    """Return the list of plugins that runtimes read."""
+def configuration(config: CniConfig, socket: Path, deletions: Path, *, for_kubernetes: bool) -> bytes:
+    """Return the list of plugins that runtimes read; for Kubernetes we serve the host ports, unless
+    ``portmap`` follows.
+    """
     capabilities = {ANNOTATIONS: True, "bandwidth": True}
+    if for_kubernetes and "portmap" not in config.chained:
+        capabilities["portMappings"] = True
     own = {"type": PLUGIN, "capabilities": capabilities, "socket": str(socket), "deletions": str(deletions)}
     network: dict[str, Any] = {"cniVersion": OLDEST_VERSION, "name": config.network}
     if not config.chained:  # others may not speak all of them
@@ -84,11 +88,12 @@ def places(config: CniConfig) -> dict[str, Path]:
     return {setting: Path(path) for setting, path in wanted.items() if path}
 
 
-def install(config: CniConfig, socket: Path, deletions: Path) -> str:
+def install(config: CniConfig, socket: Path, deletions: Path, *, for_kubernetes: bool = False) -> str:
     """Have the program in place, and then what has runtimes call it; return why that can't be, or
     an empty text. Blocks until the disk has them.
     """
-    contents = {"configuration": configuration(config, socket, deletions), "hooks": hook(config, socket)}
+    listed = configuration(config, socket, deletions, for_kubernetes=for_kubernetes)
+    contents = {"configuration": listed, "hooks": hook(config, socket)}
     try:
         for setting, path in places(config).items():
             if not is_ours(path):

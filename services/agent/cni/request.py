@@ -70,6 +70,8 @@ class RuntimeConfig(Struct, frozen=True):
     mac: str = ""
     bandwidth: dict[str, int] | None = None
     """See :class:`Network`; containerd begins the names with capitals."""
+    port_mappings: tuple[dict[str, int | str], ...] | None = field(name="portMappings", default=None)
+    """Each with ``hostPort``, ``containerPort``, ``protocol`` and ``hostIP``; likewise."""
 
 
 class Ipam(Struct, frozen=True):

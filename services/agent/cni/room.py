@@ -121,7 +121,11 @@ class CniRoom(Room):
                 await asyncio.sleep(LOOK_SECONDS)
                 continue
             self._installation_error = await asyncio.to_thread(
-                install, config.cni, Path(config.cni_socket), Path(config.cni_deletions)
+                install,
+                config.cni,
+                Path(config.cni_socket),
+                Path(config.cni_deletions),
+                for_kubernetes=config.kubernetes.enabled,
             )
             self._is_installed = not self._installation_error
             if not self._is_installed:

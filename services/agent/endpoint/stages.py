@@ -128,6 +128,7 @@ def new_pod(
         ingress_rate=request.ingress_rate,
         egress_rate=request.egress_rate,
         uid=request.uid,
+        host_ports=request.host_ports,
     )
 
 

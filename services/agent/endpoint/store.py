@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from cilia.contracts.agent import EndpointReference
+from cilia.contracts.agent import EndpointReference, HostPort
 from cilia.contracts.ids import EndpointId, Identity
 from services.agent.address import number
 from services.agent.errors import NameTaken, NoEndpointId, UnknownEndpoint
@@ -55,6 +55,7 @@ class Pod(Struct, frozen=True, kw_only=True):
     """Most that it gets, and sends, in bits per second; 0: no limit."""
     uid: str = ""
     """UID of its pod in Kubernetes; empty: it is none's."""
+    host_ports: tuple[HostPort, ...] = ()
 
     @property
     def addresses(self) -> Addresses:

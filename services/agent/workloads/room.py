@@ -3,17 +3,22 @@
 The tables are its own: an agent that knows its node is ready without their publisher.
 """
 
+import asyncio
 from collections.abc import Iterable
 
 from cilia.contracts.agent import LoopStatus
+from cilia.contracts.identities import Reserved
+from cilia.contracts.tables import RESOLVED
 from cilia.contracts.workloads import MACHINES, WORKLOADS
 from cilia.lifecycle import Loop
 from cilia.table.subscriber import TableSubscriber
 from services.agent.balancer.room import BalancerRoom
 from services.agent.config import Config
 from services.agent.endpoint.room import EndpointRoom
+from services.agent.host.room import HostRoom
 from services.agent.node.room import NodeRoom
 from services.agent.room import Room
+from services.agent.workloads.host_ports import HostPorts
 from services.agent.workloads.machine import OwnMachine
 from services.agent.workloads.pods import KubernetesPods
 from services.agent.workloads.reconciler import LabelReconciler
@@ -22,14 +27,19 @@ from services.agent.workloads.reconciler import LabelReconciler
 class WorkloadRoom(Room):
     """The node as one of Kubernetes."""
 
-    def __init__(self, config: Config, node: NodeRoom, endpoints: EndpointRoom, balancer: BalancerRoom) -> None:
+    def __init__(
+        self, config: Config, node: NodeRoom, endpoints: EndpointRoom, host: HostRoom, balancer: BalancerRoom
+    ) -> None:
         self._node = config.node
         self._endpoints = endpoints.endpoints
         self._workloads = TableSubscriber(node.bus, WORKLOADS, [config.node])
         self._machines = TableSubscriber(node.bus, MACHINES, [config.node])
+        self._policy = TableSubscriber(node.bus, RESOLVED, [str(Reserved.INIT.value)])
         self.pods = KubernetesPods(self._workloads, config.node, config.kubernetes.wait_seconds)
         self._labels = LabelReconciler(endpoints.endpoints, endpoints.lifecycle, self.pods.row_of)
         self._machine = OwnMachine(config, node.registration, balancer.set_zone)
+        ports = HostPorts(config.node, endpoints.endpoints, balancer.serve_own)
+        host.tell(lambda: ports.set_addresses(host.addresses.own))
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of the tables and of the labels."""
@@ -39,6 +49,7 @@ class WorkloadRoom(Room):
             "feed workloads": self._watch_workloads,
             "feed machines": self._watch_machines,
             "pod labels": self._labels.run,
+            "first word of policy": self._hear_policy,
         }
 
     def statuses(self) -> Iterable[LoopStatus]:
@@ -46,8 +57,17 @@ class WorkloadRoom(Room):
         yield self._labels.status()
 
     def errors(self) -> Iterable[str]:
-        """Return why the node isn't as Kubernetes says."""
+        """Return why the node isn't as Kubernetes says, or a pod would get no policy."""
         yield self._machine.last_error
+        yield "" if self._policy.complete else "the policy service has not been heard"
+
+    async def _hear_policy(self) -> None:
+        """Ask for one identity's policy, once: a node without pods asks for none otherwise."""
+        async with asyncio.TaskGroup() as group:
+            asking = group.create_task(self._policy.run())
+            await self._policy.wait_complete()
+            asking.cancel()
+        await asyncio.Event().wait()
 
     async def _watch_workloads(self) -> None:
         async for _ in self._workloads.changes():

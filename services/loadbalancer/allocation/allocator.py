@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec
-from cilia.contracts.services import Service
+from cilia.contracts.services import HOST_PORT_IDS, Service
 from cilia.pace import Steps
 from services.loadbalancer.allocation import addresses, pools, ports
 from services.loadbalancer.allocation.draft import Draft
@@ -20,7 +20,7 @@ from services.loadbalancer.state.index import assign
 from services.loadbalancer.state.records import IDS, Allocation, Claim
 from services.loadbalancer.state.spans import Span, family_of
 
-ID_SPAN: Final = Span(1, 0xFFFF_FFFF)
+ID_SPAN: Final = Span(1, HOST_PORT_IDS - 1)
 
 
 def allocate(draft: Draft, changed: Mapping[str, AnySpec | None], *, room: int) -> Steps[None]:

@@ -2,12 +2,20 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
+from cilia.contracts.services import SERVICES
 from cilia.contracts.workloads import Workload
-from laboratory.attempts import reaches_tcp
+from laboratory.agent_client import AgentUnreachable
+from laboratory.attempts import reaches_tcp, reaches_udp
+from laboratory.balancing.control import Services
+from laboratory.balancing.manifests import PORT as SERVICE_PORT
+from laboratory.balancing.manifests import TARGET_PORT, endpoint_slices, service
 from laboratory.cluster import LocalCluster
 from laboratory.echo_servers import echoing
 from laboratory.policies import Policies
@@ -34,6 +42,32 @@ spec:
             io.cilium.k8s.namespace.labels.team: a
       toPorts: [{ports: [{port: http, protocol: TCP}]}]
 """
+WEB_FROM_ZONE = """
+apiVersion: cilium.io/v2
+kind: CiliumClusterwideNetworkPolicy
+metadata: {name: web}
+spec:
+  endpointSelector: {matchLabels: {app: web}}
+  ingress:
+    - fromNodes: [{matchLabels: {topology.kubernetes.io/zone: a}}]
+    - fromEntities: [remote-node]
+      toPorts: [{ports: [{port: "7001"}]}]
+"""
+NOBODY = """
+apiVersion: cilia.io/v1
+kind: CiliaEnforcement
+metadata: {name: cluster}
+spec: {mode: always}
+---
+apiVersion: cilium.io/v2
+kind: CiliumNetworkPolicy
+metadata: {name: nobody, namespace: shop}
+spec:
+  endpointSelector: {matchLabels: {app: denied}}
+  ingress: [{fromEntities: [all]}]
+  ingressDeny: [{fromEntities: [all]}, {toPorts: [{ports: [{port: "7000"}]}]}]
+  egressDeny: [{toEntities: [all]}]
+"""
 WEB = Workload("web", (("app", "web"),), named_ports=(("http", "TCP", PORT),))
 CLIENT = Workload("client", (("app", "client"),), (("team", "a"),), "buyer")
 
@@ -47,6 +81,7 @@ def configuration() -> Configuration:
 def kubernetes(shared_cluster: LocalCluster) -> Site:
     """Return the cluster with agents that have become Kubernetes', and have its podCIDRs."""
     site = Site(shared_cluster)
+    shared_cluster.restart("service/policy-1", settings={"probes-pass": "true"})
 
     async def join() -> None:
         async with site.publishing():
@@ -103,3 +138,93 @@ async def test_labels_follow_their_row_live_and_after_a_restart_that_needs_no_pu
         async with site.publishing():
             await wait_until(lambda: "k8s:app=other" in site.endpoint(client).labels)
             await wait_while(lambda: reaches_tcp(client, web.ipv4, PORT))
+
+
+async def test_policy_follows_a_nodes_labels_and_it_stays_a_remote_node(site: Site, policies: Policies) -> None:
+    policies.apply(WEB_FROM_ZONE)
+    host = site.cluster.host("node1")
+    async with site.publishing():
+        web = await site.pod("node2", "web")
+        async with echoing([web], tcp=[PORT, PORT + 1]):
+            assert not await reaches_tcp(host, web.ipv4, PORT)
+            site.tell_node("node1", {"topology.kubernetes.io/zone": "a"})
+            await wait_until(lambda: reaches_tcp(host, web.ipv4, PORT))
+            assert await reaches_tcp(host, web.ipv4, PORT + 1, seconds=PATIENT)
+
+
+async def test_a_node_probes_its_pods_whatever_policy_denies(site: Site, policies: Policies) -> None:
+    policies.apply(NOBODY)
+    async with site.publishing():
+        pods = [await site.pod("node1", name) for name in ("denied", "closed")]
+    own, other = map(site.cluster.host, POD_CIDRS)
+    async with echoing(pods, tcp=[PORT]):
+        addresses = [address for pod in pods for address in pod.addresses]
+        assert all([await reaches_tcp(own, address, PORT, seconds=PATIENT) for address in addresses])
+        assert not any(await asyncio.gather(*(reaches_tcp(other, address, PORT) for address in addresses)))
+
+
+async def test_a_host_port_leads_to_its_pod_from_everywhere_and_passes_to_a_new_sandbox(site: Site) -> None:
+    ports = [{"HostPort": 8080, "ContainerPort": PORT, "Protocol": each, "HostIP": ""} for each in ("tcp", "udp")]
+    host, other = map(site.cluster.host, POD_CIDRS)
+    async with site.publishing():
+        site.tell_pod("node1", "web", Workload("hosted"))
+        first = await site.sandbox("node1", "web", "hosted", portMappings=ports)
+        near, far = await site.pod("node1", "near"), await site.pod("node2", "far")
+    async with echoing([first], tcp=[PORT], udp=[PORT]):
+        for client in (site.cluster.external_host(), host, other, near, far, first):
+            for address in host.addresses:
+                await wait_until(partial(reaches_tcp, client, address, 8080))
+                await wait_until(partial(reaches_udp, client, address, 8080))
+        assert not await reaches_tcp(far, other.ipv4, 8080)
+    second = await site.sandbox("node1", "web", "hosted", portMappings=ports)
+    site.remove(first.network)
+    async with echoing([second], tcp=[PORT]):
+        await wait_until(lambda: reaches_tcp(near, host.ipv4, 8080))
+        await site.restart("node1")
+        await asyncio.to_thread(Services(site.cluster).apply, service("pruned", type="ClusterIP"))
+        assert await reaches_tcp(near, host.ipv4, 8080, seconds=PATIENT)
+    site.remove(second.network)
+    async with echoing([host], tcp=[8080]):
+        await wait_until(lambda: reaches_tcp(near, host.ipv4, 8080))
+
+
+async def test_pods_on_the_hosts_network_are_backends(site: Site) -> None:
+    async with site.publishing():
+        clients = [await site.pod(node, "client") for node in POD_CIDRS]
+    hosts, services = [*map(site.cluster.host, POD_CIDRS)], Services(site.cluster)
+    services.apply(
+        service(type="ClusterIP", selector=None), *endpoint_slices("web", {each: {} for each in hosts[0].addresses})
+    )
+    async with echoing(hosts[:1], tcp=[TARGET_PORT]):
+        for address in services.read(SERVICES)["shop/web"].cluster_ips:
+            assert all([await reaches_tcp(each, address, SERVICE_PORT, seconds=PATIENT) for each in (*clients, *hosts)])
+
+
+async def test_an_agent_is_ready_only_once_a_pod_would_be_connected(site: Site, tmp_path: Path) -> None:
+    """Trap 31: the taint goes on this word, so a pod that comes with it has a working network."""
+    file, others = tmp_path / "05-cilia.conflist", ("10.244.203.0/26", "fd00:244:0:203::/64")
+    for process in ("agent/node2", "service/policy-1"):
+        site.cluster.kill(process)
+    (site.cluster.layout.node_state("node2") / "machine.json").unlink()
+    await site.restart("node2", {"cni-configuration": str(file), "cni-programs": str(tmp_path)}, wait=False)
+
+    def is_ailing(text: str) -> bool:
+        with suppress(AgentUnreachable):
+            status = site.status("node2")
+            return text in status.ailment and status.state != "ready"
+        return False
+
+    await wait_until(partial(is_ailing, "has not told of a Node 'node2'"))
+    site.tell_node("node2", pod_cidrs=POD_CIDRS["node1"])
+    async with site.publishing():
+        await wait_until(partial(is_ailing, "is still that of node 'node1'"))
+        assert not file.exists()
+        site.tell_node("node2", pod_cidrs=others)
+        await wait_until(file.exists)
+        assert is_ailing("the policy service has not been heard")
+        site.cluster.start("service/policy-1", wait=False)
+        await wait_until(lambda: site.status("node2").state == "ready")
+        web, client = await site.pod("node2", "web"), await site.pod("node1", "client")
+        assert is_of(web, others)
+        async with echoing([web], tcp=[PORT]):
+            assert await reaches_tcp(client, web.ipv4, PORT, seconds=PATIENT)

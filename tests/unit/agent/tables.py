@@ -1,7 +1,7 @@
 """Mirror of a table whose rows a test commits, in place of a subscriber on the bus."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Generic, TypeVar, cast
 
 from cilia.contracts.tables import ONE_SHARD
@@ -86,6 +86,9 @@ class MirroredTable(Generic[K, V]):
 
     async def wait_sequence(self, shard: str, sequence: int) -> None:
         await self._news.wait_until(lambda: self.sequence(shard) >= sequence)
+
+    async def wait_until(self, holds: Callable[[], bool]) -> None:
+        await self._news.wait_until(holds)
 
     async def run(self) -> None:
         """Stand in for the loop that listens: rows come by ``commit``."""

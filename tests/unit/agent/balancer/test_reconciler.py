@@ -4,9 +4,10 @@ import asyncio
 import errno
 
 import pytest
+from msgspec.structs import replace
 
 from cilia.abi import maps, structs
-from cilia.contracts.services import Algorithm, Backend, BackendState, Balancing, ServicePort, shard_of
+from cilia.contracts.services import Algorithm, Backend, BackendState, Balancing, Preference, ServicePort, shard_of
 from cilia.datapath.errors import MapError
 from cilia.reconcile import plan
 from laboratory.service_maps import HERE, WEB, service_view
@@ -261,3 +262,15 @@ async def test_a_change_is_acknowledged_though_others_never_stop_coming() -> Non
         await settle()
         await rig.reconciler.step()
     assert waiting.done()
+
+
+@in_fake_time
+async def test_a_node_that_learns_its_zone_prefers_the_backends_there() -> None:
+    rig = Rig()
+    view = service_view(PODS[:2], balancing=Balancing(preference=Preference.SAME_ZONE))
+    zoned = {key: replace(each, zone=key.address) for key, each in view.backends.items()}
+    await rig.apply(view._replace(backends=zoned))
+    assert rig.served() == PODS[:2]
+    rig.reconciler.move(Place(HERE.node, PODS[1]))
+    await rig.reconciler.step()
+    assert rig.served() == PODS[1:2]

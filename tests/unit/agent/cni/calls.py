@@ -9,6 +9,7 @@ from services.agent.cni.deletions import Deletions
 from services.agent.cni.plugin import Plugin
 from services.agent.endpoint.removals import Removals
 from services.agent.endpoint.store import Pod
+from services.agent.workloads.pods import KubernetesPods
 from tests.unit.agent.endpoint.node import NETNS, Node
 
 
@@ -27,7 +28,7 @@ class Runtime:
         broken: Fault of every link.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, pods: KubernetesPods | None = None) -> None:
         self.node = Node()
         self.missing = self.broken = ""
         self.deletions = Deletions(directory)
@@ -40,6 +41,7 @@ class Runtime:
             check_link=self._check_link,
             has_process=self._has_process,
             missing=lambda: self.missing,
+            pods=pods,
         )
 
     async def _check_link(self, _pod: Pod) -> str:

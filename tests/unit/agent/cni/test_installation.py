@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from services.agent.cni.installation import PROGRAM, install, uninstall
+from services.agent.cni.installation import PROGRAM, configuration, install, uninstall
 from services.agent.config import CniConfig
 
 SOCKET, DELETIONS = Path("/run/x.cni"), Path("/var/x")
@@ -81,3 +81,9 @@ def test_whoever_looks_while_installers_are_killed_sees_whole_files(config: CniC
         os.waitpid(child, 0)
         assert json.loads(network.read_bytes())["name"] == "cilia"
         assert program.read_bytes() in whole
+
+
+@pytest.mark.parametrize(("chained", "asking"), [((), ["cilia-cni"]), (("portmap",), ["portmap"])])
+def test_kubernetes_tells_host_ports_to_one_plugin(chained: tuple[str, ...], asking: list[str]) -> None:
+    plugins = json.loads(configuration(CniConfig(chained=chained), SOCKET, DELETIONS, for_kubernetes=True))["plugins"]
+    assert [each["type"] for each in plugins if each["capabilities"].get("portMappings")] == asking
