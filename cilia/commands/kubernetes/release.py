@@ -17,8 +17,8 @@ from cilia.errors import Failure
 RELEASE: Final = "cilia"
 POLICY_KIND: Final = "crd/ciliumclusterwidenetworkpolicies.cilium.io"
 POLICY: Final = "ciliumclusterwidenetworkpolicies.cilium.io/cilia-control-plane"
-ESTABLISHED: Final = '--for=jsonpath={.status.conditions[?(@.type=="Established")].status}=True'
-"""``--for=condition`` fails on a definition that has none yet."""
+NAMED: Final = "--for=jsonpath={.status.acceptedNames.kind}=CiliumClusterwideNetworkPolicy"
+"""State from which a definition has conditions: before, kubectl fails when it looks for one."""
 
 Values = Mapping[str, Any]
 
@@ -80,7 +80,8 @@ def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) 
     put_release(programs, values, *options)
     note(f"waiting for the control plane; 'kubectl -n {programs.namespace} get pods' shows it")
     wait("wait", "--for=create", POLICY_KIND)
-    wait("wait", ESTABLISHED, POLICY_KIND)
+    wait("wait", NAMED, POLICY_KIND)
+    wait("wait", "--for=condition=Established", POLICY_KIND)
     if not programs.kubectl("get", POLICY, "--ignore-not-found", "--output=name"):
         put_release(programs, installed_values(programs) or {})  # now the chart finds its policy's kind
     ours = "--selector=app.kubernetes.io/name=cilia"
