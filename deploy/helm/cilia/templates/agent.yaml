@@ -49,12 +49,21 @@ spec:
         - name: agent
           {{- include "cilia.image" (list . "cilia") | nindent 10 }}
           {{- if .Values.ipam.ipv6 }}
-          # It turns IPv6 on in pods, and runtimes mount /proc/sys read-only.
-          command: [sh, -ec, "mount --bind /proc/sys/net /proc/sys/net; mount -o remount,bind,rw /proc/sys/net; exec cilia-agent"]
+          command:
+            - sh
+            - -ec
+            - |
+              # It turns IPv6 on in pods, and runtimes mount /proc/sys read-only.
+              mount --bind /proc/sys/net /proc/sys/net
+              mount -o remount,bind,rw /proc/sys/net
+              # A node of both families has its IPv6 address second.
+              case $NODE_ADDRESSES in *,*) export CILIA_IPV6="${NODE_ADDRESSES#*,}" ;; esac
+              exec cilia-agent
           {{- else }}
           command: [cilia-agent]
           {{- end }}
           env: {{- include "cilia.agentEnvironment" . | nindent 12 }}
+            - {name: NODE_ADDRESSES, valueFrom: {fieldRef: {fieldPath: status.hostIPs}}}
           {{- include "cilia.probes" .Values.agent.port | nindent 10 }}
           resources: {{ toJson .Values.agent.resources }}
           securityContext: {{- include "cilia.agentContext" . | nindent 12 }}
