@@ -25,6 +25,8 @@ def check_control_plane(survey: Survey) -> Iterator[Check]:
     """Yield the checks, of what others stand on first."""
     yield check_kvstore(member for some in survey.replicas.values() for each in some for member in each.kvstore)
     yield from (check_service(service, replicas) for service, replicas in survey.replicas.items() if service in WITHOUT)
+    if watchers := survey.replicas.get("kubernetes"):  # agents that need one say so themselves
+        yield check_service("kubernetes", watchers)
     if relays := survey.replicas.get("hubble"):  # a cluster may have none
         ailments = sorted(f"{each.replica}: {each.ailment}" for each in relays if each.ailment)
         yield Check(

@@ -17,19 +17,19 @@ from cilia.commands.local_clusters import cluster_names, state_directory
 from cilia.commands.screen.data import as_data
 from cilia.commands.session import Session
 from cilia.commands.sysdump.collection import Collection
+from cilia.contracts import services
 from cilia.contracts.agent import AgentStatus, LocalEndpoints, MapContents, MapList, MapQuery
 from cilia.contracts.history import HistoryQuery, PolicyHistory
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, Message
-from cilia.contracts.permissions import TABLES
+from cilia.contracts.principals import SERVICES, Role
 from cilia.contracts.reports import Report
-from cilia.contracts.services import BACKENDS, SERVICES
 from cilia.contracts.tables import ENDPOINTS, FINDINGS, IDENTITIES, NODES, POLICIES, POOLS, PREFIXES, STALE_NODES, Table
 from cilia.errors import Refused, Unavailable
 
 R = TypeVar("R")
 SHOWN: Final = (NODES, STALE_NODES, FINDINGS, POOLS, IDENTITIES, PREFIXES, ENDPOINTS)
-KEYED: Final = (SERVICES, BACKENDS)
+KEYED: Final = (services.SERVICES, services.BACKENDS)
 """Tables whose rows don't repeat their keys."""
 ENTRIES: Final = 2000
 """Entries of each map: all of most, a sample of a large one."""
@@ -47,8 +47,8 @@ async def collect_cluster(session: Session, collection: Collection) -> None:
     parts += [collection.add(f"tables/{table.name}.json", _keyed_rows(session, table)) for table in KEYED]
     parts.append(collection.add("tables/policies.json", _policies(session)))
     parts.append(collection.add("policy-history.json", _history(session)))
-    parts.append(_collect_hubble(session, collection))
-    await asyncio.gather(*parts, *(_collect_service(session, collection, service) for service in TABLES))
+    parts += [_collect_optional(session, collection, service) for service in (Role.HUBBLE, Role.KUBERNETES)]
+    await asyncio.gather(*parts, *(_collect_service(session, collection, service) for service in SERVICES))
 
 
 async def _rows(session: Session, table: Table[Any, Any]) -> list[Any]:
@@ -79,10 +79,10 @@ async def _collect_service(session: Session, collection: Collection, service: st
         _put_report(collection, f"services/{service}/{report.name}", report)
 
 
-async def _collect_hubble(session: Session, collection: Collection) -> None:
+async def _collect_optional(session: Session, collection: Collection, service: str) -> None:
     with suppress(Refused, Unavailable):  # a cluster may have none
-        for report in await session.ask_replicas("hubble", "report", Empty(), Report):
-            _put_report(collection, f"services/hubble/{report.name}", report)
+        for report in await session.ask_replicas(service, "report", Empty(), Report):
+            _put_report(collection, f"services/{service}/{report.name}", report)
 
 
 def _put_report(collection: Collection, folder: str, report: Report) -> None:
