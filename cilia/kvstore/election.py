@@ -139,6 +139,7 @@ class Election:
             return False
         if holder is None or holder.lease != lease:
             raise LeaseNotFound(lease)
+        self.term = holder.mod_revision  # greater, once a restore has begun a new history
         return True
 
     async def _resign(self, lease: int) -> None:
