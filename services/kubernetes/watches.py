@@ -23,7 +23,7 @@ class Watches:
         self._client = client
         self._metrics = metrics
         self._reflectors: dict[str, Reflector[Any]] = {}
-        metrics.gauge("api_requests", "requests sent to the API server", lambda: client.requests)
+        metrics.counters("cilia_api_requests_total", "requests sent to the API server", lambda: [({}, client.requests)])
 
     def watch(
         self, resource: Resource, read: Callable[[Raw], T | None], *, metadata_only: bool = False
@@ -31,15 +31,17 @@ class Watches:
         """Return the reflector of a kind, which nobody has asked for before."""
         assert resource.plural not in self._reflectors, f"{resource.plural} are watched once"
         found = self._reflectors[resource.plural] = Reflector(self._client, resource, read, metadata_only=metadata_only)
-        gauge, kind = self._metrics.gauge, resource.kind
-        gauge(
+        metrics, kind = self._metrics, resource.kind
+        metrics.gauge(
             "watch_age_seconds",
             "time since the API server showed that we have all",
             lambda: found.age_seconds,
             kind=kind,
         )
-        gauge("watch_objects", "objects that we keep", lambda: len(found.objects), kind=kind)
-        gauge("watch_lists", "times that all objects were listed", lambda: found.lists, kind=kind)
+        metrics.gauge("watch_objects", "objects that we keep", lambda: len(found.objects), kind=kind)
+        metrics.counters(
+            "cilia_watch_lists_total", "times that all objects were listed", lambda: [({"kind": kind}, found.lists)]
+        )
         return found
 
     def loops(self) -> dict[str, Loop]:

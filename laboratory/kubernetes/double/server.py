@@ -49,6 +49,7 @@ class Double:
         token: The one that lets in.
         needs_definitions: Kinds of cilium.io exist only once they are registered.
         is_silent: Watches that are open say nothing any more, and never end.
+        watching: Watches that are open.
     """
 
     kubeconfig: Path
@@ -57,6 +58,7 @@ class Double:
     token: str = "first"
     needs_definitions: bool = False
     is_silent: bool = False
+    watching: int = 0
     port: int = 0
 
     def __post_init__(self) -> None:
@@ -117,8 +119,13 @@ class Double:
     def issue_token(self, token: str) -> None:
         """Let in by another token, which the kubeconfig has from now on."""
         self.token = token
-        entries = {"cluster": {"server": self.url}, "user": {"token": token}, "context": {"cluster": "a", "user": "a"}}
+        entries = {
+            "cluster": {"server": self.url, "insecure-skip-tls-verify": True},
+            "user": {"token": token},
+            "context": {"cluster": "a", "user": "a"},
+        }
         listed = {f"{kind}s": [{"name": "a", kind: entry}] for kind, entry in entries.items()}
+        self.kubeconfig.parent.mkdir(exist_ok=True)
         self.kubeconfig.write_bytes(msgspec.json.encode({"apiVersion": "v1", "current-context": "a", **listed}))
 
     def cut(self) -> None:
@@ -149,7 +156,11 @@ class Double:
                 if (response := await fault(call, request)) is not None:
                     return response
             if call.verb == "watch":
-                return await self._watch(call, request)
+                self.watching += 1
+                try:
+                    return await self._watch(call, request)
+                finally:
+                    self.watching -= 1
             if call.verb == "list":
                 return _json(self._list(call, request))
             if call.verb == "get":
@@ -256,7 +267,6 @@ def _shown(body: Json, request: web.BaseRequest, *, is_item: bool = False) -> Js
 @asynccontextmanager
 async def start_double(directory: Path) -> AsyncIterator[Double]:
     """Run a double for the block; its kubeconfig is in the directory."""
-    directory.mkdir(exist_ok=True)
     double = Double(directory / "kubeconfig")
     await double.start()
     try:

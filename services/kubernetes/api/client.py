@@ -13,7 +13,7 @@ import msgspec
 from cilia.errors import BadConfig
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.api.credentials import Credentials, read_credentials
-from services.kubernetes.api.errors import Away, Deposed, error_of
+from services.kubernetes.api.errors import Away, Cut, Deposed, error_of
 from services.kubernetes.api.objects import Status
 
 T = TypeVar("T")
@@ -85,7 +85,7 @@ class Client:
                 yield response.content
         except (aiohttp.ClientError, TimeoutError) as error:
             self._pass_over(server)
-            raise Away(f"{request}: {str(error) or 'no end in time'}") from error
+            raise Cut(f"{request}: {str(error) or 'no end in time'}") from error
 
     async def _send(self, request: Request) -> tuple[int, aiohttp.ClientResponse]:
         """Try until a server takes the request; again only where it is certain that none has."""

@@ -59,9 +59,11 @@ async def read_credentials(config: ApiConfig) -> Credentials:
 
 
 def _context(found: Configuration) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=found.ssl_ca_cert)
+    if found.verify_ssl:
+        context = ssl.create_default_context(cafile=found.ssl_ca_cert)
+    else:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     if found.cert_file:
         context.load_cert_chain(found.cert_file, found.key_file)
-    if not found.verify_ssl:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context

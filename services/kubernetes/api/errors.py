@@ -4,6 +4,7 @@
 
     Unavailable
     +-- Away          no server answered, or none in its own words
+    |   +-- Cut       an answer broke off
     +-- Deposed       this replica doesn't lead any more, and has sent nothing
     +-- Rejected      a server said no: 401, 403, 422, 429, ...
         +-- NotFound  404
@@ -25,6 +26,10 @@ class Away(Unavailable):
 
     def __init__(self, reason: str) -> None:
         super().__init__(WHO, reason)
+
+
+class Cut(Away):
+    """An answer broke off, or never ended."""
 
 
 class Deposed(Unavailable):

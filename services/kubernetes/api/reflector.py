@@ -22,7 +22,7 @@ from cilia.backoff import Backoff
 from cilia.errors import Unavailable
 from cilia.pace import Pace
 from services.kubernetes.api.client import JSON, Client, Request
-from services.kubernetes.api.errors import Away, Expired, NotFound, error_of
+from services.kubernetes.api.errors import Away, Cut, Expired, NotFound, error_of
 from services.kubernetes.api.objects import Metadata, Object, Page, Part, Status, WatchEvent
 from services.kubernetes.api.resources import Resource
 from services.kubernetes.api.store import Store
@@ -63,7 +63,7 @@ class Reflector(Store[T]):
         self._read = read
         self._metadata_only = metadata_only
         self._clock = asyncio.get_running_loop().time
-        self._heard_at = self._clock()
+        self._heard_at = self._opened_at = self._clock()
         self._version = ""
         """Version from which the next watch goes on; empty: a list is due."""
         self._is_short = False
@@ -93,23 +93,20 @@ class Reflector(Store[T]):
         """List and watch until cancelled."""
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         while True:
+            self._opened_at = math.inf
             try:
                 await (self._resume() if self._version and not self._is_short else self._list())
-                began = self._clock()
-                try:
-                    await self._watch()
-                finally:
-                    if self._clock() - began >= SOUND_SECONDS:
-                        backoff.reset()
-                if self._clock() - began >= SOUND_SECONDS:
-                    continue
+                await self._watch()
             except Unavailable as error:
                 if error.reason != self.problem:
                     log.warning("%s: %s", self.resource.plural, error)
                 self.problem = error.reason
-                if isinstance(error, Expired):
+                if isinstance(error, Expired | Away) and not isinstance(error, Cut):
                     self._version = ""
-            await backoff.pause()
+            if self._clock() - self._opened_at >= SOUND_SECONDS:
+                backoff.reset()
+            else:
+                await backoff.pause()
 
     async def _list(self) -> None:
         self._version, self._is_short = "", False
@@ -134,18 +131,14 @@ class Reflector(Store[T]):
     async def _resume(self) -> None:
         """Make sure that the server knows our version, by a list that no object is in."""
         query = {"resourceVersion": self._version, "resourceVersionMatch": "NotOlderThan"}
-        try:
-            await self._client.call(self._request(query | {"fieldSelector": "metadata.name=-"}, "List"), Page)
-        except Away:
-            self._version = ""
-            raise
+        await self._client.call(self._request(query | {"fieldSelector": "metadata.name=-"}, "List"), Page)
 
     async def _watch(self) -> None:
         seconds = math.ceil(self._client.config.watch_seconds * random.uniform(0.5, 1))
         query = {"watch": "1", "allowWatchBookmarks": "1", "resourceVersion": self._version}
         request, pace = self._request(query | {"timeoutSeconds": str(seconds)}, "", seconds), Pace()
         async with self._client.open(request) as body:
-            self.problem = ""
+            self.problem, self._opened_at = "", self._clock()
             async for line in _lines(body):
                 self._take_event(request, line)
                 self._heard_at = self._clock()

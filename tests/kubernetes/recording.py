@@ -1,0 +1,48 @@
+"""Recording of what a real API server says, for ``make test`` to replay.
+
+``python -m tests.kubernetes.recording``: a list of pods in two pages; a watch in which ``web`` is
+relabelled and gets a state, ``late`` is bound, ``goes`` is deleted, and that ends with a bookmark;
+and a watch from a version that is forgotten.
+"""
+
+import json
+import tempfile
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from laboratory.kubernetes.apiserver import start_apiserver
+from laboratory.kubernetes.double.objects import pod
+from laboratory.kubernetes.double.patches import merge
+
+RECORDED: Final = Path(__file__).parents[1] / "unit" / "kubernetes" / "api" / "recorded"
+
+
+def main() -> None:
+    """Record."""
+    container = {"name": "main", "image": "pause", "ports": [{"name": "http", "containerPort": 8080}]}
+    web = merge(pod("default/web", "node.a", v="1"), {"spec": {"containers": [container]}})
+    with tempfile.TemporaryDirectory() as directory, start_apiserver(Path(directory)) as api:
+
+        def record(name: str, query: str) -> str:
+            said = api.kubectl("get", "--raw", f"/api/v1/pods?{query}")
+            (RECORDED / name).write_text(said)
+            return said
+
+        api.apply(pod("default/goes"), web)
+        first = json.loads(record("page1.json", "limit=1"))["metadata"]
+        record("page2.json", f"limit=1&continue={quote(first['continue'])}")
+        api.kubectl("label", "--overwrite", "pod", "web", "v=2")
+        api.kubectl("patch", "pod", "web", "--subresource=status", "-p", '{"status": {"phase": "Running"}}')
+        api.apply(pod("default/late"))
+        api.kubectl("delete", "pod", "goes", "--force")
+        api.apply(pod("default/hidden"))  # or a bookmark would have nothing new to say
+        since = f"watch=true&resourceVersion={first['resourceVersion']}"
+        record("watch.jsonl", f"{since}&allowWatchBookmarks=true&timeoutSeconds=20&fieldSelector=metadata.name!=hidden")
+        api.process.kill()
+        api.process.start()
+        record("expired.jsonl", f"{since}&timeoutSeconds=6")
+
+
+if __name__ == "__main__":
+    main()

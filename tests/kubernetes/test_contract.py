@@ -1,0 +1,85 @@
+"""One contract for the double and the real API server, through our client."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from laboratory.kubernetes.apiserver import ApiServer
+from laboratory.kubernetes.double.objects import namespace, node
+from laboratory.kubernetes.double.server import start_double
+from laboratory.wait import wait_until
+from services.kubernetes.api.client import Request
+from services.kubernetes.api.errors import Away, Conflict, NotFound
+from services.kubernetes.api.objects import Page
+from services.kubernetes.api.resources import NAMESPACES, NODES
+from services.kubernetes.api.writer import Patch, Writer
+from tests.unit.kubernetes.api.following import follow
+
+
+@pytest.fixture(params=["double", "real"])
+async def kubeconfig(request: pytest.FixtureRequest, apiserver: ApiServer, tmp_path: Path) -> AsyncIterator[Path]:
+    async with start_double(tmp_path) as double:
+        yield apiserver.kubeconfig if request.param == "real" else double.kubeconfig
+
+
+async def test_pages_and_a_watch_of_metadata_give_all_objects(kubeconfig: Path) -> None:
+    names = {f"paged-{number}" for number in range(7)}
+    async with follow(kubeconfig, watch_seconds=1) as watching:
+        for name in names:
+            await Writer(watching.client, lambda: True).create(NAMESPACES, namespace(name, v="1"))
+            await asyncio.sleep(0.4)  # watches end and resume meanwhile
+        await wait_until(lambda: len(watching.told) == len(names))
+        async with follow(kubeconfig, page_objects=2) as listing:
+            assert listing.reflector.objects == watching.reflector.objects
+        assert (set(watching.told), watching.reflector.lists) == (names, 1)
+        assert await watching.reflector.is_gone("never")
+        assert not await watching.reflector.is_gone("paged-1")
+
+
+async def test_a_write_that_builds_on_an_old_version_is_refused(kubeconfig: Path) -> None:
+    async with follow(kubeconfig) as follower:
+        api = Writer(follower.client, lambda: True)
+        first = await api.create(NODES, node("fenced"))
+        second = await api.patch(NODES, first, {"spec": {"unschedulable": True}})
+        assert await api.patch(NODES, second, {"spec": {"unschedulable": True}}) == second
+        for stale in (
+            api.create(NODES, node("fenced")),
+            api.patch(NODES, first, {"spec": None}),
+            api.delete(NODES, first),
+        ):
+            with pytest.raises(Conflict):
+                await stale
+        await api.delete(NODES, second)
+        with pytest.raises(NotFound):
+            await api.patch(NODES, second, {})
+
+
+async def test_status_is_written_apart_and_conditions_merge_by_their_type(kubeconfig: Path) -> None:
+    async with follow(kubeconfig) as follower:
+        api = Writer(follower.client, lambda: True)
+        known = await api.create(NODES, node("conditioned"))
+        for kind, of in (("A", "status"), ("B", "status"), ("C", "")):
+            status: dict[str, object] = {"status": {"conditions": [{"type": kind, "status": "True"}]}}
+            known = await api.patch(NODES, known, status, of=of, way=Patch.STRATEGIC)
+        found = await follower.client.call(Request("GET", NODES.path("conditioned")), dict)
+        assert {each["type"] for each in found["status"]["conditions"]} == {"A", "B"}
+
+
+async def test_a_version_of_the_future_is_refused(kubeconfig: Path) -> None:
+    """By this a server is known that was restored from a backup."""
+    query = {"resourceVersion": "99999999", "resourceVersionMatch": "NotOlderThan", "fieldSelector": "metadata.name=-"}
+    async with follow(kubeconfig) as follower:
+        with pytest.raises(Away, match="504"):
+            await follower.client.call(Request("GET", NAMESPACES.path(), query), Page)
+
+
+async def test_a_real_server_that_is_killed_is_caught_up_with(apiserver: ApiServer) -> None:
+    async with follow(apiserver.kubeconfig) as follower:
+        apiserver.process.kill()
+        await wait_until(lambda: follower.reflector.problem)
+        await asyncio.to_thread(apiserver.process.start)
+        await asyncio.to_thread(apiserver.apply, namespace("afterwards"))
+        await wait_until(lambda: follower.told)
+        assert follower.told == ["afterwards"]

@@ -1,0 +1,104 @@
+"""Requests: credentials that end, servers that are down, and a server that asks for patience."""
+
+import asyncio
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from cilia.errors import BadConfig
+from laboratory.kubernetes.double.objects import namespace
+from laboratory.kubernetes.double.server import Double
+from laboratory.servers import free_port
+from services.kubernetes.api.client import Request, connect_api
+from services.kubernetes.api.config import ApiConfig
+from services.kubernetes.api.errors import Away, Deposed, Rejected
+from services.kubernetes.api.objects import Page
+from services.kubernetes.api.resources import NAMESPACES
+from services.kubernetes.api.writer import Writer
+
+LIST = Request("GET", NAMESPACES.path())
+
+
+async def test_a_token_that_has_ended_is_read_again(api: Double) -> None:
+    async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
+        api.issue_token("second")
+        await asyncio.gather(*(client.call(LIST, Page) for _ in range(5)))
+        api.token = "nobody has it"
+        with pytest.raises(Rejected, match="401"):
+            await client.call(LIST, Page)
+
+
+async def test_an_exec_plugin_is_run_again_when_its_token_has_ended(api: Double, tmp_path: Path) -> None:
+    version, said = "client.authentication.k8s.io/v1", tmp_path / "said"
+
+    def issue(token: str) -> None:
+        api.token = token
+        said.write_text(json.dumps({"apiVersion": version, "kind": "ExecCredential", "status": {"token": token}}))
+
+    kubeconfig = json.loads(api.kubeconfig.read_text())
+    plugin = {"apiVersion": version, "command": sys.executable, "args": ["-Sc", f"print(open('{said}').read())"]}
+    kubeconfig["users"][0]["user"] = {"exec": plugin}
+    api.kubeconfig.write_text(json.dumps(kubeconfig))
+    issue("one")
+    async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
+        await client.call(LIST, Page)
+        issue("two")
+        await client.call(LIST, Page)
+        assert client.requests == 3
+
+
+async def test_servers_that_are_down_are_passed_over_once(api: Double) -> None:
+    """Trap 32."""
+    servers = (f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}", api.url)
+    async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig), servers=servers)) as client:
+        await client.call(LIST, Page)
+        await client.call(LIST, Page)
+        assert client.requests == 4
+        await api.stop()
+        with pytest.raises(Away):
+            await client.call(LIST, Page)
+
+
+async def test_a_server_that_says_429_is_left_alone_for_as_long_as_it_asks(api: Double) -> None:
+    api.refuse("list", "namespaces", 429, retry_after=1)
+    clock = asyncio.get_running_loop().time
+    async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
+        began = clock()
+        await client.call(LIST, Page)
+        assert clock() - began >= 0.99
+        assert len(api.calls) == 2
+
+
+async def test_a_write_that_may_have_arrived_is_not_sent_again(api: Double) -> None:
+    api.refuse("create", "namespaces", 504)
+    async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
+        with pytest.raises(Away, match="504"):
+            await Writer(client, lambda: True).create(NAMESPACES, namespace("a"))
+    assert len(api.writes) == 1
+
+
+async def test_a_write_is_not_sent_once_the_term_is_over_also_if_it_waited(api: Double) -> None:
+    """Trap 27."""
+    api.refuse("create", "namespaces", 429)
+    async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
+        with pytest.raises(Deposed):
+            await Writer(client, lambda: not api.calls).create(NAMESPACES, namespace("a"))
+    assert not api.all("Namespace")
+
+
+@pytest.mark.parametrize("text", [None, "", "{", "[1]", "clusters: []", "current-context: x\ncontexts: []"])
+async def test_a_kubeconfig_that_is_none_is_refused_by_name(tmp_path: Path, text: str | None) -> None:
+    path = tmp_path / "kubeconfig"
+    if text is not None:
+        path.write_text(text)
+    with pytest.raises(BadConfig, match=f"api.kubeconfig.*{path}"):
+        async with connect_api(ApiConfig(kubeconfig=str(path))):
+            pass
+
+
+@pytest.mark.parametrize("settings", [{"servers": ("192.0.2.1:6443",)}, {"watch_seconds": 0}, {"page_objects": -1}])
+def test_a_wrong_setting_is_refused_by_name(settings: dict[str, object]) -> None:
+    with pytest.raises(BadConfig, match=f"api.{next(iter(settings))}"):
+        ApiConfig(**settings)  # type: ignore[arg-type]

@@ -1,0 +1,183 @@
+"""The reflector against the double: what other clients of Kubernetes got wrong."""
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from aiohttp import web
+
+from laboratory.kubernetes.double.objects import namespace
+from laboratory.kubernetes.double.server import Call, Double, line
+from laboratory.kubernetes.double.storage import Refusal
+from laboratory.wait import wait_until
+from services.kubernetes.api.client import connect_api
+from services.kubernetes.api.config import ApiConfig
+from services.kubernetes.api.errors import NotFound
+from services.kubernetes.api.reflector import Reflector
+from services.kubernetes.api.resources import PODS
+from services.kubernetes.workloads.pods import read_pod
+from tests.fakes.clock import end
+from tests.unit.kubernetes.api.following import follow
+
+RECORDED = Path(__file__).parent / "recorded"
+
+
+def watches(api: Double) -> list[Call]:
+    return [call for call in api.calls if call.verb == "watch"]
+
+
+def answer_once(api: Double, is_meant: Callable[[Call], bool], body: bytes, status: int = 200) -> None:
+    async def fault(call: Call, _: web.BaseRequest) -> web.StreamResponse | None:
+        if not is_meant(call):
+            return None
+        api.faults.remove(fault)
+        return web.Response(body=body, status=status)
+
+    api.faults.append(fault)
+
+
+async def test_a_watch_begins_at_the_version_of_the_list_and_resumes_at_a_bookmark(api: Double) -> None:
+    """Trap 24."""
+    api.apply(namespace("c"), namespace("b"), namespace("a"), {"kind": "Node", "metadata": {"name": "other"}})
+    async with follow(api.kubeconfig, page_objects=2) as follower:
+        assert watches(api)[0].query["resourceVersion"] == str(api.storage.version)
+        api.delete("Node", "other")
+        clock = asyncio.get_running_loop().time
+        before = clock()
+        api.bookmark()
+        await wait_until(lambda: clock() - follower.reflector.age_seconds > before)
+        api.storage.compact()
+        api.cut()
+        await wait_until(lambda: len(watches(api)) == 2)
+        assert watches(api)[1].query["resourceVersion"] == str(api.storage.version)
+        assert (follower.reflector.lists, follower.told, set(follower.reflector.objects)) == (1, [], {"a", "b", "c"})
+
+
+GONE = Refusal(410, "Expired").status
+ANSWERS = {
+    "410 as the status": (b"{}", 410),
+    "410 as an event": (line("ERROR", GONE), 200),
+    "410 in the midst": (
+        line("MODIFIED", {"metadata": {"name": "same", "resourceVersion": "2"}}) + line("ERROR", GONE),
+        200,
+    ),
+    "429": (b"{}", 429),
+    "500": (b"<html>", 500),
+    "half a line": (line("DELETED", {"metadata": {"name": "same", "resourceVersion": "99"}})[:-9], 200),
+    "no JSON": (b"<html>\n", 200),
+    "no metadata": (line("DELETED", {}), 200),
+    "nothing": (b"", 200),
+}
+
+
+@pytest.mark.parametrize(("body", "status"), ANSWERS.values(), ids=ANSWERS)
+async def test_what_was_missed_comes_as_a_difference(api: Double, body: bytes, status: int) -> None:
+    """Trap 25."""
+    api.apply(namespace("same"), namespace("goes"), namespace("changes"))
+    async with follow(api.kubeconfig, page_objects=2) as follower:
+        answer_once(api, lambda call: call.verb == "watch", body, status)
+        api.cut()
+        api.delete("Namespace", "goes")
+        api.apply(namespace("changes", v="2"), namespace("comes"))
+        await follower.wait_equal(api)
+        assert sorted(follower.told) == ["changes", "comes", "goes"]
+        assert not api.faults
+
+
+@pytest.mark.parametrize(
+    ("body", "status"), [(b"{}", 410), (b"{}", 200), (b'{"metadata":{"resourceVersion":"9"},"items":[', 200)]
+)
+async def test_a_list_that_breaks_off_removes_nothing(api: Double, body: bytes, status: int) -> None:
+    api.apply(*(namespace(name) for name in "abcde"))
+    async with follow(api.kubeconfig, page_objects=2) as follower:
+        answer_once(api, lambda call: "continue" in call.query, body, status)
+        api.cut()
+        api.apply(namespace("f"))
+        api.storage.compact()
+        await follower.wait_equal(api)
+        assert (follower.told, api.faults) == (["f"], [])
+
+
+async def test_what_a_list_left_out_is_not_gone_and_is_listed_again(api: Double) -> None:
+    api.apply(namespace("there"))
+    answer_once(api, lambda call: call.verb == "list", b'{"metadata":{"resourceVersion":"2"},"items":null}')
+    async with follow(api.kubeconfig, watch_seconds=1) as follower:
+        assert not follower.reflector.objects
+        assert not await follower.reflector.is_gone("there")
+        assert await follower.reflector.is_gone("never")
+        answer_once(api, lambda call: call.verb == "get", b"404 page not found", 404)
+        with pytest.raises(NotFound):
+            await follower.reflector.is_gone("there")
+        await follower.wait_equal(api)
+
+
+async def test_a_watch_that_went_quiet_is_replaced(api: Double) -> None:
+    """Trap 26: the connection stays, and carries nothing."""
+    async with follow(api.kubeconfig, watch_seconds=1, request_seconds=0.5) as follower:
+        api.is_silent = True
+        api.apply(namespace("missed"))
+        await wait_until(lambda: "in time" in follower.reflector.problem)
+        assert follower.reflector.age_seconds > 1
+        assert not follower.reflector.objects
+        api.is_silent = False
+        await follower.wait_equal(api)
+
+
+async def test_a_bug_in_a_reader_ends_the_loop_and_so_the_process(api: Double) -> None:
+    """Trap 26: no replica goes on without one of its kinds."""
+    api.apply({"kind": "Pod", "metadata": {"namespace": "a", "name": "b"}})
+    async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
+        with pytest.raises(ZeroDivisionError):
+            await Reflector(client, PODS, lambda _: 1 / 0).run()
+
+
+async def test_a_server_that_was_restored_from_a_backup_is_listed_again(api: Double) -> None:
+    api.apply(namespace("old"))
+    restore = api.storage.backup()
+    async with follow(api.kubeconfig) as follower:
+        api.apply(namespace("lost"), namespace("old", v="2"))
+        await follower.wait_equal(api)
+        api.cut()
+        restore()
+        await follower.wait_equal(api)
+        assert set(follower.reflector.objects) == {"old"}
+
+
+async def test_an_object_that_cannot_be_read_stays_and_holds_up_no_other(api: Double) -> None:
+    api.apply(namespace("odd", v="1"))
+    async with follow(api.kubeconfig) as follower:
+        api.apply(
+            {"kind": "Namespace", "metadata": {"name": "odd", "labels": {"v": 2}}}, namespace("next", big="x" * 2**21)
+        )
+        await wait_until(lambda: follower.told)
+        assert (follower.told, follower.reflector.objects["odd"]) == (["next"], (("v", "1"),))
+
+
+async def test_what_a_real_server_said_is_understood_byte_by_byte(api: Double) -> None:
+    """tests/kubernetes/recording.py says what happened, and records it again."""
+
+    async def replay(call: Call, request: web.BaseRequest) -> web.StreamResponse | None:
+        if "fieldSelector" in call.query:
+            return web.json_response({"metadata": {"resourceVersion": "1"}, "items": []})
+        if not answers:
+            await asyncio.Event().wait()
+        response, recorded = web.StreamResponse(), (RECORDED / answers.pop(0)).read_bytes()
+        await response.prepare(request)
+        for start in range(0, len(recorded), 97):
+            await response.write(recorded[start : start + 97])
+            await asyncio.sleep(0)
+        return response
+
+    answers, told = ["page1.json", "page2.json", "watch.jsonl", "expired.jsonl"], list[str]()
+    api.faults.append(replay)
+    async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
+        pods = Reflector(client, PODS, read_pod)
+        with pods.subscribe(told.append):
+            running = asyncio.create_task(pods.run())
+            await wait_until(lambda: "410" in pods.problem)
+            await end(running)
+    assert told == ["default/goes", "default/web", "default/web", "default/late", "default/goes"]
+    web_pod = pods.objects["default/web"]
+    assert (web_pod.node, web_pod.labels, web_pod.named_ports) == ("node-a", (("v", "2"),), (("http", "TCP", 8080),))
+    assert set(pods.objects) == {"default/web", "default/late"}
