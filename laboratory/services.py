@@ -6,7 +6,7 @@ import os
 import signal
 import sys
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -111,24 +111,28 @@ class Stage:
         module = importlib.import_module(f"services.{name}.__main__")
         await module.run(load(module.Config, (), self._variables(replica, settings), program=f"cilia-{name}"))
 
-    @asynccontextmanager
-    async def service(self, name: str, replica: str = "a", **settings: str) -> AsyncIterator[Service]:
+    def service(self, name: str, replica: str = "a", **settings: str) -> AbstractAsyncContextManager[Service]:
         """Run a replica of ``services.<name>`` until the block ends."""
-        log = self.directory / f"{name}-{replica}.log"
-        environment = {**os.environ, "PYTHONPATH": str(ROOT), **self._variables(replica, settings)}
-        with log.open("ab") as output:
-            process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", f"services.{name}", env=environment, stdout=output, stderr=output, cwd=ROOT
-            )
-        try:
-            yield Service(process, log)
-        finally:
-            if process.returncode is None:
-                process.send_signal(signal.SIGTERM)
-                try:
-                    async with asyncio.timeout(10):
-                        await process.wait()
-                except TimeoutError:
-                    process.kill()
+        return start_service(name, self._variables(replica, settings), self.directory / f"{name}-{replica}.log")
+
+
+@asynccontextmanager
+async def start_service(name: str, variables: Mapping[str, str], log: Path) -> AsyncIterator[Service]:
+    """Run ``services.<name>`` with its settings in the environment, until the block ends."""
+    environment = {**os.environ, "PYTHONPATH": str(ROOT), **variables}
+    with log.open("ab") as output:
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", f"services.{name}", env=environment, stdout=output, stderr=output, cwd=ROOT
+        )
+    try:
+        yield Service(process, log)
+    finally:
+        if process.returncode is None:
+            process.send_signal(signal.SIGTERM)
+            try:
+                async with asyncio.timeout(10):
                     await process.wait()
-            sys.stderr.write(log.read_text())
+            except TimeoutError:
+                process.kill()
+                await process.wait()
+        sys.stderr.write(log.read_text())

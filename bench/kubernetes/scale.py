@@ -1,0 +1,97 @@
+"""The watcher in a large cluster. The API server is the double, in this process: a real one takes
+longer to be given so many pods than a benchmark may.
+"""
+
+import asyncio
+import sys
+import time
+from collections.abc import AsyncGenerator, Awaitable, Iterator
+from contextlib import AsyncExitStack, aclosing
+from typing import Final
+
+from bench.kubernetes.population import PODS_OF_NODE, REPLICAS, pods, policies
+from bench.report import Figure, summarize
+from bench.stage import open_stage
+from cilia.contracts.keys import Keys
+from cilia.contracts.workloads import WORKLOADS
+from cilia.table.subscriber import TableSubscriber
+from laboratory.kubernetes.double.objects import node
+from laboratory.kubernetes.double.server import Double, start_double
+from laboratory.procfs import resident_bytes
+from laboratory.services import Stage
+from laboratory.wait import wait_until
+
+PATIENCE_SECONDS: Final = 200.0
+IDLE_SECONDS: Final = 10.0
+
+
+def measure_scale(count: int) -> Iterator[Figure]:
+    """Measure with so many pods, a tenth as many policies and a twentieth as many nodes."""
+    with asyncio.Runner() as runner:
+        figures = _measure(count)
+
+        async def following() -> Figure | None:
+            return await anext(figures, None)
+
+        try:
+            while figure := runner.run(following()):
+                yield figure
+        finally:
+            runner.run(figures.aclose())
+
+
+async def _measure(count: int) -> AsyncGenerator[Figure, None]:
+    async with AsyncExitStack() as stack:
+        stage = await stack.enter_async_context(open_stage())
+        api = await stack.enter_async_context(start_double(stage.directory))
+        for name in ("ipam", "identity", "policy", "loadbalancer"):
+            await stack.enter_async_context(stage.service(name))
+        print(f"{count:,} pods", file=sys.stderr)
+        api.apply(node("node0"), *pods(count))
+        watcher = await stack.enter_async_context(stage.service("kubernetes", api_kubeconfig=str(api.kubeconfig)))
+        await wait_until(lambda: any(call.plural == "pods" for call in api.calls))
+        yield summarize("kubernetes.pods_listed.per_s", "pods/s", [count / await _seconds(_published(stage))])
+        print(f"{count // REPLICAS:,} policies", file=sys.stderr)
+        api.apply(*policies(count // REPLICAS))
+        seconds = await _seconds(_stored(stage, count // REPLICAS))
+        yield summarize("kubernetes.policies_stored.per_s", "policies/s", [count // REPLICAS / seconds])
+        yield summarize("kubernetes.watches.1_node", "watches", [api.watching])
+        api.apply(*(node(f"node{number}") for number in range(count // PODS_OF_NODE)))
+        await asyncio.sleep(IDLE_SECONDS / 2)
+        calls = len(api.calls)
+        await asyncio.sleep(IDLE_SECONDS)
+        yield summarize("kubernetes.watches", "watches", [api.watching])
+        yield summarize("kubernetes.idle_requests.per_s", "requests/s", [(len(api.calls) - calls) / IDLE_SECONDS])
+        yield summarize("kubernetes.requests_per_node", "requests", [_of_nodes(api) / (count // PODS_OF_NODE)])
+        yield summarize(f"kubernetes.rss_{count // 1000}k_pods.mb", "MB", [resident_bytes(watcher.process.pid) / 1e6])
+
+
+def _of_nodes(api: Double) -> int:
+    """Return the number of requests that were about single nodes."""
+    return sum(call.plural == "nodes" and bool(call.key) for call in api.calls)
+
+
+async def _seconds(work: Awaitable[None]) -> float:
+    began = time.perf_counter()
+    async with asyncio.timeout(PATIENCE_SECONDS):
+        await work
+    return time.perf_counter() - began
+
+
+async def _published(stage: Stage) -> None:
+    """Wait until an agent has its pods, which is when the watcher has all."""
+    table = TableSubscriber(stage.bus, WORKLOADS, ("node0",))
+    running = asyncio.create_task(table.run())
+    try:
+        await table.wait_until(lambda: len(table.rows("node0")) == PODS_OF_NODE)
+    finally:
+        running.cancel()
+        await asyncio.wait([running])
+
+
+async def _stored(stage: Stage, count: int) -> None:
+    """Wait until so many policies are in etcd."""
+    async with aclosing(stage.kvstore.watch(Keys(stage.cluster).policies, 1)) as batches:
+        async for batch in batches:
+            if (count := count - len(batch.events)) <= 0:
+                return
