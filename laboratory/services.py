@@ -124,8 +124,9 @@ async def start_service(name: str, variables: Mapping[str, str], log: Path) -> A
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-m", f"services.{name}", env=environment, stdout=output, stderr=output, cwd=ROOT
         )
+    service = Service(process, log)
     try:
-        yield Service(process, log)
+        yield service
     finally:
         if process.returncode is None:
             process.send_signal(signal.SIGTERM)
@@ -135,4 +136,4 @@ async def start_service(name: str, variables: Mapping[str, str], log: Path) -> A
             except TimeoutError:
                 process.kill()
                 await process.wait()
-        sys.stderr.write(log.read_text())
+        sys.stderr.write(service.log.read_text())

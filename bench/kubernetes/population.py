@@ -1,4 +1,4 @@
-"""Objects of a large cluster: workloads of ten pods with a policy each, a hundred to a namespace."""
+"""Objects of a large cluster: workloads of ten pods with a policy each, 100 to a namespace."""
 
 import json
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""A policy from a real API server to the kernels of three nodes, beside the same by our own call."""
+"""A policy from a real API server to the kernels of three nodes, beside the same by a call."""
 
 import asyncio
 import sys
