@@ -146,7 +146,7 @@ def check_assigned(cidrs: Sequence[str], pools: Sequence[AddressPool]) -> None:
     Raises:
         BadField: Names the block, and what the pool would have to be.
     """
-    blocks = {block.version: block for block in map(ip_network, cidrs)}
+    blocks: dict[int, Network] = {block.version: block for block in map(ip_network, cidrs)}
     if len(cidrs) != len(pools) or blocks.keys() != {pool.version for pool in pools}:
         raise BadField("podCIDRs", ",".join(cidrs), f"must be one block of each of {', '.join(map(str, pools))}")
     for pool in pools:

@@ -91,7 +91,8 @@ services:
   kubernetes: {port: 9973, settings: {}, resources: *small}
   loadbalancer: {port: 9974, settings: {}, resources: *small}
   operator: {port: 9975, settings: {}, resources: *small}
-  policy: {port: 9976, settings: {}, resources: *small}
+  # {probes_pass: false} lets an ingressDeny keep a node from its own pods, and so fail their probes.
+  policy: {port: 9976, settings: {probes_pass: true}, resources: *small}
   recorder: {port: 9977, settings: {}, resources: *small}
   # Hubble's API at ports.hubble, for those who have a certificate (docs/hubble.md).
   hubble: {enabled: false, port: 9978, settings: {}, resources: *small}

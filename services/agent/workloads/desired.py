@@ -75,7 +75,7 @@ def description_of(machine: Machine, config: Config) -> Description:
 
 
 def _blocks(machine: Machine, versions: tuple[int, ...]) -> tuple[str, ...]:
-    blocks = {block.version: str(block) for block in map(ip_network, machine.pod_cidrs)}
+    blocks: dict[int, str] = {block.version: str(block) for block in map(ip_network, machine.pod_cidrs)}
     for version in versions:
         if version not in blocks:
             raise ValueError(f"it has no podCIDR of IPv{version}; kube-controller-manager needs --allocate-node-cidrs")

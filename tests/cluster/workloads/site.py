@@ -91,7 +91,10 @@ class Site:
         create_namespace(netns)
         self._containers[netns] = node
         arguments = f"IgnoreUnknown=1;K8S_POD_NAMESPACE={NAMESPACE};K8S_POD_NAME={name};K8S_POD_UID={uid}"
-        given = {"environment": {"CNI_ARGS": arguments}, "configuration": {"runtimeConfig": runtime_config}}
+        given: dict[str, Any] = {
+            "environment": {"CNI_ARGS": arguments},
+            "configuration": {"runtimeConfig": runtime_config},
+        }
         plugin = cilia_cni(self.cluster.layout, node)
         return netns, await asyncio.to_thread(plugin.call, "ADD", netns, netns, **given)
 

@@ -125,6 +125,8 @@ def test_a_pod_that_returns_with_its_name_is_a_new_one(namespace: Namespace) -> 
 
 def test_liveness_probes_pass_where_everything_is_denied(namespace: Namespace) -> None:
     namespace.apply(manifest("NetworkPolicy", "nothing", {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]}))
+    denial = {"endpointSelector": {}, "ingressDeny": [{"fromEntities": ["all"]}]}
+    namespace.apply(manifest("CiliumNetworkPolicy", "nobody", denial))
     probe = {"httpGet": {"port": PORT}, "periodSeconds": 1, "timeoutSeconds": 10}
     script = f"trap exit TERM; hostname >/tmp/index.html; httpd -v -f -p {PORT} -h /tmp & wait"
     probed = container("server", script, livenessProbe=probe | {"failureThreshold": 5})
