@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Sequence
-from ipaddress import ip_address
+from ipaddress import IPv6Address, ip_address
 from typing import Final
 
 from cilia.contracts.agent import CreateEndpoint, HostPort
@@ -56,9 +56,11 @@ def _check_host_port(port: HostPort) -> None:
     if not (1 <= port.port <= 65_535 and 1 <= port.target <= 65_535):
         raise BadField("host_ports", f"{port.port}:{port.target}", "a port is 1 to 65535")
     try:
-        ip_address(port.address or "::")
+        address = ip_address(port.address or "::")
     except ValueError as error:
         raise BadField("host_ports", port.address, str(error)) from error
+    if isinstance(address, IPv6Address) and (address.scope_id or address.ipv4_mapped):
+        raise BadField("host_ports", port.address, "an IPv6 address has no zone here, and is none of IPv4")
 
 
 def _check_addresses(texts: Sequence[str]) -> None:

@@ -124,6 +124,8 @@ async def test_host_ports_are_read_as_containerd_and_as_others_write_them(tmp_pa
         ({"containerPort": 0}, "8080:0"),
         ({"protocol": "gre"}, "GRE"),
         ({"hostIP": "nowhere"}, "nowhere"),
+        ({"hostIP": "fe80::1%eth0"}, "%eth0"),
+        ({"hostIP": "::ffff:192.0.2.1"}, "::ffff:192.0.2.1"),
     ],
 )
 async def test_a_host_port_that_is_none_is_refused_with_its_value(tmp_path: Path, wrong: Any, said: str) -> None:
