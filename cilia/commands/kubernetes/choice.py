@@ -4,6 +4,8 @@ import argparse
 import os
 from typing import Final
 
+from cilia.commands.local_clusters import cluster_names
+
 KUBERNETES: Final = "k8s"
 
 
@@ -15,3 +17,12 @@ def cluster_named(arguments: argparse.Namespace) -> str:
 def is_kubernetes(arguments: argparse.Namespace) -> bool:
     """Tell whether a command is about an installation in Kubernetes."""
     return cluster_named(arguments).partition(":")[0] == KUBERNETES
+
+
+def is_only_kubernetes(arguments: argparse.Namespace) -> bool:
+    """Tell whether no cluster is named, none runs on this machine, and kubectl knows one.
+
+    Only what changes nothing may go by this: whose local cluster has ended meant no other.
+    """
+    files = (os.environ.get("KUBECONFIG") or os.path.expanduser("~/.kube/config")).split(os.pathsep)
+    return not (arguments.nats or cluster_named(arguments) or cluster_names()) and any(map(os.path.isfile, files))

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from cilia.commands.arguments import Nouns, add_output, add_seconds, sole_command
 from cilia.commands.cluster import look_at_machine
-from cilia.commands.kubernetes.choice import is_kubernetes
+from cilia.commands.kubernetes.choice import KUBERNETES, is_kubernetes, is_only_kubernetes
 from cilia.commands.output import Output, count, format_age, format_bytes, join_addresses, note, note_if_slow, say
 from cilia.commands.screen import terminal
 from cilia.commands.session import open_session
@@ -44,6 +44,8 @@ def add_parser(nouns: Nouns) -> None:
 async def show(arguments: argparse.Namespace) -> int:
     """Print the report; the exit code is by its verdict."""
     codes = {Verdict.OK: 0, Verdict.WARNING: int(arguments.strict), Verdict.DEGRADED: 1, Verdict.UNREACHABLE: 3}
+    if is_only_kubernetes(arguments):
+        arguments.cluster = KUBERNETES
     clock, told = asyncio.get_running_loop().time, ""
     deadline = clock() + arguments.timeout
     with note_if_slow("waiting for parts that don't answer"):

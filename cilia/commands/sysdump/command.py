@@ -10,6 +10,7 @@ from typing import Final
 from msgspec import Struct
 
 from cilia.commands.arguments import Nouns, add_output, add_seconds, sole_command
+from cilia.commands.kubernetes.choice import KUBERNETES, is_kubernetes
 from cilia.commands.local_clusters import find_cluster
 from cilia.commands.output import note, note_if_slow
 from cilia.commands.session import Session, open_session
@@ -90,7 +91,10 @@ def dump(arguments: argparse.Namespace) -> None:
 
 async def _collect(arguments: argparse.Namespace, collection: Collection) -> str:
     """Collect all that there is, without a bus what this machine has; return the cluster's name."""
-    cluster = str(arguments.cluster or "local") if arguments.nats else find_cluster(arguments.cluster).name
+    if is_kubernetes(arguments):
+        cluster = KUBERNETES
+    else:
+        cluster = str(arguments.cluster or "local") if arguments.nats else find_cluster(arguments.cluster).name
     machine = asyncio.create_task(collect_machine(cluster, collection))
     try:
         async with open_session(arguments) as session:

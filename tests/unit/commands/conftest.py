@@ -13,6 +13,7 @@ from tests.unit.commands.fake_cluster import FakeCluster, Run, run_command
 def cilia(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Callable[..., Run]:
     """The command line, in this process and without a cluster."""
     monkeypatch.delenv("CILIA_CLUSTER", raising=False)
+    monkeypatch.setenv("KUBECONFIG", "/nowhere")
     return partial(run_command, capsys, monkeypatch)
 
 

@@ -3,6 +3,7 @@
 He may read all files, since Python may be installed in root's home.
 """
 
+import os
 import re
 import shlex
 import subprocess
@@ -16,9 +17,11 @@ from tools.schema import every_parser
 
 NOBODY = ("setpriv", "--reuid=65534", "--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")
 ON_FILES_ALONE = {"completion", "version", "restore", "policy validate", "policy verdicts", "policy test"}
+BY_KUBECTL = {"install", "upgrade", "uninstall"}
 
 
 def print_those_that_need_no_root() -> None:
+    os.environ |= {"PATH": "/nowhere", "KUBECONFIG": "/nowhere"}  # no example may reach somebody's cluster
     for parser in every_parser(build_parser()):
         if parser.get_default("run"):
             example = re.findall(r"cilia ([^>&\n]*)", parser.epilog or "")[0]
@@ -33,7 +36,7 @@ def test_every_command_that_needs_root_says_so() -> None:
     command = (*NOBODY, sys.executable, "-m", __name__)
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     others = {name for name in run.stdout.splitlines() if not name.startswith("pki")}  # its files may be root's
-    assert (run.returncode, others) == (0, ON_FILES_ALONE), run.stderr
+    assert (run.returncode, others) == (0, ON_FILES_ALONE | BY_KUBECTL), run.stderr
 
 
 if __name__ == "__main__":

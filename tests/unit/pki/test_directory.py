@@ -48,6 +48,7 @@ def test_each_new_holder_has_permissions_on_the_bus_and_servers_have_none(pki: P
         "CN=recorder",
         "CN=operator",
         "CN=loadbalancer",
+        "CN=kubernetes",
         "CN=hubble",
     }
 

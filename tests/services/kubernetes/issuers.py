@@ -1,0 +1,91 @@
+"""Issuers in the test's process, each with the nats-server that it tells its users."""
+
+import asyncio
+import os
+import signal
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from cilia.bus import BusConfig, connect_bus
+from cilia.commands.identify import identify
+from cilia.errors import Unavailable
+from cilia.pki.directory import NATS_CONFIG
+from laboratory.servers import Server, free_port, start_nats
+from laboratory.wait import wait_until
+from services.kubernetes.api.config import ApiConfig
+from services.kubernetes.enrolment import applicant
+from services.kubernetes.enrolment.__main__ import run
+from services.kubernetes.enrolment.config import Config
+from tests.fakes.clock import end
+
+NAMESPACE = "cilia-system"
+
+
+@dataclass(frozen=True)
+class RunningIssuer:
+    config: Config
+    nats: Server
+
+    @property
+    def users(self) -> str:
+        return (self.config.directory / "nats" / NATS_CONFIG).read_text()
+
+    async def enrol(self, node: Path, token: str) -> Path:
+        """Apply once for a node, whose files are in a directory; return its credentials."""
+        node.mkdir(exist_ok=True)
+        (node / "token").write_text(token)
+        (node / "ca.crt").write_bytes((self.config.directory / "nats" / "ca.crt").read_bytes())
+        settings = applicant.Config(issuers=(self.config.listen,), proof=node, directory=node / "tls")
+        await asyncio.to_thread(applicant.apply, settings, self.config.listen)
+        return settings.directory
+
+    async def lets_in(self, credentials: Path) -> bool:
+        """Tell whether the bus takes credentials; it is told to read its users first."""
+        os.kill(self.nats.pid, signal.SIGHUP)
+        bus = BusConfig(urls=(self.nats.url,), tls=credentials, connect_seconds=0.5)
+        try:
+            async with connect_bus(bus, cluster=self.config.cluster, name=str(identify(credentials))):
+                return True
+        except Unavailable:
+            return False
+
+
+def settings(kubeconfig: Path, directory: Path) -> Config:
+    """Return the settings of an issuer whose etcd is away."""
+    return Config(
+        namespace=NAMESPACE,
+        hosts=("127.0.0.1",),
+        listen=f"127.0.0.1:{free_port()}",
+        nats_urls="nats://127.0.0.1:4222",
+        etcd_endpoints=(f"127.0.0.1:{free_port()}",),
+        directory=directory,
+        refresh_seconds=0.3,
+        api=ApiConfig(kubeconfig=str(kubeconfig)),
+    )
+
+
+@asynccontextmanager
+async def running_issuer(kubeconfig: Path, directory: Path) -> AsyncIterator[RunningIssuer]:
+    config = settings(kubeconfig, directory)
+    running, users = asyncio.create_task(run(config)), directory / "nats" / NATS_CONFIG
+    try:
+        await wait_until(lambda: running.done() or users.exists())
+        assert not running.done(), running.exception()
+        with start_nats(directory, ("-c", str(users))) as nats:
+            await wait_until(lambda: _listens(config.listen))
+            yield RunningIssuer(config, nats)
+            assert not running.done(), running.exception()
+    finally:
+        await end(running)
+
+
+async def _listens(address: str) -> bool:
+    host, _, port = address.partition(":")
+    try:
+        _, writer = await asyncio.open_connection(host, port)
+    except OSError:
+        return False
+    writer.close()
+    return True

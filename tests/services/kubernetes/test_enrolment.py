@@ -1,0 +1,169 @@
+"""Nodes' and services' credentials, from the issuer to a real nats-server."""
+
+import asyncio
+import base64
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from aiohttp import web
+
+from cilia.commands.identify import identify
+from cilia.errors import Unavailable
+from laboratory.kubernetes.double.objects import node
+from laboratory.kubernetes.double.server import Call, Double
+from laboratory.wait import wait_until
+from services.kubernetes.enrolment import applicant
+from services.kubernetes.enrolment.requests import NODE_NAME
+from tests.fakes.clock import end
+from tests.services.kubernetes.issuers import NAMESPACE, RunningIssuer, running_issuer
+
+
+async def review_token(call: Call, request: web.BaseRequest) -> web.StreamResponse | None:
+    """Take a token for that of the agent on the node which it spells."""
+    if call.plural != "tokenreviews":
+        return None
+    spec = (await request.json())["spec"]
+    user = {"username": f"system:serviceaccount:{NAMESPACE}:cilia-agent", "extra": {NODE_NAME: [spec["token"]]}}
+    return web.json_response({"status": {"authenticated": True, "audiences": spec["audiences"], "user": user}})
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("services.kubernetes.enrolment.issuer.RELOAD_SECONDS", 0.02)
+
+
+@pytest.fixture
+async def issuer(api: Double, tmp_path: Path) -> AsyncIterator[RunningIssuer]:
+    api.faults.append(review_token)
+    api.apply(node("node1"), node("node2"))
+    async with running_issuer(api.kubeconfig, tmp_path / "issuer") as running:
+        yield running
+
+
+def unpack(api: Double, name: str, directory: Path) -> Path:
+    directory.mkdir()
+    for file, data in api.get("Secret", f"{NAMESPACE}/{name}")["data"].items():
+        (directory / file).write_bytes(base64.b64decode(data))
+    return directory
+
+
+def certificate(credentials: Path) -> bytes:
+    return (credentials / "tls.crt").read_bytes()
+
+
+def reviews(api: Double) -> int:
+    return sum(call.plural == "tokenreviews" for call in api.calls)
+
+
+async def test_a_node_that_joins_later_gets_on_the_bus_by_itself_though_an_issuer_is_dead(
+    issuer: RunningIssuer, api: Double, tmp_path: Path
+) -> None:
+    with pytest.raises(Unavailable, match=r"there is no Node new\.example"):
+        await issuer.enrol(tmp_path / "new", "new.example")
+    issuers = ("127.0.0.1:1", issuer.config.listen)
+    config = applicant.Config(issuers=issuers, proof=tmp_path / "new", directory=tmp_path / "new/tls")
+    applying = asyncio.create_task(applicant.keep_certificate(config))
+    try:
+        api.apply(node("new.example"))
+        await wait_until((config.directory / "tls.key").exists)
+    finally:
+        await end(applying)
+    assert str(identify(config.directory)) == "agent.new-example"
+    await wait_until(lambda: issuer.lets_in(config.directory))
+
+
+async def test_a_node_gets_its_own_name_whatever_it_shows(issuer: RunningIssuer, api: Double, tmp_path: Path) -> None:
+    stolen = await issuer.enrol(tmp_path / "thief", "node2")
+    api.delete("Node", "node2")
+    api.apply(node("node2"), node("node.2"), node("node-2"))
+    await wait_until(lambda: "agent.node-2" in issuer.users)
+    await issuer.enrol(tmp_path / "thief", "node1")
+    assert str(identify(stolen)) == "agent.node1"
+    with pytest.raises(Unavailable, match=r"would be agent\.node-2, which Node node-2 is"):
+        await issuer.enrol(tmp_path / "twin", "node.2")
+
+
+async def test_a_deleted_node_stays_out_when_another_takes_its_name(
+    issuer: RunningIssuer, api: Double, tmp_path: Path
+) -> None:
+    former = await issuer.enrol(tmp_path / "former", "node1")
+    await wait_until(lambda: issuer.lets_in(former))
+    api.delete("Node", "node1")
+    await wait_until(lambda: "agent.node1" not in issuer.users)
+    api.apply(node("node1"))
+    await wait_until(lambda: "agent.node1" in issuer.users)
+    later = await issuer.enrol(tmp_path / "later", "node1")
+    await wait_until(lambda: issuer.lets_in(later))
+    assert not await issuer.lets_in(former)
+
+
+async def test_a_certificate_is_kept_until_it_is_due_or_damaged(
+    issuer: RunningIssuer, api: Double, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own = tmp_path / "node1"
+    first = certificate(await issuer.enrol(own, "node1"))
+    assert (certificate(await issuer.enrol(own, "node1")), reviews(api)) == (first, 1)
+    (own / "tls/tls.key").write_text("half")
+    second = certificate(await issuer.enrol(own, "node1"))
+    with monkeypatch.context() as aged:
+        aged.setattr("services.kubernetes.enrolment.certificates.LIFE", timedelta(days=1000))
+        third = certificate(await issuer.enrol(own, "node1"))
+    assert len({first, second, third}) == 3
+    await wait_until(lambda: issuer.lets_in(own / "tls"))
+
+
+async def test_while_the_api_server_is_away_who_has_a_certificate_goes_on(
+    issuer: RunningIssuer, api: Double, tmp_path: Path
+) -> None:
+    credentials = await issuer.enrol(tmp_path / "node1", "node1")
+    await api.stop()
+    await issuer.nats.restart()
+    await issuer.enrol(tmp_path / "node1", "node1")
+    await wait_until(lambda: issuer.lets_in(credentials))
+    with pytest.raises(Unavailable, match="the API server is unavailable"):
+        await issuer.enrol(tmp_path / "node2", "node2")
+    await api.start()
+    await issuer.enrol(tmp_path / "node2", "node2")
+
+
+async def test_an_empty_list_shuts_no_node_out(issuer: RunningIssuer, api: Double) -> None:
+    async def list_nothing(call: Call, _: web.BaseRequest) -> web.StreamResponse | None:
+        empty = {"metadata": {"resourceVersion": str(api.storage.version)}, "items": []}
+        return web.json_response(empty) if call[:2] == ("list", "nodes") else None
+
+    api.faults.append(list_nothing)
+    api.refuse("watch", "nodes", 410)
+    api.cut()
+    await wait_until(lambda: sum(call[:3] == ("get", "nodes", "node1") for call in api.calls) >= 2)
+    assert "agent.node1" in issuer.users
+
+
+async def test_a_deleted_secret_is_made_anew_and_what_it_held_is_shut_out(
+    issuer: RunningIssuer, api: Double, tmp_path: Path
+) -> None:
+    former, users = unpack(api, "cilia-admin", tmp_path / "former"), issuer.users
+    await wait_until(lambda: issuer.lets_in(former))
+    api.delete("Secret", f"{NAMESPACE}/cilia-admin")
+    await wait_until(lambda: issuer.users != users)
+    later = unpack(api, "cilia-admin", tmp_path / "later")
+    await wait_until(lambda: issuer.lets_in(later))
+    assert not await issuer.lets_in(former)
+
+
+async def test_issuers_that_start_together_agree_and_then_write_nothing(api: Double, tmp_path: Path) -> None:
+    api.faults.append(review_token)
+    api.apply(node("node1"))
+    async with AsyncExitStack() as stack:
+        starts = (stack.enter_async_context(running_issuer(api.kubeconfig, tmp_path / name)) for name in "ab")
+        one, other = await asyncio.gather(*starts)
+        writes, calls = len(api.writes), len(api.calls)
+        await wait_until(lambda: len(api.calls) > calls + 4 * len(api.all("Secret")))
+        assert len(api.writes) == writes
+        credentials = await one.enrol(tmp_path / "node1", "node1")
+        policy = unpack(api, "cilia-policy", tmp_path / "policy")
+        for each in (credentials, policy):
+            await wait_until(lambda each=each: other.lets_in(each))  # type: ignore[misc]
+    assert set(api.get("Secret", f"{NAMESPACE}/cilia-trust")["data"]) == {"ca.crt"}

@@ -1,0 +1,104 @@
+"""A cluster of Kubernetes as kubectl and helm show it."""
+
+import json
+import subprocess
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+
+
+def node(name: str, address: str, *labels: str) -> dict[str, Any]:
+    addresses = [{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": address}]
+    return {
+        "metadata": {"name": name, "labels": dict.fromkeys(labels, "")},
+        "spec": {"taints": []},
+        "status": {"addresses": addresses, "conditions": []},
+    }
+
+
+@dataclass
+class Kubernetes:
+    """Both programs, over what they keep.
+
+    Attributes:
+        values: Those of the release; None: there is none.
+        failures: Word -> what the next command that has it says, and fails with.
+        meddling: Taints that another controller puts first, each just before a patch.
+    """
+
+    nodes: list[dict[str, Any]] = field(default_factory=lambda: [node("a", "192.0.2.1"), node("b", "192.0.2.2")])
+    values: dict[str, Any] | None = None
+    secrets: dict[str, dict[str, str]] = field(default_factory=dict)
+    has_kind: bool = False
+    has_policy: bool = False
+    is_clean: bool = False
+    commands: list[list[str]] = field(default_factory=list)
+    failures: dict[str, str] = field(default_factory=dict)
+    meddling: list[str] = field(default_factory=list)
+
+    def run(self, command: list[str], *, input: str, **_: object) -> "subprocess.CompletedProcess[str]":
+        self.commands.append(command)
+        words = [word for word in command if not word.startswith("-")]
+        options = dict(word[2:].partition("=")[::2] for word in command if word.startswith("--"))
+        try:
+            for word in self.failures.keys() & words:
+                raise LookupError(self.failures.pop(word))
+            answer = (self._helm if words[0] == "helm" else self._kubectl)(words[1:], options, input)
+        except LookupError as error:
+            return subprocess.CompletedProcess(command, 1, "", error.args[0])
+        return subprocess.CompletedProcess(command, 0, answer if isinstance(answer, str) else json.dumps(answer), "")
+
+    def _helm(self, words: list[str], options: dict[str, str], text: str) -> object:
+        if words[0] == "upgrade":
+            if "dry-run" in options:
+                return "kind: DaemonSet\n"
+            self.values = json.loads(text) | dict([options["set"].split("=")] if "set" in options else [])
+            self.has_policy = self.has_kind
+        elif self.values is None:
+            raise LookupError("Error: release: not found")
+        elif words[0] == "uninstall":
+            self.values = None
+        return self.values
+
+    def _kubectl(self, words: list[str], options: dict[str, str], _: str) -> object:
+        match words:
+            case ["get", "nodes"]:
+                return {"items": self.nodes}
+            case ["get", "endpointslices"]:
+                endpoints = [{"addresses": ["192.0.2.9"]}, {"addresses": ["2001:db8::9"]}]
+                return {"items": [{"endpoints": endpoints, "ports": [{"port": 6443}]}, {"endpoints": None}]}
+            case ["get", "secret", name] if name in self.secrets:
+                return {"data": self.secrets[name]}
+            case ["get", "secret", name]:
+                raise LookupError(f'secrets "{name}" not found')
+            case ["get", policy]:
+                return policy if self.has_policy else ""
+            case ["wait", _]:
+                self.has_kind = True
+            case ["rollout", "status", "daemonset/cilia-cleanup"]:
+                self.is_clean = bool(self.values and self.values["cleanup"])
+            case ["delete", "secrets"]:
+                self.secrets.clear()
+            case ["patch", "node", name]:
+                self._patch(next(each for each in self.nodes if each["metadata"]["name"] == name), options)
+        return ""
+
+    def _patch(self, found: dict[str, Any], options: dict[str, str]) -> None:
+        if self.meddling:
+            found["spec"]["taints"].insert(0, {"key": self.meddling.pop()})
+        for step in json.loads(options["patch"]):
+            _, part, kind, index, *rest = step["path"].split("/")
+            assert (part == "status") == ("subresource" in options)
+            if step["op"] == "remove":
+                del found[part][kind][int(index)]
+            elif found[part][kind][int(index)][rest[0]] != step["value"]:
+                raise LookupError("the request is invalid")
+
+
+@pytest.fixture
+def kubernetes(monkeypatch: pytest.MonkeyPatch) -> Kubernetes:
+    fake = Kubernetes()
+    monkeypatch.delenv("CILIA_NAMESPACE", raising=False)
+    monkeypatch.setattr("cilia.commands.kubernetes.programs.subprocess.run", fake.run)
+    return fake

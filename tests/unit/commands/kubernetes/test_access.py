@@ -1,0 +1,32 @@
+"""Commands about an installation in Kubernetes."""
+
+import base64
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from cilia.commands.kubernetes.access import open_access
+from tests.unit.commands.fake_cluster import Run
+from tests.unit.commands.kubernetes.conftest import Kubernetes
+
+
+def test_credentials_are_the_users_alone_and_gone_afterwards(kubernetes: Kubernetes) -> None:
+    files = {"ca.crt": "a", "tls.crt": "b", "tls.key": "c", "cluster": "one", "nats": "nats://x,nats://y"}
+    kubernetes.secrets["cilia-admin"] = {name: base64.b64encode(text.encode()).decode() for name, text in files.items()}
+    with open_access("k8s") as (cluster, urls, directory):
+        assert (cluster, urls, (directory / "tls.key").read_text()) == ("one", ("nats://x", "nats://y"), "c")
+        assert directory.stat().st_mode & 0o077 == 0
+    assert not directory.exists()
+
+
+def test_only_status_goes_to_kubernetes_unasked(
+    cilia: Callable[..., Run], kubernetes: Kubernetes, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr("cilia.commands.local_clusters.STATE_DIRECTORY", tmp_path)
+    cilia("status")
+    monkeypatch.setenv("KUBECONFIG", __file__)
+    cilia("node", "delete", "a")
+    assert not kubernetes.commands
+    run = cilia("status")
+    assert (run.code, 'secrets "cilia-admin" not found' in run.out) == (3, True)

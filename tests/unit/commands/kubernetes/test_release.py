@@ -1,0 +1,122 @@
+"""``cilia install``, ``upgrade`` and ``uninstall``."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from cilia.commands.kubernetes.objects import CONTROL_PLANE, TAINT
+from cilia.commands.kubernetes.release import chart
+from tests.unit.commands.fake_cluster import Run
+from tests.unit.commands.kubernetes.conftest import Kubernetes, node
+
+Cilia = Callable[..., Run]
+
+
+def control_plane(kubernetes: Kubernetes) -> str:
+    return "".join(each["name"] for each in (kubernetes.values or {})["controlPlane"])
+
+
+def test_install_gives_the_chart_the_addresses_that_need_no_network(cilia: Cilia, kubernetes: Kubernetes) -> None:
+    """Trap 32: none is a Service's."""
+    assert cilia("install", "--set", "cluster=one").code == 0
+    assert kubernetes.values == {
+        "controlPlane": [{"name": "a", "address": "192.0.2.1"}, {"name": "b", "address": "192.0.2.2"}],
+        "apiServers": ["https://192.0.2.9:6443", "https://[2001:db8::9]:6443"],
+        "cluster": "one",
+    }
+    assert kubernetes.has_policy
+    assert Path(chart(), "Chart.yaml").is_file()
+
+
+@pytest.mark.parametrize(
+    ("labelled", "words", "chosen"),
+    [("", (), "abc"), ("d", (), "d"), ("bcde", (), "bcd"), ("d", ("--control-plane", "e,a,e"), "ea")],
+)
+def test_the_keys_go_to_the_named_nodes_or_to_kubernetes_own_control_plane(
+    cilia: Cilia, kubernetes: Kubernetes, labelled: str, words: tuple[str, ...], chosen: str
+) -> None:
+    kubernetes.nodes = [node(name, "192.0.2.1", *[CONTROL_PLANE] * (name in labelled)) for name in "edcba"]
+    run = cilia("install", *words)
+    assert (control_plane(kubernetes), "one replica" in run.err) == (chosen, len(chosen) == 1)
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        (("--control-plane", "c"), "'c'"),
+        (("--control-plane", "six"), "node six: its first InternalIP is '2001:db8::1'"),
+        (("--cluster", "local"), "--cluster local: a cluster of Kubernetes is k8s or k8s:CONTEXT"),
+    ],
+)
+def test_wrong_input_installs_nothing(cilia: Cilia, kubernetes: Kubernetes, words: tuple[str, ...], said: str) -> None:
+    kubernetes.nodes.append(node("six", "2001:db8::1"))
+    run = cilia("install", *words)
+    assert (run.code, said in run.err, kubernetes.values) == (2, True, None), run.err
+
+
+def test_a_dry_run_only_reads(cilia: Cilia, kubernetes: Kubernetes) -> None:
+    assert cilia("install", "--dry-run").out == "kind: DaemonSet\n"
+    assert all("get" in command or "--dry-run=server" in command for command in kubernetes.commands)
+
+
+def test_every_call_goes_to_the_named_context(cilia: Cilia, kubernetes: Kubernetes) -> None:
+    assert cilia("--cluster", "k8s:far:away", "install", "--wait").code == 0
+    assert cilia("--cluster", "k8s:far:away", "uninstall", "--yes").code == 0
+    assert {command[1] for command in kubernetes.commands} == {"--context=far:away", "--kube-context=far:away"}
+
+
+def test_install_and_upgrade_name_each_other(cilia: Cilia, kubernetes: Kubernetes) -> None:
+    assert "'cilia install' does that" in cilia("upgrade").err
+    cilia("install")
+    assert "'cilia upgrade' changes it" in cilia("install").err
+
+
+def test_a_cluster_that_does_not_answer_is_not_taken_for_an_empty_one(cilia: Cilia, kubernetes: Kubernetes) -> None:
+    kubernetes.failures["values"] = "cluster unreachable"
+    run = cilia("install")
+    assert (run.code, run.err, kubernetes.values) == (1, "cilia: helm: cluster unreachable\n", None)
+
+
+def test_a_missing_program_is_named(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "/nowhere")
+    assert cilia("install").err == "cilia: helm: there is no such program on $PATH\n"
+
+
+def test_an_upgrade_keeps_values_and_nodes_and_finishes_an_install(cilia: Cilia, kubernetes: Kubernetes) -> None:
+    kubernetes.failures["wait"] = "timed out"
+    assert (cilia("install", "--set", "cluster=one").code, kubernetes.has_policy) == (1, False)
+    kubernetes.nodes.insert(0, node("0", "192.0.2.3", CONTROL_PLANE))
+    assert cilia("upgrade", "--set", "replicas=1").code == 0
+    assert (kubernetes.values or {}).items() >= {"cluster": "one", "replicas": "1"}.items()
+    assert (control_plane(kubernetes), kubernetes.has_policy) == ("ab", True)
+
+
+def test_uninstall_leaves_nothing_of_ours_and_all_of_others(cilia: Cilia, kubernetes: Kubernetes) -> None:
+    """Trap 31: another controller adds a taint between our look and our patch."""
+    cilia("install")
+    first = kubernetes.nodes[0]
+    first["spec"]["taints"] = [{"key": TAINT}, {"key": "theirs"}, {"key": TAINT}]
+    first["status"]["conditions"] = [{"type": "NetworkUnavailable"}, {"type": "Ready"}]
+    kubernetes.secrets["cilia-authority"], kubernetes.meddling = {}, ["late"]
+    assert cilia("uninstall", "--yes").code == 0
+    assert first["spec"]["taints"] == [{"key": "late"}, {"key": "theirs"}]
+    assert first["status"]["conditions"] == [{"type": "Ready"}]
+    assert (kubernetes.is_clean, kubernetes.values, kubernetes.secrets) == (True, None, {})
+
+
+def test_uninstall_asks_first(cilia: Cilia, kubernetes: Kubernetes) -> None:
+    cilia("install")
+    assert (cilia("uninstall").code, "cleanup" in (kubernetes.values or {"cleanup": 1})) == (2, False)
+
+
+def test_a_node_that_is_not_clean_keeps_the_release_unless_forced(cilia: Cilia, kubernetes: Kubernetes) -> None:
+    cilia("install")
+    for words, code in (((), 1), (("--force",), 0)):
+        kubernetes.failures["daemonset/cilia-cleanup"] = "timed out"
+        assert (cilia("uninstall", "--yes", *words).code, kubernetes.values is None) == (code, not code)
+
+
+def test_an_uninstall_that_was_interrupted_is_finished(cilia: Cilia, kubernetes: Kubernetes) -> None:
+    kubernetes.nodes[1]["spec"]["taints"] = [{"key": TAINT}]
+    assert (cilia("uninstall", "--yes").code, kubernetes.nodes[1]["spec"]["taints"]) == (0, [])

@@ -1,0 +1,88 @@
+"""Renewal of certificates, and whose name a node gets."""
+
+from datetime import UTC, datetime, timedelta
+from itertools import permutations
+
+import pytest
+from aiohttp import web
+from cryptography import x509
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+from cilia.contracts.principals import Principal, Role
+from cilia.pki.authority import AUTHORITY_LIFE, LIFE, make_authority, read_certificate
+from cilia.tls import CERTIFICATE
+from services.kubernetes.enrolment.certificates import Files, Signer
+from services.kubernetes.enrolment.requests import AUDIENCE, NODE_NAME, User, Verdict, node_of
+from services.kubernetes.enrolment.roster import Member, admit
+
+NOW = datetime(2030, 1, 1, tzinfo=UTC)
+DAY = timedelta(days=1)
+SIGNER = Signer(make_authority("one", NOW), ("192.0.2.1",))
+POLICY, ETCD = Principal(Role.POLICY), Principal(Role.ETCD)
+AGENT = "system:serviceaccount:ours:cilia-agent"
+
+
+def generation(files: Files) -> str:
+    return read_certificate(files[CERTIFICATE]).generation
+
+
+def test_a_certificate_stays_for_half_of_its_life_and_its_successor_is_of_its_generation() -> None:
+    first = SIGNER.renew(POLICY, {}, NOW)
+    assert SIGNER.renew(POLICY, first, NOW + LIFE / 2 - DAY) == first
+    second = SIGNER.renew(POLICY, first, NOW + LIFE / 2 + DAY)
+    assert (second != first, generation(second)) == (True, generation(first))
+
+
+def test_none_is_renewed_again_and_again_while_the_authority_ends() -> None:
+    late = NOW + AUTHORITY_LIFE - 10 * DAY
+    last = SIGNER.renew(POLICY, {}, late)
+    assert SIGNER.renew(POLICY, last, late + DAY) == last
+
+
+def test_another_authority_renews_all_and_other_addresses_only_servers() -> None:
+    policy, etcd = SIGNER.renew(POLICY, {}, NOW), SIGNER.renew(ETCD, {}, NOW)
+    moved = Signer(SIGNER.authority, ("192.0.2.1", "192.0.2.2"))
+    assert moved.renew(POLICY, policy, NOW) == policy
+    assert read_certificate(moved.renew(ETCD, etcd, NOW)[CERTIFICATE]).hosts == ("192.0.2.1", "192.0.2.2")
+    assert Signer(make_authority("two", NOW), SIGNER.hosts).renew(POLICY, policy, NOW) != policy
+
+
+@pytest.mark.parametrize(
+    "content", [b"", b"nonsense", SIGNER.authority.certificate, SIGNER.issue(ETCD, "old", NOW)[CERTIFICATE]]
+)
+def test_what_is_no_certificate_of_the_principal_is_replaced_by_a_new_generation(content: bytes) -> None:
+    holder = read_certificate(SIGNER.renew(POLICY, {CERTIFICATE: content}, NOW)[CERTIFICATE])
+    assert (holder.principal, holder.generation in ("", "old")) == (POLICY, False)
+
+
+@pytest.mark.parametrize("is_of_peers", [False, True])
+def test_only_among_peers_is_a_servers_certificate_a_clients_too(is_of_peers: bool) -> None:
+    pem = Signer(SIGNER.authority, SIGNER.hosts, is_of_peers).issue(ETCD, "", NOW)[CERTIFICATE]
+    usages = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    assert (ExtendedKeyUsageOID.CLIENT_AUTH in list(usages)) == is_of_peers
+
+
+def test_of_two_nodes_with_one_name_of_ours_the_older_has_it_in_whatever_order_they_come() -> None:
+    older, younger = Member("a.b", "1", "2030-01-01T00:00:00Z"), Member("a-b", "2", "2030-01-02T00:00:00Z")
+    for members in permutations((older, younger)):
+        assert admit(members) == {Principal(Role.AGENT, "a-b"): older}
+
+
+def test_a_token_of_an_agents_pod_names_its_node() -> None:
+    assert node_of(Verdict(True, (AUDIENCE,), User(AGENT, {NODE_NAME: ["node1"]})), "ours") == "node1"
+
+
+@pytest.mark.parametrize(
+    "verdict",
+    [
+        Verdict(False, (AUDIENCE,), User(AGENT, {NODE_NAME: ["node1"]})),
+        Verdict(True, ("https://kubernetes.default.svc",), User(AGENT, {NODE_NAME: ["node1"]})),
+        Verdict(True, (AUDIENCE,), User("system:serviceaccount:theirs:cilia-agent", {NODE_NAME: ["node1"]})),
+        Verdict(True, (AUDIENCE,), User("system:serviceaccount:ours:default", {NODE_NAME: ["node1"]})),
+        Verdict(True, (AUDIENCE,), User(AGENT)),
+        Verdict(True, (AUDIENCE,), User(AGENT, {NODE_NAME: ["node1", "node2"]})),
+    ],
+)
+def test_no_other_token_does(verdict: Verdict) -> None:
+    with pytest.raises(web.HTTPForbidden):
+        node_of(verdict, "ours")
