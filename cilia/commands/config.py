@@ -47,9 +47,8 @@ def add_parser(nouns: Nouns) -> None:
         whose = parser.add_mutually_exclusive_group()
         if parser is not diff:
             whose.add_argument("--node", metavar="NAME", help="the agent of this node only (default: all agents)")
-        whose.add_argument(
-            "--service", choices=sorted((*TABLES, "hubble")), help="the replicas of a service, not agents"
-        )
+        summary = "the replicas of a service, not agents: %(choices)s"
+        whose.add_argument("--service", choices=sorted((*TABLES, "hubble")), metavar="NAME", help=summary)
     add_output(view, list[Settings])
     add_output(diff, list[Row])
 
