@@ -1,0 +1,56 @@
+"""The chart, as real helm renders it."""
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import yaml
+
+from cilia.commands.kubernetes.programs import NAMESPACE
+from cilia.commands.kubernetes.release import chart
+from laboratory.kubernetes.clients import Clients
+
+Json = dict[str, Any]
+POLICY_KIND = "--api-versions=cilium.io/v2/CiliumClusterwideNetworkPolicy"
+
+
+def values(nodes: int = 2, **more: object) -> Json:
+    """Return the values that ``cilia install`` would find, and more."""
+    found = [{"name": f"node{number}", "address": f"192.0.2.{number}"} for number in range(1, nodes + 1)]
+    return {"controlPlane": found, "apiServers": ["https://192.0.2.1:6443"], **more}
+
+
+def helm(clients: Clients, given: Json, *words: str) -> str:
+    """Run a command of helm on the chart."""
+    return clients.run("helm", *words, chart(), f"--namespace={NAMESPACE}", "--values=-", text=json.dumps(given))
+
+
+def render(clients: Clients, given: Json, *options: str) -> dict[str, Json]:
+    """Return the objects by ``Kind/name``."""
+    objects = filter(None, yaml.safe_load_all(helm(clients, given, "template", *options, "cilia")))
+    return {f"{each['kind']}/{each['metadata']['name']}": each for each in objects}
+
+
+def containers(objects: dict[str, Json]) -> Iterator[tuple[str, Json, Json]]:
+    """Yield ``component/name`` of each container, its pod's spec and its own."""
+    for each in objects.values():
+        if pod := each.get("spec", {}).get("template", {}).get("spec"):
+            for container in (*pod.get("initContainers", ()), *pod["containers"]):
+                yield f"{each['metadata']['name'].removeprefix('cilia-')}/{container['name']}", pod, container
+
+
+def expand(text: str, variables: dict[str, str]) -> str:
+    """Replace ``$(NAME)``, as a kubelet does."""
+    for name, value in variables.items():
+        text = text.replace(f"$({name})", value)
+    return text
+
+
+def environment(container: Json, node: str, address: str) -> dict[str, str]:
+    """Return a container's environment on a node."""
+    fields = {"spec.nodeName": node, "status.hostIP": address, "status.hostIPs": address}
+    found: dict[str, str] = {}
+    for each in container.get("env", ()):
+        source = each.get("valueFrom")
+        found[each["name"]] = fields[source["fieldRef"]["fieldPath"]] if source else expand(each["value"], found)
+    return found

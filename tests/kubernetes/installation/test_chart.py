@@ -1,0 +1,148 @@
+"""Objects of the chart: valid for the API server, and for the programs that they start."""
+
+import json
+from importlib import import_module, metadata
+from pathlib import Path
+
+import pytest
+import yaml
+
+from cilia.commands.kubernetes.release import chart
+from cilia.config import load, settings_of
+from cilia.contracts.principals import ELECTED
+from laboratory.kubernetes.apiserver import ApiServer
+from laboratory.kubernetes.clients import CommandFailed
+from tests.kubernetes.installation.chart import Json, containers, environment, helm, render, values
+
+EVERYTHING = values(
+    3,
+    images={"cilia": "example.com:5000/cilia", "etcd": "etcd@sha256:00", "pullSecrets": ["registry"]},
+    ipam={"mode": "kubernetes", "ipv6": "fd00:244::/48/64"},
+    settings={"log.level": "debug"},
+    agent={
+        "maxUnavailable": "10%",
+        "mountBpffs": False,
+        "settings": {"routing": "native", "maps_conntrack": 2_000_000, "uplinks": ["a", "b"], "masquerade": False},
+    },
+    services={"hubble": {"enabled": True}, "kubernetes": {"settings": {"exports": True, "retaint": True}}},
+)
+VARIANTS = {"one node": values(1), "usual": values(), "everything": EVERYTHING, "cleanup": values(cleanup=True)}
+PROGRAMS = {
+    **{f"{name}/{name}": f"services.{name}.__main__" for name in (*ELECTED, "hubble", "agent")},
+    "nats/issuer": "services.kubernetes.enrolment.__main__",
+    "agent/enrolment": "services.kubernetes.enrolment.applicant",
+    "cleanup/teardown": "services.agent.teardown",
+}
+AGENTS = ["BPF", "NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "PERFMON", "SYS_ADMIN"]
+
+
+@pytest.mark.parametrize("given", VARIANTS.values(), ids=VARIANTS)
+def test_helm_and_the_api_server_find_nothing_wrong(apiserver: ApiServer, given: Json) -> None:
+    """Trap 33: rendering passes a strict check; an unknown or doubled field fails it."""
+    assert "WARN" not in helm(apiserver, given, "lint", "--strict")
+    text = helm(apiserver, given, "template", "cilia")
+    check = ("kubectl", "create", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "--filename=-")
+    apiserver.run(*check, text=text)
+    with pytest.raises(CommandFailed, match="unknown field"):
+        apiserver.run(*check, text=text.replace("hostNetwork", "hostNetwrk"))
+
+
+@pytest.mark.parametrize("given", VARIANTS.values(), ids=VARIANTS)
+def test_each_program_knows_and_takes_all_of_its_settings(apiserver: ApiServer, given: Json) -> None:
+    started = [(name, each) for name, _, each in containers(render(apiserver, given)) if name in PROGRAMS]
+    assert started
+    for name, container in started:
+        config, variables = import_module(PROGRAMS[name]).Config, environment(container, "a.example", "192.0.2.1")
+        load(config, (), variables)
+        known = {setting.variable for setting in settings_of(config)}
+        assert {each for each in variables if each.startswith("CILIA_")} <= known, name
+
+
+def test_nothing_needs_a_network_that_cilia_makes(apiserver: ApiServer) -> None:
+    """Trap 32: no Service, no name, no pod's address; and everybody knows all servers."""
+    objects = render(apiserver, values(3, apiServers=["https://192.0.2.8:6443", "https://192.0.2.9:6443"]))
+    assert not [name for name in objects if name.startswith("Service/")]
+    assert all(pod["hostNetwork"] for _, pod, _ in containers(objects))
+    found = environment(next(each for name, _, each in containers(objects) if name == "kubernetes/kubernetes"), "", "")
+    assert found["CILIA_API_SERVERS"] == "https://192.0.2.8:6443,https://192.0.2.9:6443"
+    assert found["CILIA_NATS_URLS"] == "nats://192.0.2.1:4222,nats://192.0.2.2:4222,nats://192.0.2.3:4222"
+    assert found["CILIA_ETCD_ENDPOINTS"] == "192.0.2.1:4379,192.0.2.2:4379,192.0.2.3:4379"
+
+
+def test_containers_have_these_privileges_and_no_others(apiserver: ApiServer) -> None:
+    objects = render(apiserver, values(services={"hubble": {"enabled": True}}))
+    privileges = {}
+    for name, pod, container in containers(objects):
+        context = pod["securityContext"] | container["securityContext"]
+        assert context["readOnlyRootFilesystem"]
+        if context.get("privileged"):
+            privileges[name] = ["all"]
+            continue
+        assert (context["capabilities"]["drop"], context["allowPrivilegeEscalation"]) == (["ALL"], False)
+        if context["runAsUser"] == 0 or context["capabilities"]["add"]:
+            privileges[name] = context["capabilities"]["add"]
+    assert privileges == {
+        "agent/bpffs": ["all"],
+        "agent/cni": [],
+        "agent/agent": AGENTS,
+        "agent/enrolment": [],
+        "etcd/directory": ["CHOWN"],
+    }
+
+
+def test_ordinary_nodes_get_no_key_and_no_token_that_the_api_server_takes(apiserver: ApiServer) -> None:
+    objects = render(apiserver, values())
+    for name, pod, _ in containers(objects):
+        if name.startswith("agent/"):
+            (projected,) = (each["projected"]["sources"] for each in pod["volumes"] if "hostPath" not in each)
+            token, trust = projected
+            assert (token["serviceAccountToken"]["audience"], trust) == (
+                "cilia-issuer",
+                {"secret": {"name": "cilia-trust"}},
+            )
+        else:
+            terms = pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+            assert {term["matchFields"][0]["values"][0] for term in terms["nodeSelectorTerms"]} <= {"node1", "node2"}
+        assert pod.get("automountServiceAccountToken", True) == name.startswith("kubernetes/")
+    assert "cilia-agent" not in json.dumps([each.get("subjects") for each in objects.values()])
+
+
+def test_each_service_has_two_replicas_of_which_one_stays(apiserver: ApiServer) -> None:
+    objects = render(apiserver, values(3))
+    for name in ELECTED:
+        deployment, budget = (objects[f"{kind}/cilia-{name}"]["spec"] for kind in ("Deployment", "PodDisruptionBudget"))
+        assert (deployment["replicas"], deployment["strategy"]["rollingUpdate"]["maxUnavailable"]) == (2, 1)
+        assert (budget["maxUnavailable"], budget["selector"]) == (1, deployment["selector"])
+    ports = [port["containerPort"] for _, _, each in containers(objects) for port in each.get("ports", ())]
+    assert len(ports) == len(set(ports))
+
+
+@pytest.mark.parametrize(
+    ("given", "said"),
+    [
+        (values(0), "controlPlane is empty"),
+        (values(apiServers=[]), "apiServers is empty"),
+        (values(apiServers=["192.0.2.1:6443"]), "/apiServers/0"),
+        (values(controlPlane=[{"name": "a", "address": "a.example"}]), "/controlPlane/0/address"),
+        (values(ipam={"ipv4": "10.0.0.0/8"}), "/ipam/ipv4"),
+        (values(ipam={"ipv4": ""}), "both empty"),
+        (values(replica=3), "'replica' not allowed"),
+        (values(services={"polcy": {}}), "'polcy' not allowed"),
+    ],
+)
+def test_wrong_values_are_refused_by_name(apiserver: ApiServer, given: Json, said: str) -> None:
+    with pytest.raises(CommandFailed, match=said):
+        render(apiserver, given)
+
+
+def test_etcd_keeps_its_members_through_upgrades(apiserver: ApiServer) -> None:
+    helm(apiserver, values(1), "install", "cilia")
+    helm(apiserver, values(2), "upgrade", "cilia")
+    with pytest.raises(CommandFailed, match=r"etcd's members are node1=https://192\.0\.2\.1:4380, and can't become"):
+        helm(apiserver, values(3), "upgrade", "cilia")
+    apiserver.helm("uninstall", "cilia", "--namespace=cilia-system")
+
+
+def test_the_chart_has_the_packages_version() -> None:
+    described = yaml.safe_load(Path(chart(), "Chart.yaml").read_text())
+    assert described["version"] == described["appVersion"] == metadata.version("cilia")

@@ -1,0 +1,168 @@
+"""NATS, etcd and the issuers on three nodes, as the chart starts them, with real tokens."""
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+from nats.aio.msg import Msg
+
+from cilia.bus import BusConfig, connect_bus
+from cilia.commands.identify import identify
+from cilia.commands.kubernetes.programs import NAMESPACE
+from cilia.contracts.ids import NodeName
+from cilia.contracts.keys import Keys
+from cilia.errors import Unavailable
+from cilia.kvstore import EtcdConfig, connect_kvstore
+from cilia.kvstore.errors import NotAuthorised
+from laboratory.kubernetes.apiserver import ApiServer
+from laboratory.servers import free_port
+from laboratory.wait import block_until, wait_until
+from services.kubernetes.enrolment import applicant
+from tests.kubernetes.installation.chart import containers, render, values
+from tests.kubernetes.installation.pods import Host
+from tests.kubernetes.installation.tokens import add_node, token_of
+
+PORTS = {
+    name: free_port() for name in ("nats", "natsRoutes", "natsMonitor", "issuer", "etcd", "etcdPeers", "etcdMetrics")
+}
+ADDRESSES = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
+"""Connections come from the first, and etcd wants that address in its peers' certificates."""
+
+
+@pytest.fixture(scope="module")
+def hosts(apiserver: ApiServer, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Host]]:
+    root = tmp_path_factory.mktemp("hosts")
+    hosts = [Host(f"node{number}", each, root / each, apiserver) for number, each in enumerate(ADDRESSES)]
+    nodes = [{"name": host.name, "address": host.address} for host in hosts]
+    given = values(controlPlane=nodes, apiServers=[apiserver.url], ports=PORTS, issuer={"port": free_port()})
+    objects = render(apiserver, given)
+    apiserver.apply(*objects.values())
+    specs = {name: container for name, _, container in containers(objects)}
+    kubeconfig = str(apiserver.kubeconfig_for(NAMESPACE, "cilia-issuer"))
+    with ExitStack() as stack:
+        for host in hosts:
+            stack.enter_context(host.processes)
+            host.run(specs["nats/issuer"], CILIA_API_KUBECONFIG=kubeconfig, CILIA_DIRECTORY=str(host.root / "pki"))
+            host.mount_config(objects["ConfigMap/cilia-nats"], "etc/nats")
+            host.run(specs["nats/nats"])
+        for host in hosts:
+            host.mount_secret("cilia-etcd", "tls")
+            host.mount_secret("cilia-peers", "peers")
+            host.mount_secret("cilia-trust", "proof")
+            host.run(specs["etcd/etcd"])
+        for host in hosts:
+            for port in ("issuer", "nats", "natsRoutes"):
+                block_until(lambda: listens(host.address, PORTS[port]))  # noqa: B023
+        yield hosts
+
+
+def listens(address: str, port: int) -> bool:
+    with socket.socket() as probe:
+        return not probe.connect_ex((address, port))
+
+
+def enrol(host: Host, token: str, directory: Path) -> Path:
+    (host.root / "proof/token").write_text(token)
+    issuer = f"{host.address}:{PORTS['issuer']}"
+    applicant.apply(applicant.Config(issuers=(issuer,), proof=host.root / "proof", directory=directory), issuer)
+    return directory
+
+
+def join(host: Host, node: str, directory: Path) -> Path:
+    """Return the credentials of a new node, once the issuer has heard of it."""
+    add_node(host.apiserver, node)
+    token = token_of(host.apiserver, node)
+
+    def is_enrolled() -> bool:
+        with suppress(Unavailable):
+            enrol(host, token, directory)
+        return directory.exists()
+
+    block_until(is_enrolled)
+    return directory
+
+
+def bus_of(credentials: Path, *hosts: Host) -> BusConfig:
+    return BusConfig(urls=tuple(f"nats://{host.address}:{PORTS['nats']}" for host in hosts), tls=credentials)
+
+
+def test_only_the_token_of_an_agents_living_pod_gets_a_certificate(
+    hosts: list[Host], apiserver: ApiServer, tmp_path: Path
+) -> None:
+    assert str(identify(join(hosts[0], "a.example", tmp_path / "good"))) == "agent.a-example"
+    unbound = apiserver.kubectl("create", "token", "cilia-agent", "-n", NAMESPACE, "--audience=cilia-issuer").strip()
+    for token, reason in (
+        (token_of(apiserver, "a.example", audience=""), "no good for cilia-issuer"),
+        (token_of(apiserver, "a.example", "cilia-kubernetes"), "is of system:serviceaccount:cilia-system:cilia-kub"),
+        (token_of(apiserver, "nowhere"), "there is no Node nowhere"),
+        (unbound, "of no pod on a node"),
+        (apiserver.credentials.admin_token, "no good for cilia-issuer"),
+        ("forged", "no good for cilia-issuer"),
+    ):
+        with pytest.raises(Unavailable, match=reason):
+            enrol(hosts[0], token, tmp_path / "bad")
+    dead = token_of(apiserver, "dead")
+    apiserver.kubectl("delete", "pod", "cilia-agent.dead", "-n", NAMESPACE, "--force")
+    add_node(apiserver, "dead")
+    with pytest.raises(Unavailable, match="no good for cilia-issuer"):
+        enrol(hosts[0], dead, tmp_path / "bad")
+
+
+def test_no_node_passes_for_a_peer_of_nats_or_etcd(hosts: list[Host], tmp_path: Path) -> None:
+    def shake_hands(credentials: Path, port: int) -> None:
+        context = ssl.create_default_context(cafile=hosts[0].root / "peers/ca.crt")
+        context.load_cert_chain(credentials / "tls.crt", credentials / "tls.key")
+        context.maximum_version = ssl.TLSVersion.TLSv1_2  # in which a refusal is part of the handshake
+        with socket.create_connection((ADDRESSES[0], port), 30) as plain:
+            context.wrap_socket(plain, server_hostname=ADDRESSES[0]).close()
+
+    agent = join(hosts[0], "intruder", tmp_path / "agent")
+    for port in (PORTS["natsRoutes"], PORTS["etcdPeers"]):
+        shake_hands(hosts[1].root / "peers", port)
+        with pytest.raises(ssl.SSLError, match="ALERT"):
+            shake_hands(agent, port)
+
+
+async def test_bus_etcd_and_enrolment_go_on_without_one_of_three_nodes(hosts: list[Host], tmp_path: Path) -> None:
+    """Trap 32: the first of each list is the one that dies. This test is the module's last."""
+    policy, keys = hosts[0].mount_secret("cilia-policy", "policy"), Keys("local")
+    etcd = EtcdConfig(endpoints=tuple(f"{address}:{PORTS['etcd']}" for address in ADDRESSES), tls=policy)
+    heard: list[bytes] = []
+
+    async def note(message: Msg) -> None:
+        heard.append(message.data)
+
+    async def may_write(key: str) -> bool | None:
+        try:
+            await store.put(key, b"")
+        except (NotAuthorised, Unavailable) as error:
+            return False if isinstance(error, NotAuthorised) else None
+        return True
+
+    async def arrives(text: bytes) -> bool:
+        with suppress(Unavailable):
+            await agent.publish(agent.subjects.ack(NodeName("first")), text)
+        return text in heard
+
+    async def is_guarded() -> bool:
+        return (await may_write(f"{keys.policies}a"), await may_write(f"{keys.nodes}a")) == (True, False)
+
+    first = await asyncio.to_thread(join, hosts[1], "first", tmp_path / "first")
+    async with (
+        connect_bus(bus_of(policy, hosts[2]), cluster="local", name="policy.a") as service,
+        connect_bus(bus_of(first, *hosts[:2]), cluster="local", name="agent.first") as agent,
+        connect_kvstore(etcd) as store,
+    ):
+        await service.subscribe(service.subjects.ack(), note)
+        await wait_until(lambda: arrives(b"before"))
+        await wait_until(is_guarded)
+        hosts[0].processes.close()
+        await wait_until(lambda: arrives(b"after"))
+        await wait_until(is_guarded)
+    later = await asyncio.to_thread(join, hosts[1], "later", tmp_path / "later")
+    async with connect_bus(bus_of(later, hosts[0], hosts[2]), cluster="local", name="agent.later"):
+        pass
