@@ -15,6 +15,8 @@ from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.resources import NODES
 from services.kubernetes.config import Config
 from services.kubernetes.definitions.room import keep_registered
+from services.kubernetes.exports.flow_events import FlowEvents
+from services.kubernetes.exports.room import Exports
 from services.kubernetes.fitness import Fitness
 from services.kubernetes.node import read_node
 from services.kubernetes.nodes.room import Nodes
@@ -38,9 +40,18 @@ async def run(config: Config) -> None:
                 "nodes": members.keep,
                 "workloads": workloads.publish,
             }
+            following = members.loops()
+            if config.exports:
+                exports = Exports(
+                    resources.bus, watches, config, pods=workloads.pods, nodes=nodes, members=members.members
+                )
+                elected["exports"] = exports.keep
+                following |= exports.loops()
+            if config.flow_events:
+                elected["flow events"] = FlowEvents(workloads.pods.objects).tell
             loops = {
                 **watches.loops(),
-                **members.loops(),
+                **following,
                 "fitness": lambda: fitness.run(resources.bus),
                 "etcd": lambda: _follow_etcd(resources, ready),
                 "rows": workloads.derive,

@@ -47,6 +47,13 @@ def refusal(found: Json) -> str:
     return ""
 
 
+def without_nulls(value: Json) -> Json:
+    """Return an object without its null fields, as the server stores it."""
+    if isinstance(value, dict):
+        return {key: without_nulls(item) for key, item in value.items() if item is not None}
+    return list(map(without_nulls, value)) if isinstance(value, list) else value
+
+
 def _damaged(value: Json) -> Iterator[Json]:
     """Yield copies of a value with one thing wrong, or at least other."""
     if isinstance(value, dict):

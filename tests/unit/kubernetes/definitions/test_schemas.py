@@ -36,12 +36,6 @@ def _as_json_schema(schema: corpus.Json) -> corpus.Json:
     return {key: _as_json_schema(value) for key, value in schema.items()} | either
 
 
-def _without_nulls(value: corpus.Json) -> corpus.Json:
-    if isinstance(value, dict):
-        return {key: _without_nulls(item) for key, item in value.items() if item is not None}
-    return list(map(_without_nulls, value)) if isinstance(value, list) else value
-
-
 def _parts(schema: Schema) -> Iterator[Schema]:
     yield schema
     for inner in (*schema.get("properties", {}).values(), *filter(None, [schema.get("items")])):
@@ -55,7 +49,7 @@ def test_schemas_refuse_what_the_parsers_refuse_and_nothing_else() -> None:
     }
     too_strict, too_lax = [], []
     for found in (*corpus.damaged()[::3], *corpus.SAMPLES, *corpus.of_the_parser()):
-        reason, is_valid = corpus.refusal(found), validators[found["kind"]].is_valid(_without_nulls(found))
+        reason, is_valid = corpus.refusal(found), validators[found["kind"]].is_valid(corpus.without_nulls(found))
         if not (reason or is_valid):
             too_strict.append(found)
         elif is_valid and reason and not (corpus.LEFT_TO_THE_PARSER.search(reason) or FOR_CEL.search(reason)):

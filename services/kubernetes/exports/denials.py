@@ -1,0 +1,67 @@
+"""Denied flows of a round, added up by pod, in words that its namespace may read. Pure.
+
+Whoever reads a namespace's Events learns nothing of other namespaces from them: neither names nor
+addresses of their pods, nor names of policies that aren't its own.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from itertools import zip_longest
+from typing import Final
+
+from cilia.contracts.direction import Direction
+from cilia.contracts.flow_events import Flow
+from cilia.contracts.identities import Reserved
+from cilia.contracts.tables import policy_name
+
+MOST_TOLD: Final = 3
+"""Distinct flows that an Event names."""
+
+
+def judged_pod(flow: Flow) -> str:
+    """Return ``namespace/name`` of the pod whose policy denied a flow."""
+    return flow.source_endpoint if flow.direction is Direction.EGRESS else flow.destination_endpoint
+
+
+def describe(flow: Flow) -> str:
+    """Return a flow as the namespace of the judged pod may hear of it."""
+    own = judged_pod(flow).partition("/")[0] + "/"
+    if flow.direction is Direction.EGRESS:
+        way = f"egress to {_peer(own, flow.destination_endpoint, flow.destination_labels, flow.destination)}"
+    else:
+        way = f"ingress from {_peer(own, flow.source_endpoint, flow.source_labels, flow.source)}"
+    cause = "by a deny rule" if flow.policy else "no rule allows it"
+    if (name := policy_name(flow.policy)).startswith(own):
+        cause += f" of {name.removeprefix(own)}"
+    return f"{way} on {flow.protocol}/{flow.destination_port}, {cause}"
+
+
+def _peer(own: str, pod: str, labels: tuple[str, ...], address: str) -> str:
+    if pod.startswith(own):
+        return f"pod {pod.removeprefix(own)}"
+    if not pod and Reserved.WORLD.label in labels:
+        return address
+    return "a pod of another namespace" if pod else "an address of the cluster"
+
+
+class Denials:
+    """Denied flows by pod."""
+
+    def __init__(self) -> None:
+        self._by_pod: defaultdict[str, Counter[str]] = defaultdict(Counter)
+
+    def add(self, flow: Flow) -> None:
+        """Count a flow."""
+        self._by_pod[judged_pod(flow)][describe(flow)] += 1
+
+    def messages(self) -> Iterator[tuple[str, str]]:
+        """Yield each pod with its message, namespaces in turn: one that floods crowds out none."""
+        by_namespace: defaultdict[str, list[str]] = defaultdict(list)
+        for pod in self._by_pod:
+            by_namespace[pod.partition("/")[0]].append(pod)
+        for turn in zip_longest(*by_namespace.values()):
+            for pod in filter(None, turn):
+                flows = self._by_pod[pod]
+                told = [f"{words} ({count}x)" for words, count in flows.most_common(MOST_TOLD)]
+                more = [f"{len(flows) - MOST_TOLD} more"] if len(flows) > MOST_TOLD else []
+                yield pod, f"Policy denied {'; '.join(told + more)}"

@@ -1,0 +1,88 @@
+"""Objects that stand for our rows, in the shapes that the peer's tools read. Pure."""
+
+from collections.abc import Mapping
+from hashlib import blake2b
+from typing import Any, Final
+
+import msgspec
+from msgspec import Raw, Struct
+
+from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, Label
+from cilia.contracts.tables import Endpoint, IdentityRow, Node
+from services.kubernetes.api.objects import Metadata
+from services.kubernetes.workloads.pods import Pod
+
+Body = dict[str, Any]
+"""An object without kind, name and version."""
+
+MANAGER: Final = "cilia.io/exported"
+"""Label of the objects that are ours; others, such as the peer's, are never touched."""
+_CONTENT: Final = ("spec", "status", "security-labels")
+
+
+class Exported(Struct, frozen=True, gc=False):
+    """An object as the API server has it.
+
+    Attributes:
+        digest: Digest of all that we write; empty: it is not ours.
+    """
+
+    metadata: Metadata
+    digest: bytes
+
+
+def read_exported(text: Raw) -> Exported:
+    """Return what is kept of an object."""
+    body = msgspec.json.decode(text, type=Body)
+    is_ours = MANAGER in body["metadata"].get("labels", {})
+    return Exported(msgspec.convert(body["metadata"], Metadata), digest_of(body) if is_ours else b"")
+
+
+def digest_of(body: Body) -> bytes:
+    """Return the digest of the fields that we write, whatever their order."""
+    fields = [*map(body["metadata"].get, ("labels", "ownerReferences")), *map(body.get, _CONTENT)]
+    return blake2b(msgspec.json.encode(fields, order="sorted"), digest_size=16).digest()
+
+
+def _metadata(labels: Mapping[str, str], *owners: tuple[str, str, str]) -> Body:
+    """Return metadata; with an owner (kind, name, uid), Kubernetes collects the object after it."""
+    references = [{"apiVersion": "v1", "kind": kind, "name": name, "uid": uid} for kind, name, uid in owners]
+    return {"labels": {**labels, MANAGER: "true"}} | ({"ownerReferences": references} if references else {})
+
+
+def endpoint_object(endpoint: Endpoint, pod: Pod, identity: IdentityRow, node: Node) -> Body:
+    """Return a pod's CiliumEndpoint."""
+    addresses = {family: address for family, address in (("ipv4", endpoint.ipv4), ("ipv6", endpoint.ipv6)) if address}
+    ports = [
+        {"name": name, "protocol": protocol.upper(), "port": port} for name, protocol, port in endpoint.named_ports
+    ]
+    names = {
+        "k8s-namespace": endpoint.namespace,
+        "k8s-pod-name": endpoint.name,
+        "pod-name": f"{endpoint.namespace}/{endpoint.name}",
+    }
+    status = {
+        "id": endpoint.id,
+        "state": "ready",
+        "external-identifiers": names,
+        "identity": {"id": endpoint.identity, "labels": identity.labels},
+        "networking": {"addressing": [addresses], "node": node.ipv4},
+        "named-ports": ports,
+        "service-account": pod.service_account,
+    }
+    return {"metadata": _metadata(dict(pod.labels), ("Pod", endpoint.name, pod.uid)), "status": status}
+
+
+def identity_object(identity: IdentityRow) -> Body | None:
+    """Return the CiliumIdentity of pods; None for an identity of prefixes or nodes."""
+    labels = {f"{source}:{key}": value for source, key, value in map(Label.parse, identity.labels)}
+    namespace = labels.get(f"{DEFAULT_SOURCE}:{NAMESPACE}")
+    return None if namespace is None else {"metadata": _metadata({NAMESPACE: namespace}), "security-labels": labels}
+
+
+def node_object(node: Node, uid: str, labels: Mapping[str, str]) -> Body:
+    """Return the CiliumNode of a member, given its Node's uid and labels."""
+    addresses = [{"type": "InternalIP", "ip": each} for each in (node.ipv4, node.ipv6) if each]
+    addresses += [{"type": "CiliumInternalIP", "ip": each} for each in node.gateways]
+    spec = {"addresses": addresses, "ipam": {"podCIDRs": node.pod_cidrs}}
+    return {"metadata": _metadata(labels, ("Node", node.in_kubernetes, uid)), "spec": spec}

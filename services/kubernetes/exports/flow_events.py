@@ -1,0 +1,78 @@
+"""Events on pods whose flows policy denies: a hint for ``kubectl describe``, and no record.
+
+The elected replica is an observer like any other, in rounds. A round takes only so many flows;
+once it has them it stops listening until the next, so a flood on 5,000 nodes costs what one on 50
+does. It writes only so many Events, and a pod has one in ten minutes, whichever replica leads.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from itertools import islice
+from typing import Final
+
+from cilia.contracts.flow_events import FlowFilter, ObserveFlows
+from cilia.relay.live import Backlog, observe
+from services.kubernetes.api.objects import Metadata
+from services.kubernetes.api.resources import PODS
+from services.kubernetes.events import Events
+from services.kubernetes.exports.denials import Denials, judged_pod
+from services.kubernetes.term import Term
+from services.kubernetes.workloads.pods import Pod
+
+REASON: Final = "PolicyDenied"
+ROUND_SECONDS: Final = 10.0
+FLOWS_OF_A_ROUND: Final = 2000
+EVENTS_OF_A_ROUND: Final = 20
+PERIOD_SECONDS: Final = 600.0
+WANTED: Final = ObserveFlows(
+    (FlowFilter(reasons=("policy-denied", "denied-by-rule"), is_reply=False),), seconds=2.5, rate=10
+)
+
+
+class FlowEvents:
+    """The room.
+
+    Args:
+        pods: Live view of the pods.
+        unix_seconds: The clock by which replicas agree on a period.
+    """
+
+    def __init__(self, pods: Mapping[str, Pod], unix_seconds: Callable[[], float] = time.time) -> None:
+        self._pods = pods
+        self._unix_seconds = unix_seconds
+        self._period = 0
+        self._told: set[str] = set()
+        """Uids of the pods that have this period's Event."""
+
+    async def tell(self, term: Term) -> None:
+        """Observe and write, until cancelled."""
+        events = Events(term.api)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(events.run())
+            while True:
+                async with observe(term.bus, WANTED) as backlog:
+                    while await self._round(backlog, events):
+                        pass
+                await asyncio.sleep(ROUND_SECONDS)
+
+    async def _round(self, backlog: Backlog, events: Events) -> bool:
+        """Gather for a round and have its Events written; tell whether it had room for all."""
+        clock = asyncio.get_running_loop().time
+        denials, room, ends = Denials(), FLOWS_OF_A_ROUND, clock() + ROUND_SECONDS
+        if (period := int(self._unix_seconds() // PERIOD_SECONDS)) != self._period:
+            self._period, self._told = period, set()
+        while room > 0 and (left := ends - clock()) > 0:
+            if (batch := await backlog.get(left)) is None:
+                continue
+            for flow in batch.flows[:room]:
+                pod = self._pods.get(judged_pod(flow))
+                if pod is not None and pod.node == batch.node and pod.uid not in self._told:
+                    denials.add(flow)
+            room -= max(1, len(batch.flows))
+        for key, message in islice(denials.messages(), EVENTS_OF_A_ROUND):
+            if (pod := self._pods.get(key)) is not None:
+                namespace, _, name = key.partition("/")
+                events.warn(PODS, Metadata(name, namespace, pod.uid), REASON, message, occasion=period)
+                self._told.add(pod.uid)
+        return room > 0

@@ -1,0 +1,123 @@
+"""CiliumEndpoints, CiliumIdentities and CiliumNodes, kept as our tables say by the elected replica.
+
+Every replica watches what there is, so a new leader writes only what differs. Nothing is written
+before all tables and lists are whole. The room exists only where it is asked for.
+"""
+
+import asyncio
+from contextlib import ExitStack
+from functools import partial
+from typing import Any, Final
+
+from cilia.bus import Bus
+from cilia.contracts import tables
+from cilia.contracts.names import node_name
+from cilia.lifecycle import Loop
+from services.kubernetes.api.reflector import Reflector
+from services.kubernetes.api.resources import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, CILIUM_NODES
+from services.kubernetes.config import Config
+from services.kubernetes.exports.desired import Body, endpoint_object, identity_object, node_object, read_exported
+from services.kubernetes.exports.kind import Export, NotYet, Rate
+from services.kubernetes.node import Node
+from services.kubernetes.tables import TableStore
+from services.kubernetes.term import Term
+from services.kubernetes.watches import Watches
+from services.kubernetes.workloads.pods import Pod
+from services.kubernetes.workqueue import WorkQueue
+
+WORKERS: Final = 4
+"""Workers of a kind; so each kind has its share of the rate."""
+LONGEST_PAUSE_SECONDS: Final = 30.0
+
+
+class Exports:
+    """The room. Every replica follows the tables (``loops``); the elected one acts (``keep``).
+
+    Args:
+        members: Nodes of Cilia that came from Kubernetes.
+    """
+
+    def __init__(
+        self,
+        bus: Bus,
+        watches: Watches,
+        config: Config,
+        *,
+        pods: Reflector[Pod],
+        nodes: Reflector[Node],
+        members: TableStore[Any, tables.Node],
+    ) -> None:
+        self._pods, self._nodes, self._members = pods, nodes, members
+        self._per_second = config.exports_per_second
+        # With its node in the key: a pod that returns elsewhere may leave a row behind for a while.
+        self._endpoints = TableStore(bus, tables.ENDPOINTS, lambda _, row: f"{row.node}/{row.namespace}/{row.name}")
+        self._identities = TableStore(bus, tables.IDENTITIES, lambda number, _: str(number))
+        self._exports = (
+            Export(watches.watch(CILIUM_ENDPOINTS, read_exported), self._endpoint),
+            Export(watches.watch(CILIUM_IDENTITIES, read_exported), self._identity),
+            Export(watches.watch(CILIUM_NODES, read_exported), self._node),
+        )
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops to supervise."""
+        return {"exported endpoints": self._endpoints.run, "exported identities": self._identities.run}
+
+    async def keep(self, term: Term) -> None:
+        """Keep the objects, until cancelled."""
+        present = [each.present for each in self._exports]
+        for source in (self._pods, self._nodes, self._members, self._endpoints, self._identities, *present):
+            await source.complete.wait()
+        rate = Rate(self._per_second)
+        endpoints, identities, nodes = queues = [
+            WorkQueue(
+                each.present.resource.kind,
+                partial(each.look, term.api, rate),
+                longest_pause_seconds=LONGEST_PAUSE_SECONDS,
+            )
+            for each in self._exports
+        ]
+        with ExitStack() as stack:
+            for subscription in (
+                *(each.subscribe(queue.add) for each, queue in zip(present, queues, strict=True)),
+                self._pods.subscribe(endpoints.add),
+                self._endpoints.subscribe(lambda key: endpoints.add(key.partition("/")[2])),
+                self._identities.subscribe(identities.add),
+                self._nodes.subscribe(nodes.add),
+                self._members.subscribe(partial(self._note_member, {}, nodes, endpoints)),
+            ):
+                stack.enter_context(subscription)
+            async with asyncio.TaskGroup() as group:
+                for queue in queues:
+                    group.create_task(queue.run(WORKERS))
+
+    def _note_member(self, known: dict[str, tables.Node], nodes: WorkQueue, endpoints: WorkQueue, name: str) -> None:
+        """Queue a member's object, and its pods' if it has another address."""
+        before, after = known.pop(name, None), self._members.objects.get(name)
+        for member in filter(None, (before, after)):
+            nodes.add(member.in_kubernetes)
+        if after is not None:
+            known[name] = after
+        if before and after and before.ipv4 != after.ipv4:
+            for key, pod in self._pods.objects.items():
+                if pod.node == name:
+                    endpoints.add(key)
+
+    def _endpoint(self, key: str) -> Body | None:
+        pod = self._pods.objects.get(key)
+        row = pod and self._endpoints.objects.get(f"{pod.node}/{key}")
+        if pod is None or row is None:
+            return None
+        identity, member = self._identities.objects.get(str(row.identity)), self._members.objects.get(row.node)
+        if identity is None or member is None:
+            raise NotYet
+        return endpoint_object(row, pod, identity, member)
+
+    def _identity(self, key: str) -> Body | None:
+        row = self._identities.objects.get(key)
+        return row and identity_object(row)
+
+    def _node(self, key: str) -> Body | None:
+        node, member = self._nodes.objects.get(key), self._members.objects.get(node_name(key))
+        if node is None or member is None or member.in_kubernetes != key:
+            return None
+        return node_object(member, node.metadata.uid, node.metadata.labels)

@@ -1,0 +1,24 @@
+"""Registration of the definitions with the double."""
+
+from laboratory.kubernetes.double.server import Double
+from laboratory.services import Stage
+from laboratory.wait import wait_until
+from services.kubernetes.definitions.resources import DEFINITIONS, EDITION, EDITION_LABEL
+
+KIND, PLURAL = "CustomResourceDefinition", "customresourcedefinitions"
+
+
+async def test_what_is_missing_or_older_is_written_and_nothing_else(stage: Stage, api: Double) -> None:
+    """Trap 33: definitions are upgraded, and an older replica takes nothing back."""
+    older, same, newer, *missing = DEFINITIONS
+    for definition, edition in ((older, EDITION - 1), (same, EDITION), (newer, EDITION + 1)):
+        api.apply(
+            definition.manifest() | {"metadata": {"name": definition.name, "labels": {EDITION_LABEL: str(edition)}}}
+        )
+    api.needs_definitions = True
+    api.refuse("update", PLURAL, 403)
+    async with stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig)):
+        await wait_until(lambda: api.get(KIND, older.name)["metadata"]["labels"] == {EDITION_LABEL: str(EDITION)})
+    written = [(call.verb, call.key) for call in api.writes if call.plural == PLURAL]
+    assert written == [("update", older.name), *[("create", "")] * len(missing), ("update", older.name)]
+    assert not [call for call in api.calls if call.plural in ("ciliumendpoints", "ciliumidentities", "ciliumnodes")]

@@ -1,0 +1,65 @@
+"""Words of Events about denied flows."""
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.contracts.direction import Direction
+from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
+from cilia.contracts.ids import NodeName
+from services.kubernetes.exports.denials import Denials, describe
+
+DENIED = Flow(
+    1,
+    NodeName("node1"),
+    FlowKind.DROP,
+    FlowVerdict.DROPPED,
+    "tcp",
+    "10.0.0.5",
+    "10.0.0.6",
+    destination_port=80,
+    source_endpoint="shop/client",
+    destination_endpoint="shop/web",
+    direction=Direction.INGRESS,
+    reason="policy-denied",
+)
+DEFAULT = "on tcp/80, no rule allows it"
+
+
+@pytest.mark.parametrize(
+    ("fields", "words"),
+    [
+        ({}, f"ingress from pod client {DEFAULT}"),
+        ({"direction": Direction.EGRESS}, f"egress to pod web {DEFAULT}"),
+        ({"source_endpoint": "shop-secret/client"}, f"ingress from a pod of another namespace {DEFAULT}"),
+        (
+            {"direction": Direction.EGRESS, "destination_endpoint": "bank/vault"},
+            f"egress to a pod of another namespace {DEFAULT}",
+        ),
+        ({"source_endpoint": "", "source_labels": ("reserved:world",)}, f"ingress from 10.0.0.5 {DEFAULT}"),
+        (
+            {"source_endpoint": "", "source_labels": ("reserved:pod",)},
+            f"ingress from an address of the cluster {DEFAULT}",
+        ),
+        ({"policy": "CiliumNetworkPolicy/shop/closed"}, "ingress from pod client on tcp/80, by a deny rule of closed"),
+        ({"policy": "CiliumClusterwideNetworkPolicy//secret"}, "ingress from pod client on tcp/80, by a deny rule"),
+    ],
+)
+def test_a_namespace_hears_no_name_and_no_address_of_another(fields: dict[str, object], words: str) -> None:
+    assert describe(replace(DENIED, **fields)) == words
+
+
+def test_a_message_names_the_most_frequent_flows() -> None:
+    denials = Denials()
+    for port in (1, 2, 3, 4, 5, 5):
+        denials.add(replace(DENIED, destination_port=port))
+    ((pod, message),) = denials.messages()
+    assert pod == "shop/web"
+    assert message.startswith("Policy denied ingress from pod client on tcp/5, no rule allows it (2x); ingress")
+    assert message.endswith("on tcp/2, no rule allows it (1x); 2 more")
+
+
+def test_namespaces_take_turns() -> None:
+    denials = Denials()
+    for pod in ("loud/a", "loud/b", "loud/c", "quiet/a"):
+        denials.add(replace(DENIED, destination_endpoint=pod))
+    assert [pod for pod, _ in denials.messages()] == ["loud/a", "quiet/a", "loud/b", "loud/c"]

@@ -1,0 +1,73 @@
+"""Shapes of exported objects, and the rate at which they are written."""
+
+import asyncio
+
+import msgspec
+
+from cilia.contracts.ids import EndpointId, Identity, NodeName
+from cilia.contracts.tables import Endpoint, IdentityRow, Node
+from services.kubernetes.exports.desired import (
+    MANAGER,
+    Body,
+    digest_of,
+    endpoint_object,
+    identity_object,
+    node_object,
+    read_exported,
+)
+from services.kubernetes.exports.kind import Rate
+from services.kubernetes.workloads.pods import Pod
+from tests.fakes.clock import in_fake_time, now
+
+ONE = NodeName("one-lan")
+NODE = Node(ONE, "192.0.2.1", pod_cidrs=("10.0.1.0/24", "fd00:1::/64"), in_kubernetes="one.lan")
+IDENTITY = IdentityRow(("k8s:app=web", "k8s:io.kubernetes.pod.namespace=shop", "named-port:http/TCP/80"))
+ENDPOINT = Endpoint(ONE, EndpointId(7), Identity(300), "", "fd00:1::9", "shop", "web", (("http", "TCP", 80),))
+POD = Pod(ONE, "mirror", "static", (("app", "web"),), "default", ())
+
+
+def digest_as_read(body: Body, **metadata: object) -> bytes:
+    stored = body | {"kind": "Any", "metadata": body["metadata"] | {"name": "a", "resourceVersion": "5", **metadata}}
+    return read_exported(msgspec.Raw(msgspec.json.encode(stored, order="sorted"))).digest
+
+
+def test_an_endpoint_belongs_to_its_pod_and_has_the_addresses_that_there_are() -> None:
+    found = endpoint_object(ENDPOINT, POD, IDENTITY, NODE)
+    assert found["metadata"] == {
+        "labels": {"app": "web", MANAGER: "true"},
+        "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "web", "uid": "mirror"}],
+    }
+    assert found["status"]["networking"] == {"addressing": [{"ipv6": "fd00:1::9"}], "node": "192.0.2.1"}
+    assert found["status"]["named-ports"] == [{"name": "http", "protocol": "TCP", "port": 80}]
+
+
+def test_only_identities_of_pods_have_objects() -> None:
+    labels = {"k8s:app": "web", "k8s:io.kubernetes.pod.namespace": "shop", "named-port:http/TCP/80": ""}
+    assert (identity_object(IDENTITY) or {})["security-labels"] == labels
+    assert identity_object(IdentityRow(("cidr:10.0.0.0/8", "reserved:world"))) is None
+
+
+def test_a_node_has_its_addresses_gateways_and_blocks() -> None:
+    spec = node_object(NODE, "uid", {})["spec"]
+    addresses = [("InternalIP", "192.0.2.1"), ("CiliumInternalIP", "10.0.1.1"), ("CiliumInternalIP", "fd00:1::1")]
+    assert [(each["type"], each["ip"]) for each in spec["addresses"]] == addresses
+    assert spec["ipam"] == {"podCIDRs": NODE.pod_cidrs}
+
+
+def test_an_object_reads_as_the_same_whatever_the_server_adds() -> None:
+    body = endpoint_object(ENDPOINT, POD, IDENTITY, NODE)
+    assert digest_as_read(body, annotations={"a": "b"}) == digest_of(body)
+    assert digest_as_read(body, ownerReferences=[]) not in (digest_of(body), b"")
+    assert digest_as_read(body, labels={"app": "web"}) == b""
+
+
+@in_fake_time
+async def test_turns_come_evenly_and_a_quiet_time_saves_none_up() -> None:
+    rate = Rate(2)
+    await asyncio.sleep(100)
+
+    async def turn() -> float:
+        await rate.wait()
+        return now()
+
+    assert await asyncio.gather(*(turn() for _ in range(4))) == [100, 100.5, 101, 101.5]
