@@ -7,7 +7,6 @@ from typing import Final
 
 from cilia.backoff import Backoff
 from cilia.errors import Refused, Unavailable
-from cilia.pace import Pace
 from services.kubernetes.api.errors import Conflict
 
 log = logging.getLogger(__name__)
@@ -37,10 +36,6 @@ class WorkQueue:
         self._retries: dict[str, tuple[Backoff, asyncio.TimerHandle]] = {}
         self._quiet_until = 0.0
 
-    def __len__(self) -> int:
-        """Return the number of objects that aren't done."""
-        return len(self._waiting | self._taken | self._retries.keys())
-
     def add(self, key: str) -> None:
         """Have an object looked at, after the look that is under way."""
         if key not in self._waiting:
@@ -59,7 +54,6 @@ class WorkQueue:
                 timer.cancel()
 
     async def _work(self) -> None:
-        pace = Pace()
         while True:
             key = await self._queue.get()
             self._waiting.remove(key)
@@ -68,7 +62,7 @@ class WorkQueue:
             self._taken.remove(key)
             if key in self._waiting:
                 self._queue.put_nowait(key)
-            await pace.keep()
+            await asyncio.sleep(0)
 
     async def _attempt(self, key: str) -> bool:
         try:

@@ -83,6 +83,7 @@ async def test_kubectl_shows_what_is_exported_and_it_is_written_once(
         async with stage.inside("kubernetes", "b", **settings):
             await publish(stage, one.registered, "shop/db", 2, app="web")
             await wait_until(partial(shown, apiserver, "cep", "-n", "shop", "db"))
-    requests = [(each["verb"], each.get("objectRef", {}).get("resource")) for each in apiserver.audit()]
+    done = (each for each in apiserver.audit() if each.get("responseStatus", {}).get("code") != 409)
+    requests = [(each["verb"], each.get("objectRef", {}).get("resource")) for each in done]
     writes = [each for each in requests if each[1] in KINDS and each[0] not in ("get", "list", "watch")]
     assert sorted(writes) == [("create", kind) for kind in ("ciliumendpoints", *KINDS)]

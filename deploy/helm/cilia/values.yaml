@@ -87,6 +87,7 @@ services:
   identity: {port: 9971, settings: {}, resources: &small {requests: {cpu: 10m, memory: 96Mi}}}
   ipam: {port: 9972, settings: {}, resources: *small}
   # {exports: true} writes CiliumEndpoints, CiliumIdentities and CiliumNodes;
+  # {flow_events: true} gives pods Events about denied flows;
   # {retaint: true} taints a node again whose agent has stopped.
   kubernetes: {port: 9973, settings: {}, resources: *small}
   loadbalancer: {port: 9974, settings: {}, resources: *small}

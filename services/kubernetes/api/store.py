@@ -20,11 +20,14 @@ class Store(Generic[T]):
         return self._objects
 
     @contextmanager
-    def subscribe(self, changed: Callable[[str], None]) -> Iterator[None]:
+    def subscribe(self, changed: Callable[[str], None], *, from_now: bool = False) -> Iterator[None]:
         """Have ``changed`` called with the key of each object that there is, and then of each that
         comes, changes or goes. It notes the key, and leaves the work to a loop.
+
+        Args:
+            from_now: Not for those that there are: the caller goes through them at its own pace.
         """
-        for key in self._objects:
+        for key in () if from_now else self._objects:
             changed(key)
         self._subscribers.append(changed)
         try:

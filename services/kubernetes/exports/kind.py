@@ -50,8 +50,8 @@ class Export:
         try:
             if self._differs(key):
                 await rate.wait()
-            if self._differs(key):  # still: a short-lived pod may have gone meanwhile
-                await self._write(api, key)
+                if self._differs(key):  # still: a short-lived pod may have gone meanwhile
+                    await self._write(api, key)
         except NotYet:
             return False
         return True

@@ -5,6 +5,7 @@ before all tables and lists are whole. The room exists only where it is asked fo
 """
 
 import asyncio
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from typing import Any, Final
@@ -13,8 +14,10 @@ from cilia.bus import Bus
 from cilia.contracts import tables
 from cilia.contracts.names import node_name
 from cilia.lifecycle import Loop
+from cilia.pace import Pace
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, CILIUM_NODES
+from services.kubernetes.api.store import Store
 from services.kubernetes.config import Config
 from services.kubernetes.exports.desired import Body, endpoint_object, identity_object, node_object, read_exported
 from services.kubernetes.exports.kind import Export, NotYet, Rate
@@ -76,16 +79,21 @@ class Exports:
             )
             for each in self._exports
         ]
+        causes: tuple[tuple[Store[Any], Callable[[str], None]], ...] = (
+            *((each, queue.add) for each, queue in zip(present, queues, strict=True)),
+            (self._pods, endpoints.add),
+            (self._endpoints, lambda key: endpoints.add(key.partition("/")[2])),
+            (self._identities, identities.add),
+            (self._nodes, nodes.add),
+            (self._members, partial(self._note_member, {}, nodes, endpoints)),
+        )
         with ExitStack() as stack:
-            for subscription in (
-                *(each.subscribe(queue.add) for each, queue in zip(present, queues, strict=True)),
-                self._pods.subscribe(endpoints.add),
-                self._endpoints.subscribe(lambda key: endpoints.add(key.partition("/")[2])),
-                self._identities.subscribe(identities.add),
-                self._nodes.subscribe(nodes.add),
-                self._members.subscribe(partial(self._note_member, {}, nodes, endpoints)),
-            ):
-                stack.enter_context(subscription)
+            pace = Pace()  # a million keys at once would cost the lease
+            for store, changed in causes:
+                stack.enter_context(store.subscribe(changed, from_now=True))
+                for key in list(store.objects):
+                    changed(key)
+                    await pace.keep()
             async with asyncio.TaskGroup() as group:
                 for queue in queues:
                     group.create_task(queue.run(WORKERS))
