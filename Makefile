@@ -39,7 +39,8 @@ pictures: ## take docs/web from the page, in both themes and three widths
 compose: setup ## compose.yaml from end to end, on a Docker engine of its own; some ten minutes
 	@$(PYTHON) -m tests.compose
 
-kubernetes: setup ## Cilia on real Kubernetes with two nodes, and upstream's conformance; about an hour
+kubernetes: ## Cilia on real Kubernetes with two nodes, and upstream's conformance; about an hour
+	@tools/bootstrap runtimes
 	@$(PYTHON) -m tests.kubernetes
 
 scan: setup ## packages that the images carry, and which vulnerabilities of them are known

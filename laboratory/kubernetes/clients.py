@@ -8,17 +8,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from laboratory.errors import CommandFailed
 from laboratory.kubernetes.binaries import find_binaries
 
 SECONDS: Final = 900.0
-
-
-class CommandFailed(AssertionError):
-    """A client ended with an error; ``stderr`` is what it said."""
-
-    def __init__(self, command: Sequence[str], done: "subprocess.CompletedProcess[str]") -> None:
-        super().__init__(f"{' '.join(command)}: exit {done.returncode}\n{done.stdout[-4000:]}{done.stderr[-4000:]}")
-        self.stderr = done.stderr
 
 
 class Clients:

@@ -47,7 +47,7 @@ def check_machine() -> None:
     find_binaries()
     for name in ("containerd", "ctr", "runc", "etcd", "etcdctl", "/usr/lib/cni/loopback"):
         if shutil.which(name) is None:
-            raise NoKubernetes(f"{name} is not installed; 'make setup' installs it")
+            raise NoKubernetes(f"{name} is not installed; 'tools/bootstrap runtimes' installs it")
     if not (CGROUPS / "unified").is_dir():
         raise NoKubernetes(f"nodes are made for cgroup v1 with v2 at {CGROUPS}/unified")
 

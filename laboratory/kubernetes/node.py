@@ -10,8 +10,8 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
+from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import command_line
-from laboratory.kubernetes.clients import CommandFailed
 from laboratory.kubernetes.daemon import Daemon
 from laboratory.layout import Layout, netns_path
 from laboratory.namespaces import ip

@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from laboratory.errors import CommandFailed
 from laboratory.wait import NotInTime, block_until
 from tests.compose.packages import CACHE, environment
 from tools.kernels.images import CannotPrepare
@@ -23,13 +24,6 @@ IMAGES: Final = Path(__file__).with_name("images.sh")
 CGROUPS: Final = Path("/sys/fs/cgroup")
 WITH_US: Final = ("setpriv", "--pdeathsig", "KILL")
 """Prefix of a command that ends when we do, however that is."""
-
-
-class CommandFailed(AssertionError):
-    """A command in the engine's namespaces ended with an error."""
-
-    def __init__(self, command: tuple[str, ...], done: "subprocess.CompletedProcess[str]") -> None:
-        super().__init__(f"{' '.join(command)}: exit {done.returncode}\n{done.stdout[-4000:]}{done.stderr[-4000:]}")
 
 
 class Engine:

@@ -13,10 +13,10 @@ from tests.kubernetes.scenarios.installation import Installation
 from tests.kubernetes.scenarios.manifests import SERVICE_PORT, admit, of_app, pod, service
 from tests.kubernetes.scenarios.namespace import SECONDS
 from tests.kubernetes.scenarios.shop import Shop
-from tests.kubernetes.scenarios.traffic import is_kept_from, reaches, wait_for_answers
+from tests.kubernetes.scenarios.traffic import ask_on, is_kept_from, reaches, wait_for_answers
 
 pytestmark = pytest.mark.timeout(1500)
-AGENT_IS_READY = "busybox wget -qO- http://%s:9962/healthz 2>&1; echo exit $?"
+AGENT_PORT = 9962
 
 
 def test_all_goes_on_without_the_api_server_even_an_agents_start(installation: Installation, shop: Shop) -> None:
@@ -27,7 +27,7 @@ def test_all_goes_on_without_the_api_server_even_an_agents_start(installation: I
         try:
             installation.signal("KILL", "agent", node.name)
             block_until(lambda: node.containers().keys() - before, seconds=SECONDS)
-            block_until(lambda: "exit 0" in node.run("sh", "-c", AGENT_IS_READY % node.underlay.ipv4), seconds=SECONDS)
+            block_until(lambda: "200 OK" in ask_on(node, node.underlay.ipv4, AGENT_PORT, "/healthz"), seconds=SECONDS)
             assert is_kept_from(shop.stranger, shop.web)
         finally:
             cluster.control_plane.start()
@@ -87,8 +87,7 @@ def test_the_watcher_starts_with_maps_and_a_list_that_name_a_dead_api_server(
     hub, spare = f"-n {cluster.layout.hub}", f"{SPARE_ADDRESS}/{UNDERLAY_PREFIX} dev br0"
 
     def nodes_reach_the_service() -> bool:
-        script = f"timeout 2 bash -c '</dev/tcp/{SERVICE_ADDRESS}/443' 2>&1; echo exit $?"
-        return all("exit 0" in node.run("sh", "-c", script) for node in cluster.nodes)
+        return all("HTTPS server" in ask_on(node, SERVICE_ADDRESS, 443) for node in cluster.nodes)
 
     ip(hub, [f"addr add {spare}"])
     control_plane.apiserver.kill()

@@ -22,7 +22,7 @@ from tests.kubernetes.scenarios.manifests import (
     service,
 )
 from tests.kubernetes.scenarios.namespace import TIMEOUT, Namespace
-from tests.kubernetes.scenarios.traffic import fetch, steady_requests, wait_for_answers
+from tests.kubernetes.scenarios.traffic import ask_on, fetch, steady_requests, wait_for_answers
 
 WEB = (pod("web1", "node1", app="web"), pod("web2", "node2", app="web"))
 BOTH = {"web1", "web2"}
@@ -46,8 +46,8 @@ def test_a_cluster_ip_spreads_over_the_pods_that_are_there(cluster: KubernetesCl
     for address in (ipv4, ipv6):
         wait_for_answers(client, address, SERVICE_PORT, BOTH)
     for node in cluster.nodes:
-        for host in (ipv4, f"[{ipv6}]"):
-            assert node.run("busybox", "timeout", "20", "busybox", "wget", "-qO-", f"http://{host}").strip() in BOTH
+        for address in (ipv4, ipv6):
+            block_until(lambda: ask_on(node, address, SERVICE_PORT).endswith(("web1\n", "web2\n")))  # noqa: B023
     namespace.kubectl("delete", "pod", "web1")
     wait_for_answers(client, ipv4, SERVICE_PORT, {"web2"})
     namespace.kubectl("delete", "service", "web")

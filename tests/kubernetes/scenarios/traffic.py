@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from laboratory.attempts import get
+from laboratory.kubernetes.node import Node
 from laboratory.machine import Machine
 from laboratory.wait import block_until
 from tests.kubernetes.scenarios.manifests import PORT
@@ -21,6 +22,12 @@ SILENCE_SECONDS: Final = 1.5
 def fetch(client: Machine, address: str, port: int = PORT, *, seconds: float = ANSWER_SECONDS) -> str | None:
     """Return the name of the pod that answers; None if none does."""
     return asyncio.run(get(client, address, port, seconds=seconds))
+
+
+def ask_on(node: Node, address: str, port: int, path: str = "/") -> str:
+    """Return all of the answer that a process of a node gets; only its sockets are balanced."""
+    request = f"exec 3<>/dev/tcp/{address}/{port} && printf 'GET {path} HTTP/1.0\\r\\n\\r\\n' >&3 && cat <&3"
+    return node.run("sh", "-c", f'timeout {ANSWER_SECONDS} bash -c "{request}" || true')
 
 
 def reaches(client: Machine, server: Machine) -> bool:
