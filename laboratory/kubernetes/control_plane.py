@@ -22,6 +22,8 @@ SERVICE_ADDRESS: Final = "10.96.0.1"
 """ClusterIP of the service ``kubernetes``."""
 POD_CIDRS: Final = ("10.244.0.0/16", "fd00:244::/48")
 ETCD: Final = "http://127.0.0.1:2379"
+ETCD_OPTIONS: Final = ("--unsafe-no-fsync", "--experimental-watch-progress-notify-interval=5s")
+"""Options of etcd; the second is kubeadm's, and keeps the API server's caches of quiet kinds new."""
 START_SECONDS: Final = 180.0
 
 
@@ -48,7 +50,7 @@ class ControlPlane:
             advertised: Backend of the service ``kubernetes``.
         """
         if not self.etcd.pid:
-            self.etcd.start([*self.enter, "etcd", f"--data-dir={self._data}", "--unsafe-no-fsync"])
+            self.etcd.start([*self.enter, "etcd", f"--data-dir={self._data}", *ETCD_OPTIONS])
         if not self.apiserver.pid:
             options = {
                 "etcd-servers": ETCD,

@@ -24,6 +24,8 @@ BOOT: Final = Path(__file__).with_suffix(".sh")
 UNSHARE: Final = "unshare --mount --propagation private --pid --mount-proc --cgroup --ipc --uts --fork --kill-child"
 DNS: Final = "10.96.0.10"
 """Address that pods ask for names; nobody serves it unless a test does."""
+CPU_SHARES: Final = 4096
+"""Weight of four processes; by default all of a node would get as much as one of the machine's."""
 STATIC_PODS: Final = "/etc/kubernetes/manifests"
 CONTAINERD: Final = f"""
 version = 2
@@ -90,11 +92,7 @@ class Node:
         """Start it in its network namespace, and wait until containerd answers."""
         mac = ":".join(f"{byte:02x}" for byte in (2, 0, *IPv4Address(self.underlay.ipv4).packed))
         ip(f"-n {self.network}", [f"link set eth0 address {mac}"])  # the same after each boot
-        for hierarchy in _hierarchies():
-            (hierarchy / self.network).mkdir(exist_ok=True)
-            for name in ("cpuset.cpus", "cpuset.mems"):  # of cgroup v1: nobody may join before
-                if (hierarchy / name).exists():
-                    (hierarchy / self.network / name).write_text((hierarchy / name).read_text())
+        self._create_cgroups()
         options = {
             "config": "/etc/kubernetes/kubelet.json",
             "kubeconfig": "/etc/kubernetes/kubelet.conf",
@@ -146,6 +144,16 @@ class Node:
             return Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
 
         return int(block_until(children)[0])
+
+    def _create_cgroups(self) -> None:
+        for hierarchy in _hierarchies():
+            own = hierarchy / self.network
+            own.mkdir(exist_ok=True)
+            for name in ("cpuset.cpus", "cpuset.mems"):  # nobody may join before
+                if (own / name).exists():
+                    (own / name).write_text((hierarchy / name).read_text())
+            if (own / "cpu.shares").exists():
+                (own / "cpu.shares").write_text(str(CPU_SHARES))
 
     def _join_cgroups(self) -> list[str]:
         """Return the prefix that moves a command to the node's cgroups."""
