@@ -31,6 +31,8 @@ class InspectPolicies(Message, frozen=True):
     """Earliest revision to look at; the replica waits for it, bounded."""
     proposed: dict[str, str] = {}
     """Key -> document to look at in place of what is stored."""
+    counts_nodes: bool = False
+    """``policy.states`` shall tell each one's :class:`Spread`, which takes longer."""
 
 
 class PolicyState(Message, frozen=True):
@@ -44,10 +46,18 @@ class PolicyState(Message, frozen=True):
     unenforced: tuple[str, ...] = ()
 
 
+class Spread(Message, frozen=True):
+    """Numbers of the nodes that have endpoints which a policy is for, and of those that lack it."""
+
+    nodes: int = 0
+    late: int = 0
+
+
 class PolicyStates(Message, frozen=True):
     """Answer to ``policy.states``, by key."""
 
     states: dict[str, PolicyState]
+    spreads: dict[str, Spread] = {}
 
 
 class IdlePolicies(Message, frozen=True):

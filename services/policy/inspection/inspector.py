@@ -7,6 +7,7 @@ a change waits for no list.
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence, Set
+from functools import cache
 from itertools import islice
 from typing import Final, TypeVar
 
@@ -24,6 +25,7 @@ from cilia.contracts.inspection import (
     PolicySummary,
     SelectorUse,
     SelectorUses,
+    Spread,
 )
 from cilia.contracts.messages import Empty
 from cilia.contracts.realisation import WaitRealised
@@ -74,7 +76,9 @@ class Inspector:
 
     async def states(self, request: InspectPolicies) -> PolicyStates:
         """Tell the states of some policies."""
-        return PolicyStates(await self._states(await self._read(request), await self._stragglers()))
+        policies, late = await self._read(request), await self._stragglers()
+        spreads = await self._spreads(policies, frozenset(late)) if request.counts_nodes else {}
+        return PolicyStates(await self._states(policies, late), spreads)
 
     async def summary(self, _: Empty) -> PolicySummary:
         """Tell the state of all policies together."""
@@ -139,6 +143,16 @@ class Inspector:
             await pace.keep()
         return states
 
+    async def _spreads(self, policies: Mapping[str, Traits], late: Set[NodeName]) -> dict[str, Spread]:
+        counts, spreads, pace = self._informer.nodes.counts, {}, Pace()
+        is_proven = cache(self._informer.ledger.is_proven)  # many policies are of one revision
+        selected = self._in_turns([*policies], lambda key: self._select(policies[key].subjects or ()))
+        async for key, (identities, _) in selected:
+            nodes, revision = {node for each in identities for node in counts.get(each, ())}, self._revision_of(key)
+            spreads[key] = Spread(len(nodes), sum(not is_proven(node, revision) for node in nodes & late))
+            await pace.keep()
+        return spreads
+
     def _select(self, selectors: Iterable[Selector]) -> tuple[Set[Identity], int]:
         """Return the identities that one of some selectors selects, and how many endpoints."""
         engine, counts = self._informer.resolver.current(), self._informer.nodes.counts
@@ -156,9 +170,11 @@ class Inspector:
         """Tell whether a node that is late lacks a policy, or the mode under which it stands."""
         if subjects is not None and subjects.isdisjoint(self._informer.nodes.on(node)):
             return False
+        return not self._informer.ledger.is_proven(node, self._revision_of(key))
+
+    def _revision_of(self, key: str) -> Revision:
         stored = self._informer.stored
-        revisions = (stored[each].revision for each in (key, ENFORCEMENT_KEY) if each in stored)
-        return not self._informer.ledger.is_proven(node, max(revisions, default=Revision(0)))
+        return max((stored[each].revision for each in (key, ENFORCEMENT_KEY) if each in stored), default=Revision(0))
 
     async def _stragglers(self) -> tuple[NodeName, ...]:
         try:
