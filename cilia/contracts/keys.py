@@ -28,7 +28,8 @@ key                                            value                      lease 
 ``<root>/services/<kind>/<namespace>/<name>``  :class:`~.service_objects. none       loadbalancer
                                                ServiceObject`
 ``<root>/loadbalancer/...``                    allocations, marks and     none       loadbalancer
-                                               health; nobody else reads
+                                               health; only Kubernetes'
+                                               watcher reads, allocations
 ``<root>/fences/<owner>``                      empty: its revision is     none       kubernetes
                                                a :class:`~.origins.
                                                Fence`'s token
@@ -114,6 +115,8 @@ class Keys:
         """Prefix outside of the root, so that those who mirror the root are spared the history."""
         self.services = self.root + "services/"
         self.loadbalancer = self.root + "loadbalancer/"
+        self.allocations = self.loadbalancer + "allocations/"
+        """Prefix before ``<namespace>/<name>``; the field ``service`` is a service's row."""
         self.service_revisions = f"cilia/history/v1/{cluster}/services/"
         self.flows = f"cilia/flows/v1/{cluster}/"
         """Prefix outside of the root, so that those who mirror the root are spared the flows."""

@@ -22,6 +22,7 @@ class BadPolicy(PolicyError):
         value: What stands there, shortened.
         reason: What is wrong with it.
         line, column: Where it stands in the text, from 1; 0 if unknown.
+        without_place: Field, value and reason, for one who has never seen the text.
         others: Further errors that were found in the same object.
     """
 
@@ -33,7 +34,8 @@ class BadPolicy(PolicyError):
         self.others: list[BadPolicy] = []
         where = f"{source}:{self.line}:{self.column}" if self.line else source
         is_telling = path and value is not None and not isinstance(value, dict | list) and not _has(reason, self.value)
-        text = ": ".join(filter(None, (where, path, self.value if is_telling else "", reason)))
+        self.without_place = ": ".join(filter(None, (path, self.value if is_telling else "", reason)))
+        text = ": ".join(filter(None, (where, self.without_place)))
         super().__init__(f"{text} (in {name})" if name else text)
 
 

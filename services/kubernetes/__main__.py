@@ -18,6 +18,7 @@ from services.kubernetes.definitions.room import keep_registered
 from services.kubernetes.exports.flow_events import FlowEvents
 from services.kubernetes.exports.room import Exports
 from services.kubernetes.fitness import Fitness
+from services.kubernetes.imports.room import Imports
 from services.kubernetes.node import read_node
 from services.kubernetes.nodes.room import Nodes
 from services.kubernetes.term import Work, in_office
@@ -38,6 +39,7 @@ async def run(config: Config) -> None:
             elected: dict[str, Work] = {
                 "definitions": keep_registered,
                 "nodes": members.keep,
+                "imports": Imports(config.cluster, watches, metrics).run,
                 "workloads": workloads.publish,
             }
             following = members.loops()

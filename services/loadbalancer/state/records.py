@@ -1,4 +1,4 @@
-"""Records below ``<root>/loadbalancer/``, in JSON, which nobody else reads."""
+"""Records below ``<root>/loadbalancer/``, in JSON; others read only ``Allocation.service``."""
 
 from collections.abc import Iterator
 from socket import IPPROTO_TCP
@@ -21,8 +21,6 @@ class OwnKeys(Keys):
         super().__init__(cluster)
         self.head = self.loadbalancer + "head"
         self.precedence = self.loadbalancer + "precedence"
-        self.allocations = self.loadbalancer + "allocations/"
-        """Prefix before ``<namespace>/<name>``."""
         self.marks = self.loadbalancer + "marks/"
 
     def mark(self, service: str, tag: str) -> str:

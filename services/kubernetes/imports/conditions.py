@@ -1,0 +1,99 @@
+"""Conditions that objects should have, and the patch that gives them those. Pure."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.contracts import inspection
+from cilia.contracts.inspection import PolicyState, Spread
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.policy.language.documents import describe_enforced_part
+from services.kubernetes.imports.inventory import Addresses
+from services.kubernetes.imports.objects import Condition, Imported
+from services.kubernetes.imports.services import SATISFIED
+
+VALID: Final = "Valid"
+IN_FORCE: Final = "InForce"
+TRUE, FALSE = "True", "False"
+MOST_NAMED: Final = 3
+MOST_MESSAGE: Final = 2048
+
+Wanted = Mapping[str, Condition | None]
+"""Type -> condition, without generation and time; None: there shall be none."""
+
+_REASONS: Final = {ProblemCode.CONFLICT: "Conflict", ProblemCode.EXHAUSTED: "NoRoom"}
+_WITHOUT_EFFECT: Final = {
+    inspection.Condition.UNREADABLE: ("Unreadable", "this version of the policy service can't read it"),
+    inspection.Condition.SHADOW: ("Shadow", "it is in shadow, and only tells what it would do"),
+    inspection.Condition.OFF: ("EnforcementOff", "the enforcement mode is never"),
+    inspection.Condition.AUDITED: ("Audited", "it is audited: what it would deny is reported, and let through"),
+}
+ACCEPTED: Final = Condition(VALID, TRUE, "Accepted", "accepted")
+
+
+def refused(problem: Problem) -> Condition:
+    """Return the condition of an object that is refused."""
+    return Condition(VALID, FALSE, _REASONS.get(problem.code, "Invalid"), problem.message[:MOST_MESSAGE])
+
+
+def of_refused_policy(problem: Problem, *, has_former: bool) -> Wanted:
+    """Return the conditions of a policy that is refused."""
+    text = "the version that was accepted last stays in force" if has_former else "no version of it is in force"
+    return {VALID: refused(problem), IN_FORCE: Condition(IN_FORCE, FALSE, "Refused", text)}
+
+
+def of_policy(found: Imported, state: PolicyState, spread: Spread) -> Wanted:
+    """Return the conditions of a policy that is stored."""
+    partly = Condition(VALID, TRUE, "PartlyEnforced", describe_unenforced(state.unenforced))
+    return {VALID: partly if state.unenforced else ACCEPTED, IN_FORCE: _in_force(found, state, spread)}
+
+
+def describe_unenforced(paths: Sequence[str]) -> str:
+    """Return what becomes of the rules with fields that Cilia doesn't enforce."""
+    told = [f"{path} is not enforced, so {describe_enforced_part(path)}" for path in paths[:MOST_NAMED]]
+    others = [f"nor are {len(paths) - MOST_NAMED} more fields"] if len(paths) > MOST_NAMED else []
+    return "; ".join(told + others)[:MOST_MESSAGE]
+
+
+def _in_force(found: Imported, state: PolicyState, spread: Spread) -> Condition:
+    for condition, (reason, message) in _WITHOUT_EFFECT.items():
+        if condition in state.conditions:
+            return Condition(IN_FORCE, FALSE, reason, message)
+    text = f"in force on {spread.nodes - spread.late} of {spread.nodes} nodes"
+    if not spread.late:
+        return Condition(IN_FORCE, TRUE, "Realised", text if spread.nodes else f"{text}: it selects no pod")
+    former = found.status.condition(IN_FORCE)
+    if former and (former.status, former.observed_generation) == (TRUE, found.metadata.generation):
+        return former  # a replica of policy that is younger than the acknowledgements lacks them
+    return Condition(IN_FORCE, FALSE, "Pending", f"{text}; waiting for {', '.join(state.stragglers)}")
+
+
+def patch_conditions(found: Imported, wanted: Wanted, now: str) -> dict[str, object]:
+    """Return the patch of a status, empty if it is as wanted. Others' conditions stay, and a time
+    changes only with its condition's status.
+    """
+    conditions = {each.type: each for each in found.status.conditions}
+    for kind, new in wanted.items():
+        old = conditions.get(kind)
+        if new is None:
+            conditions.pop(kind, None)
+        else:
+            since = old.last_transition_time if old and old.status == new.status else ""
+            conditions[kind] = replace(
+                new, observed_generation=found.metadata.generation, last_transition_time=since or now
+            )
+    is_same = tuple(conditions.values()) == found.status.conditions
+    return {} if is_same else {"conditions": [*conditions.values()]}
+
+
+def patch_service(found: Imported, held: Addresses, now: str) -> dict[str, object]:
+    """Return the patch that gives a service's status the addresses that it has of pools."""
+    condition = None
+    if held.balancer_ips:
+        condition = Condition(SATISFIED, *((FALSE, "Pending") if held.pending else (TRUE, "satisfied")), held.pending)
+    patch = patch_conditions(found, {SATISFIED: condition}, now)
+    is_ours = held.balancer_ips or found.status.condition(SATISFIED)
+    if is_ours and held.balancer_ips != tuple(each.ip for each in found.status.load_balancer.ingress):
+        patch["loadBalancer"] = {"ingress": [{"ip": each} for each in held.balancer_ips] or None}
+    return patch

@@ -1,0 +1,234 @@
+"""Importer: the loop that makes what an owner has stored in our name what Kubernetes has.
+
+It sends differences, many in one request. An object that is refused stays what it was, holds up no
+other, and is tried again unless it is wrong in itself.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from cilia.backoff import Backoff
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.contracts.service_objects import ServiceSpec
+from cilia.errors import NoResponders, Refused, Unavailable
+from cilia.metrics import counter
+from cilia.pace import Pace
+from services.kubernetes.imports.inventory import Inventory
+from services.kubernetes.imports.objects import Rank
+from services.kubernetes.imports.owners import Client, TermOver
+from services.kubernetes.imports.rounds import Rounds
+from services.kubernetes.imports.services import reduced, text_of
+from services.kubernetes.imports.sources import Sources, kind_of
+
+log = logging.getLogger(__name__)
+
+FIRST_PAUSE_SECONDS: Final = 0.05
+LONGEST_PAUSE_SECONDS: Final = 1.0
+SHORT_TEXT: Final = 4096
+"""Characters that are read sooner than a thread is woken."""
+CONFIRMED_AT_ONCE: Final = 16
+
+
+class Step(NamedTuple):
+    """Change of one object: its document, and the text that is sent for it; empty: it goes."""
+
+    rank: Rank
+    key: str
+    document: str = ""
+    text: str = ""
+
+
+class Refusal(NamedTuple):
+    """Refusal of a document; a final one is of what is wrong in any cluster."""
+
+    document: str
+    problem: Problem
+    is_final: bool
+
+
+@dataclass(slots=True)
+class ImportCounters:
+    """Work of the importers."""
+
+    applied: int = counter("objects of Kubernetes that an owner has stored")
+    removed: int = counter("objects of Kubernetes that an owner has removed")
+    refusals: int = counter("versions of objects of Kubernetes that were refused")
+
+
+class Importer:
+    """Importer for one owner.
+
+    Args:
+        refused: Is told of each key that has a new refusal.
+
+    Attributes:
+        refusals: By key.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        sources: Sources,
+        inventory: Inventory,
+        refused: Callable[[str], None],
+        counters: ImportCounters,
+    ) -> None:
+        self.refusals: dict[str, Refusal] = {}
+        self._client, self._sources, self._inventory = client, sources, inventory
+        self._refused, self._counters = refused, counters
+        self._rounds = Rounds(client.most_objects)
+        self._suspects: set[str] = set()
+        """Keys of requests that got no answer. Each goes alone: one of them may be the reason."""
+
+    def note(self, key: str) -> None:
+        """Have an object looked at, if it is this owner's."""
+        if kind_of(key) in self._client.owner.kinds:
+            self._rounds.add(key)
+
+    async def run(self) -> None:
+        """Send what differs, until cancelled.
+
+        Raises:
+            TermOver: Nothing more may be sent.
+        """
+        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        await self._inventory.reach(1)
+        while True:
+            keys = [*filter(self._sources.is_known, await self._rounds.take())]
+            try:
+                await self._client.settle()
+                for batch in self._batches(await self._plan(keys)):
+                    await self._carry_out(batch)
+                backoff.reset()
+            except TermOver:
+                raise
+            except Unavailable as error:
+                log.log(logging.DEBUG if backoff.failures else logging.WARNING, "imports wait: %s", error)
+                for key in keys:
+                    (self._rounds.retry if key in self._suspects else self._rounds.add)(key)
+                await backoff.pause()
+
+    async def _plan(self, keys: Sequence[str]) -> list[Step]:
+        steps, pace = [], Pace()
+        for key in keys:
+            if step := self._step(key):
+                steps.append(step)
+            await pace.keep()
+        return sorted(steps, key=lambda step: step.rank)
+
+    def _step(self, key: str) -> Step | None:
+        found, refusal = self._sources.get(key), self.refusals.get(key)
+        document = found.document if found else ""
+        is_done = self._inventory.has(key, document)
+        if is_done or (refusal and refusal.document != document):
+            self.refusals.pop(key, None)
+            self._suspects.discard(key)
+            self._rounds.forget(key)
+        if is_done:
+            return None
+        if found and document:
+            return Step(found.rank, key, document, text_of(found))
+        return Step(Rank.RELEASE if kind_of(key) == ServiceSpec.kind else Rank.REMOVAL, key)
+
+    def _batches(self, steps: Sequence[Step]) -> Iterator[list[Step]]:
+        """Yield steps in their order, as many together as one request takes."""
+        batch, characters = list[Step](), 0
+        for step in steps:
+            characters += len(step.text)
+            is_full = len(batch) == self._client.most_objects or characters > self._client.most_characters
+            if batch and (
+                is_full or bool(step.text) != bool(batch[0].text) or {step.key, batch[0].key} & self._suspects
+            ):
+                yield batch
+                batch, characters = [], len(step.text)
+            batch.append(step)
+        if batch:
+            yield batch
+
+    async def _carry_out(self, batch: list[Step]) -> None:
+        await self._send(await self._sound(batch) if batch[0].text else await self._confirmed(batch))
+        for step in batch:
+            if step.text and step.key in self.refusals and kind_of(step.key) == ServiceSpec.kind:
+                await self._reduce(step)
+
+    async def _sound(self, batch: list[Step]) -> list[Step]:
+        """Return the steps whose objects aren't wrong in themselves; the others are refused."""
+        fresh = [step for step in batch if step.key not in self.refusals]
+
+        def read() -> list[str]:
+            return [self._client.owner.fault_of(step.text) for step in fresh]
+
+        is_short = sum(len(step.text) for step in fresh) <= SHORT_TEXT
+        for step, fault in zip(fresh, read() if is_short else await asyncio.to_thread(read), strict=True):
+            if fault:
+                self._refuse(step, Problem(ProblemCode.INVALID, fault), is_final=True)
+        return [step for step in batch if step.key not in self.refusals or not self.refusals[step.key].is_final]
+
+    async def _confirmed(self, batch: list[Step]) -> list[Step]:
+        """Return the removals that the API server confirms; of the others it is asked again."""
+        turns = asyncio.Semaphore(CONFIRMED_AT_ONCE)
+
+        async def confirm(key: str) -> bool:
+            try:
+                async with turns:
+                    if await self._sources.is_unwanted(key):
+                        return True
+            except Unavailable as error:
+                log.info("%s stays for now: %s", key, error)
+            self._rounds.retry(key)
+            return False
+
+        answers = await asyncio.gather(*(confirm(step.key) for step in batch))
+        return [step for step, is_gone in zip(batch, answers, strict=True) if is_gone]
+
+    async def _send(self, batch: list[Step]) -> None:
+        """Send steps together; if that is refused, without the one to blame, or else in halves."""
+        parts = [batch]
+        while parts:
+            if not (part := parts.pop()) or not (problem := await self._request(part)):
+                continue
+            named = problem.message.partition(" ")[0].removesuffix(":")
+            if blamed := next((step for step in part if step.key == named or len(part) == 1), None):
+                self._refuse(blamed, problem, is_final=False)
+                parts.append([step for step in part if step is not blamed])
+            else:
+                parts += part[len(part) // 2 :], part[: len(part) // 2]
+
+    async def _request(self, steps: Sequence[Step]) -> Problem | None:
+        try:
+            if steps[0].text:
+                await self._client.apply([step.text for step in steps])
+                self._counters.applied += len(steps)
+            else:
+                await self._client.delete([step.key for step in steps])
+                self._counters.removed += len(steps)
+        except Refused as refused:
+            return refused.problem
+        except Unavailable as error:
+            if not isinstance(error, NoResponders):
+                self._suspects.update(step.key for step in steps)
+            raise
+        return None
+
+    async def _reduce(self, step: Step) -> None:
+        """Have a refused service's ClusterIPs and node ports served, if the stored are others.
+
+        Pods count on them, and Kubernetes gives those of a former version to the next service.
+        """
+        document, stored = reduced(step.document), await self._inventory.service(step.key)
+        if document != step.document and document != (stored and reduced(stored)):
+            await self._request([Step(step.rank, step.key, document, document)])
+
+    def _refuse(self, step: Step, problem: Problem, *, is_final: bool) -> None:
+        self._suspects.discard(step.key)
+        if not is_final:
+            self._rounds.retry(step.key)
+        former = self.refusals.get(step.key)
+        if former is None or (former.problem.code, former.problem.field) != (problem.code, problem.field):
+            log.warning("%s is refused: %s", step.key, problem.message)
+            self.refusals[step.key] = Refusal(step.document, problem, is_final)
+            self._counters.refusals += 1
+            self._refused(step.key)

@@ -1,0 +1,161 @@
+"""Inventory: what the owners have stored in our name, as etcd says.
+
+The importer goes by this and by no memory of what it has sent. So a new leader sends nothing, and
+what a restore of etcd has undone is sent again.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple, TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from cilia.contracts.ids import Revision
+from cilia.contracts.keys import Keys
+from cilia.contracts.origins import is_imported
+from cilia.contracts.service_objects import PoolSpec, ServiceSpec
+from cilia.contracts.services import Service
+from cilia.contracts.tables import PolicyObject
+from cilia.errors import Unavailable
+from cilia.kvstore import Etcd, Event, Reset, replicate
+from cilia.notify import Broadcast
+from cilia.pace import Pace
+from cilia.policy.language.enforcement import KEY as ENFORCEMENT
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+REACH_SECONDS: Final = 30.0
+
+
+class Stored(NamedTuple):
+    """An object that is stored: its document's ``hash``, and the revision that wrote it."""
+
+    digest: int
+    revision: Revision
+
+
+class Addresses(NamedTuple):
+    """LoadBalancer addresses of a service, and why it lacks one."""
+
+    balancer_ips: tuple[str, ...] = ()
+    pending: str = ""
+
+
+class _Object(Struct):
+    """A ``ServiceObject`` without its spec, which takes long to read."""
+
+    document: str
+    author: str = ""
+
+
+class _Allocation(Struct):
+    service: Service
+
+
+class Inventory:
+    """Follower of the owners' prefixes; all is by ``<kind>/<namespace>/<name>``.
+
+    Args:
+        changed: Is told of each key of either origin that has changed, after its whole revision.
+
+    Attributes:
+        stored: Objects of our origin.
+        addresses: Those of the services that have or want some.
+        pools: Pools of either origin.
+        enforcement: Revision that changed the enforcement mode last.
+    """
+
+    def __init__(self, etcd: Etcd, keys: Keys, changed: Callable[[str], None]) -> None:
+        self.stored: dict[str, Stored] = {}
+        self.addresses: dict[str, Addresses] = {}
+        self.pools: set[str] = set()
+        self.revision = 0
+        self.enforcement = Revision(0)
+        self._etcd, self._keys, self._changed = etcd, keys, changed
+        self._advanced = Broadcast()
+
+    def has(self, key: str, document: str) -> bool:
+        """Tell whether an object is stored with this document; an empty one: not at all."""
+        return self.stored[key].digest == hash(document) if key in self.stored else not document
+
+    async def service(self, key: str) -> str:
+        """Return the stored document of a service; empty if there is none of ours."""
+        record = await self._etcd.get(self._keys.services + key) if key in self.stored else None
+        found = record and _decode(record.key, record.value, _Object)
+        return found.document if found else ""
+
+    async def reach(self, revision: int) -> None:
+        """Wait until it has all up to a revision.
+
+        Raises:
+            Unavailable: It doesn't get there.
+        """
+        try:
+            async with asyncio.timeout(REACH_SECONDS):
+                await self._advanced.wait_until(lambda: self.revision >= revision)
+        except TimeoutError:
+            raise Unavailable("etcd", f"its watch doesn't tell of revision {revision}") from None
+
+    async def run(self) -> None:
+        """Follow etcd until cancelled.
+
+        Raises:
+            Unavailable: It doesn't answer at first, or was restored.
+        """
+        keys, is_first = self._keys, True
+        async for step in replicate(self._etcd, keys.root, (keys.policies, keys.services, keys.allocations)):
+            if isinstance(step, Reset) and not is_first:
+                raise Unavailable("etcd", "it has forgotten what we were to hear next")
+            await self._take(
+                (Event(each, removed=False) for each in step.records) if isinstance(step, Reset) else step.events
+            )
+            self.revision, is_first = step.revision, False
+            self._advanced.notify()
+
+    async def _take(self, events: Iterable[Event]) -> None:
+        pace, found = Pace(), []
+        for event in events:
+            found.append((event, self._read(event)))
+            await pace.keep()
+        for key in [self._fold(*each) for each in found]:  # at once: nobody sees half a revision
+            self._changed(key)
+
+    def _read(self, event: Event) -> Stored | Addresses | None:
+        if event.removed:
+            return None
+        if event.key.startswith(self._keys.allocations):
+            held = _decode(event.key, event.record.value, _Allocation)
+            given = Addresses(held.service.balancer_ips, held.service.pending) if held else Addresses()
+            return given if any(given) else None
+        value, is_policy = event.record.value, event.key.startswith(self._keys.policies)
+        found = _decode(event.key, value, PolicyObject) if is_policy else _decode(event.key, value, _Object)
+        return Stored(hash(found.document), Revision(event.revision)) if found and is_imported(found.author) else None
+
+    def _fold(self, event: Event, value: Stored | Addresses | None) -> str:
+        keys = self._keys
+        if event.key.startswith(keys.allocations):
+            key = f"{ServiceSpec.kind}/{event.key.removeprefix(keys.allocations)}"
+            self.addresses.pop(key, None)
+        else:
+            key = event.key.removeprefix(keys.policies).removeprefix(keys.services)
+            self.stored.pop(key, None)
+        if isinstance(value, Addresses):
+            self.addresses[key] = value
+        elif value:
+            self.stored[key] = value
+        if key.startswith(f"{PoolSpec.kind}/"):
+            (self.pools.discard if event.removed else self.pools.add)(key)
+        elif key == ENFORCEMENT:
+            self.enforcement = Revision(event.revision)
+        return key
+
+
+def _decode(key: str, value: bytes, kind: type[T]) -> T | None:
+    try:
+        return msgspec.json.decode(value, type=kind)
+    except msgspec.DecodeError as error:
+        log.warning("%s can't be read, and counts as missing: %s", key, error)
+        return None

@@ -1,0 +1,128 @@
+"""The owners of what we import, and fenced requests to them (:mod:`cilia.contracts.origins`)."""
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from cilia.balancing import parse as balancing
+from cilia.contracts.ids import Revision
+from cilia.contracts.keys import Keys
+from cilia.contracts.loadbalancer import ApplyServices, DeleteServices
+from cilia.contracts.messages import Message, ProblemCode, Revised
+from cilia.contracts.origins import Fence
+from cilia.contracts.policies import ApplyPolicies, DeletePolicies
+from cilia.contracts.principals import Role
+from cilia.errors import NoResponders, Refused, Unavailable
+from cilia.kvstore import Txn, put, unchanged
+from cilia.policy.errors import BadPolicy
+from cilia.policy.language import parse as policy
+from services.kubernetes.imports.inventory import Inventory
+from services.kubernetes.term import Term
+
+ANSWER_SECONDS: Final = 5.0
+CHARACTERS_PER_SECOND: Final = 20_000
+"""Speed of an owner that has much else to do; a large request gets so much more time."""
+_PASSING: Final = (ProblemCode.UNAVAILABLE, ProblemCode.BUSY, ProblemCode.FORBIDDEN)
+
+
+@dataclass(frozen=True, slots=True)
+class Owner:
+    """A service that stores objects of some kinds: its parser, and its two requests."""
+
+    role: Role
+    kinds: Collection[str]
+    parse: Callable[[str], object]
+    apply: Callable[..., Message]
+    delete: Callable[..., Message]
+
+    def fault_of(self, text: str) -> str:
+        """Return why it will never accept an object, with field and value; empty: it may."""
+        try:
+            self.parse(text)
+        except BadPolicy as error:
+            return "; ".join(each.without_place for each in (error, *error.others[:2]))
+        return ""
+
+
+POLICY: Final = Owner(
+    Role.POLICY,
+    (policy.NP, policy.CNP, policy.CCNP, policy.CIDR_GROUP),
+    partial(policy.parse_policies, allow_unenforced=True),
+    partial(ApplyPolicies, allow_unenforced=True),  # refused, a new policy would isolate nobody
+    DeletePolicies,
+)
+LOADBALANCER: Final = Owner(
+    Role.LOADBALANCER,
+    tuple(balancing.KINDS),
+    partial(balancing.parse_objects, is_imported=True),
+    ApplyServices,
+    DeleteServices,
+)
+
+
+class TermOver(Unavailable):
+    """The leader's key is not the one of our term."""
+
+    def __init__(self, term: Revision) -> None:
+        super().__init__("the election", f"term {term} is over")
+
+
+class Client:
+    """Requests to an owner in one term, one at a time. Each returns once the inventory has it."""
+
+    def __init__(self, owner: Owner, term: Term, keys: Keys, inventory: Inventory) -> None:
+        self.owner = owner
+        self.most_objects = term.etcd.limits.group.operations // 2 - 2
+        """Objects of one request: a service is two keys, and a transaction has some of its own."""
+        self.most_characters = term.etcd.limits.group.size_bytes // 8
+        self._term, self._keys, self._inventory = term, keys, inventory
+        self._fence: Fence | None = None
+
+    async def settle(self) -> None:
+        """Void the requests that got no answer, and wait until the inventory has those that landed.
+
+        Raises:
+            TermOver: Another leads, or etcd was restored.
+            Unavailable: etcd doesn't answer.
+        """
+        if self._fence is not None:
+            return
+        term, keys = self._term, self._keys
+        leads = unchanged(keys.leader(Role.KUBERNETES), term.revision)
+        outcome = await term.etcd.txn(Txn([leads], [put(keys.fence(self.owner.role), b"")]))
+        if not outcome.succeeded:
+            raise TermOver(term.revision)
+        await self._inventory.reach(outcome.revision)
+        self._fence = Fence(term.revision, Revision(outcome.revision))
+
+    async def apply(self, texts: Sequence[str]) -> None:
+        """Have objects stored, all or none.
+
+        Raises:
+            Refused: None was, because of what they are.
+            Unavailable: They may have been; ``settle`` comes before the next request.
+        """
+        text = f'{{"apiVersion":"v1","kind":"List","items":[{",".join(texts)}]}}'
+        await self._ask("apply", partial(self.owner.apply, text), ANSWER_SECONDS + len(text) / CHARACTERS_PER_SECOND)
+
+    async def delete(self, keys: Sequence[str]) -> None:
+        """Have objects removed, all or none; raises like :meth:`apply`."""
+        await self._ask("delete", partial(self.owner.delete, tuple(keys)), ANSWER_SECONDS + len(keys) / 10)
+
+    async def _ask(self, call: str, request: Callable[..., Message], seconds: float) -> None:
+        bus, role = self._term.bus, self.owner.role
+        fence, self._fence = self._fence, None
+        try:
+            message = request(author=Role.KUBERNETES.value, fence=fence)
+            answer = await bus.request(bus.subjects.request(role, call), message, Revised, timeout=seconds)
+        except NoResponders:
+            self._fence = fence
+            raise
+        except Refused as refused:
+            if refused.problem.code in _PASSING:
+                raise Unavailable(role, refused.problem.message) from refused
+            self._fence = fence
+            raise
+        await self._inventory.reach(answer.revision)
+        self._fence = fence

@@ -1,0 +1,87 @@
+"""The room of imports: its parts, joined for each term."""
+
+import asyncio
+from collections import ChainMap
+
+from cilia.contracts.keys import Keys
+from cilia.errors import Unavailable
+from cilia.lifecycle import Loop, LoopFailed, supervise
+from cilia.metrics import Metrics
+from services.kubernetes.imports.importer import ImportCounters, Importer, Refusal
+from services.kubernetes.imports.inventory import Inventory
+from services.kubernetes.imports.owners import LOADBALANCER, POLICY, Client
+from services.kubernetes.imports.sources import Sources
+from services.kubernetes.imports.status import StatusWriter
+from services.kubernetes.imports.survey import Survey
+from services.kubernetes.term import Term
+from services.kubernetes.watches import Watches
+
+
+class Imports:
+    """Imports of one replica; it watches always, and acts while it is elected."""
+
+    def __init__(self, cluster: str, watches: Watches, metrics: Metrics) -> None:
+        self._keys, self._sources, self._counters = Keys(cluster), Sources(watches), ImportCounters()
+        self._parts: _Parts | None = None
+        metrics.count("imports", self._counters)
+        metrics.gauge(
+            "imports_refused",
+            "objects of Kubernetes that are refused now",
+            lambda: len(self._parts.refusals) if self._parts else 0,
+        )
+
+    async def run(self, term: Term) -> None:
+        """Import, and report, until cancelled.
+
+        Raises:
+            Unavailable: The term is over, or etcd must be read again.
+        """
+        parts = self._parts = _Parts(term, self._keys, self._sources, self._counters)
+        try:
+            await supervise(parts.loops(), stop=asyncio.Event())
+        except LoopFailed as failed:
+            if isinstance(failed.__cause__, Unavailable):
+                raise failed.__cause__ from None
+            raise
+        finally:
+            self._parts = None
+
+
+class _Parts:
+    """Parts of one term, and who tells whom."""
+
+    def __init__(self, term: Term, keys: Keys, sources: Sources, counters: ImportCounters) -> None:
+        self._sources = sources
+        inventory = self._inventory = Inventory(term.etcd, keys, self._stored)
+        self._survey = Survey(term.bus, inventory, self._report)
+        self._importers = {
+            owner.role: Importer(Client(owner, term, keys, inventory), sources, inventory, self._report, counters)
+            for owner in (POLICY, LOADBALANCER)
+        }
+        self.refusals = ChainMap[str, Refusal](*(each.refusals for each in self._importers.values()))
+        self._status = StatusWriter(term.api, sources, inventory, self._survey, self.refusals)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops to supervise."""
+        return {
+            "inventory": self._inventory.run,
+            "sources": lambda: self._sources.follow(self._look_at, self._inventory.stored),
+            **{f"imports of {role}": each.run for role, each in self._importers.items()},
+            "survey": self._survey.run,
+            "sweep": self._survey.sweep,
+            "status": self._status.run,
+            "events": self._status.events.run,
+        }
+
+    def _look_at(self, key: str) -> None:
+        """Have an object compared with what is stored, and its status with what it should be."""
+        for each in self._importers.values():
+            each.note(key)
+        self._report(key)
+
+    def _stored(self, key: str) -> None:
+        self._survey.note(key)
+        self._look_at(key)
+
+    def _report(self, key: str) -> None:
+        self._status.queue.add(key)

@@ -1,0 +1,64 @@
+"""Rounds of a loop that takes many keys together: each waits once, now or after a pause."""
+
+import asyncio
+import heapq
+import math
+from typing import Final
+
+from cilia.notify import Wakeup
+
+FIRST_PAUSE_SECONDS: Final = 0.5
+LONGEST_PAUSE_SECONDS: Final = 16.0
+
+
+class Rounds:
+    """Keys for one loop.
+
+    Args:
+        most_retries: Keys that are tried again in one round; new ones never wait behind more.
+    """
+
+    def __init__(self, most_retries: int) -> None:
+        self._most_retries = most_retries
+        self._clock = asyncio.get_running_loop().time
+        self._ready: dict[str, None] = {}
+        self._pauses: dict[str, float] = {}
+        self._due: dict[str, float] = {}
+        self._by_time: list[tuple[float, str]] = []
+        self._wakeup = Wakeup()
+
+    def add(self, key: str) -> None:
+        """Have a key in the next round."""
+        self._ready[key] = None
+        self._wakeup.set()
+
+    def retry(self, key: str) -> None:
+        """Have a key again after a pause, which doubles until the key is forgotten.
+
+        The pause ends at a multiple of its length, so that keys meet in one round: two services
+        that exchange their ports are accepted only together.
+        """
+        pause = self._pauses[key] = min(2 * self._pauses.get(key, FIRST_PAUSE_SECONDS / 2), LONGEST_PAUSE_SECONDS)
+        self._due[key] = math.floor(self._clock() / pause + 1.5) * pause
+        heapq.heappush(self._by_time, (self._due[key], key))
+        self._wakeup.set()
+
+    def forget(self, key: str) -> None:
+        """End the retries of a key."""
+        self._pauses.pop(key, None)
+        self._due.pop(key, None)
+
+    async def take(self) -> list[str]:
+        """Wait for keys, and take them."""
+        while True:
+            for _ in range(self._most_retries):
+                if not self._by_time or self._by_time[0][0] > self._clock():
+                    break
+                due, key = heapq.heappop(self._by_time)
+                if self._due.get(key) == due:
+                    del self._due[key]
+                    self._ready[key] = None
+            if self._ready:
+                keys, self._ready = [*self._ready], {}
+                return keys
+            await self._wakeup.wait(self._by_time[0][0] - self._clock() if self._by_time else None)

@@ -1,0 +1,148 @@
+"""Services as an API server gives them, to documents of the loadbalancer. Pure.
+
+The API server has accepted them, and pods count on their ClusterIPs. So what Cilia can't do is left
+out and said, where ``cilia service apply`` would refuse the whole.
+"""
+
+import json
+from collections.abc import Collection, Iterator
+from typing import Final
+
+import msgspec
+from msgspec import Raw
+from msgspec.structs import replace
+
+from cilia.balancing import annotations as names
+from cilia.balancing.addresses import FAMILIES, family_of
+from cilia.balancing.services import OUR_CLASSES
+from cilia.contracts.services import ServiceType
+from cilia.policy.language.objects import write_json
+from services.kubernetes.api.objects import Part
+from services.kubernetes.api.resources import SERVICES
+from services.kubernetes.imports.objects import Balancer, FullMetadata, Imported, Rank, Status, write_document
+
+OTHER_PROXY: Final = "service.kubernetes.io/service-proxy-name"
+"""Label of the services and slices that somebody else balances."""
+SATISFIED: Final = "cilium.io/IPAMRequestSatisfied"
+"""Condition, the peer's too, of a service whose status has addresses of pools."""
+DEFAULT_CLASS: Final = "kubernetes.io/default"
+"""Class that we give a service without one whose addresses are a cloud's, or another balancer's."""
+WITHHELD_CLASS: Final = "cilia.io/withheld"
+"""Class of a reduced service: nobody gives it an address."""
+BALANCED: Final = ("TCP", "UDP")
+_DOMAINS: Final = ("service.cilium.io/", "lbipam.cilium.io/", "service.cilia.io/", "io.cilium/")
+
+
+class _Port(Part, frozen=True, omit_defaults=True):
+    port: int
+    name: str = ""
+    protocol: str = "TCP"
+    target_port: int | str = 0
+    node_port: int = 0
+
+
+class _Spec(Part, frozen=True, omit_defaults=True):
+    """Fields that concern us; ``ipFamilyPolicy`` has had its effect."""
+
+    type: str = ServiceType.CLUSTER_IP.value
+    ports: tuple[_Port, ...] = ()
+    selector: dict[str, str] | None = None
+    cluster_ip: str = msgspec.field(default="", name="clusterIP")
+    cluster_ips: tuple[str, ...] = msgspec.field(default=(), name="clusterIPs")
+    ip_families: tuple[str, ...] = ()
+    external_ips: tuple[str, ...] = msgspec.field(default=(), name="externalIPs")
+    internal_traffic_policy: str | None = None
+    external_traffic_policy: str | None = None
+    health_check_node_port: int = 0
+    traffic_distribution: str | None = None
+    session_affinity: str | None = None
+    session_affinity_config: object = None
+    load_balancer_ip: str | None = msgspec.field(default=None, name="loadBalancerIP")
+    load_balancer_class: str | None = None
+    load_balancer_source_ranges: tuple[str, ...] = ()
+    allocate_load_balancer_node_ports: bool | None = None
+
+    def has_family(self, address: str) -> bool:
+        """Tell whether an address is of one of its families; kube-proxy passes others by, too."""
+        return not self.ip_families or family_of(address) in map(FAMILIES.get, self.ip_families)
+
+
+class _Service(Part, frozen=True):
+    metadata: FullMetadata
+    spec: _Spec = _Spec()
+    status: Status = Status()
+
+
+_SERVICE: Final = msgspec.json.Decoder(_Service)
+
+
+def read_service(text: Raw | bytes | str) -> Imported:
+    """Read a Service."""
+    found = _SERVICE.decode(text)
+    about, spec = found.metadata, found.spec
+    if spec.type == "ExternalName" or OTHER_PROXY in about.labels:
+        return Imported(about.brief, "", found.status)
+    is_headless, is_balancer = spec.cluster_ip == "None", spec.type == ServiceType.LOAD_BALANCER
+    omissions = () if is_headless else tuple(_omissions(found))
+    spec = replace(spec, ports=tuple(each for each in spec.ports if each.protocol in BALANCED))
+    if not spec.ports and not is_headless:
+        return Imported(about.brief, "", found.status, omissions=omissions)
+    spec = _with_external(spec, () if is_headless else tuple(filter(spec.has_family, spec.external_ips)))
+    ingress = tuple(each for each in found.status.load_balancer.ingress if each.ip and spec.has_family(each.ip))
+    foreign = _foreign_class(found) if is_balancer else None
+    if foreign or not is_balancer:
+        spec = replace(spec, load_balancer_class=foreign, load_balancer_ip=None)
+    heeded = _heeded(is_balancer=is_balancer, is_foreign=bool(foreign))
+    annotations = {key: value for key, value in about.annotations.items() if key in heeded and value.strip()}
+    status = {"loadBalancer": Balancer(ingress)} if foreign else None
+    document = write_document(SERVICES, about, about.labels, annotations, spec=spec, status=status)
+    rank = Rank.USUAL if foreign or not is_balancer else Rank.HOLDER if ingress else Rank.BALANCER
+    return Imported(about.brief, document, found.status, rank, omissions, is_foreign=bool(foreign))
+
+
+def text_of(found: Imported) -> str:
+    """Return what is sent of an object: with the addresses in its status, if pools gave them."""
+    if found.rank is not Rank.HOLDER:
+        return found.document
+    spec = _SERVICE.decode(found.document).spec
+    ingress = [{"ip": each.ip} for each in found.status.load_balancer.ingress if each.ip and spec.has_family(each.ip)]
+    return write_json(json.loads(found.document) | {"status": {"loadBalancer": {"ingress": ingress}}})
+
+
+def reduced(document: str) -> str:
+    """Return a service's document with no more than what Kubernetes has allocated and checked: no
+    annotations, no external or LoadBalancer addresses.
+    """
+    found = _SERVICE.decode(document)
+    spec, status = _with_external(found.spec, ()), None
+    if spec.type == ServiceType.LOAD_BALANCER:
+        spec = replace(spec, load_balancer_class=WITHHELD_CLASS, load_balancer_ip=None, load_balancer_source_ranges=())
+        status = {"loadBalancer": Balancer()}
+    return write_document(SERVICES, found.metadata, found.metadata.labels, {}, spec=spec, status=status)
+
+
+def _with_external(spec: _Spec, addresses: tuple[str, ...]) -> _Spec:
+    is_reachable = addresses or spec.type != ServiceType.CLUSTER_IP
+    policy = spec.external_traffic_policy if is_reachable else None
+    return replace(spec, external_ips=tuple(dict.fromkeys(addresses)), external_traffic_policy=policy)
+
+
+def _foreign_class(found: _Service) -> str | None:
+    if given := found.spec.load_balancer_class:
+        return None if given in OUR_CLASSES else given
+    return DEFAULT_CLASS if found.status.load_balancer.ingress and not found.status.condition(SATISFIED) else None
+
+
+def _heeded(*, is_balancer: bool, is_foreign: bool) -> Collection[str]:
+    """Return the annotations that have an effect; charts put them on services of any type."""
+    known = {*names.OF_SERVICES, *([names.RANGES] if is_balancer else [])}
+    return known if is_balancer and not is_foreign else known.difference(names.OF_IPAM)
+
+
+def _omissions(found: _Service) -> Iterator[str]:
+    for port in found.spec.ports:
+        if port.protocol not in BALANCED:
+            yield f"port {port.port}/{port.protocol} is not balanced; TCP and UDP are"
+    for key in found.metadata.annotations:
+        if key.startswith(_DOMAINS) and key not in names.OF_SERVICES:
+            yield f"the annotation {key} has no effect"

@@ -1,0 +1,97 @@
+"""EndpointSlices as an API server gives them, to documents of the loadbalancer. Pure.
+
+Every pod is in one, and both replicas keep all of them: what is usual is left out.
+"""
+
+from typing import Final
+
+import msgspec
+from msgspec import Raw
+from msgspec.structs import replace
+
+from cilia.balancing.addresses import FAMILIES
+from cilia.balancing.annotations import WEIGHT
+from cilia.balancing.backends import SERVICE_NAME
+from cilia.contracts.names import is_label, is_subdomain, node_name
+from services.kubernetes.api.objects import Part
+from services.kubernetes.api.resources import ENDPOINT_SLICES
+from services.kubernetes.imports.objects import FullMetadata, Imported, Rank, write_document
+from services.kubernetes.imports.services import BALANCED, OTHER_PROXY
+
+HEADLESS: Final = "service.kubernetes.io/headless"
+MANAGED_BY: Final = "endpointslice.kubernetes.io/managed-by"
+BY_SELECTOR: Final = "endpointslice-controller.k8s.io"
+
+
+class _Named(Part, frozen=True, omit_defaults=True):
+    name: str = ""
+    kind: str = ""
+
+
+class _Conditions(Part, frozen=True, omit_defaults=True):
+    ready: bool | None = None
+    serving: bool | None = None
+    terminating: bool | None = None
+
+
+class _Hints(Part, frozen=True, omit_defaults=True):
+    for_zones: tuple[_Named, ...] = ()
+    for_nodes: tuple[_Named, ...] = ()
+
+
+class _Endpoint(Part, frozen=True, omit_defaults=True):
+    addresses: tuple[str, ...]
+    conditions: _Conditions | None = None
+    node_name: str | None = None
+    zone: str | None = None
+    target_ref: _Named | None = None
+    hints: _Hints | None = None
+
+
+class _Port(Part, frozen=True, omit_defaults=True):
+    name: str | None = None
+    protocol: str = "TCP"
+    port: int | None = None
+
+
+class _Slice(Part, frozen=True):
+    metadata: FullMetadata
+    address_type: str = ""
+    endpoints: tuple[_Endpoint, ...] | None = None
+    ports: tuple[_Port, ...] | None = None
+
+
+_SLICE: Final = msgspec.json.Decoder(_Slice)
+
+
+def read_slice(text: Raw | bytes | str) -> Imported:
+    """Read an EndpointSlice; like kube-proxy, pass by one of names, and one of no service."""
+    found = _SLICE.decode(text)
+    about = found.metadata
+    service = about.labels.get(SERVICE_NAME, "")
+    if not is_label(service) or OTHER_PROXY in about.labels or found.address_type not in FAMILIES:
+        return Imported(about.brief, "")
+    if HEADLESS in about.labels and about.labels.get(MANAGED_BY) == BY_SELECTOR:
+        return Imported(about.brief, "")  # nothing is balanced, and toServices has the selector
+    document = write_document(
+        ENDPOINT_SLICES,
+        about,
+        {SERVICE_NAME: service},
+        {key: value for key, value in about.annotations.items() if key == WEIGHT},
+        addressType=found.address_type,
+        endpoints=sorted(map(_trimmed, found.endpoints or ()), key=lambda each: each.addresses),
+        ports=[each for each in found.ports or () if each.port and each.protocol in BALANCED],
+    )
+    return Imported(about.brief, document, rank=Rank.SLICE)
+
+
+def _trimmed(endpoint: _Endpoint) -> _Endpoint:
+    conditions, target, hints = endpoint.conditions, endpoint.target_ref, endpoint.hints
+    return _Endpoint(
+        addresses=endpoint.addresses[:1],
+        conditions=conditions if conditions and conditions.ready is False else None,
+        node_name=node_name(endpoint.node_name) if endpoint.node_name else None,
+        zone=endpoint.zone or None,
+        target_ref=_Named(target.name) if target and target.kind == "Pod" and is_subdomain(target.name) else None,
+        hints=hints and replace(hints, for_nodes=tuple(_Named(node_name(each.name)) for each in hints.for_nodes)),
+    )

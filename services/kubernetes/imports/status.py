@@ -1,0 +1,113 @@
+"""Status: the loop that tells Kubernetes what became of its objects, by conditions and Events.
+
+It compares with the status that an object has, so that it writes once for each change of state, and
+nothing after a fail-over.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Final
+
+from cilia.contracts.service_objects import ServiceSpec, SliceSpec
+from cilia.policy.language.parse import NP
+from services.kubernetes.api.errors import Conflict
+from services.kubernetes.api.writer import Writer
+from services.kubernetes.events import Events
+from services.kubernetes.imports import conditions
+from services.kubernetes.imports.conditions import ACCEPTED, VALID, patch_conditions, patch_service
+from services.kubernetes.imports.importer import Refusal
+from services.kubernetes.imports.inventory import Addresses, Inventory
+from services.kubernetes.imports.objects import Imported
+from services.kubernetes.imports.sources import Sources, kind_of
+from services.kubernetes.imports.survey import SURVEYED, Survey
+from services.kubernetes.workqueue import WorkQueue
+
+LONGEST_PAUSE_SECONDS: Final = 30.0
+WRITTEN_AT_ONCE: Final = 8
+WITHOUT_STATUS: Final = (NP, SliceSpec.kind)
+
+
+class StatusWriter:
+    """Writer of status and Events.
+
+    Attributes:
+        queue: Keys of the objects to look at.
+        events: Its Events, whose loop runs beside its own.
+    """
+
+    def __init__(
+        self, api: Writer, sources: Sources, inventory: Inventory, survey: Survey, refusals: Mapping[str, Refusal]
+    ) -> None:
+        self.queue = WorkQueue("the status of", self._look, longest_pause_seconds=LONGEST_PAUSE_SECONDS)
+        self.events = Events(api)
+        self._api, self._sources, self._inventory = api, sources, inventory
+        self._survey, self._refusals = survey, refusals
+        self._outdated: dict[str, str] = {}
+        """Versions of objects that we know to be replaced, while the watch hasn't told by what."""
+        self._warned: dict[str, set[int]] = {}
+        """Digests of the warnings about objects as they are now."""
+
+    async def run(self) -> None:
+        """Write what differs, until cancelled."""
+        await self._inventory.reach(1)
+        await self.queue.run(WRITTEN_AT_ONCE)
+
+    async def _look(self, key: str) -> bool:
+        found, refusal = self._sources.get(key), self._refusals.get(key)
+        if found and self._outdated.get(key) == found.metadata.resource_version:
+            return True
+        self._outdated.pop(key, None)
+        if found is None:
+            self._warned.pop(key, None)
+            return True
+        if self._inventory.has(key, found.document):
+            refusal = None
+        elif refusal is None or refusal.document != found.document:
+            return True  # it is on its way
+        self._warn(key, found, refusal)
+        if patch := self._patch(key, found, refusal):
+            await self._write(key, found, patch)
+        return True
+
+    def _patch(self, key: str, found: Imported, refusal: Refusal | None) -> dict[str, object]:
+        kind, now = kind_of(key), datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        if kind in WITHOUT_STATUS or found.is_foreign:
+            return {}
+        if kind == ServiceSpec.kind:
+            return patch_service(found, self._addresses(key), now)
+        if kind not in SURVEYED:
+            return patch_conditions(found, {VALID: conditions.refused(refusal.problem) if refusal else ACCEPTED}, now)
+        if refusal:
+            wanted = conditions.of_refused_policy(refusal.problem, has_former=key in self._inventory.stored)
+            return patch_conditions(found, wanted, now)
+        finding = self._survey.findings.get(key)
+        return patch_conditions(found, conditions.of_policy(found, *finding), now) if finding else {}
+
+    def _addresses(self, key: str) -> Addresses:
+        return self._inventory.addresses.get(key, Addresses()) if key in self._inventory.stored else Addresses()
+
+    def _warn(self, key: str, found: Imported, refusal: Refusal | None) -> None:
+        warnings = {"PartlyServed": "; ".join(found.omissions)}
+        if refusal:
+            warnings["Refused"] = refusal.problem.message
+        elif (finding := self._survey.findings.get(key)) and finding.state.unenforced:
+            warnings["PartlyEnforced"] = conditions.describe_unenforced(finding.state.unenforced)
+        elif self._inventory.pools and not found.is_foreign:  # else addresses are a cloud's to give
+            warnings["NoAddress"] = self._addresses(key).pending
+        former, resource = self._warned.pop(key, set()), self._sources.reflectors[kind_of(key)].resource
+        for reason, message in warnings.items():
+            if message:
+                occasion = found.metadata.generation, message if reason == "PartlyServed" else found.document
+                digest = hash((found.metadata.uid, reason, occasion))
+                self._warned.setdefault(key, set()).add(digest)
+                if digest not in former:
+                    self.events.warn(resource, found.metadata, reason, message, occasion=occasion)
+
+    async def _write(self, key: str, found: Imported, patch: dict[str, object]) -> None:
+        resource, version = self._sources.reflectors[kind_of(key)].resource, found.metadata.resource_version
+        with suppress(Conflict):  # the watch brings what it is now, and that is judged anew
+            written = await self._api.patch(resource, found.metadata, {"status": patch}, of="status")
+            if written.resource_version == version:
+                return
+        self._outdated[key] = version

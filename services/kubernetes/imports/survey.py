@@ -1,0 +1,111 @@
+"""Survey: the loop that asks the policy service on how many nodes policies are in force.
+
+A new generation is asked about at once, and after growing pauses while nodes lack it. The others
+are looked at in turn at a fixed rate, since their pods come and go. So neither a node nor a pod
+causes a write of status by itself.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from cilia.bus import Bus
+from cilia.contracts.inspection import InspectPolicies, PolicyState, PolicyStates, Spread
+from cilia.contracts.principals import Role
+from cilia.errors import Refused, Unavailable
+from cilia.policy.language import enforcement
+from cilia.policy.language.parse import CCNP, CNP
+from services.kubernetes.imports.inventory import Inventory
+from services.kubernetes.imports.rounds import Rounds
+from services.kubernetes.imports.sources import kind_of
+
+log = logging.getLogger(__name__)
+
+SURVEYED: Final = (CNP, CCNP)
+AT_ONCE: Final = 500
+ANSWER_SECONDS: Final = 20.0
+PATIENCE_SECONDS: Final = 3.0
+"""Time for which a policy that some nodes lack isn't reported: most are in force by then."""
+SWEEP_SECONDS: Final = 30.0
+"""Pause between two looks at all policies."""
+SWEPT_PER_SECOND: Final = 10
+
+
+class Finding(NamedTuple):
+    """State of a policy as it is stored."""
+
+    state: PolicyState
+    spread: Spread
+
+
+class Survey:
+    """Findings about the stored policies that have a status.
+
+    Args:
+        found: Is told of each key that has a new finding.
+
+    Attributes:
+        findings: By key; none while it is too early to say.
+    """
+
+    def __init__(self, bus: Bus, inventory: Inventory, found: Callable[[str], None]) -> None:
+        self._bus, self._inventory, self._found = bus, inventory, found
+        self.findings: dict[str, Finding] = {}
+        self._since: dict[str, float] = {}
+        self._rounds = Rounds(AT_ONCE)
+        self._clock = asyncio.get_running_loop().time
+
+    def note(self, key: str) -> None:
+        """Take note that what is stored under a key has changed."""
+        if key == enforcement.KEY:
+            for each in self._since:
+                self._rounds.add(each)
+        elif kind_of(key) in SURVEYED:
+            self._rounds.forget(key)
+            self.findings.pop(key, None)
+            self._since.pop(key, None)
+            if key in self._inventory.stored:
+                self._since[key] = self._clock()
+                self._rounds.add(key)
+
+    async def run(self) -> None:
+        """Ask until cancelled."""
+        while True:
+            keys = await self._rounds.take()
+            for first in range(0, len(keys), AT_ONCE):
+                await self._ask(keys[first : first + AT_ONCE])
+
+    async def sweep(self) -> None:
+        """Have all policies asked about in turn, until cancelled."""
+        while True:
+            await asyncio.sleep(SWEEP_SECONDS)
+            keys = [*self.findings]
+            for first in range(0, len(keys), SWEPT_PER_SECOND):
+                for key in keys[first : first + SWEPT_PER_SECOND]:
+                    self._rounds.add(key)
+                await asyncio.sleep(1)
+
+    async def _ask(self, keys: Sequence[str]) -> None:
+        stored, subject = self._inventory.stored, self._bus.subjects.request(Role.POLICY, "states")
+        revisions = {key: stored[key].revision for key in keys if key in stored}
+        if not revisions:
+            return
+        newest = max(*revisions.values(), self._inventory.enforcement)
+        try:
+            request = InspectPolicies(tuple(revisions), newest, counts_nodes=True)
+            answer = await self._bus.request(subject, request, PolicyStates, timeout=ANSWER_SECONDS)
+        except (Unavailable, Refused) as error:
+            log.info("what is in force is asked later: %s", error)
+            answer = PolicyStates({})
+        for key, revision in revisions.items():
+            if key in stored and stored[key].revision == revision:
+                self._take(key, Finding(answer.states[key], answer.spreads[key]) if key in answer.spreads else None)
+
+    def _take(self, key: str, found: Finding | None) -> None:
+        (self._rounds.retry if found is None or found.spread.late else self._rounds.forget)(key)
+        if found is None or (found.spread.late and self._clock() - self._since[key] < PATIENCE_SECONDS):
+            return
+        if self.findings.get(key) != found:
+            self.findings[key] = found
+            self._found(key)

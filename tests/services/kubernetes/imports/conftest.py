@@ -1,0 +1,24 @@
+"""The real owners for each test, and a watcher that the test starts."""
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+
+from cilia.contracts.services import BACKENDS, SERVICES
+from cilia.table.subscriber import ALL, TableSubscriber
+from laboratory.kubernetes.double.server import Double
+from laboratory.services import Stage
+from tests.fakes.clock import end
+from tests.services.kubernetes.imports.rig import Rig
+
+
+@pytest.fixture
+async def rig(stage: Stage, api: Double) -> AsyncIterator[Rig]:
+    rig = Rig(stage, api, TableSubscriber(stage.bus, SERVICES, ALL), TableSubscriber(stage.bus, BACKENDS, ALL))
+    async with stage.inside("policy"), stage.inside("loadbalancer"):
+        tasks = [asyncio.create_task(each.run()) for each in (rig.services, rig.backends)]
+        try:
+            yield rig
+        finally:
+            await end(*tasks)

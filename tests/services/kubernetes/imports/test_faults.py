@@ -1,0 +1,126 @@
+"""Imports while the leader freezes, requests are held up, lists are short and etcd forgets."""
+
+import asyncio
+import json
+import signal
+
+import pytest
+from aiohttp import web
+from nats.aio.msg import Msg
+
+from cilia.contracts.loadbalancer import ApplyServices
+from cilia.contracts.messages import ProblemCode, Revised
+from cilia.contracts.origins import Fence
+from cilia.contracts.policies import ApplyPolicies
+from cilia.errors import Refused
+from laboratory.kubernetes.double.server import Call, Double
+from laboratory.kubernetes.double.storage import Json
+from laboratory.services import Stage
+from laboratory.wait import wait_until
+from services.kubernetes.imports import owners
+from tests.services.ask import ask
+from tests.services.kubernetes.imports.rig import Rig
+from tests.unit.kubernetes.imports.manifests import CNP, cnp, service
+
+
+async def deliver(stage: Stage, heard: Json) -> ProblemCode | None:
+    """Bring a request to its owner once more, with all the time that it had at first."""
+    owner, kind = ("policy", ApplyPolicies) if CNP in heard["text"] else ("loadbalancer", ApplyServices)
+    request = kind(heard["text"], author=heard["author"], fence=Fence(**heard["fence"]))
+    try:
+        await ask(stage.bus, owner, "apply", request, Revised)
+    except Refused as refused:
+        return refused.problem.code
+    return None
+
+
+async def test_not_one_write_of_a_frozen_leader_lands(rig: Rig) -> None:
+    """Trap 27: it wakes with old changes to send, and what it sent before comes late."""
+    api, stage = rig.api, rig.stage
+    api.apply(cnp(port=1), service(node_port=30_001))
+    async with (
+        rig.overheard() as requests,
+        stage.service("kubernetes", "a", api_kubeconfig=str(api.kubeconfig)) as first,
+    ):
+        await rig.wait_reason("InForce", "Realised")
+        await rig.wait_row()
+        first.process.send_signal(signal.SIGSTOP)
+        try:
+            old = [*requests]
+            api.apply(cnp(port=2), service(node_port=30_002))
+            async with rig.watcher("b"):
+                api.apply(cnp(port=3), service(node_port=30_003))
+                await rig.wait_reason("InForce", "Realised")
+                await rig.settle()
+                _, revision = await stage.kvstore.range(rig.keys.policies)
+                first.process.send_signal(signal.SIGCONT)
+                assert {await deliver(stage, each) for each in old} == {ProblemCode.FORBIDDEN}
+                await wait_until(lambda: "steps down" in first.log.read_text())
+                for key in (rig.keys.policy(f"{CNP}/shop/db"), f"{rig.keys.services}Service/shop/web"):
+                    record = await stage.kvstore.get(key)
+                    assert record
+                    assert record.mod_revision <= revision
+                assert rig.conditions()["InForce"]["reason"] == "Realised"
+        finally:
+            first.process.send_signal(signal.SIGCONT)
+
+
+async def test_a_request_without_an_answer_never_lands_after_the_next(
+    stage: Stage, api: Double, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Trap 27, within a term: late, it would bring back a policy that was deleted since."""
+    monkeypatch.setattr(owners, "ANSWER_SECONDS", 0.3)
+    held, bus = asyncio.Queue[Msg](), stage.bus
+    hanging = await bus.subscribe(f"{bus.subjects.request('policy', 'apply')}.*", held.put)
+    api.apply(cnp())
+    async with stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig)), asyncio.timeout(60):
+        late, again = [json.loads((await held.get()).data) for _ in range(2)]
+        assert late["fence"]["term"] == again["fence"]["term"]
+        api.delete(CNP, "shop/db")
+        await bus.unsubscribe(hanging)
+        async with stage.inside("policy"):
+            assert await deliver(stage, late) is ProblemCode.FORBIDDEN
+
+
+async def test_nothing_is_removed_because_a_list_is_missing_or_short(rig: Rig) -> None:
+    api, lists = rig.api, iter(range(1))
+
+    async def list_none(call: Call, _: web.BaseRequest) -> web.StreamResponse | None:
+        if call[:2] != ("list", "ciliumnetworkpolicies") or next(lists, None) is None:
+            return None
+        return web.json_response({"metadata": {"resourceVersion": str(api.storage.version)}, "items": []})
+
+    api.apply(cnp("kept"), cnp("gone"), service())
+    async with rig.watcher():
+        await rig.wait_stored("kept", "gone", "web")
+    api.delete(CNP, "shop/gone")
+    api.refuse("list", "services", 500, times=1000)
+    api.refuse("get", "ciliumnetworkpolicies", 500, times=2)
+    api.faults.append(list_none)
+    async with rig.overheard() as requests, rig.watcher():
+        await rig.wait_stored("kept", "web")
+        await rig.settle()
+    assert [each["keys"] for each in requests] == [[f"{CNP}/shop/gone"]]
+
+
+async def test_what_etcd_has_lost_or_gained_is_put_right(rig: Rig) -> None:
+    """As after a restore from a backup: keys are older or missing, and so is the leader's."""
+    kvstore, keys = rig.stage.kvstore, rig.keys
+    rig.api.apply(cnp(port=1), cnp("gone"))
+    async with rig.watcher():
+        await rig.wait_stored("db", "gone")
+        backup, _ = await kvstore.range(keys.policies)
+        rig.api.delete(CNP, "shop/gone")
+        rig.api.apply(cnp(port=2), service())
+        await rig.wait_stored("db", "web")
+        await rig.wait_reason("InForce", "Realised")
+        wanted = await rig.stored()
+        await kvstore.delete(keys.leader("kubernetes"))
+        for prefix in (keys.fences, keys.allocations, keys.services):
+            await kvstore.delete_prefix(prefix)
+        await kvstore.put_many((each.key, each.value) for each in backup)
+
+        async def is_healed() -> bool:
+            return await rig.stored() == wanted
+
+        await wait_until(is_healed)

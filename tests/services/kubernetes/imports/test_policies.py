@@ -1,0 +1,188 @@
+"""Policies from the API server to the policy service, and their conditions back."""
+
+import json
+
+import pytest
+from aiohttp import web
+
+from cilia.contracts.policies import ApplyPolicies, DeletePolicies, PoliciesChanged
+from cilia.policy.engine.options import Mode
+from cilia.policy.language.enforcement import Enforcement
+from laboratory.kubernetes.double.server import Call
+from laboratory.wait import wait_until
+from services.kubernetes.imports import survey
+from tests.services.ask import ask
+from tests.services.kubernetes.imports.rig import Rig
+from tests.unit.kubernetes.imports.manifests import CCNP, CNP, GROUP, cnp, manifest, marked, network_policy
+
+
+async def test_each_kind_comes_changes_and_goes(rig: Rig) -> None:
+    clusterwide = manifest("cilium.io/v2", CCNP, "all", specs=[cnp(app="cache")["spec"]])
+    group = manifest("cilium.io/v2", GROUP, "office", spec={"externalCIDRs": []})
+    rig.api.apply(cnp(), network_policy(), clusterwide, group)
+    async with rig.watcher():
+        await rig.wait_stored("db", "closed", "all", "office")
+        assert [await rig.allows("shop/web", each) for each in ("shop/db", "shop/other", "bank/cache")] == [
+            True,
+            False,
+            True,
+        ]
+        assert (await rig.wait_reason("InForce", "Realised", "all", CCNP))["message"].endswith("it selects no pod")
+        await rig.wait_reason("Valid", "Accepted", "office", GROUP)
+        rig.api.apply(cnp(port=81))
+        await rig.wait_reason("InForce", "Realised")
+        assert [await rig.allows("shop/web", "shop/db", port) for port in ("80/TCP", "81/TCP")] == [False, True]
+        for kind, key in (("NetworkPolicy", "shop/closed"), (CCNP, "all"), (GROUP, "office")):
+            rig.api.delete(kind, key)
+        await rig.wait_stored("db")
+
+
+async def test_a_refused_generation_says_why_leaves_the_former_and_holds_up_no_other(rig: Rig) -> None:
+    """Trap 29."""
+    rule = cnp()["spec"]["ingress"][0]
+    mistakes = {
+        "spec.egres: unknown field; did you mean egress?": cnp(egres=[{}]),
+        "spec.toPorts: unknown field": cnp(toPorts=rule["toPorts"]),
+        "spec.ingress[0].fromCIDR[0]: '10.0.0.0/33'": cnp(ingress=[{"fromCIDR": ["10.0.0.0/33"]}]),
+        "ingress: unknown field": cnp() | {"ingress": [rule]},
+        "the object has neither": manifest("cilium.io/v2", CNP, "shop/db"),
+    }
+    rig.api.apply(cnp())
+    async with rig.watcher():
+        await rig.wait_reason("InForce", "Realised")
+        for number, (words, body) in enumerate(mistakes.items()):
+            rig.api.apply(body, cnp("good", 1000 + number, "cache"))
+            assert (await rig.wait_reason("Valid", "Invalid"))["message"].startswith(words)
+            assert rig.conditions()["InForce"]["message"] == "the version that was accepted last stays in force"
+            await rig.wait_reason("InForce", "Realised", "shop/good")
+            assert (await rig.stored())[f"{CNP}/shop/db"] == cnp()
+        rig.api.apply(cnp())
+        await rig.wait_reason("InForce", "Realised")
+        rig.api.apply(network_policy(ingress=[{"from": [{"ipBlock": {"cidr": "ten"}}]}]))
+        assert "spec.ingress[0].from[0].ipBlock.cidr" in await rig.wait_event("closed", "Refused")
+        assert [reason for reason, _ in rig.events("db")] == ["Refused"] * len(mistakes)
+
+
+async def test_what_is_not_enforced_stays_closed_and_is_said(rig: Rig) -> None:
+    http = {"ports": [{"port": "81", "protocol": "TCP"}], "rules": {"http": [{"method": "GET"}]}}
+    rig.api.apply(cnp(ingress=[*cnp()["spec"]["ingress"], {"toPorts": [http]}]))
+    async with rig.watcher():
+        message = (await rig.wait_reason("Valid", "PartlyEnforced"))["message"]
+        assert message == "spec.ingress[1].toPorts[0].rules is not enforced, so spec.ingress[1] allows nobody"
+        assert await rig.wait_event("db", "PartlyEnforced") == message
+        assert [await rig.allows("shop/web", "shop/db", port) for port in ("80/TCP", "81/TCP")] == [True, False]
+
+
+async def test_no_selector_takes_a_policy_out_of_its_namespace(rig: Rig) -> None:
+    """Trap 30 (CVE-2023-41333): each would shut a pod of bank off, if it selected that."""
+    namespace = "io.kubernetes.pod.namespace"
+    terms = [
+        {"key": key, "operator": operator, **({"values": values} if values else {})}
+        for key in (
+            namespace,
+            f"k8s:{namespace}",
+            f"any:{namespace}",
+            "reserved:init",
+            "reserved.init",
+            "reserved:host",
+        )
+        for operator, values in (("DoesNotExist", []), ("Exists", []), ("NotIn", ["shop"]), ("In", ["bank"]))
+    ]
+    denial = {"ingressDeny": [{"fromEntities": ["all"]}]}
+    rig.api.apply(
+        *(cnp(f"p{at}", endpointSelector={"matchExpressions": [each]}, **denial) for at, each in enumerate(terms))
+    )
+    rig.api.apply(marked(cnp("forged", endpointSelector={}, **denial), labels={namespace: "bank"}))
+    async with rig.watcher():
+        await wait_until(lambda: all(rig.conditions(key) for key in rig.api.all(CNP)))
+        assert len(await rig.stored()) > len(terms) / 3
+        assert [await rig.allows("shop/web", each) for each in ("bank/db", "shop/db")] == [True, False]
+
+
+async def test_a_policy_of_the_command_line_stays_until_it_is_deleted_there(rig: Rig) -> None:
+    bus = rig.stage.bus
+    await ask(bus, "policy", "apply", ApplyPolicies(json.dumps(cnp(port=22)), author="ann"), PoliciesChanged)
+    rig.api.apply(cnp("before"), cnp(), cnp("later"))
+    async with rig.watcher():
+        assert "was applied by ann with cilia" in (await rig.wait_reason("Valid", "Conflict"))["message"]
+        await rig.wait_stored("before", "db", "later")
+        assert (await rig.stored())[f"{CNP}/shop/db"] == cnp(port=22)
+        await ask(bus, "policy", "delete", DeletePolicies((f"{CNP}/shop/db",), author="ann"), PoliciesChanged)
+        await rig.wait_reason("Valid", "Accepted")
+        assert (await rig.stored())[f"{CNP}/shop/db"] == cnp()
+
+
+async def test_in_force_counts_the_nodes_that_have_acknowledged(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Trap 28: a hundred nodes cause no more writes than one."""
+    monkeypatch.setattr(survey, "PATIENCE_SECONDS", 0.0)
+    monkeypatch.setattr(survey, "SWEEP_SECONDS", 0.1)
+    nodes = [f"n{number:02}" for number in range(100)]
+    async with rig.watcher():
+        await rig.settle()
+        for host, node in enumerate(nodes):
+            await rig.place(node, host=host)
+        rig.api.apply(cnp())
+        await rig.wait_stored("db")
+        await rig.acknowledge(*nodes[1:])
+        await wait_until(lambda: "99" in rig.conditions().get("InForce", {}).get("message", ""))
+        assert rig.conditions()["InForce"]["message"] == "in force on 99 of 100 nodes; waiting for n00"
+        await rig.acknowledge(nodes[0])
+        assert (await rig.wait_reason("InForce", "Realised"))["message"] == "in force on 100 of 100 nodes"
+        assert len(rig.patches) <= 5
+        await rig.place("late", host=200)
+        await rig.acknowledge("late")
+        await wait_until(lambda: rig.conditions()["InForce"]["message"] == "in force on 101 of 101 nodes")
+
+
+async def test_the_enforcement_mode_shows_in_every_policy(rig: Rig) -> None:
+    rig.api.apply(cnp())
+    async with rig.watcher():
+        await rig.wait_reason("InForce", "Realised")
+        await ask(rig.stage.bus, "policy", "apply", ApplyPolicies(Enforcement(Mode.NEVER).document), PoliciesChanged)
+        assert (await rig.wait_reason("InForce", "EnforcementOff"))["status"] == "False"
+
+
+async def test_status_is_written_once_and_nothing_is_sent_again(rig: Rig) -> None:
+    """Trap 28: not for our own write, nor for others' annotations, nor by the next leader."""
+    names = [f"p{number}" for number in range(200)]
+    rig.api.apply(*map(cnp, names), cnp("wrong", "99999"))
+    async with rig.overheard() as requests:
+        async with rig.watcher("a"):
+            await wait_until(lambda: all(rig.conditions(key) for key in rig.api.all(CNP)) and rig.events("wrong"))
+            rig.api.apply(*(marked(cnp(name), annotations={"example.com/owner": "ann"}) for name in names))
+            await rig.settle()
+        before = rig.api.all(CNP)
+        async with rig.watcher("b"):
+            rig.api.apply(cnp("new"))
+            await rig.wait_reason("InForce", "Realised", "shop/new")
+            await rig.settle()
+    assert sorted(rig.patches) == sorted(rig.api.all(CNP))
+    assert before.items() <= rig.api.all(CNP).items()
+    assert len(rig.events("wrong")) == 1
+    assert [len(json.loads(each["text"])["items"]) for each in requests][-1] == 1
+    assert len({each["fence"]["term"] for each in requests[:-1]}) == 1
+
+
+async def test_a_status_that_is_refused_is_judged_anew_and_keeps_others_conditions(rig: Rig) -> None:
+    """Trap 28: 409, 429 and 500."""
+    theirs = {
+        "type": "Reviewed",
+        "status": "True",
+        "reason": "Ann",
+        "observedGeneration": 1,
+        "message": "",
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    }
+
+    async def come_between(call: Call, _: web.BaseRequest) -> None:
+        if call.of == "status" and not rig.api.get(CNP, "shop/db").get("status"):
+            rig.api.apply(cnp(port=81) | {"status": {"conditions": [theirs]}})
+
+    rig.api.refuse("patch", "ciliumnetworkpolicies", 429)
+    rig.api.refuse("patch", "ciliumnetworkpolicies", 500)
+    rig.api.faults.append(come_between)
+    rig.api.apply(cnp())
+    async with rig.watcher():
+        assert (await rig.wait_reason("InForce", "Realised"))["observedGeneration"] == 2
+    assert rig.api.get(CNP, "shop/db")["status"]["conditions"][0] == theirs
+    assert len(rig.patches) == 4
