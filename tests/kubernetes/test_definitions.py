@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
+from cilia.policy.language.parse import MOST_RULES
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import Request, connect_api
@@ -88,6 +89,13 @@ async def test_the_server_and_the_parser_agree(api: Writer, objects: Callable[[]
 async def test_a_slip_is_refused_with_its_place(api: Writer, fields: Json, words: str) -> None:
     """Trap 29, for a client without strict validation."""
     assert re.search(words, str(await offer(api, POLICY | fields)))
+
+
+async def test_the_largest_policy_is_within_the_servers_budget(api: Writer) -> None:
+    rules = [{"fromEntities": ["host"], "toPorts": [{"ports": [{"port": port + 1}]}]} for port in range(MOST_RULES)]
+    largest = POLICY | {"spec": SOUND | {"ingress": rules}}
+    assert not corpus.refusal(largest)
+    assert isinstance(await offer(api, largest), dict)
 
 
 async def test_a_second_registration_writes_nothing(api: Writer, apiserver: ApiServer) -> None:

@@ -68,8 +68,9 @@ class Exports:
     async def keep(self, term: Term) -> None:
         """Keep the objects, until cancelled."""
         present = [each.present for each in self._exports]
-        for source in (self._pods, self._nodes, self._members, self._endpoints, self._identities, *present):
-            await source.complete.wait()
+        listed = (self._pods.complete, self._nodes.complete, *(each.complete for each in present))
+        for complete in (*listed, self._members.complete, self._endpoints.complete, self._identities.complete):
+            await complete.wait()
         rate = Rate(self._per_second)
         endpoints, identities, nodes = queues = [
             WorkQueue(
@@ -112,7 +113,7 @@ class Exports:
 
     def _endpoint(self, key: str) -> Body | None:
         pod = self._pods.objects.get(key)
-        row = pod and self._endpoints.objects.get(f"{pod.node}/{key}")
+        row = self._endpoints.objects.get(f"{pod.node}/{key}") if pod else None
         if pod is None or row is None:
             return None
         identity, member = self._identities.objects.get(str(row.identity)), self._members.objects.get(row.node)
@@ -122,7 +123,7 @@ class Exports:
 
     def _identity(self, key: str) -> Body | None:
         row = self._identities.objects.get(key)
-        return row and identity_object(row)
+        return identity_object(row) if row else None
 
     def _node(self, key: str) -> Body | None:
         node, member = self._nodes.objects.get(key), self._members.objects.get(node_name(key))

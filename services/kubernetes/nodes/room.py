@@ -23,6 +23,7 @@ from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.names import node_name
 from cilia.contracts.tables import NODES, STALE_NODES
 from cilia.lifecycle import Loop
+from services.kubernetes.api.objects import Metadata
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.writer import Patch
 from services.kubernetes.node import Node
@@ -86,7 +87,8 @@ class Nodes:
         )
         if status.state is not AgentState.READY:
             return False
-        resource, known = self._nodes.resource, node.metadata
+        resource = self._nodes.resource
+        known: Metadata = node.metadata
         if not has_network(node):
             body = with_network(datetime.now(UTC))
             known = await term.api.patch(resource, known, body, of="status", way=Patch.STRATEGIC)

@@ -19,6 +19,8 @@ VALUES: Final = {
     "ipam.ipv6": f"{POD_CIDRS[1]}/64",
     "agent.paths.cgroup": "/sys/fs/cgroup/unified",
     "services.kubernetes.settings.retaint": "true",
+    "services.kubernetes.settings.exports": "true",
+    "services.kubernetes.settings.flow_events": "true",
 }
 
 

@@ -22,9 +22,11 @@ FOR_CEL = re.compile(
 )
 
 
-@FORMATS.checks("cidr", raises=ValueError)
 def _is_cidr(value: object) -> bool:
     return not isinstance(value, str) or bool(re.fullmatch(r"[^%]+/\d+", value) and ip_network(value, strict=False))
+
+
+FORMATS.checks("cidr", raises=ValueError)(_is_cidr)
 
 
 def _as_json_schema(schema: corpus.Json) -> corpus.Json:
