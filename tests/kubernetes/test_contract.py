@@ -11,8 +11,7 @@ from laboratory.kubernetes.double.objects import namespace, node
 from laboratory.kubernetes.double.server import start_double
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import Request
-from services.kubernetes.api.errors import Away, Conflict, NotFound
-from services.kubernetes.api.objects import Page
+from services.kubernetes.api.errors import Conflict, NotFound
 from services.kubernetes.api.resources import NAMESPACES, NODES
 from services.kubernetes.api.writer import Patch, Writer
 from tests.unit.kubernetes.api.following import follow
@@ -67,12 +66,12 @@ async def test_status_is_written_apart_and_conditions_merge_by_their_type(kubeco
         assert {each["type"] for each in found["status"]["conditions"]} == {"A", "B"}
 
 
-async def test_a_version_of_the_future_is_refused(kubeconfig: Path) -> None:
-    """By this a server is known that was restored from a backup."""
-    query = {"resourceVersion": "99999999", "resourceVersionMatch": "NotOlderThan", "fieldSelector": "metadata.name=-"}
-    async with follow(kubeconfig) as follower:
-        with pytest.raises(Away, match="504"):
-            await follower.client.call(Request("GET", NAMESPACES.path(), query), Page)
+async def test_a_quiet_kind_is_resumed_while_others_change(kubeconfig: Path) -> None:
+    async with follow(kubeconfig) as busy:
+        await Writer(busy.client, lambda: True).create(NODES, node("later-than-any-namespace"))
+    async with follow(kubeconfig, watch_seconds=1) as quiet:
+        await wait_until(lambda: quiet.client.requests > 6)
+        assert quiet.reflector.lists == 1
 
 
 async def test_a_real_server_that_is_killed_is_caught_up_with(apiserver: ApiServer) -> None:

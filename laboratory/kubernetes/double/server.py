@@ -207,15 +207,12 @@ class Double:
 
     def _list(self, call: Call, request: web.BaseRequest) -> Json:
         storage, token = self.storage, call.query.get("continue", "")
-        if int(call.query.get("resourceVersion", 0)) > storage.version:
-            raise Refusal(504, "Timeout")
         if token:
             version, items = self._pages.pop(token, (0, []))
             storage.since(version)
         else:
-            name = call.query.get("fieldSelector", "").removeprefix("metadata.name=")
-            found = sorted(storage.objects[call.plural].items())
-            version, items = storage.version, [body for _, body in found if name in ("", body["metadata"]["name"])]
+            found = storage.objects[call.plural]
+            version, items = storage.version, [found[key] for key in sorted(found)]
         limit = int(call.query.get("limit", len(items)))
         metadata = {"resourceVersion": str(version)}
         if len(items) > limit:

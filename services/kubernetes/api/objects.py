@@ -14,7 +14,6 @@ class Metadata(Part, frozen=True):
     namespace: str = ""
     uid: str = ""
     resource_version: str = ""
-    """Opaque: compared for equality, and given back."""
     generation: int = 0
 
     @property

@@ -129,9 +129,15 @@ class Reflector(Store[T]):
         self.complete.set()
 
     async def _resume(self) -> None:
-        """Make sure that the server knows our version, by a list that no object is in."""
-        query = {"resourceVersion": self._version, "resourceVersionMatch": "NotOlderThan"}
-        await self._client.call(self._request(query | {"fieldSelector": "metadata.name=-"}, "List"), Page)
+        """Make sure that the server has come as far as our version.
+
+        Versions that are numbers may be compared (KEP-5504). ``NotOlderThan`` can't ask this: it
+        goes to a cache, which stays at its kind's last change where etcd tells of no progress.
+        """
+        request = self._request({"limit": "1"}, "List")
+        now = (await self._client.call(request, Page)).metadata.resource_version
+        if now.isdecimal() and self._version.isdecimal() and int(now) < int(self._version):
+            raise Expired(str(request), Status(message=f"it is at version {now}, and was at {self._version}"))
 
     async def _watch(self) -> None:
         seconds = math.ceil(self._client.config.watch_seconds * random.uniform(0.5, 1))

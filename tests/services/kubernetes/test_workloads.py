@@ -81,7 +81,7 @@ async def test_a_frozen_leader_is_succeeded_without_a_list_and_undoes_nothing(st
             first.process.send_signal(signal.SIGCONT)
         api.apply(pod("shop/web", v="4"))
         await wait_labels(workloads, v="4")
-        assert sum(call[:2] == ("list", "pods") and "limit" in call.query for call in api.calls) == 2
+        assert sum(call[:2] == ("list", "pods") and call.query["limit"] != "1" for call in api.calls) == 2
 
 
 async def test_the_leader_stays_while_nobody_has_the_api_server_and_yields_to_one_who_has(

@@ -158,8 +158,8 @@ async def test_what_a_real_server_said_is_understood_byte_by_byte(api: Double) -
     """tests/kubernetes/recording.py says what happened, and records it again."""
 
     async def replay(call: Call, request: web.BaseRequest) -> web.StreamResponse | None:
-        if "fieldSelector" in call.query:
-            return web.json_response({"metadata": {"resourceVersion": "1"}, "items": []})
+        if call.query.get("limit") == "1":
+            return web.json_response({"metadata": {"resourceVersion": "9999"}, "items": []})
         if not answers:
             await asyncio.Event().wait()
         response, recorded = web.StreamResponse(), (RECORDED / answers.pop(0)).read_bytes()
