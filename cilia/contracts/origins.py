@@ -22,8 +22,3 @@ class Fence(Message, frozen=True):
 def is_imported(author: str) -> bool:
     """Tell whether an author is Kubernetes' watcher."""
     return author == Role.KUBERNETES
-
-
-def origin_of(author: str) -> str:
-    """Return an object's origin, as lists show it."""
-    return Role.KUBERNETES if is_imported(author) else "cilia"

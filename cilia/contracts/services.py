@@ -138,6 +138,8 @@ class Service(Row, frozen=True):
     """``healthCheckNodePort``."""
     pending: str = ""
     """Reason why it lacks a LoadBalancer address."""
+    is_imported: bool = False
+    """It comes from Kubernetes."""
 
 
 class BackendKey(Row, frozen=True):

@@ -15,12 +15,13 @@ from cilia.commands.arguments import (
     add_selector,
     command,
 )
-from cilia.commands.output import say, warn
+from cilia.commands.output import count, say, warn
 from cilia.commands.policy.changes import ChangeReport, add_change, describe_unenforced, is_dry, report_change, store
 from cilia.commands.policy.files import add_files, read_given
 from cilia.commands.policy.names import NAME, find_named, select_keys
 from cilia.commands.session import Session, with_session
 from cilia.contracts.ids import Revision
+from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction, DeletePolicies, PoliciesChanged, PolicyChange
 from cilia.contracts.tables import POLICIES, PolicyObject
 from cilia.errors import BadInput, Unknown
@@ -120,6 +121,11 @@ def _run_traced(
 async def _delete(arguments: argparse.Namespace, session: Session) -> int:
     known = await session.read(POLICIES)
     keys = _doomed(arguments, known)
+    if imported := {key for key in keys if is_imported(known[key].author)}:
+        if arguments.names:
+            raise BadInput(min(imported), "comes from Kubernetes; delete it with kubectl")
+        warn(f"left to kubectl: {count(len(imported), 'policy')} from Kubernetes")
+        keys = [key for key in keys if key not in imported]
     if keys and not is_dry(arguments):
         changed = await session.change("delete", DeletePolicies(tuple(keys), session.person, message=arguments.message))
     else:

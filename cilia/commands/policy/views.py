@@ -9,6 +9,7 @@ import msgspec
 
 from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, qualify
 from cilia.commands.map_entries import describe_peer
+from cilia.commands.origins import with_origins
 from cilia.commands.output import format_age, note, warn
 from cilia.commands.policy.changes import as_yaml
 from cilia.commands.policy.names import NAME, find_named, select_keys
@@ -16,6 +17,7 @@ from cilia.commands.session import Session, with_session
 from cilia.contracts.agent import EndpointPolicy
 from cilia.contracts.direction import Direction
 from cilia.contracts.inspection import Condition, InspectPolicies, PolicyState, PolicyStates, SelectorUse, SelectorUses
+from cilia.contracts.origins import is_imported
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.tables import (
     POLICIES,
@@ -93,7 +95,8 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         output.data(views)
     else:
         columns = ("policy", "kind", "selects", "state", "author", "age", "watcher")
-        output.table(columns, [*map(_row, keys, views)], empty="no policies", extra=columns[4:])
+        rows = [(_row(key, view), is_imported(view.author)) for key, view in zip(keys, views, strict=True)]
+        output.table(*with_origins(columns, rows), empty="no policies", extra=columns[4:])
 
 
 def _view(row: PolicyObject, state: PolicyState | None) -> PolicyView:

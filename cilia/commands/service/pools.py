@@ -6,6 +6,7 @@ from ipaddress import ip_address, summarize_address_range
 from msgspec import Struct
 
 from cilia.commands.arguments import Nouns, add_output, command
+from cilia.commands.origins import with_origins
 from cilia.commands.session import Session, with_session
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
 from cilia.contracts.service_objects import PoolSpec
@@ -25,6 +26,7 @@ class BalancerPool(Struct, frozen=True):
     is_disabled: bool
     announces: bool
     document: str
+    is_imported: bool
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -47,7 +49,8 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         arguments.output.data(pools)
     else:
         columns = ("pool", "blocks", "used", "free", "announced", "services")
-        arguments.output.table(columns, [*map(_row, pools)], empty="no pools", extra=columns[4:])
+        shown = with_origins(columns, [(_row(each), each.is_imported) for each in pools])
+        arguments.output.table(*shown, empty="no pools", extra=columns[4:])
 
 
 def _view(spec: PoolSpec, document: str, used: int) -> BalancerPool:
@@ -57,7 +60,17 @@ def _view(spec: PoolSpec, document: str, used: int) -> BalancerPool:
         blocks.append(f"{first}-{last}" if networks[1:] else str(networks[0]))
         size += sum(each.num_addresses for each in networks)
     free = min(size - used, PLENTY)
-    return BalancerPool(spec.name, tuple(blocks), used, free, spec.selector, spec.is_disabled, spec.announces, document)
+    return BalancerPool(
+        spec.name,
+        tuple(blocks),
+        used,
+        free,
+        spec.selector,
+        spec.is_disabled,
+        spec.announces,
+        document,
+        spec.is_imported,
+    )
 
 
 def _row(pool: BalancerPool) -> tuple[object, ...]:

@@ -7,6 +7,7 @@ from collections import defaultdict
 from msgspec.structs import asdict
 
 from cilia.commands.arguments import Nouns, add_listing, add_scope, qualify
+from cilia.commands.origins import with_origins
 from cilia.commands.output import Output, format_time, say
 from cilia.commands.service.words import describe_choices, describe_port, list_frontends
 from cilia.commands.service_names import find_services, with_port
@@ -62,7 +63,8 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
     elif output.is_data:
         output.data(views)
     else:
-        output.table(COLUMNS, [*map(_row, views)], empty="no services", extra=("type", "algorithm"))
+        columns, rows = with_origins(COLUMNS, [(_row(each), each.is_imported) for each in views])
+        output.table(columns, rows, empty="no services", extra=("type", "algorithm"))
 
 
 async def _read_views(arguments: argparse.Namespace, session: Session) -> list[ServiceView]:

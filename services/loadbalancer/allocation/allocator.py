@@ -88,6 +88,7 @@ def _reserve(draft: Draft, spec: ServiceSpec) -> tuple[Service, dict[int, str]]:
         external_ips=spec.external_ips,
         balancer_ips=pools.reserve_balancer_ips(draft, spec, kept),
         health_port=health_port,
+        is_imported=spec.is_imported,
     )
     draft.hold(service_of(spec), Allocation(service, sharing_of(spec)))
     return service, cluster_ips

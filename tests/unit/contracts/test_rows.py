@@ -76,6 +76,7 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
         "announced_ips",
         "health_port",
         "pending",
+        "is_imported",
     ),
     ServicePort: ("name", "protocol", "port", "target", "node_port", "host_port"),
     Balancing: (

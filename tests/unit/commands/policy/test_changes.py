@@ -179,6 +179,15 @@ def test_policies_are_deleted_by_any_name_that_is_theirs_alone(cluster: FakeClus
     assert (request.keys, request.author) == ((DB, WEB), "ann")
 
 
+def test_policies_from_kubernetes_are_listed_as_such_and_left_to_kubectl(cluster: FakeCluster) -> None:
+    cluster.tables["policies"] = {DB: POLICIES[DB], WEB: msgspec.structs.replace(POLICIES[WEB], author="kubernetes")}
+    cluster.answers["request.policy.delete"] = changed((DB, ChangeAction.DELETED))
+    assert [row[-1] for row in cluster.run("policy", "list", "-A").table] == ["ORIGIN", "cilia", "kubernetes"]
+    assert "delete it with kubectl" in cluster.run("policy", "delete", "shop/web").err
+    assert "left to kubectl: 1 policy" in cluster.run("policy", "delete", "--all", "-n", "shop").err
+    assert [each.keys for each in cluster.messages("request.policy.delete")] == [(DB,)]
+
+
 @pytest.mark.parametrize(
     ("name", "said"),
     [

@@ -120,3 +120,10 @@ def test_pools_say_how_much_is_left(cluster: FakeCluster, text: str, row: list[s
 def test_maps_name_services_and_flags(cluster: FakeCluster, name: str, key: Any, value: Any, row: list[str]) -> None:
     cluster.answers["node.node1.map-get"] = MapContents(f"cilia_{name}", ((key, value),))
     assert cluster.run("map", "get", "--node", "node1", name).table[1:] == [row]
+
+
+def test_origins_are_shown_where_something_comes_from_kubernetes(cluster: FakeCluster) -> None:
+    known = cluster.tables["services"]
+    assert isinstance(known, dict)
+    cluster.tables["services"] = {**known, "shop/web": replace(known["shop/web"], is_imported=True)}
+    assert [row[-1] for row in cluster.run("services", "-n", "shop").table] == ["ORIGIN", "cilia", "kubernetes"]
