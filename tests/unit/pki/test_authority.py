@@ -49,6 +49,7 @@ def test_a_certificate_says_who_has_it_and_ends_with_its_authority() -> None:
         ("agent.n1.n2", "'n1.n2' can't be a name"),
         ("agent.*", r"'\*' can't be a name"),
         ("agent.n1,CN=policy", "can't be a name"),
+        ("admin.kubernetes", "it is the author of what comes from Kubernetes"),
         ("admin.", "'' can't be a name"),
         ("agent." + "n" * 60, "it has 66 characters; a certificate takes 64"),
     ],

@@ -3,6 +3,10 @@
 import asyncio
 import json
 import signal
+import subprocess
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from aiohttp import web
@@ -13,8 +17,11 @@ from cilia.contracts.messages import ProblemCode, Revised
 from cilia.contracts.origins import Fence
 from cilia.contracts.policies import ApplyPolicies
 from cilia.errors import Refused
+from cilia.kvstore import EtcdConfig, connect_kvstore
+from cilia.owner import mirror
 from laboratory.kubernetes.double.server import Call, Double
 from laboratory.kubernetes.double.storage import Json
+from laboratory.servers import Server, start_etcd, start_nats
 from laboratory.services import Stage
 from laboratory.wait import wait_until
 from services.kubernetes.imports import owners
@@ -103,24 +110,35 @@ async def test_nothing_is_removed_because_a_list_is_missing_or_short(rig: Rig) -
     assert [each["keys"] for each in requests] == [[f"{CNP}/shop/gone"]]
 
 
-async def test_what_etcd_has_lost_or_gained_is_put_right(rig: Rig) -> None:
-    """As after a restore from a backup: keys are older or missing, and so is the leader's."""
-    kvstore, keys = rig.stage.kvstore, rig.keys
-    rig.api.apply(cnp(port=1), cnp("gone"))
-    async with rig.watcher():
-        await rig.wait_stored("db", "gone")
-        backup, _ = await kvstore.range(keys.policies)
-        rig.api.delete(CNP, "shop/gone")
-        rig.api.apply(cnp(port=2), service())
-        await rig.wait_stored("db", "web")
-        await rig.wait_reason("InForce", "Realised")
-        wanted = await rig.stored()
-        await kvstore.delete(keys.leader("kubernetes"))
-        for prefix in (keys.fences, keys.allocations, keys.services):
-            await kvstore.delete_prefix(prefix)
-        await kvstore.put_many((each.key, each.value) for each in backup)
+class TestWithAnEtcdOfItsOwn:
+    @pytest.fixture
+    def servers(self, tmp_path: Path) -> Iterator[tuple[Server, Server]]:
+        with start_etcd(tmp_path) as etcd, start_nats(tmp_path) as nats:
+            yield etcd, nats
 
-        async def is_healed() -> bool:
-            return await rig.stored() == wanted
+    async def test_what_a_restore_has_undone_is_imported_again(self, rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+        """The backup is of this very term, so that it has the leader's key and its lease."""
+        monkeypatch.setattr(mirror, "OWNERS_SECONDS", 0.0)  # ipam and identity don't run
+        etcd, data, backup = rig.stage.etcd, rig.stage.directory / "etcd", rig.stage.directory / "backup"
+        rig.api.apply(cnp(port=1), cnp("gone"))
+        async with rig.watcher():
+            await rig.wait_stored("db", "gone")
+            etcd.freeze()
+            await asyncio.to_thread(subprocess.run, ["cp", "-a", "--sparse=always", data, backup], check=True)
+            etcd.thaw()
+            rig.api.delete(CNP, "shop/gone")
+            rig.api.apply(cnp(port=2), service())
+            await rig.wait_stored("db", "web")
+            await rig.wait_reason("InForce", "Realised")
+            wanted = await rig.stored()
+            etcd.kill()
+            data.rename(data.with_name("lost"))
+            backup.rename(data)
+            await asyncio.to_thread(etcd.start)
+            async with connect_kvstore(EtcdConfig(endpoints=(etcd.address,))) as kvstore:
+                restored = replace(rig, stage=replace(rig.stage, kvstore=kvstore))
 
-        await wait_until(is_healed)
+                async def is_healed() -> bool:
+                    return await restored.stored() == wanted
+
+                await wait_until(is_healed)

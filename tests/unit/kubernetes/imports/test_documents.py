@@ -1,0 +1,194 @@
+"""Objects of an API server become documents that their owners store as they are."""
+
+import json
+
+import pytest
+from msgspec.json import encode
+
+from cilia.balancing.parse import parse_objects
+from cilia.contracts.service_objects import ListedBackend, ServiceObject, ServiceSpec, SliceSpec
+from cilia.contracts.service_parts import read_part
+from cilia.contracts.services import BackendState
+from cilia.policy.engine.service_index import ServiceIndex
+from cilia.policy.engine.service_peers import listed_prefixes
+from cilia.policy.language.parse import parse_policies
+from laboratory.kubernetes.double.storage import Json
+from services.kubernetes.api.resources import CILIUM_POLICIES
+from services.kubernetes.imports.objects import Imported, read_specified
+from services.kubernetes.imports.services import OTHER_PROXY, read_service, reduced, text_of
+from services.kubernetes.imports.slices import HEADLESS, read_slice
+from services.loadbalancer.changes.plan import plan_objects
+from services.loadbalancer.errors import Taken
+from tests.unit.kubernetes.imports.manifests import (
+    balancer,
+    cnp,
+    endpoint,
+    endpoint_slice,
+    marked,
+    pool,
+    service,
+    with_ingress,
+)
+from tests.unit.loadbalancer import world as local
+from tests.unit.loadbalancer.world import KEYS, World, finish
+
+SCTP = {"name": "sig", "protocol": "SCTP", "port": 2905, "targetPort": 2905}
+DUAL = {
+    "clusterIPs": ["10.111.0.1", "fd00:111::1"],
+    "ipFamilies": ["IPv4", "IPv6"],
+    "ipFamilyPolicy": "PreferDualStack",
+}
+IPAM = {"lbipam.cilium.io/ips": "203.0.113.7", "lbipam.cilium.io/sharing-key": "front"}
+SERVICES = {
+    "plain": service(),
+    "dual stack": service(**DUAL),
+    "dual stack if there were": service(ipFamilyPolicy="PreferDualStack"),
+    "headless": service(address="None", ports=[], externalIPs=["198.51.100.1"], externalTrafficPolicy="Local"),
+    "of the other family": service(externalIPs=["2001:db8::1"], externalTrafficPolicy="Local"),
+    "once a balancer": marked(service(loadBalancerIP="203.0.113.7"), annotations=IPAM),
+    "of a later Kubernetes": service(unheardOf=True),
+    "affine": service(sessionAffinity="ClientIP", sessionAffinityConfig={"clientIP": {"timeoutSeconds": 60}}),
+    "local": balancer(
+        externalTrafficPolicy="Local", healthCheckNodePort=20_000, loadBalancerSourceRanges=[" 10.0.0.0/8"]
+    ),
+    "with an address": with_ingress(marked(balancer(), annotations=IPAM), "203.0.113.7"),
+    "of a class": marked(
+        with_ingress(balancer(loadBalancerClass="example.com/lb"), "198.51.100.1", "2001:db8::1"), annotations=IPAM
+    ),
+    "of a cloud": balancer() | {"status": {"loadBalancer": {"ingress": [{"hostname": "lb.example.com"}]}}},
+}
+
+
+def read(body: Json) -> Imported:
+    return (read_service if body["kind"] == "Service" else read_slice)(json.dumps(body))
+
+
+def parsed(body: Json) -> ServiceObject:
+    (found,) = parse_objects(text_of(read(body)), is_imported=True)
+    return ServiceObject(found.spec, found.document, "kubernetes")
+
+
+def store(world: World, *bodies: Json) -> None:
+    desired = {each.spec.key: each for each in map(parsed, bodies)}
+    world.write(finish(plan_objects(world.config, desired, world.cache, author="kubernetes")).writes)
+
+
+@pytest.mark.parametrize("body", SERVICES.values(), ids=SERVICES)
+def test_a_service_is_stored_as_its_document_with_kubernetes_addresses(body: Json) -> None:
+    world = World()
+    world.apply(local.pool())
+    store(world, body)
+    assert parsed(body).document == read(body).document
+    assert [*world.row().cluster_ips] == [each for each in body["spec"]["clusterIPs"] if each != "None"]
+    assert world.row().is_imported
+
+
+@pytest.mark.parametrize("body", SERVICES.values(), ids=SERVICES)
+def test_a_reduced_service_has_its_ports_and_no_public_address(body: Json) -> None:
+    document, whole = reduced(read(body).document), parsed(body).spec
+    (found,) = parse_objects(document, is_imported=True)
+    assert isinstance(found.spec, ServiceSpec)
+    assert isinstance(whole, ServiceSpec)
+    assert found.document == document == reduced(document)
+    assert (found.spec.ports, found.spec.cluster_ips) == (whole.ports, whole.cluster_ips)
+    assert not found.spec.external_ips + found.spec.balancer_ips
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        service() | {"spec": {"type": "ExternalName", "externalName": "example.com"}},
+        service(ports=[SCTP]),
+        marked(service(), labels={OTHER_PROXY: "other"}),
+        endpoint_slice(endpoint("db.example.com"), addressType="FQDN"),
+        marked(endpoint_slice(), labels={}),
+        marked(endpoint_slice(), labels=endpoint_slice()["metadata"]["labels"] | {HEADLESS: ""}),
+        marked(endpoint_slice(), labels=endpoint_slice()["metadata"]["labels"] | {OTHER_PROXY: "other"}),
+    ],
+)
+def test_what_kube_proxy_passes_by_has_no_document(body: Json) -> None:
+    assert not read(body).document
+
+
+def test_what_is_left_out_of_a_service_is_said() -> None:
+    annotations = {"service.cilium.io/global": "true", "example.com/owner": "ann"}
+    found = read(marked(service(ports=[*service()["spec"]["ports"], SCTP]), annotations=annotations))
+    assert found.document == read(service()).document
+    assert found.omissions == (
+        "port 2905/SCTP is not balanced; TCP and UDP are",
+        "the annotation service.cilium.io/global has no effect",
+    )
+
+
+def test_what_doesnt_concern_an_owner_changes_no_document() -> None:
+    assert read(with_ingress(balancer(), "203.0.113.1")).document == read(balancer()).document
+    one, other = endpoint("10.0.0.1"), endpoint("10.0.0.2")
+    assert (
+        read(endpoint_slice(one, other)).document == read(marked(endpoint_slice(other, one), annotations={})).document
+    )
+    audited = marked(cnp(), annotations={"cilia.io/audit": "true"})
+    noisy = marked(cnp(), annotations={"cilia.io/audit": "true", "example.com/a": "b"}) | {"status": {"conditions": []}}
+    noisy["metadata"] |= {"managedFields": [{"manager": "kubectl"}], "resourceVersion": "7"}
+    assert (
+        read_specified(CILIUM_POLICIES, json.dumps(noisy)).document == parse_policies(json.dumps(audited))[0].document
+    )
+
+
+def test_a_slice_keeps_states_nodes_and_hints() -> None:
+    hints = {"forZones": [{"name": "east"}], "forNodes": [{"name": "n1.lan"}]}
+    body = endpoint_slice(
+        endpoint("10.0.0.1", nodeName="n1.lan", zone="east", hints=hints, hostname="web-1"),
+        endpoint("10.0.0.2", conditions={"ready": False, "serving": True, "terminating": True}),
+        endpoint("10.0.0.3", conditions={"ready": False, "serving": False, "terminating": True}),
+        {"addresses": ["10.0.0.4"], "conditions": {}, "targetRef": {"kind": "Node", "name": "n1"}},
+        ports=[{"name": "", "port": 80, "protocol": "TCP", "appProtocol": "http"}, SCTP, {"name": "any"}],
+    )
+    found = parsed(body)
+    assert isinstance(found.spec, SliceSpec)
+    assert (found.document, found.spec.ports) == (read(body).document, {"": 80})
+    assert found.spec.backends == (
+        ListedBackend("10.0.0.1", node="n1-lan", zone="east", pod="web-1", for_zones=("east",), for_nodes=("n1-lan",)),
+        ListedBackend("10.0.0.2", state=BackendState.TERMINATING, node="n1", pod="web-2"),
+        ListedBackend("10.0.0.3", state=BackendState.UNREADY, node="n1", pod="web-3"),
+        ListedBackend("10.0.0.4"),
+    )
+
+
+def test_backends_come_from_slices_of_the_services_own_origin_and_not_from_its_selector() -> None:
+    world = World()
+    world.pod(1)
+    world.apply(local.endpoint_slice("10.9.9.9"), local.service("own"))
+    store(world, service(), endpoint_slice(endpoint("10.96.0.2")), endpoint_slice(endpoint("10.9.9.8"), of="own"))
+    world.pod(2)
+    assert world.column("ports") == {"10.96.0.2": (8080,)}
+    assert "10.9.9.8" not in world.column("ports", "own")
+    store(world, endpoint_slice(endpoint("10.0.0.2"), ports=None))
+    assert not world.backends()
+
+
+def test_policy_sees_the_selector_and_the_slices_of_that_origin() -> None:
+    world, index = World(), ServiceIndex()
+    world.apply(local.endpoint_slice("10.9.9.9"))
+    store(world, service(), endpoint_slice({"addresses": ["192.0.2.9"]}))
+    for key, each in world.cache.catalog.objects.items():
+        index.put(key, read_part(encode(each)))
+    assert index.parts_of("shop/web")[0].selector == {"app": "web"}
+    assert [*map(str, listed_prefixes(index.parts_of("shop/web")))] == ["192.0.2.9/32"]
+
+
+def test_a_status_gives_no_address_that_a_service_couldnt_have() -> None:
+    world = World()
+    world.apply(pool(1, 3), pool(7, 7, "theirs", serviceSelector={"matchLabels": {"team": "bank"}}))
+    store(world, with_ingress(balancer("first", 1), "203.0.113.2"))
+    store(world, with_ingress(balancer("taken", 2), "203.0.113.2"), with_ingress(balancer("forged", 3), "203.0.113.7"))
+    given = [world.row(name).balancer_ips for name in ("first", "taken", "forged")]
+    assert given == [("203.0.113.2",), ("203.0.113.1",), ("203.0.113.3",)]
+
+
+def test_nobody_takes_an_address_that_kubernetes_may_allocate() -> None:
+    world = World(kubernetes_networks=("10.96.0.0/12",))
+    world.apply(local.service("own"))
+    assert world.row("own").cluster_ips[0].startswith("172.30.")
+    with pytest.raises(Taken, match="belongs to the network of Kubernetes' ClusterIPs"):
+        store(world, service(externalIPs=["10.111.0.99"]))
+    assert KEYS.services + "Service/shop/web" not in world.records

@@ -1,0 +1,35 @@
+"""Rounds: which keys a loop gets together, and when."""
+
+import asyncio
+
+import pytest
+
+from services.kubernetes.imports.rounds import LONGEST_PAUSE_SECONDS, Rounds
+from tests.fakes.clock import in_fake_time, now
+
+
+@in_fake_time
+async def test_keys_that_fail_again_and_again_meet_and_wait_no_longer_than_the_longest_pause() -> None:
+    rounds, taken = Rounds(10), []
+    rounds.retry("a")
+    for number in range(20):
+        taken.append((await rounds.take(), now()))
+        await asyncio.sleep(0.13)
+        for key in taken[-1][0] + ["b"] * (number == 2):
+            rounds.retry(key)
+    assert taken[-1][0] == ["a", "b"]
+    assert taken[-1][1] - taken[-2][1] == pytest.approx(LONGEST_PAUSE_SECONDS, abs=0.01)
+
+
+@in_fake_time
+async def test_a_new_key_waits_behind_few_retries_and_a_forgotten_one_never_comes() -> None:
+    rounds = Rounds(2)
+    for key in "abcde":
+        rounds.retry(key)
+    rounds.forget("e")
+    await asyncio.sleep(1)
+    rounds.add("new")
+    rounds.add("new")
+    assert [await rounds.take(), await rounds.take()] == [["new", "a", "b"], ["c", "d"]]
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(rounds.take(), 100)
