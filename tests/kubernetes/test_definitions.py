@@ -83,6 +83,7 @@ async def test_the_server_and_the_parser_agree(api: Writer, objects: Callable[[]
             r"spec.ingress\[0\].fromEndpoints\[0\].\(no other fields than matchLabels, matchExpressions\)",
         ),
         ({"spec": SOUND | {"ingress": [{"fromCIDR": ["10.0.0.0/33"]}]}}, r"fromCIDR\[0\].*10.0.0.0/33"),
+        ({"spec": SOUND | {"ingress": [{"toPorts": [{"port": 80}]}]}}, r"toPorts\[0\].\(no other fields than ports,"),
         ({}, "neither spec nor specs"),
     ],
 )

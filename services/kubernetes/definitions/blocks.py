@@ -64,17 +64,24 @@ def lenient(fields: Mapping[str, Schema], required: Sequence[str] = ()) -> Schem
     return {"type": "object", PRESERVE: True, "properties": dict(fields)} | _requiring(required)
 
 
-def mapping(fields: Mapping[str, Schema], *checks: Schema, required: Sequence[str] = ()) -> Schema:
+def mapping(
+    fields: Mapping[str, Schema], *checks: Schema, required: Sequence[str] = (), rare: Sequence[str] = ()
+) -> Schema:
     """Return the schema of a mapping that refuses unknown fields.
 
-    It has an alternative for each set of optional fields, so there must be few. Where all fail,
-    the server tells what the first lacks: that one is there for its words.
+    It has an alternative for each set of optional fields, so there must be few: each costs the
+    server 5 µs for each mapping that it checks. Where all fail, it tells what the first lacks: that
+    one is there for its words.
+
+    Args:
+        rare: Fields beside which unknown ones are left to the parser, for fewer alternatives.
     """
-    optional = [name for name in fields if name not in required]
+    optional = [name for name in fields if name not in (*required, *rare)]
     sets = (some for size in range(len(optional) + 1) for some in combinations(optional, size))
     counts = [_requiring(some) | {"maxProperties": len(required) + len(some)} for some in sets]
     words = _requiring([f"(no other fields than {', '.join(fields)})"])
-    return lenient(fields, required) | {"anyOf": [words, *counts]} | ({"allOf": list(checks)} if checks else {})
+    alternatives = [words, *counts, *(_requiring([name]) for name in rare)]
+    return lenient(fields, required) | {"anyOf": alternatives} | ({"allOf": list(checks)} if checks else {})
 
 
 def _requiring(names: Sequence[str]) -> Schema:

@@ -63,7 +63,8 @@ _HEADER: Final = mapping(
     required=("name",),
 )
 _HTTP: Final = mapping(
-    {"path": TEXT, "method": TEXT, "host": TEXT, "headers": items(TEXT), "headerMatches": items(_HEADER)}
+    {"path": TEXT, "method": TEXT, "host": TEXT, "headers": items(TEXT), "headerMatches": items(_HEADER)},
+    rare=("host", "headers", "headerMatches"),
 )
 _SECRET: Final = mapping({"name": TEXT, "namespace": ANYTHING}, required=("name",))
 _TLS: Final = mapping(
@@ -110,6 +111,7 @@ def port_rule(*, egress: bool, deny: bool) -> Schema:
             having(rules={}, listener={}),
             having(rules={}, serverNames={"minItems": 1}) | never(having(terminatingTLS={})),
         ),
+        rare=("terminatingTLS", "originatingTLS", "serverNames", "listener"),
     )
 
 

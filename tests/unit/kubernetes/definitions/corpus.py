@@ -30,6 +30,7 @@ LEFT_TO_THE_PARSER: Final = re.compile(
     "|lies below the|lies outside of|overlaps|another family|services can't use"  # two values compared
     "|is no regular expression"
     r"|^metadata\."
+    r"|(toPorts|http)\[\d+\]\.\w+ unknown field"  # beside a rare one
     r"|^specs\[\d+\]\.\w+\[\d+\]\.\w+ .*(unknown field|can't be combined|can't stand beside toPorts)"
 )
 """Refusals, as :func:`refusal` words them, that no schema can afford."""
