@@ -51,7 +51,7 @@ PARTS: Final[dict[str, Callable[[KubernetesCluster], bool]]] = {
     "workloads": partial(check_scenarios, "services pods"),
     "rates": partial(check_scenarios, "rates"),
     "upstream": check_conformance,
-    "faults": partial(check_scenarios, "api_faults nodes"),
+    "faults": partial(check_scenarios, "control_plane api_faults nodes"),
     "release": partial(check_scenarios, "release"),  # the last: it uninstalls
 }
 

@@ -1,7 +1,6 @@
 """Objects of Kubernetes that an installation is made from, and what follows from them. Pure."""
 
 from collections.abc import Sequence
-from ipaddress import ip_address
 from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
@@ -71,6 +70,17 @@ class EndpointSlice(_Part, frozen=True):
     ports: tuple[_Port, ...] | None = None
 
 
+class _ServiceSpec(_Part, frozen=True, rename={"address": "clusterIP"}):
+    address: str
+    ports: tuple[_Port, ...]
+
+
+class Service(_Part, frozen=True):
+    """A Service."""
+
+    spec: _ServiceSpec
+
+
 def choose_control_plane(nodes: Sequence[Node], named: Sequence[str]) -> list[dict[str, str]]:
     """Return the chart's ``controlPlane``: the named nodes, or up to three of Kubernetes' own
     control plane, or of all where that is hidden.
@@ -95,16 +105,22 @@ def _address(node: Node) -> str:
     return found
 
 
-def api_servers(slices: Sequence[EndpointSlice]) -> list[str]:
-    """Return the URLs behind the Service ``kubernetes``."""
+def api_servers(service: Service, slices: Sequence[EndpointSlice]) -> list[str]:
+    """Return the URLs behind the Service ``kubernetes``, and last its own: that one works only
+    while Cilia does, but also when the servers have been replaced one by one.
+    """
     found = {
-        (ip_address(address), port.port)
+        _url(address, port)
         for each in slices
         for endpoint in each.endpoints or ()
         for address in endpoint.addresses
         for port in each.ports or ()
     }
-    return sorted(f"https://{f'[{host}]' if host.version == 6 else host}:{port}" for host, port in found)
+    return [*sorted(found), _url(service.spec.address, service.spec.ports[0])] if found else []
+
+
+def _url(address: str, port: _Port) -> str:
+    return f"https://[{address}]:{port.port}" if ":" in address else f"https://{address}:{port.port}"
 
 
 def without_taint(node: Node) -> list[dict[str, str]]:

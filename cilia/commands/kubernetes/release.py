@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import cilia
 from cilia.commands.arguments import add_seconds
-from cilia.commands.kubernetes.objects import EndpointSlice, Items, api_servers
+from cilia.commands.kubernetes.objects import EndpointSlice, Items, Service, api_servers
 from cilia.commands.kubernetes.programs import ProgramFailed, Programs
 from cilia.commands.output import note
 from cilia.errors import Failure
@@ -58,7 +58,8 @@ def installed_values(programs: Programs) -> Values | None:
 def find_api_servers(programs: Programs) -> list[str]:
     """Return the URLs of the API servers."""
     selector = "--selector=kubernetes.io/service-name=kubernetes"
-    return api_servers(programs.get(Items[EndpointSlice], "endpointslices", "--namespace=default", selector).items)
+    slices = programs.get(Items[EndpointSlice], "endpointslices", "--namespace=default", selector).items
+    return api_servers(programs.get(Service, "service", "kubernetes", "--namespace=default"), slices)
 
 
 def put_release(programs: Programs, values: Values, *options: str) -> str:

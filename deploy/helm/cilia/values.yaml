@@ -16,8 +16,8 @@ images:
 # InternalIP. `cilia install` finds them. NATS runs on each; etcd on the first three, or with fewer on the first.
 controlPlane: []
 
-# URLs of the API servers, tried in turn; not the address of the Service `kubernetes`, which works only once
-# Cilia does. `cilia install` finds them.
+# URLs of the API servers, tried in turn; not only the address of the Service `kubernetes`, which works once
+# Cilia does. `cilia install` finds them. Where their addresses change, name their load balancer.
 apiServers: []
 
 ipam:
@@ -101,10 +101,10 @@ services:
 etcd:
   # Directory of its data, on its nodes.
   path: /var/lib/cilia-etcd
-  resources: {requests: {cpu: 20m, memory: 64Mi}}
+  resources: {requests: {cpu: 100m, memory: 64Mi}}
 
 nats:
-  resources: {requests: {cpu: 20m, memory: 64Mi}}
+  resources: {requests: {cpu: 100m, memory: 64Mi}}
 
 issuer:
   # Port of /healthz.

@@ -30,7 +30,9 @@ from services.kubernetes.enrolment.secrets import Keyring, keep_secrets
 log = logging.getLogger(__name__)
 
 RELOAD_SECONDS: Final = 1.0
-"""Least pause between two lists of NATS's users: nodes that join together cost one reload."""
+"""Pause after a list of NATS's users, for each thousand nodes begun: a reload costs nats-server a
+fifth of it, and nodes that join together cost one.
+"""
 
 
 class Issuer:
@@ -76,7 +78,7 @@ class Issuer:
                     agents = {principal: member.generation for principal, member in self.admitted.items()}
                     await asyncio.to_thread(self._write_users, {**self.keyring.generations, **agents})
                     self.is_serving.set()
-                    await asyncio.sleep(RELOAD_SECONDS)
+                    await asyncio.sleep(RELOAD_SECONDS * (1 + len(agents) // 1000))
 
     async def keep_etcd_users(self) -> None:
         """Have etcd know the services, also one that has lost its data."""

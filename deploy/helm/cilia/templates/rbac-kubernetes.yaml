@@ -1,4 +1,6 @@
 {{- if not .Values.cleanup }}
+{{- $imported := list "ciliumnetworkpolicies" "ciliumclusterwidenetworkpolicies" "ciliumcidrgroups" "ciliumloadbalancerippools" }}
+{{- $exported := list "ciliumendpoints" "ciliumidentities" "ciliumnodes" }}
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- include "cilia.metadata" (list . "kubernetes") | nindent 2 }}
@@ -9,13 +11,33 @@ metadata:
   name: cilia-kubernetes
   labels: {{- include "cilia.selector" "kubernetes" | nindent 4 }}
 rules:
-  - {apiGroups: [""], resources: [namespaces, nodes, pods, services], verbs: [get, list, watch]}
-  - {apiGroups: [""], resources: [nodes, nodes/status, services/status], verbs: [patch, update]}
-  - {apiGroups: ["", events.k8s.io], resources: [events], verbs: [create, patch]}
+  # tests/kubernetes/installation/test_rbac.py names a check for each verb that fails without it.
+  - {apiGroups: [""], resources: [namespaces, pods], verbs: [list, watch]}
+  # Nothing is removed for being absent from a list: it is asked for by its name first.
+  - {apiGroups: [""], resources: [nodes, services], verbs: [get, list, watch]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list, watch]}
   - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [get, list, watch]}
-  - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], verbs: [get, list, watch, create, update, patch]}
-  - {apiGroups: [cilium.io], resources: ["*"], verbs: [get, list, watch, create, update, patch, delete]}
+  - {apiGroups: [cilium.io], resources: {{ toJson $imported }}, verbs: [get, list, watch]}
+  - apiGroups: [cilium.io]
+    resources:
+      {{- range $imported }}
+      - {{ . }}/status
+      {{- end }}
+    verbs: [patch]
+  - {apiGroups: [""], resources: [nodes, nodes/status, services/status], verbs: [patch]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
+  # RBAC can't limit a creation by name.
+  - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], verbs: [create]}
+  - apiGroups: [apiextensions.k8s.io]
+    resources: [customresourcedefinitions]
+    resourceNames:
+      {{- range concat $imported $exported }}
+      - {{ . }}.cilium.io
+      {{- end }}
+    verbs: [get, update]
+  {{- if has (dig "exports" false .Values.services.kubernetes.settings | toString | lower) (list "true" "1") }}
+  - {apiGroups: [cilium.io], resources: {{ toJson $exported }}, verbs: [list, watch, create, update, delete]}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -18,11 +18,11 @@ def control_plane(kubernetes: Kubernetes) -> str:
 
 
 def test_install_gives_the_chart_the_addresses_that_need_no_network(cilia: Cilia, kubernetes: Kubernetes) -> None:
-    """Trap 32: none is a Service's."""
+    """Trap 32: the Service's comes last."""
     assert cilia("install", "--set", "cluster=one").code == 0
     assert kubernetes.values == {
         "controlPlane": [{"name": "a", "address": "192.0.2.1"}, {"name": "b", "address": "192.0.2.2"}],
-        "apiServers": ["https://192.0.2.9:6443", "https://[2001:db8::9]:6443"],
+        "apiServers": ["https://192.0.2.9:6443", "https://[2001:db8::9]:6443", "https://10.96.0.1:443"],
         "cluster": "one",
     }
     assert kubernetes.has_policy

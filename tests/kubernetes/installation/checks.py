@@ -1,0 +1,186 @@
+"""Checks of what the watcher and the issuer do, and the table of the verbs that each needs."""
+
+import asyncio
+import base64
+import json
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from cilia.commands.kubernetes.programs import NAMESPACE
+from cilia.contracts.ids import NodeName
+from cilia.contracts.workloads import WORKLOADS, Workload, WorkloadKey
+from cilia.errors import Unavailable
+from laboratory.kubernetes.double.objects import pod
+from laboratory.wait import wait_until, wait_while
+from services.kubernetes.api import resources as kinds
+from services.kubernetes.api.resources import Resource
+from services.kubernetes.definitions.resources import EDITION_LABEL
+from services.kubernetes.enrolment.secrets import SECRETS
+from services.kubernetes.nodes.marks import TAINT
+from tests.kubernetes.installation.chart import Json
+from tests.kubernetes.installation.tokens import token_of
+from tests.kubernetes.installation.trial import Trial
+from tests.services.kubernetes.agents import agent, register
+from tests.services.kubernetes.issuers import running_issuer
+from tests.services.kubernetes.test_exports import ON, publish
+from tests.services.kubernetes.test_workloads import subscribed
+
+POLICY: Json = {"spec": {"endpointSelector": {}, "ingress": [{}]}}
+PORTS = [{"port": 80}]
+IMPORTED: dict[Resource, tuple[str, Json]] = {
+    kinds.NETWORK_POLICIES: ("default/", {"spec": {"podSelector": {}}}),
+    kinds.CILIUM_POLICIES: ("default/", POLICY),
+    kinds.CLUSTERWIDE_POLICIES: ("", POLICY),
+    kinds.CIDR_GROUPS: ("", {"spec": {"externalCIDRs": ["192.0.2.0/24"]}}),
+    kinds.BALANCER_POOLS: ("", {"spec": {"blocks": [{"cidr": "198.51.100.0/24"}]}}),
+    kinds.SERVICES: ("default/", {"spec": {"ports": PORTS}}),
+    kinds.ENDPOINT_SLICES: (
+        "default/",
+        {
+            "metadata": {"labels": {"kubernetes.io/service-name": "web"}},
+            "addressType": "IPv4",
+            "endpoints": [{"addresses": ["10.0.0.9"]}],
+            "ports": PORTS,
+        },
+    ),
+}
+OWNERS = ("policy", "loadbalancer", "identity", "ipam")
+
+
+async def an_object_comes_and_goes(kind: Resource, trial: Trial) -> None:
+    place, body = IMPORTED[kind]
+    await trial.watch(*OWNERS)
+    await trial.create(kind, key := place + trial.name, body)
+    await wait_until(lambda: trial.is_stored(kind, key))
+    if kind.api_version.startswith("cilium.io"):
+        await trial.until(kind, key, lambda found: found.get("status", {}).get("conditions"))
+    await trial.delete(kind, key)
+    await wait_while(lambda: trial.is_stored(kind, key))
+
+
+async def a_load_balancer_shows_its_address(trial: Trial) -> None:
+    await trial.watch(*OWNERS)
+    await trial.create(kinds.BALANCER_POOLS, trial.name, IMPORTED[kinds.BALANCER_POOLS][1])
+    await trial.create(
+        kinds.SERVICES, key := f"default/{trial.name}", {"spec": {"type": "LoadBalancer", "ports": PORTS}}
+    )
+    await trial.until(kinds.SERVICES, key, lambda found: found["status"]["loadBalancer"].get("ingress"))
+
+
+async def a_policy_that_is_partly_enforced_has_an_event(trial: Trial) -> None:
+    rule = {"toFQDNs": [{"matchName": "example.com"}]}
+    await trial.watch(*OWNERS)
+    await trial.create(kinds.CLUSTERWIDE_POLICIES, trial.name, {"spec": {"endpointSelector": {}, "egress": [rule]}})
+    await trial.until(kinds.EVENTS, "default/", lambda found: trial.name in json.dumps(found))
+
+
+async def agents_hear_of_labels(trial: Trial) -> None:
+    def labels() -> tuple[object, ...]:
+        row = table.rows("node1").get(WorkloadKey(NodeName("node1"), "default", trial.name), Workload("", (), ()))
+        return dict(row.labels).get("v"), dict(row.namespace_labels).get(trial.name)
+
+    await trial.watch()
+    table = await trial.stack.enter_async_context(subscribed(trial.stage, WORKLOADS))
+    await trial.create(kinds.PODS, key := f"default/{trial.name}", pod(key))
+    for version in "12":
+        await trial.patch(kinds.PODS, key, {"metadata": {"labels": {"v": version}}})
+        await trial.patch(kinds.NAMESPACES, "default", {"metadata": {"labels": {trial.name: version}}})
+        await wait_until(lambda: labels() == (version, version))  # noqa: B023
+
+
+async def a_node_is_untainted_and_leaves_with_its_object(trial: Trial) -> None:
+    await trial.watch("ipam")
+    await trial.create(kinds.NODES, trial.name, {"spec": {"taints": [{"key": TAINT, "effect": "NoSchedule"}]}})
+    async with agent(trial.stage.bus, trial.name):
+        await trial.until(kinds.NODES, trial.name, lambda found: TAINT not in json.dumps(found["spec"]))
+        await trial.until(kinds.NODES, trial.name, lambda found: "NetworkUnavailable" in json.dumps(found["status"]))
+    await trial.delete(kinds.NODES, trial.name)
+    await wait_while(trial.stage.nodes)
+
+
+async def definitions_are_made_and_upgraded(trial: Trial) -> None:
+    """Trap 33, under the chart's own account."""
+    missing, old = "ciliumnodes.cilium.io", "ciliumidentities.cilium.io"
+    await trial.delete(kinds.DEFINITIONS, missing)
+    await trial.until(kinds.DEFINITIONS, missing, lambda found: not found)
+    await trial.patch(kinds.DEFINITIONS, old, {"metadata": {"labels": {EDITION_LABEL: "0"}}})
+    await trial.watch()
+    await trial.until(kinds.DEFINITIONS, missing, bool)
+    await trial.until(kinds.DEFINITIONS, old, lambda found: found["metadata"]["labels"][EDITION_LABEL] != "0")
+
+
+async def an_export_is_made_mended_and_pruned(kind: Resource, trial: Trial) -> None:
+    await trial.create(kinds.NODES, trial.name, {})
+    await trial.create(kinds.PODS, of_pod := f"default/{trial.name}", pod(of_pod, trial.name))
+    await trial.watch("ipam", "identity", **ON)
+    row = await publish(trial.stage, await register(trial.stage.bus, trial.name), of_pod, 1, app=trial.name)
+    key = {kinds.CILIUM_ENDPOINTS: of_pod, kinds.CILIUM_IDENTITIES: str(row.identity)}.get(kind, trial.name)
+    trial.stack.push_async_callback(trial.delete, kind, key)
+    found = await trial.until(kind, key, bool)
+    await trial.patch(kind, key, {"metadata": {"labels": {"scribbled": "on"}}})
+    await trial.until(kind, key, lambda now: now["metadata"]["labels"] == found["metadata"]["labels"])
+    await trial.create(kind, stray := f"{key}0", found | {"metadata": {"labels": found["metadata"]["labels"]}})
+    await trial.until(kind, stray, lambda now: not now)
+
+
+async def secrets_are_made_and_mended(trial: Trial) -> None:
+    trust, damage = f"{NAMESPACE}/cilia-trust", {"ca.crt": base64.b64encode(b"damaged").decode()}
+    await trial.delete(SECRETS, trust)
+    await trial.stack.enter_async_context(running_issuer(trial.kubeconfig, trial.stage.directory / trial.name))
+    await trial.patch(SECRETS, trust, {"data": damage})
+    await trial.until(SECRETS, trust, lambda found: found["data"] != damage)
+
+
+async def a_node_is_enrolled_and_shut_out_with_its_object(trial: Trial) -> None:
+    async def is_enrolled() -> bool:
+        with suppress(Unavailable):
+            return bool(await issuer.enrol(directory / "node", token))
+        await asyncio.sleep(0.1)
+        return False
+
+    directory, token = trial.stage.directory / trial.name, token_of(trial.apiserver, "joiner")
+    issuer = await trial.stack.enter_async_context(running_issuer(trial.kubeconfig, directory))
+    await trial.create(kinds.NODES, "joiner", {})
+    await wait_until(is_enrolled)
+    await trial.delete(kinds.NODES, "joiner")
+    await wait_while(lambda: "agent.joiner" in issuer.users)
+
+
+class Check(NamedTuple):
+    """A check, and what it needs of an account: resource -> verbs."""
+
+    account: str
+    run: Callable[[Trial], Awaitable[None]]
+    needs: dict[str, str]
+
+
+def _imported(kind: Resource) -> Check:
+    status = {f"{kind.plural}/status": "patch"} if kind.api_version.startswith("cilium.io") else {}
+    return Check("kubernetes", partial(an_object_comes_and_goes, kind), {kind.plural: "get list watch", **status})
+
+
+def _exported(kind: Resource) -> Check:
+    verbs = "list watch create update delete"
+    return Check("kubernetes", partial(an_export_is_made_mended_and_pruned, kind), {kind.plural: verbs})
+
+
+_WATCHERS = (
+    (definitions_are_made_and_upgraded, {"customresourcedefinitions": "get create update"}),
+    (agents_hear_of_labels, {"pods": "list watch", "namespaces": "list watch"}),
+    (a_node_is_untainted_and_leaves_with_its_object, {"nodes": "get list watch patch", "nodes/status": "patch"}),
+    (a_load_balancer_shows_its_address, {"services/status": "patch"}),
+    (a_policy_that_is_partly_enforced_has_an_event, {"events": "create"}),
+)
+_ISSUERS = (
+    (secrets_are_made_and_mended, {"secrets": "get create update"}),
+    (a_node_is_enrolled_and_shut_out_with_its_object, {"nodes": "get list watch", "tokenreviews": "create"}),
+)
+EXPORTED = (kinds.CILIUM_ENDPOINTS, kinds.CILIUM_IDENTITIES, kinds.CILIUM_NODES)
+CHECKS: dict[str, Check] = {
+    **{run.__name__: Check("kubernetes", run, needs) for run, needs in _WATCHERS},
+    **{f"a_{kind.kind}_comes_and_goes": _imported(kind) for kind in IMPORTED},
+    **{f"a_{kind.kind}_is_made_mended_and_pruned": _exported(kind) for kind in EXPORTED},
+    **{run.__name__: Check("issuer", run, needs) for run, needs in _ISSUERS},
+}

@@ -1,0 +1,184 @@
+"""The chart's roles are enough, and least: without any one verb a named check fails."""
+
+import asyncio
+import json
+import time
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import NamedTuple
+
+import pytest
+
+from cilia.commands.kubernetes.programs import NAMESPACE
+from laboratory.kubernetes.apiserver import ApiServer
+from laboratory.services import Stage
+from laboratory.wait import wait_until
+from services.kubernetes.api import resources
+from services.kubernetes.api.client import Request, connect_api
+from services.kubernetes.api.config import ApiConfig
+from services.kubernetes.definitions.resources import DEFINITIONS
+from tests.fakes.clock import end
+from tests.kubernetes.installation.chart import POLICY_KIND, Json, render, values
+from tests.kubernetes.installation.checks import CHECKS, EXPORTED, OWNERS
+from tests.kubernetes.installation.trial import Trial
+from tests.services.conftest import servers, stage  # noqa: F401
+
+WITH_EXPORTS = values(services={"kubernetes": {"settings": {"exports": True}}})
+GRACE_SECONDS = 1.0
+"""Time after a refusal in which a check would get on if it didn't need the verb."""
+
+
+class Grant(NamedTuple):
+    account: str
+    resource: str
+    verb: str
+
+    @property
+    def account_without(self) -> str:
+        """Name of an account that has all other verbs."""
+        return "-".join(self).replace("/", "-")
+
+
+NEEDED = {
+    Grant(check.account, resource, verb): name
+    for name, check in CHECKS.items()
+    for resource, verbs in check.needs.items()
+    for verb in verbs.split()
+}
+took_seconds: dict[str, float] = {}
+"""Time of each check that has passed with all verbs."""
+
+
+@pytest.fixture(scope="module")
+def objects(apiserver: ApiServer) -> dict[str, Json]:
+    rendered = render(apiserver, WITH_EXPORTS)
+    lesser = [each for grant in NEEDED for each in account_without(rendered, grant)]
+    items = [*rendered.values(), *lesser, *(each.manifest() for each in DEFINITIONS)]
+    whole = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
+    apiserver.kubectl("create", "--validate=false", "--filename=-", text=whole)
+    return rendered
+
+
+def roles_of(objects: dict[str, Json], account: str) -> list[tuple[Json, Json]]:
+    """Return an account's bindings, each with its role."""
+    return [
+        (each, objects[f"{each['roleRef']['kind']}/{each['roleRef']['name']}"])
+        for each in objects.values()
+        if any(subject["name"] == f"cilia-{account}" for subject in each.get("subjects", ()))
+    ]
+
+
+def single(rules: Iterable[Json]) -> list[Json]:
+    """Return the same rules, with one resource and one verb each."""
+    return [
+        rule | {"resources": [resource], "verbs": [verb]}
+        for rule in rules
+        for resource in rule["resources"]
+        for verb in rule["verbs"]
+    ]
+
+
+def granted(objects: dict[str, Json]) -> set[Grant]:
+    accounts = (name.partition("/cilia-")[2] for name in objects if name.startswith("ServiceAccount/"))
+    return {
+        Grant(account, *rule["resources"], *rule["verbs"])
+        for account in accounts
+        for _, role in roles_of(objects, account)
+        for rule in single(role["rules"])
+    }
+
+
+def account_without(objects: dict[str, Json], grant: Grant) -> list[Json]:
+    """Return an account and its roles, which are the chart's but for one verb."""
+    name = grant.account_without
+    made: list[Json] = [objects[f"ServiceAccount/cilia-{grant.account}"]]
+    for binding, role in roles_of(objects, grant.account):
+        rules = [rule for rule in single(role["rules"]) if (*rule["resources"], *rule["verbs"]) != grant[1:]]
+        subjects = [subject | {"name": name} for subject in binding["subjects"]]
+        made += [
+            role | {"rules": rules},
+            binding | {"subjects": subjects, "roleRef": binding["roleRef"] | {"name": name}},
+        ]
+    return [each | {"metadata": each["metadata"] | {"name": name}} for each in made]
+
+
+class Refusals:
+    """Requests of an account that RBAC refuses from now on, by the audit log."""
+
+    def __init__(self, apiserver: ApiServer, account: str) -> None:
+        self._log, self._user = (
+            apiserver.credentials.directory / "audit.log",
+            f"system:serviceaccount:{NAMESPACE}:{account}",
+        )
+        self._offset, self._found = self._log.read_bytes().rfind(b"\n") + 1, set[tuple[str, str]]()
+
+    def read(self) -> set[tuple[str, str]]:
+        """Return resource and verb of each."""
+        with self._log.open("rb") as log:
+            log.seek(self._offset)
+            lines = log.read().split(b"\n")[:-1]
+        self._offset += sum(len(line) + 1 for line in lines)
+        for event in (json.loads(line) for line in lines if b'"forbid"' in line):
+            if event["user"]["username"] == self._user:
+                about = event["objectRef"]
+                self._found.add(("/".join(filter(None, (about["resource"], about.get("subresource")))), event["verb"]))
+        return self._found
+
+
+@asynccontextmanager
+async def open_trial(apiserver: ApiServer, where: Stage, account: str, *, as_process: bool) -> AsyncIterator[Trial]:
+    async with connect_api(ApiConfig(kubeconfig=str(apiserver.kubeconfig))) as admin, AsyncExitStack() as stack:
+        path = f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts/{account}/token"
+        token = (await admin.call(Request("POST", path, body={"spec": {}}), Json))["status"]["token"]
+        kubeconfig = apiserver.credentials.write_kubeconfig(account, apiserver.url, token)
+        yield Trial(where, apiserver, admin, kubeconfig, where.service if as_process else where.inside, stack)
+
+
+def test_each_verb_of_the_chart_has_its_check_and_exports_theirs_only_when_asked_for(
+    apiserver: ApiServer, objects: dict[str, Json]
+) -> None:
+    assert granted(objects) == NEEDED.keys()
+    exported = {kind.plural for kind in EXPORTED}
+    assert granted(render(apiserver, values())) == {grant for grant in NEEDED if grant.resource not in exported}
+
+
+@pytest.mark.usefixtures("objects")
+@pytest.mark.parametrize("name", CHECKS)
+async def test_the_charts_account_passes(apiserver: ApiServer, stage: Stage, name: str) -> None:  # noqa: F811
+    account = f"cilia-{CHECKS[name].account}"
+    refusals = Refusals(apiserver, account)
+    async with open_trial(apiserver, stage, account, as_process=True) as trial:
+        began = time.monotonic()
+        await CHECKS[name].run(trial)
+        took_seconds[name] = time.monotonic() - (trial.began or began)
+    assert not refusals.read()
+
+
+@pytest.mark.usefixtures("objects")
+async def test_the_charts_own_policy_is_valid_and_wholly_enforced(apiserver: ApiServer, stage: Stage) -> None:  # noqa: F811
+    kind = resources.CLUSTERWIDE_POLICIES
+    policy = render(apiserver, values(), POLICY_KIND)[f"{kind.kind}/cilia-control-plane"]
+    async with open_trial(apiserver, stage, "cilia-kubernetes", as_process=False) as trial:
+        await trial.watch(*OWNERS)
+        await trial.create(kind, "own", policy)
+        found = await trial.until(kind, "own", lambda found: len(found.get("status", {}).get("conditions", ())) == 2)
+    assert (found["spec"], found["status"]["conditions"][0]["status"]) == (policy["spec"], "True")
+    assert "enforced" not in json.dumps(found["status"]).lower()
+
+
+@pytest.mark.parametrize(
+    ("grant", "name"), NEEDED.items(), ids=[f"{each.verb} {each.resource}: {name}" for each, name in NEEDED.items()]
+)
+@pytest.mark.usefixtures("objects")
+async def test_without_a_verb_its_check_fails(apiserver: ApiServer, stage: Stage, grant: Grant, name: str) -> None:  # noqa: F811
+    """The check gets more time than it took with the verb, counted from the refusal."""
+    refusals = Refusals(apiserver, grant.account_without)
+    async with open_trial(apiserver, stage, grant.account_without, as_process=False) as trial:
+        checking = asyncio.ensure_future(CHECKS[name].run(trial))
+        try:
+            await wait_until(lambda: grant[1:] in refusals.read() or checking.done())
+            await wait_until(lambda: trial.began or grant.account == "issuer")
+            await asyncio.wait([checking], timeout=took_seconds.get(name, 0) + GRACE_SECONDS)
+            assert not checking.done(), checking.exception() or "it passes"
+        finally:
+            await end(checking)

@@ -1,0 +1,51 @@
+"""Cilia's own bus and etcd, as the chart installs them."""
+
+import socket
+
+import pytest
+
+from laboratory.machine import Machine
+from laboratory.wait import block_until
+from tests.kubernetes.scenarios.installation import COMPONENT, Installation
+from tests.kubernetes.scenarios.manifests import manifest, pod
+from tests.kubernetes.scenarios.namespace import Namespace
+from tests.kubernetes.scenarios.shop import Shop
+from tests.kubernetes.scenarios.traffic import SILENCE_SECONDS
+
+pytestmark = pytest.mark.timeout(900)
+GUARDED = {"node1": (4222, 4223, 4225, 4379, 4380), "node2": (4222, 4223, 4225)}
+AGENTS_METRICS = 9962
+
+
+def connects(client: Machine, address: str, port: int) -> bool:
+    with client.open_socket(socket.SOCK_STREAM, to=address) as opened:
+        opened.settimeout(SILENCE_SECONDS)
+        return not opened.connect_ex((address, port))
+
+
+def test_no_pod_reaches_the_bus_or_etcd_whatever_its_own_policy_allows(namespace: Namespace, world: Machine) -> None:
+    everything = {"endpointSelector": {}, "egress": [{"toEntities": ["all"]}]}
+    namespace.apply(manifest("CiliumNetworkPolicy", "everything", everything))
+    for client in namespace.start(pod("one", "node1"), pod("two", "node2")):
+        for node in namespace.cluster.nodes:
+            address = node.underlay.ipv4
+            block_until(lambda: connects(client, address, AGENTS_METRICS))  # noqa: B023
+            for port in GUARDED[node.name]:
+                block_until(lambda: connects(world, address, port))  # noqa: B023
+                assert not connects(client, address, port), f"{client.name} -> {address}:{port}"
+
+
+def test_policies_change_while_one_nats_server_hangs(installation: Installation, shop: Shop) -> None:
+    for node in installation.cluster.nodes:
+        with shop.undisturbed(), installation.frozen("nats", node.name):
+            shop.check_changes()
+        installation.settle()
+
+
+def test_a_node_that_has_lost_its_certificate_gets_another(installation: Installation, shop: Shop) -> None:
+    node = installation.cluster.node("node2")
+    former = node.run("cat", "/var/lib/cilia/tls/tls.crt")
+    node.run("rm", "-r", "/var/lib/cilia/tls")
+    installation.kubectl("delete", "pods", "-l", f"{COMPONENT}=agent", "--field-selector=spec.nodeName=node2")
+    shop.check_changes()
+    assert node.run("cat", "/var/lib/cilia/tls/tls.crt") != former
