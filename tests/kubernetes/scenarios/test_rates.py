@@ -12,7 +12,7 @@ from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.machine import Machine
 from laboratory.wait import block_until
 from tests.kubernetes.scenarios.manifests import PORT, admit, controller, of_app, pod, pod_spec
-from tests.kubernetes.scenarios.namespace import Namespace
+from tests.kubernetes.scenarios.namespace import SECONDS, Namespace
 from tests.kubernetes.scenarios.traffic import fetch
 
 PODS: Final = 200
@@ -32,7 +32,7 @@ def test_200_pods_come_and_go(cluster: KubernetesCluster, namespace: Namespace, 
     addresses = {each["ip"]: one["metadata"]["name"] for one in pods for each in one["status"]["podIPs"]}
     assert len(addresses) == 2 * PODS
     assert {address: fetch(client, address) for address in addresses} == addresses
-    assert not any(fetch(stranger, address, seconds=0.05) for address in addresses)
+    assert not any(connects(stranger, address, 0.02) for address in addresses)
     failures = namespace.sandbox_failures()
     began = time.monotonic()
     namespace.kubectl("delete", "deployment", "many", "--cascade=foreground", "--timeout=800s")
@@ -52,20 +52,21 @@ def test_a_policy_is_in_force_soon_after_kubectl(namespace: Namespace, report: C
     whole, after = [], []
     for _ in range(CHANGES):
         namespace.apply(admit("web"))
-        block_until(lambda: fetch(client, web.ipv4, seconds=0.3) is None)
+        block_until(lambda: not connects(client, web.ipv4, 0.2))
         began = time.monotonic()
         namespace.apply(admit("web", of_app("client")))
         returned = time.monotonic()
-        block_until(lambda: connects(client, web.ipv4))
+        while not connects(client, web.ipv4, 0.002):
+            assert time.monotonic() - returned < SECONDS
         whole.append(time.monotonic() - began)
         after.append(time.monotonic() - returned)
     report(f"policy in force, of {CHANGES}: {_spread(whole)} from kubectl's start, {_spread(after)} from its end")
 
 
-def connects(client: Machine, address: str) -> bool:
-    """Tell whether a connection is made at once; the server's kernel does that, not its process."""
+def connects(client: Machine, address: str, seconds: float) -> bool:
+    """Tell whether a connection is made in time; the server's kernel does that, not its process."""
     with client.open_socket(socket.SOCK_STREAM, to=address) as opened:
-        opened.settimeout(0.002)
+        opened.settimeout(seconds)
         return opened.connect_ex((address, PORT)) == 0
 
 
