@@ -71,6 +71,7 @@ class Importer:
     def __init__(
         self,
         client: Client,
+        *,
         sources: Sources,
         inventory: Inventory,
         refused: Callable[[str], None],

@@ -71,7 +71,7 @@ class TermOver(Unavailable):
 class Client:
     """Requests to an owner in one term, one at a time. Each returns once the inventory has it."""
 
-    def __init__(self, owner: Owner, term: Term, keys: Keys, inventory: Inventory) -> None:
+    def __init__(self, owner: Owner, term: Term, *, keys: Keys, inventory: Inventory) -> None:
         self.owner = owner
         self.most_objects = term.etcd.limits.group.operations // 2 - 2
         """Objects of one request: a service is two keys, and a transaction has some of its own."""

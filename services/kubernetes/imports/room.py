@@ -36,7 +36,7 @@ class Imports:
         Raises:
             Unavailable: The term is over, or etcd must be read again.
         """
-        parts = self._parts = _Parts(term, self._keys, self._sources, self._counters)
+        parts = self._parts = _Parts(term, keys=self._keys, sources=self._sources, counters=self._counters)
         try:
             await supervise(parts.loops(), stop=asyncio.Event())
         except LoopFailed as failed:
@@ -50,16 +50,24 @@ class Imports:
 class _Parts:
     """Parts of one term, and who tells whom."""
 
-    def __init__(self, term: Term, keys: Keys, sources: Sources, counters: ImportCounters) -> None:
+    def __init__(self, term: Term, *, keys: Keys, sources: Sources, counters: ImportCounters) -> None:
         self._sources = sources
         inventory = self._inventory = Inventory(term.etcd, keys, self._stored)
         self._survey = Survey(term.bus, inventory, self._report)
         self._importers = {
-            owner.role: Importer(Client(owner, term, keys, inventory), sources, inventory, self._report, counters)
+            owner.role: Importer(
+                Client(owner, term, keys=keys, inventory=inventory),
+                sources=sources,
+                inventory=inventory,
+                refused=self._report,
+                counters=counters,
+            )
             for owner in (POLICY, LOADBALANCER)
         }
         self.refusals = ChainMap[str, Refusal](*(each.refusals for each in self._importers.values()))
-        self._status = StatusWriter(term.api, sources, inventory, self._survey, self.refusals)
+        self._status = StatusWriter(
+            term.api, sources=sources, inventory=inventory, survey=self._survey, refusals=self.refusals
+        )
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops to supervise."""

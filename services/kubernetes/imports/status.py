@@ -37,7 +37,7 @@ class StatusWriter:
     """
 
     def __init__(
-        self, api: Writer, sources: Sources, inventory: Inventory, survey: Survey, refusals: Mapping[str, Refusal]
+        self, api: Writer, *, sources: Sources, inventory: Inventory, survey: Survey, refusals: Mapping[str, Refusal]
     ) -> None:
         self.queue = WorkQueue("the status of", self._look, longest_pause_seconds=LONGEST_PAUSE_SECONDS)
         self.events = Events(api)
