@@ -89,6 +89,16 @@ async def test_a_request_without_an_answer_never_lands_after_the_next(
             assert await deliver(stage, late) is ProblemCode.FORBIDDEN
 
 
+async def test_a_request_that_is_too_much_for_its_owner_goes_in_halves(stage: Stage, api: Double) -> None:
+    api.apply(*(cnp(f"p{number}") for number in range(40)))
+    async with (
+        stage.inside("policy", etcd_max_txn_ops="16"),
+        stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig)),
+    ):
+        await wait_until(lambda: all("status" in each for each in api.all(CNP).values()))
+    assert {each["status"]["conditions"][0]["reason"] for each in api.all(CNP).values()} == {"Accepted"}
+
+
 async def test_nothing_is_removed_because_a_list_is_missing_or_short(rig: Rig) -> None:
     api, lists = rig.api, iter(range(1))
 

@@ -65,6 +65,17 @@ async def test_an_address_of_a_pool_goes_to_the_status_once_and_leaves_with_the_
         await rig.wait_reason("Valid", "Accepted", "public", POOL)
 
 
+async def test_a_deleted_pool_stays_until_its_last_address_is_free(rig: Rig) -> None:
+    rig.api.apply(pool(), balancer())
+    async with rig.overheard() as requests, rig.watcher():
+        await wait_until(rig.ingress)
+        rig.api.delete(POOL, "public")
+        await wait_until(lambda: sum("keys" in each for each in requests) > 1)
+        await rig.wait_stored("public", "web")
+        rig.api.delete("Service", "shop/web")
+        await rig.wait_stored()
+
+
 async def test_after_an_installation_services_have_the_addresses_of_their_status(rig: Rig) -> None:
     """Trap 22: those who wait are first in the list, and the pools come last."""
     waiting = [balancer(f"a{number}", number) for number in range(1, 80)]
