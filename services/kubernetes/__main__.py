@@ -7,7 +7,8 @@ their pods, and writes status back. It keeps nothing: etcd only elects it.
 import asyncio
 from typing import NoReturn
 
-from cilia.lifecycle import run_service
+from cilia.bus import Bus
+from cilia.lifecycle import Loop, run_service
 from cilia.metrics import Metrics
 from cilia.owner.resources import Resources, open_resources
 from cilia.owner.service import Owner
@@ -33,30 +34,12 @@ async def run(config: Config) -> None:
         watches = Watches(client, metrics)
         fitness = Fitness(watches.ailment)
         async with open_resources("kubernetes", config, unfit=fitness.unfit) as resources:
-            nodes = watches.watch(NODES, read_node)
-            workloads = Workloads(resources.bus, watches, nodes, metrics)
-            members = Nodes(resources.bus, nodes, retaint=config.retaint)
-            elected: dict[str, Work] = {
-                "definitions": keep_registered,
-                "nodes": members.keep,
-                "imports": Imports(config.cluster, watches, metrics).run,
-                "workloads": workloads.publish,
-            }
-            following = members.loops()
-            if config.exports:
-                exports = Exports(
-                    resources.bus, watches, config, pods=workloads.pods, nodes=nodes, members=members.members
-                )
-                elected["exports"] = exports.keep
-                following |= exports.loops()
-            if config.flow_events:
-                elected["flow events"] = FlowEvents(workloads.pods.objects).tell
+            following, elected = _rooms(config, resources.bus, watches, metrics)
             loops = {
                 **watches.loops(),
                 **following,
                 "fitness": lambda: fitness.run(resources.bus),
                 "etcd": lambda: _follow_etcd(resources, ready),
-                "rows": workloads.derive,
                 **{name: in_office(resources, client, work) for name, work in elected.items()},
             }
             owner = Owner(
@@ -69,6 +52,28 @@ async def run(config: Config) -> None:
                 ailment=watches.ailment,
             )
             await owner.run()
+
+
+def _rooms(config: Config, bus: Bus, watches: Watches, metrics: Metrics) -> tuple[dict[str, Loop], dict[str, Work]]:
+    """Build the rooms; return the loops of every replica, and the work of the elected one."""
+    nodes = watches.watch(NODES, read_node)
+    workloads = Workloads(bus, watches, nodes, metrics)
+    members = Nodes(bus, nodes, retaint=config.retaint)
+    imports = Imports(config.cluster, watches, metrics)
+    following: dict[str, Loop] = {"rows": workloads.derive, **members.loops()}
+    elected: dict[str, Work] = {
+        "definitions": keep_registered,
+        "imports": imports.run,
+        "workloads": imports.behind_policies(workloads.publish),
+        "nodes": members.keep,
+    }
+    if config.exports:
+        exports = Exports(bus, watches, config, pods=workloads.pods, nodes=nodes, members=members.members)
+        following |= exports.loops()
+        elected["exports"] = exports.keep
+    if config.flow_events:
+        elected["flow events"] = FlowEvents(workloads.pods.objects).tell
+    return following, elected
 
 
 async def _follow_etcd(resources: Resources, ready: asyncio.Event) -> None:

@@ -1,7 +1,9 @@
 """The room of imports: its parts, joined for each term."""
 
 import asyncio
+import logging
 from collections import ChainMap
+from typing import Final
 
 from cilia.contracts.keys import Keys
 from cilia.errors import Unavailable
@@ -13,8 +15,14 @@ from services.kubernetes.imports.owners import LOADBALANCER, POLICY, Client
 from services.kubernetes.imports.sources import Sources
 from services.kubernetes.imports.status import StatusWriter
 from services.kubernetes.imports.survey import Survey
-from services.kubernetes.term import Term
+from services.kubernetes.term import Term, Work
 from services.kubernetes.watches import Watches
+
+log = logging.getLogger(__name__)
+
+START_SECONDS: Final = 120.0
+"""Longest time for which policies hold pods up: one that its owner chokes on must not for ever."""
+LOOK_SECONDS: Final = 0.05
 
 
 class Imports:
@@ -23,6 +31,7 @@ class Imports:
     def __init__(self, cluster: str, watches: Watches, metrics: Metrics) -> None:
         self._keys, self._sources, self._counters = Keys(cluster), Sources(watches), ImportCounters()
         self._parts: _Parts | None = None
+        self._caught_up = asyncio.Event()
         metrics.count("imports", self._counters)
         metrics.gauge(
             "imports_refused",
@@ -38,13 +47,34 @@ class Imports:
         """
         parts = self._parts = _Parts(term, keys=self._keys, sources=self._sources, counters=self._counters)
         try:
-            await supervise(parts.loops(), stop=asyncio.Event())
+            await supervise({**parts.loops(), "start": lambda: self._note_start(parts)}, stop=asyncio.Event())
         except LoopFailed as failed:
             if isinstance(failed.__cause__, Unavailable):
                 raise failed.__cause__ from None
             raise
         finally:
             self._parts = None
+
+    def behind_policies(self, work: Work) -> Work:
+        """Return work that begins once the policies are stored that this replica found at first.
+
+        Pods that a new installation connected before that would be isolated by none.
+        """
+
+        async def later(term: Term) -> None:
+            try:
+                async with asyncio.timeout(START_SECONDS):
+                    await self._caught_up.wait()
+            except TimeoutError:
+                log.warning("pods are connected, though some policies are not stored after %g s", START_SECONDS)
+            await work(term)
+
+        return later
+
+    async def _note_start(self, parts: "_Parts") -> None:
+        await parts.wait_for_policies()
+        self._caught_up.set()
+        await asyncio.Event().wait()
 
 
 class _Parts:
@@ -80,6 +110,14 @@ class _Parts:
             "status": self._status.run,
             "events": self._status.events.run,
         }
+
+    async def wait_for_policies(self) -> None:
+        """Wait until each policy that there is now is stored, or refused."""
+        await self._inventory.reach(1)
+        for kind in POLICY.kinds:
+            for key in await self._sources.listed(kind):
+                while self._sources.get(key) and key not in self._inventory.stored and key not in self.refusals:  # noqa: ASYNC110
+                    await asyncio.sleep(LOOK_SECONDS)
 
     def _look_at(self, key: str) -> None:
         """Have an object compared with what is stored, and its status with what it should be."""

@@ -53,6 +53,11 @@ class Sources:
         reflector = self.reflectors.get(kind_of(key))
         return reflector.objects.get(_name_of(key)) if reflector else None
 
+    async def listed(self, kind: str) -> list[str]:
+        """Return the keys of a kind, once it is listed whole."""
+        await self.reflectors[kind].complete.wait()
+        return [_key_of(kind, name) for name in self.reflectors[kind].objects]
+
     def is_known(self, key: str) -> bool:
         """Tell whether enough is listed to act on an object or its absence: all of its kind, and
         the pools if it needs an address.

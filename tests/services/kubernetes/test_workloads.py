@@ -98,3 +98,19 @@ async def test_the_leader_stays_while_nobody_has_the_api_server_and_yields_to_on
             async with stage.inside("kubernetes", "b", api_kubeconfig=str(other.kubeconfig)):
                 await wait_labels(restarted, v="2")
                 assert await leader(stage) == "b"
+
+
+async def test_no_pod_is_connected_before_the_policies_that_were_there_are_stored(stage: Stage, api: Double) -> None:
+    isolation = {"metadata": {"namespace": "shop", "name": "closed"}, "spec": {"podSelector": {}}}
+    api.apply({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", **isolation})
+    api.apply(namespace("shop"), pod("shop/web"))
+    async with (
+        stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig)),
+        subscribed(stage, WORKLOADS) as workloads,
+    ):
+        await wait_until(lambda: leader(stage))
+        await asyncio.sleep(1.5)
+        assert not workloads.complete
+        async with stage.inside("policy"):
+            await wait_labels(workloads)
+            assert await stage.kvstore.get(Keys(stage.cluster).policy("NetworkPolicy/shop/closed"))
