@@ -44,6 +44,20 @@ groups:
         annotations:
           summary: "{{ $value }} services lack a LoadBalancer address."
           description: Run 'cilia service list', which names them.
+      - alert: CiliaKubernetesBehind
+        expr: min by (kind) (cilia_watch_age_seconds) > 120
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No replica has heard of {{ $labels.kind }} from the API server for minutes."
+          description: Traffic goes on as it was, changes wait. 'cilia status' says why.
+      - alert: CiliaKubernetesRefused
+        expr: max(cilia_imports_refused) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} objects of Kubernetes are refused."
+          description: Run 'kubectl get events -A --field-selector reason=Refused'. A new policy that is refused isolates nobody.
       - alert: CiliaCertificateEnds
         expr: min(cilia_certificate_seconds) < 7 * 86400
         for: 5m
