@@ -7,7 +7,13 @@ from cilia.commands.arguments import Nouns, sole_command
 from cilia.commands.kubernetes.choice import cluster_named
 from cilia.commands.kubernetes.objects import Items, Node, choose_control_plane
 from cilia.commands.kubernetes.programs import programs_for
-from cilia.commands.kubernetes.release import add_options, find_api_servers, installed_values, roll_out
+from cilia.commands.kubernetes.release import (
+    add_options,
+    find_api_servers,
+    find_service_networks,
+    installed_values,
+    roll_out,
+)
 from cilia.commands.output import note
 from cilia.errors import Failure
 
@@ -45,4 +51,5 @@ def install(arguments: argparse.Namespace) -> None:
         metadata = {"name": programs.namespace, "labels": {"pod-security.kubernetes.io/enforce": "privileged"}}
         namespace = json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
         programs.kubectl("apply", "--server-side", "--field-manager=cilia", "--filename=-", text=namespace)
-    roll_out(programs, {"controlPlane": chosen, "apiServers": find_api_servers(programs)}, arguments)
+    found = {"apiServers": find_api_servers(programs), "serviceNetworks": find_service_networks(programs)}
+    roll_out(programs, {"controlPlane": chosen, **found}, arguments)

@@ -81,6 +81,16 @@ class Service(_Part, frozen=True):
     spec: _ServiceSpec
 
 
+class _Networks(_Part, frozen=True):
+    cidrs: tuple[str, ...]
+
+
+class ServiceCidr(_Part, frozen=True):
+    """A ServiceCIDR."""
+
+    spec: _Networks
+
+
 def choose_control_plane(nodes: Sequence[Node], named: Sequence[str]) -> list[dict[str, str]]:
     """Return the chart's ``controlPlane``: the named nodes, or up to three of Kubernetes' own
     control plane, or of all where that is hidden.

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import cilia
 from cilia.commands.arguments import add_seconds
-from cilia.commands.kubernetes.objects import EndpointSlice, Items, Service, api_servers
+from cilia.commands.kubernetes.objects import EndpointSlice, Items, Service, ServiceCidr, api_servers
 from cilia.commands.kubernetes.programs import ProgramFailed, Programs
 from cilia.commands.output import note
 from cilia.errors import Failure
@@ -60,6 +60,18 @@ def find_api_servers(programs: Programs) -> list[str]:
     selector = "--selector=kubernetes.io/service-name=kubernetes"
     slices = programs.get(Items[EndpointSlice], "endpointslices", "--namespace=default", selector).items
     return api_servers(programs.get(Service, "service", "kubernetes", "--namespace=default"), slices)
+
+
+def find_service_networks(programs: Programs) -> list[str]:
+    """Return the networks of cluster IPs; none where Kubernetes is too old to tell."""
+    try:
+        return sorted(
+            {cidr for each in programs.get(Items[ServiceCidr], "servicecidrs").items for cidr in each.spec.cidrs}
+        )
+    except ProgramFailed as error:
+        if "doesn't have a resource type" in error.words:
+            return []
+        raise
 
 
 def put_release(programs: Programs, values: Values, *options: str) -> str:

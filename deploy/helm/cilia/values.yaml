@@ -20,6 +20,10 @@ controlPlane: []
 # Cilia does. `cilia install` finds them. Where their addresses change, name their load balancer.
 apiServers: []
 
+# Networks of Services' cluster IPs, which Kubernetes hands out: nothing else gets an address there.
+# `cilia install` finds them from 1.33 on.
+serviceNetworks: []
+
 ipam:
   # pools: Cilia gives nodes their blocks. kubernetes: blocks are the Nodes' podCIDRs.
   mode: pools

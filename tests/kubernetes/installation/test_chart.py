@@ -18,6 +18,7 @@ EVERYTHING = values(
     3,
     images={"cilia": "example.com:5000/cilia", "etcd": "etcd@sha256:00", "pullSecrets": ["registry"]},
     ipam={"mode": "kubernetes", "ipv6": "fd00:244::/48/64"},
+    serviceNetworks=["10.96.0.0/16", "fd00:96::/112"],
     settings={"log.level": "debug"},
     agent={
         "maxUnavailable": "10%",

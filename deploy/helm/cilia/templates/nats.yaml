@@ -67,6 +67,7 @@ spec:
           ports:
             - {name: clients, containerPort: {{ .Values.ports.nats }}}
             - {name: routes, containerPort: {{ .Values.ports.natsRoutes }}}
+            - {name: issuer, containerPort: {{ .Values.ports.issuer }}}
           {{- $health := dict "host" "127.0.0.1" "port" .Values.ports.natsMonitor "path" "/healthz" | toJson }}
           readinessProbe: {httpGet: {{ $health }}, periodSeconds: 3, timeoutSeconds: 3}
           livenessProbe: {httpGet: {{ $health }}, periodSeconds: 30, timeoutSeconds: 10, failureThreshold: 6}

@@ -10,9 +10,12 @@
   "etcd.max_txn_ops" 10000
   "etcd.max_request_bytes" 10485760
 }}
+{{- /* The setting's own ports, and ours. */}}
+{{- $reserved := concat (list 22 2379 2380 4240 6443 8472 10250) (values .Values.ports) | sortAlpha }}
 {{- $special := dict
   "ipam" (dict "pools" $pools)
   "kubernetes" (dict "api.servers" .Values.apiServers)
+  "loadbalancer" (dict "kubernetes_networks" .Values.serviceNetworks "reserved_ports" $reserved)
   "hubble" (dict "api.listen" (printf "$(NODE_ADDRESS):%d" (int .Values.ports.hubble)) "api.tls" "/tls")
 }}
 {{- range $name, $service := .Values.services }}

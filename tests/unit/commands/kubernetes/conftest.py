@@ -68,6 +68,8 @@ class Kubernetes:
             case ["get", "endpointslices"]:
                 endpoints = [{"addresses": ["192.0.2.9"]}, {"addresses": ["2001:db8::9"]}]
                 return {"items": [{"endpoints": endpoints, "ports": [{"port": 6443}]}, {"endpoints": None}]}
+            case ["get", "servicecidrs"]:
+                return {"items": [{"spec": {"cidrs": ["10.96.0.0/16"]}}]}
             case ["get", "service", "kubernetes"]:
                 return {"spec": {"clusterIP": "10.96.0.1", "ports": [{"port": 443}]}}
             case ["get", "secret", name] if name in self.secrets:

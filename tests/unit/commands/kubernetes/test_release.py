@@ -23,6 +23,7 @@ def test_install_gives_the_chart_the_addresses_that_need_no_network(cilia: Cilia
     assert kubernetes.values == {
         "controlPlane": [{"name": "a", "address": "192.0.2.1"}, {"name": "b", "address": "192.0.2.2"}],
         "apiServers": ["https://192.0.2.9:6443", "https://[2001:db8::9]:6443", "https://10.96.0.1:443"],
+        "serviceNetworks": ["10.96.0.0/16"],
         "cluster": "one",
     }
     assert kubernetes.has_policy
@@ -53,6 +54,11 @@ def test_wrong_input_installs_nothing(cilia: Cilia, kubernetes: Kubernetes, word
     kubernetes.nodes.append(node("six", "2001:db8::1"))
     run = cilia("install", *words)
     assert (run.code, said in run.err, kubernetes.values) == (2, True, None), run.err
+
+
+def test_a_kubernetes_that_does_not_tell_its_networks_is_installed_in(cilia: Cilia, kubernetes: Kubernetes) -> None:
+    kubernetes.failures["servicecidrs"] = 'error: the server doesn\'t have a resource type "servicecidrs"'
+    assert (cilia("install").code, (kubernetes.values or {})["serviceNetworks"]) == (0, [])
 
 
 def test_a_dry_run_only_reads(cilia: Cilia, kubernetes: Kubernetes) -> None:
