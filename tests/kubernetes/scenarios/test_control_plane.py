@@ -1,7 +1,5 @@
 """Cilia's own bus and etcd, as the chart installs them."""
 
-import socket
-
 import pytest
 
 from laboratory.machine import Machine
@@ -10,17 +8,11 @@ from tests.kubernetes.scenarios.installation import COMPONENT, Installation
 from tests.kubernetes.scenarios.manifests import manifest, pod
 from tests.kubernetes.scenarios.namespace import Namespace
 from tests.kubernetes.scenarios.shop import Shop
-from tests.kubernetes.scenarios.traffic import SILENCE_SECONDS
+from tests.kubernetes.scenarios.traffic import connects
 
 pytestmark = pytest.mark.timeout(900)
 GUARDED = {"node1": (4222, 4223, 4225, 4379, 4380), "node2": (4222, 4223, 4225)}
 AGENTS_METRICS = 9962
-
-
-def connects(client: Machine, address: str, port: int) -> bool:
-    with client.open_socket(socket.SOCK_STREAM, to=address) as opened:
-        opened.settimeout(SILENCE_SECONDS)
-        return not opened.connect_ex((address, port))
 
 
 def test_no_pod_reaches_the_bus_or_etcd_whatever_its_own_policy_allows(namespace: Namespace, world: Machine) -> None:

@@ -1,6 +1,5 @@
 """Rates and delays, which are shown and not judged: what is judged is that all of it works."""
 
-import socket
 import statistics
 import time
 from collections.abc import Callable
@@ -9,11 +8,10 @@ from typing import Final
 import pytest
 
 from laboratory.kubernetes.cluster import KubernetesCluster
-from laboratory.machine import Machine
 from laboratory.wait import block_until
-from tests.kubernetes.scenarios.manifests import PORT, admit, controller, of_app, pod, pod_spec
+from tests.kubernetes.scenarios.manifests import admit, controller, of_app, pod, pod_spec
 from tests.kubernetes.scenarios.namespace import SECONDS, Namespace
-from tests.kubernetes.scenarios.traffic import fetch
+from tests.kubernetes.scenarios.traffic import connects, fetch
 
 PODS: Final = 200
 CHANGES: Final = 100
@@ -32,7 +30,7 @@ def test_200_pods_come_and_go(cluster: KubernetesCluster, namespace: Namespace, 
     addresses = {each["ip"]: one["metadata"]["name"] for one in pods for each in one["status"]["podIPs"]}
     assert len(addresses) == 2 * PODS
     assert {address: fetch(client, address) for address in addresses} == addresses
-    assert not any(connects(stranger, address, 0.02) for address in addresses)
+    assert not any(connects(stranger, address, seconds=0.02) for address in addresses)
     failures = namespace.sandbox_failures()
     began = time.monotonic()
     namespace.kubectl("delete", "deployment", "many", "--cascade=foreground", "--timeout=800s")
@@ -52,22 +50,15 @@ def test_a_policy_is_in_force_soon_after_kubectl(namespace: Namespace, report: C
     whole, after = [], []
     for _ in range(CHANGES):
         namespace.apply(admit("web"))
-        block_until(lambda: not connects(client, web.ipv4, 0.2))
+        block_until(lambda: not connects(client, web.ipv4, seconds=0.2))
         began = time.monotonic()
         namespace.apply(admit("web", of_app("client")))
         returned = time.monotonic()
-        while not connects(client, web.ipv4, 0.002):
+        while not connects(client, web.ipv4, seconds=0.002):
             assert time.monotonic() - returned < SECONDS
         whole.append(time.monotonic() - began)
         after.append(time.monotonic() - returned)
     report(f"policy in force, of {CHANGES}: {_spread(whole)} from kubectl's start, {_spread(after)} from its end")
-
-
-def connects(client: Machine, address: str, seconds: float) -> bool:
-    """Tell whether a connection is made in time; the server's kernel does that, not its process."""
-    with client.open_socket(socket.SOCK_STREAM, to=address) as opened:
-        opened.settimeout(seconds)
-        return opened.connect_ex((address, PORT)) == 0
 
 
 def _spread(seconds: list[float]) -> str:

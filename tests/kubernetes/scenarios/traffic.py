@@ -1,6 +1,7 @@
 """Requests from pods and hosts, by sockets that this process opens in their namespaces."""
 
 import asyncio
+import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,6 +23,13 @@ SILENCE_SECONDS: Final = 1.5
 def fetch(client: Machine, address: str, port: int = PORT, *, seconds: float = ANSWER_SECONDS) -> str | None:
     """Return the name of the pod that answers; None if none does."""
     return asyncio.run(get(client, address, port, seconds=seconds))
+
+
+def connects(client: Machine, address: str, port: int = PORT, *, seconds: float = SILENCE_SECONDS) -> bool:
+    """Tell whether a connection is made in time; the server's kernel does that, not its process."""
+    with client.open_socket(socket.SOCK_STREAM, to=address) as opened:
+        opened.settimeout(seconds)
+        return opened.connect_ex((address, port)) == 0
 
 
 def ask_on(node: Node, address: str, port: int, path: str = "/") -> str:
