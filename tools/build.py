@@ -142,7 +142,7 @@ class CustomBuildHook(BuildHookInterface[Any]):
         build_page(root)
         build_data["pure_python"] = False
         build_data["infer_tag"] = True
-        if version != "editable":  # which finds the chart in the checkout
+        if version != "editable":  # an editable install finds the chart in the checkout
             build_data["force_include"][str(root / "deploy/helm/cilia")] = "cilia/chart"
         if os.environ.get("CILIA_LABORATORY"):
             build_data["force_include"][str(root / "laboratory")] = "laboratory"

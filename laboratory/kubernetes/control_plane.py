@@ -23,7 +23,7 @@ SERVICE_ADDRESS: Final = "10.96.0.1"
 POD_CIDRS: Final = ("10.244.0.0/16", "fd00:244::/48")
 ETCD: Final = "http://127.0.0.1:2379"
 ETCD_OPTIONS: Final = ("--unsafe-no-fsync", "--experimental-watch-progress-notify-interval=5s")
-"""Options of etcd; the second, kubeadm's, keeps the API server's caches of quiet kinds new."""
+"""Options of etcd; the second, kubeadm's, keeps the caches of quiet kinds new."""
 START_SECONDS: Final = 180.0
 
 

@@ -1,8 +1,8 @@
 """Recording of what a real API server says, for ``make test`` to replay.
 
 ``python -m tests.kubernetes.recording``: a list of pods in two pages; a watch in which ``web`` is
-relabelled and gets a state, ``late`` is bound, ``goes`` is deleted, and that ends with a bookmark;
-and a watch from a version that is forgotten.
+relabelled and gets a state, ``late`` is bound and ``goes`` is deleted; and a watch from a version
+that is forgotten.
 """
 
 import json
@@ -36,9 +36,8 @@ def main() -> None:
         api.kubectl("patch", "pod", "web", "--subresource=status", "-p", '{"status": {"phase": "Running"}}')
         api.apply(pod("default/late"))
         api.kubectl("delete", "pod", "goes", "--force")
-        api.apply(pod("default/hidden"))  # or a bookmark would have nothing new to say
         since = f"watch=true&resourceVersion={first['resourceVersion']}"
-        record("watch.jsonl", f"{since}&allowWatchBookmarks=true&timeoutSeconds=20&fieldSelector=metadata.name!=hidden")
+        record("watch.jsonl", f"{since}&allowWatchBookmarks=true&timeoutSeconds=6")
         api.process.kill()
         api.process.start()
         record("expired.jsonl", f"{since}&timeoutSeconds=6")

@@ -68,7 +68,7 @@ class Storage:
         """Store an object with what a server adds; one that is the same gets no new version."""
         key = key_of(body)
         before = self.objects[plural].get(key)
-        known = before["metadata"] if before else {"uid": body["metadata"].get("uid") or str(uuid.uuid4())}
+        known: Json = before["metadata"] if before else {"uid": body["metadata"].get("uid") or str(uuid.uuid4())}
         generation = known.get("generation", 0) + (before is None or _spec(before) != _spec(body))
         own = {"uid": known["uid"], "generation": generation, "resourceVersion": known.get("resourceVersion")}
         body = {**body, "metadata": {**body["metadata"], **own}}

@@ -50,7 +50,7 @@ async def read_credentials(config: ApiConfig) -> Credentials:
         raise BadConfig("api.kubeconfig", config.kubeconfig, source="configuration", reason=reason) from error
     token = found.api_key.get("BearerToken")
     return Credentials(
-        servers=tuple(server.rstrip("/") for server in config.servers or (found.host,)),
+        servers=tuple(server.rstrip("/") for server in config.servers or (found.host or "",)),
         tls=tls,
         server_name=found.tls_server_name,
         proxy=found.proxy,

@@ -76,7 +76,7 @@ async def keep_secrets(client: Client, config: Config, now: datetime) -> Keyring
 
 
 def _make_authorities(cluster: str, now: datetime) -> Files:
-    files = {}
+    files: dict[str, bytes] = {}
     for name in _AUTHORITIES:
         made = make_authority(f"cilia {cluster} {name}", now)
         files |= {f"{name}.crt": made.certificate, f"{name}.key": made.key}

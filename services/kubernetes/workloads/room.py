@@ -93,7 +93,11 @@ class Workloads:
         while nodes:
             found, name = self._nodes.objects.get(key := nodes.pop()), node_name(key)
             before = self._machines.pop(name, {}).get(name)
-            row = found and Machine(tuple(sorted(found.metadata.labels.items())), found.spec.pod_cidrs, key)
+            row = (
+                None
+                if found is None
+                else Machine(tuple(sorted(found.metadata.labels.items())), found.spec.pod_cidrs, key)
+            )
             if row is not None:
                 self._machines[name] = {name: row}
             if row != before:

@@ -10,8 +10,8 @@ import yaml
 from cilia.commands.kubernetes.release import chart
 from cilia.config import load, settings_of
 from cilia.contracts.principals import ELECTED
+from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer
-from laboratory.kubernetes.clients import CommandFailed
 from tests.kubernetes.installation.chart import Json, containers, environment, helm, render, values
 
 EVERYTHING = values(

@@ -34,7 +34,7 @@ class RunningIssuer:
 
     async def enrol(self, node: Path, token: str) -> Path:
         """Apply once for a node, whose files are in a directory; return its credentials."""
-        node.mkdir(exist_ok=True)
+        (node / "token").parent.mkdir(exist_ok=True)
         (node / "token").write_text(token)
         (node / "ca.crt").write_bytes((self.config.directory / "nats" / "ca.crt").read_bytes())
         settings = applicant.Config(issuers=(self.config.listen,), proof=node, directory=node / "tls")

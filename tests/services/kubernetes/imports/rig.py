@@ -5,6 +5,7 @@ import secrets
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
+from typing import Any
 
 import msgspec
 from nats.aio.msg import Msg
@@ -43,7 +44,7 @@ class Rig:
 
     async def stored(self) -> dict[str, Json]:
         """Return the documents of both owners by key."""
-        found = {}
+        found: dict[str, Any] = {}
         for prefix, field in ((self.keys.policies, 3), (self.keys.services, "document")):
             records, _ = await self.stage.kvstore.range(prefix)
             found |= {each.key.removeprefix(prefix): json.loads(json.loads(each.value)[field]) for each in records}

@@ -134,7 +134,7 @@ class TestWithAnEtcdOfItsOwn:
         async with rig.watcher():
             await rig.wait_stored("db", "gone")
             etcd.freeze()
-            await asyncio.to_thread(subprocess.run, ["cp", "-a", "--sparse=always", data, backup], check=True)
+            await asyncio.to_thread(subprocess.check_call, ["cp", "-a", "--sparse=always", str(data), str(backup)])
             etcd.thaw()
             rig.api.delete(CNP, "shop/gone")
             rig.api.apply(cnp(port=2), service())

@@ -1,6 +1,7 @@
 """Policies from the API server to the policy service, and their conditions back."""
 
 import json
+from typing import Any
 
 import pytest
 from aiohttp import web
@@ -88,7 +89,7 @@ async def test_no_selector_takes_a_policy_out_of_its_namespace(rig: Rig) -> None
         )
         for operator, values in (("DoesNotExist", []), ("Exists", []), ("NotIn", ["shop"]), ("In", ["bank"]))
     ]
-    denial = {"ingressDeny": [{"fromEntities": ["all"]}]}
+    denial: dict[str, Any] = {"ingressDeny": [{"fromEntities": ["all"]}]}
     rig.api.apply(
         *(cnp(f"p{at}", endpointSelector={"matchExpressions": [each]}, **denial) for at, each in enumerate(terms))
     )

@@ -1,5 +1,7 @@
 """Services, slices and pools from the API server to the tables, and addresses back."""
 
+from typing import Any
+
 from cilia.contracts.services import BackendState
 from laboratory.wait import wait_until
 from tests.services.kubernetes.imports.rig import Rig
@@ -101,7 +103,7 @@ async def test_the_address_that_a_cloud_gave_is_served_and_left_alone(rig: Rig) 
 
 
 async def test_a_refused_service_has_its_cluster_ip_and_the_rest_when_that_can_be(rig: Rig) -> None:
-    external = {"externalIPs": ["198.51.100.1"], "externalTrafficPolicy": "Cluster"}
+    external: dict[str, Any] = {"externalIPs": ["198.51.100.1"], "externalTrafficPolicy": "Cluster"}
     rig.api.apply(service("first", "10.111.0.1", **external))
     async with rig.watcher():
         await rig.wait_row("first", external_ips=("198.51.100.1",))

@@ -1,6 +1,7 @@
 """Objects of an API server become documents that their owners store as they are."""
 
 import json
+from typing import Any
 
 import pytest
 from msgspec.json import encode
@@ -33,7 +34,7 @@ from tests.unit.loadbalancer import world as local
 from tests.unit.loadbalancer.world import KEYS, World, finish
 
 SCTP = {"name": "sig", "protocol": "SCTP", "port": 2905, "targetPort": 2905}
-DUAL = {
+DUAL: dict[str, Any] = {
     "clusterIPs": ["10.111.0.1", "fd00:111::1"],
     "ipFamilies": ["IPv4", "IPv6"],
     "ipFamilyPolicy": "PreferDualStack",

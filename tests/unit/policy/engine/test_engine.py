@@ -120,8 +120,8 @@ def test_where_probes_pass_no_denial_keeps_a_node_from_its_pods_and_nothing_else
     engine = engine_with(denying, options=Options(mode, probes_pass=True))
     assert reach(engine) == {HOST}
     assert not allowed(engine, DB, HOST, egress=True)
-    parties = (party_of_identity(engine, each, "") for each in (DB, HOST))
-    verdict = Judge(engine).judge_side(*parties, Packet(TCP, 80), egress=False)
+    subject, peer = (party_of_identity(engine, each, "") for each in (DB, HOST))
+    verdict = Judge(engine).judge_side(subject, peer, Packet(TCP, 80), egress=False)
     assert (verdict.allowed, verdict.because) == (True, VerdictReason.HOST)
 
 
