@@ -26,6 +26,8 @@ from tests.services.conftest import servers, stage  # noqa: F401
 WITH_EXPORTS = values(services={"kubernetes": {"settings": {"exports": True}}})
 GRACE_SECONDS = 1.0
 """Time after a refusal in which a check would get on if it didn't need the verb."""
+UNTIMED_SECONDS = 20.0
+"""Time for a check that this run hasn't seen pass."""
 
 
 class Grant(NamedTuple):
@@ -178,7 +180,7 @@ async def test_without_a_verb_its_check_fails(apiserver: ApiServer, stage: Stage
         try:
             await wait_until(lambda: grant[1:] in refusals.read() or checking.done())
             await wait_until(lambda: trial.began or grant.account == "issuer")
-            await asyncio.wait([checking], timeout=took_seconds.get(name, 0) + GRACE_SECONDS)
+            await asyncio.wait([checking], timeout=took_seconds.get(name, UNTIMED_SECONDS) + GRACE_SECONDS)
             assert not checking.done(), checking.exception() or "it passes"
         finally:
             await end(checking)
