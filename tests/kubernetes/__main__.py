@@ -20,7 +20,9 @@ from laboratory.kubernetes.binaries import NoKubernetes, find_binaries
 from laboratory.kubernetes.cluster import NAME, ClusterExists, KubernetesCluster, check_machine
 from tests.kubernetes.images import build_images, load_images
 from tests.kubernetes.scenarios.installation import Installation
+from tests.kubernetes.upstream.build import find_suite
 from tests.kubernetes.upstream.conformance import check_conformance
+from tests.kubernetes.upstream.debian import NotBuilt
 from tools.kernels.images import CannotPrepare
 from tools.tree import ROOT
 
@@ -60,7 +62,7 @@ def carry_out(cluster: KubernetesCluster, parts: list[str], *, keep: bool) -> li
     """Run parts, and return those that failed.
 
     Raises:
-        NoKubernetes, CannotPrepare, ClusterExists: There is no way to run them.
+        NoKubernetes, CannotPrepare, NotBuilt, ClusterExists: There is no way to run them.
     """
     find_binaries()
     failed = ["api"] if "api" in parts and not check_api(cluster) else []
@@ -69,6 +71,8 @@ def carry_out(cluster: KubernetesCluster, parts: list[str], *, keep: bool) -> li
     check_machine()
     cluster.check_absent()
     build_images()
+    if "upstream" in parts:
+        find_suite()  # its compiler would starve a cluster
     try:
         cluster.up()
         load_images(cluster)
@@ -95,7 +99,7 @@ def main() -> int:
         failed = carry_out(
             KubernetesCluster(given.name), [part for part in PARTS if part in given.only], keep=given.keep
         )
-    except (NoKubernetes, CannotPrepare) as reason:
+    except (NoKubernetes, CannotPrepare, NotBuilt) as reason:
         print(f"{'skipped' if given.allow_skip else 'FAILED'}: {reason}")
         return 0 if given.allow_skip else 1
     except ClusterExists as reason:

@@ -18,8 +18,10 @@ from tests.kubernetes.upstream.edits import EDITS
 
 AGNHOST: Final = "k8s.gcr.io/e2e-test-images/agnhost:2.21"
 TOOLCHAIN: Final = ("golang-1.19-go", "golang-1.19-src", "golang-github-modern-go-reflect2-dev")
-TOOLS: Final = ("busybox", "bash", "curl", "netcat-openbsd", "iproute2", "bind9-dnsutils")
-"""Debian's packages for those of Alpine in test/images/agnhost/Dockerfile."""
+TOOLS: Final = ("busybox", "bash", "curl", "wget", "netcat-openbsd", "iproute2", "bind9-dnsutils")
+"""Debian's packages for those of Alpine in test/images/agnhost/Dockerfile; wget is GNU's,
+since that of Debian's busybox crashes on ``-T``.
+"""
 REFLECT2: Final = "github.com/modern-go/reflect2"
 """Library whose vendored version crashes with the maps of Go 1.18 and later."""
 

@@ -30,7 +30,9 @@ def check_conformance(cluster: KubernetesCluster, *, focus: str = "", at_once: i
     for outcome in _run_specs(runner, names, at_once):
         print(f"{outcome.verdict:8}{outcome.name.removeprefix('[sig-network] ')} ({outcome.remark})", flush=True)
         outcomes.append(outcome)
-    print(summarize(outcomes))
+    print(summarize(outcomes), flush=True)
+    cluster.kubectl("delete", "-f", str(ADDITIONS))
+    cluster.kubectl("wait", "--for=delete", "namespaces", "-l", "e2e-run", "--timeout=12m")
     return {outcome.verdict for outcome in outcomes} - {Verdict.SKIPPED} == {Verdict.PASSED}
 
 
