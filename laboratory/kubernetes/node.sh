@@ -16,6 +16,12 @@ while read -r target type options; do # anew, so that their roots are the node's
 	mount -t "$type" -o "$(sed 's/,release_agent=[^,]*//' <<<"$options")" "$type" "$target"
 done <<<"$hierarchies"
 
+# As with systemd's slices: containerd, its shims and kubelet together weigh less than the pods together.
+cpu=$(findmnt -n -t cgroup -O cpu -o TARGET)
+mkdir -p $cpu/system $cpu/k8s.io
+echo 2048 >$cpu/k8s.io/cpu.shares
+echo $$ >$cpu/system/cgroup.procs
+
 for directory in /opt /var/lib /var/log /etc /cni /work; do
 	mkdir -p "$disk$directory"
 done
