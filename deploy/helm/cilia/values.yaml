@@ -59,7 +59,7 @@ agent:
   port: 9962
   # Settings of the agents alone: {routing: native}.
   settings: {}
-  resources: {requests: {cpu: 50m, memory: 128Mi}}
+  resources: {requests: {cpu: 100m, memory: 128Mi}}
   # Nodes whose agents are replaced at a time.
   maxUnavailable: 1
   # Mount bpffs on nodes that have none, by a privileged init container. systemd mounts one itself.
@@ -88,7 +88,7 @@ tolerations:
 
 # Each service has the port of its /healthz and /metrics, settings of its own, and resources.
 services:
-  identity: {port: 9971, settings: {}, resources: &small {requests: {cpu: 10m, memory: 96Mi}}}
+  identity: {port: 9971, settings: {}, resources: &small {requests: {cpu: 25m, memory: 96Mi}}}
   ipam: {port: 9972, settings: {}, resources: *small}
   # {exports: true} writes CiliumEndpoints, CiliumIdentities and CiliumNodes;
   # {flow_events: true} gives pods Events about denied flows;
