@@ -21,6 +21,8 @@ from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import SERVICES
 from services.kubernetes.imports.objects import Balancer, FullMetadata, Imported, Rank, Status, write_document
 
+HEADLESS: Final = "service.kubernetes.io/headless"
+"""Label of headless services' slices; kube-proxy also passes by a service that has it."""
 OTHER_PROXY: Final = "service.kubernetes.io/service-proxy-name"
 """Label of the services and slices that somebody else balances."""
 SATISFIED: Final = "cilium.io/IPAMRequestSatisfied"
@@ -80,9 +82,9 @@ def read_service(text: Raw | bytes | str) -> Imported:
     """Read a Service."""
     found = _SERVICE.decode(text)
     about, spec = found.metadata, found.spec
-    if spec.type == "ExternalName" or OTHER_PROXY in about.labels:
-        return Imported(about.brief, "", found.status)
     is_headless, is_balancer = spec.cluster_ip == "None", spec.type == ServiceType.LOAD_BALANCER
+    if spec.type == "ExternalName" or OTHER_PROXY in about.labels or (HEADLESS in about.labels and not is_headless):
+        return Imported(about.brief, "", found.status)
     omissions = () if is_headless else tuple(_omissions(found))
     spec = replace(spec, ports=tuple(each for each in spec.ports if each.protocol in BALANCED))
     if not spec.ports and not is_headless:

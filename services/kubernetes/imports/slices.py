@@ -16,9 +16,8 @@ from cilia.contracts.names import is_label, is_subdomain, node_name
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import ENDPOINT_SLICES
 from services.kubernetes.imports.objects import FullMetadata, Imported, Rank, write_document
-from services.kubernetes.imports.services import BALANCED, OTHER_PROXY
+from services.kubernetes.imports.services import BALANCED, HEADLESS, OTHER_PROXY
 
-HEADLESS: Final = "service.kubernetes.io/headless"
 MANAGED_BY: Final = "endpointslice.kubernetes.io/managed-by"
 BY_SELECTOR: Final = "endpointslice-controller.k8s.io"
 

@@ -16,8 +16,8 @@ from cilia.policy.language.parse import parse_policies
 from laboratory.kubernetes.double.storage import Json
 from services.kubernetes.api.resources import CILIUM_POLICIES
 from services.kubernetes.imports.objects import Imported, read_specified
-from services.kubernetes.imports.services import OTHER_PROXY, read_service, reduced, text_of
-from services.kubernetes.imports.slices import HEADLESS, read_slice
+from services.kubernetes.imports.services import HEADLESS, OTHER_PROXY, read_service, reduced, text_of
+from services.kubernetes.imports.slices import read_slice
 from services.loadbalancer.changes.plan import plan_objects
 from services.loadbalancer.errors import Taken
 from tests.unit.kubernetes.imports.manifests import (
@@ -101,6 +101,7 @@ def test_a_reduced_service_has_its_ports_and_no_public_address(body: Json) -> No
         service() | {"spec": {"type": "ExternalName", "externalName": "example.com"}},
         service(ports=[SCTP]),
         marked(service(), labels={OTHER_PROXY: "other"}),
+        marked(service(), labels={HEADLESS: ""}),
         endpoint_slice(endpoint("db.example.com"), addressType="FQDN"),
         marked(endpoint_slice(), labels={}),
         marked(endpoint_slice(), labels=endpoint_slice()["metadata"]["labels"] | {HEADLESS: ""}),
