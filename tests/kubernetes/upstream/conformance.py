@@ -16,7 +16,7 @@ from tests.kubernetes.upstream.specs import ALONE, GROUPS, find_excuse, find_gro
 ADDITIONS: Final = Path(__file__).with_name("additions.yaml")
 PAUSE: Final = "k8s.gcr.io/pause:3.2"
 LOGS: Final = Path(__file__).parents[3] / "build/upstream"
-AT_ONCE: Final = 8
+AT_ONCE: Final = 6
 """Specs that run side by side: they mostly wait, 45 s for each connection that is denied."""
 
 
