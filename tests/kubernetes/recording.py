@@ -1,18 +1,19 @@
 """Recording of what a real API server says, for ``make test`` to replay.
 
 ``python -m tests.kubernetes.recording``: a list of pods in two pages; a watch in which ``web`` is
-relabelled and gets a state, ``late`` is bound and ``goes`` is deleted; and a watch from a version
-that is forgotten.
+relabelled and gets a state, ``late`` is bound and ``goes`` is deleted, among bookmarks; and a watch
+from a version that is forgotten.
 """
 
 import json
+import os
 import tempfile
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
 from laboratory.kubernetes.apiserver import start_apiserver
-from laboratory.kubernetes.double.objects import pod
+from laboratory.kubernetes.double.objects import namespace, pod
 from laboratory.kubernetes.double.patches import merge
 
 RECORDED: Final = Path(__file__).parents[1] / "unit" / "kubernetes" / "api" / "recorded"
@@ -20,6 +21,7 @@ RECORDED: Final = Path(__file__).parents[1] / "unit" / "kubernetes" / "api" / "r
 
 def main() -> None:
     """Record."""
+    os.environ["ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL"] = "1s"  # or there is no bookmark
     container = {"name": "main", "image": "pause", "ports": [{"name": "http", "containerPort": 8080}]}
     web = merge(pod("default/web", "node.a", v="1"), {"spec": {"containers": [container]}})
     with tempfile.TemporaryDirectory() as directory, start_apiserver(Path(directory)) as api:
@@ -36,8 +38,9 @@ def main() -> None:
         api.kubectl("patch", "pod", "web", "--subresource=status", "-p", '{"status": {"phase": "Running"}}')
         api.apply(pod("default/late"))
         api.kubectl("delete", "pod", "goes", "--force")
+        api.apply(namespace("later"))
         since = f"watch=true&resourceVersion={first['resourceVersion']}"
-        record("watch.jsonl", f"{since}&allowWatchBookmarks=true&timeoutSeconds=6")
+        record("watch.jsonl", f"{since}&allowWatchBookmarks=true&timeoutSeconds=10")
         api.process.kill()
         api.process.start()
         record("expired.jsonl", f"{since}&timeoutSeconds=6")
