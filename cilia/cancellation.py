@@ -12,6 +12,8 @@ from typing import Any, Final, TypeVar
 T = TypeVar("T")
 
 AGAIN_SECONDS: Final = 0.2
+CLEANUP_SECONDS: Final = 10.0
+"""Time that a loop has to clean up, before it is taken to have missed its cancellation."""
 
 
 async def heed(call: Awaitable[T]) -> T:
@@ -29,10 +31,12 @@ async def heed(call: Awaitable[T]) -> T:
     return result
 
 
-async def end(task: "asyncio.Task[Any]") -> None:
-    """Cancel a task, as often as it takes, and wait for its end, whatever that is."""
-    while not task.done():
-        task.cancel()
-        await asyncio.wait([task], timeout=AGAIN_SECONDS)
-    if not task.cancelled():
-        task.exception()  # nobody else asks for it
+async def end(*tasks: "asyncio.Future[Any]", again_seconds: float = AGAIN_SECONDS) -> None:
+    """Cancel tasks in order, as often as it takes, and wait for their end, whatever that is."""
+    while running := [task for task in tasks if not task.done()]:
+        for task in running:
+            task.cancel()
+        await asyncio.wait(running, timeout=again_seconds)
+    for task in tasks:
+        if not task.cancelled():
+            task.exception()  # maybe nobody else asks for it

@@ -14,6 +14,7 @@ from typing import NoReturn, Protocol, TypeVar
 
 import uvloop
 
+from cilia.cancellation import CLEANUP_SECONDS, end
 from cilia.config import load
 from cilia.errors import Failure
 from cilia.logs import LogConfig, open_logs
@@ -62,10 +63,7 @@ async def supervise(loops: Mapping[str, Loop], *, stop: asyncio.Event) -> None:
 
 async def _cancel(tasks: Mapping["asyncio.Task[None]", str]) -> list[LoopFailed]:
     running = {task: name for task, name in reversed(list(tasks.items())) if not task.done()}
-    for task in running:
-        task.cancel()
-    if running:
-        await asyncio.wait(running)
+    await end(*running, again_seconds=CLEANUP_SECONDS)
     return [
         LoopFailed(name, task.exception())
         for task, name in running.items()

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, Protocol
 
 from cilia.backoff import Backoff
+from cilia.cancellation import CLEANUP_SECONDS, end
 from cilia.contracts.keys import Keys
 from cilia.errors import Unavailable
 from cilia.kvstore import Compare, value_is
@@ -72,5 +73,4 @@ async def run_while_elected(election: Elected, run: Callable[[], Awaitable[None]
             log.warning("the elected replica's work ended, and begins again: %s", error)
             await backoff.pause()
         finally:
-            running.cancel()
-            await asyncio.gather(running, return_exceptions=True)
+            await end(running, again_seconds=CLEANUP_SECONDS)

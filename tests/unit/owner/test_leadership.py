@@ -1,6 +1,7 @@
 """Work of the elected replica: begins and ends with its leadership."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass
 
 import msgspec
@@ -49,6 +50,23 @@ async def test_work_begins_anew_in_a_term_that_follows_the_former_at_once() -> N
     candidate.term += 1
     await asyncio.sleep(5)
     assert [act for act, _ in work.log] == ["begins", "ends", "begins"]
+    await end(running)
+
+
+@in_fake_time
+async def test_work_that_misses_its_cancellation_is_cancelled_again() -> None:
+    candidate, work = Candidate(leading=True), Work()
+
+    async def deaf_once() -> None:
+        with suppress(asyncio.CancelledError):
+            await work.run()
+        await work.run()
+
+    running = asyncio.create_task(run_while_elected(candidate, deaf_once))
+    await asyncio.sleep(5)
+    candidate.leading = False
+    await asyncio.sleep(60)
+    assert [act for act, _ in work.log] == ["begins", "ends", "begins", "ends"]
     await end(running)
 
 
