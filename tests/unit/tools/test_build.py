@@ -164,7 +164,8 @@ def test_a_wheel_is_bound_to_the_platform_and_carries_the_laboratory_if_asked(
     hook.initialize("standard", data)
     assert built == [tmp_path] * 4
     assert (data["pure_python"], data["infer_tag"]) == (False, True)
-    assert data["force_include"] == ({str(tmp_path / "laboratory"): "laboratory"} if asked else {})
+    chart = {str(tmp_path / "deploy/helm/cilia"): "cilia/chart"}
+    assert data["force_include"] == chart | ({str(tmp_path / "laboratory"): "laboratory"} if asked else {})
 
 
 def test_headers_are_ours_and_the_compilers_own_of_this_machine(
