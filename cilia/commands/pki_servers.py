@@ -18,7 +18,7 @@ from cilia.commands.local_clusters import credentials_directory, find_cluster
 from cilia.commands.output import note, note_if_slow
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, OwnCertificate
-from cilia.contracts.principals import ELECTED, Principal, Role
+from cilia.contracts.principals import OPTIONAL, SERVICES, Principal, Role
 from cilia.errors import Refused, Unavailable
 from cilia.netns import enter, inside
 from cilia.pki.directory import REVOKED, PkiDirectory
@@ -99,9 +99,9 @@ async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[
                     return None
             return answer.pem == (directory.of(principal) / CERTIFICATE).read_text()
 
-        asked = [each for each in directory.holders() if each.role in (Role.AGENT, Role.HUBBLE, *ELECTED)]
+        asked = [each for each in directory.holders() if each.role in (Role.AGENT, *SERVICES, *OPTIONAL)]
         answers = zip(asked, await asyncio.gather(*map(has_newest, asked)), strict=True)
-        return {each: has for each, has in answers if has is not None or each.role is not Role.HUBBLE}  # optional
+        return {each: has for each, has in answers if has is not None or each.role not in OPTIONAL}
 
 
 def _shown_by(url: str) -> list[str]:

@@ -38,6 +38,8 @@ class Role(StrEnum):
 
 SERVICES: Final = (Role.IPAM, Role.IDENTITY, Role.POLICY, Role.RECORDER, Role.OPERATOR, Role.LOADBALANCER)
 """Services that every cluster has."""
+OPTIONAL: Final = (Role.KUBERNETES, Role.HUBBLE)
+"""Services that a cluster may lack."""
 ELECTED: Final = (*SERVICES, Role.KUBERNETES)
 """Services whose replicas elect one of them, and so are users of etcd."""
 SERVERS: Final = (Role.NATS, Role.ETCD)

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from cilia.bus import Bus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, OwnCertificate
-from cilia.contracts.principals import ELECTED, Principal, Role
+from cilia.contracts.principals import OPTIONAL, SERVICES, Principal, Role
 from cilia.errors import Refused, Unavailable
 from cilia.owner.config import OwnerConfig
 from cilia.pki.authority import expiry
@@ -59,7 +59,7 @@ class Certificates:
         """Return how to learn the certificate of each principal."""
         subjects = self._bus.subjects
         agents = {str(Principal(Role.AGENT, node)): subjects.node(NodeName(node), "certificate") for node in nodes}
-        services = {str(role): subjects.request(role, "certificate") for role in (*ELECTED, Role.HUBBLE)}
+        services = {str(role): subjects.request(role, "certificate") for role in (*SERVICES, *OPTIONAL)}
         return {
             **{name: partial(self._ask, subject) for name, subject in {**services, **agents}.items()},
             Role.NATS: partial(self._shake_hands, self._config.nats.urls[0]),

@@ -10,7 +10,7 @@ from cilia.contracts.agent import AgentStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.inspection import PolicySummary
 from cilia.contracts.messages import Empty
-from cilia.contracts.principals import ELECTED, Role
+from cilia.contracts.principals import OPTIONAL, SERVICES
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import FINDINGS, NODES, STALE_NODES, Finding, Node, Staleness
 from cilia.errors import Failure, Refused, Unavailable
@@ -38,7 +38,7 @@ async def take_survey(session: Session, local_nodes: Sequence[NodeName] = ()) ->
         def ask(asking: Awaitable[R]) -> "asyncio.Task[R | None]":
             return group.create_task(_answer(asking))
 
-        replicas = {str(service): ask(_ask_replicas(session, service)) for service in (*ELECTED, Role.HUBBLE)}
+        replicas = {str(service): ask(_ask_replicas(session, service)) for service in (*SERVICES, *OPTIONAL)}
         policies = ask(session.request("policy", "summary", Empty(), PolicySummary, timeout=ANSWER_SECONDS))
         stale, findings = ask(session.read(STALE_NODES, ANSWER_SECONDS)), ask(session.read(FINDINGS, ANSWER_SECONDS))
         nodes = await _answer(session.read(NODES, ANSWER_SECONDS))

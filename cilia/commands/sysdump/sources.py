@@ -22,7 +22,7 @@ from cilia.contracts.agent import AgentStatus, LocalEndpoints, MapContents, MapL
 from cilia.contracts.history import HistoryQuery, PolicyHistory
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, Message
-from cilia.contracts.principals import SERVICES, Role
+from cilia.contracts.principals import OPTIONAL, SERVICES
 from cilia.contracts.reports import Report
 from cilia.contracts.tables import ENDPOINTS, FINDINGS, IDENTITIES, NODES, POLICIES, POOLS, PREFIXES, STALE_NODES, Table
 from cilia.errors import Refused, Unavailable
@@ -47,7 +47,7 @@ async def collect_cluster(session: Session, collection: Collection) -> None:
     parts += [collection.add(f"tables/{table.name}.json", _keyed_rows(session, table)) for table in KEYED]
     parts.append(collection.add("tables/policies.json", _policies(session)))
     parts.append(collection.add("policy-history.json", _history(session)))
-    parts += [_collect_optional(session, collection, service) for service in (Role.HUBBLE, Role.KUBERNETES)]
+    parts += [_collect_optional(session, collection, service) for service in OPTIONAL]
     await asyncio.gather(*parts, *(_collect_service(session, collection, service) for service in SERVICES))
 
 
