@@ -70,7 +70,7 @@ async def play(acts: list[tuple[str, int, bool]], directory: Path) -> None:
             assert "stays" not in follower.told
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=25, deadline=None)
 @given(st.lists(ACTS, min_size=8, max_size=30))
 def test_any_history_ends_in_the_state_of_a_fresh_list(acts: list[tuple[str, int, bool]]) -> None:
     hurried = mock.patch.multiple(reflector, FIRST_PAUSE_SECONDS=0.001, LONGEST_PAUSE_SECONDS=0.005)

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -23,6 +24,8 @@ VERBS: Final = {"POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "
 WITH_STATUS: Final = ("nodes", "services", "pods")
 """Built-in kinds whose status is a subresource; definitions say it of theirs."""
 DEFINITIONS: Final = "customresourcedefinitions"
+ACCEPT_ROUNDS: Final = 5
+"""Rounds of the loop in which asyncio accepts a connection; it leaks one if the server closes."""
 
 
 class Call(NamedTuple):
@@ -139,13 +142,17 @@ class Double:
         server = web.Server(self._answer, handler_cancellation=True, access_log=None)
         self._runner = web.ServerRunner(server, shutdown_timeout=0.1)
         await self._runner.setup()
-        await web.TCPSite(self._runner, "127.0.0.1", self.port).start()
-        self.port = self._runner.addresses[0][1]
+        self._listener = socket.create_server(("127.0.0.1", self.port))
+        self.port = self._listener.getsockname()[1]
+        await web.SockSite(self._runner, self._listener).start()
 
     async def stop(self) -> None:
         """Be away."""
-        self.cut()
         if self._runner is not None:
+            asyncio.get_running_loop().remove_reader(self._listener)
+            for _ in range(ACCEPT_ROUNDS):
+                await asyncio.sleep(0)
+            self.cut()
             runner, self._runner = self._runner, None
             await runner.cleanup()
 
