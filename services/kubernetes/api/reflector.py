@@ -144,12 +144,14 @@ class Reflector(Store[T]):
         query = {"watch": "1", "allowWatchBookmarks": "1", "resourceVersion": self._version}
         request, pace = self._request(query | {"timeoutSeconds": str(seconds)}, "", seconds), Pace()
         async with self._client.open(request) as body:
-            self.problem, self._opened_at = "", self._clock()
+            self._opened_at, config = self._clock(), self._client.config
+            if self.age_seconds < config.watch_seconds + config.request_seconds:  # else it must say something
+                self.problem = ""
             async for line in _lines(body):
                 self._take_event(request, line)
-                self._heard_at = self._clock()
+                self.problem, self._heard_at = "", self._clock()
                 await pace.keep()
-        self._heard_at = self._clock()
+        self.problem, self._heard_at = "", self._clock()
 
     def _take_event(self, request: Request, line: bytes) -> None:
         try:

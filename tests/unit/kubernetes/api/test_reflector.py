@@ -117,7 +117,10 @@ async def test_a_watch_that_went_quiet_is_replaced(api: Double) -> None:
     async with follow(api.kubeconfig, watch_seconds=1, request_seconds=0.5) as follower:
         api.is_silent = True
         api.apply(namespace("missed"))
-        await wait_until(lambda: "in time" in follower.reflector.problem)
+        opened = len(watches(api))
+        await wait_until(lambda: len(watches(api)) > opened + 1)
+        await asyncio.sleep(0.1)
+        assert follower.reflector.problem, "a watch that opens proves nothing"
         assert follower.reflector.age_seconds > 1
         assert not follower.reflector.objects
         api.is_silent = False
