@@ -15,7 +15,7 @@ from bench.report import Figure, report_until_interrupted
 
 PARTS: Final[dict[str, Callable[[bool], Iterator[Figure]]]] = {
     "realisation": lambda quick: measure_realisation(20 if quick else 200),
-    "scale": lambda quick: measure_scale(10_000 if quick else 100_000),
+    "scale": lambda quick: measure_scale(10_000, 0) if quick else measure_scale(100_000, 90),
 }
 
 

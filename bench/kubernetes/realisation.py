@@ -4,7 +4,7 @@ import asyncio
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, aclosing
 from pathlib import Path
@@ -21,7 +21,8 @@ from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.policies import ApplyPolicies, PoliciesChanged
 from cilia.contracts.realisation import Realised, WaitRealised
-from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
+from cilia.kvstore import EtcdConfig, connect_kvstore
+from cilia.kvstore.watch import Batch
 from cilia.netns import enter
 from laboratory.cluster import LocalCluster
 from laboratory.kubernetes.apiserver import start_apiserver
@@ -74,7 +75,12 @@ def _beside(cluster: LocalCluster, directory: Path, changes: int) -> list[Figure
 
 async def _measure(cluster: LocalCluster, kubeconfig: Path, changes: int) -> tuple[list[float], list[float]]:
     name, nats, etcd_address = cluster.layout.name, cluster.state.nats, cluster.layout.etcd
-    settings = {"CILIA_CLUSTER": name, "CILIA_NATS_URLS": nats, "CILIA_ETCD_ENDPOINTS": etcd_address}
+    settings = {
+        "CILIA_LOG_LEVEL": "error",
+        "CILIA_CLUSTER": name,
+        "CILIA_NATS_URLS": nats,
+        "CILIA_ETCD_ENDPOINTS": etcd_address,
+    }
     through, directly, keys = [], [], Keys(name)
     async with AsyncExitStack() as stack:
         bus = await stack.enter_async_context(connect_bus(BusConfig(urls=(nats,)), cluster=name, name="bench"))
@@ -85,14 +91,13 @@ async def _measure(cluster: LocalCluster, kubeconfig: Path, changes: int) -> tup
             start_service("kubernetes", settings | {"CILIA_API_KUBECONFIG": str(kubeconfig)}, log)
         )
         known = await api.create(NETWORK_POLICIES, policy("bench", "through", SELECTED, 1), "bench")
-        key = keys.policy("NetworkPolicy/bench/through")
-        revision = await _stored(etcd, key, 0)
+        stored = await stack.enter_async_context(aclosing(etcd.watch(keys.policy("NetworkPolicy/bench/through"), 1)))
+        await _next_revision(stored)
         for port in range(10_000, 10_000 + changes):
             await asyncio.sleep(PAUSE_SECONDS)
             began = time.perf_counter()
             known = await api.patch(NETWORK_POLICIES, known, policy("bench", "through", SELECTED, port))
-            revision = await _stored(etcd, key, revision)
-            through.append(await _realised(bus, revision, began))
+            through.append(await _realised(bus, await _next_revision(stored), began))
             await asyncio.sleep(PAUSE_SECONDS)
             began = time.perf_counter()
             text = msgspec.json.encode(policy("bench", "directly", SELECTED, 10_000 + port)).decode()
@@ -101,10 +106,10 @@ async def _measure(cluster: LocalCluster, kubeconfig: Path, changes: int) -> tup
     return through, directly
 
 
-async def _stored(etcd: Etcd, key: str, after: int) -> Revision:
-    """Wait for the next revision of a key."""
-    async with asyncio.timeout(60), aclosing(etcd.watch(key, after + 1)) as batches:
-        while not (events := (await anext(batches)).events):
+async def _next_revision(watch: AsyncIterator[Batch]) -> Revision:
+    """Wait for the next change of a key."""
+    async with asyncio.timeout(60):
+        while not (events := (await anext(watch)).events):
             pass
     return Revision(events[-1].record.mod_revision)
 

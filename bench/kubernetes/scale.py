@@ -20,15 +20,18 @@ from laboratory.kubernetes.double.server import Double, start_double
 from laboratory.procfs import resident_bytes
 from laboratory.services import Stage
 from laboratory.wait import wait_until
+from services.kubernetes.nodes.marks import TAINT
+from tests.services.kubernetes.agents import agent
 
 PATIENCE_SECONDS: Final = 200.0
-IDLE_SECONDS: Final = 10.0
+SETTLE_SECONDS: Final = 5.0
+JOINING: Final = 20
 
 
-def measure_scale(count: int) -> Iterator[Figure]:
+def measure_scale(count: int, idle_seconds: float) -> Iterator[Figure]:
     """Measure with so many pods, a tenth as many policies and a twentieth as many nodes."""
     with asyncio.Runner() as runner:
-        figures = _measure(count)
+        figures = _measure(count, idle_seconds)
 
         async def following() -> Figure | None:
             return await anext(figures, None)
@@ -40,15 +43,17 @@ def measure_scale(count: int) -> Iterator[Figure]:
             runner.run(figures.aclose())
 
 
-async def _measure(count: int) -> AsyncGenerator[Figure, None]:
+async def _measure(count: int, idle_seconds: float) -> AsyncGenerator[Figure, None]:
     async with AsyncExitStack() as stack:
         stage = await stack.enter_async_context(open_stage())
         api = await stack.enter_async_context(start_double(stage.directory))
         for name in ("ipam", "identity", "policy", "loadbalancer"):
-            await stack.enter_async_context(stage.service(name))
+            await stack.enter_async_context(stage.service(name, log_level="error"))
         print(f"{count:,} pods", file=sys.stderr)
         api.apply(node("node0"), *pods(count))
-        watcher = await stack.enter_async_context(stage.service("kubernetes", api_kubeconfig=str(api.kubeconfig)))
+        watcher = await stack.enter_async_context(
+            stage.service("kubernetes", api_kubeconfig=str(api.kubeconfig), log_level="error")
+        )
         await wait_until(lambda: any(call.plural == "pods" for call in api.calls))
         yield summarize("kubernetes.pods_listed.per_s", "pods/s", [count / await _seconds(_published(stage))])
         print(f"{count // REPLICAS:,} policies", file=sys.stderr)
@@ -57,18 +62,26 @@ async def _measure(count: int) -> AsyncGenerator[Figure, None]:
         yield summarize("kubernetes.policies_stored.per_s", "policies/s", [count // REPLICAS / seconds])
         yield summarize("kubernetes.watches.1_node", "watches", [api.watching])
         api.apply(*(node(f"node{number}") for number in range(count // PODS_OF_NODE)))
-        await asyncio.sleep(IDLE_SECONDS / 2)
-        calls = len(api.calls)
-        await asyncio.sleep(IDLE_SECONDS)
+        print(f"{count // PODS_OF_NODE:,} nodes", file=sys.stderr)
+        await asyncio.sleep(SETTLE_SECONDS)
         yield summarize("kubernetes.watches", "watches", [api.watching])
-        yield summarize("kubernetes.idle_requests.per_s", "requests/s", [(len(api.calls) - calls) / IDLE_SECONDS])
-        yield summarize("kubernetes.requests_per_node", "requests", [_of_nodes(api) / (count // PODS_OF_NODE)])
         yield summarize(f"kubernetes.rss_{count // 1000}k_pods.mb", "MB", [resident_bytes(watcher.process.pid) / 1e6])
+        yield summarize("kubernetes.requests_per_node", "requests", [await _join(stage, api)])
+        if idle_seconds:
+            calls = len(api.calls)
+            await asyncio.sleep(idle_seconds)
+            yield summarize("kubernetes.idle_requests.per_s", "requests/s", [(len(api.calls) - calls) / idle_seconds])
 
 
-def _of_nodes(api: Double) -> int:
-    """Return the number of requests that were about single nodes."""
-    return sum(call.plural == "nodes" and bool(call.key) for call in api.calls)
+async def _join(stage: Stage, api: Double) -> float:
+    """Return the requests for each node that joins with the taint, until that is gone."""
+    names = [f"new{number}" for number in range(JOINING)]
+    api.apply(*(node(name) | {"spec": {"taints": [{"key": TAINT, "effect": "NoSchedule"}]}} for name in names))
+    async with AsyncExitStack() as stack:
+        for number, name in enumerate(names, 1):
+            await stack.enter_async_context(agent(stage.bus, name, number))
+        await wait_until(lambda: not any(api.get("Node", name)["spec"]["taints"] for name in names))
+    return sum(call.key in names for call in api.calls) / JOINING
 
 
 async def _seconds(work: Awaitable[None]) -> float:
