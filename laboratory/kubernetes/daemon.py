@@ -1,6 +1,7 @@
 """Processes that outlive the one that starts them, found again by a file."""
 
 import os
+import select
 import signal
 import subprocess
 from collections.abc import Sequence
@@ -52,8 +53,8 @@ class Daemon:
         assert self.pid, f"{self.name} has ended:\n{self.log.read_text()[-2000:]}"
 
     def kill(self) -> None:
-        """kill -9, and wait until it is gone."""
+        """kill -9, and wait for its last thread: its ports are taken until then."""
         if pid := self.pid:
-            with suppress(ProcessLookupError):
+            with suppress(ProcessLookupError), open(os.pidfd_open(pid), "rb", buffering=0) as ended:
                 os.kill(pid, signal.SIGKILL)
-        block_until(lambda: not self.pid)
+                block_until(lambda: select.select([ended], [], [], 0)[0])
