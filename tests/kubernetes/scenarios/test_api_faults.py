@@ -109,3 +109,6 @@ def test_the_watcher_starts_with_maps_and_a_list_that_name_a_dead_api_server(
                 installation.signal("KILL", component)
         block_until(nodes_reach_the_service, seconds=SECONDS)
         shop.check_changes()
+    # Kubernetes' own controllers would back off for a minute now, and write no slices meanwhile.
+    control_plane.kill()
+    control_plane.start()
