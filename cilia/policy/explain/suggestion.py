@@ -51,7 +51,7 @@ def _peers(subject: Party, peer: Party) -> tuple[str, list[Any]] | None:
     """Return the kind of field for a peer, and its value."""
     if peer.address is not None:
         return "CIDR", [str(peer.address)]
-    if peer.peer.identity == Reserved.KUBE_APISERVER:  # its own entity is refused
+    if peer.peer.identity == int(Reserved.KUBE_APISERVER):  # its own entity is refused
         return "Entities", ["remote-node"]
     if peer.peer.identity != NOT_ALLOCATED and is_reserved(peer.peer.identity):
         return "Entities", [Reserved(peer.peer.identity).label.removeprefix("reserved:")]
