@@ -27,7 +27,7 @@ def policy(space: str, name: str, selected: dict[str, str], port: int) -> Json:
 
 
 def pods(count: int) -> Iterator[Json]:
-    """Yield pods of some 4 kB, with their namespaces."""
+    """Yield pods of some 3 kB, with their namespaces."""
     model = json.loads(RECORDED.read_text())["items"][0]
     shared = {"managedFields": 3 * model["metadata"]["managedFields"]}
     for number in range(count):
