@@ -3,6 +3,8 @@
 from enum import IntEnum
 from typing import Final
 
+from msgspec import Struct
+
 from cilia.contracts.ids import Identity
 
 
@@ -63,6 +65,35 @@ def cluster_range(cluster_id: int) -> range:
     """Return the identities that cluster ``cluster_id`` (0..255) may allocate."""
     base = cluster_id << CLUSTER_ID_SHIFT
     return range(base + FIRST_ALLOCATED, base + LAST_ALLOCATED + 1)
+
+
+TUNNEL_BITS: Final = 24
+"""Bits of the identity of a pod: those of VXLAN's key."""
+CLUSTER_ID_BITS: Final = range(2, 13)
+
+
+class Numbering(Struct, frozen=True):
+    """A cluster's part of the identities of pods: its id stands in the upper bits of the 24."""
+
+    cluster_id: int = 0
+    """0: it is part of no mesh."""
+    cluster_id_bits: int = 8
+    """One of CLUSTER_ID_BITS, the same in all clusters of a mesh."""
+
+    @property
+    def shift(self) -> int:
+        """Bits of the local number."""
+        return TUNNEL_BITS - self.cluster_id_bits
+
+    @property
+    def numbers(self) -> range:
+        """Identities that it may allocate."""
+        return range((self.cluster_id << self.shift) + FIRST_ALLOCATED, self.cluster_id + 1 << self.shift)
+
+    @property
+    def unknown_pod(self) -> Identity:
+        """Identity, in other clusters, of those of its pods that are not known or told apart."""
+        return Identity(self.cluster_id << self.shift | Reserved.POD)
 
 
 def is_remote_node(identity: Identity) -> bool:

@@ -18,6 +18,8 @@ key                                            value                      lease 
 ``<root>/identities/value/<labels>``           the number (text)          none       identity
 ``<root>/identities/ref/<number>/<holder>``    empty                      none       identity
 ``<root>/identities/unused/<number>``          empty                      none       identity
+``<root>/identities/numbering``                :class:`~.identities.      none       identity
+                                               Numbering`
 ``<root>/endpoints/<node>/<id>``               :class:`~.tables.Endpoint` none       identity; ipam
                                                                                      with the node
 ``<root>/operator/findings/<kind>/<subject>``  :class:`~.tables.Finding`  none       operator
@@ -44,6 +46,26 @@ key                                            value                      lease 
                                                RecordedFlow`
 ``cilia/flows/v1/<cluster>/summary``           :class:`RecordSummary`     none       recorder
 =============================================  =========================  =========  ==============
+
+The service mesh writes these (:mod:`cilia.contracts.mesh`); ``<export>`` is
+``cilia/export/v1/<cluster>``, and all that remote clusters may read.
+
+==========================================================  =====================================
+key                                                         value
+==========================================================  =====================================
+``<export>/membership``, ``<export>/pulse``                 ``Membership``, ``Pulse``
+``<export>/nodes/<node>``                                   ``Node``
+``<export>/identities/<number>``                            canonical labels (text)
+``<export>/endpoints/<node>/<id>``                          ``Endpoint``
+``<export>/backends/<namespace>/<name>/<address>``          ``SharedBackend``
+``<root>/mesh/remotes/<remote>``                            ``Remote``
+``<root>/mesh/standings/<remote>``                          ``Standing``
+``<root>/mesh/nodes/<remote>/<node>``                       as in its export, but that nodes have
+``<root>/mesh/identities/<remote>/<number>``                our names, and identities the label
+``<root>/mesh/endpoints/<remote>/<node>/<id>``              of their cluster; one more identity,
+``<root>/mesh/backends/<remote>/<namespace>/<name>/<address>``  of its unknown pods, has no other
+``cilia/secrets/v1/<cluster>/<remote>``                     ``PeerCredentials``; mesh alone reads
+==========================================================  =====================================
 """
 
 from msgspec import Struct
@@ -89,6 +111,19 @@ class RecordSummary(Struct, frozen=True):
     """Number of distinct flows that had to make room."""
 
 
+class ExportKeys:
+    """Keys of a cluster's export."""
+
+    def __init__(self, cluster: str) -> None:
+        self.root = f"cilia/export/v1/{cluster}/"
+        self.membership = self.root + "membership"
+        self.pulse = self.root + "pulse"
+        self.nodes = self.root + "nodes/"
+        self.identities = self.root + "identities/"
+        self.endpoints = self.root + "endpoints/"
+        self.backends = self.root + "backends/"
+
+
 class Keys:
     """Keys of one cluster."""
 
@@ -107,6 +142,7 @@ class Keys:
         self.identity_values = self.all_identities + "value/"
         self.identity_refs = self.all_identities + "ref/"
         self.identities_unused = self.all_identities + "unused/"
+        self.numbering = self.all_identities + "numbering"
         self.endpoints = self.root + "endpoints/"
         self.findings = self.root + "operator/findings/"
         self.policies = self.root + "policies/"
@@ -121,6 +157,16 @@ class Keys:
         self.flows = f"cilia/flows/v1/{cluster}/"
         """Prefix outside of the root, so that those who mirror the root are spared the flows."""
         self.flow_summary = self.flows + "summary"
+        self.mesh = self.root + "mesh/"
+        """Prefix of all that is kept of remote clusters; in those below, the remote's name follows."""
+        self.remotes = self.mesh + "remotes/"
+        self.standings = self.mesh + "standings/"
+        self.remote_nodes = self.mesh + "nodes/"
+        self.remote_identities = self.mesh + "identities/"
+        self.remote_endpoints = self.mesh + "endpoints/"
+        self.remote_backends = self.mesh + "backends/"
+        self.secrets = f"cilia/secrets/v1/{cluster}/"
+        self.export = ExportKeys(cluster)
         self.leaders = self.root + "leaders/"
         self.fences = self.root + "fences/"
         self._progress = self.root + "progress/"

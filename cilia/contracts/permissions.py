@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from cilia.contracts import services
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
+from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
 from cilia.contracts.principals import SERVICES, Principal, Role
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import (
@@ -38,11 +39,15 @@ TABLES: Final[Mapping[str, tuple[Table[Any, Any], ...]]] = {
     "operator": (FINDINGS,),
     "loadbalancer": (services.SERVICES, services.BACKENDS),
     "kubernetes": (WORKLOADS, MACHINES),
+    "mesh": (CLUSTERS, REMOTE_NODES),
 }
 """Service -> the tables that it publishes."""
 INBOXES: Final = "_INBOX.>"
 TIMELINE_CALLS: Final = ("timeline", "policies-at", "identities-at", "endpoints-at", "verdict-at")
-_READ_BY_AGENTS: Final = (NODES, POOLS, PREFIXES, ADDRESSES, RESOLVED, services.SERVICES, services.BACKENDS)
+_READ_BY_AGENTS: Final = (
+    *(NODES, POOLS, PREFIXES, ADDRESSES, RESOLVED),
+    *(services.SERVICES, services.BACKENDS, CLUSTERS, REMOTE_NODES),
+)
 _BY_NODE: Final = (ENDPOINTS, WORKLOADS, MACHINES)
 """Tables of which an agent reads its own node's shard."""
 
@@ -100,7 +105,7 @@ def on_the_bus(subjects: Subjects, principal: Principal) -> Permissions | None:
             return of_hubble(subjects)
         case Role.KUBERNETES:
             return of_kubernetes(subjects)
-        case role if role in SERVICES:
+        case role if role in (*SERVICES, Role.MESH):
             return of_service(subjects, role)
         case _:
             return None
@@ -118,6 +123,7 @@ def in_etcd(keys: Keys, service: Role) -> KeyPermissions:
         Role.OPERATOR: (keys.findings,),
         Role.LOADBALANCER: (keys.services, keys.loadbalancer, keys.service_revisions),
         Role.KUBERNETES: (keys.fences,),
+        Role.MESH: (keys.mesh, keys.secrets, keys.export.root),
     }
     own = (keys.history(service), keys.progress(service), keys.leader(service))
     return KeyPermissions((keys.root,), (*owned[service], *own))
@@ -237,6 +243,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
             subjects.request("identity", "locate"),
             subjects.request("ipam", "usage"),
             subjects.request("recorder", "flows"),
+            subjects.request("mesh", "report"),
             *(subjects.request(service, call) for service in TABLES for call in ("status", "settings-get")),
             *(subjects.node(NodeName("*"), call) for call in (*shown, "events", "endpoint-place", "services-trace")),
             subjects.every("snapshot"),

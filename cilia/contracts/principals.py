@@ -22,6 +22,10 @@ class Role(StrEnum):
     LOADBALANCER = "loadbalancer"
     KUBERNETES = "kubernetes"
     """Watcher of an API server: a service that only clusters of Kubernetes have."""
+    MESH = "mesh"
+    """Exporter, and follower of remote clusters: a service that only clusters of a mesh have."""
+    PEER = "peer"
+    """Remote cluster of that name, which reads our export in etcd and may nothing else."""
     HUBBLE = "hubble"
     """Relay of flows: an observer to the bus, and a server to people."""
     AGENT = "agent"
@@ -38,13 +42,13 @@ class Role(StrEnum):
 
 SERVICES: Final = (Role.IPAM, Role.IDENTITY, Role.POLICY, Role.RECORDER, Role.OPERATOR, Role.LOADBALANCER)
 """Services that every cluster has."""
-OPTIONAL: Final = (Role.KUBERNETES, Role.HUBBLE)
+OPTIONAL: Final = (Role.KUBERNETES, Role.MESH, Role.HUBBLE)
 """Services that a cluster may lack."""
-ELECTED: Final = (*SERVICES, Role.KUBERNETES)
+ELECTED: Final = (*SERVICES, Role.KUBERNETES, Role.MESH)
 """Services whose replicas elect one of them, and so are users of etcd."""
 SERVERS: Final = (Role.NATS, Role.ETCD)
 PEOPLE: Final = (Role.ADMIN, Role.OBSERVER)
-_NAMED: Final = (Role.AGENT, *PEOPLE)
+_NAMED: Final = (Role.AGENT, Role.PEER, *PEOPLE)
 HUBBLE_HOST: Final = "hubble.localhost"
 """Name in hubble's certificate; browsers find it on the loopback (RFC 6761)."""
 LONGEST_NAME: Final = 64

@@ -55,6 +55,14 @@ class Preference(StrEnum):
     SAME_NODE = "PreferSameNode"
 
 
+class Affinity(StrEnum):
+    """Clusters whose backends a global service prefers while there are such."""
+
+    NONE = "none"
+    LOCAL = "local"
+    REMOTE = "remote"
+
+
 class BackendState(StrEnum):
     """Fitness of a backend for new flows; connections go on in each state."""
 
@@ -101,6 +109,11 @@ class Balancing(Row, frozen=True):
     """Clients get a reset or an ICMP error if there is no backend; false: no answer."""
     forwarding: Forwarding = Forwarding.SNAT
     check: HealthCheck | None = None
+    is_global: bool = False
+    """It also has the backends that remote clusters share under its namespace and name."""
+    is_shared: bool = True
+    """Remote clusters get its backends, if it is global."""
+    cluster_affinity: Affinity = Affinity.NONE
 
 
 class ServicePort(Row, frozen=True):
@@ -169,6 +182,8 @@ class Backend(Row, frozen=True):
     for_nodes: tuple[str, ...] = ()
     checker: str = ""
     """Node that checks its health; empty: none does."""
+    cluster: str = ""
+    """Remote cluster that shares it; empty: it is ours."""
 
 
 def is_whole(service: Service, backends: Collection[Backend]) -> bool:

@@ -44,6 +44,8 @@ class Node(Row, frozen=True):
     """The node takes no new pods."""
     in_kubernetes: str = ""
     """Name of its Node, which may have dots; empty: it is no node of Kubernetes."""
+    routing: str = ""
+    """Way to its pods: ``native``, or ``vxlan:<port>``; empty: its agent doesn't say."""
 
     @property
     def gateways(self) -> tuple[str, ...]:
