@@ -1,0 +1,38 @@
+"""Settings of the mesh service."""
+
+from ipaddress import ip_network
+
+from cilia.contracts.label_selectors import LabelSelector
+from cilia.contracts.names import LABEL_IN_WORDS, is_label
+from cilia.errors import BadConfig
+from cilia.owner.config import OwnerConfig
+
+
+class Config(OwnerConfig, frozen=True, kw_only=True):
+    """Settings of the mesh service, beside those of every owner."""
+
+    advertise: tuple[str, ...] = ()
+    """``host:port`` at which remote clusters reach our etcd; none: where this service does."""
+    node_networks: tuple[str, ...] = ()
+    """Networks that our nodes' addresses are in; none: the /16 and /48 around each."""
+    export_namespaces: tuple[str, ...] = ()
+    """Namespaces whose pods and global services remote clusters learn of; none: all."""
+    export_selector: str = ""
+    """Labels of the pods that remote clusters learn of, such as ``tier!=db``; empty: all."""
+    pulse_seconds: float = 1.0
+    """Pause between two marks that our export is whole."""
+    silent_seconds: float = 10.0
+    """Time without such a mark of a remote cluster after which it is called silent."""
+
+    def __post_init__(self) -> None:
+        OwnerConfig.__post_init__(self)
+        self.require_positive("pulse_seconds", "silent_seconds")
+        for namespace in self.export_namespaces:
+            if not is_label(namespace):
+                raise BadConfig("export_namespaces", namespace, source="configuration", reason=LABEL_IN_WORDS)
+        readings = [("node_networks", each, ip_network) for each in self.node_networks]
+        for field, text, read in (*readings, ("export_selector", self.export_selector or "any", LabelSelector.parse)):
+            try:
+                read(text)
+            except ValueError as error:
+                raise BadConfig(field, text, source="configuration", reason=str(error)) from error
