@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final, NamedTuple
 
-from cilia.contracts.identities import FIRST_ALLOCATED, LAST_ALLOCATED
+from cilia.contracts.identities import FIRST_ALLOCATED, Numbering
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.labels import Labels, workload
 
@@ -84,7 +84,7 @@ def pod(number: int, node: int, endpoint: EndpointId) -> SimulatedPod:
 def probe(node: int) -> SimulatedPod:
     """Return the pod of a node by which times are taken."""
     labels = workload(PROBES, {"spread": "yes"})
-    return SimulatedPod(node, PROBE_ID, f"probe-{node}", PROBES, labels, Identity(LAST_ALLOCATED))
+    return SimulatedPod(node, PROBE_ID, f"probe-{node}", PROBES, labels, Identity(Numbering().numbers[-1]))
 
 
 def namespace_name(place: int) -> str:

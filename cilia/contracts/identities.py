@@ -33,8 +33,6 @@ class Reserved(IntEnum):
 
 FIRST_ALLOCATED: Final = 256
 _RESERVED_PODS: Final = frozenset(map(int, (Reserved.INIT, Reserved.HEALTH, Reserved.POD)))
-LAST_ALLOCATED: Final = 65_535
-CLUSTER_ID_SHIFT: Final = 16
 
 PREFIX_SCOPE: Final = 1 << 24
 """Bit in the identities of prefixes outside of the cluster; VXLAN carries 24 bits, so they never
@@ -59,12 +57,6 @@ def node_range() -> range:
 PROVISIONAL_SCOPE: Final = 3 << 24
 """First of the identities that stand for prefixes while a policy is only tried; no node sees one.
 """
-
-
-def cluster_range(cluster_id: int) -> range:
-    """Return the identities that cluster ``cluster_id`` (0..255) may allocate."""
-    base = cluster_id << CLUSTER_ID_SHIFT
-    return range(base + FIRST_ALLOCATED, base + LAST_ALLOCATED + 1)
 
 
 TUNNEL_BITS: Final = 24

@@ -23,6 +23,7 @@ from services.identity.backfill import Backfill
 from services.identity.cache import IdentityCache
 from services.identity.config import Config
 from services.identity.gc import GCCounters, IdentityGC
+from services.identity.numbering import settle_numbering
 from services.identity.numbers import number_range
 from services.identity.requests import Requests
 from services.identity.survivors import survivors_of
@@ -30,7 +31,7 @@ from services.identity.survivors import survivors_of
 
 async def run(config: Config) -> None:
     """Serve until told to stop."""
-    numbers = number_range(config.cluster_id, config.identities)
+    numbers = number_range(config.numbering, config.identities)
     label_filter = read_label_filter(config.labels)
     keys, metrics, collected = Keys(config.cluster), Metrics(), GCCounters()
     cache = IdentityCache(keys)
@@ -39,6 +40,7 @@ async def run(config: Config) -> None:
     metrics.gauges("cilium_identity", text, lambda: [({"type": "cluster_local"}, len(cache.identities))])
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election
+        await settle_numbering(etcd, keys, config.numbering, config.former_numbering)
         tables = tuple(TablePublisher(bus, table) for table in (IDENTITIES, ENDPOINTS, ADDRESSES, PREFIXES))
         informer = Informer(resources.mirror, cache.prefixes, cache, tables, survivors_of(keys, cache))
         pods, cidrs, nodes = (

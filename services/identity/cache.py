@@ -10,10 +10,11 @@ from typing import Any, Final
 
 import msgspec
 
-from cilia.contracts.identities import node_range, prefix_range
+from cilia.contracts.identities import Numbering, node_range, prefix_range
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import from_canonical
+from cilia.contracts.mesh import cluster_of
 from cilia.contracts.service_parts import read_part
 from cilia.contracts.tables import (
     IDENTITIES,
@@ -32,6 +33,7 @@ from cilia.policy.stored.policies import services_of
 from services.identity.address_labels import node_labels, node_prefixes, prefix_labels, prefix_of
 from services.identity.endpoints import EndpointIndex
 from services.identity.member import Blocks
+from services.identity.numbering import NUMBERING
 
 _ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
 _NODE: Final = msgspec.json.Decoder(Node)
@@ -54,6 +56,9 @@ class IdentityCache:
             keys.policies,
             keys.nodes,
             keys.services,
+            keys.numbering,
+            keys.remote_identities,
+            keys.remote_endpoints,
         )
         """Prefixes of the keys that it folds."""
         self.on_listed: Callable[[], None] = lambda: None
@@ -63,6 +68,10 @@ class IdentityCache:
     def clear(self) -> None:
         """Forget everything; the whole state follows."""
         self.endpoints = EndpointIndex()
+        self.numbering: Numbering | None = None
+        """Numbering as it is stored; None: the cluster has always had the default."""
+        self._remote: dict[Identity, tuple[str, str]] = {}
+        """Identity of a remote cluster -> its key and canonical labels."""
         self._numbers: dict[str, Identity] = {}
         self._created: dict[Identity, Revision] = {}
         self._uses: dict[str, Identity] = {}
@@ -81,7 +90,7 @@ class IdentityCache:
 
     @property
     def identities(self) -> Mapping[Identity, str]:
-        """Number -> canonical labels."""
+        """Number -> canonical labels, of this cluster's own."""
         return self._canonical
 
     @property
@@ -97,6 +106,10 @@ class IdentityCache:
     def number_of(self, canonical: str) -> Identity | None:
         """Return the number of a label set, if it has one."""
         return self._numbers.get(canonical)
+
+    def labels_of(self, identity: Identity) -> str:
+        """Return the canonical labels of an identity, ours or a remote cluster's; empty: none."""
+        return self._canonical.get(identity) or self._remote.get(identity, ("", ""))[1]
 
     def users(self, identity: Identity) -> int:
         """Count the endpoints and references that use an identity."""
@@ -144,6 +157,10 @@ class IdentityCache:
             row = _NODE.decode(value)
             self.blocks[row.name] = Blocks(revision, row.pod_cidrs)
             return self._put_node(key, node_labels(row.labels), node_prefixes(row))
+        elif key == keys.numbering:
+            self.numbering = NUMBERING.decode(value)
+        else:
+            return self._put_remote(key, value, revision)
         return ()
 
     def delete(self, key: str) -> Iterable[Change]:
@@ -151,8 +168,7 @@ class IdentityCache:
         keys = self._keys
         if key.startswith(keys.endpoints):
             self._end_use(key)
-            node, _, number = key.removeprefix(keys.endpoints).rpartition("/")
-            return self.endpoints.delete(EndpointKey(NodeName(node), EndpointId(int(number))))
+            return self.endpoints.delete(_endpoint_key(key.removeprefix(keys.endpoints)))
         if key.startswith(keys.identities):
             return self._delete_identity(Identity(int(key.removeprefix(keys.identities))))
         if key.startswith(keys.identity_refs):
@@ -169,7 +185,44 @@ class IdentityCache:
         elif key.startswith(keys.nodes):
             self.blocks.pop(NodeName(key.removeprefix(keys.nodes)), None)
             return self._put_node(key, "", ())
+        elif key == keys.numbering:
+            self.numbering = None
+        else:
+            return self._delete_remote(key)
         return ()
+
+    def _put_remote(self, key: str, value: bytes, revision: Revision) -> tuple[Change, ...]:
+        """Fold a remote cluster's row into the tables, and into nothing that allocates or collects.
+
+        Raises:
+            ValueError: An endpoint is another than its key says, and might pass for one of ours.
+        """
+        if key.startswith(self._keys.remote_endpoints):
+            row, named = _ENDPOINT.decode(value), _endpoint_key(key.removeprefix(self._keys.remote_endpoints))
+            if EndpointKey(row.node, row.id) != named or not cluster_of(row.node):
+                raise ValueError(f"it is the row of {row.node}/{row.id}")
+            return self.endpoints.put(row, revision)
+        if key.startswith(self._keys.remote_identities):
+            identity, canonical = Identity(int(key.rpartition("/")[2])), value.decode()
+            change = RowChange(IDENTITIES, identity, identity_row(canonical))
+            self._remote[identity] = key, canonical
+            return () if identity in self._canonical else (change,)
+        return ()
+
+    def _delete_remote(self, key: str) -> tuple[Change, ...]:
+        if key.startswith(self._keys.remote_endpoints):
+            named = _endpoint_key(key.removeprefix(self._keys.remote_endpoints))
+            return self.endpoints.delete(named) if cluster_of(named.node) else ()
+        if key.startswith(self._keys.remote_identities):
+            identity = Identity(int(key.rpartition("/")[2]))
+            if self._remote.get(identity, ("", ""))[0] == key:
+                del self._remote[identity]
+                return (self._identity_change(identity),)
+        return ()
+
+    def _identity_change(self, identity: Identity) -> Change:
+        canonical = self.labels_of(identity)
+        return RowChange(IDENTITIES, identity, identity_row(canonical) if canonical else None)
 
     def _put_identity(self, identity: Identity, canonical: str, revision: Revision) -> tuple[Change, ...]:
         row = identity_row(canonical)
@@ -184,7 +237,7 @@ class IdentityCache:
         self._created.pop(identity, None)
         if canonical is not None and self._numbers.get(canonical) == identity:
             del self._numbers[canonical]
-        return (RowChange(IDENTITIES, identity, None), *map(self._change_at, prefixes))
+        return (self._identity_change(identity), *map(self._change_at, prefixes))
 
     def _prefix_changes(self, identity: Identity) -> tuple[Change, ...]:
         return tuple(map(self._change_at, self._prefixes_of(identity)))
@@ -247,6 +300,12 @@ class IdentityCache:
         self._users[identity] -= 1
         if not self._users[identity]:
             del self._users[identity]
+
+
+def _endpoint_key(path: str) -> EndpointKey:
+    """Read ``<node>/<id>``; a remote node's name has a slash itself."""
+    node, _, number = path.rpartition("/")
+    return EndpointKey(NodeName(node), EndpointId(int(number)))
 
 
 def identity_row(canonical: str) -> IdentityRow:

@@ -1,9 +1,13 @@
-"""Endpoints as etcd has them, by key and by address. Pure."""
+"""Endpoints as etcd has them, ours and those of remote clusters, by key and by address. Pure.
+
+An address that a pod of ours has is no remote pod's, whichever came later.
+"""
 
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 from cilia.contracts.ids import Revision
+from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import (
     ADDRESSES,
     ENDPOINTS,
@@ -25,20 +29,23 @@ class EndpointIndex:
     def __init__(self) -> None:
         self._rows: dict[EndpointKey, Endpoint] = {}
         self._at: dict[str, Endpoint] = {}
+        self._remote_rows: dict[EndpointKey, Endpoint] = {}
+        self._remote_at: dict[str, Endpoint] = {}
+        self._remote_since: dict[EndpointKey, Revision] = {}
 
     @property
     def rows(self) -> Iterable[Endpoint]:
-        """Rows of all of them."""
+        """Rows of this cluster's own."""
         return self._rows.values()
 
     def at(self, addresses: Iterable[str]) -> Iterator[Endpoint]:
         """Yield the endpoints that have some addresses, each once."""
-        yield from {id(row): row for address in addresses if (row := self._at.get(address)) is not None}.values()
+        yield from {id(row): row for address in addresses if (row := self._owner(address)) is not None}.values()
 
     def other_owners(self, owners: Iterable[tuple[str, int]]) -> Iterator[tuple[str, int]]:
         """Yield the addresses that don't have the owners given, with the numbers that they have."""
         for address, believed in owners:
-            row = self._at.get(address)
+            row = self._owner(address)
             number = NOBODY if row is None else owner_number(row.node, row.id)
             if number != believed:
                 yield address, number
@@ -47,30 +54,58 @@ class EndpointIndex:
         """Take a written row; return the changes of tables that it means."""
         key = EndpointKey(row.node, row.id)
         former = self._remove(key)
-        self._rows[key] = row
-        self._at.update(dict.fromkeys(filter(None, (row.ipv4, row.ipv6)), row))
-        addresses = PodAddresses(row.ipv4, row.ipv6, revision)
+        rows, at = self._indexes_of(key)
+        rows[key] = row
+        at.update(dict.fromkeys(filter(None, (row.ipv4, row.ipv6)), row))
+        if rows is self._rows:
+            addresses = RowChange(ADDRESSES, _pod_key(row), PodAddresses(row.ipv4, row.ipv6, revision))
+        else:
+            self._remote_since[key] = revision
+            addresses = self._remote_addresses(row)
         moved = () if former is None or former.identity == row.identity else (_left(former),)
-        return (
-            RowChange(ENDPOINTS, key, row),
-            RowChange(ADDRESSES, PodKey(row.identity, row.node, row.id), addresses),
-            *moved,
-        )
+        return RowChange(ENDPOINTS, key, row), addresses, *moved, *self._rivals(former), *self._rivals(row)
 
     def delete(self, key: EndpointKey) -> tuple[Change, ...]:
         """Take a deleted row; return the changes of tables that it means."""
         former = self._remove(key)
-        return (RowChange(ENDPOINTS, key, None), *(() if former is None else (_left(former),)))
+        return RowChange(ENDPOINTS, key, None), *(() if former is None else (_left(former),)), *self._rivals(former)
+
+    def _owner(self, address: str) -> Endpoint | None:
+        return self._at.get(address) or self._remote_at.get(address)
+
+    def _indexes_of(self, key: EndpointKey) -> tuple[dict[EndpointKey, Endpoint], dict[str, Endpoint]]:
+        return (self._remote_rows, self._remote_at) if cluster_of(key.node) else (self._rows, self._at)
+
+    def _remote_addresses(self, row: Endpoint) -> Change:
+        """Return the change that a remote pod has those of its addresses that none of ours has."""
+        ipv4, ipv6 = ("" if address in self._at else address for address in (row.ipv4, row.ipv6))
+        since = self._remote_since[EndpointKey(row.node, row.id)]
+        return RowChange(ADDRESSES, _pod_key(row), PodAddresses(ipv4, ipv6, since) if ipv4 or ipv6 else None)
+
+    def _rivals(self, row: Endpoint | None) -> list[Change]:
+        """Return the changes of remote pods that claim an address which a pod of ours takes or
+        gives up.
+        """
+        if row is None or not self._remote_at or cluster_of(row.node):
+            return []
+        rivals = (self._remote_at.get(address) for address in (row.ipv4, row.ipv6))
+        return [self._remote_addresses(rival) for rival in rivals if rival is not None]
 
     def _remove(self, key: EndpointKey) -> Endpoint | None:
-        row = self._rows.pop(key, None)
+        rows, at = self._indexes_of(key)
+        row = rows.pop(key, None)
+        self._remote_since.pop(key, None)
         if row is not None:
             for address in (row.ipv4, row.ipv6):
-                if self._at.get(address) is row:
-                    del self._at[address]
+                if at.get(address) is row:
+                    del at[address]
         return row
+
+
+def _pod_key(row: Endpoint) -> PodKey:
+    return PodKey(row.identity, row.node, row.id)
 
 
 def _left(row: Endpoint) -> Change:
     """Return the change that a pod is none of its identity's any more."""
-    return RowChange(ADDRESSES, PodKey(row.identity, row.node, row.id), None)
+    return RowChange(ADDRESSES, _pod_key(row), None)

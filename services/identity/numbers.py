@@ -8,7 +8,7 @@ from collections.abc import Container, Mapping
 from random import Random
 from typing import Final
 
-from cilia.contracts.identities import Reserved, cluster_range
+from cilia.contracts.identities import CLUSTER_ID_BITS, Numbering, Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Labels
 from cilia.errors import BadConfig
@@ -47,20 +47,24 @@ def reserved_identity(labels: Labels) -> Identity | None:
     return RESERVED_BY_LABEL.get(str(next(iter(labels))))
 
 
-def number_range(cluster_id: int, limits: str) -> range:
+def number_range(numbering: Numbering, limits: str) -> range:
     """Return the numbers that this cluster may allocate: all of its range, or the part named by
     ``limits``.
 
     Args:
-        cluster_id: 0 to 255.
         limits: Empty, or ``first-last`` within the cluster's range.
 
     Raises:
-        BadConfig: The cluster's id or the limits are impossible.
+        BadConfig: The cluster's id, its bits or the limits are impossible.
     """
-    if not 0 <= cluster_id <= 255:
-        raise BadConfig("cluster_id", cluster_id, source="configuration", reason="must be 0 to 255")
-    whole = cluster_range(cluster_id)
+    cluster_id, bits = numbering.cluster_id, numbering.cluster_id_bits
+    if bits not in CLUSTER_ID_BITS:
+        reason = f"must be {CLUSTER_ID_BITS[0]} to {CLUSTER_ID_BITS[-1]}"
+        raise BadConfig("cluster_id_bits", bits, source="configuration", reason=reason)
+    if not 0 <= cluster_id < 1 << bits:
+        reason = f"must be 0 to {(1 << bits) - 1}, since cluster_id_bits is {bits}"
+        raise BadConfig("cluster_id", cluster_id, source="configuration", reason=reason)
+    whole = numbering.numbers
     if not limits:
         return whole
     match = re.fullmatch(r"(\d+)-(\d+)", limits)

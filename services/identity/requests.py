@@ -31,6 +31,7 @@ from cilia.contracts.identity_service import (
 from cilia.contracts.ids import EndpointId, Identity, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import (
+    CLUSTER,
     DEFAULT_SOURCE,
     NAME_OF_NAMESPACE,
     NAMESPACE,
@@ -138,8 +139,8 @@ class Requests:
 
     async def locate(self, request: LocatePods) -> PodsLocated:
         """Tell which pods have addresses, as far as this replica has heard."""
-        pods, known = tuple(self.cache.endpoints.at(request.addresses)), self.cache.identities
-        return PodsLocated(pods, {pod.identity: _shown(known.get(pod.identity, "")) for pod in pods})
+        pods = tuple(self.cache.endpoints.at(request.addresses))
+        return PodsLocated(pods, {pod.identity: _shown(self.cache.labels_of(pod.identity)) for pod in pods})
 
     async def check_owners(self, request: CheckOwners) -> OwnersChanged:
         """Tell which addresses have other owners than the caller believes.
@@ -201,7 +202,7 @@ def read_labels(texts: Iterable[str]) -> Labels:
     """Parse a request's labels.
 
     Raises:
-        BadField: One is no label, a key has two values, or there are none.
+        BadField: One is no label or names a cluster, a key has two values, or there are none.
     """
     try:
         labels = parse_labels(texts)
@@ -209,6 +210,9 @@ def read_labels(texts: Iterable[str]) -> Labels:
         raise BadField("labels", error.text, str(error)) from error
     if not labels:
         raise BadField("labels", "", "an identity stands for at least one label")
+    for label in labels:
+        if label.key == CLUSTER:  # of any source: a selector without one matches them all
+            raise BadField("labels", str(label), "only identities of remote clusters have it, and mesh gives it")
     return labels
 
 

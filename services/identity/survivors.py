@@ -1,6 +1,7 @@
 """Rows of the identity service that exist by themselves: endpoints, and the identities they bear.
 
-A restore of etcd must not undo them (:mod:`cilia.owner.survivors`).
+A restore of etcd must not undo them (:mod:`cilia.owner.survivors`), nor the numbering that they are
+of. Rows of remote clusters are not ours to write: mesh reads them again.
 """
 
 import msgspec
@@ -16,6 +17,7 @@ def survivors_of(keys: Keys, cache: IdentityCache) -> Survivors:
     def rows() -> dict[str, bytes]:
         identities = cache.identities.items()
         return {
+            **({} if cache.numbering is None else {keys.numbering: msgspec.json.encode(cache.numbering)}),
             **{keys.identity(number): canonical.encode() for number, canonical in identities},
             **{keys.identity_value(canonical): str(number).encode() for number, canonical in identities},
             **dict.fromkeys((key for key in cache.uses if key.startswith(keys.identity_refs)), b""),
@@ -23,5 +25,4 @@ def survivors_of(keys: Keys, cache: IdentityCache) -> Survivors:
             **{keys.endpoint(row.node, row.id): msgspec.json.encode(row) for row in cache.endpoints.rows},
         }
 
-    prefixes = (keys.identities, keys.identity_values, keys.identity_refs, keys.identities_unused, keys.endpoints)
-    return Survivors(prefixes, rows)
+    return Survivors((keys.all_identities, keys.endpoints), rows)

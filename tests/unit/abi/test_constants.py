@@ -32,8 +32,8 @@ def test_the_first_allocated_identity_is_the_one_from_which_the_programs_take_po
     [
         (IdentityScope.PREFIX, identities.prefix_range()),
         (IdentityScope.NODE, identities.node_range()),
-        (0, identities.cluster_range(0)),
-        (0, identities.cluster_range(255)),
+        (0, identities.Numbering().numbers),
+        (0, identities.Numbering(255).numbers),
     ],
 )
 def test_scopes_are_the_upper_bits_of_every_identity_in_their_range(scope: int, allocated: range) -> None:

@@ -1,6 +1,6 @@
 """Ranges of identities and protocols: nothing is in two, and each number says what it is."""
 
-from itertools import combinations
+from itertools import pairwise
 
 import pytest
 from hypothesis import given
@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.identities import (
-    CLUSTER_ID_SHIFT,
+    CLUSTER_ID_BITS,
     FIRST_ALLOCATED,
-    LAST_ALLOCATED,
     NODE_SCOPE,
     PREFIX_SCOPE,
+    Numbering,
     Reserved,
-    cluster_range,
+    is_pod,
     is_remote_node,
     is_reserved,
     node_range,
@@ -27,25 +27,31 @@ from cilia.contracts.protocols import TRANSPORTS, IpProtocol, protocol_name, pro
 VXLAN_BITS = 24
 
 
-def test_ranges_are_disjoint() -> None:
-    ranges = [range(FIRST_ALLOCATED), *map(cluster_range, range(256)), prefix_range(), node_range()]
-    for one, other in combinations(ranges, 2):
-        assert one[-1] < other[0] or other[-1] < one[0]
+@pytest.mark.parametrize("bits", CLUSTER_ID_BITS)
+def test_under_every_split_no_number_has_two_meanings(bits: int) -> None:
+    """Trap S24: all clusters, their unknown pods, and the reserved, prefix and node scopes."""
+    clusters = [Numbering(cluster, bits) for cluster in range(1 << bits)]
+    unknown = [range(each.unknown_pod, each.unknown_pod + 1) for each in clusters[1:]]
+    ranges = [range(FIRST_ALLOCATED), *(each.numbers for each in clusters), *unknown, prefix_range(), node_range()]
+    assert all(ranges)
+    assert all(one[-1] < other[0] for one, other in pairwise(sorted(ranges, key=lambda each: each[0])))
 
 
-@given(cluster=st.integers(0, 255), at=st.integers(0, LAST_ALLOCATED - FIRST_ALLOCATED))
-def test_a_number_tells_its_cluster_and_travels_in_24_bits(cluster: int, at: int) -> None:
-    identity = cluster_range(cluster)[at]
-    assert identity >> CLUSTER_ID_SHIFT == cluster
-    assert identity < 1 << VXLAN_BITS
-    assert not is_remote_node(Identity(identity))
-    assert identity not in prefix_range()
-    assert identity not in node_range()
+@given(bits=st.sampled_from(CLUSTER_ID_BITS), data=st.data())
+def test_a_number_tells_its_cluster_and_travels_in_24_bits(bits: int, data: st.DataObject) -> None:
+    """Trap S24: the extremes of every split included."""
+    numbering = Numbering(data.draw(st.integers(0, (1 << bits) - 1)), bits)
+    numbers = numbering.numbers
+    for identity in (numbers[0], numbers[-1], data.draw(st.integers(numbers[0], numbers[-1])), numbering.unknown_pod):
+        assert identity >> numbering.shift == numbering.cluster_id
+        assert identity < 1 << VXLAN_BITS
+        assert is_pod(Identity(identity))
+        assert not is_remote_node(Identity(identity))
 
 
 def test_the_first_cluster_begins_after_the_reserved_identities() -> None:
-    assert cluster_range(0)[0] == FIRST_ALLOCATED
-    assert cluster_range(0)[-1] == LAST_ALLOCATED
+    assert Numbering().numbers[0] == FIRST_ALLOCATED
+    assert Numbering().numbers[-1] == 65_535
     assert all(is_reserved(Identity(each)) for each in Reserved)
     assert not is_reserved(Identity(FIRST_ALLOCATED))
 

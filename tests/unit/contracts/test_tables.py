@@ -129,6 +129,6 @@ def test_the_text_whose_checksum_is_zero_has_a_cookie_too() -> None:
 
 
 def test_numbers_of_peer_sets_are_beyond_all_identities() -> None:
-    from cilia.contracts.identities import cluster_range, node_range, prefix_range
+    from cilia.contracts.identities import Numbering, node_range, prefix_range
 
-    assert max(cluster_range(255)[-1], node_range()[-1], prefix_range()[-1]) < FIRST_PEER_SET < 1 << 32
+    assert max(Numbering(255).numbers[-1], node_range()[-1], prefix_range()[-1]) < FIRST_PEER_SET < 1 << 32

@@ -2,7 +2,7 @@ from random import Random
 
 import pytest
 
-from cilia.contracts.identities import Reserved, cluster_range
+from cilia.contracts.identities import Numbering, Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import parse_labels
 from cilia.errors import BadConfig
@@ -31,16 +31,26 @@ def test_other_label_sets_mean_no_reserved_identity(labels: list[str]) -> None:
 
 
 def test_a_cluster_allocates_in_its_own_range_or_a_part_of_it() -> None:
-    assert number_range(3, "") == cluster_range(3)
-    assert number_range(0, "256-259") == range(256, 260)
+    assert number_range(Numbering(3), "") == range(0x30100, 0x40000)
+    assert number_range(Numbering(), "256-259") == range(256, 260)
 
 
 @pytest.mark.parametrize("limits", ["1-300", "300-256", "256", "256-70000", "a-b", "-"])
 def test_impossible_limits_are_refused_by_name(limits: str) -> None:
     with pytest.raises(BadConfig, match="identities.*" + limits):
-        number_range(0, limits)
+        number_range(Numbering(), limits)
 
 
-def test_an_impossible_cluster_id_is_refused_by_name() -> None:
-    with pytest.raises(BadConfig, match=r"cluster_id.*256"):
-        number_range(256, "")
+@pytest.mark.parametrize(
+    ("numbering", "said"),
+    [
+        (Numbering(256), "'cluster_id' = 256"),
+        (Numbering(-1), "'cluster_id' = -1"),
+        (Numbering(16, 4), "'cluster_id' = 16 .* 0 to 15"),
+        (Numbering(1, 13), "'cluster_id_bits' = 13"),
+        (Numbering(1, 1), "'cluster_id_bits' = 1"),
+    ],
+)
+def test_an_impossible_numbering_is_refused_by_name(numbering: Numbering, said: str) -> None:
+    with pytest.raises(BadConfig, match=said):
+        number_range(numbering, "")

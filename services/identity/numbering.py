@@ -1,0 +1,60 @@
+"""Numbering of the cluster: the settings propose it, and etcd's key is what all replicas go by.
+
+A replica settles it once, when it starts. One whose settings name another numbering than the stored
+one is refused, unless they also name the stored one as the former, and no remote is connected. So
+a replica that was forgotten can't change it back.
+"""
+
+import logging
+from typing import Final
+
+import msgspec
+
+from cilia.contracts.identities import Numbering
+from cilia.contracts.keys import Keys
+from cilia.errors import BadConfig
+from cilia.kvstore import Etcd, Txn, absent, absent_prefix, put, unchanged
+
+log = logging.getLogger(__name__)
+
+NUMBERING: Final = msgspec.json.Decoder(Numbering)
+
+
+def check_change(stored: Numbering, wanted: Numbering, former: Numbering, remotes: list[str]) -> None:
+    """Refuse settings that would replace the stored numbering by mistake, or under a mesh.
+
+    Raises:
+        BadConfig: Names the setting that differs, and what helps.
+    """
+    field = "cluster_id" if wanted.cluster_id != stored.cluster_id else "cluster_id_bits"
+    has = f"the cluster has id {stored.cluster_id} of {stored.cluster_id_bits} bits"
+    if remotes:
+        reason = f"{has}, by which {', '.join(remotes)} know it; `cilia mesh disconnect` them before it changes"
+    elif former != stored:
+        consent = f"former_cluster_id={stored.cluster_id} and former_cluster_id_bits={stored.cluster_id_bits}"
+        reason = f"{has}, and all replicas must agree; to renumber it, also set {consent}"
+    else:
+        return
+    raise BadConfig(field, getattr(wanted, field), source="configuration", reason=reason)
+
+
+async def settle_numbering(etcd: Etcd, keys: Keys, wanted: Numbering, former: Numbering) -> None:
+    """Have ``wanted`` stored; a cluster that has always had the default stores nothing.
+
+    Raises:
+        BadConfig: As :func:`check_change`.
+        Unavailable: etcd doesn't answer.
+    """
+    while True:
+        records, _ = await etcd.range(keys.numbering)
+        stored = NUMBERING.decode(records[0].value) if records else Numbering()
+        if stored == wanted:
+            return
+        conditions = [absent(keys.numbering)]
+        if records:
+            remotes = [each.key.removeprefix(keys.remotes) for each in (await etcd.range(keys.remotes))[0]]
+            check_change(stored, wanted, former, remotes)
+            conditions = [unchanged(keys.numbering, records[0].mod_revision), absent_prefix(keys.remotes)]
+        if (await etcd.txn(Txn(conditions, (put(keys.numbering, msgspec.json.encode(wanted)),)))).succeeded:
+            log.info("the cluster has id %d of %d bits now", wanted.cluster_id, wanted.cluster_id_bits)
+            return
