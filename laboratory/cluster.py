@@ -4,6 +4,7 @@ Synchronous: it starts processes and waits for them. Every piece that it makes b
 name, so ``down`` finds it also when the state file is lost.
 """
 
+import secrets
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -22,8 +23,7 @@ from laboratory.disks import detach_below
 from laboratory.external_host import create_external_host, external_host_of, host_of
 from laboratory.health import find_problem, wait_until_acquainted, wait_until_healthy
 from laboratory.layout import (
-    HUB_ADDRESS,
-    HUB_IPV6,
+    SEATS,
     Families,
     Layout,
     check_replicas,
@@ -36,13 +36,12 @@ from laboratory.namespaces import delete_namespace, namespaces_of
 from laboratory.pod import Pod, create_pod
 from laboratory.procfs import marked_pids, start_time
 from laboratory.secured import make_credentials
-from laboratory.state import ClusterState, StartedProcess, UnderlayNode, load_state
-from laboratory.underlay import create_underlay
+from laboratory.state import ClusterState, StartedProcess, UnderlayNode, load_state, states_on
+from laboratory.underlay import create_underlay, plug_trunk
 
 STARTUP_SECONDS: Final = 120.0
 NO_SETTINGS: Final[Mapping[str, str]] = {}
 NO_SERVICE_SETTINGS: Final[processes.ServiceSettings] = {}
-BARRED: Final = {"barred": f"{HUB_ADDRESS},{HUB_IPV6}"}
 R = TypeVar("R")
 
 
@@ -51,6 +50,15 @@ class ClusterExists(Failure):
 
     def __init__(self, name: str) -> None:
         super().__init__(f"cluster {name!r} exists; 'cilia cluster down --name {name}' removes it")
+
+
+class NoSeat(Failure):
+    """An underlay has as many clusters as it has addresses for."""
+
+    exit_code = 2
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"no room for cluster {name!r}: a local mesh has at most {len(SEATS)} clusters")
 
 
 class NoSuchProcess(Failure):
@@ -72,7 +80,7 @@ class LocalCluster:
 
     def __init__(self, state: ClusterState, *, forks: bool = False) -> None:
         self.state = state
-        self.layout = Layout(state.name)
+        self.layout = state.layout
         self.pods: list[Pod] = []
         self._forks = forks
 
@@ -91,6 +99,8 @@ class LocalCluster:
         agent_settings: Mapping[str, str] = NO_SETTINGS,
         service_settings: processes.ServiceSettings = NO_SERVICE_SETTINGS,
         hubble: Mapping[str, str] | None = None,
+        can_mesh: bool = False,
+        beside: "LocalCluster | None" = None,
         forks: bool = False,
         progress: Callable[[str], None] = lambda _: None,
         timeout_seconds: float = STARTUP_SECONDS,
@@ -107,28 +117,28 @@ class LocalCluster:
                 (services/agent/config.py).
             service_settings: Likewise for the replicas of services, by service.
             hubble: Likewise for hubble; None: there is none.
+            can_mesh: Have a cluster id, one more than the seat, and a mesh service on demand.
+            beside: A cluster whose underlay it shares, on the first free seat.
             forks: Services and agents are forked from processes that have imported them.
 
         Raises:
             ClusterExists: The name is in use.
-            BadNodeCount, BadReplicaCount: A number is out of range.
+            BadNodeCount, BadReplicaCount, NoSeat: A number is out of range.
             NotHealthy, ProgramMissing, NetworkFailed: It can't be started.
         """
-        layout, members = Layout(name), _members(nodes)
-        agent_settings = families.pools | dict(agent_settings)
         check_replicas(replicas)
-        if bars_hub:
-            agent_settings = BARRED | agent_settings
-            service_settings = {**service_settings, "policy": BARRED | dict(service_settings.get("policy", {}))}
-        if hubble is not None:
-            service_settings = {**service_settings, "hubble": hubble}
+        cluster = cls(_plan(name, nodes, beside), forks=forks)
+        layout, members = cluster.layout, cluster.state.nodes
+        agent_settings = families.pools | (_barred(layout) if bars_hub else {}) | dict(agent_settings)
+        service_settings = _complete(layout, service_settings, hubble, bars_hub=bars_hub, can_mesh=can_mesh)
         _claim(layout)
-        cluster = cls(ClusterState(name, layout.nats, layout.hub, layout.etcd, members), forks=forks)
         try:
             cluster.state.save()
             pki = cluster._make_credentials() if secure else None
             processes.write_nats_config(layout, pki)
             create_underlay(layout, members, has_xdp=agent_settings.get("balancer-xdp") == "true")
+            for neighbour in cluster.neighbours():
+                plug_trunk(layout, neighbour.layout)
             if external_host:
                 create_external_host(layout, members)
             commands = processes.commands(layout, members, replicas, otlp, agent_settings, service_settings, pki)
@@ -151,7 +161,8 @@ class LocalCluster:
         """Make certificates for all processes, and for whoever starts them."""
         person = str(identify(None))
         agents = (f"agent.{node.name}" for node in self.state.nodes)
-        pki = make_credentials(self.layout.credentials, self.layout.name, person, *agents, hosts=(str(HUB_ADDRESS),))
+        hosts = (str(self.layout.hub_address),)
+        pki = make_credentials(self.layout.credentials, self.layout.name, person, *agents, hosts=hosts)
         self.state = replace(self.state, credentials=str(pki.path / person))
         return pki
 
@@ -159,7 +170,9 @@ class LocalCluster:
         self, wanted: dict[str, tuple[str, tuple[str, ...]]], progress: Callable[[str], None], timeout_seconds: float
     ) -> None:
         ground = {name: command for name, command in wanted.items() if name in ("etcd", "nats")}
-        rest = {name: command for name, command in wanted.items() if name not in ground}
+        mesh = {name: command for name, (_, command) in wanted.items() if name.startswith(f"service/{processes.MESH}-")}
+        rest = {name: command for name, command in wanted.items() if name not in ground and name not in mesh}
+        self.state = replace(self.state, mesh_commands=mesh)
         for group in (ground, rest):
             started = {
                 name: processes.start(self.layout, name, *command, forks=self._forks) for name, command in group.items()
@@ -169,6 +182,24 @@ class LocalCluster:
             if group is ground and self.state.credentials:
                 processes.authorize(self.layout)
         wait_until_acquainted(self.layout, [node.name for node in self.state.nodes], timeout_seconds=timeout_seconds)
+
+    def neighbours(self) -> list["LocalCluster"]:
+        """Return the other clusters of its underlay."""
+        return [LocalCluster(state) for state in states_on(self.state.underlay) if state.name != self.state.name]
+
+    def start_mesh(self, progress: Callable[[str], None] = lambda _: None) -> None:
+        """Start the replicas of the mesh service that were never started, and wait for them.
+
+        Raises:
+            NotHealthy: They don't come up.
+        """
+        started = {
+            name: processes.start(self.layout, name, self.layout.hub, command, forks=self._forks)
+            for name, command in self.state.mesh_commands.items()
+            if name not in self.state.processes
+        }
+        self._remember(started)
+        wait_until_healthy(self.layout, started, timeout_seconds=STARTUP_SECONDS, progress=progress)
 
     def _remember(self, started: dict[str, StartedProcess]) -> None:
         self.state = replace(self.state, processes=self.state.processes | started)
@@ -325,11 +356,45 @@ class LocalCluster:
 def hubble_with_history(name: str) -> dict[str, str]:
     """Return the settings of hubble in a cluster for people; its directory may be in memory."""
     sizes = {"history-flows-mebibytes": "64", "history-timeline-mebibytes": "16"}
-    return {"history-directory": str(Layout(name).directory / "history"), "history-barred": BARRED["barred"], **sizes}
+    return {"history-directory": str(Layout(name).directory / "history"), **sizes}
 
 
-def _members(count: int) -> tuple[UnderlayNode, ...]:
-    return tuple(UnderlayNode(node, *map(str, node_addresses(index))) for index, node in enumerate(node_names(count)))
+def _barred(layout: Layout, flag: str = "barred") -> dict[str, str]:
+    return {flag: ",".join(map(str, layout.hub_addresses))}
+
+
+def _complete(
+    layout: Layout,
+    given: processes.ServiceSettings,
+    hubble: Mapping[str, str] | None,
+    *,
+    bars_hub: bool,
+    can_mesh: bool,
+) -> processes.ServiceSettings:
+    """Return the settings of services with those that follow from the cluster's options."""
+    implied: dict[str, dict[str, str]] = {}
+    if can_mesh:
+        implied["identity"] = {"cluster-id": str(layout.seat + 1)}
+        implied[processes.MESH] = {"node-networks": ",".join(layout.node_networks)}
+    if bars_hub:
+        implied["policy"] = _barred(layout)
+    if hubble is not None:
+        implied["hubble"] = (_barred(layout, "history-barred") if bars_hub else {}) | dict(hubble)
+    return {service: {**implied.get(service, {}), **given.get(service, {})} for service in (*implied, *given)}
+
+
+def _plan(name: str, nodes: int, beside: LocalCluster | None) -> ClusterState:
+    """Return the state of a cluster that has no process yet."""
+    underlay = beside.state.underlay if beside else secrets.token_hex(8)
+    free = set(SEATS) - {state.seat for state in states_on(underlay)} if beside else {0}
+    if not free:
+        raise NoSeat(name)
+    layout = Layout(name, min(free))
+    members = tuple(
+        UnderlayNode(node, *map(str, node_addresses(index, layout.seat)))
+        for index, node in enumerate(node_names(nodes))
+    )
+    return ClusterState(name, layout.nats, layout.hub, layout.etcd, members, underlay=underlay, seat=layout.seat)
 
 
 def _claim(layout: Layout) -> None:

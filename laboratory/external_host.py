@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
-from laboratory.layout import HUB_ADDRESS, HUB_IPV6, Layout
+from laboratory.layout import Layout
 from laboratory.machine import Machine
 from laboratory.namespaces import create_namespace, ip
 from laboratory.state import UnderlayNode
@@ -61,7 +61,7 @@ def create_external_host(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
 
 def route_by_hub(layout: Layout, node: UnderlayNode) -> None:
     """Have a node send by the hub what it has no route for."""
-    ip(f"-n {layout.namespace(node.name)}", [f"route add default via {hub}" for hub in (HUB_ADDRESS, HUB_IPV6)])
+    ip(f"-n {layout.namespace(node.name)}", [f"route add default via {hub}" for hub in layout.hub_addresses])
 
 
 def external_host_of(layout: Layout) -> Machine:

@@ -19,7 +19,8 @@ LARGEST: Final = 200
 MOST_REPLICAS: Final = 5
 HUB_IPV6: Final = IPv6Address("fd00:31::1")
 UNDERLAY_IPV6_PREFIX: Final = 64
-POOLS: Final = ("default=10.244.0.0/16/26", "default6=fd00:244::/48/64")
+SEATS: Final = range(10)
+"""Places of clusters on one underlay; the addresses above are those of the first."""
 
 
 class Families(StrEnum):
@@ -61,6 +62,8 @@ class Layout:
     """Layout of one cluster."""
 
     name: str
+    seat: int = 0
+    """Place among the clusters of its underlay, which decides its addresses and pools."""
 
     def __post_init__(self) -> None:
         state_directory(self.name)  # refuses what is no name
@@ -106,14 +109,35 @@ class Layout:
         return PINS / self.name
 
     @property
+    def hub_addresses(self) -> tuple[IPv4Address, IPv6Address]:
+        """Addresses of the hub on the underlay."""
+        return HUB_ADDRESS + (self.seat << 8), HUB_IPV6 + (self.seat << 16)
+
+    @property
+    def hub_address(self) -> IPv4Address:
+        """Address at which etcd, NATS and the services listen."""
+        return self.hub_addresses[0]
+
+    @property
+    def node_networks(self) -> tuple[str, str]:
+        """Part of the underlay that its hub and nodes are in."""
+        ipv4, ipv6 = self.hub_addresses
+        return f"{ipv4 - 1}/24", f"{ipv6 - 1}/112"
+
+    @property
+    def pools(self) -> tuple[str, str]:
+        """Pools of its pods' addresses, as ipam takes them."""
+        return f"default=10.{244 + self.seat}.0.0/16/26", f"default6=fd00:{244 + self.seat}::/48/64"
+
+    @property
     def etcd(self) -> str:
         """``host:port`` of etcd."""
-        return f"{HUB_ADDRESS}:2379"
+        return f"{self.hub_address}:2379"
 
     @property
     def nats(self) -> str:
         """URL of the bus."""
-        return f"nats://{HUB_ADDRESS}:4222"
+        return f"nats://{self.hub_address}:4222"
 
     def namespace(self, node: str) -> str:
         """Network namespace of a node."""
@@ -167,6 +191,6 @@ def check_replicas(replicas: int) -> None:
         raise BadReplicaCount(replicas)
 
 
-def node_addresses(index: int) -> tuple[IPv4Address, IPv6Address]:
+def node_addresses(index: int, seat: int = 0) -> tuple[IPv4Address, IPv6Address]:
     """Return the underlay's addresses of the node at ``index`` (from 0)."""
-    return HUB_ADDRESS + FIRST_NODE + index, HUB_IPV6 + FIRST_NODE + index
+    return HUB_ADDRESS + (seat << 8) + FIRST_NODE + index, HUB_IPV6 + (seat << 16) + FIRST_NODE + index

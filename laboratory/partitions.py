@@ -16,7 +16,9 @@ from typing import Final
 from cilia.errors import Failure
 from laboratory.cluster import LocalCluster
 from laboratory.layout import netns_path
+from laboratory.processes import GATEWAY_PORTS
 from laboratory.procfs import tcp_ports
+from laboratory.underlay import trunk_to
 
 PORTS: Final = {"nats": 4222, "etcd": 2379}
 CONTROL_GROUPS: Final = Path("/sys/fs/cgroup")
@@ -32,6 +34,18 @@ class Way(StrEnum):
     BOTH = "both ways"
     THERE = "there"
     BACK = "back"
+
+
+class Plane(StrEnum):
+    """Traffic between two clusters that a cut concerns."""
+
+    CONTROL = "control"
+    """That of their hubs: each one's reading of the other's export."""
+    READING = "reading"
+    """The first one's reading of the other's export alone."""
+    DATA = "data"
+    """That of their nodes and pods."""
+    ALL = "all"
 
 
 class RulesRefused(Failure):
@@ -70,6 +84,28 @@ def partition(cluster: LocalCluster, one: str, other: str, way: Way = Way.BOTH, 
             _dropped(cluster, "inet", way, *_from_process(path, tcp_ports(pid), PORTS[other])),
         ):
             yield
+
+
+@contextmanager
+def cut(one: LocalCluster, other: LocalCluster, plane: Plane, way: Way = Way.BOTH) -> Iterator[None]:
+    """Drop what a cluster sends to another of its underlay (there), what it hears from it (back),
+    or both, for the block.
+
+    Raises:
+        RulesRefused: nft or the kernel can't.
+    """
+    leaving, coming = (f'{side} "{trunk_to(other.layout)}"' for side in ("oifname", "iifname"))
+    there, back = dict[str, list[str]](), dict[str, list[str]]()
+    if plane is Plane.READING:
+        ports = ", ".join(map(str, (PORTS["etcd"], *GATEWAY_PORTS)))
+        there["output"] = [f"{leaving} tcp dport {{ {ports} }}"]
+        back["input"] = [f"{coming} tcp sport {{ {ports} }}"]
+    if plane in (Plane.CONTROL, Plane.ALL):
+        there["output"], back["input"] = [leaving], [coming]
+    if plane in (Plane.DATA, Plane.ALL):
+        there["forward"], back["forward"] = [leaving], [coming]
+    with _dropped(one, "bridge", way, there, back):
+        yield
 
 
 def _between_nodes(one: str, other: str, only: str) -> tuple[Chains, Chains]:

@@ -16,7 +16,7 @@ from cilia.commands.local_clusters import token_file
 from cilia.errors import Failure
 from cilia.pki.directory import NATS_CONFIG, PkiDirectory
 from laboratory.forked import Forked, fork
-from laboratory.layout import HUB_ADDRESS, POOLS, Layout, netns_path
+from laboratory.layout import Layout, netns_path
 from laboratory.procfs import cluster_mark, is_running, start_time
 from laboratory.secured import etcd_options
 from laboratory.state import StartedProcess, UnderlayNode
@@ -27,6 +27,9 @@ AGENT_METRICS_PORT: Final = 9099
 HUBBLE_METRICS_PORT: Final = 9966
 HEALTH_FLAG: Final = "--telemetry-listen"
 SERVICES: Final = ("ipam", "identity", "policy", "recorder", "operator", "loadbalancer")
+MESH: Final = "mesh"
+GATEWAY_PORTS: Final = range(2378, 2373, -1)
+"""Ports at which remote clusters read an export, one for each replica of the mesh service."""
 MAX_TXN_OPS: Final = 10_000
 """Limit of etcd: a directory of policies is one transaction."""
 MAX_REQUEST_BYTES: Final = 10 << 20
@@ -74,18 +77,23 @@ def commands(
     Args:
         otlp: Base URL of the OTLP/HTTP collector that services and agents report to; empty: none.
         agent_settings: Flag without its dashes -> value, for every agent.
+        service_settings: Likewise by service; hubble and mesh are there only if they are named.
         pki: Credentials of all processes; None: there is no TLS.
     """
-    hub = layout.hub
+    hub, address = layout.hub, str(layout.hub_address)
     found: dict[str, tuple[str, tuple[str, ...]]] = {
         "etcd": (hub, _etcd(layout, pki)),
-        "nats": (hub, (_program("nats-server"), "-a", str(HUB_ADDRESS), "-p", "4222", "-c", str(layout.nats_config))),
+        "nats": (hub, (_program("nats-server"), "-a", address, "-p", "4222", "-c", str(layout.nats_config))),
     }
-    for number, (replica, service) in enumerate(product(range(1, replicas + 1), SERVICES)):
+    numbers, optional = range(1, replicas + 1), service_settings.keys() & {MESH}
+    for number, (replica, service) in enumerate((*product(numbers, SERVICES), *product(numbers, optional))):
         name = f"{service}-{replica}"
         settings = _credentials(pki, service, "nats", "etcd") | dict(service_settings.get(service, {}))
         if replicas > 1:
             settings["expected-replicas"] = str(replicas)
+        if service == MESH and pki and replicas > 1:
+            gateways = [f"{address}:{port}" for port in GATEWAY_PORTS[:replicas]]
+            settings |= {"listen": gateways[replica - 1], "advertise": ",".join(gateways)}
         found[f"service/{name}"] = (hub, _service(layout, service, name, FIRST_HEALTH_PORT + number, settings))
     if "hubble" in service_settings:
         found["service/hubble-1"] = (
@@ -262,16 +270,16 @@ def _service(layout: Layout, service: str, replica: str, port: int, settings: Ma
     command = [sys.executable, "-m", f"services.{service}", "--cluster", layout.name, "--replica", replica]
     command += ["--nats-urls", layout.nats, "--etcd-endpoints", layout.etcd]
     command += ["--etcd-max-txn-ops", str(MAX_TXN_OPS), "--etcd-max-request-bytes", str(MAX_REQUEST_BYTES)]
-    command += [HEALTH_FLAG, f"{HUB_ADDRESS}:{port}"]
+    command += [HEALTH_FLAG, f"{layout.hub_address}:{port}"]
     if service == "ipam":
-        command += ["--pools", ",".join(POOLS)]
+        command += ["--pools", ",".join(layout.pools)]
     command += [part for name, value in settings.items() for part in (f"--{name}", value)]
     return tuple(command)
 
 
 def _hubble(layout: Layout, settings: Mapping[str, str]) -> tuple[str, ...]:
     command = [sys.executable, "-m", "services.hubble", "--cluster", layout.name, "--replica", "hubble-1"]
-    command += ["--nats-urls", layout.nats, HEALTH_FLAG, f"{HUB_ADDRESS}:{HUBBLE_METRICS_PORT}"]
+    command += ["--nats-urls", layout.nats, HEALTH_FLAG, f"{layout.hub_address}:{HUBBLE_METRICS_PORT}"]
     command += ["--api-listen", layout.hubble_api]
     command += ["--web-token-file", str(token_file(layout.name))]
     return (*command, *(part for name, value in settings.items() for part in (f"--{name}", value)))

@@ -1,9 +1,17 @@
 """State of a running cluster: one JSON file, replaced by rename after each change."""
 
+from contextlib import suppress
+
 import msgspec
 from msgspec import Struct
 
-from cilia.commands.local_clusters import STATE_DIRECTORY, LocalClusterAddress, read_state_file
+from cilia.commands.local_clusters import (
+    STATE_DIRECTORY,
+    LocalClusterAddress,
+    NoSuchCluster,
+    cluster_names,
+    read_state_file,
+)
 from cilia.contracts.ids import NodeName
 from laboratory.layout import Layout
 
@@ -31,6 +39,16 @@ class ClusterState(LocalClusterAddress, frozen=True):
 
     nodes: tuple[UnderlayNode, ...]
     processes: dict[str, StartedProcess] = msgspec.field(default_factory=dict)
+    underlay: str = ""
+    """Token that all clusters of one underlay have."""
+    seat: int = 0
+    mesh_commands: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
+    """Replicas of the mesh service, which run once they are asked for."""
+
+    @property
+    def layout(self) -> Layout:
+        """Names and addresses of its parts."""
+        return Layout(self.name, self.seat)
 
     def save(self) -> None:
         """Write it, all or nothing."""
@@ -48,6 +66,15 @@ def load_state(name: str) -> ClusterState:
         BadClusterName, NoSuchCluster: The name is none, or no cluster's.
     """
     return msgspec.json.decode(read_state_file(name), type=ClusterState)
+
+
+def states_on(underlay: str) -> list[ClusterState]:
+    """Read what is known of the clusters of an underlay."""
+    found = []
+    for name in cluster_names():
+        with suppress(NoSuchCluster):  # it has just gone
+            found.append(load_state(name))
+    return [state for state in found if underlay and state.underlay == underlay]
 
 
 def names_on_disk() -> tuple[str, ...]:

@@ -13,7 +13,7 @@ from scapy.packet import Packet, Raw
 
 from cilia.netns import inside
 from laboratory.cluster import LocalCluster
-from laboratory.layout import HUB_ADDRESS, netns_path
+from laboratory.layout import netns_path
 
 VXLAN_PORT = 8472
 INSTANCE = 8
@@ -26,7 +26,7 @@ class Stranger:
     def __init__(self, cluster: LocalCluster, opened: socket.socket) -> None:
         self._cluster = cluster
         self._socket = opened
-        self.address = str(HUB_ADDRESS)
+        self.address = str(cluster.layout.hub_address)
 
     def send(self, node: str, packet: Packet) -> None:
         """Send a packet, from the IP header on, to a node's device."""

@@ -1,10 +1,15 @@
-"""Underlay of a local cluster: the nodes' namespaces, joined by a bridge in the hub's."""
+"""Underlay of a local cluster: the nodes' namespaces, joined by a bridge in the hub's.
+
+Clusters that share an underlay have a trunk between each two of their bridges. No bridge forwards
+from one trunk to another, so there is no loop, and any cluster can go without parting the others.
+"""
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from cilia.netns import inside
-from laboratory.layout import HUB_ADDRESS, HUB_IPV6, UNDERLAY_IPV6_PREFIX, UNDERLAY_PREFIX, Layout, netns_path
-from laboratory.namespaces import create_namespace, ip
+from laboratory.layout import UNDERLAY_IPV6_PREFIX, UNDERLAY_PREFIX, Layout, netns_path
+from laboratory.namespaces import NetworkFailed, create_namespace, ip
 from laboratory.offloads import serve_xdp_peer
 from laboratory.state import UnderlayNode
 
@@ -15,14 +20,15 @@ def create_underlay(layout: Layout, nodes: Sequence[UnderlayNode], *, has_xdp: b
     Raises:
         NetworkFailed: A namespace exists already, or root is missing.
     """
-    hub = layout.hub
+    hub, (ipv4, ipv6) = layout.hub, layout.hub_addresses
     create_namespace(hub)
     ip(
         f"-n {hub}",
         [
-            "link add br0 type bridge",
-            f"addr add {HUB_ADDRESS}/{UNDERLAY_PREFIX} dev br0",
-            f"addr add {HUB_IPV6}/{UNDERLAY_IPV6_PREFIX} dev br0 nodad",
+            # without an address of its own, a bridge changes it as ports come and go
+            f"link add br0 address 02:00:{ipv4.packed.hex(':')} type bridge",
+            f"addr add {ipv4}/{UNDERLAY_PREFIX} dev br0",
+            f"addr add {ipv6}/{UNDERLAY_IPV6_PREFIX} dev br0 nodad",
             "link set br0 up",
         ],
     )
@@ -48,6 +54,21 @@ def plug_node(layout: Layout, node: UnderlayNode) -> None:
             "link set eth0 up",
         ],
     )
+
+
+def trunk_to(other: Layout) -> str:
+    """Return the name of the port of a hub's bridge that leads to another cluster."""
+    return f"to-seat{other.seat}"
+
+
+def plug_trunk(one: Layout, other: Layout) -> None:
+    """Join the bridges of two clusters."""
+    with suppress(NetworkFailed):  # the kernel takes a while over that of the seat's former cluster
+        ip(f"-n {other.hub}", [f"link del {trunk_to(one)}"])
+    ip(f"-n {one.hub}", [f"link add {trunk_to(other)} type veth peer name {trunk_to(one)} netns {other.hub}"])
+    for hub, port in ((one.hub, trunk_to(other)), (other.hub, trunk_to(one))):
+        isolate = f"link set {port} type bridge_slave isolated on"
+        ip(f"-n {hub}", [f"link set {port} master br0", isolate, f"link set {port} up"])
 
 
 def prepare_for_xdp(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:

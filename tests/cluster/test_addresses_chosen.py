@@ -19,7 +19,7 @@ from laboratory.attempts import reaches_tcp
 from laboratory.cluster import LocalCluster
 from laboratory.command_line import cilia
 from laboratory.echo_servers import serve_tcp
-from laboratory.layout import POOLS
+from laboratory.layout import Layout
 from laboratory.wait import block_until
 
 pytestmark = pytest.mark.cluster
@@ -30,7 +30,7 @@ CHOSEN = "10.244.9.9"
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
     settings = {
-        "pools": ",".join((*POOLS, f"blue={BLUE}/28", "tiny=10.246.0.0/28+10.247.0.0/24/28")),
+        "pools": ",".join((*Layout("any").pools, f"blue={BLUE}/28", "tiny=10.246.0.0/28+10.247.0.0/24/28")),
         "reserved": RESERVED,
         "excluded": "10.244.9.10",
     }
