@@ -13,7 +13,7 @@ from cilia.commands.local_clusters import (
     find_cluster,
     needs_laboratory,
 )
-from cilia.commands.output import count, name_some, note, note_if_slow
+from cilia.commands.output import count, name_some, note, note_if_slow, warn
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import suggest
 from cilia.errors import BadInput
@@ -33,14 +33,14 @@ class ProcessView(Struct, frozen=True):
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
     verbs = noun(nouns, "cluster")
-    start = command(
-        verbs, "up", up, "start a cluster", "  cilia cluster up --nodes 3\n  cilia cluster up --name two --replicas 2\n"
-    )
+    examples = ("--nodes 3", "--name two --replicas 2", "--name east --mesh local")
+    start = command(verbs, "up", up, "start a cluster", "".join(f"  cilia cluster up {each}\n" for each in examples))
     start.add_argument("--name", help="its name (default: that of --cluster, or local)")
     start.add_argument("--nodes", type=int, default=3, help="how many nodes (default %(default)s)")
     start.add_argument("--replicas", type=int, default=1, help="of each service (default %(default)s)")
+    start.add_argument("--mesh", metavar="CLUSTER", help="connect it with this one, and with all of that one's mesh")
     start.add_argument(
-        "--routing", choices=("overlay", "native"), default="overlay", help="between nodes (default %(default)s)"
+        "--routing", choices=("overlay", "native"), help="between nodes (default: that of the mesh, or overlay)"
     )
     start.add_argument(
         "--families",
@@ -89,7 +89,16 @@ def up(arguments: argparse.Namespace) -> None:
     with needs_laboratory():
         from laboratory.cluster import LocalCluster, hubble_with_history
         from laboratory.layout import Families
+        from laboratory.mesh import join, routing_of
     name = arguments.name or arguments.cluster or "local"
+    other = LocalCluster.open(arguments.mesh) if arguments.mesh else None
+    routing = routing_of(other) if other else arguments.routing or "overlay"
+    if other and not other.state.mesh_commands:
+        raise BadInput("--mesh", f"{arguments.mesh!r} has no cluster id; those of 'cilia cluster up' have one")
+    if arguments.routing not in (None, routing):
+        raise BadInput("--routing", f"{arguments.routing}, but {arguments.mesh!r} has {routing}; a mesh has one mode")
+    if other and other.state.credentials and arguments.insecure:
+        raise BadInput("--insecure", f"{arguments.mesh!r} has TLS, and so has its mesh")
     cluster = LocalCluster.up(
         name,
         nodes=arguments.nodes,
@@ -97,12 +106,16 @@ def up(arguments: argparse.Namespace) -> None:
         otlp=arguments.otlp,
         families=Families(arguments.families),
         external_host=arguments.external_host,
-        secure=not arguments.insecure,
+        secure=bool(other.state.credentials) if other else not arguments.insecure,
         bars_hub=True,
         hubble=hubble_with_history(name),
-        agent_settings={"routing": arguments.routing},
+        agent_settings={"routing": routing},
+        can_mesh=True,
+        beside=other,
         progress=lambda name: note(f"  {name}"),
     )
+    if other:
+        join(cluster, lambda name: note(f"  {name}"))
     note(f"cluster {name!r} is up, with {count(len(cluster.state.nodes), 'node')}; 'cilia status' shows it")
 
 
@@ -182,13 +195,17 @@ def down(arguments: argparse.Namespace) -> None:
     with needs_laboratory():
         from laboratory.cluster import LocalCluster, remove
         from laboratory.layout import Layout
+        from laboratory.mesh import leave
         from laboratory.namespaces import namespaces_of
         from laboratory.state import names_on_disk
     names = names_on_disk() if arguments.all else (arguments.name or arguments.cluster or "local",)
     for name in names:
         if name in cluster_names():
             with note_if_slow(f"ending cluster {name!r}"):
-                LocalCluster.open(name).down()
+                cluster = LocalCluster.open(name)
+                for problem in () if arguments.all else leave(cluster):
+                    warn(problem)
+                cluster.down()
         elif name in names_on_disk() or namespaces_of(Layout(name)):
             remove(Layout(name))  # its record is lost
         else:
