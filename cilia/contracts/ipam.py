@@ -37,6 +37,8 @@ class RegisterNode(NodeMessage, frozen=True):
     """
     in_kubernetes: str = ""
     """Name of its Node; empty: it is no node of Kubernetes."""
+    routing: str = ""
+    """Way to its pods, as :attr:`~.tables.Node.routing` has it."""
 
     @property
     def signer(self) -> NodeName:

@@ -200,7 +200,8 @@ class Grants:
     async def _enter(self, request: RegisterNode, lost: set[str]) -> Registration | None:
         """Register a node that has no row; None if another registration or grant came first."""
         cidrs = self._further(request, (), lost)
-        row = Node(request.name, request.ipv4, request.ipv6, request.labels, cidrs, in_kubernetes=request.in_kubernetes)
+        row = Node(request.name, request.ipv4, request.ipv6, request.labels, cidrs)
+        row = msgspec.structs.replace(row, in_kubernetes=request.in_kubernetes, routing=request.routing)
         revision = await self._write(row, modified=None, granted=cidrs, lost=lost)
         return None if revision is None else Registration(row, Incarnation(revision), revision)
 
@@ -223,6 +224,7 @@ class Grants:
             labels=request.labels,
             pod_cidrs=cidrs,
             in_kubernetes=request.in_kubernetes,
+            routing=request.routing,
         )
         if row == found.row:
             return found

@@ -1,9 +1,11 @@
 """The calls of ipam: validate, carry out in etcd, answer. Nothing is kept between two calls."""
 
+import re
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
+from typing import Final
 
 from cilia.calls import Calls
 from cilia.contracts.ipam import (
@@ -25,6 +27,8 @@ from services.ipam.errors import BadField
 from services.ipam.grants import Grants
 from services.ipam.removal import Removal
 from services.ipam.usage import usages
+
+_ROUTING: Final = re.compile(r"(native|vxlan:[0-9]{1,5})?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +65,8 @@ class Requests:
             _check_block("assigned", cidr)
         if (origin := request.in_kubernetes) and not (is_subdomain(origin) and node_name(origin) == request.name):
             raise BadField("in_kubernetes", origin, f"is not the name of the Node of {request.name!r}")
+        if not _ROUTING.fullmatch(request.routing):
+            raise BadField("routing", request.routing, "is neither native nor vxlan:<port>")
         if not (request.pool or request.pool6):
             raise BadField("pool", request.pool, "a node's pods have addresses of one pool at least")
         registration = await self.grants.register(request)

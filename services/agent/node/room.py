@@ -15,7 +15,7 @@ from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from cilia.table.shard import Change
 from services.agent.address import number
-from services.agent.config import Config
+from services.agent.config import Config, RoutingMode
 from services.agent.drift.loop import Look
 from services.agent.kernel import Kernel
 from services.agent.loader.devices import set_gateways
@@ -57,7 +57,8 @@ class NodeRoom(Room):
         self.registered: list[Callable[[Addresses], None]] = []
         self.comparisons: list[Callable[[Revision], None]] = []
         self.feeds: list[FeedNodes] = []
-        own = RegisterNode(config.node, config.ipv4, config.ipv6, config.labels, config.pool, config.pool6)
+        routing = "native" if config.routing is RoutingMode.NATIVE else f"vxlan:{config.vxlan_port}"
+        own = RegisterNode(config.node, config.ipv4, config.ipv6, config.labels, *self._own_pools, routing=routing)
         file = Path(config.state_directory) / MEMBERSHIP_FILE
         self.registration = Registration(bus, own, self.pool, file, self._on_registered)
 

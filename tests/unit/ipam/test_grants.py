@@ -112,6 +112,13 @@ async def test_registering_again_keeps_all_and_writes_only_what_changed() -> Non
 
 
 @in_fake_time
+async def test_a_row_says_the_routing_that_its_node_last_registered_with() -> None:
+    grants = Replica(cluster()).grants
+    for routing in ("vxlan:8472", "native"):
+        assert (await grants.register(request(routing=routing))).row.routing == routing
+
+
+@in_fake_time
 async def test_a_name_of_another_machine_is_a_conflict_unless_it_shows_the_incarnation() -> None:
     etcd = cluster()
     replica = Replica(etcd)

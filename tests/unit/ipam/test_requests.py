@@ -69,6 +69,7 @@ async def test_a_node_registers_stays_grows_shrinks_and_leaves() -> None:
         ({"labels": ("zone=a", "zone=b")}, "labels"),
         ({"labels": ("a;b",)}, "labels"),
         ({"blocks": ("10.244.0.0/26", "nowhere")}, "blocks"),
+        ({"routing": "geneve"}, "routing"),
         ({"pool": ""}, "pool"),
         ({"pool": "nope"}, "pool"),
     ],
