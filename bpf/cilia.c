@@ -134,7 +134,7 @@ static __always_inline int send_from_host(struct __sk_buff *ctx, const struct pa
 		return -DROP_INVALID_SOURCE;
 	locate(&packet->destination, &destination);
 	if (!destination.tunnel)
-		return -DROP_NO_ENDPOINT;
+		return destination.is_unplaced ? -DROP_NO_REMOTE_NODE : -DROP_NO_ENDPOINT;
 	return set_tunnel(ctx, IDENTITY_HOST, destination.tunnel);
 }
 

@@ -75,6 +75,8 @@ static __always_inline int locate_source(struct __sk_buff *ctx, const struct pac
 	locate(&packet->source, source);
 	if (!source->identity)
 		return source->is_barred ? -DROP_BARRED : -DROP_MARTIAN;
+	if (source->is_unplaced)
+		return -DROP_NO_REMOTE_NODE;
 	return source->ifindex || source->tunnel ? -DROP_INVALID_SOURCE : 0;
 }
 
@@ -94,6 +96,8 @@ static __always_inline int locate_destination(struct __sk_buff *ctx, const struc
 		return -DROP_ENCAP_PROHIBITED;
 	if (packet->hook == HOOK_FROM_OVERLAY)
 		return is_here ? 0 : -DROP_NO_ENDPOINT;
+	if (destination->is_unplaced)
+		return -DROP_NO_REMOTE_NODE;
 	return is_nowhere(destination) ? -DROP_NO_ENDPOINT : 0;
 }
 

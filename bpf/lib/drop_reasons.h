@@ -57,4 +57,5 @@ enum drop_reason {
 	DROP_NO_FRONTEND = 249, /* to a service's public address, and none of its ports */
 	DROP_NAT_QUOTA = 250,   /* the pod has as many mappings in use as it may */
 	DROP_NAT_NO_ROOM = 251, /* the map of mappings is full, and none of the pod's own is idle */
+	DROP_NO_REMOTE_NODE = 252, /* from or to another cluster's pod whose node isn't known */
 };

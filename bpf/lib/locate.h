@@ -8,6 +8,8 @@
  *   own             cilia_host_addresses has it        HOST              0        0
  *   remote          cilia_ipcache has it, or its block, the entry's      0        the node
  *                   with a node
+ *   unplaced        cilia_ipcache has only its network, the entry's      0        0
+ *                   which is another cluster's
  *   routed          cilia_ipcache has it otherwise     the entry's       0        0
  *   world           nothing has it                     WORLD             0        0
  *
@@ -18,7 +20,8 @@
  *
  * With native routing nothing is remote, since the underlay routes to other nodes' pods. With an
  * overlay a routed address whose identity was allocated to pods is nowhere: its node isn't known
- * yet, or it was a pod of this node and is gone.
+ * yet, or it was a pod of this node and is gone. Nothing goes to or comes from an unplaced one,
+ * in either mode; the agent hears of the drop, and asks for the nodes of that cluster.
  */
 #pragma once
 
@@ -27,6 +30,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/address.h"
+#include "lib/cluster.h"
 #include "lib/config.h"
 #include "lib/drop_reasons.h"
 #include "lib/packet.h"
@@ -47,7 +51,8 @@ struct location {
 	__u16 owner; /* number of the pod; 0: not known, or no pod */
 	__u8 flags;  /* enum endpoint_flag */
 	__u8 is_barred;
-	__u8 pad[2];
+	__u8 is_unplaced;
+	__u8 pad;
 };
 
 /* Tell whether an address is the node's on the underlay, which masqueraded packets have. */
@@ -155,6 +160,7 @@ static __always_inline void locate(const struct address *address, struct locatio
 	location->identity = entry->identity;
 	location->owner = entry->owner;
 	location->is_barred = entry->flags & IPCACHE_BARRED;
+	location->is_unplaced = entry->flags & IPCACHE_UNPLACED;
 	if (!is_native && !(entry->flags & IPCACHE_ROUTED))
 		location->tunnel = entry->tunnel;
 }
@@ -172,19 +178,20 @@ static __always_inline bool is_outside(__u32 identity)
 }
 
 /* Tell whether a sender's identity, as its node says it, goes with what the ipcache has at its
- * address: a node's own identity with its own addresses alone. Of its pods a node knows first. */
+ * address: a node's own identity with its own addresses alone. Of its pods a node knows first, but
+ * they are of the cluster whose block it is. */
 static __always_inline bool is_plausible(__u32 claimed, __u32 known)
 {
 	if (claimed == IDENTITY_REMOTE_NODE)
 		return is_remote_node(known);
-	return is_allocated(claimed) && !is_remote_node(known);
+	return is_allocated(claimed) && !is_remote_node(known) && is_same_cluster(claimed, known);
 }
 
 /* Resident of an address, as the ipcache has it. */
 struct resident {
 	__u32 identity;
 	__u16 owner;
-	__u16 pad;
+	__u16 flags; /* enum ipcache_flag */
 };
 
 /* Node whose tunnel an address's packets come by, and who lives there; 0: none. */
@@ -195,10 +202,12 @@ static __always_inline __be32 node_behind(const struct address *address, struct 
 
 	resident->identity = entry ? entry->identity : IDENTITY_WORLD;
 	resident->owner = entry ? entry->owner : 0;
+	resident->flags = entry ? entry->flags : 0;
 	return entry ? entry->tunnel : 0;
 }
 
-/* Tell whether a packet that came by the tunnel was sent by a node, from any of its addresses. */
+/* Tell whether a packet that came by the tunnel was sent by a node, from any of its addresses.
+ * The gateways of another cluster's node aren't among them: it may say that they are behind any. */
 static __always_inline bool is_sent_by(const struct packet *packet, __be32 node)
 {
 	struct ipcache_key key = {.prefixlen = 128};
@@ -208,7 +217,8 @@ static __always_inline bool is_sent_by(const struct packet *packet, __be32 node)
 		return node;
 	map_ipv4(&key.address, packet->tunnel);
 	entry = bpf_map_lookup_elem(&cilia_ipcache, &key);
-	return entry && node && entry->tunnel == node && is_remote_node(entry->identity);
+	return entry && node && entry->tunnel == node && is_remote_node(entry->identity) &&
+	       (entry->flags & (IPCACHE_FOREIGN | IPCACHE_ROUTED)) != IPCACHE_FOREIGN;
 }
 
 /* Locate a sender that came by the overlay, whose packet says its identity and the node that sent
@@ -223,6 +233,8 @@ static __always_inline int locate_remote(const struct packet *packet, struct loc
 	if (host_address_of(&packet->source))
 		return -DROP_OWN_SOURCE;
 	source->tunnel = node_behind(&packet->source, &known);
+	if (known.flags & IPCACHE_UNPLACED)
+		return -DROP_NO_REMOTE_NODE;
 	if (!is_sent_by(packet, source->tunnel))
 		return -DROP_UNKNOWN_SENDER;
 	if (!is_plausible(packet->identity, known.identity))

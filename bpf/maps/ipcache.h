@@ -18,8 +18,10 @@ struct ipcache_key {
 };
 
 enum ipcache_flag {
-	IPCACHE_ROUTED = 1, /* packets to there don't enter the tunnel */
-	IPCACHE_BARRED = 2, /* no pod talks to it; it has no identity */
+	IPCACHE_ROUTED = 1,   /* packets to there don't enter the tunnel */
+	IPCACHE_BARRED = 2,   /* no pod talks to it; it has no identity */
+	IPCACHE_FOREIGN = 4,  /* network, block or node of another cluster */
+	IPCACHE_UNPLACED = 8, /* network of another cluster's pods: no node is known to have it */
 };
 
 struct ipcache_entry {

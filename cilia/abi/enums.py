@@ -84,6 +84,7 @@ class DropReason(IntEnum):
     NO_FRONTEND = 249
     NAT_QUOTA = 250
     NAT_NO_ROOM = 251
+    NO_REMOTE_NODE = 252
 
 
 class EndpointFlag(IntEnum):
@@ -209,6 +210,8 @@ class IpcacheFlag(IntEnum):
 
     ROUTED = 1
     BARRED = 2
+    FOREIGN = 4
+    UNPLACED = 8
 
 
 class Outcome(IntEnum):

@@ -38,6 +38,7 @@ NAT_PORTS: Final = MapLayout("cilia_nat_ports", MapKind.ARRAY, codec.U32, struct
 NAT_TURNS: Final = MapLayout("cilia_nat_turns", MapKind.HASH, structs.NAT_TURN, structs.NAT_KEY, 65536, 0x1)
 NAT_USAGE: Final = MapLayout("cilia_nat_usage", MapKind.ARRAY, codec.U32, structs.NAT_USAGE, 65536)
 NON_MASQUERADE: Final = MapLayout("cilia_non_masquerade", MapKind.LPM_TRIE, structs.IPCACHE_KEY, codec.U32, 16384, 0x1)
+NUMBERING: Final = MapLayout("cilia_numbering", MapKind.ARRAY, codec.U32, structs.NUMBERING, 1, 0x400)
 POLICY: Final = MapLayout("cilia_policy", MapKind.HASH, structs.POLICY_KEY, structs.POLICY_ENTRY, 262144, 0x1)
 POLICY_EPOCH: Final = MapLayout("cilia_policy_epoch", MapKind.ARRAY, codec.U32, codec.U32, 1, 0x400)
 POLICY_SLOTS: Final = MapLayout("cilia_policy_slots", MapKind.ARRAY, codec.U32, structs.POLICY_SLOT, 4096, 0x400)

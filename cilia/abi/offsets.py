@@ -306,6 +306,13 @@ class NatUsageOffset(IntEnum):
     TAIL = 4
 
 
+class NumberingOffset(IntEnum):
+    """Members of ``struct numbering``."""
+
+    CLUSTER_ID = 0
+    SHIFT = 2
+
+
 class PacketOffset(IntEnum):
     """Members of ``struct packet``."""
 

@@ -1162,6 +1162,35 @@ class NatUsage(NamedTuple):
 NAT_USAGE: Final = Codec("struct nat_usage", 8, NatUsage.pack, NatUsage.unpack)
 
 
+NUMBERING_FORMAT = Struct("=HH")
+
+
+class Numbering(NamedTuple):
+    """``struct numbering``, 4 bytes."""
+
+    cluster_id: int  # __u16
+    shift: int  # __u16
+
+    def pack(self) -> bytes:
+        return NUMBERING_FORMAT.pack(self.cluster_id, self.shift)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(NUMBERING_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, NUMBERING_FORMAT.iter_unpack(data))
+
+
+NUMBERING: Final = Codec("struct numbering", 4, Numbering.pack, Numbering.unpack)
+
+
 PACKET_FORMAT = Struct("=16s16sHHHHBBBBBBBBIIII16sHHI")
 
 
