@@ -65,6 +65,7 @@ class TableSubscriber(Generic[K, V]):
         *,
         name: str = "",
         assembly_seconds: float = 0.0,
+        is_optional: bool = False,
         random: Random | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -74,10 +75,14 @@ class TableSubscriber(Generic[K, V]):
             shards: Those of interest at the start.
             name: Name by which the owner knows which shards it holds; empty: the owner doesn't.
             assembly_seconds: See :meth:`changes`.
+            is_optional: A cluster may lack its owner: when nobody is there to answer, it asks
+                again only after a beacon.
         """
         self._bus = bus
         self._name = name
         self._table = table
+        self._is_optional = is_optional
+        self._awaits_beacon = False
         self._clock = clock
         self._shards = SubscribedShards(table, every=shards is ALL)
         self._interest: set[str] = {"*"} if shards is ALL else set(shards)
@@ -241,6 +246,7 @@ class TableSubscriber(Generic[K, V]):
 
     def _on_beacon(self, message: Msg) -> None:
         beacon = self._decode_beacon(message.data)
+        self._awaits_beacon = False
         dropped = self.counters.dropped + self._bus.counters.slow_consumer_drops
         if dropped != self._dropped:
             self._dropped = dropped
@@ -251,6 +257,7 @@ class TableSubscriber(Generic[K, V]):
     def _on_chunk(self, message: Msg) -> None:
         name, now = _last_token(message), self._clock()
         if not message.data:  # the server: no responders
+            self._awaits_beacon = self._is_optional
             self._requests.fail(name, now)
             return
         chunk = self._decode_chunk(message.data)
@@ -266,8 +273,12 @@ class TableSubscriber(Generic[K, V]):
             else:
                 self._requests.note_useless(shard, now)
 
+    @property
+    def _may_ask(self) -> bool:
+        return self._bus.connected and not self._awaits_beacon
+
     async def _request_snapshots(self, inbox: str) -> None:
-        if not self._bus.connected:
+        if not self._may_ask:
             return
         for name, shard in self._requests.begin(self._shards.stale(), self._clock()):
             subject = self._bus.subjects.snapshot(self._table, shard)
@@ -278,7 +289,7 @@ class TableSubscriber(Generic[K, V]):
                 log.debug("can't request %s: %s", subject, error)
 
     def _seconds_to_next_request(self) -> float | None:
-        at = self._requests.next_time() if self._bus.connected else None
+        at = self._requests.next_time() if self._may_ask else None
         return None if at is None else max(0.001, at - self._clock())
 
 
