@@ -86,6 +86,8 @@ static __always_inline int locate_destination(struct __sk_buff *ctx, const struc
 	bool is_here;
 
 	locate(&packet->destination, destination);
+	if (destination->is_unplaced)
+		return -DROP_NO_REMOTE_NODE;
 	if (packet->hook == HOOK_TO_POD)
 		return destination->ifindex == ctx->ifindex ? 0 : -DROP_NO_ENDPOINT;
 	if (!destination->identity)
@@ -96,8 +98,6 @@ static __always_inline int locate_destination(struct __sk_buff *ctx, const struc
 		return -DROP_ENCAP_PROHIBITED;
 	if (packet->hook == HOOK_FROM_OVERLAY)
 		return is_here ? 0 : -DROP_NO_ENDPOINT;
-	if (destination->is_unplaced)
-		return -DROP_NO_REMOTE_NODE;
 	return is_nowhere(destination) ? -DROP_NO_ENDPOINT : 0;
 }
 

@@ -306,6 +306,7 @@ class LoopName(StrEnum):
     FLOWS = "flows"
     FLOW_QUOTA = "flow quota"
     POD_LABELS = "pod labels"
+    MESH = "mesh"
 
 
 class LoopStatus(Message, frozen=True):

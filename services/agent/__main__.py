@@ -34,6 +34,7 @@ from services.agent.host.room import HostRoom
 from services.agent.ipcache.room import IpcacheRoom
 from services.agent.kernel import Kernel, open_kernel
 from services.agent.lock import lock_node
+from services.agent.mesh.room import MeshRoom
 from services.agent.metrics.pressure import Pressure
 from services.agent.nat.room import NatRoom
 from services.agent.node.room import NodeRoom
@@ -101,8 +102,10 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
         FlowRoom(config, kernel, node, store.endpoints, policy.reconciler, conntrack=conntrack, balancer=balancer)
     )
     sockets = opened(SocketRoom(config, kernel, balancer, store.endpoints))
+    mesh = opened(MeshRoom(config, kernel, node, ipcache, routes))
+    mesh.listen(balancer.directory, flows.sinks)
     addresses = ipcache.looks() | host.looks() | endpoints.looks() | node.looks() | nat.looks() | balancer.looks()
-    looks = _group_looks(config, kernel, policy, endpoints, routes, addresses | sockets.looks())
+    looks = _group_looks(config, kernel, policy, endpoints, routes, addresses | sockets.looks() | mesh.looks())
     drift = opened(DriftRoom(DriftReporter(bus, config.node), looks))
     health = HealthRoom(config, partial(note_peer, events.log))
 
@@ -115,7 +118,7 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     cni = opened(CniRoom(config, kernel, node, endpoints, deletions, workloads.pods if workloads else None))
     probes = opened(ProbeRoom(kernel, endpoints))
     rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]
-    rooms += [balancer, sockets, probes, events, health, *filter(None, [workloads])]
+    rooms += [balancer, mesh, sockets, probes, events, health, *filter(None, [workloads])]
     rooms.append(opened(CheckRoom(config, node, balancer.directory, events.log)))
     rooms.append(AnnouncerRoom(config.cluster, kernel, bus, balancer.directory, events.log))
     rooms += map(opened, _optional_rooms(config, flows, events))

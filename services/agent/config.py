@@ -257,6 +257,10 @@ class Config(Struct, frozen=True, kw_only=True):
     """
     routes_refresh_seconds: float = 30.0
     """Pause between two comparisons of the kernel's routes with the desired ones, if none go."""
+    mesh_nodes: int = 2048
+    """Most nodes of other clusters at which it hears of all; beyond that, of the clusters that it
+    has a use for. Those of each cluster count as the next power of two.
+    """
     vxlan_port: int = 8472
     block: int = 0xC111A
     """Number of the pods' ingress tc block; the next is the egress block."""
@@ -326,6 +330,8 @@ class Config(Struct, frozen=True, kw_only=True):
         for name in ("nat_quota", "recent_flows"):
             if not 0 <= getattr(self, name) <= LARGEST_MAP:
                 _refuse(name, getattr(self, name), f"flows, 0 to {LARGEST_MAP}")
+        if self.mesh_nodes < 0:
+            _refuse("mesh_nodes", self.mesh_nodes, "nodes, 0 or more")
         if not self.versions:
             raise BadConfig("pool", self.pool, source="configuration", reason="pods need a pool: this, pool6 or both")
 

@@ -68,6 +68,7 @@ class FlowRoom(Room):
             Unreported(kernel.packets.lost_events, kernel.packets.limited_events),
             share=config.event_share,
         )
+        self.sinks = self._reader.sinks
         self.observers = self._reader.observers
         self.observers.recent = self._recent.flows
         self._exporter = RecordExporter(

@@ -4,36 +4,24 @@ Pure. Pods of other nodes have entries of their own only if policy here tells th
 (:mod:`services.agent.policy.peers`); all others are ``Reserved.POD`` by the entry of their block.
 The node's own pods come from the agent itself, not from a table, so that they are known at once and
 stay known while the bus is away. Where two nodes claim an address (a virtual one moves), the newer
-wins.
+wins. Other clusters (:mod:`~.foreign`) have only what ours doesn't claim.
 """
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence, Set
-from typing import Final, NamedTuple
+from typing import Final
 
 from cilia.abi.enums import IpcacheFlag
 from cilia.contracts.identities import Reserved, is_remote_node
 from cilia.contracts.ids import Identity, NodeName
+from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import Node, PodAddresses, PodKey, PrefixRow, owner_number
 from services.agent.address import HOST_BITS, MAPPED_BITS, Prefix, ipv4_number, number
 from services.agent.address import prefix as parse_prefix
 from services.agent.ipcache.blocks import Blocks
+from services.agent.ipcache.foreign import ForeignEntries
+from services.agent.ipcache.location import Location
 from services.agent.ipcache.pods import RemotePods
-
-
-class Location(NamedTuple):
-    """Entry of cilia_ipcache: identity of the addresses, and the node behind which they live."""
-
-    identity: int
-    tunnel: int = 0
-    """IPv4 address of the tunnel's other end, in host order; 0: no tunnel."""
-    flags: int = 0
-    """:class:`~cilia.abi.enums.IpcacheFlag`."""
-    owner: int = 0
-    """Number of the pod, by which the programs tell it from its predecessor; 0: none of another
-    node.
-    """
-
 
 WORLD_LOCATIONS: Final[Mapping[Prefix, Location]] = {
     Prefix(number("0.0.0.0"), MAPPED_BITS): Location(Reserved.WORLD_IPV4),
@@ -56,6 +44,7 @@ class Ipcache:
         self._nodes: dict[NodeName, Node] = {}
         self._blocks = Blocks()
         self._pods = RemotePods()
+        self._foreign = ForeignEntries()
         self._numbers: Mapping[int, int] = {}
         """Numbers of the owners of other pods' addresses that there are flows with."""
         self._local: dict[int, Identity] = {}
@@ -119,11 +108,22 @@ class Ipcache:
         if moved:
             self._update_all(list(self._pods.on(moved)))
 
+    def set_foreign(self, places: Mapping[Prefix, Location | None], shift: int) -> None:
+        """Take changes of the networks, blocks and nodes of other clusters; None: it is gone.
+
+        Args:
+            shift: Bits of an identity below its cluster's id.
+        """
+        self._foreign.shift = shift
+        for prefix, location in places.items():
+            self._foreign.places.put(prefix, location)
+        self._update_blocks(places.keys())
+
     def _update_blocks(self, blocks: Set[Prefix]) -> None:
         """Compute the entries of blocks anew, and what has entries of its own within."""
         for block in blocks:
             self._update(block)
-            for prefix in self._named_in(block):
+            for prefix in (*self._named_in(block), *self._foreign.within(block)):
                 self._update(prefix)
 
     def _named_in(self, block: Prefix) -> Sequence[Prefix]:
@@ -170,9 +170,11 @@ class Ipcache:
     def feed_pods(self, upserts: Mapping[PodKey, PodAddresses], removes: Iterable[PodKey]) -> None:
         """Take changes of the table of addresses; rows of this node are passed over."""
         for key in removes:
-            self._update_all(self._pods.remove(key))
+            self._update_all(self._foreign.put_pod(key, None) if cluster_of(key.node) else self._pods.remove(key))
         for key, row in upserts.items():
-            if key.node != self._node:
+            if cluster_of(key.node):
+                self._update_all(self._foreign.put_pod(key, row))
+            elif key.node != self._node:
                 self._update_all(self._pods.put(key, row))
 
     def set_owners(self, numbers: Mapping[int, int]) -> None:
@@ -194,7 +196,7 @@ class Ipcache:
             wanted = Location(Reserved.HOST)
         if wanted is None and prefix.length == HOST_BITS:
             wanted = self._pod(prefix.address) or self._host(prefix)
-        wanted = wanted or self._block(prefix) or self._outside.get(prefix)
+        wanted = wanted or self._block(prefix) or self._abroad(prefix) or self._outside.get(prefix)
         if wanted == self.desired.get(prefix):
             return
         if wanted is None:
@@ -223,6 +225,12 @@ class Ipcache:
         if holder is None or holder == self._node:
             return None
         return Location(Reserved.POD, self._tunnel_to(self._nodes[holder]), owner=number)
+
+    def _abroad(self, prefix: Prefix) -> Location | None:
+        if not self._foreign.places or self._blocks.around(prefix):
+            return None
+        number = self._numbers.get(prefix.address, 0) if prefix.length == HOST_BITS else 0
+        return self._foreign.locate(prefix, number=number, is_named=prefix in self._outside)
 
     def _host(self, prefix: Prefix) -> Location | None:
         host, labelled = self._claimed(prefix.address), self._outside.get(prefix)

@@ -8,7 +8,7 @@ from cilia.reconcile.plan import Differences
 from services.agent.address import HOST_BITS, Prefix, cidr_of
 from services.agent.drift.loop import read_undisturbed
 from services.agent.drift.reporter import Drift, some_of
-from services.agent.ipcache.desired import Location
+from services.agent.ipcache.location import Location
 from services.agent.ipcache.reconciler import IpcacheReconciler
 
 

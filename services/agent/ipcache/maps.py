@@ -14,7 +14,7 @@ from cilia.datapath.errors import MapFull
 from cilia.datapath.objects import LoadedObject
 from cilia.reconcile.plan import Differences, WriteResult
 from services.agent.address import Prefix, packed, unpacked
-from services.agent.ipcache.desired import Location
+from services.agent.ipcache.location import Location
 from services.agent.ipcache.revisions import AddressRevisions
 
 DIGESTS: Final = 1 << 64

@@ -13,7 +13,7 @@ other. So what leaves is known for a moment longer: no address is nobody's in be
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from enum import Enum, auto
 from typing import Final, Generic, Protocol, TypeVar
 
@@ -86,6 +86,9 @@ class PeerAddresses:
 
     Args:
         became_known: Called when policy that waited for addresses may go on.
+
+    Attributes:
+        listeners: Called with identities whose addresses are asked for.
     """
 
     def __init__(
@@ -98,6 +101,10 @@ class PeerAddresses:
         self._states: dict[Identity, State] = {}
         self._left = Later[PodKey](LEAVE_SECONDS)
         self._unused = Later[Identity](UNUSED_SECONDS)
+        self.listeners: list[Callable[[Iterable[Identity]], None]] = []
+
+    def __iter__(self) -> Iterator[Identity]:
+        return iter(self._states)
 
     def __len__(self) -> int:
         return len(self._interest)
@@ -144,6 +151,8 @@ class PeerAddresses:
     def _ask(self, identity: Identity) -> None:
         self._states[identity] = State.ASKED
         self._table.add_shard(str(identity))
+        for listener in self.listeners:
+            listener([identity])
 
     # loops
 

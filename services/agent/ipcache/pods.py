@@ -17,9 +17,10 @@ class RemotePods:
         self._rows: dict[PodKey, PodAddresses] = {}
         self._claims: dict[int, list[PodKey]] = {}
 
-    def owner(self, address: int) -> PodKey | None:
-        """Return the pod that has an address."""
-        return max(self._claims.get(address, ()), key=lambda key: self._rows[key].since, default=None)
+    def owner(self, address: int, among: range | None = None) -> PodKey | None:
+        """Return the pod that has an address, of those whose identities are ``among`` some."""
+        claims = (key for key in self._claims.get(address, ()) if among is None or key.identity in among)
+        return max(claims, key=lambda key: self._rows[key].since, default=None)
 
     def on(self, nodes: Container[NodeName]) -> Iterator[int]:
         """Yield the addresses of the pods on some nodes."""

@@ -20,7 +20,8 @@ from cilia.reconcile.reconciler import Reconciler, Target
 from cilia.table.subscriber import TableSubscriber
 from services.agent.address import Prefix, cidr_of
 from services.agent.address import prefix as parse_prefix
-from services.agent.ipcache.desired import Ipcache, Location, covering
+from services.agent.ipcache.desired import Ipcache, covering
+from services.agent.ipcache.location import Location
 
 log = logging.getLogger(__name__)
 
@@ -110,6 +111,11 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
     def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
         """Take changes of the table of nodes."""
         self._ipcache.feed_nodes(upserts, removes)
+        self.wake()
+
+    def set_foreign(self, places: Mapping[Prefix, Location | None], shift: int) -> None:
+        """Take changes of other clusters' places, and the bits of an identity below their ids."""
+        self._ipcache.set_foreign(places, shift)
         self.wake()
 
     async def put_pods(self, upserts: Mapping[PodKey, PodAddresses]) -> None:

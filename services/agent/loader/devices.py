@@ -4,7 +4,8 @@
 
     cilia_host   the pods' gateway addresses, so that the node answers for them
         |        veth pair
-    cilia_net    bound to the pods' blocks: a block dies with its last device, and this one stays
+    cilia_net    bound to the pods' blocks: a block dies with its last device, and this one stays;
+                 what is routed into it is dropped and reported, without a question for a neighbour
     cilia_vxlan  VXLAN with the peer set per packet (collect metadata); no address, learning off,
                  asks for no neighbour. Only where an overlay leads to pods of other nodes.
 
@@ -97,6 +98,7 @@ def _ensure(
     host, net, vxlan = ifindex(HOST), ifindex(NET), _overlay(netlink, vxlan_port)
     with suppress(FileExistsError):
         netlink.call(*bind_to_blocks(net, blocks))
+    netlink.call(*without_arp(net))
     for index in filter(None, (host, net, vxlan)):
         for request in (without_link_local(index), set_mtu(index, mtu), set_up(index)):
             netlink.call(*request)

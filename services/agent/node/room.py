@@ -10,10 +10,12 @@ from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus, TableStatus
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.ipam import RegisterNode
+from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
 from cilia.contracts.tables import ONE_SHARD, Node
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from cilia.table.shard import Change
+from cilia.table.subscriber import TableSubscriber
 from services.agent.address import number
 from services.agent.config import Config, RoutingMode
 from services.agent.drift.loop import Look
@@ -40,6 +42,7 @@ class NodeRoom(Room):
     Attributes:
         bus: Way to the services.
         tables: What the node hears of the cluster.
+        clusters, remote_nodes: Tables of a mesh, which its room runs; empty without one.
         directory: Pods of other nodes, for who asks.
         registered: Called after each registration, in order, with the gateways of pods.
         comparisons: Called in each registration with its revision, to compare rows with pods.
@@ -50,6 +53,8 @@ class NodeRoom(Room):
         self._kernel = kernel
         self.bus = bus
         self.tables = Tables.subscribe(bus, config.node)
+        self.clusters = TableSubscriber(bus, CLUSTERS, [ONE_SHARD], is_optional=True)
+        self.remote_nodes = TableSubscriber(bus, REMOTE_NODES, is_optional=True)
         self.directory = Directory(bus)
         self.gateways = GatewayMap(kernel.objects)
         self.pool = AddressPool(config.versions)
@@ -128,7 +133,10 @@ class NodeRoom(Room):
 
     def table_statuses(self) -> tuple[TableStatus, ...]:
         """Return how far the tables have been heard."""
-        return tuple(_table_status(name, table) for name, table in self.tables.named().items())
+        tables = self.tables.named()
+        if self.clusters.rows(ONE_SHARD):
+            tables |= {CLUSTERS.name: self.clusters, REMOTE_NODES.name: self.remote_nodes}
+        return tuple(_table_status(name, table) for name, table in tables.items())
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the state of the registration."""

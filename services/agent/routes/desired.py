@@ -8,6 +8,9 @@ Pure. There is one route for each block of another node, of either family:
 - native: by way of the other node's own address, with this node's own as source, by which all know
   it, whatever else the device has.
 
+Each network of another cluster's pods has a route too, into a device whose program drops what no
+block holds: it must not take the default route. With an overlay that one does for all its blocks.
+
 Where two rows claim a block (it is granted again before its former holder's row is gone), the newer
 wins.
 """
@@ -37,11 +40,17 @@ class Route(NamedTuple):
     """Gateway is on the device, whatever the addresses say."""
 
 
+class Abroad(NamedTuple):
+    """Block of another cluster's node, or with None a network of that cluster's pods."""
+
+    node: Node | None
+
+
 class Way(Protocol):
     """Way to the pods of other nodes."""
 
-    def route_to(self, node: Node, block: Network) -> Route | None:
-        """Return the route to a block of another node; None: there is none yet."""
+    def route_to(self, node: Node | None, block: Network) -> Route | None:
+        """Return the route to a block of another node, or of no known one; None: none yet."""
         ...
 
 
@@ -51,9 +60,14 @@ class NativeWay:
 
     sources: Mapping[int, str] = field(default_factory=dict)
     """This node's own address by IP version, as far as it has one."""
+    dead_end: int = 0
+    """Device whose program drops, and reports, what is for no known node."""
 
-    def route_to(self, node: Node, block: Network) -> Route | None:
+    def route_to(self, node: Node | None, block: Network) -> Route | None:
         """Return the route by the node's address of that family; None if it has none."""
+        if node is None:
+            source = self.sources.get(block.version)
+            return Route(NEXT_HOP[block.version], self.dead_end, source, onlink=True) if source else None
         gateway = node.ipv4 if block.version == 4 else node.ipv6
         return Route(gateway, source=self.sources.get(block.version, "")) if gateway else None
 
@@ -66,7 +80,7 @@ class OverlayWay:
     sources: dict[int, str] = field(default_factory=dict)
     """Pods' gateway by IP version, as far as it is known."""
 
-    def route_to(self, node: Node, block: Network) -> Route | None:
+    def route_to(self, node: Node | None, block: Network) -> Route | None:
         """Return the route into the tunnel; None while the node has no address to send from."""
         source = self.sources.get(block.version)
         return Route(NEXT_HOP[block.version], self.device, source, onlink=True) if source else None
@@ -80,6 +94,8 @@ class Routes:
         self._way = way
         self._nodes: dict[NodeName, Node] = {}
         self._holders: dict[Network, list[NodeName]] = {}
+        self._abroad: dict[Network, Abroad] = {}
+        self._kept: Mapping[Network, Route] = {}
         self._changed: set[Network] = set()
         self.desired: dict[Network, Route] = {}
 
@@ -97,9 +113,24 @@ class Routes:
             for block in before | after:
                 self._update(block)
 
+    def set_abroad(self, changes: Mapping[Network, Abroad | None]) -> None:
+        """Take changes of other clusters' networks and blocks; None: it is gone."""
+        for block, abroad in changes.items():
+            if abroad is None:
+                self._abroad.pop(block, None)
+            else:
+                self._abroad[block] = abroad
+            self._update(block)
+
+    def keep(self, routes: Mapping[Network, Route]) -> None:
+        """Desire routes as they are where no other is known, in place of those kept before."""
+        former, self._kept = self._kept, routes
+        for block in (*former, *routes):
+            self._update(block)
+
     def renew(self) -> None:
         """Compute all routes anew: the way has learned something."""
-        for block in self._holders:
+        for block in (*self._holders, *self._abroad):
             self._update(block)
 
     def take_changes(self) -> dict[Network, Route | None]:
@@ -118,6 +149,9 @@ class Routes:
         wanted = None
         if holders and holders[-1] != self._node:
             wanted = self._way.route_to(self._nodes[holders[-1]], block)
+        elif not holders:
+            abroad = self._abroad.get(block)
+            wanted = (abroad and self._way.route_to(abroad.node, block)) or self._kept.get(block)
         if wanted == self.desired.get(block):
             return
         if wanted is None:

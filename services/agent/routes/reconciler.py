@@ -17,7 +17,7 @@ from cilia.reconcile.plan import Plan
 from cilia.reconcile.reconciler import Reconciler, Target
 from services.agent.drift.reconciled import ReconciledDrift
 from services.agent.netlink.worker import Worker
-from services.agent.routes.desired import NativeWay, Network, OverlayWay, Route, Routes
+from services.agent.routes.desired import Abroad, NativeWay, Network, OverlayWay, Route, Routes
 from services.agent.routes.table import RouteTable, is_as_wanted
 
 BATCH: Final = 512
@@ -84,6 +84,22 @@ class RouteReconciler(Reconciler[Network, Route]):
         self._routes.feed(upserts, removes)
         self.wake()
 
+    def set_abroad(self, changes: Mapping[Network, Abroad | None]) -> None:
+        """Take changes of other clusters' networks and blocks."""
+        self._routes.set_abroad(changes)
+        self.wake()
+
+    def keep(self, networks: Iterable[Network]) -> None:
+        """Spare the routes that a former agent left to some networks, until :meth:`release`."""
+        applied = self.plan.applied
+        self._routes.keep({network: applied[network] for network in networks if network in applied})
+
+    async def release(self) -> None:
+        """Spare no routes any more, as soon as those that replace them can be made."""
+        await self._registered.wait()
+        self._routes.keep({})
+        self.wake()
+
     def register(self, sources: Mapping[int, str]) -> None:
         """Note that the node is registered, and the source addresses of its own packets to pods."""
         self._sources.update(sources)
@@ -103,6 +119,7 @@ async def open_routes(
     worker: Worker,
     *,
     own: Mapping[int, str],
+    dead_end: int,
     nodes_complete: Callable[[], Awaitable[None]],
 ) -> AsyncIterator[RouteReconciler]:
     """Open the node's routes, in the worker's thread and network namespace; they stay afterwards.
@@ -110,9 +127,10 @@ async def open_routes(
     Args:
         vxlan_ifindex: Device into which routes lead; None: they lead to other nodes' own addresses.
         own: This node's own address by IP version; empty: it has none.
+        dead_end: Device for what is for no known node, where there is no overlay.
     """
     sources: dict[int, str] = {}
-    way = NativeWay(own) if vxlan_ifindex is None else OverlayWay(vxlan_ifindex, sources)
+    way = NativeWay(own, dead_end) if vxlan_ifindex is None else OverlayWay(vxlan_ifindex, sources)
     table = await worker.run(RouteTable)
     try:
         applied = await worker.run(table.read)

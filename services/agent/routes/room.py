@@ -43,6 +43,7 @@ class RouteRoom(Room):
             None if config.routing is RoutingMode.NATIVE else kernel.devices.vxlan,
             kernel.links,
             own={4: config.ipv4, 6: config.ipv6},
+            dead_end=kernel.devices.net,
             nodes_complete=tables.nodes.wait_complete,
         )
         return cls(await stack.enter_async_context(routes), kernel.notices(Subject.ROUTES, RTM_DELROUTE))

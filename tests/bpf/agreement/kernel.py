@@ -13,7 +13,7 @@ from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS
 from cilia.policy.engine.rules import Prefix as Network
 from cilia.policy.simulate.cluster import DescribedCluster
 from services.agent.address import Prefix, prefix
-from services.agent.ipcache.desired import Location
+from services.agent.ipcache.location import Location
 from services.agent.ipcache.maps import IpcacheMap
 from services.agent.ipcache.revisions import AddressRevisions
 from services.agent.policy.instructions import UNREALISED, AwaitGracePeriod, RealisedPolicy

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from services.agent.address import Prefix, ipv4_number, number
-from services.agent.ipcache.desired import Location
+from services.agent.ipcache.location import Location
 from services.agent.ipcache.maps import IpcacheMap
 from services.agent.ipcache.revisions import AddressRevisions
 from tests.bpf.datapath.packets import tcp

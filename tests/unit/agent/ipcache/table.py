@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from cilia.reconcile.plan import Differences, WriteResult
 from services.agent.address import Prefix
-from services.agent.ipcache.desired import Location
+from services.agent.ipcache.location import Location
 
 
 class FakeIpcacheMap:

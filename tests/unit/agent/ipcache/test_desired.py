@@ -8,7 +8,8 @@ from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.tables import Node, PodAddresses, PodKey, PrefixRow, owner_number
 from services.agent.address import HOST_BITS, Prefix, ipv4_number, number, prefix
-from services.agent.ipcache.desired import WORLD_LOCATIONS, Ipcache, Location, covering
+from services.agent.ipcache.desired import WORLD_LOCATIONS, Ipcache, covering
+from services.agent.ipcache.location import Location
 
 ROUTED = IpcacheFlag.ROUTED
 ME, PEER = NodeName("node1"), NodeName("node2")

@@ -6,8 +6,9 @@ from typing import Any
 from cilia.contracts.ids import Identity
 from services.agent.address import Prefix, number, prefix
 from services.agent.drift.reporter import Drift
-from services.agent.ipcache.desired import WORLD_LOCATIONS, Location
+from services.agent.ipcache.desired import WORLD_LOCATIONS
 from services.agent.ipcache.drift import IpcacheDrift
+from services.agent.ipcache.location import Location
 from tests.unit.agent.ipcache.table import FakeIpcacheMap
 from tests.unit.agent.ipcache.test_reconciler import POD, WEB, Agent
 

@@ -11,7 +11,7 @@ from cilia.abi import maps
 from cilia.abi.enums import PolicyLimit
 from cilia.abi.structs import IpcacheEntry, IpcacheKey
 from services.agent.address import HOST_BITS, Prefix, number, packed, prefix
-from services.agent.ipcache.desired import Location
+from services.agent.ipcache.location import Location
 from services.agent.ipcache.maps import IpcacheMap
 from services.agent.ipcache.revisions import AddressRevisions, buckets_of
 from tests.unit.agent.maps import FakeMap, FakeObjects

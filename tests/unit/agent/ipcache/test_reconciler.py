@@ -11,7 +11,8 @@ from cilia.contracts.tables import Node, PodAddresses, PodKey, PrefixRow, owner_
 from cilia.reconcile import reconciler as loop
 from services.agent.address import Prefix, ipv4_number, number, prefix
 from services.agent.ipcache import reconciler as module
-from services.agent.ipcache.desired import WORLD_LOCATIONS, Ipcache, Location
+from services.agent.ipcache.desired import WORLD_LOCATIONS, Ipcache
+from services.agent.ipcache.location import Location
 from services.agent.ipcache.reconciler import IpcacheReconciler, IpcacheSources, PolicyInForce
 from tests.unit.agent.ipcache.table import FakeIpcacheMap
 from tests.unit.agent.loops import running, until

@@ -1,0 +1,1 @@
+"""Other clusters of a mesh, as a node reaches them."""

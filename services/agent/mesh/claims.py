@@ -1,0 +1,176 @@
+"""Claims of other clusters to networks, blocks and addresses, and which of them hold. Pure.
+
+The mesh service has admitted the rows, but they are a stranger's, and ours may have changed since:
+
+- Nothing holds in a block of our cluster, or at an address of one of our nodes.
+- A block and its gateway hold only in a network of their own cluster, a node's other addresses only
+  outside of all networks of pods.
+- A node's further addresses send for it only while no other cluster has the end of its tunnel. Or
+  it would say that it is that one, and send as it from where it really is.
+
+The outcome doesn't depend on the order of the rows.
+"""
+
+import logging
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from enum import IntEnum, auto
+from ipaddress import IPv4Address, IPv6Address
+from typing import NamedTuple
+
+from cilia.contracts.identities import Reserved
+from cilia.contracts.ids import NodeName
+from cilia.contracts.mesh import Cluster, cluster_of
+from cilia.contracts.tables import Node
+from services.agent.address import Prefix, number, prefix
+from services.agent.ipcache.blocks import Blocks
+from services.agent.ipcache.prefixes import PrefixMap
+
+log = logging.getLogger(__name__)
+
+
+class Kind(IntEnum):
+    """Kind of a claim; of two to one prefix the earlier kind holds."""
+
+    TUNNEL = auto()
+    """Address that a node is registered with, the end of its tunnels."""
+    ADDRESS = auto()
+    DOUBTFUL_ADDRESS = auto()
+    """Further address of a node whose tunnel ends at another cluster's."""
+    GATEWAY = auto()
+    BLOCK = auto()
+    NETWORK = auto()
+
+
+class Claim(NamedTuple):
+    """Claim that holds."""
+
+    kind: Kind
+    identity: int
+    node: Node | None = None
+    is_network: bool = False
+    """The prefix is a whole network of pods, though a block may fill it."""
+
+
+class Claims:
+    """Claims that hold, kept up to date row by row."""
+
+    def __init__(self) -> None:
+        self.holding: dict[Prefix, Claim] = {}
+        self._changed: set[Prefix] = set()
+        self._clusters: dict[str, tuple[int, tuple[str, ...]]] = {}
+        """Cluster -> identity of its unknown pods, and its networks."""
+        self._networks = PrefixMap[str]()
+        self._nodes: dict[str, dict[NodeName, Node]] = {}
+        """Cluster -> its nodes; ours has the empty name."""
+        self._made: dict[NodeName, dict[Prefix, Kind]] = {}
+        self._claimants = PrefixMap[set[NodeName]]()
+        self._our_blocks = Blocks()
+        self._our_addresses = Counter[Prefix]()
+
+    def take_changes(self) -> dict[Prefix, Claim | None]:
+        """Return the claims that changed since the last call; None: none holds any more."""
+        changed, self._changed = self._changed, set()
+        return {each: self.holding.get(each) for each in changed}
+
+    def set_clusters(self, rows: Iterable[Cluster]) -> None:
+        """Take the remote clusters, in place of those before."""
+        former = self._clusters
+        self._clusters = {row.name: (row.numbering.unknown_pod, row.pod_networks) for row in rows}
+        touched: set[Prefix] = set()
+        for name, (_, cidrs) in sorted(former.items() - self._clusters.items()):
+            for network in map(prefix, cidrs):
+                if self._networks.get(network) == name:
+                    self._networks.put(network, None)
+        for name, (_, cidrs) in sorted(self._clusters.items() - former.items()):
+            for network in map(prefix, cidrs):
+                self._networks.put(network, name)
+        for name, (_, cidrs) in former.items() ^ self._clusters.items():
+            for network in map(prefix, cidrs):
+                touched.update([network], self._claimants.within(network))
+            touched.update(each for node in self._nodes.get(name, ()) for each in self._made[node])
+        self._update(touched)
+
+    def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
+        """Take changes of the nodes of any cluster, ours included."""
+        touched: set[Prefix] = set()
+        for name in (*removes, *upserts):
+            cluster = cluster_of(name)
+            nodes = self._nodes.setdefault(cluster, {})
+            old, new = nodes.pop(name, None), upserts.get(name)
+            if new is not None:
+                nodes[name] = new
+            touched |= self._feed_theirs(name, new) if cluster else self._feed_ours(name, old, new)
+        rivals = {name for each in touched for name in self._claimants.get(each) or ()}
+        self._update(touched.union(*(self._made[name] for name in rivals)))
+
+    def _feed_ours(self, name: NodeName, old: Node | None, new: Node | None) -> set[Prefix]:
+        before, after = _addresses(old), _addresses(new)
+        self._our_addresses.update(after)
+        for address in before:
+            self._our_addresses[address] -= 1
+            if not self._our_addresses[address]:
+                del self._our_addresses[address]
+        touched = before ^ after
+        for block in self._our_blocks.feed(name, old, new):
+            touched.update(self._claimants.within(block), self._networks.within(block))
+        return touched
+
+    def _feed_theirs(self, name: NodeName, row: Node | None) -> set[Prefix]:
+        before, after = self._made.pop(name, {}), _made_by(row)
+        if row is not None:
+            self._made[name] = after
+        for each in before.keys() ^ after.keys():
+            self._claimants.put(each, (self._claimants.get(each) or set()) ^ {name} or None)
+        return before.keys() | after.keys()
+
+    def _update(self, prefixes: Iterable[Prefix]) -> None:
+        for each in prefixes:
+            claim = self._judge(each)
+            if claim == self.holding.get(each):
+                continue
+            if claim is None:
+                del self.holding[each]
+            else:
+                self.holding[each] = claim
+            self._changed.add(each)
+
+    def _judge(self, claimed: Prefix) -> Claim | None:
+        if claimed in self._our_addresses or self._our_blocks.around(claimed):
+            return None
+        home = self._networks.around(claimed)
+        for kind, name in sorted((self._made[name][claimed], name) for name in self._claimants.get(claimed) or ()):
+            cluster = cluster_of(name)
+            if cluster not in self._clusters or home != (cluster if kind >= Kind.GATEWAY else None):
+                continue
+            node = self._nodes[cluster][name]
+            if kind is Kind.BLOCK:
+                return Claim(kind, self._clusters[cluster][0], node, self._networks.get(claimed) is not None)
+            is_doubtful = kind is Kind.ADDRESS and self._is_contested(Prefix(number(node.ipv4)), cluster)
+            return Claim(Kind.DOUBTFUL_ADDRESS if is_doubtful else kind, Reserved.REMOTE_NODE, node)
+        owner = self._networks.get(claimed)
+        return None if owner is None else Claim(Kind.NETWORK, self._clusters[owner][0], is_network=True)
+
+    def _is_contested(self, address: Prefix, cluster: str) -> bool:
+        rivals = self._claimants.get(address) or ()
+        return address in self._our_addresses or any(cluster_of(name) != cluster for name in rivals)
+
+
+def _addresses(row: Node | None) -> set[Prefix]:
+    return {Prefix(number(each)) for each in (row.ipv4, row.ipv6, *row.addresses) if each} if row else set()
+
+
+def _made_by(row: Node | None) -> dict[Prefix, Kind]:
+    """Return the claims of a remote node; one whose row can't be read makes none."""
+    if row is None:
+        return {}
+    try:
+        tunnel = Prefix(number(str(IPv4Address(row.ipv4))))
+        if row.ipv6 and IPv6Address(row.ipv6).scope_id:
+            raise ValueError(f"{row.ipv6!r} has a zone")
+        blocks = dict.fromkeys(map(prefix, row.pod_cidrs), Kind.BLOCK)
+        gateways = {Prefix(number(each)): Kind.GATEWAY for each in row.gateways}
+        return dict.fromkeys(_addresses(row), Kind.ADDRESS) | blocks | gateways | {tunnel: Kind.TUNNEL}
+    except (ValueError, IndexError) as error:
+        log.warning("node %s is left out: %s", row.name, error)
+        return {}

@@ -1,0 +1,51 @@
+"""Desired entries of the ipcache and routes, from the claims of other clusters that hold. Pure.
+
+Each network of their pods has an entry and a route, which lead nowhere: what no block holds is
+dropped, and is never the world.
+"""
+
+from collections.abc import Mapping
+from ipaddress import ip_network
+from typing import assert_never
+
+from cilia.abi.enums import IpcacheFlag
+from services.agent.address import Prefix, cidr_of, ipv4_number
+from services.agent.ipcache.location import Location
+from services.agent.mesh.claims import Claim, Kind
+from services.agent.routes.desired import Abroad, Network
+
+
+def location_of(claim: Claim, *, tunnels: bool) -> Location:
+    """Return the entry of a claim, as that of the same thing in our cluster is."""
+    tunnel = ipv4_number(claim.node.ipv4) if claim.node and tunnels else 0
+    routed = IpcacheFlag.FOREIGN | (IpcacheFlag.ROUTED if tunnels else 0)
+    match claim.kind:
+        case Kind.NETWORK:
+            return Location(claim.identity, flags=IpcacheFlag.FOREIGN | IpcacheFlag.UNPLACED)
+        case Kind.BLOCK | Kind.GATEWAY:
+            return Location(claim.identity, tunnel, IpcacheFlag.FOREIGN)
+        case Kind.TUNNEL | Kind.ADDRESS:
+            return Location(claim.identity, tunnel, routed)
+        case Kind.DOUBTFUL_ADDRESS:
+            return Location(claim.identity, flags=routed)
+        case _:
+            assert_never(claim.kind)
+
+
+def routes_of(changes: Mapping[Prefix, Claim | None], *, tunnels: bool) -> dict[Network, Abroad | None]:
+    """Return the changes of routes. Into an overlay one route leads for a whole network."""
+    abroad: dict[Network, Abroad | None] = {}
+    for prefix, claim in changes.items():
+        is_routed = claim is not None and (claim.is_network or (claim.kind is Kind.BLOCK and not tunnels))
+        abroad[network_of(prefix)] = Abroad(claim.node) if claim and is_routed else None
+    return abroad
+
+
+def network_of(prefix: Prefix) -> Network:
+    """Return a prefix as routes have it."""
+    return ip_network(cidr_of(prefix))
+
+
+def pinned_places(entries: Mapping[Prefix, Location]) -> dict[Prefix, Location]:
+    """Return the networks, blocks and nodes of other clusters among the entries of a kernel."""
+    return {prefix: each for prefix, each in entries.items() if each.flags & IpcacheFlag.FOREIGN and not each.owner}

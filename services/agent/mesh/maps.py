@@ -1,0 +1,47 @@
+"""Map of the numbering, cilia_numbering: the programs tell by it which cluster a pod is of."""
+
+from collections.abc import Callable
+from typing import Final
+
+from cilia.abi import maps
+from cilia.abi.structs import Numbering
+from cilia.datapath.objects import LoadedObject
+from services.agent.drift.reporter import Drift
+
+NO_MESH: Final = Numbering(0, 0)
+
+
+class NumberingWord:
+    """The word in cilia_numbering; the map is pinned, and outlives the agent.
+
+    Args:
+        renew_all: Has all flows decided anew.
+
+    Attributes:
+        written: Numbering in force; at first, that of a former agent.
+    """
+
+    def __init__(self, objects: LoadedObject, renew_all: Callable[[], None]) -> None:
+        self._memory = objects.array(maps.NUMBERING)
+        self._renew_all = renew_all
+        self.written = self._read()
+
+    def close(self) -> None:
+        """Give the map back."""
+        self._memory.close()
+
+    def write(self, numbering: Numbering) -> None:
+        """Put a numbering in force, for flows that stand too."""
+        self.written = numbering
+        if numbering != self._read():
+            self._memory.store_u32(0, int.from_bytes(numbering.pack(), "little"))
+            self._renew_all()
+
+    async def look(self) -> list[Drift]:
+        """Compare once with what was written, mend, and return what was wrong."""
+        found = self._read()
+        self.write(self.written)
+        return [] if found == self.written else [Drift("numbering", (f"{found} was there, not {self.written}",))]
+
+    def _read(self) -> Numbering:
+        return Numbering.unpack(self._memory.load_u32(0).to_bytes(4, "little"))
