@@ -40,6 +40,7 @@ ports:
   natsMonitor: 4224
   issuer: 4225
   hubble: 4245
+  mesh: 2378
   # Kubernetes' own etcd has 2379 to 2381 on the same nodes.
   etcd: 4379
   etcdPeers: 4380
@@ -101,6 +102,8 @@ services:
   recorder: {port: 9977, settings: {}, resources: *small}
   # Hubble's API at ports.hubble, for those who have a certificate (docs/hubble.md).
   hubble: {enabled: false, port: 9978, settings: {}, resources: *small}
+  # The export to other clusters at ports.mesh; identity needs {cluster_id: N} (docs/mesh/operation.md).
+  mesh: {enabled: false, port: 9979, settings: {}, resources: *small}
 
 etcd:
   # Directory of its data, on its nodes.

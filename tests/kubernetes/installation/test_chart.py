@@ -25,7 +25,12 @@ EVERYTHING = values(
         "mountBpffs": False,
         "settings": {"routing": "native", "maps_conntrack": 2_000_000, "uplinks": ["a", "b"], "masquerade": False},
     },
-    services={"hubble": {"enabled": True}, "kubernetes": {"settings": {"exports": True, "retaint": True}}},
+    services={
+        "hubble": {"enabled": True},
+        "mesh": {"enabled": True},
+        "identity": {"settings": {"cluster_id": 3}},
+        "kubernetes": {"settings": {"exports": True, "retaint": True}},
+    },
 )
 VARIANTS = {"one node": values(1), "usual": values(), "everything": EVERYTHING, "cleanup": values(cleanup=True)}
 PROGRAMS = {
@@ -109,7 +114,8 @@ def test_ordinary_nodes_get_no_key_and_no_token_that_the_api_server_takes(apiser
 
 
 def test_each_service_has_two_replicas_of_which_one_stays(apiserver: ApiServer) -> None:
-    objects = render(apiserver, values(3))
+    assert "Deployment/cilia-mesh" not in render(apiserver, values(3))
+    objects = render(apiserver, values(3, services={"mesh": {"enabled": True}}))
     for name in ELECTED:
         deployment, budget = (objects[f"{kind}/cilia-{name}"]["spec"] for kind in ("Deployment", "PodDisruptionBudget"))
         assert (deployment["replicas"], deployment["strategy"]["rollingUpdate"]["maxUnavailable"]) == (2, 1)

@@ -16,6 +16,7 @@
   "ipam" (dict "pools" $pools)
   "kubernetes" (dict "api.servers" .Values.apiServers)
   "loadbalancer" (dict "kubernetes_networks" .Values.serviceNetworks "reserved_ports" $reserved)
+  "mesh" (dict "listen" (printf "$(NODE_ADDRESS):%d" (int .Values.ports.mesh)))
   "hubble" (dict "api.listen" (printf "$(NODE_ADDRESS):%d" (int .Values.ports.hubble)) "api.tls" "/tls")
 }}
 {{- range $name, $service := .Values.services }}
