@@ -8,11 +8,11 @@ is two files: while they don't fit together, or can't be read, the last ones tha
 import logging
 import os
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import lru_cache
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from cilia.contracts.messages import OwnCertificate
 from cilia.errors import Unavailable
@@ -112,6 +112,11 @@ class Credentials:
     def _pass_over(self, reason: str) -> None:
         kept = "the ones before stay in use" if self._pair else "there were none before"
         log.warning("credentials in %s: %s; %s", self._directory, reason, kept)
+
+
+def common_name(certificate: Mapping[str, Any] | None) -> str:
+    """Return whose a certificate is, which is given as ``ssl.SSLSocket.getpeercert`` does."""
+    return str(dict(part[0] for part in (certificate or {}).get("subject", ())).get("commonName", ""))
 
 
 def own_certificate(directory: Path | None) -> OwnCertificate:

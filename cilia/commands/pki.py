@@ -102,7 +102,8 @@ def _command(
     return parser
 
 
-def _open(arguments: argparse.Namespace) -> PkiDirectory:
+def open_directory(arguments: argparse.Namespace) -> PkiDirectory:
+    """Return the directory of credentials that a command line means."""
     cluster = arguments.cluster or os.environ.get("CILIA_CLUSTER") or "local"
     of_local_cluster = credentials_directory(cluster)
     named = arguments.directory or os.environ.get("CILIA_PKI")
@@ -120,7 +121,7 @@ def _now() -> datetime:
 def run_init(arguments: argparse.Namespace) -> None:
     """Make what is missing."""
     wanted = read_principals(arguments.principals)
-    directory = _open(arguments)
+    directory = open_directory(arguments)
     with brought_into_force(directory, arguments.nats):
         made = directory.complete(wanted, _hosts(arguments) or ["127.0.0.1"], _now())
     note(f"{directory.path}: {_issued(made) if made else 'nothing was missing'}")
@@ -129,7 +130,7 @@ def run_init(arguments: argparse.Namespace) -> None:
 def run_issue(arguments: argparse.Namespace) -> None:
     """Issue certificates."""
     wanted = read_principals(arguments.principals)
-    directory = _open(arguments)
+    directory = open_directory(arguments)
     with brought_into_force(directory, arguments.nats):
         directory.issue(wanted, _hosts(arguments), _now())
     note(f"{directory.path}: {_issued(wanted)}")
@@ -137,7 +138,7 @@ def run_issue(arguments: argparse.Namespace) -> None:
 
 def run_rotate(arguments: argparse.Namespace) -> None:
     """Renew certificates, or take a step of a new authority if nobody lacks the one before."""
-    directory = _open(arguments)
+    directory = open_directory(arguments)
     if arguments.authority in ("switch", "retire") and (behind := _behind(directory, arguments.nats)):
         raise WrongPhase(arguments.authority, "; ".join(f"{name}: {due}" for name, due in behind.items()))
     with brought_into_force(directory, arguments.nats):
@@ -158,7 +159,7 @@ def run_rotate(arguments: argparse.Namespace) -> None:
 def run_revoke(arguments: argparse.Namespace) -> None:
     """Revoke certificates."""
     wanted = read_principals(arguments.principals)
-    directory = _open(arguments)
+    directory = open_directory(arguments)
     with brought_into_force(directory, arguments.nats):
         directory.revoke(wanted, _now())
     note(f"no certificate of {', '.join(map(str, wanted))} that there was is good any more")
@@ -170,9 +171,9 @@ def run_status(arguments: argparse.Namespace) -> int:
     """Print who has a certificate, and what is to be done; exit code 1 if one ends within a month,
     or somebody goes by a former one.
     """
-    directory, now = _open(arguments), _now()
+    directory, now = open_directory(arguments), _now()
     ends = {f"authority ({phase})": end for phase, end in directory.authorities().items()}
-    ends |= {str(principal): holder.expires for principal, holder in directory.holders().items()}
+    ends |= {str(principal): holder.expires for principal, holder in (directory.holders() | directory.peers()).items()}
     states = {name: _life(name, end - now) for name, end in ends.items()}
     behind = _behind(directory, arguments.nats) if ends else {}
     states |= behind
@@ -188,6 +189,9 @@ def run_status(arguments: argparse.Namespace) -> int:
 def _behind(directory: PkiDirectory, nats: str | None) -> dict[str, str]:
     """Return what is to be done for each who goes by a former certificate."""
     found = {str(Role.NATS): BEHIND} if nats_has_newest(directory, nats) is False else {}
+    found |= {
+        str(each): f"doesn't know the newest authority: {_renewal(str(each))}" for each in directory.peers_behind()
+    }
     try:
         with note_if_slow("asking everybody for his certificate"):
             holders = asyncio.run(compare_holders(directory, nats))
@@ -203,14 +207,19 @@ def _behind(directory: PkiDirectory, nats: str | None) -> dict[str, str]:
 def _life(name: str, left: timedelta) -> str:
     """Return what is to be done about a certificate."""
     if left < SOON:
-        renewal = "cilia pki rotate --authority prepare" if name == "authority (current)" else "cilia pki rotate"
-        return f"{'expired' if left < timedelta() else f'soon: in {left.days} days'}; '{renewal}' renews it"
+        return f"{'expired' if left < timedelta() else f'soon: in {left.days} days'}; {_renewal(name)}"
     return _DUE.get(name, "")
+
+
+def _renewal(name: str) -> str:
+    role, _, cluster = name.partition(".")
+    rotation = "pki rotate --authority prepare" if name == "authority (current)" else "pki rotate"
+    return f"'cilia {f'mesh connect {cluster}' if role == Role.PEER else rotation}' renews it"
 
 
 def run_authorize(arguments: argparse.Namespace) -> None:
     """Tell etcd its users."""
-    directory = _open(arguments)
+    directory = open_directory(arguments)
     credentials = directory.of(Principal(Role.KEEPER))
     asyncio.run(enforce_permissions(EtcdConfig(endpoints=(arguments.etcd,), tls=credentials), directory.cluster))
     note(f"etcd at {arguments.etcd} lets in who has a certificate, and does what that one may")

@@ -25,7 +25,7 @@ class Role(StrEnum):
     MESH = "mesh"
     """Exporter, and follower of remote clusters: a service that only clusters of a mesh have."""
     PEER = "peer"
-    """Remote cluster of that name, which reads our export in etcd and may nothing else."""
+    """Remote cluster of that name, which reads our export at mesh's gateway, and nothing else."""
     HUBBLE = "hubble"
     """Relay of flows: an observer to the bus, and a server to people."""
     AGENT = "agent"
@@ -51,6 +51,8 @@ PEOPLE: Final = (Role.ADMIN, Role.OBSERVER)
 _NAMED: Final = (Role.AGENT, Role.PEER, *PEOPLE)
 HUBBLE_HOST: Final = "hubble.localhost"
 """Name in hubble's certificate; browsers find it on the loopback (RFC 6761)."""
+MESH_HOST: Final = "mesh.cilia"
+"""Name in the certificate of mesh's gateway, wherever remote clusters reach it."""
 LONGEST_NAME: Final = 64
 """Characters that a certificate's common name may have (RFC 5280)."""
 ANONYMOUS: Final = "nobody"

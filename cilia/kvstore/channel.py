@@ -66,7 +66,7 @@ class Channel:
         self._config = config
         self._credentials = Credentials(config.tls) if config.tls else None
         self._pair = self._credentials.pair() if self._credentials else None
-        self._channels = [_open(endpoint, self._pair) for endpoint in config.endpoints]
+        self._channels = [_open(endpoint, self._pair, config.server_name) for endpoint in config.endpoints]
         self._next_look = 0.0
         self._of_streams: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
         self._current = 0
@@ -260,7 +260,9 @@ class Channel:
             self._next_look = now + LOOK_SECONDS
             if (pair := self._credentials.pair()) != self._pair:
                 self._pair = pair
-                self._channels = [_open(endpoint, pair) for endpoint in self._config.endpoints]
+                self._channels = [
+                    _open(endpoint, pair, self._config.server_name) for endpoint in self._config.endpoints
+                ]
         return self._channels[self._current]
 
     def leave_endpoint(self, endpoint: int) -> None:
@@ -296,11 +298,12 @@ class Channel:
         return (_HAS_LEADER, ("token", self._token))
 
 
-def _open(endpoint: str, pair: Pair | None) -> Any:
+def _open(endpoint: str, pair: Pair | None, server_name: str) -> Any:
     if pair is None:
         return grpc.aio.insecure_channel(endpoint, options=_OPTIONS)
     credentials = grpc.ssl_channel_credentials(pair.authorities, pair.key, pair.certificate)
-    return grpc.aio.secure_channel(endpoint, credentials, options=_OPTIONS)
+    named = (("grpc.ssl_target_name_override", server_name),) if server_name else ()
+    return grpc.aio.secure_channel(endpoint, credentials, options=(*_OPTIONS, *named))
 
 
 def _is_absence(error: grpc.aio.AioRpcError) -> bool:

@@ -17,6 +17,8 @@ class EtcdConfig(Struct, frozen=True, kw_only=True):
     password: Secret = Secret("")
     tls: Path | None = None
     """Directory of credentials for mutual TLS (:mod:`cilia.tls`)."""
+    server_name: str = ""
+    """Name that the server's certificate must have; empty: the endpoint's host."""
     timeout_seconds: float = 3.0
     """Limit of one call, its retries on other endpoints included."""
     max_txn_ops: int = 128

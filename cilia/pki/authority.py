@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from cilia.contracts.principals import ELECTED, HUBBLE_HOST, SERVERS, Principal, Role, read_principal
+from cilia.contracts.principals import ELECTED, HUBBLE_HOST, MESH_HOST, SERVERS, Principal, Role, read_principal
 
 AUTHORITY_LIFE: Final = timedelta(days=3650)
 LIFE: Final = timedelta(days=365)
@@ -85,6 +85,8 @@ def issue(
         purposes.append(ExtendedKeyUsageOID.CLIENT_AUTH)
     if principal.role is Role.HUBBLE:  # under a name of its own: it must not pass for NATS or etcd
         hosts, purposes = (HUBBLE_HOST,), [*purposes, ExtendedKeyUsageOID.SERVER_AUTH]
+    elif principal.role is Role.MESH:  # likewise
+        hosts, purposes = (MESH_HOST, ETCD_CLIENT), [*purposes, ExtendedKeyUsageOID.SERVER_AUTH]
     elif not serves:
         hosts = (ETCD_CLIENT,) if principal.role in (*ELECTED, Role.KEEPER) else ()
     if hosts:

@@ -6,9 +6,10 @@
     authority/next/      in a change of the authority: trusted, signs nothing yet
     authority/former/    likewise: trusted while its key is there, signs nothing any more
     authority/issued     serial number and principal of each certificate that was ever issued
+    authority/peers/     the certificate that each remote cluster was given last, without its key
     <principal>/         ca.crt, tls.crt, tls.key: all that a process needs (cilia.tls)
     nats/nats.conf       for nats-server to include: TLS, and what each principal may do
-    etcd/revoked.crl     for etcd: certificates that it refuses; hubble has a copy
+    etcd/revoked.crl     for etcd: certificates that it refuses; hubble and mesh have copies
 
 nats-server reads all of its own when it is told to, etcd ``ca.crt`` when it starts, and the rest at
 each handshake. So ``nats.conf`` is written after everything else, and with it nats-server's
@@ -21,11 +22,13 @@ import json
 import os
 import secrets
 import shutil
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import Final
 
+from cilia.contracts.mesh_service import PeerCredentials
 from cilia.contracts.permissions import on_the_bus
 from cilia.contracts.principals import ELECTED, SERVERS, Principal, Role, read_principal
 from cilia.contracts.subjects import Subjects
@@ -47,6 +50,8 @@ from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
 EVERYWHERE: Final = tuple(Principal(role) for role in (*SERVERS, *ELECTED, Role.HUBBLE, Role.KEEPER))
 """Principals that every cluster has."""
 _NATS: Final = Principal(Role.NATS)
+_JUDGES: Final = (Role.HUBBLE, Role.MESH, Role.ETCD)
+"""Servers that go by the list of what is revoked."""
 NATS_CONFIG: Final = "nats.conf"
 REVOKED: Final = "revoked.crl"
 HANDSHAKE_SECONDS: Final = 10
@@ -63,7 +68,7 @@ class PkiDirectory:
             self.path / "authority" / phase for phase in ("current", "next", "former")
         )
         self._issued = self.path / "authority" / "issued"
-        self._revoked = self.of(Principal(Role.ETCD)) / REVOKED
+        self._peers = self.path / "authority" / "peers"
 
     def of(self, principal: Principal) -> Path:
         """Return the directory of a principal's credentials."""
@@ -75,8 +80,7 @@ class PkiDirectory:
         Raises:
             DamagedCertificate: One is none.
         """
-        found = [_read_holder(file) for file in sorted(self.path.glob(f"*/{CERTIFICATE}"))]
-        return {holder.principal: holder for holder in found}
+        return _read_holders(self.path)
 
     def authorities(self) -> dict[str, datetime]:
         """Return until when each authority holds, by its phase."""
@@ -91,8 +95,7 @@ class PkiDirectory:
             self._make_authority(self._current, now)
         missing = [each for each in (*EVERYWHERE, *principals) if not (self.of(each) / CERTIFICATE).exists()]
         self.issue(missing, hosts, now)
-        if not self._revoked.exists() or Principal(Role.HUBBLE) in missing:
-            self._revoke((), now)
+        self._revoke((), [role for role in _JUDGES if not (self.of(Principal(role)) / REVOKED).exists()], now)
         return missing
 
     def issue(self, principals: Iterable[Principal], hosts: Sequence[str], now: datetime) -> None:
@@ -104,7 +107,7 @@ class PkiDirectory:
         Raises:
             NoAuthority, AuthorityExpired: Nothing can sign them.
         """
-        authority, known = self._read_authority(now), self.holders()
+        authority, known = self._read_authority(now, self._current), self.holders()
         wanted = dict.fromkeys(principals, hosts)
         for principal, places in ({_NATS: ()} | wanted).items():
             former = known.get(principal)
@@ -142,11 +145,38 @@ class PkiDirectory:
             if not found and principal not in known:
                 raise NotRevocable(principal, "it never had a certificate")
             serials |= found
-        self._revoke(serials, now)
+        are_peers = all(principal.role is Role.PEER for principal in wanted)
+        self._revoke(serials, (Role.MESH,) if are_peers else _JUDGES, now)  # a new list restarts etcd
         for principal in wanted:
+            shutil.rmtree(self._peers / str(principal), ignore_errors=True)
             for name in (CERTIFICATE, KEY):  # the directory stays: containers have it mounted
                 (self.of(principal) / name).unlink(missing_ok=True)
-        self.issue([principal for principal in wanted if principal in EVERYWHERE], (), now)
+        if not are_peers:
+            self.issue([principal for principal in wanted if principal in EVERYWHERE], (), now)
+
+    def peers(self) -> dict[Principal, Holder]:
+        """Return the certificate that each remote cluster was given last."""
+        return _read_holders(self._peers)
+
+    @contextmanager
+    def hand_to_peer(self, name: str, now: datetime) -> Iterator[PeerCredentials]:
+        """Give credentials of a remote cluster to a block that hands them over; the key isn't kept.
+
+        The newest authority signs, also one that is only prepared: they last through its change.
+
+        Raises:
+            NoAuthority, AuthorityExpired: Nothing can sign them.
+        """
+        principal = Principal(Role.PEER, name)
+        issued = issue(self._read_authority(now, self._newest()), principal, (), now)
+        self._note(principal, read_certificate(issued.certificate).serial)
+        yield PeerCredentials(self._trusted().decode(), issued.certificate.decode(), issued.key.decode())
+        _write(self._peers / str(principal), {CERTIFICATE: issued.certificate})
+
+    def peers_behind(self) -> list[Principal]:
+        """Return the remote clusters that don't know the newest authority."""
+        newest = self._newest() / CERTIFICATE
+        return [each for each, holder in self.peers().items() if holder.authority != key_id(newest.read_bytes())]
 
     def prepare_authority(self, now: datetime) -> None:
         """Make the next authority, and have everybody trust it beside the current one."""
@@ -188,9 +218,12 @@ class PkiDirectory:
         _write(draft, {KEY: made.key, CERTIFICATE: made.certificate})
         draft.rename(place)  # whole, or another try makes it
 
-    def _read_authority(self, now: datetime) -> Issued:
+    def _newest(self) -> Path:
+        return self._next if self._next.exists() else self._current
+
+    def _read_authority(self, now: datetime, place: Path) -> Issued:
         try:
-            found = Issued((self._current / CERTIFICATE).read_bytes(), (self._current / KEY).read_bytes())
+            found = Issued((place / CERTIFICATE).read_bytes(), (place / KEY).read_bytes())
         except FileNotFoundError:
             raise NoAuthority(self.path) from None
         if (end := expiry(found.certificate)) <= now:
@@ -214,11 +247,11 @@ class PkiDirectory:
         with open(os.open(self._issued, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "a") as file:
             file.write(f"{serial:x} {principal}\n")
 
-    def _revoke(self, serials: Iterable[int], now: datetime) -> None:
-        former = read_revoked(self._revoked.read_bytes()) if self._revoked.exists() else set()
-        revoked = revoke(self._read_authority(now), former | set(serials), now)
-        for role in (Role.HUBBLE, Role.ETCD):
-            _write(self.of(Principal(role)), {REVOKED: revoked})
+    def _revoke(self, serials: Iterable[int], judges: Iterable[Role], now: datetime) -> None:
+        lists = (self.of(Principal(role)) / REVOKED for role in _JUDGES)
+        revoked = set(serials).union(*(read_revoked(each.read_bytes()) for each in lists if each.exists()))
+        for role in judges:
+            _write(self.of(Principal(role)), {REVOKED: revoke(self._read_authority(now, self._current), revoked, now)})
 
     def _write_permissions(self) -> None:
         generations = {principal: holder.generation for principal, holder in self.holders().items()}
@@ -258,6 +291,11 @@ def read_principals(names: Iterable[str]) -> list[Principal]:
         except ValueError as error:
             raise BadPrincipal(name, str(error)) from None
     return found
+
+
+def _read_holders(directory: Path) -> dict[Principal, Holder]:
+    found = [_read_holder(file) for file in sorted(directory.glob(f"*/{CERTIFICATE}"))]
+    return {holder.principal: holder for holder in found}
 
 
 def _read_holder(file: Path) -> Holder:

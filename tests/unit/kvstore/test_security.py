@@ -90,7 +90,7 @@ async def test_a_token_that_etcd_forgot_is_renewed_under_all_calls_and_watches(g
 
 @pytest.fixture
 def pki(tmp_path: Path) -> PkiDirectory:
-    return make_credentials(tmp_path / "pki", "test", "agent.n1")
+    return make_credentials(tmp_path / "pki", "test", "agent.n1", "peer.west")
 
 
 @pytest.fixture
@@ -122,7 +122,7 @@ async def test_a_service_writes_what_it_owns_and_reads_the_rest(secure: Server, 
 
 
 async def test_only_those_who_need_etcd_are_let_in(secure: Server, pki: PkiDirectory) -> None:
-    for name in ("agent.n1", "nats", "etcd"):
+    for name in ("agent.n1", "peer.west", "nats", "etcd"):
         config = replace(as_client_of_etcd(secure, pki, name), timeout_seconds=1)
         with pytest.raises(Unavailable, match=f"etcd at {secure.address}"):
             async with connect_kvstore(config):

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -9,9 +10,10 @@ import pytest
 
 from cilia.commands.cli import main
 from cilia.contracts.principals import Principal, Role, read_principal
-from cilia.pki.authority import AUTHORITY_LIFE, read_revoked
+from cilia.pki.authority import AUTHORITY_LIFE, read_certificate, read_revoked
 from cilia.pki.directory import PkiDirectory
 from cilia.pki.errors import AuthorityExpired, DamagedCertificate, NoAuthority, NotRevocable, WrongPhase
+from cilia.pki.revoked import Revoked
 from cilia.tls import Credentials
 
 NOW = datetime(2026, 5, 1, tzinfo=UTC)
@@ -49,6 +51,7 @@ def test_each_new_holder_has_permissions_on_the_bus_and_servers_have_none(pki: P
         "CN=operator",
         "CN=loadbalancer",
         "CN=kubernetes",
+        "CN=mesh",
         "CN=hubble",
     }
 
@@ -157,3 +160,48 @@ def test_commands_say_what_they_did_and_no_key(tmp_path: Path, capsys: pytest.Ca
     assert "PRIVATE" not in out + told
     hosts = PkiDirectory(tmp_path / "pki", "local").holders()[Principal(Role.NATS)].hosts
     assert hosts == ("nats",)  # kept by rotation
+
+
+def snapshot(pki: PkiDirectory, *roles: Role) -> dict[Path, bytes]:
+    return {file: file.read_bytes() for role in roles for file in pki.of(Principal(role)).iterdir()}
+
+
+def test_a_directory_from_before_the_mesh_works_and_is_completed_without_a_restart_of_etcd(pki: PkiDirectory) -> None:
+    mesh = Principal(Role.MESH)
+    shutil.rmtree(pki.of(mesh))
+    assert mesh not in pki.rotate(NOW)
+    stolen = pki.holders()[AGENT].serial
+    pki.revoke([AGENT], NOW)
+    shutil.rmtree(pki.of(mesh))
+    before = snapshot(pki, Role.ETCD)
+    assert pki.complete((), (), NOW) == [mesh]
+    assert snapshot(pki, Role.ETCD) == before
+    assert stolen in Revoked(pki.of(mesh))
+
+
+def test_peers_come_and_go_without_nats_or_etcd_and_leave_no_key(pki: PkiDirectory) -> None:
+    before, west, serials = snapshot(pki, Role.ETCD, Role.NATS), read_principal("peer.west"), []
+    for _ in range(2):
+        with pki.hand_to_peer("west", NOW) as given:
+            serials.append(read_certificate(given.certificate.encode()).serial)
+    assert pki.peers()[west].serial == serials[-1]
+    assert not [file for file in pki.path.rglob("*") if file.is_file() and given.key in file.read_text()]
+    pki.revoke([west], NOW)
+    assert (pki.peers(), snapshot(pki, Role.ETCD, Role.NATS)) == ({}, before)
+    pki.revoke([AGENT], NOW)
+    assert all(serial in Revoked(pki.of(Principal(Role.MESH))) for serial in serials)
+
+
+def test_a_peer_is_behind_a_new_authority_until_credentials_have_reached_it(pki: PkiDirectory) -> None:
+    with pki.hand_to_peer("west", NOW):
+        pass
+    assert pki.peers_behind() == []
+    pki.prepare_authority(NOW)
+    with suppress(TimeoutError), pki.hand_to_peer("west", NOW):
+        raise TimeoutError
+    assert pki.peers_behind() == [read_principal("peer.west")]
+    with pki.hand_to_peer("west", NOW):
+        pass
+    for step in (pki.switch_authority, pki.retire_authority):
+        step(NOW)
+        assert pki.peers_behind() == []

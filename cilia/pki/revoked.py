@@ -1,0 +1,35 @@
+"""List of revoked certificates, as our own servers follow it."""
+
+import logging
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cilia.pki.authority import read_revoked
+from cilia.pki.directory import REVOKED
+
+log = logging.getLogger(__name__)
+
+FRESH_SECONDS: Final = 1.0
+
+
+class Revoked:
+    """Serial numbers that the list in a directory of credentials has, or ever had."""
+
+    def __init__(self, directory: Path, clock: Callable[[], float] = time.monotonic) -> None:
+        self._list = directory / REVOKED
+        self._clock = clock
+        self._revoked: set[int] = set()
+        self._expires = 0.0
+
+    def __contains__(self, serial: int) -> bool:
+        if self._clock() >= self._expires:
+            self._expires = self._clock() + FRESH_SECONDS
+            try:
+                with suppress(FileNotFoundError):
+                    self._revoked |= read_revoked(self._list.read_bytes())
+            except (OSError, ValueError) as error:
+                log.warning("%s can't be read; who was revoked stays so: %s", self._list, error)
+        return serial in self._revoked
