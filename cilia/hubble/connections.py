@@ -8,16 +8,40 @@ reads into memory.
 import asyncio
 import socket
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final
 
 from grpclib import const, server
 from grpclib.config import Configuration
+from grpclib.exceptions import GRPCError
 from grpclib.protocol import H2Protocol
 
 from cilia.listener import accept
 
 MOST_CONNECTIONS: Final = 512
+MOST_OF_HOLDER: Final = 16
+LARGEST_REQUEST_BYTES: Final = 32 << 10
+Holder = Callable[[Any], str]
+"""Function that says whose a client's certificate, or None, is."""
+
+
+@contextmanager
+def bounded_requests(stream: Any) -> Iterator[None]:
+    """Refuse, in the block, messages of a call that are too large; before they are read."""
+    receive = stream._stream.recv_data
+
+    async def receive_little(size: int) -> Any:
+        if size > LARGEST_REQUEST_BYTES:
+            text = f"a request of {size} bytes; the most is {LARGEST_REQUEST_BYTES}"
+            raise GRPCError(const.Status.RESOURCE_EXHAUSTED, text)
+        return await receive(size)
+
+    stream._stream.recv_data = receive_little
+    try:
+        yield
+    finally:
+        del stream._stream.recv_data
 
 
 class _Calls(server.Handler):
@@ -39,7 +63,8 @@ class _Calls(server.Handler):
 
 
 class _Connection(H2Protocol):
-    transports: set[asyncio.Transport]
+    transports: dict[asyncio.Transport, str]
+    holder: Holder | None
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
@@ -50,9 +75,12 @@ class _Connection(H2Protocol):
             close()
 
         self.connection.close = abort  # type: ignore[method-assign]
-        self.transports.add(transport)
-        if len(self.transports) > MOST_CONNECTIONS:
-            transport.abort()
+        own = self.transports[transport] = self.holder(transport.get_extra_info("peercert")) if self.holder else ""
+        alike = [each for each, holder in self.transports.items() if holder == own]
+        if len(alike) > (MOST_OF_HOLDER if self.holder else MOST_CONNECTIONS):
+            ended = alike[0] if self.holder else transport
+            del self.transports[ended]
+            ended.abort()
 
     def pause_writing(self) -> None:
         super().pause_writing()
@@ -63,7 +91,7 @@ class _Connection(H2Protocol):
         super().resume_writing()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        self.transports.discard(self._transport)
+        self.transports.pop(self._transport, None)
         del self.connection.close
         super().connection_lost(exc)
 
@@ -74,9 +102,13 @@ class Listener(server.Server):
     Args:
         keepalive_seconds: Pause between our pings, and time for the answer. Clients may ping as
             often as they like.
+        holder: With it each holder has a share of connections, and beyond it loses his oldest;
+            without it all have one together, and the newest is refused.
     """
 
-    def __init__(self, methods: Mapping[str, const.Handler], keepalive_seconds: float) -> None:
+    def __init__(
+        self, methods: Mapping[str, const.Handler], keepalive_seconds: float, holder: Holder | None = None
+    ) -> None:
         pings = Configuration(
             _keepalive_time=keepalive_seconds,
             _keepalive_timeout=keepalive_seconds,
@@ -88,7 +120,8 @@ class Listener(server.Server):
         )
         super().__init__((), config=pings)
         self._mapping = dict(methods)
-        self._transports: set[asyncio.Transport] = set()
+        self._transports: dict[asyncio.Transport, str] = {}
+        self._holder = holder
 
     async def run(self, listening: socket.socket, tls: ssl.SSLContext | None) -> None:
         """Serve until cancelled, and then cut all connections."""
@@ -102,5 +135,5 @@ class Listener(server.Server):
         connection = _Connection(
             _Calls(self._mapping, self._codec, None, self.__dispatch__), self._config, self._h2_config
         )
-        connection.transports = self._transports
+        connection.transports, connection.holder = self._transports, self._holder
         return connection

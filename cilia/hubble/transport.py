@@ -22,7 +22,7 @@ from grpclib.exceptions import GRPCError
 from grpclib.reflection.service import ServerReflection
 
 from cilia.errors import BadInput, Unavailable, Unknown
-from cilia.hubble.connections import Listener
+from cilia.hubble.connections import Listener, bounded_requests
 from cilia.hubble.schema import POOL, Proto, message_class
 
 Replies = AsyncGenerator[Sequence[Proto], None]
@@ -31,7 +31,6 @@ Method = Callable[[Proto], Replies]
 Services = Mapping[str, Mapping[str, Method]]
 
 MOST_CALLS: Final = 256
-LARGEST_REQUEST_BYTES: Final = 32 << 10
 STATUSES: Final[dict[type[Exception], Status]] = {
     BadInput: Status.INVALID_ARGUMENT,
     DecodeError: Status.INVALID_ARGUMENT,
@@ -93,16 +92,15 @@ class GrpcServer:
         self._admit(stream)
         if self.calls >= MOST_CALLS:
             raise GRPCError(Status.RESOURCE_EXHAUSTED, f"{MOST_CALLS} calls are under way")
-        stream._stream.recv_data = partial(_receive, stream._stream.recv_data)
         self.calls += 1
         try:
-            await answer(stream)
+            with bounded_requests(stream):
+                await answer(stream)
         except tuple(STATUSES) as error:
             status = next(status for kind, status in STATUSES.items() if isinstance(error, kind))
             raise GRPCError(status, str(error)[:1000]) from error
         finally:
             self.calls -= 1
-            del stream._stream.recv_data
 
     def _admit(self, stream: Any) -> None:
         if reason := self._refusal(stream.peer.cert()):
@@ -135,9 +133,3 @@ def _private_socket(path: Path) -> Iterator[socket.socket]:
             yield bound
         finally:
             path.unlink(missing_ok=True)
-
-
-async def _receive(receive: Callable[[int], Awaitable[bytes]], size: int) -> bytes:
-    if size > LARGEST_REQUEST_BYTES:
-        raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a request of {size} bytes; the most is {LARGEST_REQUEST_BYTES}")
-    return await receive(size)

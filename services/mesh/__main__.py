@@ -17,6 +17,7 @@ from cilia.owner.unreadable import measure_unreadable
 from cilia.table.publisher import TablePublisher
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
+from services.mesh.gateway.room import run_gateway
 
 
 async def run(config: Config) -> None:
@@ -31,7 +32,10 @@ async def run(config: Config) -> None:
             resources=resources,
             publishers=tables,
             calls={},
-            loops={"informer": informer.run},
+            loops={
+                "informer": informer.run,
+                "gateway": lambda: run_gateway(config, lambda name: name in cache.remotes, informer.ready),
+            },
             ready=informer.ready,
             metrics=metrics,
         )

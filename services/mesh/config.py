@@ -11,8 +11,12 @@ from cilia.owner.config import OwnerConfig
 class Config(OwnerConfig, frozen=True, kw_only=True):
     """Settings of the mesh service, beside those of every owner."""
 
+    listen: str = "0.0.0.0:2378"
+    """``host:port`` of the gateway, at which remote clusters read our export; only with TLS."""
     advertise: tuple[str, ...] = ()
-    """``host:port`` at which remote clusters reach our etcd; none: where this service does."""
+    """``host:port`` at which remote clusters reach the gateways; none: that port at the hosts of
+    the bus. Without TLS they read etcd itself, by default where this service does.
+    """
     node_networks: tuple[str, ...] = ()
     """Networks that our nodes' addresses are in; none: the /16 and /48 around each."""
     export_namespaces: tuple[str, ...] = ()

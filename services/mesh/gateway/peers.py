@@ -1,0 +1,50 @@
+"""Peers: the remote clusters that may read. The authority signs for many others."""
+
+import ssl
+import time
+from collections.abc import Callable, Container, Mapping
+from functools import lru_cache
+from typing import Any
+
+from cilia.contracts.principals import Role
+from cilia.tls import common_name
+from services.mesh.gateway.requests import Denied
+
+_read_time = lru_cache(maxsize=1024)(ssl.cert_time_to_seconds)
+
+
+class Peers:
+    """Judge of certificates that the handshake has verified.
+
+    Args:
+        is_remote: Tells whether ours is connected with a cluster now.
+        revoked: Serial numbers that are revoked now.
+    """
+
+    def __init__(self, is_remote: Callable[[str], bool], revoked: Container[int]) -> None:
+        self._is_remote = is_remote
+        self._revoked = revoked
+
+    def admit(self, certificate: Mapping[str, Any] | None) -> str:
+        """Return the cluster that shows a certificate.
+
+        Raises:
+            Denied: It may not read, or no longer.
+        """
+        role, _, name = common_name(certificate).partition(".")
+        if not certificate or role != Role.PEER:
+            raise Denied("a peer's certificate is needed")
+        if int(certificate["serialNumber"], 16) in self._revoked:
+            raise Denied(f"this certificate of {name} is revoked")
+        if _read_time(certificate["notAfter"]) < time.time():  # a connection may outlive it
+            raise Denied(f"this certificate of {name} has expired")
+        if not self._is_remote(name):
+            raise Denied(f"it is not connected with {name}")
+        return name
+
+    def holder(self, certificate: Mapping[str, Any] | None) -> str:
+        """Return whose share a connection counts against; all who are refused have one together."""
+        try:
+            return self.admit(certificate)
+        except Denied:
+            return ""

@@ -1,0 +1,48 @@
+"""Gateway of a replica, and the addresses by which remote clusters find one."""
+
+import asyncio
+from collections.abc import Callable
+from urllib.parse import urlsplit
+
+from cilia.contracts.keys import ExportKeys
+from cilia.errors import BadConfig
+from cilia.kvstore.channel import Channel
+from cilia.listener import listen
+from cilia.pki.revoked import Revoked
+from cilia.tls import Credentials
+from services.mesh.config import Config
+from services.mesh.gateway.peers import Peers
+from services.mesh.gateway.server import Gateway
+
+
+def advertised(config: Config) -> tuple[str, ...]:
+    """Return ``host:port`` of each place at which others may find our export."""
+    if config.advertise or config.etcd.tls is None:
+        return config.advertise or config.etcd.endpoints
+    hosts = dict.fromkeys(urlsplit(url).hostname or "" for url in config.nats.urls)
+    port = config.listen.rpartition(":")[2]
+    return tuple(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host in hosts)
+
+
+async def run_gateway(config: Config, is_remote: Callable[[str], bool], ready: asyncio.Event) -> None:
+    """Serve remotes once they are known, until cancelled. Without TLS they read etcd itself.
+
+    Raises:
+        BadConfig: Nobody can listen there.
+    """
+    if (credentials := config.etcd.tls) is None:
+        await asyncio.Event().wait()
+        return
+    await ready.wait()
+    host, _, port = config.listen.rpartition(":")
+    try:
+        listening = listen(host.strip("[]"), int(port))
+    except (OSError, ValueError, OverflowError) as error:
+        raise BadConfig("listen", config.listen, source="configuration", reason=str(error)) from error
+    channel = Channel(config.etcd)
+    gateway = Gateway(channel, ExportKeys(config.cluster).root, Peers(is_remote, Revoked(credentials)))
+    try:
+        with listening:
+            await gateway.serve(listening, Credentials(credentials).server_context("h2"))
+    finally:
+        await channel.close()

@@ -1,0 +1,115 @@
+"""Server of the three calls that a follower needs; of all others it says that there is none."""
+
+import asyncio
+import logging
+import socket
+import ssl
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+import grpc
+from google.protobuf.message import DecodeError
+from grpclib.const import Cardinality, Handler, Status
+from grpclib.exceptions import GRPCError
+
+from cilia.errors import Unavailable
+from cilia.hubble.connections import Listener, bounded_requests
+from cilia.kvstore.channel import Channel
+from cilia.kvstore.errors import Compacted, KvstoreError, KvstoreRefused
+from cilia.kvstore.schema import message
+from services.mesh.gateway.peers import Peers
+from services.mesh.gateway.requests import confine_range, confine_watch
+
+MOST_CALLS: Final = 16
+"""Calls of one peer that are under way."""
+KEEPALIVE_SECONDS: Final = 10.0
+QUESTION_SECONDS: Final = 0.1
+"""Pause after each message of a watcher that is passed on."""
+
+
+class Gateway:
+    """Gateway to the keys below ``export``."""
+
+    def __init__(self, channel: Channel, export: str, peers: Peers) -> None:
+        self._channel = channel
+        self._export = export
+        self._peers = peers
+        self._calls = Counter[str]()
+
+    async def serve(self, listening: socket.socket, tls: ssl.SSLContext) -> None:
+        """Serve until cancelled."""
+        logging.getLogger("grpclib").setLevel(logging.WARNING)  # it tells of every client that leaves
+        methods = {
+            f"/etcdserverpb.{service}/{name}": Handler(
+                partial(self._guard, answer), cardinality, message(f"{name}Request"), message(f"{name}Response")
+            )
+            for service, name, cardinality, answer in (
+                ("KV", "Range", Cardinality.UNARY_UNARY, self._range),
+                ("Maintenance", "Status", Cardinality.UNARY_UNARY, self._status),
+                ("Watch", "Watch", Cardinality.STREAM_STREAM, self._watch),
+            )
+        }
+        await Listener(methods, KEEPALIVE_SECONDS, self._peers.holder).run(listening, tls)
+
+    async def _guard(self, answer: Callable[[Any, Any, Any], Awaitable[None]], stream: Any) -> None:
+        certificate = stream.peer.cert()
+        peer = self._peers.admit(certificate)
+        if self._calls[peer] >= MOST_CALLS:
+            raise GRPCError(Status.UNAVAILABLE, f"{MOST_CALLS} calls of {peer} are under way")
+        self._calls[peer] += 1
+        try:
+            with bounded_requests(stream):
+                if (request := await stream.recv_message()) is None:
+                    raise GRPCError(Status.INVALID_ARGUMENT, "there is no request")
+                self._peers.admit(certificate)  # it may have held the request back
+                await answer(stream, request, certificate)
+        except DecodeError as error:
+            raise GRPCError(Status.INVALID_ARGUMENT, "the request can't be read") from error
+        except Compacted as error:
+            raise GRPCError(Status.OUT_OF_RANGE, "required revision has been compacted") from error
+        except KvstoreRefused as error:
+            raise GRPCError(Status[error.status], str(error)) from error
+        except (Unavailable, KvstoreError, grpc.aio.AioRpcError) as error:
+            raise GRPCError(Status.UNAVAILABLE, "the gateway's etcd doesn't answer") from error
+        finally:
+            self._calls[peer] -= 1
+
+    async def _range(self, stream: Any, asked: Any, _: Any) -> None:
+        request = confine_range(asked, self._export)
+        self._channel.begin_history()  # a restore is for the follower to find out
+        await stream.send_message(await self._channel.call("KV/Range", request, "RangeResponse", idempotent=True))
+
+    async def _status(self, stream: Any, *_: Any) -> None:
+        request = message("StatusRequest")()
+        status = await self._channel.call("Maintenance/Status", request, "StatusResponse", idempotent=True)
+        await stream.send_message(message("StatusResponse")(header=status.header, version=status.version))
+
+    async def _watch(self, stream: Any, asked: Any, certificate: Any) -> None:
+        request = confine_watch(asked, self._export, is_first=True)
+        endpoint, watch = self._channel.open_stream("Watch/Watch", "WatchRequest", "WatchResponse")
+
+        async def ask() -> None:
+            await watch.write(request)
+            async for question in stream:
+                await watch.write(confine_watch(question, self._export, is_first=False))
+                await asyncio.sleep(QUESTION_SECONDS)
+
+        async def tell() -> None:
+            while (response := await watch.read()) is not grpc.aio.EOF:
+                self._peers.admit(certificate)
+                await stream.send_message(response)
+
+        ways = [asyncio.create_task(way(), name=f"gateway {way.__name__}") for way in (ask, tell)]
+        try:
+            for ended in (await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED))[0]:
+                ended.result()
+        except (grpc.aio.AioRpcError, asyncio.InvalidStateError) as error:
+            self._channel.leave_endpoint(endpoint)
+            raise Unavailable("etcd", "the watch broke") from error
+        finally:
+            for way in ways:
+                way.cancel()
+            watch.cancel()
+            await asyncio.gather(*ways, return_exceptions=True)
