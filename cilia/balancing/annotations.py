@@ -20,9 +20,23 @@ MAGLEV_SIZE: Final = "service.cilia.io/maglev-table-size"
 NO_BACKEND: Final = "service.cilia.io/no-backend-response"
 CHECK: Final = "service.cilia.io/health-check"
 WEIGHT: Final = "service.cilia.io/weight"
+GLOBAL: Final = "service.cilium.io/global"
+SHARED: Final = "service.cilium.io/shared"
+AFFINITY: Final = "service.cilium.io/affinity"
+CLUSTERS: Final = "service.cilia.io/clusters"
+FORMER_NAMES: Final = {
+    GLOBAL: "io.cilium/global-service",
+    SHARED: "io.cilium/shared-service",
+    AFFINITY: "io.cilium/service-affinity",
+}
+"""Cilium's names before 1.13, which count where the present ones are missing."""
+OF_MESH: Final = (*FORMER_NAMES, *FORMER_NAMES.values(), CLUSTERS)
 OF_CHECKS: Final = tuple(f"{CHECK}-{each}" for each in ("path", "port", "interval", "timeout", "rise", "fall"))
 OF_IPAM: Final = (IPS, SHARING_KEY, SHARING_NAMESPACES, POOL)
-OF_SERVICES: Final = (ALGORITHM, FORWARDING, RANGES_POLICY, MAGLEV_SIZE, NO_BACKEND, CHECK, *OF_CHECKS, *OF_IPAM)
+OF_SERVICES: Final = (
+    *(ALGORITHM, FORWARDING, RANGES_POLICY, MAGLEV_SIZE, NO_BACKEND, CHECK),
+    *(*OF_CHECKS, *OF_IPAM, *OF_MESH),
+)
 _DOMAINS: Final = ("service.cilium.io", "lbipam.cilium.io", "service.cilia.io", "cilia.io")
 _DURATION: Final = re.compile(r"([0-9]{1,7}(?:\.[0-9]{1,3})?)(ms|s|m)")
 _MILLISECONDS: Final = {"ms": 1, "s": 1000, "m": 60_000}

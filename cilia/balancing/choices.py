@@ -1,16 +1,17 @@
-"""Choices of a service that hold for all its ports: algorithm, affinity, ranges, checks."""
+"""Choices of a service that hold for all its ports: algorithm, affinity, ranges, checks, mesh."""
 
 import re
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, TypeVar
 
 from cilia.balancing import annotations as names
 from cilia.balancing.addresses import read_network
 from cilia.balancing.annotations import as_list, as_number, read_seconds
-from cilia.balancing.fields import choose, forbid, read_port
+from cilia.balancing.fields import choose, forbid, read_label, read_port
 from cilia.contracts.protocols import IpProtocol
 from cilia.contracts.services import (
     MAGLEV_SIZES,
+    Affinity,
     Algorithm,
     Balancing,
     Forwarding,
@@ -20,9 +21,14 @@ from cilia.contracts.services import (
 )
 from cilia.policy.language.documents import Field, Mapping, read_each
 
+T = TypeVar("T")
+
 AFFINITY_SECONDS: Final = 10_800
 MOST_AFFINITY_SECONDS: Final = 86_400
 MOST_RANGES: Final = 1024
+MOST_CLUSTERS: Final = 255
+_AFFINITIES: Final = {each.value: each for each in Affinity}
+_TRUTHS: Final = {"true": True, "false": False}
 _ALGORITHMS: Final = {each.value: each for each in Algorithm}
 _FORWARDINGS: Final = {each.value: each for each in Forwarding}
 _PREFERENCES: Final = {each.value: each for each in Preference if each} | {"PreferClose": Preference.SAME_ZONE}
@@ -50,7 +56,26 @@ def read_balancing(spec: Mapping, annotations: Mapping, ports: Sequence[ServiceP
         rejects=choose(annotations, names.NO_BACKEND, {"reject": True, "drop": False}, True),
         forwarding=choose(annotations, names.FORWARDING, _FORWARDINGS, usual.forwarding),
         check=_check(annotations, ports),
+        is_global=_of_mesh(annotations, names.GLOBAL, _TRUTHS, usual.is_global),
+        is_shared=_of_mesh(annotations, names.SHARED, _TRUTHS, usual.is_shared),
+        cluster_affinity=_of_mesh(annotations, names.AFFINITY, _AFFINITIES, usual.cluster_affinity),
+        clusters=annotations.read(names.CLUSTERS, _clusters, usual.clusters),
     )
+
+
+def _of_mesh(annotations: Mapping, key: str, choices: dict[str, T], default: T) -> T:
+    """Read a word as Cilium does: by its former name too, and in small or capital letters."""
+    at = annotations.get(key) or annotations.get(names.FORMER_NAMES[key])
+    if at is None:
+        return default
+    return choices[at.text().lower() if at.text().lower() in choices else at.one_of(tuple(choices))]
+
+
+def _clusters(at: Field) -> tuple[str, ...]:
+    given = as_list(at)
+    if len(given) > MOST_CLUSTERS or not all(each.value for each in given):
+        at.refuse(f"must be 1 to {MOST_CLUSTERS} names of clusters, with commas between them")
+    return tuple(sorted(set(read_each(given, read_label))))
 
 
 def _affinity(spec: Mapping) -> int:

@@ -114,6 +114,8 @@ class Balancing(Row, frozen=True):
     is_shared: bool = True
     """Remote clusters get its backends, if it is global."""
     cluster_affinity: Affinity = Affinity.NONE
+    clusters: tuple[str, ...] = ()
+    """Remote clusters whose backends it takes, if it is global; empty: all."""
 
 
 class ServicePort(Row, frozen=True):

@@ -9,6 +9,7 @@ from cilia.balancing.parse import parse_objects
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.service_objects import ListedBackend, PoolSpec, ServiceSpec, SliceSpec
 from cilia.contracts.services import (
+    Affinity,
     Algorithm,
     BackendState,
     Balancing,
@@ -143,6 +144,22 @@ def test_so_are_its_slice_and_its_pool() -> None:
         selector="io.kubernetes.service.namespace in (shop),tier in (front)",
         announces=True,
     )
+
+
+@pytest.mark.parametrize(
+    ("notes", "wanted"),
+    [
+        ("service.cilium.io/global: 'True', service.cilium.io/affinity: none", Balancing(is_global=True)),
+        ("service.cilium.io/global: 'false', io.cilium/global-service: 'true'", Balancing()),
+        (
+            "io.cilium/global-service: 'true', io.cilium/shared-service: 'false', io.cilium/service-affinity: Remote",
+            Balancing(is_global=True, is_shared=False, cluster_affinity=Affinity.REMOTE),
+        ),
+        ("service.cilia.io/clusters: 'west, east,west'", Balancing(clusters=("east", "west"))),
+    ],
+)
+def test_the_annotations_of_a_mesh_are_read_as_cilium_does(notes: str, wanted: Balancing) -> None:
+    assert read(service(notes=notes)).balancing == wanted
 
 
 def test_what_kubectl_prints_is_read_and_a_new_resource_version_is_no_change() -> None:

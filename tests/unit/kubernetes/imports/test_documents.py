@@ -9,7 +9,7 @@ from msgspec.json import encode
 from cilia.balancing.parse import parse_objects
 from cilia.contracts.service_objects import ListedBackend, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.service_parts import read_part
-from cilia.contracts.services import BackendState
+from cilia.contracts.services import Affinity, BackendState, Balancing
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import listed_prefixes
 from cilia.policy.language.parse import parse_policies
@@ -113,13 +113,21 @@ def test_what_kube_proxy_passes_by_has_no_document(body: Json) -> None:
 
 
 def test_what_is_left_out_of_a_service_is_said() -> None:
-    annotations = {"service.cilium.io/global": "true", "example.com/owner": "ann"}
+    annotations = {"service.cilium.io/node": "edge", "example.com/owner": "ann"}
     found = read(marked(service(ports=[*service()["spec"]["ports"], SCTP]), annotations=annotations))
     assert found.document == read(service()).document
     assert found.omissions == (
         "port 2905/SCTP is not balanced; TCP and UDP are",
-        "the annotation service.cilium.io/global has no effect",
+        "the annotation service.cilium.io/node has no effect",
     )
+
+
+@pytest.mark.parametrize("name", ["service.cilium.io/global", "io.cilium/global-service"])
+def test_a_service_of_kubernetes_may_be_global(name: str) -> None:
+    found = read(marked(service(), annotations={name: "true", "service.cilium.io/affinity": "local"}))
+    (stored,) = parse_objects(found.document, is_imported=True)
+    assert isinstance(stored.spec, ServiceSpec)
+    assert (stored.spec.balancing, found.omissions) == (Balancing(is_global=True, cluster_affinity=Affinity.LOCAL), ())
 
 
 def test_what_doesnt_concern_an_owner_changes_no_document() -> None:
