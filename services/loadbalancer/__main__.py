@@ -59,9 +59,17 @@ def _measure(cache: Cache) -> Metrics:
     metrics.gauge("services_pending", "services that lack a LoadBalancer address", lambda: len(cache.catalog.pending))
     metrics.gauge("service_backends", "backends of all services", lambda: len(cache.tables.backends))
     metrics.gauge(
+        "service_backends_left_out",
+        "backends of remote clusters that find no room in the nodes' maps",
+        lambda: sum(cache.tables.left_out.values()),
+    )
+    metrics.gauge(
         "service_map_share",
         "share of a node's fullest map of services that is needed, at most",
-        lambda: max(entries / each.max_entries for each, entries in zip(MAPS, cache.tables.demand, strict=True)),
+        lambda: max(
+            (own + remote) / each.max_entries
+            for each, own, remote in zip(MAPS, cache.tables.demand, cache.tables.quota.demand, strict=True)
+        ),
     )
     measure_unreadable(metrics, cache.unreadable)
     return metrics

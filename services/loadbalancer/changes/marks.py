@@ -30,9 +30,7 @@ def plan_mark(keys: OwnKeys, request: MarkBackend, cache: Cache) -> Steps[Plan]:
         raise BadObject(key, "weight", request.weight, "is not from 0 to 65535")
     with suppress(ValueError):
         wanted = address_at(number_of(wanted))
-    members = [
-        each for each in cache.tables.rosters[name] if wanted and wanted in (each.listed.address, each.listed.pod)
-    ]
+    members = [each for each in cache.tables.rosters[name] if wanted and wanted in (each.listed.address, each.pod_name)]
     if not members:
         raise Missing(key, "backend", request.backend, "is none of its backends")
     writes, warnings = {}, set()
@@ -98,4 +96,4 @@ def _has_others(cache: Cache, key: BackendKey, failing: Collection[BackendKey]) 
     roster = cache.tables.rosters[key.service]
     others = (each for at in roster.members if family_of(at) == family_of(key.address) for each in roster.at(at))
     rows = (cache.tables.backends[each] for each in others if each != key and each not in failing)
-    return any(row.state is BackendState.ACTIVE and row.weight for row in rows)
+    return any(row.state is BackendState.ACTIVE and row.weight and not row.cluster for row in rows)

@@ -3,8 +3,10 @@
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from cilia.balancing.annotations import GLOBAL
 from cilia.contracts.labels import DEFAULT_SOURCE, Label
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec, SliceSpec
+from cilia.contracts.services import Affinity
 from cilia.label_filter import read_label_filter
 from cilia.pace import Steps
 from services.loadbalancer.allocation.draft import Draft
@@ -45,6 +47,9 @@ def _of_object(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) -> Ite
         return
     if service.pending:
         yield f"it is pending: {service.pending}"
+    choices = service.balancing
+    if not choices.is_global and (choices.clusters or choices.cluster_affinity is not Affinity.NONE):
+        yield f"it has no backends of other clusters: that needs {GLOBAL}: 'true'"
     if former := cache.tables.services.get(service_of(spec)):
         for address in sorted(
             {*former.cluster_ips, *former.balancer_ips} - {*service.cluster_ips, *service.balancer_ips}

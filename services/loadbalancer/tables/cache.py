@@ -19,6 +19,7 @@ from services.loadbalancer.state.index import assign
 from services.loadbalancer.state.pods import Pods, read_terms
 from services.loadbalancer.state.readers import PodPool, read_allocation, read_endpoint, read_object
 from services.loadbalancer.state.records import Head, Mark, OwnKeys
+from services.loadbalancer.state.remotes import Remotes, read_draining, read_shared
 from services.loadbalancer.state.topology import Site, Topology
 from services.loadbalancer.tables.derivation import Derivation, Difference
 from services.loadbalancer.tables.members import checked_address
@@ -52,6 +53,8 @@ class Cache:
             keys.nodes: self._fold_node,
             keys.stale: self._fold_staleness,
             keys.pools: self._fold_pod_pool,
+            keys.remote_backends: self._fold_shared,
+            keys.standings: self._fold_standing,
         }
         self.prefixes = tuple(self._folds)
         self.clear()
@@ -59,8 +62,8 @@ class Cache:
     def clear(self) -> None:
         """Forget everything; the whole state follows."""
         self.unreadable.clear()
-        self.catalog, self.pods, self.topology = Catalog(), Pods(), Topology()
-        self.tables = Derivation(self.catalog, self.pods, self.topology)
+        self.catalog, self.pods, self.topology, self.remotes = Catalog(), Pods(), Topology(), Remotes()
+        self.tables = Derivation(self.catalog, self.pods, self.topology, self.remotes)
         self.pod_pools: dict[str, PodPool] = {}
         self.head, self.precedence = Head(), 0
         self.head_record: Record | None = None
@@ -131,3 +134,15 @@ class Cache:
 
     def _fold_pod_pool(self, name: str, event: Event) -> None:
         assign(self.pod_pools, name, self._read(event, PodPool.read))
+
+    def _fold_shared(self, key: str, event: Event) -> None:
+        cluster, _, rest = key.partition("/")
+        service, _, address = rest.rpartition("/")
+        old, new = self.remotes.backends[service].get((cluster, address)), self._read(event, partial(read_shared, key))
+        self.remotes.backends.set(service, (cluster, address), new)
+        self.tables.move_shared(service, cluster, old, new)
+
+    def _fold_standing(self, cluster: str, event: Event) -> None:
+        if bool(self._read(event, read_draining)) != (cluster in self.remotes.draining):
+            self.remotes.draining ^= {cluster}
+            self.tables.touch_cluster(cluster)

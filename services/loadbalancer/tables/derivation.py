@@ -1,5 +1,5 @@
 """Derivation of both tables. Events say what is out of date, and ``settle`` derives that anew: a
-service if its objects or marks changed, single addresses for a pod or a node.
+service if its objects or marks changed, single addresses for a pod, a node or a remote backend.
 """
 
 from bisect import bisect_left, insort
@@ -8,15 +8,18 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.services import Backend, BackendKey, Service, ServiceType
 from cilia.pace import Steps
 from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
 from services.loadbalancer.state.index import Index, assign
 from services.loadbalancer.state.pods import Pod, Pods
+from services.loadbalancer.state.remotes import Remotes
 from services.loadbalancer.state.spans import Span
 from services.loadbalancer.state.topology import Topology
 from services.loadbalancer.tables.demand import NO_DEMAND, Demand, demand_of, exchange
-from services.loadbalancer.tables.members import members_of, pod_members
+from services.loadbalancer.tables.members import Member, members_of, pod_members, remote_members
+from services.loadbalancer.tables.quota import Quota
 from services.loadbalancer.tables.roster import Roster
 
 FROZEN: Final = Service(
@@ -45,15 +48,19 @@ class Derivation:
         outdated: Services whose rosters are to be made anew.
         suspects: Services that may have marks of former backends.
         frozen: Services whose row is FROZEN.
+        demand: Entries that this cluster's own services and backends take; ``quota`` has the rest.
+        left_out: Service -> number of its remote backends that find no room.
     """
 
-    def __init__(self, catalog: Catalog, pods: Pods, topology: Topology) -> None:
-        self._catalog, self._pods, self._topology = catalog, pods, topology
+    def __init__(self, catalog: Catalog, pods: Pods, topology: Topology, remotes: Remotes) -> None:
+        self._catalog, self._pods, self._topology, self._remotes = catalog, pods, topology, remotes
         self.services: dict[str, Service] = {}
         self.backends: dict[BackendKey, Backend] = {}
         self.rosters: dict[str, Roster] = {}
         self.demands: dict[str, Demand] = {}
         self.demand = NO_DEMAND
+        self.quota = Quota()
+        self.left_out: dict[str, int] = {}
         self.outdated: set[str] = set()
         self.frozen: set[str] = set()
         self.suspects: dict[str, bool] = {}
@@ -80,14 +87,27 @@ class Derivation:
             for name in self._pods.services_of(pod[0].identity):
                 if name not in self.outdated:
                     for member in pod_members(self.rosters[name].service, pod):
-                        move(self.rosters[name], member)
-                        self.touch(name, (member.listed.address,))
+                        self.touch(name, move(self.rosters[name], member))
+
+    def move_shared(self, name: str, cluster: str, old: SharedBackend | None, new: SharedBackend | None) -> None:
+        """Take the change of a backend that a remote cluster shares into its service's roster."""
+        if name in self.rosters and name not in self.outdated:
+            for shared, move in ((old, Roster.remove), (new, Roster.add)):
+                for member in remote_members(self.rosters[name].service, cluster, shared) if shared else ():
+                    self.touch(name, move(self.rosters[name], member))
+
+    def touch_cluster(self, cluster: str) -> None:
+        """Have the rows of a remote cluster's backends derived anew."""
+        for name in self.quota.ceilings:
+            if (queues := self.rosters[name].queues) and (addresses := list(queues.addresses_of(cluster))):
+                self.touch(name, addresses)
 
     def settle(self) -> Steps[Difference]:
         """Bring the tables up to date."""
         difference = Difference({}, {})
         for name in sorted(self.outdated):
             yield from self._enrol(name)
+        yield from self._ration()
         for name, addresses in self._touched.items():
             for address in sorted(addresses):
                 self._derive_backends(name, address, difference.backends)
@@ -107,14 +127,43 @@ class Derivation:
             for member in members_of(spec, roster.service, self._catalog.slices[name].values(), self._pods):
                 roster.add(member)
                 yield
+            for (cluster, _), shared in self._remotes.backends[name].items() if roster.queues else ():
+                for member in remote_members(roster.service, cluster, shared):
+                    roster.add(member)
+                yield
             self.touch(name, roster.members)
         yield
 
+    def _ration(self) -> Steps[None]:
+        """Count what the changed services take of the maps; remote backends get what is left."""
+        for name in self._touched:
+            roster = self.rosters.get(name)
+            demand = demand_of(roster.service, roster.targets) if roster else None
+            self.demand = exchange(self.demand, self.demands.get(name, NO_DEMAND), demand or NO_DEMAND)
+            assign(self.demands, name, demand)
+            if roster and roster.queues:
+                self.quota.claim(name, roster.service, roster.queues, roster.own)
+            else:
+                self.quota.release(name)
+                self.left_out.pop(name, None)
+            yield
+        is_new = self.quota.fit(self.demand)
+        for name in list(self.quota.ceilings if is_new else filter(self.quota.ceilings.__contains__, self._touched)):
+            if queues := self.rosters[name].queues:
+                if addresses := queues.set_limit(self.quota.limit_of(name)):
+                    self.touch(name, addresses)
+                assign(self.left_out, name, queues.left_out or None)
+            yield
+
+    def _row(self, roster: Roster, member: Member) -> Backend:
+        marks = self._catalog.marks[roster.name]
+        if member.cluster:
+            return roster.remote_row(member, marks, self._remotes.draining)
+        return roster.row(member, marks, self._topology)
+
     def _derive_backends(self, name: str, address: str, changed: dict[BackendKey, Backend | None]) -> None:
-        roster, marks = self.rosters.get(name), self._catalog.marks[name]
-        rows = (
-            {key: roster.row(each, marks, self._topology) for key, each in roster.at(address).items()} if roster else {}
-        )
+        roster = self.rosters.get(name)
+        rows = {key: self._row(roster, each) for key, each in roster.at(address).items()} if roster else {}
         points = roster.points(address) if roster else ()
         old_keys, old_points = self._derived[name].get(address, ((), ()))
         for key in (*old_keys, *rows):
@@ -129,20 +178,17 @@ class Derivation:
         self._derived.set(name, address, (tuple(rows), points) if rows else None)
 
     def _derive_service(self, name: str, changed: dict[str, Service | None]) -> None:
-        row, demand = None, None
+        row = None
         if roster := self.rosters.get(name):
             row = replace(
-                roster.service, has_backends=bool(roster.members), announced_ips=self._announced(roster.service)
+                roster.service, has_backends=bool(self._derived[name]), announced_ips=self._announced(roster.service)
             )
-            demand = demand_of(row, roster.targets)
         elif name in self._catalog.specs or key_of(name) in self._catalog.damaged:
             row = FROZEN
         (self.frozen.add if row is FROZEN else self.frozen.discard)(name)
         if self.services.get(name) != row:
             assign(self.services, name, row)
             changed[name] = row
-        self.demand = exchange(self.demand, self.demands.get(name, NO_DEMAND), demand or NO_DEMAND)
-        assign(self.demands, name, demand)
         assign(self.suspects, name, bool(self._catalog.marks[name]) or None)
 
     def _announced(self, service: Service) -> tuple[str, ...]:

@@ -1,10 +1,13 @@
-"""Members of a service: its backends as pods, its own list and its slices name them."""
+"""Members of a service: its backends as pods, its own list, its slices and remote clusters
+name them.
+"""
 
 from collections.abc import Iterable, Iterator
 from typing import Final
 
 from msgspec import Struct
 
+from cilia.contracts.mesh import SharedBackend, remote_node
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.service_objects import ListedBackend, ServiceSpec, SliceSpec
 from cilia.contracts.services import BackendState, Service, ServicePort
@@ -19,7 +22,7 @@ SEVERITY: Final = (
     BackendState.UNREADY,
     BackendState.MAINTENANCE,
 ).index
-BY_SELECTOR, BY_SLICE, BY_HAND = range(3)
+BY_MESH, BY_SELECTOR, BY_SLICE, BY_HAND = range(4)
 
 
 class Member(Struct, frozen=True, gc=False):
@@ -33,6 +36,13 @@ class Member(Struct, frozen=True, gc=False):
     """Rank among those with one address and the same ports: by hand before a slice before the
     selector, the fitter of two in slices, the later of two pods.
     """
+    cluster: str = ""
+    """Remote cluster that shares it; empty: it is ours."""
+
+    @property
+    def pod_name(self) -> str:
+        """Name by which people mean its pod: a remote one's begins with ``<cluster>/``."""
+        return f"{self.cluster}/{self.listed.pod}" if self.cluster and self.listed.pod else self.listed.pod
 
     @property
     def targets(self) -> int:
@@ -74,6 +84,16 @@ def pod_members(service: Service, pod: Pod) -> Iterator[Member]:
     for address in filter(None, (row.ipv4, row.ipv6)):
         if _serves(service, address, ports):
             yield Member(ListedBackend(address, node=row.node, pod=row.name), ports, tag, (BY_SELECTOR, revision, tag))
+
+
+def remote_members(service: Service, cluster: str, shared: SharedBackend) -> Iterator[Member]:
+    """Yield a remote backend, if a service wants that cluster's and has one of its ports."""
+    choices, offered = service.balancing, {(name, protocol): port for name, protocol, port in shared.ports}
+    ports = tuple(offered.get((port.name, port.protocol), 0) for port in service.ports)
+    if choices.is_global and cluster in (choices.clusters or (cluster,)) and _serves(service, shared.address, ports):
+        node = shared.node and remote_node(cluster, shared.node.rpartition("/")[2])
+        listed = ListedBackend(shared.address, 0, shared.state, shared.weight, node, shared.zone, shared.pod)
+        yield Member(listed, ports, f"{service.id},{shared.address},{shared.pod},{cluster}", (BY_MESH, 0, ""), cluster)
 
 
 def _serves(service: Service, address: str, ports: tuple[int, ...]) -> bool:

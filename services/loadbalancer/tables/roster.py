@@ -1,6 +1,6 @@
 """Roster of one service: its members and the rows that they give, address by address."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from operator import attrgetter
 from typing import Final
 
@@ -10,6 +10,7 @@ from services.loadbalancer.state.records import Mark
 from services.loadbalancer.state.spans import number_of
 from services.loadbalancer.state.topology import Topology, node_point, ring_point
 from services.loadbalancer.tables.members import SEVERITY, Member
+from services.loadbalancer.tables.quota import Queues
 
 CHECKED: Final = (BackendState.ACTIVE, BackendState.TERMINATING)
 UNMARKED: Final = Mark()
@@ -18,44 +19,54 @@ UNMARKED: Final = Mark()
 class Roster:
     """Members by address."""
 
-    __slots__ = ("members", "name", "service", "targets")
+    __slots__ = ("members", "name", "own", "queues", "service", "targets")
 
     def __init__(self, name: str, service: Service) -> None:
         self.name, self.service = name, service
         self.members: dict[str, tuple[Member, ...]] = {}
-        self.targets = 0
-        """Number of all members' ports."""
+        self.own = self.targets = 0
+        """Numbers of this cluster's members, and of their ports."""
+        self.queues = Queues() if service.balancing.is_global else None
 
     def __iter__(self) -> Iterator[Member]:
         return (member for members in self.members.values() for member in members)
 
-    def add(self, member: Member) -> None:
-        """Take a member in."""
+    def add(self, member: Member) -> list[str]:
+        """Take a member in; return the addresses whose rows that may change."""
         self.members[member.listed.address] = (*self.members.get(member.listed.address, ()), member)
-        self.targets += member.targets
+        if self.queues and member.cluster:
+            return [member.listed.address, *self.queues.add(member)]
+        self.own, self.targets = self.own + 1, self.targets + member.targets
+        return [member.listed.address]
 
-    def remove(self, member: Member) -> None:
-        """Let a member go."""
+    def remove(self, member: Member) -> list[str]:
+        """Let a member go; return the addresses whose rows that may change."""
         others = list(self.members[member.listed.address])
         others.remove(member)
         assign(self.members, member.listed.address, tuple(others) or None)
-        self.targets -= member.targets
+        if self.queues and member.cluster:
+            return [member.listed.address, *self.queues.remove(member)]
+        self.own, self.targets = self.own - 1, self.targets - member.targets
+        return [member.listed.address]
 
     def at(self, address: str) -> dict[BackendKey, Member]:
-        """Return the members that count at an address."""
+        """Return the members that count at an address: ours, or else the first remote cluster's."""
         ranked = sorted(self.members.get(address, ()), key=attrgetter("rank"))
+        if self.queues:
+            remote = (each for each in ranked if each.cluster and self.queues.admits(each))
+            ranked = [each for each in ranked if not each.cluster] or sorted(remote, key=attrgetter("cluster"))[:1]
         return {BackendKey(self.name, address, member.ports): member for member in ranked}
 
     def points(self, address: str) -> tuple[int, ...]:
         """Return the points of the topology on which the rows of an address depend."""
-        nodes = {member.listed.node for member in self.members.get(address, ())}
+        nodes = {member.listed.node for member in self.members.get(address, ()) if not member.cluster}
         points = tuple(node_point(node) if node else number_of(address) for node in nodes)
         return (*points, ring_point(address)) if points and self.service.balancing.check else points
 
     def tags(self) -> set[str]:
         """Return the tags whose marks have a meaning."""
         checked = self if self.service.balancing.check else ()
-        return {member.tag for member in self} | {member.health_tag for member in checked}
+        return {member.tag for member in self} | {member.health_tag for member in checked if not member.cluster}
 
     def row(self, member: Member, marks: Mapping[str, tuple[Mark, int]], topology: Topology) -> Backend:
         """Return a member's row; of all that is said of its state, the worst holds."""
@@ -72,4 +83,18 @@ class Roster:
             for_zones=listed.for_zones,
             for_nodes=listed.for_nodes,
             checker=topology.checker_of(node, listed.address) if is_checked else "",
+        )
+
+    def remote_row(self, member: Member, marks: Mapping[str, tuple[Mark, int]], draining: Container[str]) -> Backend:
+        """Return a remote member's row; its home checks it, and may drain."""
+        listed, (mark, _) = member.listed, marks.get(member.tag, (UNMARKED, 0))
+        of_cluster = BackendState.TERMINATING if member.cluster in draining else BackendState.ACTIVE
+        return Backend(
+            generation=self.service.generation,
+            state=max(listed.state, mark.state, of_cluster, key=SEVERITY),
+            weight=listed.weight if mark.weight is None else mark.weight,
+            node=listed.node,
+            zone=listed.zone,
+            pod=listed.pod,
+            cluster=member.cluster,
         )

@@ -1,0 +1,52 @@
+"""Remote clusters, as the service mesh stores them: the backends that they share, and who drains.
+
+Whether an address is a cluster's to share was decided when its row was stored.
+"""
+
+from typing import Final
+
+from msgspec.json import decode
+
+from cilia.contracts.mesh import SharedBackend, Standing
+from cilia.contracts.names import is_label, is_subdomain
+from services.loadbalancer.state.index import Index
+from services.loadbalancer.state.spans import address_at, number_of
+
+LONGEST_NAME: Final = 253
+
+
+def read_shared(key: str, value: bytes) -> SharedBackend:
+    """Read the backend under ``<cluster>/<namespace>/<name>/<address>``.
+
+    Raises:
+        ValueError: It is another than its key names, or agents would fail at it.
+    """
+    found, (cluster, _, rest) = decode(value, type=SharedBackend), key.partition("/")
+    if not is_label(cluster) or rest != f"{found.service}/{found.address}":
+        raise ValueError(f"it is {found.address} of {found.service}")
+    if address_at(number_of(found.address)) != found.address:
+        raise ValueError(f"{found.address} is not written as usual")
+    if not all(0 <= number <= 0xFFFF for number in (found.weight, *(port for _, _, port in found.ports))):
+        raise ValueError("it has a port or a weight beyond 16 bits")
+    if found.pod and not is_subdomain(found.pod):  # it becomes part of the key of a mark
+        raise ValueError("its pod has no name")
+    if max(len(found.node), len(found.zone)) > LONGEST_NAME:
+        raise ValueError(f"its node or zone has more than {LONGEST_NAME} characters")
+    return found
+
+
+def read_draining(value: bytes) -> bool:
+    """Read whether a cluster drains."""
+    return decode(value, type=Standing).is_draining
+
+
+class Remotes:
+    """Backends of all remote clusters, whether or not a service here has a use for them.
+
+    Attributes:
+        backends: By service, and by cluster and address.
+    """
+
+    def __init__(self) -> None:
+        self.backends = Index[str, tuple[str, str], SharedBackend]()
+        self.draining: set[str] = set()

@@ -1,0 +1,133 @@
+"""Quota of remote backends: nobody here admits them, so they get the room that is left.
+
+Together with ours they fill half of each map at most; the other half is for changes. While they
+don't fit, every cluster has the same *limit* for each service and family, the greatest power of two
+with which they do. So the cluster that shares most loses first, and one that shares a flood takes
+nothing from a modest one. The limit depends on the state alone, since replicas must agree.
+"""
+
+from bisect import bisect_left, insort
+from collections.abc import Iterator
+from typing import Final
+
+from cilia.contracts.services import MOST_BACKENDS, Service
+from services.loadbalancer.state.index import assign
+from services.loadbalancer.state.spans import family_of
+from services.loadbalancer.tables.demand import MAPS, NO_DEMAND, Demand, demand_of, exchange
+from services.loadbalancer.tables.members import SEVERITY, Member
+
+LIMITS: Final = (0, *(1 << bits for bits in range(17)))
+Demands = tuple[Demand, ...]
+"""Demand under each of LIMITS."""
+NO_DEMANDS: Final[Demands] = (NO_DEMAND,) * len(LIMITS)
+
+
+class Queues:
+    """Remote members of one service: a queue for each cluster and family, the fittest in front.
+
+    Attributes:
+        limit: Number of each queue's members that get rows.
+        counts: Number of all members that would, under each of LIMITS.
+    """
+
+    def __init__(self) -> None:
+        self._queues: dict[tuple[str, int], list[tuple[int, str]]] = {}
+        self._length = self.limit = 0
+        self.counts = [0] * len(LIMITS)
+
+    @property
+    def left_out(self) -> int:
+        """Number of members beyond the limit."""
+        return self._length - self.counts[LIMITS.index(self.limit)]
+
+    def add(self, member: Member) -> list[str]:
+        """Take a member in; return the address of the one that it may have displaced."""
+        queue = self._queues.setdefault(_queue_of(member), [])
+        insort(queue, _place_of(member))
+        self._count(len(queue), 1)
+        return [address for _, address in queue[self.limit : self.limit + 1]]
+
+    def remove(self, member: Member) -> list[str]:
+        """Let a member go; return the address of the one that may have moved up."""
+        queue = self._queues[_queue_of(member)]
+        self._count(len(queue), -1)
+        moved = [address for _, address in queue[self.limit : self.limit + 1]]
+        del queue[bisect_left(queue, _place_of(member))]
+        assign(self._queues, _queue_of(member), queue or None)
+        return moved
+
+    def set_limit(self, limit: int) -> list[str]:
+        """Take another limit; return the addresses that it concerns."""
+        low, high = sorted((self.limit, limit))
+        self.limit = limit
+        return [address for queue in self._queues.values() for _, address in queue[low:high]] if low < high else []
+
+    def admits(self, member: Member) -> bool:
+        """Tell whether a member is within the limit."""
+        return bisect_left(self._queues[_queue_of(member)], _place_of(member)) < self.limit
+
+    def addresses_of(self, cluster: str) -> Iterator[str]:
+        """Yield the addresses that a cluster has within the limit."""
+        for family in (4, 6):
+            yield from (address for _, address in self._queues.get((cluster, family), ())[: self.limit])
+
+    def _count(self, length: int, step: int) -> None:
+        self._length += step
+        for level in range(bisect_left(LIMITS, length), len(LIMITS)):
+            self.counts[level] += step
+
+
+def _queue_of(member: Member) -> tuple[str, int]:
+    return member.cluster, family_of(member.listed.address)
+
+
+def _place_of(member: Member) -> tuple[int, str]:
+    return SEVERITY(member.listed.state), member.listed.address
+
+
+class Quota:
+    """Demands of all services' remote members.
+
+    Attributes:
+        level: Index of the limit that is in force.
+        ceilings: Service -> index of the greatest limit with which it has MOST_BACKENDS at most.
+    """
+
+    def __init__(self) -> None:
+        self.level = len(LIMITS) - 1
+        self.ceilings: dict[str, int] = {}
+        self._demands: dict[str, Demands] = {}
+        self._total = NO_DEMANDS
+
+    @property
+    def demand(self) -> Demand:
+        """Entries that remote backends take, at most."""
+        return self._total[self.level]
+
+    def limit_of(self, name: str) -> int:
+        """Return the limit of a service's queues."""
+        return LIMITS[min(self.level, self.ceilings[name])]
+
+    def claim(self, name: str, service: Service, queues: Queues, own: int) -> None:
+        """Take the demands of a service that has ``own`` members of this cluster."""
+        ceiling = max(level for level, count in enumerate(queues.counts) if count <= max(MOST_BACKENDS - own, 0))
+        counts, bare = [min(count, queues.counts[ceiling]) for count in queues.counts], demand_of(service, 0)
+        demands = {
+            count: exchange(NO_DEMAND, bare, demand_of(service, count * len(service.ports))) for count in {*counts}
+        }
+        self.release(name)
+        self.ceilings[name], self._demands[name] = ceiling, tuple(map(demands.__getitem__, counts))
+        self._total = tuple(map(exchange, self._total, NO_DEMANDS, self._demands[name]))
+
+    def release(self, name: str) -> None:
+        """Forget a service's demands."""
+        if self.ceilings.pop(name, None) is not None:
+            self._total = tuple(map(exchange, self._total, self._demands.pop(name), NO_DEMANDS))
+
+    def fit(self, own: Demand) -> bool:
+        """Choose the limit beside this cluster's own demand; tell whether it is another now."""
+        room = [max(layout.max_entries // 2 - entries, 0) for layout, entries in zip(MAPS, own, strict=True)]
+        before, self.level = self.level, len(LIMITS) - 1
+        while any(entries > free for entries, free in zip(self.demand, room, strict=True)):
+            self.level -= 1
+        return self.level != before
