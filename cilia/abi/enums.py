@@ -9,6 +9,7 @@ class BackendFlag(IntEnum):
     IN_CLUSTER_SET = 1
     IN_LOCAL_SET = 2
     KEEPS_FLOWS = 4
+    IS_REMOTE = 8
 
 
 class ChangePart(IntEnum):

@@ -44,7 +44,7 @@ class MarkBackend(AuthoredMessage, frozen=True):
     service: str
     """``namespace/name``."""
     backend: str
-    """Its address, or the name of its pod."""
+    """Its address, or the name of its pod; of a remote cluster's, ``<cluster>/<pod>``."""
     state: BackendState | None = None
     """None: as it is; active takes a mark back."""
     weight: int | None = None
@@ -138,6 +138,8 @@ class TracedBackend(Message, frozen=True):
     """Reason why it gets no new flow here."""
     flows: int | None = None
     """Live flows of this node, where they are counted."""
+    cluster: str = ""
+    """Remote cluster that shares it; empty: it is ours."""
 
 
 class ServiceTraced(Message, frozen=True):

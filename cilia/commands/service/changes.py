@@ -53,7 +53,7 @@ def add_verbs(verbs: Nouns) -> None:
     )
     mark = command(verbs, "mark", mark_backend, "set a backend's state or weight, while it is one", examples)
     mark.add_argument("name", metavar="SERVICE", help=NAME)
-    mark.add_argument("backend", metavar="BACKEND", help="its address, or its pod's name")
+    mark.add_argument("backend", metavar="BACKEND", help="its address, its pod's name, or CLUSTER/POD")
     mark.add_argument("--state", choices=MARKS, metavar="STATE", help=f"{', '.join(MARKS)}; active takes a mark back")
     mark.add_argument("--weight", type=partial(parse_number, MOST_WEIGHT), help="its share of new flows; 100 is usual")
     mark.set_defaults(dry_run="none")

@@ -19,6 +19,7 @@ from cilia.commands.service.ends import (
     flow_to_address,
     flow_to_service,
 )
+from cilia.commands.service.words import with_clusters
 from cilia.commands.service_names import as_address, find_services, with_port
 from cilia.commands.session import Session, if_known, with_session
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
@@ -115,10 +116,11 @@ def _print_trace(output: Output, result: ServiceTrace) -> None:
     say(f"{result.client} -> {with_port(flow.address, flow.port)}/{protocol_name(flow.protocol)}")
     say(f"frontend: {result.frontend} of {result.service}, on {result.node}\nchoice: {result.why}\n")
     columns = ("backend", "pod", "node", "state", "weight", "flows", "chance", "policy")
-    output.table(columns, [*map(_row, backends)], empty="no backends", extra=("node", "flows"))
+    table = with_clusters(columns, [(_row(each), each.cluster) for each in backends])
+    output.table(*table, empty="no backends", extra=("node", "flows"))
     for each in backends:
         if each.why_not not in ("", each.state):
-            say(f"not {each.pod or each.address}: {each.why_not}")
+            say(f"not {each.pod or each.address}{each.cluster and f' of {each.cluster}'}: {each.why_not}")
     if len(backends) > MOST_JUDGED:
         note(f"policy was asked about the first {MOST_JUDGED}; 'cilia policy explain' tells of others")
     if verdicts := [each.policy for each in backends if each.chance and each.policy]:

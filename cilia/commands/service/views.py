@@ -9,7 +9,7 @@ from msgspec.structs import asdict
 from cilia.commands.arguments import Nouns, add_listing, add_scope, qualify
 from cilia.commands.origins import with_origins
 from cilia.commands.output import Output, format_time, say
-from cilia.commands.service.words import describe_choices, describe_port, list_frontends
+from cilia.commands.service.words import describe_choices, describe_port, describe_reach, list_frontends, with_clusters
 from cilia.commands.service_names import find_services, with_port
 from cilia.commands.session import Session, with_session
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
@@ -64,6 +64,9 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         output.data(views)
     else:
         columns, rows = with_origins(COLUMNS, [(_row(each), each.is_imported) for each in views])
+        if any(each.balancing.is_global for each in views):
+            reaches = (describe_reach(each.balancing, {one.cluster for one in each.backends}) for each in views)
+            columns, rows = (*columns, "clusters"), [(*row, reach) for row, reach in zip(rows, reaches, strict=True)]
         output.table(columns, rows, empty="no services", extra=("type", "algorithm"))
 
 
@@ -74,7 +77,9 @@ async def _read_views(arguments: argparse.Namespace, session: Session) -> list[S
         session.read(BACKENDS, shards={*map(shard_of, names)}),
     )
     backends, views = defaultdict[str, list[BackendView]](list), []
-    for key, row in sorted(rows.items(), key=lambda item: (item[1].pod, item[0].address, item[0].ports)):
+    for key, row in sorted(
+        rows.items(), key=lambda item: (item[1].cluster, item[1].pod, item[0].address, item[0].ports)
+    ):
         backends[key.service].append(BackendView(address=key.address, ports=key.ports, **asdict(row)))
     for full, service in sorted(services.items()):
         namespace, _, name = full.partition("/")
@@ -126,7 +131,8 @@ def _print_details(output: Output, one: ServiceDetails) -> None:
     output.table(("frontend", "kind", "port", "target"), [*list_frontends(one)], empty="headless: no frontends")
     say()
     columns = ("backend", "state", "weight", "pod", "node", "zone", "hints", "checker")
-    output.table(columns, [*map(_backend_row, one.backends)], empty="no backends", extra=columns[4:])
+    table = with_clusters(columns, [(_backend_row(each), each.cluster) for each in one.backends])
+    output.table(*table, empty="no backends", extra=columns[4:])
 
 
 def _backend_row(each: BackendView) -> tuple[object, ...]:

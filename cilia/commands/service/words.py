@@ -1,10 +1,15 @@
 """A service in words for people: its frontends, and how it balances. Pure."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 
+from cilia.commands.origins import Row
 from cilia.commands.service_names import with_port
 from cilia.contracts.protocols import protocol_name
-from cilia.contracts.services import Algorithm, Service, ServicePort, ServiceType
+from cilia.contracts.services import Affinity, Algorithm, Balancing, Service, ServicePort, ServiceType
+
+OURS = "(this)"
+"""Word for this cluster among remote ones; no name has brackets."""
+MOST_NAMED = 4
 
 
 def describe_port(port: ServicePort) -> str:
@@ -47,8 +52,27 @@ def describe_choices(service: Service) -> Iterator[str]:
             f"sources {'denied' if chosen.denies_ranges else 'allowed'}: {', '.join(chosen.source_ranges)}",
         ),
         (not chosen.rejects, "without a backend: drop"),
+        (chosen.is_global, f"global: takes backends of {', '.join(chosen.clusters) or 'every cluster'}"),
+        (chosen.is_global and not chosen.is_shared, "not shared: other clusters don't get its backends"),
+        (chosen.cluster_affinity is not Affinity.NONE, f"cluster affinity: {chosen.cluster_affinity}"),
     )
     yield from (line for is_chosen, line in lines if is_chosen)
     if check := chosen.check:
         what = (f"GET {check.path}" if check.path else "TCP") + (f" at port {check.port}" if check.port else "")
         yield f"health check: {what} every {check.interval_seconds:g} s, rise {check.rise}, fall {check.fall}"
+
+
+def describe_reach(chosen: Balancing, clusters: Collection[str]) -> str:
+    """Return the clusters in which a global service has backends; ours is the empty name."""
+    if not chosen.is_global:
+        return "-"
+    if len(clusters) > MOST_NAMED:
+        return f"{len(clusters)} clusters"
+    return ",".join(each or OURS for each in sorted(clusters)) or "none"
+
+
+def with_clusters(columns: Sequence[str], rows: Sequence[tuple[Row, str]]) -> tuple[Sequence[str], list[Row]]:
+    """Return columns and rows of a table of backends, with their clusters if some are remote."""
+    if not any(cluster for _, cluster in rows):
+        return columns, [row for row, _ in rows]
+    return (columns[0], "cluster", *columns[1:]), [(row[0], cluster or OURS, *row[1:]) for row, cluster in rows]

@@ -47,5 +47,6 @@ def _serving_nodes(view: ServiceView, is_ipv6: bool) -> set[str]:
     return {
         backend.node
         for key, backend in view.backends.items()
-        if (":" in key.address) is is_ipv6 and backend.state in SERVING and backend.weight and backend.node
+        if (":" in key.address) is is_ipv6 and backend.state in SERVING and backend.weight
+        if backend.node and not backend.cluster
     }

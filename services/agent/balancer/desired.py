@@ -35,6 +35,7 @@ RANGES_BITS: Final = 96
 """Bits of a source range's key before its address."""
 IN_SET: Final = {False: int(BackendFlag.IN_CLUSTER_SET), True: int(BackendFlag.IN_LOCAL_SET)}
 KEEPS_FLOWS: Final = int(BackendFlag.KEEPS_FLOWS)
+IS_REMOTE: Final = int(BackendFlag.IS_REMOTE)
 
 
 def entries_of(view: ServiceView, here: Place) -> Entries:
@@ -69,11 +70,12 @@ class _Draft:
 
     def add_route(self, route: Route, here: Place) -> None:
         flags = {
-            target: KEEPS_FLOWS if route.protocol == IPPROTO_TCP or each.state is not BackendState.QUARANTINED else 0
+            target: KEEPS_FLOWS * (route.protocol == IPPROTO_TCP or each.state is not BackendState.QUARANTINED)
+            | IS_REMOTE * bool(each.cluster)
             for target, each in route.backends.items()
         }
         for is_local in {frontend.is_local for frontend in route.frontends}:
-            eligible = eligible_backends(route.backends, here, self._balancing.preference, is_local=is_local)
+            eligible = eligible_backends(route.backends, here, self._balancing, is_local=is_local)
             name = self._add_set(eligible) if eligible else 0
             for target in eligible:
                 flags[target] |= IN_SET[is_local]

@@ -1,12 +1,14 @@
 """Eligibility: the backends that get new flows on one node, by kube-proxy's rules.
 
 https://kubernetes.io/docs/reference/networking/virtual-ips/#traffic-policies
+
+Of a global service, the clusters that it prefers come before all that is closer.
 """
 
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from cilia.contracts.services import Backend, BackendState, Preference
+from cilia.contracts.services import Affinity, Backend, BackendState, Balancing, Preference
 
 Target = tuple[bytes, int]
 """``struct address`` of a backend, and its port in host order."""
@@ -20,7 +22,7 @@ class Place(NamedTuple):
     zone: str = ""
 
 
-def eligible_backends(backends: Targets, here: Place, preference: Preference, *, is_local: bool) -> Targets:
+def eligible_backends(backends: Targets, here: Place, choices: Balancing, *, is_local: bool) -> Targets:
     """Return the active backends that are closest, or else those that terminate and still serve.
 
     Args:
@@ -28,18 +30,21 @@ def eligible_backends(backends: Targets, here: Place, preference: Preference, *,
     """
     if is_local:
         backends = {target: each for target, each in backends.items() if each.node == here.node}
-    active = _in_state(backends, BackendState.ACTIVE)
+    active = _of_affinity(_in_state(backends, BackendState.ACTIVE), choices.cluster_affinity)
     if not active:
-        return _in_state(backends, BackendState.TERMINATING)
-    return active if is_local else _hinted(active, here) or _preferred(active, here, preference) or active
+        return _of_affinity(_in_state(backends, BackendState.TERMINATING), choices.cluster_affinity)
+    return active if is_local else _hinted(active, here) or _preferred(active, here, choices.preference) or active
 
 
-def why_not_eligible(backend: Backend, here: Place, *, is_local: bool) -> str:
-    """Return why :func:`eligible_backends` left a backend out."""
+def why_not_eligible(backend: Backend, eligible: Targets, here: Place, choices: Balancing, *, is_local: bool) -> str:
+    """Return why :func:`eligible_backends` left a backend out, and gave those that it did."""
     if is_local and backend.node != here.node:
         return "traffic policy is Local"
     if not backend.weight:
         return "weight is 0"
+    affinity, rivals = choices.cluster_affinity, (each for each in eligible.values() if each.state is backend.state)
+    if not _suits(backend, affinity) and any(_suits(each, affinity) for each in rivals):
+        return f"the service's affinity is {affinity}"
     if backend.state is BackendState.TERMINATING:
         return "others are active"
     return "others are closer" if backend.state is BackendState.ACTIVE else backend.state.value
@@ -49,12 +54,25 @@ def _in_state(backends: Targets, state: BackendState) -> Targets:
     return {target: each for target, each in backends.items() if each.state is state and each.weight}
 
 
+def _suits(backend: Backend, affinity: Affinity) -> bool:
+    return affinity is (Affinity.REMOTE if backend.cluster else Affinity.LOCAL)
+
+
+def _of_affinity(backends: Targets, affinity: Affinity) -> Targets:
+    if affinity is Affinity.NONE:
+        return backends
+    return {target: each for target, each in backends.items() if _suits(each, affinity)} or backends
+
+
 def _hinted(active: Targets, here: Place) -> Targets:
-    hinted = {}
-    if all(each.for_nodes for each in active.values()):
-        hinted = {target: each for target, each in active.items() if here.node in each.for_nodes}
-    if not hinted and all(each.for_zones for each in active.values()):
-        hinted = {target: each for target, each in active.items() if here.zone in each.for_zones}
+    """Return what hints give this node. Remote backends have none, and join ours of their zone."""
+    hinted, own = {}, {target: each for target, each in active.items() if not each.cluster}
+    if all(each.for_nodes for each in own.values()):
+        hinted = {target: each for target, each in own.items() if here.node in each.for_nodes}
+    if not hinted and all(each.for_zones for each in own.values()):
+        hinted = {target: each for target, each in own.items() if here.zone in each.for_zones}
+        if hinted:
+            hinted |= {target: each for target, each in active.items() if each.cluster and each.zone == here.zone}
     return hinted
 
 

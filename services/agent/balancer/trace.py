@@ -32,7 +32,7 @@ class Situation(NamedTuple):
 def trace_flow(flow: TraceService, met: Situation, here: Place) -> ServiceTraced:
     """Return the prospects of each backend."""
     is_local = met.frontend.is_local
-    eligible = eligible_backends(met.backends, here, met.balancing.preference, is_local=is_local)
+    eligible = eligible_backends(met.backends, here, met.balancing, is_local=is_local)
     shares, why = _choose(flow, met, eligible)
     total = sum(shares.values()) or 1
     backends = (
@@ -44,8 +44,11 @@ def trace_flow(flow: TraceService, met: Situation, here: Place) -> ServiceTraced
             node=backend.node,
             pod=backend.pod,
             chance=shares.get(target, 0) / total,
-            why_not="" if target in eligible else why_not_eligible(backend, here, is_local=is_local),
+            why_not=""
+            if target in eligible
+            else why_not_eligible(backend, eligible, here, met.balancing, is_local=is_local),
             flows=met.loads.get(target),
+            cluster=backend.cluster,
         )
         for target, backend in sorted(met.backends.items())
     )

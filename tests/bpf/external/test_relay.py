@@ -7,7 +7,8 @@ from scapy.layers.inet import IP, TCP
 from scapy.utils import checksum
 
 from cilia.abi.enums import DropReason, Way
-from cilia.contracts.services import Algorithm, Forwarding
+from cilia.contracts.services import Algorithm, Backend, Balancing, Forwarding
+from laboratory.service_maps import service_view, set_services
 from tests.bpf.datapath.rig import (
     mapped,
 )
@@ -41,6 +42,14 @@ def test_packets_have_a_note_until_a_connection_stands_and_xdp_does_as_tc(edge: 
         assert edge.by_xdp() - before == by_xdp
     edge.idle(8000)
     assert edge.from_world(later) == (PEER, talk.relayed(way, "A"))
+
+
+def test_a_backend_of_another_cluster_gets_snat_in_place_of_dsr(edge: Edge, talk: Talk) -> None:
+    rows = {talk.remote.address: Backend(1, node="b/node1", cluster="b")}
+    set_services(edge.here.objects, service_view(rows, balancing=Balancing(forwarding=Forwarding.DSR)))
+    assert edge.from_world(talk.packet(talk.client, talk.frontend)) == (PEER, talk.relayed(Way.SNAT))
+    answer = talk.packet(talk.frontend, talk.client, "SA", 63)
+    assert edge.from_peer(talk.packet(talk.remote, talk.node, "SA")) == (ROUTER, answer)
 
 
 def test_a_backend_outside_of_the_cluster_gets_the_nodes_address_and_no_note(edge: Edge, talk: Talk) -> None:

@@ -33,6 +33,7 @@ def local(*backends: Backend, prefix: str = "10.0.0.") -> ServiceView:
         ([local(Backend(1, weight=0, node="here"))], False),
         ([ANYWHERE, local(THERE)], False),
         ([ANYWHERE, local()], True),
+        ([ANYWHERE, local(Backend(1, node="b/here", cluster="b"))], True),
     ],
 )
 def test_a_candidate_can_serve_all_that_anybody_can(views: list[ServiceView], is_candidate: bool) -> None:

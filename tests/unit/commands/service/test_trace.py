@@ -113,3 +113,13 @@ def test_of_many_backends_policy_is_asked_about_few(cluster: FakeCluster) -> Non
     cluster.answers["node.node2.services-trace"] = replace(TRACED, backends=BACKENDS * 20)
     assert "policy was asked about the first 16" in trace(cluster, "shop/db shop/web").err
     assert [each.destination.name for each in cluster.messages(EXPLAIN)] == ["10.244.0.2"] * 16
+
+
+def test_a_remote_backend_is_shown_with_its_cluster(cluster: FakeCluster) -> None:
+    remote = replace(
+        BACKENDS[2], address="10.2.0.1", chance=0.0, why_not="the service's affinity is local", cluster="b"
+    )
+    cluster.answers["node.node2.services-trace"] = replace(TRACED, backends=(remote, BACKENDS[2]))
+    shown = trace(cluster, "shop/db shop/web").table
+    assert [row[:2] for row in shown[5:7]] == [["10.244.0.2:8080", "(this)"], ["10.2.0.1:8080", "b"]]
+    assert ["not web of b: the service's affinity is local"] in shown

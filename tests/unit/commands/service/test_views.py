@@ -10,9 +10,10 @@ from cilia.balancing.parse import parse_objects
 from cilia.commands.service.words import describe_choices
 from cilia.contracts.agent import MapContents
 from cilia.contracts.loadbalancer import ObjectsGot
+from cilia.contracts.services import Affinity, Backend, BackendKey, Balancing
 from tests.unit.balancing.texts import REFERENCE, pool, read
 from tests.unit.commands.fake_cluster import UNAVAILABLE, FakeCluster
-from tests.unit.commands.service.conftest import SERVICES
+from tests.unit.commands.service.conftest import BACKENDS, SERVICES
 
 GET = "request.loadbalancer.get"
 
@@ -61,6 +62,21 @@ def test_one_service_is_shown_with_its_frontends_and_backends(cluster: FakeClust
         ["[2001:db8::9]:8081", "quarantined", "5", "-", "-", "-", "-", "node2"],
         ["10.244.0.2:8080", "active", "100", "web", "node1", "-", "-", "-"],
     ]
+
+
+def test_a_global_service_names_the_clusters_of_its_backends(cluster: FakeCluster) -> None:
+    choices = Balancing(is_global=True, is_shared=False, cluster_affinity=Affinity.LOCAL, clusters=("b", "c"))
+    remote = {BackendKey("shop/web", "10.2.0.1", (80,)): Backend(1, node="b/node1", pod="web", cluster="b")}
+    cluster.tables["services"] = SERVICES | {"shop/web": replace(SERVICES["shop/web"], balancing=choices)}
+    cluster.tables["backends"] = BACKENDS | remote
+    assert [row[-1] for row in cluster.run("services", "-n", "shop").table] == ["CLUSTERS", "-", "(this),b"]
+    shown = cluster.run("describe", "svc", "shop/web").table
+    assert shown[5:8] == [
+        ["global: takes backends of b, c"],
+        ["not shared: other clusters don't get its backends"],
+        ["cluster affinity: local"],
+    ]
+    assert [row[:2] for row in shown[-2:]] == [["10.244.0.2:8080", "(this)"], ["10.2.0.1:80", "b"]]
 
 
 def test_every_choice_that_is_not_the_usual_one_is_said() -> None:
