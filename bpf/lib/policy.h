@@ -7,6 +7,7 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/cluster.h"
 #include "lib/drop_reasons.h"
 #include "maps/identity.h"
 #include "maps/policy.h"
@@ -90,30 +91,34 @@ static __always_inline bool probe_named(struct policy_matches *found, struct pol
 	return found->exact;
 }
 
-/* Tell whether an identity is that of pods, known or not, of whom there is one entry for all. */
-static __always_inline bool is_any_pod(const struct policy_query *query)
-{
-	return query->version.every_pod >> query->direction & 1 &&
-	       (query->identity == IDENTITY_POD || is_allocated(query->identity));
-}
-
 /* Identity whose entries are probed: the peer's, or the number of the set of peers whose entries it
- * shares. */
-static __always_inline __u32 identity_of_entries(const struct policy_query *query)
+ * shares. A pod without an entry of SHAPE_ANY shares those of all pods of its cluster.
+ *
+ * Global, so that the verifier looks at what follows once, whichever way it ends. */
+__noinline __u32 identity_of_entries(const struct policy_query *query)
 {
-	struct policy_key key = {
-	    .slot = query->slot,
-	    .set = query->version.set,
-	    .direction = query->direction,
-	    .shape = SHAPE_ANY,
-	};
-	const struct policy_entry *own = NULL;
+	struct policy_key key = {.shape = SHAPE_ANY};
+	const struct policy_entry *entry;
+	bool has_members, has_every_pod;
+	__u32 unknown;
 
-	if (query->version.shapes & 1 << SHAPE_ANY)
-		own = find_entry(&key, query->identity);
-	if (own)
-		return own->is_member ? own->cookie : query->identity;
-	return is_any_pod(query) ? PEER_SET_EVERY_POD : query->identity;
+	if (!query)
+		return IDENTITY_UNKNOWN;
+	key.slot = query->slot;
+	key.set = query->version.set;
+	key.direction = query->direction;
+	has_members = query->version.shapes & 1 << SHAPE_ANY;
+	has_every_pod = query->version.every_pod >> query->direction & 1;
+	entry = has_members ? find_entry(&key, query->identity) : NULL;
+	if (entry)
+		return entry->is_member ? entry->cookie : query->identity;
+	if (!is_pod(query->identity) || !(has_members || has_every_pod))
+		return query->identity;
+	unknown = unknown_pod_of(query->identity);
+	if (unknown == IDENTITY_POD)
+		return has_every_pod ? PEER_SET_EVERY_POD : query->identity;
+	entry = has_members ? find_entry(&key, unknown) : NULL;
+	return entry && entry->is_member ? entry->cookie : query->identity;
 }
 
 static __always_inline void find_matches(const struct policy_query *query,

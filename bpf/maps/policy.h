@@ -17,10 +17,14 @@
  * the peer's identity. So 10,000 peers with 200 ports are 10,200 entries, and one store makes an
  * identity a peer.
  *
- * Every pod is a member of the set PEER_SET_EVERY_POD where a version says so (`every_pod`), unless
- * it has an entry of SHAPE_ANY itself. So what holds for all pods alike is written once, and holds
- * for identities that the node never heard of. Only allows are written so: who is unknown, never
- * has more than its due.
+ * Every pod of ours is a member of the set PEER_SET_EVERY_POD where a version says so
+ * (`every_pod`), unless it has an entry of SHAPE_ANY itself. So what holds for all pods alike is
+ * written once, and holds for identities that the node never heard of. Only allows are written so:
+ * who is unknown, never has more than its due.
+ *
+ * Pods of remote clusters (lib/cluster.h) have no entries but as members. One that is no member is
+ * taken for its cluster's unknown pod, be that allowed or denied: whichever number of its range a
+ * cluster sends, what policy says of all its pods holds.
  *
  * Writer: the agent, from the resolved policy. Readers: every program, for the first packet of a
  * flow and for the next packet of a flow after a change. Lifetime: pinned; outlives the agent.
@@ -71,7 +75,7 @@ struct policy_version {
 	__u32 audit : 1;      /* would-be drops are reported and let through */
 	__u32 named_only : 2; /* bit d: no entry of enum policy_direction d is for any peer (none
 				 may be set) */
-	__u32 every_pod : 2;  /* bit d: pods without an entry of SHAPE_ANY are members of
+	__u32 every_pod : 2;  /* bit d: our pods without an entry of SHAPE_ANY are members of
 				 PEER_SET_EVERY_POD */
 	__u32 unused : 8;
 	__u32 shapes : 18; /* bit s: entries of shape s exist (a superset is allowed) */
@@ -150,7 +154,7 @@ struct policy_key {
 };
 
 struct policy_entry {
-	__u32 precedence; /* the higher wins */
+	__u32 precedence; /* the higher wins; of a member, the agent's mark of remote pods */
 	__u32 cookie;     /* names the policy behind it, for events; of a member, the set */
 	__u8 deny;
 	__u8 audit;

@@ -13,8 +13,8 @@ class PeerSelector(Message, frozen=True):
     """
 
     name: str = ""
-    """``namespace/name`` of a pod, the number of an identity, an entity such as ``host``, or an
-    address.
+    """``namespace/name`` of a pod, ``cluster/namespace/name`` of a remote cluster's, the number of
+    an identity, an entity such as ``host``, or an address.
     """
     labels: tuple[str, ...] = ()
     """``key=value`` or ``source:key=value``."""
@@ -104,6 +104,8 @@ class VerdictReason(StrEnum):
     """No pod sends this there, or gets it from there, whatever policies say."""
     NOT_ENFORCED = "not-enforced"
     """The subject is no endpoint in the cluster, and so has no policy."""
+    REMOTE = "remote"
+    """The subject is a pod of another cluster, whose policies are not known here."""
 
 
 class Side(Message, frozen=True):

@@ -87,6 +87,13 @@ class Numbering(Struct, frozen=True):
         """Identity, in other clusters, of those of its pods that are not known or told apart."""
         return Identity(self.cluster_id << self.shift | Reserved.POD)
 
+    def unknown_pod_of(self, identity: Identity) -> Identity | None:
+        """Return the unknown pod of the remote cluster whose number an identity is, if it is."""
+        cluster_id = identity >> self.shift
+        if not self.cluster_id or cluster_id in (0, self.cluster_id) or identity >= PREFIX_SCOPE:
+            return None
+        return Identity(cluster_id << self.shift | Reserved.POD)
+
 
 def is_remote_node(identity: Identity) -> bool:
     """Tell whether an identity is another node's: of its labels, or the one of all nodes."""

@@ -183,8 +183,16 @@ entries.
 
 
 EVERY_POD: Final = 254
-"""Number, like those of sets, of the entries that hold for every pod that has no entry of its own
-for everything in that direction.
+"""Number, like those of sets, of the entries that hold for every pod of our cluster that has no
+entry of its own for everything in that direction.
+"""
+
+
+REMOTE_POD: Final = 1
+"""``precedence`` of a member of a set that is an identity of a remote cluster's pods."""
+UNKNOWN_PODS: Final = 2
+"""``precedence`` of a member that is a remote cluster's unknown pod. As it, in that direction, fare
+all pods of its cluster that are members of no set themselves.
 """
 
 
@@ -221,7 +229,8 @@ class PolicyEntry(Row, frozen=True):
     """Set that the peer is a member of; 0: none.
 
     A member's entries are those under the set's number, as an identity; this entry, which gives no
-    verdict itself, is then the only one of the peer in its direction.
+    verdict itself, is then the only one of the peer in its direction. Pods of remote clusters have
+    no other entries than these, which say so (REMOTE_POD, UNKNOWN_PODS).
     """
 
 

@@ -15,7 +15,8 @@ from services.policy.resolution.resolver import EngineResolver
 async def run(config: Config) -> None:
     """Serve until told to stop."""
     cache = ParseCache()
-    options = Options(barred=frozenset(map(ip_network, config.barred)), probes_pass=config.probes_pass)
+    barred = frozenset(map(ip_network, config.barred))
+    options = Options(barred=barred, probes_pass=config.probes_pass, cluster=config.cluster)
     await service.run(config, EngineResolver(cache, options), PolicyReader(cache).read)
 
 

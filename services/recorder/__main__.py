@@ -28,7 +28,7 @@ async def run(config: Config) -> None:
         bus, etcd = resources.bus, resources.etcd
         identities = TableSubscriber(bus, IDENTITIES, ALL)
         policies = TableSubscriber(bus, POLICIES, [ONE_SHARD])
-        shadows = ShadowPolicies(policies, remember=config.distinct_flows)
+        shadows = ShadowPolicies(policies, remember=config.distinct_flows, cluster=config.cluster)
         recorder = Recorder(bus, FlowStore(etcd, keys), config, identities, shadows, counters)
         metrics.count("recorder", counters)
         metrics.gauge("recorder_flows", "distinct flows in the record", lambda: recorder.flows)

@@ -12,7 +12,7 @@ from cilia.owner.unreadable import Unreadable
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.errors import BadPolicy
-from cilia.policy.language.parse import ParsedPolicy, decode_object
+from cilia.policy.language.parse import ParsedPolicy, decode_object, enforcement_among
 from cilia.policy.observed.shadow import Shadows
 from cilia.table.subscriber import TableSubscriber
 
@@ -22,7 +22,8 @@ log = logging.getLogger(__name__)
 class ShadowPolicies:
     """Follows the table. ``watch`` goes to the supervisor."""
 
-    def __init__(self, policies: TableSubscriber[str, PolicyObject], *, remember: int) -> None:
+    def __init__(self, policies: TableSubscriber[str, PolicyObject], *, remember: int, cluster: str) -> None:
+        self._options = Options(cluster=cluster)
         self._table = policies
         self._remember = remember
         self._policies: dict[str, ParsedPolicy] = {}
@@ -73,10 +74,10 @@ class ShadowPolicies:
 
     def _read(self) -> Shadows:
         policies = {key: each.policy for key, each in self._policies.items()}
-        modes = [each.enforcement.mode for each in self._policies.values() if each.enforcement is not None]
+        options = enforcement_among(self._policies.values()).unaudited(self._options)
         named = self._services.find(each for policy in policies.values() for each in policy.services)
         services = {key: part for key, part in self._services.parts.items() if part.service in named}
-        return Shadows(policies, Options(mode=modes[0]) if modes else None, remember=self._remember, services=services)
+        return Shadows(policies, options, remember=self._remember, services=services)
 
     def _take(self, key: str, row: PolicyObject) -> None:
         try:

@@ -5,12 +5,13 @@ against it.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 
 from cilia.policy.engine.rules import Block, NamedPort, Operator, Policy, Prefix, Requirement, Rule, Selector, Spec
 
 HOST, INIT = 1, 5
+CLUSTER, NAMESPACE = "io.cilium.k8s.policy.cluster", "io.kubernetes.pod.namespace"
 
 
 @dataclass(frozen=True)
@@ -23,6 +24,9 @@ class Workload:
     ports: frozenset[tuple[str, int, int]] = frozenset()
     prefix: str = ""
     """Prefix outside of the cluster that it stands for; empty for a workload."""
+    is_remote: bool = False
+    is_unknown: bool = False
+    """Nothing is known of it but its cluster."""
 
 
 @dataclass
@@ -33,6 +37,7 @@ class Model:
     workloads: dict[int, Workload] = field(default_factory=dict)
     mode: str = "default"
     audit: bool = False
+    peer_clusters: str = "local"
 
     def judge(self, subject: int, peer: int, *, egress: bool, protocol: int, port: int) -> str:
         """Tell what becomes of a flow on the subject's side: ``allowed``, ``denied`` or
@@ -46,7 +51,7 @@ class Model:
             (rule, spec.audit)
             for spec in specs
             for rule in _rules([spec], egress)
-            if _speaks(rule, own, other, protocol, port)
+            if _speaks(self._towards(rule, other), own, other, protocol, port)
         ]
         has_ingress = subject != INIT or bool(_rules(specs, egress=False))
         admitted = peer == HOST and not egress and has_ingress
@@ -62,6 +67,19 @@ class Model:
         if self.audit or allows(enforced, [rule for rule, audit in speaking if not (audit and rule.deny)]):
             return "audited"
         return "denied"
+
+    def _towards(self, rule: Rule, other: Workload) -> Rule:
+        """Return a rule without the selectors that don't reach as far as a peer."""
+        if rule.peers is None or not other.is_remote:
+            return rule
+        return replace(rule, peers=tuple(each for each in rule.peers if self._reaches(each, other)))
+
+    def _reaches(self, selector: Selector, other: Workload) -> bool:
+        rest = [(item.key, item.operator) for item in selector.requirements if item.key != CLUSTER]
+        if selector.block is not None or (other.is_unknown and set(rest) - {(NAMESPACE, Operator.EXISTS)}):
+            return False
+        clusters = selector.clusters.value if selector.clusters is not None else self.peer_clusters
+        return clusters == "all" or len(rest) < len(selector.requirements)
 
     def _is_open(self, specs: list[Spec], subject: int, egress: bool) -> bool:
         closed = self.mode == "always" or subject == INIT

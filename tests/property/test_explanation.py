@@ -10,14 +10,14 @@ from hypothesis import strategies as st
 
 from cilia.contracts.ids import Identity
 from cilia.policy.engine.events import Event, PolicyPut, PolicyRemoved
-from cilia.policy.engine.verdict import StateLookup, decide
+from cilia.policy.engine.verdict import StateLookup
 from cilia.policy.explain.explanation import explain_side
 from cilia.policy.explain.judgement import Judge
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import party_of_identity
 from cilia.policy.language.parse import parse_policies
 from tests.property.examples import examples
-from tests.property.test_policy import edges, histories, play, protocols
+from tests.property.test_policy import NUMBERING, UNKNOWN_PODS, edges, histories, look_up, play, protocols
 
 FLOWS = [(protocol, port) for protocol in (6, 17) for port in (0, 1, 80, 443, 65_535)]
 
@@ -31,7 +31,7 @@ def test_what_is_explained_is_what_the_map_state_decides(
     ends = {Identity(number): party_of_identity(engine, Identity(number), "x") for number in world.model().workloads}
     judge = Judge(engine)
     for subject in engine.subjects:
-        state = StateLookup(engine.map_state(subject))
+        state = look_up(engine, subject)
         for peer, end in ends.items():
             for protocol, port in [*probes, (1, 8)]:
                 for egress in (False, True):
@@ -53,7 +53,7 @@ def test_a_proposed_policy_allows_the_flow_and_takes_nothing_away(
 
     @cache
     def passing(subject: Identity) -> list[tuple[Identity, bool, tuple[int, int]]]:
-        before, flows = StateLookup(states[subject]), product(ends, (False, True), FLOWS)
+        before, flows = StateLookup(states[subject], NUMBERING.unknown_pod_of), product(ends, (False, True), FLOWS)
         return [
             (each, way, (protocol, port))
             for each, way, (protocol, port) in flows
@@ -64,14 +64,14 @@ def test_a_proposed_policy_allows_the_flow_and_takes_nothing_away(
     for subject, peer, egress in product(states, ends, (False, True)):
         side = explain_side(judge, ends[subject], ends[peer], packet, egress=egress)
         if not side.suggestion:
-            assert side.allowed or side.because == "rule"
+            assert side.allowed or side.because == "rule" or peer in UNKNOWN_PODS
             continue
         (proposed,) = parse_policies(side.suggestion)
         changes = engine.apply([PolicyPut(proposed.policy)])
-        opened = decide(engine.map_state(subject), peer, egress=egress, protocol=packet.protocol, port=packet.port)
+        opened = look_up(engine, subject).decide(peer, egress=egress, protocol=packet.protocol, port=packet.port)
         assert opened.allowed, side.suggestion
         for other in changes.keys() & states.keys():
-            after = StateLookup(engine.map_state(other))
+            after = look_up(engine, other)
             for each, way, (protocol, port) in passing(other):
                 still = after.decide(each, egress=way, protocol=protocol, port=port)
                 assert still.allowed, (side.suggestion, other, each, way, protocol, port)

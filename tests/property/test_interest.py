@@ -8,7 +8,7 @@ from cilia.policy.engine.events import Event, IdentityPut, IdentityRemoved
 from cilia.policy.engine.verdict import StateLookup
 from services.agent.policy.peers import peers_told_apart
 from tests.property.examples import examples
-from tests.property.test_policy import PODS, histories, play
+from tests.property.test_policy import NUMBERING, PODS, REMOTE_PODS, UNKNOWN_PODS, histories, look_up, play
 
 NOBODY = Identity(1 << 24 | 999)
 """Whom only what is for any peer concerns."""
@@ -20,12 +20,16 @@ PACKETS = [(protocol, port) for protocol in (6, 17) for port in PORTS] + [(1, 8)
 @given(histories)
 def test_pods_that_policy_does_not_tell_apart_fare_as_any_pod(history: list[list[Event]]) -> None:
     engine, _, _ = play(history)
-    pods = [Identity(Reserved.INIT), *(identity for identity in map(Identity, PODS) if identity in engine.labels)]
+    pods = [
+        Identity(Reserved.INIT),
+        *(identity for identity in map(Identity, (*PODS, *REMOTE_PODS)) if identity in engine.labels),
+    ]
     for subject in engine.subjects:
         state = engine.map_state(subject)
-        known, lookup = peers_told_apart(state.items()), StateLookup(state)
+        known, lookup = peers_told_apart(state.items()), look_up(engine, subject)
+        assert known.isdisjoint(UNKNOWN_PODS)
         for peer in pods:
-            taken_for = peer if peer in known else Identity(Reserved.POD)
+            taken_for = peer if peer in known else NUMBERING.unknown_pod_of(peer) or Identity(Reserved.POD)
             for egress in (False, True):
                 for protocol, port in PACKETS:
                     exact = lookup.decide(peer, egress=egress, protocol=protocol, port=port)

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from cilia.contracts.identities import PREFIX_SCOPE
+from cilia.contracts.identities import PREFIX_SCOPE, Numbering
 from cilia.contracts.ids import Identity
-from cilia.contracts.labels import parse_labels
+from cilia.contracts.labels import CLUSTER, Labels, named_port_labels, parse_labels
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 from cilia.policy.engine import peersets
 from cilia.policy.engine.engine import Engine
@@ -20,12 +20,13 @@ from cilia.policy.engine.events import (
     PolicyRemoved,
 )
 from cilia.policy.engine.mapstate import Match, broader
-from cilia.policy.engine.options import Mode
+from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.reserved import reserved_labels
 from cilia.policy.engine.rules import (
     EVERYTHING,
     NAMESPACED,
     Block,
+    Clusters,
     NamedPort,
     Operator,
     Policy,
@@ -47,6 +48,11 @@ NAMESPACE = "io.kubernetes.pod.namespace"
 PREFIXES = ("10.0.0.0/8", "10.1.0.0/16", "10.1.2.0/24", "192.0.2.0/24")
 PODS = tuple(range(256, 264))
 OUTSIDE = tuple(range(PREFIX_SCOPE + 1, PREFIX_SCOPE + 1 + len(PREFIXES)))
+OURS, NUMBERING = Options(cluster="a"), Numbering(1)
+REMOTES = {"b": Numbering(2), "c": Numbering(255)}
+REMOTE_PODS = {Identity(number): name for name, each in REMOTES.items() for number in each.numbers[:2]}
+UNKNOWN_PODS = {each.unknown_pod: name for name, each in REMOTES.items()}
+CONNECTED: list[Event] = [IdentityPut(pod, parse_labels([f"{CLUSTER}={name}"])) for pod, name in UNKNOWN_PODS.items()]
 RESERVED_LABELS = reserved_labels(dual_stack=True)
 
 values = st.sampled_from(["a", "b", "c"])
@@ -54,14 +60,14 @@ requirements = st.one_of(
     st.builds(
         Requirement,
         st.sampled_from(["k8s", "any"]),
-        st.sampled_from(["app", "tier", NAMESPACE]),
+        st.sampled_from(["app", "tier", NAMESPACE, CLUSTER]),
         st.sampled_from([Operator.IN, Operator.NOT_IN]),
         st.sets(values, min_size=1, max_size=2).map(lambda items: tuple(sorted(items))),
     ),
     st.builds(
         Requirement,
         st.sampled_from(["k8s", "any"]),
-        st.sampled_from(["app", "tier", NAMESPACE]),
+        st.sampled_from(["app", "tier", NAMESPACE, CLUSTER]),
         st.sampled_from([Operator.EXISTS, Operator.ABSENT]),
     ),
 )
@@ -84,9 +90,18 @@ blocks = st.builds(
 entities = st.sampled_from(["host", "world", "init", "remote-node"]).map(
     lambda name: Selector((Requirement("reserved", name, Operator.EXISTS),))
 )
+cluster_selectors = st.one_of(
+    st.builds(
+        lambda operator, name, more: Selector((Requirement("any", CLUSTER, operator, (name,)), *more)),
+        st.sampled_from([Operator.IN, Operator.NOT_IN]),
+        values,
+        st.lists(st.just(NAMESPACED) | requirements, max_size=1),
+    ),
+    st.builds(Selector, st.just((NAMESPACED,)), clusters=st.none() | st.sampled_from(Clusters)),
+)
 peers = st.one_of(
     st.none(),
-    st.lists(st.one_of(label_selectors, cidr_selectors, blocks, entities), max_size=2).map(tuple),
+    st.lists(st.one_of(label_selectors, cluster_selectors, cidr_selectors, blocks, entities), max_size=2).map(tuple),
 )
 protocols = st.sampled_from([6, 17])
 edges = st.sampled_from([0, 1, 79, 80, 81, 443, 1024, 65_535])
@@ -135,11 +150,20 @@ named = st.frozensets(
 )
 pods = st.sampled_from(PODS).map(Identity)
 addresses = st.frozensets(st.sampled_from(["10.1.2.3", "10.1.9.9", "10.9.9.9", "192.0.2.7"]), max_size=2)
+remote_pods = st.sampled_from([*REMOTE_PODS])
+
+
+def remote_identity(identity: Identity, texts: frozenset[str], ports: frozenset[ContainerPort]) -> IdentityPut:
+    of_ports = named_port_labels((each.name, "TCP" if each.protocol == 6 else "UDP", each.port) for each in ports)
+    return IdentityPut(identity, parse_labels([*texts, f"{CLUSTER}={REMOTE_PODS[identity]}"]) | of_ports)
+
+
 events: st.SearchStrategy[Event] = st.one_of(
+    st.builds(remote_identity, remote_pods, labels, named),
     st.builds(PolicyPut, policies),
     policies.map(lambda policy: PolicyRemoved(policy.key)),
     st.builds(lambda identity, texts: IdentityPut(identity, parse_labels(texts)), pods, labels),
-    st.builds(IdentityRemoved, pods),
+    st.builds(IdentityRemoved, pods | remote_pods),
     st.builds(EndpointsChanged, pods, addresses, named, addresses),
     st.sampled_from(range(len(PREFIXES))).map(
         lambda i: IdentityPut(
@@ -151,6 +175,7 @@ events: st.SearchStrategy[Event] = st.one_of(
         ModeSet,
         st.sampled_from([Mode.DEFAULT, Mode.DEFAULT, Mode.ALWAYS, Mode.NEVER]),
         st.sampled_from([False, False, True]),
+        st.sampled_from(Clusters),
     ),
 )
 histories = st.lists(st.lists(events, min_size=1, max_size=4), min_size=1, max_size=12)
@@ -186,10 +211,16 @@ class World:
 
     def model(self) -> Model:
         policies = {key: item.policy for key, item in self.policies.items()}
-        model = Model(policies, mode=self.mode.mode.value, audit=self.mode.audit)
+        model = Model(
+            policies, mode=self.mode.mode.value, audit=self.mode.audit, peer_clusters=self.mode.peer_clusters.value
+        )
         held = {**RESERVED_LABELS, **{identity: item.labels for identity, item in self.identities.items()}}
         for identity, found in held.items():
+            if NUMBERING.unknown_pod_of(identity):
+                model.workloads[identity] = remote_workload(identity, found)
+                continue
             endpoints = self.endpoints.get(identity)
+            found |= parse_labels([f"{CLUSTER}=a"] if identity in PODS else [])
             prefixes = [label.key for label in found if label.source == "cidr"]
             model.workloads[identity] = Workload(
                 identity,
@@ -203,13 +234,28 @@ class World:
         return model
 
 
+def remote_workload(identity: Identity, found: Labels) -> Workload:
+    ports = (label.key.split("/") for label in found if label.source == "named-port")
+    return Workload(
+        identity,
+        frozenset(map(str, found)) | ({f"k8s:{NAMESPACE}=?"} if identity in UNKNOWN_PODS else set()),
+        ports=frozenset((name, {"TCP": 6, "UDP": 17}[protocol], int(port)) for name, protocol, port in ports),
+        is_remote=True,
+        is_unknown=identity in UNKNOWN_PODS,
+    )
+
+
+def look_up(engine: Engine, subject: Identity) -> StateLookup:
+    return StateLookup(engine.map_state(subject), NUMBERING.unknown_pod_of)
+
+
 def play(history: list[list[Event]]) -> tuple[Engine, World, dict[Identity, dict[PolicyKey, PolicyEntry]]]:
     """Return engine and world after a history, and what someone holds who only heard the
     differences.
     """
-    engine, world = Engine(), World()
+    engine, world = Engine(OURS), World()
     heard: dict[Identity, dict[PolicyKey, PolicyEntry]] = {}
-    for batch in history:
+    for batch in (CONNECTED, *history):
         for event in batch:
             world.take(event)
         for subject, difference in engine.apply(batch).items():
@@ -232,7 +278,7 @@ def test_whoever_hears_the_differences_holds_what_a_new_engine_computes(
     hash_bits: None, history: list[list[Event]]
 ) -> None:
     engine, world, heard = play(history)
-    fresh = Engine()
+    fresh = Engine(OURS)
     fresh.apply(world.events())
     full = {subject: state for subject in fresh.subjects if (state := fresh.map_state(subject))}
     held = {subject: state for subject in engine.subjects if (state := engine.map_state(subject))}
@@ -248,7 +294,7 @@ def test_the_data_plane_decides_as_the_rules_say(
     engine, world, _ = play(history)
     model = world.model()
     for subject in engine.subjects:
-        state = StateLookup(engine.map_state(subject))
+        state = look_up(engine, subject)
         for peer in model.workloads:
             for protocol, port in [*probes, (1, 8), (47, 0)]:
                 for egress in (False, True):

@@ -15,7 +15,7 @@ from cilia.contracts.explanations import Criterion, Explained, ExplainFlow, Mism
 from cilia.errors import BadInput, Failure
 from cilia.policy.explain.explanation import explain_flow
 
-END = "a pod or workload as namespace/name, a node, an address, an entity such as world, or an identity"
+END = "a pod or workload as [cluster/]namespace/name, a node, an address, an entity such as world, or an identity"
 _WITH_PORT = re.compile(r"(?:\[(?P<ipv6>[^\]]+)\]|(?P<name>[^:]+)):(?P<port>\d+(?:/\w+)?)")
 """End of a flow as ``cilia monitor`` prints it."""
 
@@ -39,6 +39,7 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy explain 192.0.2.7 shop/web http/TCP --expect denied\n"
         "  cilia policy explain shop/web service/shop/db 5432\n"
         "  cilia policy explain shop/web shop/db 5432 --yaml | cilia policy apply -f -\n"
+        "  cilia policy explain west/shop/web shop/db 5432  # from the cluster west\n"
         "  cilia policy explain --from-labels app=web --from-namespace lab --to shop/db --port 5432/TCP\n"
         "  # without a cluster:\n  cilia policy explain -f cluster.yaml --from host --to shop/db --port 8/ICMP\n",
     )
@@ -124,7 +125,8 @@ def report(arguments: argparse.Namespace, explained: Explained) -> int:
 
 def describe_explanation(explained: Explained) -> Iterator[str]:
     """Yield an explanation as lines for people."""
-    verdict = "ALLOWED" if explained.allowed else "DENIED"
+    is_half = VerdictReason.REMOTE in (explained.egress.because, explained.ingress.because)
+    verdict = "DENIED" if not explained.allowed else "ALLOWED by this cluster" if is_half else "ALLOWED"
     if explained.service:
         yield f"{explained.source} -> service {explained.service}: {verdict}"
     for each in explained.backends:
@@ -137,6 +139,8 @@ def describe_explanation(explained: Explained) -> Iterator[str]:
 
 def _describe_side(side: Side) -> Iterator[str]:
     verdict = "denied, but let through by an audit" if side.audited else "allowed" if side.allowed else "denied"
+    if side.because is VerdictReason.REMOTE:
+        verdict = "not judged here"
     yield f"{side.direction} of {side.subject}: {verdict}{describe_reason(side)}"
     yield from (f"    {path.policy}  {path.rule}" for path in side.rules)
     if side.services:
@@ -190,5 +194,7 @@ def describe_reason(side: Side) -> str:
             return ": such packets never pass between them, whatever policies say"
         case VerdictReason.NOT_ENFORCED:
             return f": {side.subject} is no endpoint of the cluster; no policy is enforced there"
+        case VerdictReason.REMOTE:
+            return f": {side.subject} is under its own cluster's policies; ask there too"
         case _:
             assert_never(side.because)

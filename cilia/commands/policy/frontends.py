@@ -73,7 +73,8 @@ async def explain_in_cluster(session: Session, request: ExplainFlow) -> Explaine
 async def _judge(session: Session, request: ExplainFlow, address: str, port: str) -> Explained:
     request = replace(request, destination=PeerSelector(address), port=port)
     explained = await session.request("policy", "explain", request, Explained)
-    if explained.source != explained.destination or explained.egress.because is VerdictReason.NOT_ENFORCED:
+    is_elsewhere = explained.egress.because in (VerdictReason.NOT_ENFORCED, VerdictReason.REMOTE)
+    if explained.source != explained.destination or is_elsewhere:
         return explained
     egress, ingress = (
         Side(Direction.of(each), explained.source, True, VerdictReason.HAIRPIN) for each in (True, False)

@@ -2,6 +2,7 @@
 
 import argparse
 import json
+from dataclasses import replace
 
 from msgspec import Struct
 
@@ -54,7 +55,7 @@ async def show_or_set_mode(arguments: argparse.Namespace, session: Session) -> i
     known = await session.read(POLICIES)
     now = enforcement_in(known)
     if arguments.mode:
-        document, cause = Enforcement(Mode(arguments.mode), now.audit).document, f"mode {arguments.mode}"
+        document, cause = replace(now, mode=Mode(arguments.mode)).document, f"mode {arguments.mode}"
         return await store(arguments, session, documents=[document], cause=cause, based_on={KEY: known.get(KEY)})
     if arguments.output.is_data:
         arguments.output.data(EnforcementView(now.mode, now.audit))
@@ -70,7 +71,7 @@ async def set_audit(arguments: argparse.Namespace, session: Session) -> int:
     known, audit = await session.read(POLICIES), arguments.state == "on"
     keys = [find_named(arguments, known, name) for name in arguments.names]
     documents = {key: annotated(known[key].document, audit=audit) for key in keys}
-    documents = documents or {KEY: Enforcement(enforcement_in(known).mode, audit).document}
+    documents = documents or {KEY: replace(enforcement_in(known), audit=audit).document}
     based_on, cause = {key: known.get(key) for key in documents}, f"audit {arguments.state}"
     return await store(arguments, session, documents=documents.values(), cause=cause, based_on=based_on)
 

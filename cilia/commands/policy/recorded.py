@@ -17,7 +17,7 @@ from cilia.contracts.tables import POLICIES
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.language.manifests import PolicyManifests
-from cilia.policy.language.parse import decode_object
+from cilia.policy.language.parse import decode_object, enforcement_among
 from cilia.policy.observed.flows import ObservedFlow, gather
 from cilia.policy.observed.judge import FlowJudge
 from cilia.policy.observed.record import read_flows
@@ -111,8 +111,7 @@ async def _from_cluster(arguments: argparse.Namespace) -> Recorded:
         rows = await session.read(POLICIES)
         flows = await add_addresses(session, await fetch_flows(session, ListFlows(since_ns=arguments.since)))
         parsed = {key: decode_object(row) for key, row in rows.items()}
-        modes = [each.enforcement.mode for each in parsed.values() if each.enforcement is not None]
-        options = Options(mode=modes[0]) if modes else Options()
+        options = enforcement_among(parsed.values()).unaudited(Options(cluster=session.cluster))
         services = cache(lambda: asyncio.run(_fetch_services(arguments)))
         return Recorded(flows, {key: each.policy for key, each in parsed.items()}, options, services)
 

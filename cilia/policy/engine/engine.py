@@ -15,6 +15,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, Label, Labels
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 from cilia.policy.engine.bound_specs import BoundSpec, BoundSpecs
+from cilia.policy.engine.clusters import Home
 from cilia.policy.engine.comparison import Comparison, Moves
 from cilia.policy.engine.differences import Difference
 from cilia.policy.engine.events import (
@@ -48,7 +49,8 @@ class Engine:
         self._options = options or Options()
         self._mode = self._options.mode
         self._audit = False
-        self._index = SelectorIndex()
+        self._home = Home(self._options.cluster, self._options.peer_clusters)
+        self._index = SelectorIndex(self._home.name)
         self._labels: dict[Identity, Labels] = {}
         self._workloads: set[Identity] = set()
         self._addresses: dict[Identity, PodAddresses] = {}
@@ -70,7 +72,7 @@ class Engine:
         """Peers that the batch under way changed, as they were."""
         for identity, labels in reserved_labels(self._options.dual_stack).items():
             self._put_identity(identity, labels)
-        self._index.put(ANY_POD)
+        self._index.put(view_peer(ANY_POD, frozenset(), home=self._home))
 
     @property
     def subjects(self) -> Set[Identity]:
@@ -91,6 +93,11 @@ class Engine:
     def audit(self) -> bool:
         """Tell whether all denials are let through and reported."""
         return self._audit
+
+    @property
+    def home(self) -> Home:
+        """Our cluster, as selectors see it now."""
+        return self._home
 
     @property
     def options(self) -> Options:
@@ -133,7 +140,8 @@ class Engine:
     def labels_in_namespace(self, namespace: str) -> dict[str, str]:
         """Return the namespace's own labels, as the identities of its workloads bear them."""
         place = Label("k8s", NAMESPACE, namespace)
-        member = next((labels for labels in self._labels.values() if place in labels), frozenset[Label]())
+        members = (labels for labels in self._labels.values() if place in labels and not self._home.remote_of(labels))
+        member = next(members, frozenset[Label]())
         return {label.key: label.value for label in member if label.key.startswith(NAMESPACE_LABELS)}
 
     def map_state(self, subject: Identity) -> dict[PolicyKey, PolicyEntry]:
@@ -214,12 +222,19 @@ class Engine:
             case ServiceChanged(key, part):
                 self._stale_policies |= self.services.concerned_by(key, part)
                 self.services.put(key, part)
-            case ModeSet(mode, audit):
+            case ModeSet(mode, audit, peer_clusters):
+                self._put_home(self._home._replace(peers=peer_clusters))
                 if (mode, audit) != (self._mode, self._audit):
                     self._mode, self._audit = mode, audit
                     self._stale_subjects.update(self._group_of)
             case _:
                 assert_never(event)
+
+    def _put_home(self, home: Home) -> None:
+        if home != self._home:
+            self._home = home
+            for identity in set[Identity]().union(*self._index.remote.values()):
+                self._replace_peer(identity, self._view(identity))
 
     def _put_group(self, key: str, group: PrefixGroup | None) -> None:
         """Take a group of prefixes, or that it is gone; identities within see its labels anew."""
@@ -259,6 +274,7 @@ class Engine:
             addresses=self._addresses.setdefault(identity, PodAddresses()),
             ports=self._ports.get(identity, NO_PORTS),
             named=self._named,
+            home=self._home,
         )
 
     def _remove_identity(self, identity: Identity) -> None:
@@ -301,7 +317,7 @@ class Engine:
     def _may_be_subject(self, identity: Identity, labels: Labels) -> bool:
         if is_reserved(identity):
             return identity in self._options.reserved_subjects
-        return not any(label.source in (CIDR, RESERVED) for label in labels)
+        return not self._home.remote_of(labels) and not any(label.source in (CIDR, RESERVED) for label in labels)
 
     def _regroup(self) -> dict[Identity, Group | None]:
         """Give each stale subject its group of now; return the groups that the changed ones had."""
@@ -416,7 +432,7 @@ class Engine:
 
 def _concerned(before: Seen | None, now: Seen | None) -> Set[Selection]:
     """Return the selectors whose users see a peer otherwise than before."""
-    if before is None or now is None or before.ports != now.ports:
+    if before is None or now is None or (before.ports, before.remoteness) != (now.ports, now.remoteness):
         return frozenset[Selection]().union(*(seen.selecting for seen in (before, now) if seen is not None))
     return before.selecting ^ now.selecting
 

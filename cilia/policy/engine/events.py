@@ -6,7 +6,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Labels
 from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.options import Mode
-from cilia.policy.engine.rules import Policy
+from cilia.policy.engine.rules import Clusters, Policy
 from cilia.policy.engine.selectors import ContainerPort
 
 
@@ -71,6 +71,8 @@ class ModeSet:
 
     mode: Mode
     audit: bool = False
+    peer_clusters: Clusters = Clusters.LOCAL
+    """Clusters that a selector means if it names none."""
 
 
 Event = PolicyPut | PolicyRemoved | IdentityPut | IdentityRemoved | EndpointsChanged | ServiceChanged | ModeSet

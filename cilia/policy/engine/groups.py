@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import PolicyEntry, PolicyKey
+from cilia.contracts.tables import REMOTE_POD, PolicyEntry, PolicyKey
 from cilia.policy.engine.bound_specs import BoundSpec
 from cilia.policy.engine.differences import key_of
 from cilia.policy.engine.mapstate import (
@@ -31,7 +31,7 @@ from cilia.policy.engine.mapstate import (
 from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses
 from cilia.policy.engine.peersets import Layout, PeerEntries, lay_out, split_by_direction
 from cilia.policy.engine.rules import NamedPort, Rule
-from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Selection, SelectorIndex, may_select_pods
+from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Selection, SelectorIndex, asks_only_cluster
 
 FROM_HOST: Entries = {Match(False, 0, 0, 0): PolicyEntry(deny=False, precedence=DENY)}
 """Entry that allows all ingress at the rank of a denial, at which the search ends."""
@@ -133,32 +133,39 @@ class Group:
                 self._named.setdefault(selection, []).append((rule, bound))
 
     def _find_entries_of_every_pod(self) -> Entries:
-        """Return the entries that hold for every pod.
+        """Return the entries that hold for every pod of ours.
 
         In a direction in which some pods are denied what others are allowed there are none: a pod
         whose identity a node doesn't know yet would pass.
         """
-        every_pod = frozenset(each for each in self._rule_entries if ANY_POD.identity in each.members)
+        every_pod = frozenset(each for each in self._rule_entries if ANY_POD in each.members)
         if not every_pod:
             return NO_ENTRIES
         entries = self._merge_entries(PeerClass(every_pod, frozenset(), is_pod=True))
         denied = {
             entry.match.egress
             for selection in self._rule_entries.keys() - every_pod
-            if may_select_pods(selection.selector)
+            if selection.may_select_our_pods
             for entry in self._rule_entries[selection]
             if entry.precedence == DENY
         }
-        if any(rule.deny for named in self._named.values() for rule, _ in named):
+        if any(rule.deny for each, named in self._named.items() if each.may_select_our_pods for rule, _ in named):
             denied.add(True)
         return {match: entry for match, entry in entries.items() if match.egress not in denied}
 
     def _merge(self, peers: PeerClass) -> PeerEntries:
         known = self._merged.get(peers)
         if known is None:
-            of_every_pod = self._of_every_pod if peers.is_pod else NO_ENTRIES
-            known = self._merged[peers] = split_by_direction(self._merge_entries(peers), of_every_pod)
+            entries, fallback = self._merge_entries(peers), self._fallback_of(peers)
+            known = self._merged[peers] = split_by_direction(entries, fallback, peers.remoteness)
         return known
+
+    def _fallback_of(self, peers: PeerClass) -> Entries:
+        """Return the entries that peers have where nothing stands under themselves."""
+        if peers.remoteness != REMOTE_POD:
+            return self._of_every_pod if peers.is_pod else NO_ENTRIES
+        of_their_cluster = frozenset(each for each in peers.selections if asks_only_cluster(each.selector))
+        return self._merge_entries(PeerClass(of_their_cluster, frozenset()))
 
     def _merge_entries(self, peers: PeerClass) -> Entries:
         rule_entries = list(self._rule_entries_of(peers))

@@ -5,7 +5,7 @@ from enum import Enum
 
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
-from cilia.policy.engine.rules import Prefix
+from cilia.policy.engine.rules import Clusters, Prefix
 
 
 class Mode(Enum):
@@ -30,6 +30,8 @@ class Options:
         probes_pass: It reaches them whatever a rule denies, as Kubernetes' probes need it.
         reserved_subjects: Reserved identities that can have endpoints.
         barred: Addresses with which no pod talks.
+        cluster: Our cluster's name, by which selectors may mean its pods.
+        peer_clusters: Clusters that a selector means if it names none, at the start.
     """
 
     mode: Mode = Mode.DEFAULT
@@ -38,3 +40,5 @@ class Options:
     probes_pass: bool = False
     reserved_subjects: frozenset[Identity] = frozenset({Identity(Reserved.INIT)})
     barred: frozenset[Prefix] = frozenset()
+    cluster: str = ""
+    peer_clusters: Clusters = Clusters.LOCAL

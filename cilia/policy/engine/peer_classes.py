@@ -4,7 +4,7 @@ So a policy that lets a thousand identities in costs what one does, until its en
 out. Groups of subjects that tell peers apart by the same selectors share the classes.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -18,13 +18,15 @@ NO_PORTS: Final = frozenset[ContainerPort]()
 
 class PeerClass(NamedTuple):
     """Peers that a policy can't tell apart. The host, for whom a default is, is one by itself; pods
-    are apart from others, as what holds for every pod isn't written for each of them.
+    are apart from others, as what holds for every pod isn't written for each of them. So
+    are those of remote clusters, by their remoteness.
     """
 
     selections: frozenset[Selection]
     ports: frozenset[ContainerPort]
     is_host: bool = False
     is_pod: bool = False
+    remoteness: int = 0
 
 
 class Criteria(NamedTuple):
@@ -41,32 +43,44 @@ class Criteria(NamedTuple):
         """Return the class of a peer; None if it is not there, or nothing concerns it."""
         if seen is None:
             return None
-        return self.restrict(PeerClass(seen.selecting, seen.ports, identity == HOST, is_any_pod(identity)))
+        is_pod = not seen.remoteness and is_any_pod(identity)
+        return self.restrict(PeerClass(seen.selecting, seen.ports, identity == HOST, is_pod, seen.remoteness))
 
     def restrict(self, narrow: PeerClass) -> PeerClass | None:
         """Return the class that one by further criteria is a part of."""
         selections = narrow.selections & self.selections
         if not selections and not narrow.is_host:
             return None
-        return PeerClass(selections, narrow.ports if self.by_ports else NO_PORTS, narrow.is_host, narrow.is_pod)
+        ports = narrow.ports if self.by_ports else NO_PORTS
+        return PeerClass(selections, ports, narrow.is_host, narrow.is_pod, narrow.remoteness)
 
     def find_members(self, index: SelectorIndex) -> Mapping[PeerClass, Collection[Identity]]:
         """Return the classes that have members, and these."""
         found: dict[PeerClass, set[Identity]] = {}
         for selections, members in split_members(self.selections).items():
-            others = members & index.others
-            for some, is_pod in ((members - others, True), (others - {HOST}, False)):
+            for some, is_pod, remoteness in _split_kinds(members, index):
                 if self.by_ports:
                     for identity in some:
                         seen = index.seen(identity)
                         ports = seen.ports if seen is not None else NO_PORTS
-                        found.setdefault(PeerClass(selections, ports, is_pod=is_pod), set()).add(identity)
+                        found.setdefault(PeerClass(selections, ports, False, is_pod, remoteness), set()).add(identity)
                 elif some:
-                    found[PeerClass(selections, NO_PORTS, is_pod=is_pod)] = some
+                    found[PeerClass(selections, NO_PORTS, False, is_pod, remoteness)] = some
         host = self.classify(HOST, index.seen(HOST))
         if host is not None:
             found[host] = {HOST}
         return found
+
+
+def _split_kinds(members: set[Identity], index: SelectorIndex) -> Iterator[tuple[set[Identity], bool, int]]:
+    """Yield those of some peers that are our pods, of each remoteness, and others but the host."""
+    others = members & index.others
+    yield members - others, True, 0
+    for remoteness, remote in index.remote.items():
+        if some := others & remote:
+            others -= some
+            yield some, False, remoteness
+    yield others - {HOST}, False, 0
 
 
 def split_members(selections: Iterable[Selection]) -> dict[frozenset[Selection], set[Identity]]:

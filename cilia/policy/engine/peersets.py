@@ -2,7 +2,8 @@
 
 10,000 peers with 200 ports each would be two million entries; as members of one set they are
 10,200, and one more peer is one entry. What holds for every pod costs nothing for each: whoever has
-no entry of its own is a member of the set EVERY_POD.
+no entry of its own is a member of the set EVERY_POD. Likewise a remote cluster's pod that is a
+member of no set fares as that cluster's unknown pod, so all pods of a cluster are one entry.
 
 The number of any other set is a hash of its entries, so that whoever resolves the same policy finds
 the same number. Where two hashes are equal, one set has the first number that is free.
@@ -32,6 +33,7 @@ class DirectionEntries(NamedTuple):
     number: int
     content: bytes
     entries: Entries
+    remoteness: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,13 +52,16 @@ class PeerEntries:
 NOTHING: Final = PeerEntries((), NO_ENTRIES)
 
 
-def split_by_direction(entries: Entries, of_every_pod: Entries = NO_ENTRIES) -> PeerEntries:
+def split_by_direction(entries: Entries, of_every_pod: Entries = NO_ENTRIES, remoteness: int = 0) -> PeerEntries:
     """Split a peer's entries into what its sets hold and what it holds itself.
 
     Args:
         of_every_pod: Entries that it has where nothing stands under itself.
+        remoteness: Of a remote cluster's pods, which hold nothing themselves; 0: it is none.
     """
-    parts = tuple(part for egress in (False, True) for part in _one_direction(entries, of_every_pod, egress))
+    parts = tuple(
+        part for egress in (False, True) for part in _one_direction(entries, of_every_pod, egress, remoteness)
+    )
     return PeerEntries(parts, _rows(parts, {})) if parts else NOTHING
 
 
@@ -65,25 +70,27 @@ def _in_direction(entries: Entries, *, egress: bool) -> Entries:
     return {match: entry for match, entry in entries.items() if match.egress is egress}
 
 
-def _one_direction(entries: Entries, of_every_pod: Entries, egress: bool) -> Iterator[DirectionEntries]:
+def _one_direction(
+    entries: Entries, of_every_pod: Entries, egress: bool, remoteness: int
+) -> Iterator[DirectionEntries]:
     own, others = _in_direction(entries, egress=egress), _in_direction(of_every_pod, egress=egress)
     if own == others:
         return
     everything = Match(egress, 0, 0, 0)
-    if len(own) == 1 and (not others or everything in own):
-        yield DirectionEntries(egress, 0, b"", own)
+    if not remoteness and len(own) == 1 and (not others or everything in own):
+        yield DirectionEntries(egress, 0, b"", own, 0)
         return
     content = msgspec.msgpack.encode(sorted(own.items(), key=lambda item: item[0]))
     digest = int.from_bytes(blake2b(content, digest_size=4).digest(), "big")
-    yield DirectionEntries(egress, FIRST_PEER_SET | digest & (1 << HASH_BITS) - 1, content, own)
+    yield DirectionEntries(egress, FIRST_PEER_SET | digest & (1 << HASH_BITS) - 1, content, own, remoteness)
 
 
 def _rows(parts: Iterable[DirectionEntries], moved: Mapping[bytes, int]) -> Entries:
     rows: Entries = {}
-    for egress, number, content, entries in parts:
+    for egress, number, content, entries, remoteness in parts:
         if number:
             peer_set = moved.get(content, number)
-            rows[Match(egress, 0, 0, 0)] = PolicyEntry(deny=False, precedence=0, peer_set=peer_set)
+            rows[Match(egress, 0, 0, 0)] = PolicyEntry(deny=False, precedence=remoteness, peer_set=peer_set)
         else:
             rows.update(entries)
     return rows
@@ -111,7 +118,7 @@ def lay_out(classes: Mapping[C, PeerEntries], of_every_pod: Entries = NO_ENTRIES
     """Lay the entries of classes of peers out."""
     hashed: dict[int, dict[bytes, Entries]] = {}
     for peer in classes.values():
-        for _, number, content, entries in peer.parts:
+        for _, number, content, entries, _ in peer.parts:
             if number:
                 hashed.setdefault(number, {})[content] = entries
     moved = _renumber(hashed)

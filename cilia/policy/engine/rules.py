@@ -84,6 +84,13 @@ class AddressList:
     """One pod selects all of its identity, as a denial needs it."""
 
 
+class Clusters(Enum):
+    """Clusters of a mesh among whose pods a selector selects."""
+
+    LOCAL = "local"
+    ALL = "all"
+
+
 @dataclass(frozen=True, slots=True)
 class Selector:
     """A conjunction: every requirement holds, and the peer's addresses lie in the block, or in the
@@ -93,6 +100,8 @@ class Selector:
     requirements: tuple[Requirement, ...] = ()
     block: Block | None = None
     listed: AddressList | None = None
+    clusters: Clusters | None = None
+    """Clusters that it means unless a requirement names some; None: those of the default."""
 
     @property
     def is_by_address(self) -> bool:
@@ -101,6 +110,8 @@ class Selector:
 
 
 EVERYTHING: Final = Selector()
+ANYBODY: Final = Selector(clusters=Clusters.ALL)
+"""Selector of all whom a rule without peers means."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,7 +184,7 @@ def split_names(rule: Rule) -> tuple[Rule, ...]:
     ports = rule.ports or ()
     named = tuple(port for port in ports if isinstance(port, NamedPort))
     numbered = tuple(port for port in ports if isinstance(port, PortRange))
-    by_name = replace(rule, peers=(EVERYTHING,), ports=named)
+    by_name = replace(rule, peers=(ANYBODY,), ports=named)
     return (by_name, replace(rule, ports=numbered)) if numbered else (by_name,)
 
 
@@ -281,4 +292,4 @@ def cidr_label(prefix: Prefix) -> Label:
 
 
 NAMESPACED: Final = Requirement("k8s", NAMESPACE, Operator.EXISTS)
-"""Holds for the workloads of the cluster and for nobody else."""
+"""Holds for workloads and for nobody else."""

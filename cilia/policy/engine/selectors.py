@@ -8,11 +8,14 @@ identities.
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Set
 from dataclasses import dataclass
+from itertools import starmap
 from typing import Final, NamedTuple, TypeVar
 
 from cilia.contracts.identities import Reserved, is_any_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, Labels
+from cilia.contracts.tables import REMOTE_POD, UNKNOWN_PODS
+from cilia.policy.engine.clusters import NAMELESS, Home, asks_cluster, clusters_of, of_cluster, ports_named_by
 from cilia.policy.engine.pod_addresses import PodAddresses, are_listed
 from cilia.policy.engine.rules import (
     ANY_SOURCE,
@@ -20,6 +23,7 @@ from cilia.policy.engine.rules import (
     CIDR_GROUP,
     RESERVED,
     Block,
+    Clusters,
     LabelView,
     Operator,
     Prefix,
@@ -50,16 +54,30 @@ class Peer:
     Attributes:
         labels: With the labels of all covering prefixes if the identity stands for a prefix.
         prefixes: What the identity stands for outside of the cluster, or the addresses of its pods.
+        cluster: The remote cluster whose pods have it; empty: it is ours, or no pod's.
+        must_be_named: Selectors that leave their clusters to the default pass it by.
+        is_unknown: It stands for a cluster's pods of which nothing more is known: only what selects
+            every pod that there can be in that cluster selects it.
     """
 
     identity: Identity
     labels: LabelView
     prefixes: Collection[Prefix] = ()
     ports: frozenset[ContainerPort] = frozenset()
+    cluster: str = ""
+    must_be_named: bool = False
+    is_unknown: bool = False
+
+    @property
+    def remoteness(self) -> int:
+        """REMOTE_POD or UNKNOWN_PODS; 0: it is no remote cluster's."""
+        return 0 if not self.cluster else UNKNOWN_PODS if self.is_unknown else REMOTE_POD
 
 
-ANY_POD: Final = Peer(Identity(Reserved.POD), {("k8s", NAMESPACE): "", (ANY_SOURCE, NAMESPACE): ""})
-"""Pod that nodes needn't tell from others: only what selects every pod there can be selects it."""
+ANY_POD: Final = Identity(Reserved.POD)
+"""Pod of ours that nodes needn't tell from others."""
+_NAMESPACED: Final[LabelView] = {("k8s", NAMESPACE): "", (ANY_SOURCE, NAMESPACE): ""}
+_CLUSTER_KEYS: Final = (("k8s", CLUSTER), (ANY_SOURCE, CLUSTER))
 NOTHING_NAMED: Final[Mapping[Prefix, LabelView]] = {}
 
 
@@ -70,13 +88,18 @@ def view_peer(
     addresses: Collection[Prefix] = (),
     ports: frozenset[ContainerPort] = frozenset(),
     named: Mapping[Prefix, LabelView] = NOTHING_NAMED,
+    home: Home = NAMELESS,
 ) -> Peer:
-    """Prepare an identity for matching.
+    """Prepare an identity for matching. Of a remote cluster's its labels tell all, also its ports.
 
     Args:
         addresses: Those of its pods; the view goes with them as they change.
         named: What groups of prefixes say of theirs; it holds for all that lies within.
     """
+    cluster = home.remote_of(labels)
+    if cluster:
+        labels, addresses = of_cluster(labels, cluster), ()
+        ports = frozenset(starmap(ContainerPort, ports_named_by(labels)))
     view: LabelView = {}
     prefixes = addresses
     for label in sorted(labels):
@@ -88,9 +111,12 @@ def view_peer(
             prefix = parse_prefix(label.key)
             prefixes = (*prefixes, prefix)
             view.update(_covering(prefix, named))
-    if is_any_pod(identity):  # also if a user's filter of labels leaves the namespace out
-        view = ANY_POD.labels | view
-    return Peer(identity, view, prefixes, ports)
+    # a user's filter of labels may leave the namespace out; an imagined pod has no number
+    if cluster or is_any_pod(identity) or ("k8s", NAMESPACE) in view:
+        view = _NAMESPACED | view | dict.fromkeys(_CLUSTER_KEYS, cluster or home.name)
+    if not cluster:
+        return Peer(identity, view, prefixes, ports, is_unknown=identity == ANY_POD)
+    return Peer(identity, view, (), ports, cluster, home.peers is Clusters.LOCAL, is_unknown=len(labels) == 1)
 
 
 def _covering(prefix: Prefix, named: Mapping[Prefix, LabelView]) -> LabelView:
@@ -108,8 +134,8 @@ def selects(selector: Selector, peer: Peer) -> bool:
     Of pods that share an identity either all have their addresses of the block's family in it or
     none counts: a peer is never let in for the address of another.
     """
-    if peer is ANY_POD:
-        return _selects_every_pod(selector)
+    if (peer.cluster and not reaches(selector, peer)) or (peer.is_unknown and not asks_only_cluster(selector)):
+        return False
     block = selector.block
     if block is not None and not _holds_all(block, peer.prefixes):
         return False
@@ -118,18 +144,26 @@ def selects(selector: Selector, peer: Peer) -> bool:
     return all(requirement.admits(peer.labels) for requirement in selector.requirements)
 
 
-def may_select_pods(selector: Selector) -> bool:
-    """Tell whether a selector could select a pod that has a namespace; if in doubt, it could."""
+def reaches(selector: Selector, peer: Peer) -> bool:
+    """Tell whether a selector is asked about a peer at all, whose cluster may be another."""
+    clusters = clusters_of(selector)
+    return not peer.cluster or (not peer.must_be_named if clusters is None else clusters is Clusters.ALL)
+
+
+def _may_select_pods(selector: Selector, cluster: LabelView) -> bool:
+    """Tell whether a selector could select a pod of a cluster; if in doubt, it could."""
     return not any(
-        item.operator in (Operator.IN, Operator.EXISTS) and item.source in (RESERVED, CIDR, CIDR_GROUP)
+        (item.operator in (Operator.IN, Operator.EXISTS) and item.source in (RESERVED, CIDR, CIDR_GROUP))
+        or (asks_cluster(item) and not item.admits(cluster))
         for item in selector.requirements
     )
 
 
-def _selects_every_pod(selector: Selector) -> bool:
-    """Tell whether a selector asks no more of a pod than that it has a namespace."""
+def asks_only_cluster(selector: Selector) -> bool:
+    """Tell whether a selector asks no more of a pod than its cluster, and to have a namespace."""
     return not selector.is_by_address and all(
-        item.operator is Operator.EXISTS and (item.source, item.key) in ANY_POD.labels for item in selector.requirements
+        asks_cluster(item) or (item.operator is Operator.EXISTS and (item.source, item.key) in _NAMESPACED)
+        for item in selector.requirements
     )
 
 
@@ -165,6 +199,7 @@ class Selection:
     selector: Selector
     members: set[Identity]
     users: int = 0
+    may_select_our_pods: bool = True
 
 
 NO_SELECTIONS: Final[frozenset[Selection]] = frozenset()
@@ -175,6 +210,7 @@ class Seen(NamedTuple):
 
     selecting: frozenset[Selection]
     ports: frozenset[ContainerPort]
+    remoteness: int = 0
 
 
 class SelectorIndex:
@@ -183,7 +219,8 @@ class SelectorIndex:
     The sets that it hands out are its own, and not to be changed by others.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, cluster: str = "") -> None:
+        self._ours: LabelView = dict.fromkeys(_CLUSTER_KEYS, cluster)
         self._selections: dict[Selector, Selection] = {}
         self._selecting: dict[Identity, set[Selection]] = {}
         self._peers: dict[Identity, Peer] = {}
@@ -192,8 +229,12 @@ class SelectorIndex:
         self._of_blocks: set[Selection] = set()
         self._with_exceptions: set[Selection] = set()
         self._by_label: defaultdict[Anchor, set[Identity]] = defaultdict(set)
+        self._named_by_label: defaultdict[Anchor, set[Identity]] = defaultdict(set)
+        """Peers that must be named, apart: however many, they cost other selectors nothing."""
         self.others: set[Identity] = set()
-        """Identities for which what holds for every pod doesn't."""
+        """Identities for which what holds for every pod of ours doesn't."""
+        self.remote: dict[int, set[Identity]] = {REMOTE_POD: set(), UNKNOWN_PODS: set()}
+        """Those of them that are remote clusters', by their remoteness."""
 
     def selecting(self, identity: Identity) -> Set[Selection]:
         """Return the selectors in use that select an identity."""
@@ -206,13 +247,14 @@ class SelectorIndex:
     def seen(self, identity: Identity) -> Seen | None:
         """Return what policy sees of an identity now; None if it is not there."""
         peer = self._peers.get(identity)
-        return Seen(frozenset(self._selecting[identity]), peer.ports) if peer is not None else None
+        return Seen(frozenset(self._selecting[identity]), peer.ports, peer.remoteness) if peer is not None else None
 
     def use(self, selector: Selector) -> Selection:
         """Count one more user of a selector."""
         selection = self._selections.get(selector)
         if selection is None:
-            selection = self._selections[selector] = Selection(selector, set())
+            selection = Selection(selector, set(), may_select_our_pods=_may_select_pods(selector, self._ours))
+            self._selections[selector] = selection
             self._file(selection)
             selection.members.update(self._find(selector))
             for identity in selection.members:
@@ -227,9 +269,13 @@ class SelectorIndex:
 
     def _find(self, selector: Selector) -> Iterable[Identity]:
         anchors = _anchors(selector)
-        filed = (self._by_label[anchor] for anchor in anchors if anchor in self._by_label)
+        files = (self._by_label, self._named_by_label) if clusters_of(selector) is Clusters.ALL else (self._by_label,)
+        filed = (file[anchor] for file in files for anchor in anchors if anchor in file)
         candidates = set[Identity]().union(*filed) if anchors else self._peers
         return (identity for identity in candidates if selects(selector, self._peers[identity]))
+
+    def _file_of(self, peer: Peer) -> defaultdict[Anchor, set[Identity]]:
+        return self._named_by_label if peer.must_be_named else self._by_label
 
     def _file(self, selection: Selection) -> None:
         if selection.selector.is_by_address:
@@ -264,11 +310,13 @@ class SelectorIndex:
         """
         self.remove(peer.identity)
         self._peers[peer.identity] = peer
-        if not is_any_pod(peer.identity):
+        if peer.cluster or not is_any_pod(peer.identity):
             self.others.add(peer.identity)
-        labels = _filed_under(peer.labels)
+        if peer.cluster:
+            self.remote[peer.remoteness].add(peer.identity)
+        labels, file = _filed_under(peer.labels), self._file_of(peer)
         for label in labels:
-            self._by_label[label].add(peer.identity)
+            file[label].add(peer.identity)
         candidates = self._unanchored.union(*(self._by_anchor[label] for label in labels if label in self._by_anchor))
         selecting = {selection for selection in candidates if selects(selection.selector, peer)}
         self._selecting[peer.identity] = selecting
@@ -304,10 +352,12 @@ class SelectorIndex:
         if peer is None:
             return
         self.others.discard(identity)
+        if peer.cluster:
+            self.remote[peer.remoteness].discard(identity)
         for selection in self._selecting.pop(identity):
             selection.members.discard(identity)
         for label in _filed_under(peer.labels):
-            _discard(self._by_label, label, identity)
+            _discard(self._file_of(peer), label, identity)
 
 
 def _discard(index: dict[Anchor, set[T]], anchor: Anchor, item: T) -> None:

@@ -1,7 +1,7 @@
 """Verdicts: what the data plane makes of a packet under a map state (bpf/maps/policy.h)."""
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from cilia.contracts.identities import is_any_pod
@@ -40,9 +40,17 @@ class StateLookup:
     """Map state in the form in which many packets are looked up.
 
     Like the data plane it probes for the lengths of prefix that are in use, and for no others.
+
+    Args:
+        unknown_pod_of: Gives the unknown pod of the remote cluster that a number is of, if it is.
     """
 
-    def __init__(self, state: Mapping[PolicyKey, PolicyEntry]) -> None:
+    def __init__(
+        self,
+        state: Mapping[PolicyKey, PolicyEntry],
+        unknown_pod_of: Callable[[Identity], Identity | None] = lambda _: None,
+    ) -> None:
+        self._unknown_pod_of = unknown_pod_of
         self._entries: defaultdict[tuple[bool, int], dict[tuple[int, int, int], Found]] = defaultdict(dict)
         for key, entry in state.items():
             found = self._entries[key.egress, key.identity]
@@ -80,10 +88,16 @@ class StateLookup:
 
     def _set_of(self, peer: Identity, egress: bool) -> Identity:
         """Return the set that a peer is a member of; itself if it has entries of its own."""
-        found = self._entries.get((egress, peer), {}).get((0, 0, 0))
+        unknown, found = self._unknown_pod_of(peer), self._for_everything(peer, egress)
+        if found is None and unknown is not None:
+            found = self._for_everything(unknown, egress)
         if found is not None:
             return Identity(found[1].peer_set or peer)
-        return Identity(EVERY_POD) if (egress, EVERY_POD) in self._entries and is_any_pod(peer) else peer
+        is_ours = unknown is None and is_any_pod(peer)
+        return Identity(EVERY_POD) if is_ours and (egress, EVERY_POD) in self._entries else peer
+
+    def _for_everything(self, peer: Identity, egress: bool) -> Found | None:
+        return self._entries.get((egress, peer), {}).get((0, 0, 0))
 
 
 def decide(

@@ -89,7 +89,7 @@ def explain_side(judge: Judge, subject: Party, peer: Party, packet: Packet, *, e
     return structs.replace(
         side,
         nearest=tuple(_nearest(judge.engine, subject, peer, packet, egress=egress)),
-        suggestion=allow_policy(subject, peer, packet, egress=egress),
+        suggestion=allow_policy(subject, peer, packet, egress=egress, home=judge.engine.home),
     )
 
 

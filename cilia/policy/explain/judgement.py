@@ -94,7 +94,7 @@ class Judge:
     def judge_side(self, subject: Party, peer: Party, packet: Packet, *, egress: bool) -> SideVerdict:
         """Return the verdict of one party's policies."""
         if not subject.is_subject:
-            return SideVerdict(True, VerdictReason.NOT_ENFORCED)
+            return SideVerdict(True, VerdictReason.REMOTE if subject.peer.cluster else VerdictReason.NOT_ENFORCED)
         is_barred = peer.address in self.engine.options.barred
         if is_barred or is_prohibited(peer.peer.identity, peer.address, packet, egress=egress):
             return SideVerdict(False, VerdictReason.PROHIBITED)

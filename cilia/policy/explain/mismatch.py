@@ -1,6 +1,7 @@
 """Mismatches between a flow and what a rule wants."""
 
 from collections.abc import Iterator
+from typing import Final
 
 from cilia.contracts.explanations import Criterion, Mismatch, MismatchKind
 from cilia.contracts.labels import CLUSTER, NAMESPACE, NAMESPACE_LABELS
@@ -19,14 +20,24 @@ from cilia.policy.engine.rules import (
     ServiceReference,
     within,
 )
-from cilia.policy.engine.selectors import selects
+from cilia.policy.engine.selectors import asks_only_cluster, reaches, selects
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import Party
+
+_OURS: Final = {False: "a pod of this cluster", True: "an address outside of the mesh, or of this cluster"}
+"""Wish of a selector that reaches no remote cluster, by whether it is one of addresses."""
 
 
 def differ_from_selector(selector: Selector, end: Party, criterion: Criterion) -> tuple[Mismatch, ...]:
     """Return what keeps a selector, a rule's ``criterion``, from selecting a party."""
     found = [_unmet(item, end, criterion) for item in selector.requirements if not item.admits(end.peer.labels)]
+    if not reaches(selector, end.peer):
+        return (
+            Mismatch(criterion, MismatchKind.CLUSTER, _OURS[selector.is_by_address], f"cluster={end.peer.cluster}"),
+            *found,
+        )
+    if not found and end.peer.is_unknown and not selector.is_by_address and not asks_only_cluster(selector):
+        return (Mismatch(criterion, MismatchKind.LABEL, "a pod whose labels are known", _kind(end)),)
     return (*found, *_outside(selector.block, end, criterion))
 
 
@@ -73,7 +84,7 @@ def describe_service(reference: ServiceReference) -> str:
 def _describe(item: Requirement) -> str:
     if item.source in (RESERVED, CIDR):
         return f"not {item.key}" if item.operator is Operator.ABSENT else item.key
-    key = "namespace" if item.key == NAMESPACE else item.key.replace(NAMESPACE_LABELS, "namespace's ")
+    key = {NAMESPACE: "namespace", CLUSTER: "cluster"}.get(item.key, item.key.replace(NAMESPACE_LABELS, "namespace's "))
     return _wish(item, key if item.source in ("any", "k8s") else f"{item.source}:{key}")
 
 
@@ -103,6 +114,8 @@ def _outside(block: Block | None, end: Party, criterion: Criterion) -> Iterator[
 
 
 def _kind(end: Party) -> str:
+    if end.peer.is_unknown:
+        return f"an unknown pod of {f'cluster {end.peer.cluster}' if end.peer.cluster else 'this cluster'}"
     entities = [key for source, key in end.peer.labels if source == RESERVED]
     return ", ".join(entities) if entities else f"a workload of namespace {end.namespace}"
 
@@ -111,7 +124,7 @@ def _addresses(end: Party) -> str:
     if end.address is not None:
         return str(end.address.network_address)
     if end.namespace and not end.peer.prefixes:
-        return "a workload of the cluster"
+        return f"a workload of {f'cluster {end.peer.cluster}' if end.peer.cluster else 'the cluster'}"
     return ", ".join(map(str, end.peer.prefixes)) or _kind(end)
 
 

@@ -170,7 +170,9 @@ def _imagined(engine: Engine, party: PeerSelector) -> Party:
     known = {key.removeprefix(NAMESPACE_LABELS): value for key, value in of_namespace.items()}
     place = {each for each in workload(party.namespace, {}, known) if (each.source, each.key) not in _keys(given)}
     return Party(
-        f"{party.namespace}/{{{','.join(sorted(party.labels))}}}", view_peer(NOT_ALLOCATED, given | place), True
+        f"{party.namespace}/{{{','.join(sorted(party.labels))}}}",
+        view_peer(NOT_ALLOCATED, given | place, home=engine.home),
+        True,
     )
 
 

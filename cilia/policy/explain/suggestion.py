@@ -14,6 +14,7 @@ import yaml
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.labels import CLUSTER, NAMESPACE, NAMESPACE_LABELS, NODE
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
+from cilia.policy.engine.clusters import NAMELESS, Home
 from cilia.policy.engine.rules import ANY_SOURCE, CIDR, RESERVED
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import NOT_ALLOCATED, Party
@@ -21,10 +22,10 @@ from cilia.policy.explain.parties import NOT_ALLOCATED, Party
 _UNNAMED: Final = re.compile(r"[^a-z0-9]+")
 
 
-def allow_policy(subject: Party, peer: Party, packet: Packet, *, egress: bool) -> str:
+def allow_policy(subject: Party, peer: Party, packet: Packet, *, egress: bool, home: Home = NAMELESS) -> str:
     """Return a policy as YAML; empty where the language can't name the flow."""
     direction, peers_field = ("egress", "to") if egress else ("ingress", "from")
-    peers = _peers(subject, peer)
+    peers = _peers(subject, peer, home)
     ports = _ports(packet)
     if peers is None or ports is None:
         return ""
@@ -47,7 +48,7 @@ def allow_policy(subject: Party, peer: Party, packet: Packet, *, egress: bool) -
     return str(yaml.dump(document, Dumper=yaml.CSafeDumper, sort_keys=False))
 
 
-def _peers(subject: Party, peer: Party) -> tuple[str, list[Any]] | None:
+def _peers(subject: Party, peer: Party, home: Home) -> tuple[str, list[Any]] | None:
     """Return the kind of field for a peer, and its value."""
     if peer.address is not None:
         return "CIDR", [str(peer.address)]
@@ -60,11 +61,13 @@ def _peers(subject: Party, peer: Party) -> tuple[str, list[Any]] | None:
     if (RESERVED, "remote-node") in peer.peer.labels:
         own = {key: value for (source, key), value in sorted(peer.peer.labels.items()) if source == NODE}
         return "Nodes", [{"matchLabels": own}]
-    if not peer.namespace:
+    if not peer.namespace:  # nor for an unknown pod, which would be to let its whole cluster in
         return None
     selector = _select(peer)
     if peer.namespace != subject.namespace:
         selector.setdefault("matchLabels", {})[f"k8s:{NAMESPACE}"] = peer.namespace
+    if cluster := peer.peer.cluster or home.needed_name:
+        selector.setdefault("matchLabels", {})[f"k8s:{CLUSTER}"] = cluster
     return "Endpoints", [selector]
 
 

@@ -1,10 +1,9 @@
 """CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy (cilium.io/v2)."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
 
-from cilia.policy.engine.rules import RESERVED, Ports, Rule, Selector, Spec, split_names
+from cilia.policy.engine.rules import Ports, Rule, Selector, Spec, split_names
 from cilia.policy.language import layer7
 from cilia.policy.language.addresses import read_cidr_set, read_prefix, select_prefix
 from cilia.policy.language.documents import Field, Mapping, path_in_object, read_both, read_each
@@ -22,37 +21,25 @@ _UNENFORCED_PEERS: Final = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Scope:
-    """Namespace and cluster of a policy; limits peers that name none of their own."""
-
-    namespace: str
-    cluster: str
-    subject_is_init: bool = False
-
-
-def read_specs(body: Mapping, namespace: str, cluster: str) -> tuple[Spec, ...]:
+def read_specs(body: Mapping, namespace: str) -> tuple[Spec, ...]:
     """Read ``spec`` and ``specs`` of an object."""
     found = [item for item in (body.get("spec"),) if item is not None]
     specs = body.get("specs")
     found += specs.items() if specs is not None else []
     if not found:
         body.at.refuse("the object has neither spec nor specs")
-    return tuple(spec for some in read_each(found, lambda at: _spec(at, namespace, cluster)) for spec in some)
+    return tuple(spec for some in read_each(found, lambda at: _spec(at, namespace)) for spec in some)
 
 
-def _spec(at: Field, namespace: str, cluster: str) -> tuple[Spec, ...]:
+def _spec(at: Field, namespace: str) -> tuple[Spec, ...]:
     body = at.mapping().only(
         "endpointSelector", "nodeSelector", *SECTIONS, "enableDefaultDeny", "labels", "description", "log"
     )
     _check_texts(body)
     present = {name: items for name in SECTIONS if (items := _section(body, name))}
-    scope = Scope(namespace, cluster)
-    subject, rules = read_both(lambda: _subject(body, namespace), lambda: _rules(present, scope))
+    subject, rules = read_both(lambda: _subject(body, namespace), lambda: _rules(present, namespace))
     if not present:
         at.refuse(f"needs at least one rule in {', '.join(SECTIONS)}")
-    if subject is not None and any((item.source, item.key) == (RESERVED, "init") for item in subject.requirements):
-        rules = _rules(present, Scope(namespace, cluster, subject_is_init=True))
     ingress, egress = _isolation(body)
     if subject is None:
         return ()
@@ -66,9 +53,9 @@ def _spec(at: Field, namespace: str, cluster: str) -> tuple[Spec, ...]:
     )
 
 
-def _rules(sections: dict[str, list[Field]], scope: Scope) -> tuple[Rule, ...]:
+def _rules(sections: dict[str, list[Field]], namespace: str) -> tuple[Rule, ...]:
     listed = ((item, name) for name, items in sections.items() for item in items)
-    return tuple(part for rule in read_each(listed, lambda each: _rule(*each, scope)) for part in split_names(rule))
+    return tuple(part for rule in read_each(listed, lambda each: _rule(*each, namespace)) for part in split_names(rule))
 
 
 def _section(body: Mapping, name: str) -> list[Field]:
@@ -110,7 +97,7 @@ def _isolation(body: Mapping) -> tuple[bool, bool]:
     return ingress is None or ingress.boolean(), egress is None or egress.boolean()
 
 
-def _rule(at: Field, section: str, scope: Scope) -> Rule:
+def _rule(at: Field, section: str, namespace: str) -> Rule:
     egress, deny = section.startswith("egress"), section.endswith("Deny")
     prefix = "to" if egress else "from"
     kinds = [kind for kind in _PEER_KINDS if egress or kind not in _EGRESS_ONLY]
@@ -124,7 +111,7 @@ def _rule(at: Field, section: str, scope: Scope) -> Rule:
         requires.refuse("was removed from the language; name the labels in the peers' selectors")
     marked = len(at.document.unenforced)
     present = [item for kind in kinds if (item := body.get(prefix + kind)) is not None]
-    peers, ports = read_both(lambda: _peers(present, prefix, scope), lambda: _ports(body, egress=egress, deny=deny))
+    peers, ports = read_both(lambda: _peers(present, prefix, namespace), lambda: _ports(body, egress=egress, deny=deny))
     if (authentication := body.get("authentication")) is not None:
         layer7.check_authentication(authentication)
     if len(at.document.unenforced) > marked:
@@ -139,14 +126,14 @@ def _rule(at: Field, section: str, scope: Scope) -> Rule:
     return Rule(egress, deny, peers, ports, path=path_in_object(at))
 
 
-def _peers(present: list[Field], prefix: str, scope: Scope) -> tuple[Selector, ...] | None:
+def _peers(present: list[Field], prefix: str, namespace: str) -> tuple[Selector, ...] | None:
     filled = [item for item in present if item.items()]
     if len(filled) > 1:
         first, second = (item.path.rpartition(".")[2] for item in filled[:2])
         filled[1].refuse(f"can't be combined with {first} in one rule; write {second} as a rule of its own")
     found: list[Selector] = []
     for item in filled:
-        selectors = _READERS[item.path.rpartition(f".{prefix}")[2]](item, scope)
+        selectors = _READERS[item.path.rpartition(f".{prefix}")[2]](item, namespace)
         if selectors is None:
             return () if len(filled) < len(present) else None
         found += selectors
@@ -155,37 +142,37 @@ def _peers(present: list[Field], prefix: str, scope: Scope) -> tuple[Selector, .
     return () if len(filled) < len(present) else tuple(dict.fromkeys(found))
 
 
-def _endpoints(at: Field, scope: Scope) -> list[Selector]:
+def _endpoints(at: Field, namespace: str) -> list[Selector]:
     return [
-        scope_peer(each, namespace=scope.namespace, cluster=scope.cluster, subject_is_init=scope.subject_is_init)
+        scope_peer(each, namespace=namespace)
         for each in read_each(at.items(), lambda item: read_selector(item, cilium_key))
     ]
 
 
-def _entities(at: Field, scope: Scope) -> list[Selector] | None:
-    selectors = read_entities(at, scope.cluster)
+def _entities(at: Field, _: str) -> list[Selector] | None:
+    selectors = read_entities(at)
     return None if selectors is None else list(selectors)
 
 
-def _cidrs(at: Field, _: Scope) -> list[Selector]:
+def _cidrs(at: Field, _: str) -> list[Selector]:
     return [select_prefix(prefix) for prefix in read_each(at.items(), read_prefix)]
 
 
-def _cidr_sets(at: Field, _: Scope) -> list[Selector]:
+def _cidr_sets(at: Field, _: str) -> list[Selector]:
     return read_each(at.items(), read_cidr_set)
 
 
-def _nodes(at: Field, _: Scope) -> list[Selector]:
+def _nodes(at: Field, _: str) -> list[Selector]:
     return read_each(at.items(), select_nodes)
 
 
-def _services(at: Field, _: Scope) -> list[Selector]:
+def _services(at: Field, _: str) -> list[Selector]:
     read_each(at.items(), read_service)
     return []  # the engine knows whom they stand for
 
 
 def _unenforced(check: Callable[[Field], None]) -> "PeerReader":
-    def read(at: Field, _: Scope) -> list[Selector]:
+    def read(at: Field, _: str) -> list[Selector]:
         for item in at.items():
             check(item)
         at.mark_unenforced()
@@ -194,7 +181,7 @@ def _unenforced(check: Callable[[Field], None]) -> "PeerReader":
     return read
 
 
-PeerReader = Callable[[Field, Scope], list[Selector] | None]
+PeerReader = Callable[[Field, str], list[Selector] | None]
 _READERS: Final[dict[str, PeerReader]] = {
     "Endpoints": _endpoints,
     "Entities": _entities,

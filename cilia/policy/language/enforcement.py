@@ -5,18 +5,20 @@
     apiVersion: cilia.io/v1
     kind: CiliaEnforcement
     metadata: {name: cluster}
-    spec: {mode: default, audit: false}
+    spec: {mode: default, audit: false, peerClusters: local}
 
 It is stored beside the policies, so it changes in their transactions, has their history, and is
 acknowledged as they are.
 """
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from cilia.contracts.tables import policy_object_key
-from cilia.policy.engine.options import Mode
+from cilia.policy.engine.events import ModeSet
+from cilia.policy.engine.options import Mode, Options
+from cilia.policy.engine.rules import Clusters
 from cilia.policy.language.documents import Mapping
 
 ENFORCEMENT: Final = "CiliaEnforcement"
@@ -25,6 +27,7 @@ KEY: Final = policy_object_key(ENFORCEMENT, "", NAME)
 AUDIT: Final = "cilia.io/audit"
 """Annotation of a policy: ``"true"``, and what it alone would deny is let through and reported."""
 _MODES: Final = tuple(mode.value for mode in Mode)
+_CLUSTERS: Final = tuple(each.value for each in Clusters)
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,11 +36,24 @@ class Enforcement:
 
     mode: Mode = Mode.DEFAULT
     audit: bool = False
+    peer_clusters: Clusters = Clusters.LOCAL
+    """Clusters of a mesh that a selector of peers means if it names none."""
+
+    @property
+    def event(self) -> ModeSet:
+        """The event that puts it in force."""
+        return ModeSet(self.mode, self.audit, self.peer_clusters)
+
+    def unaudited(self, options: Options) -> Options:
+        """Return the options of an engine that judges under it as if there were no audit."""
+        return replace(options, mode=self.mode, peer_clusters=self.peer_clusters)
 
     @property
     def document(self) -> str:
         """The object, as a user would write it."""
         spec = {"mode": self.mode.value, "audit": self.audit}
+        if self.peer_clusters is not Clusters.LOCAL:
+            spec["peerClusters"] = self.peer_clusters.value
         metadata = {"name": NAME}
         return json.dumps({"apiVersion": "cilia.io/v1", "kind": ENFORCEMENT, "metadata": metadata, "spec": spec})
 
@@ -51,11 +67,12 @@ def read_enforcement(body: Mapping) -> Enforcement:
     name = body.require("metadata").mapping().require("name")
     if name.text() != NAME:
         name.refuse(f"must be {NAME}: there is one {ENFORCEMENT} in a cluster")
-    spec = body.require("spec").mapping().only("mode", "audit")
-    mode, audit = spec.get("mode"), spec.get("audit")
+    spec = body.require("spec").mapping().only("mode", "audit", "peerClusters")
+    mode, audit, clusters = spec.get("mode"), spec.get("audit"), spec.get("peerClusters")
     return Enforcement(
         Mode(mode.one_of(_MODES)) if mode is not None else Mode.DEFAULT,
         audit is not None and audit.boolean(),
+        Clusters(clusters.one_of(_CLUSTERS)) if clusters is not None else Clusters.LOCAL,
     )
 
 

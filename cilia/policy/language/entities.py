@@ -2,8 +2,7 @@
 
 from typing import Final
 
-from cilia.contracts.labels import CLUSTER
-from cilia.policy.engine.rules import NAMESPACED, RESERVED, Operator, Requirement, Selector
+from cilia.policy.engine.rules import NAMESPACED, RESERVED, Clusters, Operator, Requirement, Selector
 from cilia.policy.language.documents import Field
 
 _ALL: Final = "all"
@@ -17,16 +16,17 @@ _MEMBERS: Final[dict[str, tuple[str, ...]]] = {
     **{name: (name,) for name in _NODES},
 }
 ENTITIES: Final = (_ALL, *_MEMBERS)
+_OUR_PODS: Final = Selector((NAMESPACED,), clusters=Clusters.LOCAL)
 
 
-def read_entities(at: Field, cluster: str) -> tuple[Selector, ...] | None:
+def read_entities(at: Field) -> tuple[Selector, ...] | None:
     """Return the selectors of a list of entities; None if ``all`` is among them."""
     names = [item.one_of(ENTITIES) for item in at.items()]
     if _ALL in names:
         return None
     selectors = [_reserved(member) for name in names for member in _MEMBERS[name]]
     if "cluster" in names:
-        selectors.append(_workloads(cluster))
+        selectors.append(_OUR_PODS)
     return tuple(dict.fromkeys(selectors))
 
 
@@ -41,7 +41,3 @@ def find_api_server(at: Field) -> Field | None:
 
 def _reserved(name: str) -> Selector:
     return Selector((Requirement(RESERVED, name, Operator.EXISTS),))
-
-
-def _workloads(cluster: str) -> Selector:
-    return Selector((Requirement("k8s", CLUSTER, Operator.IN, (cluster,)) if cluster else NAMESPACED,))

@@ -93,7 +93,7 @@ class PolicyManifests(Manifests[ParsedPolicy]):
 
     def parse(self, at: Field) -> tuple[str, ParsedPolicy]:
         """Read a policy."""
-        policy = parse_object(at, self.namespace, "")
+        policy = parse_object(at, self.namespace)
         return policy.key, policy
 
     def is_foreign(self, kind: str) -> bool:

@@ -1,6 +1,7 @@
 """Texts of policies, as users write them, to typed policies."""
 
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -60,7 +61,6 @@ def parse_policies(
     *,
     source: str = "",
     namespace: str = "default",
-    cluster: str = "",
     allow_unenforced: bool = False,
 ) -> list[ParsedPolicy]:
     """Read YAML or JSON: one or many documents, each an object or a List of them.
@@ -68,7 +68,6 @@ def parse_policies(
     Args:
         source: Where the text is from, for messages.
         namespace: Of namespaced objects that name none.
-        cluster: Our cluster's name if identities carry it as a label; peers are limited to it then.
         allow_unenforced: Accept fields that have no effect yet. What they would allow stays closed.
 
     Raises:
@@ -80,14 +79,14 @@ def parse_policies(
     for document in read_documents(text, source):
         document.document.allow_unenforced = allow_unenforced
         for at in list_objects(document, KINDS):
-            policy = parse_object(at, namespace, cluster)
+            policy = parse_object(at, namespace)
             if policy.key in parsed:
                 name_field(at).refuse(f"{policy.key} comes twice in the text")
             parsed[policy.key] = policy
     return list(parsed.values())
 
 
-def decode_object(row: PolicyObject, *, cluster: str = "") -> ParsedPolicy:
+def decode_object(row: PolicyObject) -> ParsedPolicy:
     """Read a stored object, which was accepted before.
 
     Raises:
@@ -95,8 +94,13 @@ def decode_object(row: PolicyObject, *, cluster: str = "") -> ParsedPolicy:
     """
     key = policy_object_key(row.kind, row.namespace, row.name)
     namespace = row.namespace or "default"
-    (parsed,) = parse_policies(row.document, source=key, namespace=namespace, cluster=cluster, allow_unenforced=True)
+    (parsed,) = parse_policies(row.document, source=key, namespace=namespace, allow_unenforced=True)
     return parsed
+
+
+def enforcement_among(parsed: Iterable[ParsedPolicy]) -> Enforcement:
+    """Return the enforcement that one of some objects sets; the default if none does."""
+    return next((each.enforcement for each in parsed if each.enforcement is not None), Enforcement())
 
 
 def put_in_shadow(parsed: ParsedPolicy, shadow: bool) -> ParsedPolicy:
@@ -111,7 +115,7 @@ def put_in_shadow(parsed: ParsedPolicy, shadow: bool) -> ParsedPolicy:
     return replace(parsed, document=write_json(body), policy=replace(parsed.policy, shadow=shadow))
 
 
-def parse_object(at: Field, default_namespace: str, cluster: str) -> ParsedPolicy:
+def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
     """Read one object.
 
     Raises:
@@ -125,7 +129,7 @@ def parse_object(at: Field, default_namespace: str, cluster: str) -> ParsedPolic
     name, namespace = read_name(body, "" if kind in CLUSTERWIDE else default_namespace)
     shadow = _is_shadow(body.require("metadata").mapping().get("annotations"))
     marked = len(at.document.unenforced)
-    specs = _specs(body, kind, namespace, cluster)
+    specs = _specs(body, kind, namespace)
     if is_audited(body):
         specs = tuple(replace(spec, audit=True) for spec in specs)
     key = policy_object_key(kind, namespace, name)
@@ -148,7 +152,7 @@ def _is_shadow(annotations: Field | None) -> bool:
     return value is not None and value.one_of(("true", "false")) == "true"
 
 
-def _specs(body: Mapping, kind: str, namespace: str, cluster: str) -> tuple[Spec, ...]:
+def _specs(body: Mapping, kind: str, namespace: str) -> tuple[Spec, ...]:
     match kind:
         case "NetworkPolicy":
             spec = body.get("spec")
@@ -158,7 +162,7 @@ def _specs(body: Mapping, kind: str, namespace: str, cluster: str) -> tuple[Spec
         case "CiliaEnforcement":
             return ()
         case _:
-            return cilium.read_specs(body, namespace, cluster)
+            return cilium.read_specs(body, namespace)
 
 
 def _prefix_group(body: Mapping, name: str) -> PrefixGroup:

@@ -9,12 +9,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from cilia.contracts.labels import CLUSTER, NAMESPACE, NAMESPACE_LABELS, NODE
+from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, NODE
 from cilia.policy.engine.rules import (
     ANY_SOURCE,
     CIDR,
     NAMESPACED,
     RESERVED,
+    Clusters,
     Operator,
     Requirement,
     Selector,
@@ -158,22 +159,21 @@ def read_subject(at: Field, read_key: KeyReader, namespace: str) -> Selector:
     return require(read_selector(at, read_key, without=("k8s", NAMESPACE)), in_namespace(namespace))
 
 
-def scope_peer(selector: Selector, *, namespace: str, cluster: str, subject_is_init: bool = False) -> Selector:
+def scope_peer(selector: Selector, *, namespace: str) -> Selector:
     """Limit a peer selector as the peer does (pkg/k8s/apis/cilium.io/utils).
 
-    A selector that names reserved labels stays as it is. Otherwise one without a namespace is
-    limited to the policy's; a clusterwide policy's to workloads; one without a cluster to ours, if
-    clusters have a name.
+    A selector that names reserved labels has no limit. Otherwise one without a namespace is
+    limited to the policy's, and each to workloads: the world is in no namespace that ``NotIn``
+    names. Which clusters it means is the engine's to say (cilia/policy/engine/clusters.py).
     """
-    keys = [(item.source, item.key) for item in selector.requirements]
-    if any(source == RESERVED for source, _ in keys):
-        return selector
-    ours = [item for source, item in keys if source in ("k8s", ANY_SOURCE)]
-    added = []
-    if namespace and not any(key == NAMESPACE or key.startswith(NAMESPACE_LABELS) for key in ours):
-        added.append(in_namespace(namespace))
-    elif not namespace and not subject_is_init:
-        added.append(NAMESPACED)
-    if cluster and CLUSTER not in ours:
-        added.append(Requirement("k8s", CLUSTER, Operator.IN, (cluster,)))
-    return require(selector, *added)
+    if any(item.source == RESERVED for item in selector.requirements):
+        return replace(selector, clusters=Clusters.ALL)
+    places = [
+        item.operator
+        for item in selector.requirements
+        if item.source in ("k8s", ANY_SOURCE) and (item.key == NAMESPACE or item.key.startswith(NAMESPACE_LABELS))
+    ]
+    if namespace and not places:
+        return require(selector, in_namespace(namespace))
+    is_of_workloads = namespace and (Operator.IN in places or Operator.EXISTS in places)
+    return selector if is_of_workloads else require(selector, NAMESPACED)

@@ -52,7 +52,7 @@ class RecordedParties:
             for name, protocol, port in end.ports
             if protocol.upper() in TRANSPORTS
         )
-        peer = view_peer(Identity(identity), labels, ports=ports)
+        peer = view_peer(Identity(identity), labels, ports=ports, home=self._engine.home)
         if end.prefixes:
             peer = replace(peer, prefixes=tuple(map(ip_network, end.prefixes)))
         return Party(name_of(end), peer, is_subject=not reserved or identity == INIT)

@@ -7,11 +7,12 @@ from itertools import count
 
 from cilia.contracts.identities import FIRST_ALLOCATED, Reserved, node_range, prefix_range
 from cilia.contracts.ids import Identity
-from cilia.contracts.labels import CLUSTER, Label, Labels, named_port_labels, node, parse_labels, workload
+from cilia.contracts.labels import Labels, named_port_labels, node, parse_labels, workload
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.service_parts import ServicePart
+from cilia.policy.engine.clusters import cluster_label
 from cilia.policy.engine.engine import Engine
-from cilia.policy.engine.events import EndpointsChanged, IdentityPut, ModeSet, PolicyPut, ServiceChanged
+from cilia.policy.engine.events import EndpointsChanged, IdentityPut, PolicyPut, ServiceChanged
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.reserved import labels_of_prefix, world_of
 from cilia.policy.engine.rules import Policy, Prefix, within
@@ -64,7 +65,7 @@ class DescribedCluster:
 
     def __init__(self, description: Description, policies: Sequence[ParsedPolicy]) -> None:
         self.description = description
-        options = Options(mode=description.mode, dual_stack=description.dual_stack)
+        options = Options(mode=description.mode, dual_stack=description.dual_stack, cluster=description.cluster)
         self.engine = Engine(options)
         self.engine.apply(map(_service, description.services))
         self.policies = {item.key: with_peers(item.policy, self.engine.services) for item in policies}
@@ -73,7 +74,8 @@ class DescribedCluster:
         self._members: dict[Identity, tuple[set[str], set[ContainerPort]]] = {}
         self._prefixes = dict(zip(_sorted(_prefixes(self.policies.values())), prefix_range(), strict=False))
         self.parties = {party.name: party for party in (*self._identities(), *self._pods(), *self._nodes())}
-        modes = [ModeSet(each.mode, each.audit) for item in policies if (each := item.enforcement) is not None]
+        self._unknown_pods = dict(self._find_unknown_pods())
+        modes = [each.event for item in policies if (each := item.enforcement) is not None]
         self.engine.apply([*map(PolicyPut, self.policies.values()), *modes, *self._facts()])
         self.pods = {name: party.identity for name, party in self.parties.items()}
         self._node_names = {item.name for item in description.nodes}
@@ -143,30 +145,41 @@ class DescribedCluster:
         if subject not in self.engine.subjects:
             return None
         if subject not in self._states:
-            self._states[subject] = StateLookup(self.engine.map_state(subject))
+            self._states[subject] = StateLookup(self.engine.map_state(subject), self._unknown_pods.get)
         return self._states[subject]
 
     def _identities(self) -> Iterator[DescribedParty]:
         for item in self.description.identities:
             identity, ports = Identity(item.id), _named(item.ports)
-            self._labels[parse_labels(item.labels)] = identity
+            self._labels[parse_labels(item.labels) | _port_labels(item.ports)] = identity
             self._join(identity, item.addresses, ports)
             yield DescribedParty(str(item.id), identity, ports)
 
     def _pods(self) -> Iterator[DescribedParty]:
-        place = {Label("k8s", CLUSTER, self.description.cluster)} if self.description.cluster else frozenset[Label]()
         for pod in self.description.pods:
-            labels = workload(pod.namespace, pod.labels, self.description.namespaces.get(pod.namespace)) | place
-            labels |= named_port_labels((item.name, item.protocol, item.port) for item in pod.ports)
-            if labels not in self._labels:
-                taken = set(self._labels.values())
-                self._labels[labels] = next(number for n in self._numbers if (number := Identity(n)) not in taken)
-            ports = _named(pod.ports)
-            self._join(self._labels[labels], pod.addresses, ports)
-            yield DescribedParty(f"{pod.namespace}/{pod.name}", self._labels[labels], ports)
+            labels = workload(pod.namespace, pod.labels, self.description.namespaces.get(pod.namespace))
+            if cluster := pod.cluster or self.description.cluster:
+                labels |= {cluster_label(cluster)}
+            labels |= _port_labels(pod.ports)
+            identity, ports = self._allocate(labels), _named(pod.ports)
+            self._join(identity, pod.addresses, ports)
+            yield DescribedParty(self.description.name_of(pod), identity, ports)
+
+    def _allocate(self, labels: Labels) -> Identity:
+        if labels not in self._labels:
+            taken = set(self._labels.values())
+            self._labels[labels] = next(number for n in self._numbers if (number := Identity(n)) not in taken)
+        return self._labels[labels]
+
+    def _find_unknown_pods(self) -> Iterator[tuple[Identity, Identity]]:
+        """Yield each identity of a remote cluster with that cluster's unknown pod."""
+        for labels, identity in [*self._labels.items()]:
+            if cluster := self.engine.home.remote_of(labels):
+                unknown = self._allocate(frozenset({cluster_label(cluster)}))
+                yield from ((identity, unknown), (unknown, unknown))
 
     def _addresses(self) -> Iterator[tuple[str, Owner]]:
-        pods = ((f"{pod.namespace}/{pod.name}", pod.addresses) for pod in self.description.pods)
+        pods = ((self.description.name_of(pod), pod.addresses) for pod in self.description.pods)
         nodes = ((item.name, item.addresses) for item in self.description.nodes)
         for name, addresses in (*pods, *nodes):
             owner = self.pod(name)
@@ -206,10 +219,9 @@ def build_cluster(description: Description, *, source: str = "", more_policies: 
     parsed = parse_policies(
         "\n---\n".join(texts),
         source=source,
-        cluster=description.cluster,
         allow_unenforced=description.allow_unenforced,
     )
-    names = [f"{pod.namespace}/{pod.name}" for pod in description.pods]
+    names = [*map(description.name_of, description.pods)]
     for name in names:
         if names.count(name) > 1:
             raise BadDescription(source, f"the pod {name} comes twice")
@@ -222,6 +234,10 @@ def build_cluster(description: Description, *, source: str = "", more_policies: 
 def _service(item: DescribedService) -> ServiceChanged:
     name, addresses = f"{item.namespace}/{item.name}", tuple(str(ip_address(each)) for each in item.backends)
     return ServiceChanged(name, ServicePart(name, labels=item.labels, selector=item.selector, addresses=addresses))
+
+
+def _port_labels(ports: Iterable[DescribedPort]) -> Labels:
+    return named_port_labels((item.name, item.protocol, item.port) for item in ports)
 
 
 def _named(ports: Iterable[DescribedPort]) -> frozenset[ContainerPort]:

@@ -48,6 +48,8 @@ class DescribedPod(Described, frozen=True, kw_only=True):
     labels: dict[str, str] = {}
     addresses: tuple[str, ...] = ()
     ports: tuple[DescribedPort, ...] = ()
+    cluster: str = ""
+    """Cluster of the mesh that it lives in; empty: the one that is described."""
 
 
 class DescribedIdentity(Described, frozen=True, kw_only=True):
@@ -87,8 +89,8 @@ class Expected(StrEnum):
 class Expectation(Described, frozen=True, kw_only=True):
     """Expected verdict on flows: every one of sources x destinations x ports.
 
-    A source or destination is ``namespace/name`` of a pod, the number of an identity, an address,
-    or an entity.
+    A source or destination is ``namespace/name`` of a pod, ``cluster/namespace/name`` of a remote
+    cluster's, the number of an identity, an address, or an entity.
     """
 
     sources: tuple[str, ...]
@@ -107,7 +109,7 @@ class Description(Described, frozen=True, kw_only=True):
         addresses, entities: Outside addresses and reserved identities to judge beside the pods.
         policies: Objects as users write them.
         probes: Ports to judge, as in :class:`Expectation`.
-        cluster: Its name, if identities carry it as a label.
+        cluster: Its name, by which selectors may mean its pods.
         cases: What ``cilia policy test`` asserts.
     """
 
@@ -125,6 +127,11 @@ class Description(Described, frozen=True, kw_only=True):
     cluster: str = ""
     allow_unenforced: bool = False
     cases: tuple[Expectation, ...] = ()
+
+    def name_of(self, pod: DescribedPod) -> str:
+        """Return ``namespace/name`` of a pod, and before them its cluster if that is another."""
+        name = f"{pod.namespace}/{pod.name}"
+        return name if pod.cluster in ("", self.cluster) else f"{pod.cluster}/{name}"
 
     @property
     def policies_text(self) -> str:

@@ -20,7 +20,7 @@ def put_policy(key: str, row: PolicyObject, read: Callable[[PolicyObject], Parse
         log.error("policy %s can't be enforced: %s", key, error)
         return PolicyPut(Policy(key, ()))
     if parsed.enforcement is not None:
-        return ModeSet(parsed.enforcement.mode, parsed.enforcement.audit)
+        return parsed.enforcement.event
     return PolicyPut(parsed.policy)
 
 

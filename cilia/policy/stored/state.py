@@ -11,7 +11,7 @@ from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node, Pol
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import Event, IdentityPut, PolicyPut
 from cilia.policy.engine.options import Options
-from cilia.policy.engine.rules import EVERYTHING, Policy
+from cilia.policy.engine.rules import ANYBODY, Policy
 from cilia.policy.errors import PolicyError
 from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.language.parse import decode_object
@@ -67,5 +67,5 @@ def _passes(explained: Explained) -> bool:
 def _with_any_backend(policy: Policy, *, deny: bool) -> Policy:
     """Return a policy as if everybody served the services that it denies, or that it allows."""
     return policy.with_rules(
-        lambda rule: replace(rule, peers=(EVERYTHING,), services=()) if rule.services and rule.deny == deny else rule
+        lambda rule: replace(rule, peers=(ANYBODY,), services=()) if rule.services and rule.deny == deny else rule
     )

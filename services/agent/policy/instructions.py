@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import Struct
 
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import EVERY_POD, PolicyEntry, PolicyKey
+from cilia.contracts.tables import EVERY_POD, UNKNOWN_PODS, PolicyEntry, PolicyKey
 
 Entries = Mapping[PolicyKey, PolicyEntry]
 """Entries of one set by key."""
@@ -135,6 +135,13 @@ def named_only_of(keys: Iterable[PolicyKey]) -> int:
 def every_pod_of(keys: Iterable[PolicyKey]) -> int:
     """Return the bit set of the directions with an entry for every pod."""
     return _directions_of(keys, EVERY_POD)
+
+
+def unknown_pods_of(entries: Entries) -> int:
+    """Return the bit set of the directions with an entry for all pods of a remote cluster."""
+    return sum(
+        {1 << key.egress for key, entry in entries.items() if entry.peer_set and entry.precedence == UNKNOWN_PODS}
+    )
 
 
 def _directions_of(keys: Iterable[PolicyKey], peer: int) -> int:

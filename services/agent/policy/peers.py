@@ -3,6 +3,9 @@
 Whatever policy says of every pod alike stands once, under ``EVERY_POD``, or under ``Reserved.POD``
 beside all others, and holds for pods that have no address of their own in cilia_ipcache. So a node
 needs the addresses of those pods alone for whose identity policy says something else.
+
+A remote cluster's pods have entries only where they fare otherwise than its unknown pod, which the
+entries of its networks give them; and theirs, which say that they are remote, are never any pod's.
 """
 
 from collections.abc import Iterable, Set
@@ -10,7 +13,7 @@ from typing import Final, Protocol
 
 from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE, Reserved
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import EVERY_POD, PolicyEntry, PolicyKey
+from cilia.contracts.tables import EVERY_POD, UNKNOWN_PODS, PolicyEntry, PolicyKey
 
 RESERVED_PODS: Final = (Identity(Reserved.INIT), Identity(Reserved.HEALTH))
 """Identities of pods that bear no label of their own: policy for every pod may pass them by."""
@@ -45,6 +48,8 @@ def peers_told_apart(entries: Iterable[tuple[PolicyKey, PolicyEntry]]) -> frozen
     said: dict[int, set[tuple[bool, int, int, int, PolicyEntry]]] = {Reserved.POD: set(), EVERY_POD: set()}
     said.update((identity, set()) for identity in RESERVED_PODS)
     for key, entry in entries:
+        if entry.peer_set and entry.precedence == UNKNOWN_PODS:
+            continue
         if FIRST_ALLOCATED <= key.identity < PREFIX_SCOPE or key.identity in said:
             about = said.setdefault(key.identity, set())
             about.add((key.egress, key.protocol, key.port, key.port_bits, entry))

@@ -37,6 +37,7 @@ from services.agent.policy.instructions import (
     every_pod_of,
     named_only_of,
     shapes_of,
+    unknown_pods_of,
 )
 
 CHURN_LIMIT: Final = 256
@@ -91,8 +92,9 @@ def is_churn(old: Entries, new: Entries) -> bool:
     That is so if each changed entry is a plain allow of an identity that is wholly new to the
     slot or leaves it wholly, and no entry for any peer in that direction denies or audits: then
     the longest match of such an identity can only add an allow, whichever of its entries are there
-    already. A member of a set counts as what the set holds. Where entries hold for every pod, one
-    store has to exchange these for a peer's own, so its set must be there, and stay.
+    already. A member of a set counts as what the set holds. Where entries hold for every pod, of
+    ours or of a remote cluster, one store has to exchange these for a peer's own, so its set must
+    be there, and stay.
     """
     changed = [key for key in old.keys() | new.keys() if old.get(key) != new.get(key)]
     if len(changed) > CHURN_LIMIT or any(key in old and key in new for key in changed):
@@ -102,7 +104,7 @@ def is_churn(old: Entries, new: Entries) -> bool:
     after = {key.identity for key in new} & peers
     if 0 in peers or EVERY_POD in peers or before & after:
         return False
-    every_pod = every_pod_of(old)
+    every_pod = every_pod_of(old) | unknown_pods_of(old) | unknown_pods_of(new)
     if any(key.identity >= FIRST_PEER_SET and every_pod >> key.egress & 1 for key in changed):
         return False
     sets = {entry.peer_set for entry in (old.get(key) or new[key] for key in changed)} - {0} | peers | {0}
@@ -175,7 +177,8 @@ def _churn(change: Change) -> tuple[list[Instruction], RealisedPolicy]:
             steps.append(StoreVersion(slot, version))
     if removed:
         steps.append(DeleteEntries(slot, version.set, removed))
-    if removed or any(version.every_pod >> key.egress & 1 for key in added):
+    every_pod = version.every_pod | unknown_pods_of(realised.entries)
+    if removed or any(every_pod >> key.egress & 1 for key in added):
         version = replace(version, revision=version.revision + 1)
         steps.append(StoreVersion(slot, version))
     return steps, RealisedPolicy(version, change.desired)

@@ -49,7 +49,7 @@ async def open_history(bus: Bus, config: HistoryConfig, metrics: Metrics) -> Asy
     directory = Path(config.directory)
     archive = FlowArchive(directory, config.retention(config.flows_mebibytes))
     recorder = TimelineRecorder(bus, directory, config.retention(config.timeline_mebibytes))
-    options = Options(barred=frozenset(map(ip_network, config.barred)))
+    options = Options(barred=frozenset(map(ip_network, config.barred)), cluster=config.cluster)
     wanted = ObserveFlows(rate=config.rate, records_seconds=config.records_seconds)
     _measure(metrics, archive, recorder)
     own: Calls = {

@@ -6,11 +6,13 @@ from typing import Final
 
 import msgspec
 
+from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.keys import Cause, Keys
 from cilia.contracts.labels import Labels, from_canonical
 from cilia.contracts.service_parts import read_part
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
+from cilia.policy.engine.clusters import of_cluster
 from cilia.policy.engine.events import ServiceChanged
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 
@@ -52,6 +54,8 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
     if key.startswith(keys.identities):
         identity = Identity(int(key.removeprefix(keys.identities)))
         return IdentityEvent(identity, None if value is None else from_canonical(value.decode()))
+    if key.startswith(keys.remote_identities):
+        return _read_remote_identity(key.removeprefix(keys.remote_identities), value)
     if key.startswith(keys.services):
         return ServiceChanged(key.removeprefix(keys.services), None if value is None else read_part(value))
     if key == keys.policy_cause:
@@ -61,6 +65,15 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
         endpoint = EndpointKey(NodeName(node), EndpointId(int(number)))
         return EndpointEvent(endpoint, None if value is None else _ENDPOINT.decode(value))
     return None
+
+
+def _read_remote_identity(name: str, value: bytes | None) -> IdentityEvent:
+    """Read ``<cluster>/<number>``; whose it is the key says, whatever the labels do."""
+    cluster, number = name.split("/")
+    if not cluster or not FIRST_ALLOCATED <= int(number) < PREFIX_SCOPE:
+        raise ValueError(f"{name} is no identity of a remote cluster's pods")
+    labels = None if value is None else of_cluster(from_canonical(value.decode()), cluster)
+    return IdentityEvent(Identity(int(number)), labels)
 
 
 def identities_of(events: Iterable[Event]) -> Iterator[Identity]:

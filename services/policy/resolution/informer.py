@@ -3,6 +3,9 @@ the only writer of what is resolved.
 
 Resolved policy is a function of etcd's state at a revision. So each revision is one commit of both
 tables, and every replica commits the same.
+
+Of remote clusters it follows the identities, whose labels tell all that a rule can ask. Their pods
+come and go at no cost, and their nodes are never waited for.
 """
 
 import asyncio
@@ -105,7 +108,14 @@ class PolicyInformer:
     async def run(self) -> None:
         """Follow etcd until cancelled."""
         keys = self.keys
-        prefixes = (keys.policies, keys.policy_cause, keys.identities, keys.endpoints, keys.services)
+        prefixes = (
+            keys.policies,
+            keys.policy_cause,
+            keys.identities,
+            keys.endpoints,
+            keys.services,
+            keys.remote_identities,
+        )
         async for step in self.mirror.follow(prefixes):
             if isinstance(step, Reset):
                 await self._restart(step)

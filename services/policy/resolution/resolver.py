@@ -196,7 +196,7 @@ class EngineResolver:
             return self._trials[place]
         provisional = list(self._identities_missing(desired))
         undo: list[engine.Event] = [engine.PolicyPut(self._engine.policy(key)) for key in desired]
-        undo.append(engine.ModeSet(self._engine.mode, self._engine.audit))
+        undo.append(engine.ModeSet(self._engine.mode, self._engine.audit, self._engine.home.peers))
         undo += (engine.IdentityRemoved(put.identity) for put in provisional)
         differences = self._engine.apply([*provisional, *(self._put(key, row) for key, row in desired.items())])
         self.counters.resolutions += 1

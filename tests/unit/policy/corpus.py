@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from cilia.contracts.ids import Identity
-from cilia.contracts.labels import CLUSTER, Label, Labels, workload
+from cilia.contracts.labels import CLUSTER, Label, Labels, named_port_labels, workload
 from cilia.contracts.protocols import IpProtocol
 from cilia.policy.engine.events import EndpointsChanged, Event, IdentityPut
 from cilia.policy.engine.rules import cidr_label
@@ -19,6 +19,7 @@ from cilia.policy.engine.selectors import ContainerPort
 
 PROTOCOLS: dict[str, int] = {each.name: each for each in IpProtocol}
 Json = Any
+UNKNOWN_POD = Identity(2 << 16 | 255)
 
 
 def directory() -> Path:
@@ -43,8 +44,11 @@ def identities_of(cluster: Json) -> list[Event]:
     events: list[Event] = []
     for row in cluster["identities"]:
         identity = Identity(row["id"])
-        events.append(IdentityPut(identity, labels_of(cluster, row)))
+        events.append(IdentityPut(identity, labels_of(cluster, row) | _port_labels(row.get("ports") or {})))
         events.append(EndpointsChanged(identity, frozenset(), _ports(row.get("ports") or {})))
+    remotes = {row.get("cluster", "default") for row in cluster["identities"]} - {"default"}
+    assert len(remotes) <= 1
+    events += [IdentityPut(UNKNOWN_POD, frozenset({Label("k8s", CLUSTER, name)})) for name in remotes]
     for prefix, number in cluster["cidr_ids"].items():
         network = ip_network(prefix)
         world = f"world-ipv{network.version}" if cluster["ipv6"] else "world"
@@ -52,10 +56,19 @@ def identities_of(cluster: Json) -> list[Event]:
     return events
 
 
+def unknown_pods_of(cluster: Json) -> dict[Identity, Identity]:
+    """Return the identities of the remote cluster, each with its unknown pod."""
+    return {row["id"]: UNKNOWN_POD for row in cluster["identities"] if row.get("cluster", "default") != "default"}
+
+
 def labels_of(cluster: Json, row: Json) -> Labels:
     """Return the security labels of a pod."""
     place = {Label("k8s", CLUSTER, row.get("cluster", "default"))}
     return workload(row["ns"], row["labels"], cluster["namespaces"][row["ns"]]) | place
+
+
+def _port_labels(ports: Json) -> Labels:
+    return named_port_labels((each.name, IpProtocol(each.protocol).name, each.port) for each in _ports(ports))
 
 
 def _ports(ports: Json) -> frozenset[ContainerPort]:

@@ -50,7 +50,7 @@ class Stage:
         self.policies.reset({}, 5, 1)
         heard = TableSubscriber(bus, IDENTITIES, ALL, clock=now)
         policies = TableSubscriber(bus, POLICIES, [ONE_SHARD], clock=now)
-        self.shadows = ShadowPolicies(policies, remember=100)
+        self.shadows = ShadowPolicies(policies, remember=100, cluster="test")
         store = FlowStore(self.etcd, KEYS, clock_ns=count(1).__next__)
         config = msgspec.structs.replace(Config(), **settings)
         self.recorder = Recorder(bus, store, config, heard, self.shadows, self.counters, clock=now)

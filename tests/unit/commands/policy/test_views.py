@@ -166,9 +166,16 @@ def test_every_reason_for_a_verdict_is_told(cluster: FakeCluster, because: Verdi
     assert len(lines) == 3
 
 
+def test_a_remote_pods_side_is_left_to_its_cluster(cluster: FakeCluster) -> None:
+    lines = explain(cluster, explained(ingress=Side(Direction.INGRESS, "b/shop/db", True, VerdictReason.REMOTE)))
+    assert lines[0].endswith(": ALLOWED by this cluster")
+    assert lines[2].startswith("ingress of b/shop/db: not judged here: ")
+    assert lines[2].endswith("under its own cluster's policies; ask there too")
+
+
 def test_every_reason_is_in_the_list_above() -> None:
     marks = [mark for mark in test_every_reason_for_a_verdict_is_told.pytestmark if mark.name == "parametrize"]  # type: ignore[attr-defined]
-    assert {because for because, _ in marks[0].args[1]} == set(VerdictReason)
+    assert {because for because, _ in marks[0].args[1]} == set(VerdictReason) - {VerdictReason.REMOTE}
 
 
 def test_a_rule_that_denies_leaves_nothing_to_suggest(cluster: FakeCluster) -> None:

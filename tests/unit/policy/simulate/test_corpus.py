@@ -22,7 +22,7 @@ from cilia.policy.engine.verdict import StateLookup
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language import cilium
 from cilia.policy.language.parse import parse_policies
-from tests.unit.policy.corpus import PROTOCOLS, Json, directory, identities_of, load
+from tests.unit.policy.corpus import PROTOCOLS, Json, directory, identities_of, load, unknown_pods_of
 
 EVERY_TYPE = 254
 """Stands in for ICMP type 0, which the peer takes as every type and we refuse."""
@@ -88,14 +88,15 @@ def _with_every_type(policy: Policy) -> Policy:
 
 
 def _differences(cluster: Json, probes: list[tuple[int, int]]) -> list[str]:
-    engine = Engine(Options(dual_stack=cluster["ipv6"], reserved_subjects=frozenset(map(Identity, (4, 5, 8)))))
+    subjects = frozenset(map(Identity, (4, 5, 8)))
+    engine = Engine(Options(dual_stack=cluster["ipv6"], reserved_subjects=subjects, cluster="default"))
     texts = [json.dumps(_without_type_0(policy)) for policy in cluster["policies"]]
-    parsed = [item.policy for text in texts for item in parse_policies(text, cluster="default")]
+    parsed = [item.policy for text in texts for item in parse_policies(text)]
     engine.apply([*(PolicyPut(_with_every_type(policy)) for policy in parsed), *identities_of(cluster)])
     flows = [(Identity(peer), *probe) for peer in cluster["peers"] for probe in probes]
     found = []
     for number, subject in cluster["subjects"].items():
-        state = StateLookup(engine.map_state(Identity(int(number))))
+        state = StateLookup(engine.map_state(Identity(int(number))), unknown_pods_of(cluster).get)
         for direction in "ie":
             expected = subject.get(direction) or "A" * len(flows)
             for flow, letter in zip(flows, expected, strict=True):
