@@ -1,0 +1,95 @@
+"""Claims that no cluster may make, whoever the others are. A remote cluster is not trusted."""
+
+import re
+from collections.abc import Iterator
+from functools import lru_cache
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from typing import Final, NamedTuple
+
+from cilia.contracts.identities import CLUSTER_ID_BITS
+from cilia.contracts.mesh import Membership
+from cilia.contracts.names import LABEL_IN_WORDS, is_label
+
+MOST_NETWORKS: Final = 256
+"""Networks of a cluster's pods, and likewise of its nodes."""
+SHORTEST_PREFIX: Final = {4: 8, 6: 16}
+SHOWN: Final = 80
+"""Characters of a bad value that are repeated."""
+_ROUTING: Final = re.compile(r"(native|vxlan:[0-9]{1,5})?")
+_SPECIAL: Final = {
+    ip_network(network): purpose
+    for purpose, networks in (
+        ("reserved", ("0.0.0.0/8", "255.255.255.255/32", "::/8")),
+        ("loopback", ("127.0.0.0/8",)),
+        ("link-local", ("169.254.0.0/16", "fe80::/10")),
+        ("multicast", ("224.0.0.0/4", "ff00::/8")),
+    )
+    for network in networks
+}
+"""Networks that no node routes to another (RFC 6890)."""
+
+
+class Conflict(NamedTuple):
+    """Reason why a cluster can't be in a mesh."""
+
+    field: str
+    """Field of its :class:`Membership` or :class:`Numbering`."""
+    value: str
+    other: str
+    """Cluster whose claim is in the way; empty: none's is."""
+    text: str
+    """One sentence: what is so, and what helps."""
+
+
+@lru_cache(maxsize=4096)
+def network_of(text: str) -> IPv4Network | IPv6Network:
+    """Read a network.
+
+    Raises:
+        ValueError: The text is none.
+    """
+    return ip_network(text)
+
+
+def network_flaw(text: str) -> str:
+    """Return why neither pods nor nodes can have a network; empty: they can."""
+    try:
+        network = network_of(text)
+    except ValueError:
+        return "is no network"
+    if str(network) != text or "%" in text:
+        return "is not written as networks are, such as 10.1.0.0/16 or fd00:1::/64"
+    if network.prefixlen < SHORTEST_PREFIX[network.version]:
+        return f"is larger than a /{SHORTEST_PREFIX[network.version]}"
+    return next((f"has {purpose} addresses" for each, purpose in _SPECIAL.items() if each.overlaps(network)), "")
+
+
+def flaw(claims: Membership) -> Conflict | None:
+    """Return the first of a cluster's claims that is wrong by itself."""
+    found = next(_flaws(claims), None)
+    if found is None:
+        return None
+    field, value, text = found
+    return Conflict(field, str(value)[:SHOWN], "", text)
+
+
+def _flaws(claims: Membership) -> Iterator[tuple[str, object, str]]:
+    name, number, bits = claims.name, claims.numbering.cluster_id, claims.numbering.cluster_id_bits
+    if not is_label(name):
+        yield "name", name, f"{name[:SHOWN]!r} is no name of a cluster: {LABEL_IN_WORDS}"
+    if bits not in CLUSTER_ID_BITS:
+        allowed = f"{CLUSTER_ID_BITS[0]} to {CLUSTER_ID_BITS[-1]}"
+        yield "cluster_id_bits", bits, f"cluster {name} has {bits} bits for cluster ids; {allowed} are possible"
+    elif not 0 < number < 1 << bits:
+        advice = f"set cluster_id of its service identity to one of 1 to {(1 << bits) - 1} that no other has"
+        yield "cluster_id", number, f"cluster {name} has the id {number}; {advice}"
+    if not _ROUTING.fullmatch(claims.routing):
+        yield "routing", claims.routing, f"cluster {name} routes neither by 'native' nor by 'vxlan:<port>'"
+    if not claims.pod_networks:
+        yield "pod_networks", "", f"cluster {name} has no pool of addresses yet; start its service ipam"
+    for field, networks in (("pod_networks", claims.pod_networks), ("node_networks", claims.node_networks)):
+        if len(networks) > MOST_NETWORKS:
+            yield field, len(networks), f"cluster {name} has {len(networks):,} {field}; {MOST_NETWORKS} are possible"
+        for network in networks:
+            if reason := network_flaw(network):
+                yield field, network, f"{network[:SHOWN]!r}, one of the {field} of cluster {name}, {reason}"

@@ -1,0 +1,74 @@
+"""Conflicts of memberships: what two clusters of one mesh may not both claim."""
+
+from collections.abc import Iterable, Iterator
+from itertools import product
+
+from cilia.contracts.mesh import Membership
+from cilia.mesh.claims import Conflict, flaw, network_of
+
+
+def conflict(candidate: Membership, ours: Membership, others: Iterable[Membership]) -> Conflict | None:
+    """Return the first reason why a cluster can't be a remote of ours; None: it can.
+
+    Args:
+        others: Our remotes. One of the candidate's name is the candidate as it was connected: it
+            may have grown since, but its rows must remain its own.
+    """
+    if found := flaw(candidate) or clash(candidate, ours):
+        return found
+    for other in others:
+        if found := next(_breaks(candidate, other), None) if other.name == candidate.name else clash(candidate, other):
+            return found
+    return None
+
+
+def clash(one: Membership, other: Membership) -> Conflict | None:
+    """Return the first claim of ``one`` that doesn't go with those of ``other``."""
+    found = next(_clashes(one, other), None)
+    return None if found is None else Conflict(found[0], str(found[1]), other.name, found[2])
+
+
+def overlap(networks: Iterable[str], others: Iterable[str]) -> tuple[str, str] | None:
+    """Return the first two networks, one of each kind, that share an address."""
+    return next(((a, b) for a, b in product(networks, others) if network_of(a).overlaps(network_of(b))), None)
+
+
+def _clashes(one: Membership, other: Membership) -> Iterator[tuple[str, object, str]]:
+    both, numbering = f"clusters {one.name} and {other.name}", one.numbering
+    if one.name == other.name:
+        yield "name", one.name, f"both clusters are called {one.name}; each needs a name of its own"
+    if one.version != other.version:
+        yield "version", one.version, f"{both} export versions {one.version} and {other.version}; upgrade the older"
+    if (bits := numbering.cluster_id_bits) != other.numbering.cluster_id_bits:
+        said = f"{both} have {bits} and {other.numbering.cluster_id_bits} bits for cluster ids"
+        yield "cluster_id_bits", bits, f"{said}; cluster_id_bits of their services identity must be the same"
+    if (number := numbering.cluster_id) == other.numbering.cluster_id:
+        yield "cluster_id", number, f"{both} both have the id {number}; each needs one of its own"
+    if one.routing and other.routing and one.routing != other.routing:
+        yield "routing", one.routing, f"{both} route by {one.routing} and by {other.routing}; it must be the same"
+    if pair := overlap(one.pod_networks, other.pod_networks):
+        yield "pod_networks", pair[0], f"the pods of {both} have {pair[0]} and {pair[1]}, which overlap"
+    if pair := overlap(one.pod_networks, other.node_networks):
+        yield "pod_networks", pair[0], _pods_among_nodes(one, pair[0], other, pair[1])
+    if pair := overlap(one.node_networks, other.pod_networks):
+        yield "node_networks", pair[0], _pods_among_nodes(other, pair[1], one, pair[0])
+
+
+def _pods_among_nodes(one: Membership, pods: str, other: Membership, nodes: str) -> str:
+    return (
+        f"the pods of cluster {one.name} have {pods}, which overlaps {nodes} of the nodes of cluster {other.name}; "
+        f"if these need less, say so in node_networks of its service mesh"
+    )
+
+
+def _breaks(now: Membership, before: Membership) -> Iterator[Conflict]:
+    name, advice = now.name, "disconnect it first, without a grace time"
+    if now.numbering != before.numbering:
+        text = f"cluster {name} was connected with the id {before.numbering.cluster_id}; {advice}"
+        yield Conflict("cluster_id", str(now.numbering.cluster_id), name, text)
+    for text in before.pod_networks:
+        former = network_of(text)
+        if not any(
+            each.overlaps(former) and each.prefixlen <= former.prefixlen for each in map(network_of, now.pod_networks)
+        ):
+            yield Conflict("pod_networks", text, name, f"cluster {name} was connected with {text} for pods; {advice}")
