@@ -18,6 +18,7 @@ from typing import Final
 from cilia.backoff import Backoff
 from cilia.contracts.ids import history_of
 from cilia.contracts.keys import Keys
+from cilia.contracts.principals import Role
 from cilia.errors import Unavailable
 from cilia.kvstore import Changes, Etcd, Reset, Restored, Witnesses, replicate
 from cilia.owner.survivors import Survivors, write_survivors
@@ -25,7 +26,7 @@ from cilia.owner.survivors import Survivors, write_survivors
 log = logging.getLogger(__name__)
 
 OWNERS: Final = ("ipam", "identity")
-"""Services whose rows exist by themselves."""
+"""Services whose rows exist by themselves; in a cluster that has remotes, mesh is one, too."""
 OWNERS_SECONDS: Final = 5.0
 """Time that they are given to write them again."""
 FIRST_PAUSE_SECONDS: Final = 0.05
@@ -153,6 +154,10 @@ class Mirror:
         if newest > self._etcd.history:
             self._etcd.begin_history(newest)
 
+    async def _owners(self) -> tuple[str, ...]:
+        remotes, _ = await self._etcd.range(self._keys.remotes, keys_only=True)
+        return (*OWNERS, Role.MESH) if remotes else OWNERS
+
     async def _carry_over(self, survivors: Survivors | None) -> None:
         """Write down what survives, and the number of the history; wait until all owners have."""
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
@@ -160,12 +165,12 @@ class Mirror:
         while True:
             try:
                 await self._enter_newest_history()
-                begun, history = await self._histories(), self._etcd.history
+                begun, owners, history = await self._histories(), await self._owners(), self._etcd.history
                 if begun.get(self._service, 0) < history:  # else another replica did it
                     if survivors is not None:
                         await write_survivors(self._etcd, survivors)
                     await self._etcd.put(self._keys.history(self._service), str(history).encode())
-                elif self._clock() > until or all(begun.get(owner, 0) >= history for owner in OWNERS):
+                elif self._clock() > until or all(begun.get(owner, 0) >= history for owner in owners):
                     return
             except Restored as error:
                 self._etcd.begin_history(max(self._etcd.history, history_of(error.known)) + 1)
