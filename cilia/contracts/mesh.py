@@ -45,6 +45,8 @@ class Pulse(Message, frozen=True):
     """History of the exporter's etcd, plus one."""
     count: int
     """Number that grows with each."""
+    writer: str = ""
+    """Random name of the exporter's run; within one, no pulse is lost or written twice."""
 
 
 class SharedBackend(Message, frozen=True, omit_defaults=True):

@@ -11,6 +11,9 @@ class PeerCredentials(Message, frozen=True):
     certificate: str
     key: str
 
+    def __repr__(self) -> str:
+        return "PeerCredentials(...)"
+
 
 class Connect(Message, frozen=True):
     """``mesh.connect``: follow a remote cluster, or do so by other credentials, claims or timers.
@@ -57,7 +60,7 @@ class RemoteReport(Message, frozen=True):
 
 
 class MeshReport(Message, frozen=True):
-    """Answer to ``mesh.report``."""
+    """Answer to ``mesh.survey``."""
 
     membership: Membership
     """Claims of this cluster."""

@@ -243,7 +243,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
             subjects.request("identity", "locate"),
             subjects.request("ipam", "usage"),
             subjects.request("recorder", "flows"),
-            subjects.request("mesh", "report"),
+            subjects.request("mesh", "survey"),
             *(subjects.request(service, call) for service in TABLES for call in ("status", "settings-get")),
             *(subjects.node(NodeName("*"), call) for call in (*shown, "events", "endpoint-place", "services-trace")),
             subjects.every("snapshot"),

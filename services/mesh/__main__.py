@@ -8,33 +8,62 @@ from typing import NoReturn
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
-from cilia.lifecycle import run_service
+from cilia.lifecycle import Loop, run_service
 from cilia.metrics import Metrics
 from cilia.owner.informer import Informer
+from cilia.owner.leadership import office, run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
 from cilia.table.publisher import TablePublisher
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
+from services.mesh.connections import Connections
+from services.mesh.exports.exporter import Exporter
+from services.mesh.exports.services import ServiceTables
+from services.mesh.exports.shares import Shares
 from services.mesh.gateway.room import run_gateway
+from services.mesh.reporter import Reporter
 
 
 async def run(config: Config) -> None:
     """Serve until told to stop."""
     keys, metrics = Keys(config.cluster), Metrics()
-    cache = MeshCache(keys, config.cluster)
+    cache = MeshCache(keys, config)
+    shares = Shares(cache.choice)
     async with open_resources("mesh", config) as resources:
-        tables = (TablePublisher(resources.bus, CLUSTERS), TablePublisher(resources.bus, REMOTE_NODES))
-        informer = Informer(resources.mirror, cache.prefixes, cache, tables)
+        bus, etcd, leads = resources.bus, resources.etcd, office(keys, "mesh", config.replica)
+        tables = (TablePublisher(bus, CLUSTERS), TablePublisher(bus, REMOTE_NODES))
+        informer = Informer(resources.mirror, cache.prefixes, cache, tables, cache.survivors)
+        exporter = Exporter(
+            etcd=etcd,
+            keys=keys,
+            config=config,
+            office=leads,
+            backlog=cache.choice.backlog,
+            shares=shares,
+            revision=lambda: tables[0].changelog.sequence,
+            is_numbered=lambda: cache.membership.numbering.cluster_id > 0,
+            is_current=lambda: not resources.vitals.ailment(),
+        )
+        reporter = Reporter(bus, config, cache, tuple)
+        exporter.measure(metrics)
+        reporter.measure(metrics)
         measure_unreadable(metrics, informer.unreadable)
+
+        def while_elected(loop: Loop) -> Loop:  # nobody is elected before the cache is whole
+            return lambda: run_while_elected(resources.election, loop)
+
         owner = Owner(
             resources=resources,
             publishers=tables,
-            calls={},
+            calls=Connections(etcd, keys, cache, shares.cluster_ips).calls,
             loops={
                 "informer": informer.run,
                 "gateway": lambda: run_gateway(config, lambda name: name in cache.remotes, informer.ready),
+                **ServiceTables(bus, shares).loops(),
+                "exports": while_elected(exporter.run),
+                "reports": while_elected(reporter.run),
             },
             ready=informer.ready,
             metrics=metrics,

@@ -1,16 +1,25 @@
 """Cache of the mesh service: our own cluster, its connections, and what is stored of the others."""
 
-from collections.abc import Iterable
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from cilia.contracts.identities import Numbering
-from cilia.contracts.ids import Revision
+from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
-from cilia.contracts.mesh import Membership, Remote
+from cilia.contracts.mesh import Remote, cluster_of
+from cilia.contracts.tables import Node, Pool
+from cilia.mesh.conflicts import clash
 from cilia.notify import Broadcast
-from cilia.owner.cache import RowChange
+from cilia.owner.survivors import Survivors
+from services.mesh.clusters import Change, ClusterRows
+from services.mesh.config import Config
+from services.mesh.exports.choice import Choice
+from services.mesh.membership import OwnMembership
+from services.mesh.removal import imported_prefixes
+
+T = TypeVar("T")
 
 
 class Connection(NamedTuple):
@@ -23,31 +32,129 @@ class Connection(NamedTuple):
 class MeshCache:
     """Rows of our own etcd; one loop writes it."""
 
-    def __init__(self, keys: Keys, cluster: str) -> None:
+    def __init__(self, keys: Keys, config: Config) -> None:
         self._keys = keys
-        self.prefixes = (keys.numbering, keys.remotes)
+        self._own = OwnMembership(config.cluster, config.node_networks)
+        self._tables = ClusterRows()
+        self._folds: dict[str, Callable[[str, bytes | None], Iterable[Change]]] = {
+            keys.endpoints: self._fold_endpoint,
+            keys.identities: self._fold_identity,
+            keys.nodes: self._fold_node,
+            keys.pools: self._fold_pool,
+            keys.numbering: self._fold_numbering,
+            keys.remotes: self._fold_remote,
+            keys.remote_nodes: self._fold_remote_node,
+        }
+        self._imported = (*imported_prefixes(keys), keys.standings)
+        self._revision = Revision(0)
+        self.prefixes: Sequence[str] = tuple(dict.fromkeys((*self._folds, *self._imported)))
         """Prefixes of the keys that it folds."""
+        self.choice = Choice(keys.export, config)
         self.remotes: dict[str, Connection] = {}
-        self.membership = Membership(cluster, Numbering(), (), (), "")
+        self.imported: dict[str, bytes] = {}
+        """Key -> value of the rows and standings of all remote clusters."""
+        self.survivors = Survivors(self._imported, self.imported.copy)
+        """The same: a restore doesn't undo what other clusters have."""
+        self.membership = self._own.claims()
         """Our own claims."""
+        self.claimed_at = Revision(0)
+        """Newest revision of the pools and the numbering that these are of."""
         self.changed = Broadcast()
-        """News of ``remotes`` or ``membership``."""
+        """News of ``remotes``, ``membership`` or ``nodes``."""
+
+    @property
+    def nodes(self) -> Mapping[str, Node]:
+        """Our own nodes."""
+        return self._own.nodes
+
+    def unfit(self) -> str:
+        """Return why our cluster can't join a mesh, and what helps; empty: it can."""
+        return self._own.unfit(self.choice.identities)
+
+    def trouble(self) -> str:
+        """Return that, or else a conflict with a remote that our own changes have brought up."""
+        clashes = (clash(each.remote.membership, self.membership) for each in self.remotes.values())
+        return self.unfit() or next((each.text for each in clashes if each), "")
 
     def clear(self) -> None:
         """Forget everything; the whole state follows."""
-        self.remotes.clear()
-        self.changed.notify()
+        for part in (self._own, self.choice, self.remotes, self.imported):
+            part.clear()
+        self._tables = ClusterRows()
+        self.claimed_at = Revision(0)
+        self._claim()
 
-    def put(self, key: str, value: bytes, revision: Revision) -> Iterable[RowChange[Any, Any]]:
+    def put(self, key: str, value: bytes, revision: Revision) -> Iterable[Change]:
         """Fold a written key in; return the changes of tables that it means."""
-        if key.startswith(self._keys.remotes):
-            remote = msgspec.json.decode(value, type=Remote)
-            self.remotes[key.removeprefix(self._keys.remotes)] = Connection(remote, revision)
-        self.changed.notify()
+        self._revision = revision
+        if key.startswith(self._imported):
+            self.imported[key] = value
+        return self._fold(key, value)
+
+    def delete(self, key: str) -> Iterable[Change]:
+        """Fold a deleted key in; return the changes of tables that it means."""
+        self.imported.pop(key, None)
+        return self._fold(key, None)
+
+    def _fold(self, key: str, value: bytes | None) -> list[Change]:
+        for prefix, fold in self._folds.items():
+            if key.startswith(prefix):
+                return list(fold(key.removeprefix(prefix), value))
+        return []
+
+    def _fold_endpoint(self, name: str, value: bytes | None) -> Iterable[Change]:
+        self.choice.set_endpoint(name, value)
         return ()
 
-    def delete(self, key: str) -> Iterable[RowChange[Any, Any]]:
-        """Fold a deleted key in; return the changes of tables that it means."""
-        self.remotes.pop(key.removeprefix(self._keys.remotes), None)
-        self.changed.notify()
+    def _fold_identity(self, number: str, value: bytes | None) -> Iterable[Change]:
+        self.choice.set_identity(Identity(int(number)), value)
         return ()
+
+    def _fold_node(self, name: str, value: bytes | None) -> Iterable[Change]:
+        node = _decode(value, Node)
+        self._own.set_node(name, node)
+        self.choice.set_node(name, node)
+        return self._claim()
+
+    def _fold_pool(self, name: str, value: bytes | None) -> Iterable[Change]:
+        if (pool := _decode(value, Pool)) is None:
+            self._own.pools.pop(name, None)
+        else:
+            self._own.pools[name] = pool
+        self.claimed_at = max(self.claimed_at, self._revision)
+        return self._claim()
+
+    def _fold_numbering(self, _: str, value: bytes | None) -> Iterable[Change]:
+        self._own.numbering = _decode(value, Numbering) or Numbering()
+        self.claimed_at = max(self.claimed_at, self._revision)
+        return self._claim()
+
+    def _fold_remote(self, name: str, value: bytes | None) -> Iterable[Change]:
+        if (remote := _decode(value, Remote)) is None:
+            self.remotes.pop(name, None)
+        else:
+            self.remotes[name] = Connection(remote, self._revision)
+        self.changed.notify()
+        return *self._own_row(), *self._remote_row(name)
+
+    def _fold_remote_node(self, name: str, value: bytes | None) -> Iterable[Change]:
+        return self._tables.set_node(NodeName(name), _decode(value, Node)), *self._remote_row(cluster_of(name))
+
+    def _claim(self) -> list[Change]:
+        claims = self._own.claims()
+        self.choice.set_membership(claims)
+        self.membership = claims
+        self.changed.notify()
+        return list(self._own_row())
+
+    def _own_row(self) -> Iterator[Change]:
+        claims = self.membership if self.remotes else None
+        return self._tables.set_cluster(self.membership.name, claims, len(self._own.nodes), is_local=True)
+
+    def _remote_row(self, name: str) -> Iterator[Change]:
+        claims = self.remotes[name].remote.membership if name in self.remotes else None
+        return self._tables.set_cluster(name, claims, self._tables.sizes[name], is_local=False)
+
+
+def _decode(value: bytes | None, kind: type[T]) -> T | None:
+    return None if value is None else msgspec.json.decode(value, type=kind)

@@ -25,12 +25,14 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """Labels of the pods that remote clusters learn of, such as ``tier!=db``; empty: all."""
     pulse_seconds: float = 1.0
     """Pause between two marks that our export is whole."""
+    restore_seconds: float = 15.0
+    """Time after a restore of our etcd without such a mark: agents write what the backup lacked."""
     silent_seconds: float = 10.0
     """Time without such a mark of a remote cluster after which it is called silent."""
 
     def __post_init__(self) -> None:
         OwnerConfig.__post_init__(self)
-        self.require_positive("pulse_seconds", "silent_seconds")
+        self.require_positive("pulse_seconds", "restore_seconds", "silent_seconds")
         for namespace in self.export_namespaces:
             if not is_label(namespace):
                 raise BadConfig("export_namespaces", namespace, source="configuration", reason=LABEL_IN_WORDS)

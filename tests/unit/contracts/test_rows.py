@@ -12,6 +12,7 @@ from msgspec.structs import fields
 
 from cilia.contracts.distribution import Beacon, Delta, DeltaBatch, SnapshotChunk, SnapshotRequest
 from cilia.contracts.ids import EndpointId, Identity, NodeName
+from cilia.contracts.mesh import Cluster
 from cilia.contracts.services import Backend, BackendKey, Balancing, HealthCheck, Service, ServicePort
 from cilia.contracts.tables import (
     Endpoint,
@@ -95,6 +96,7 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
     HealthCheck: ("path", "port", "interval_seconds", "timeout_seconds", "rise", "fall"),
     BackendKey: ("service", "address", "ports"),
     Backend: ("generation", "state", "weight", "node", "zone", "pod", "for_zones", "for_nodes", "checker"),
+    Cluster: ("name", "cluster_id", "cluster_id_bits", "pod_networks", "is_local", "scale"),
     Beacon: ("epoch", "since", "sequence", "heads"),
     SnapshotRequest: ("epoch", "since", "at_least"),
     Delta: ("epoch", "previous", "sequence", "upserts", "removes", "part", "parts", "batch", "together"),

@@ -1,0 +1,49 @@
+"""Rows of the tables clusters and remote-nodes. Pure.
+
+Every agent hears each change of a cluster's row, so one is told only if it differs.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+from cilia.contracts.ids import NodeName
+from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES, Cluster, Membership, cluster_of
+from cilia.contracts.tables import Node
+from cilia.owner.cache import RowChange
+
+Change = RowChange[Any, Any]
+
+
+class ClusterRows:
+    """Both tables, as they were last told."""
+
+    def __init__(self) -> None:
+        self._rows: dict[str, Cluster] = {}
+        self._nodes: set[NodeName] = set()
+        self.sizes: Counter[str] = Counter()
+        """Remote cluster -> number of its nodes."""
+
+    def set_node(self, name: NodeName, node: Node | None) -> Change:
+        """Take a remote node; None: it went."""
+        self.sizes[cluster_of(name)] += (node is not None) - (name in self._nodes)
+        if node is None:
+            self._nodes.discard(name)
+        else:
+            self._nodes.add(name)
+        return RowChange(REMOTE_NODES, name, node)
+
+    def set_cluster(self, name: str, claims: Membership | None, nodes: int, *, is_local: bool) -> Iterator[Change]:
+        """Take a cluster, and yield its row if that is news; None: it has none."""
+        row = claims and Cluster(
+            name=name,
+            cluster_id=claims.numbering.cluster_id,
+            cluster_id_bits=claims.numbering.cluster_id_bits,
+            pod_networks=claims.pod_networks,
+            is_local=is_local,
+            scale=nodes and 1 << (nodes - 1).bit_length(),
+        )
+        if self._rows.pop(name, None) != row:
+            yield RowChange(CLUSTERS, name, row)
+        if row is not None:
+            self._rows[name] = row

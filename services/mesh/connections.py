@@ -1,0 +1,126 @@
+"""Connections to remote clusters, made and ended by any replica.
+
+Each is written on condition that no other connection, no pool and not the numbering has changed
+since it was judged: of two that conflict, one is refused, whoever is asked.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from cilia.calls import Calls
+from cilia.contracts.keys import Keys
+from cilia.contracts.mesh import Membership, Remote
+from cilia.contracts.mesh_service import Connect, Disconnect
+from cilia.contracts.messages import Empty, Problem, ProblemCode
+from cilia.contracts.names import suggest
+from cilia.contracts.principals import Role
+from cilia.errors import Refused, Unavailable
+from cilia.kvstore import Etcd, Record, Txn, delete, put, unchanged, unchanged_prefix
+from cilia.mesh.conflicts import conflict, overlap
+from services.mesh.cache import MeshCache
+from services.mesh.removal import remove_remote
+from services.mesh.validation import check_connect, check_seconds
+
+log = logging.getLogger(__name__)
+
+ATTEMPTS: Final = 20
+"""Each is lost only to another change at the same time."""
+PAUSE_SECONDS: Final = 0.02
+
+
+@dataclass(frozen=True, slots=True)
+class Connections:
+    """Answers to ``connect`` and ``disconnect``.
+
+    Attributes:
+        cluster_ips: Returns those of our services, as far as they are known.
+    """
+
+    etcd: Etcd
+    keys: Keys
+    cache: MeshCache
+    cluster_ips: Callable[[], Iterable[str]]
+
+    @property
+    def calls(self) -> Calls:
+        """Calls by their names."""
+        return {"connect": (Connect, self.connect), "disconnect": (Disconnect, self.disconnect)}
+
+    async def connect(self, request: Connect) -> Empty:
+        """Store a connection; one that was leaving stays. The same again writes nothing.
+
+        Raises:
+            Refused: Names the field, and the cluster that is in the way.
+        """
+        check_connect(request)
+        keys, remote = self.keys, replace(request.remote, leave_seconds=0.0)
+        name, secret = remote.membership.name, request.credentials and msgspec.json.encode(request.credentials)
+        for _ in range(ATTEMPTS):
+            records, revision = await self.etcd.range(keys.remotes)
+            remotes = {each.membership.name: each for each in map(_read, records) if each is not None}
+            former, claimed_at = remotes.get(name), self.cache.claimed_at
+            conditions = [unchanged_prefix(keys.remotes, revision)]
+            if former is None or former.membership != remote.membership:  # a rotation must always pass
+                self._judge(remote.membership, [each.membership for each in remotes.values()])
+                conditions += [unchanged_prefix(prefix, claimed_at) for prefix in (keys.pools, keys.numbering)]
+            stored = await self.etcd.get(keys.secrets + name)
+            if request.dry_run or (former == remote and (stored and stored.value) == secret):
+                return Empty()
+            conditions += [
+                unchanged(each.key, each.mod_revision) for each in records if each.key == keys.remotes + name
+            ]
+            credentials = delete(keys.secrets + name) if secret is None else put(keys.secrets + name, secret)
+            writes = (put(keys.remotes + name, msgspec.json.encode(remote)), credentials)
+            if (await self.etcd.txn(Txn(conditions, writes))).succeeded:
+                log.info("cluster %s is connected, at %s", name, ", ".join(remote.endpoints))
+                return Empty()
+            await asyncio.sleep(PAUSE_SECONDS)
+        raise Unavailable(Role.MESH, "connections or pools change all the time")
+
+    async def disconnect(self, request: Disconnect) -> Empty:
+        """Remove a connection with all its rows, or have it leave; no grace time gets longer.
+
+        Raises:
+            Refused: There is none of that name.
+        """
+        check_seconds("grace_seconds", request.grace_seconds)
+        name, key = request.name, self.keys.remotes + request.name
+        for _ in range(ATTEMPTS):
+            record = await self.etcd.get(key)
+            if record is None:
+                text = f"no cluster {name!r} is connected{suggest(name, self.cache.remotes)}"
+                raise Refused(Problem(ProblemCode.NOT_FOUND, text, "name", name))
+            remote, writes = _read(record), remove_remote(self.keys, name)
+            if remote is not None and request.grace_seconds:
+                if 0 < remote.leave_seconds <= request.grace_seconds:
+                    return Empty()
+                writes = [put(key, msgspec.json.encode(replace(remote, leave_seconds=request.grace_seconds)))]
+            if (await self.etcd.txn(Txn((unchanged(key, record.mod_revision),), writes))).succeeded:
+                log.info("cluster %s is disconnected, with a grace time of %g s", name, request.grace_seconds)
+                return Empty()
+        raise Unavailable(Role.MESH, f"the connection to {name} changes all the time")
+
+    def _judge(self, claims: Membership, others: Iterable[Membership]) -> None:
+        ours = self.cache.membership
+        if unfit := self.cache.unfit():
+            raise Refused(Problem(ProblemCode.CONFLICT, unfit))
+        if found := conflict(claims, ours, others):
+            code = ProblemCode.CONFLICT if found.other else ProblemCode.INVALID
+            raise Refused(Problem(code, found.text, found.field, found.value))
+        if pair := overlap(claims.pod_networks, self.cluster_ips()):
+            text = f"the pods of cluster {claims.name} have {pair[0]}, and a service of cluster {ours.name} {pair[1]}"
+            raise Refused(Problem(ProblemCode.CONFLICT, text, "pod_networks", pair[0]))
+
+
+def _read(record: Record) -> Remote | None:
+    """Return a stored connection; None: it is damaged, as the informer says, and not followed."""
+    try:
+        return msgspec.json.decode(record.value, type=Remote)
+    except msgspec.DecodeError:
+        return None

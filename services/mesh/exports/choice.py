@@ -1,0 +1,155 @@
+"""Choice of what is exported: nodes, and of the chosen pods identities, endpoints and backends.
+
+Pure. A pod is chosen by its identity's labels, so that no endpoint is exported without its
+identity. Each change costs in proportion to the rows that it concerns.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from ipaddress import ip_address, ip_network
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from cilia.contracts.ids import Identity
+from cilia.contracts.keys import ExportKeys
+from cilia.contracts.label_selectors import LabelSelector
+from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, Label, from_canonical
+from cilia.contracts.mesh import Membership
+from cilia.contracts.tables import Endpoint, Node
+from services.mesh.config import Config
+from services.mesh.exports.backlog import Backlog
+
+_ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
+
+
+class _Pod(NamedTuple):
+    identity: Identity
+    addresses: tuple[str, ...]
+    value: bytes
+
+
+class Choice:
+    """Our cluster's rows, of which the chosen ones are wanted in ``backlog``."""
+
+    def __init__(self, keys: ExportKeys, config: Config) -> None:
+        self._keys = keys
+        self._namespaces = frozenset(config.export_namespaces)
+        self._selector = LabelSelector.parse(config.export_selector) if config.export_selector else LabelSelector()
+        self._node_networks = tuple(map(ip_network, config.node_networks))
+        self._numbers = range(0)
+        self._nodes: set[str] = set()
+        self._pods: dict[str, _Pod] = {}
+        self._bearers: dict[Identity, set[str]] = {}
+        self._chosen: set[Identity] = set()
+        self._addresses: Counter[str] = Counter()
+        """Addresses of the chosen pods; counted only if there is a selector."""
+        self._backends: dict[str, dict[str, bytes]] = {}
+        """Address -> service -> value."""
+        self._shared: dict[str, Collection[str]] = {}
+        """Service -> addresses."""
+        self.identities: dict[Identity, bytes] = {}
+        """All of the cluster's, with their canonical labels."""
+        self.backlog = Backlog(keys)
+
+    @property
+    def shared(self) -> Collection[str]:
+        """Services that have backends to share."""
+        return self._shared.keys()
+
+    def clear(self) -> None:
+        """Forget what comes from etcd; backends don't."""
+        for name in list(self._pods):
+            self.set_endpoint(name, None)
+        for identity in list(self.identities):
+            self.set_identity(identity, None)
+        for name in list(self._nodes):
+            self.set_node(name, None)
+
+    def set_membership(self, claims: Membership) -> None:
+        """Take our claims; only identities of their range are those of our pods."""
+        self.backlog.want(self._keys.membership, msgspec.json.encode(claims))
+        if self._numbers != claims.numbering.numbers:
+            self._numbers = claims.numbering.numbers
+            for identity, labels in list(self.identities.items()):
+                self.set_identity(identity, labels)
+
+    def set_node(self, name: str, node: Node | None) -> None:
+        """Take a node, of which others learn only the way to its pods; None: it went."""
+        value = None
+        self._nodes.discard(name)
+        if node is not None:
+            self._nodes.add(name)
+            addresses = tuple(filter(self._is_claimed, node.addresses))
+            value = msgspec.json.encode(replace(node, labels=(), addresses=addresses, draining=False, in_kubernetes=""))
+        self.backlog.want(self._keys.nodes + name, value)
+
+    def set_identity(self, identity: Identity, labels: bytes | None) -> None:
+        """Take an identity's canonical labels; None: it went."""
+        is_chosen = labels is not None and identity in self._numbers and self._selects(labels.decode())
+        self.identities.pop(identity, None)
+        if labels is not None:
+            self.identities[identity] = labels
+        self.backlog.want(f"{self._keys.identities}{identity}", labels if is_chosen else None)
+        if is_chosen != (identity in self._chosen):
+            self._chosen ^= {identity}
+            for name in self._bearers.get(identity, ()):
+                self._show(name, is_shown=is_chosen)
+
+    def set_endpoint(self, name: str, value: bytes | None) -> None:
+        """Take the endpoint ``<node>/<id>`` as etcd has it; None: it went."""
+        row = None if value is None else _ENDPOINT.decode(value)
+        if (former := self._pods.get(name)) is not None:
+            if former.identity in self._chosen:
+                self._show(name, is_shown=False)
+            del self._pods[name]
+            self._bearers[former.identity].remove(name)
+            if not self._bearers[former.identity]:
+                del self._bearers[former.identity]
+        if row is not None and value is not None:
+            addresses = tuple(filter(None, (row.ipv4, row.ipv6))) if self._selector.terms else ()
+            self._pods[name] = _Pod(row.identity, addresses, value)
+            self._bearers.setdefault(row.identity, set()).add(name)
+            if row.identity in self._chosen:
+                self._show(name, is_shown=True)
+
+    def set_backends(self, service: str, backends: Mapping[str, bytes]) -> None:
+        """Take all that a service shares, by address."""
+        if self._namespaces and service.partition("/")[0] not in self._namespaces:
+            return
+        for address in self._shared.pop(service, ()):
+            if address not in backends:
+                self.backlog.want(f"{self._keys.backends}{service}/{address}", None)
+                del self._backends[address][service]
+                if not self._backends[address]:
+                    del self._backends[address]
+        if backends:
+            self._shared[service] = tuple(backends)
+        for address, value in backends.items():
+            self._backends.setdefault(address, {})[service] = value
+            self._share(address)
+
+    def _selects(self, canonical: str) -> bool:
+        labels = from_canonical(canonical)
+        is_within = any(Label(DEFAULT_SOURCE, NAMESPACE, each) in labels for each in self._namespaces)
+        return (is_within or not self._namespaces) and self._selector.selects(map(str, labels))
+
+    def _is_claimed(self, address: str) -> bool:
+        parsed = ip_address(address)
+        return any(parsed in each for each in self._node_networks) if self._node_networks else not parsed.is_link_local
+
+    def _show(self, name: str, *, is_shown: bool) -> None:
+        pod = self._pods[name]
+        self.backlog.want(self._keys.endpoints + name, pod.value if is_shown else None)
+        for address in pod.addresses:
+            self._addresses[address] += 1 if is_shown else -1
+            if not self._addresses[address]:
+                del self._addresses[address]
+            self._share(address)
+
+    def _share(self, address: str) -> None:
+        """Have the backends at an address exported, unless a selector keeps it from others."""
+        is_chosen = not self._selector.terms or address in self._addresses
+        for service, value in self._backends.get(address, {}).items():
+            self.backlog.want(f"{self._keys.backends}{service}/{address}", value if is_chosen else None)

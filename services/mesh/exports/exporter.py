@@ -1,0 +1,144 @@
+"""Exporter: the elected replica's loop that keeps the export as it is wanted, and says so.
+
+A change is written at once; those that come while a transaction is under way go in the next. Each
+transaction is on three conditions, so that what the backlog believes of etcd is true:
+
+- the replica leads;
+- the membership is the one that this run wrote first, which voids whatever a former run still has
+  under way;
+- the last write of this run is there, which no backup of an earlier time has.
+
+The pulse goes with a transaction that leaves no backlog. It lies outside of the root, so it wakes
+nobody in this cluster.
+"""
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from cilia.contracts.keys import Keys
+from cilia.contracts.mesh import Pulse
+from cilia.contracts.principals import Role
+from cilia.errors import Unavailable
+from cilia.kvstore import Compare, Etcd, Txn, absent, delete, put, unchanged
+from cilia.metrics import Metrics, counter
+from cilia.notify import Wakeup
+from services.mesh.config import Config
+from services.mesh.exports.backlog import Backlog, Write
+from services.mesh.exports.shares import Shares
+
+log = logging.getLogger(__name__)
+
+POLL_SECONDS: Final = 0.02
+FIRST_PULSES: Final = 3
+"""Pulses that a process leaves out at its start. If etcd was restored while all services were down,
+nobody knows before the agents have told what they know.
+"""
+
+
+@dataclass(slots=True)
+class ExportCounters:
+    """Counts of the exporter's work."""
+
+    writes: int = counter("rows written to the export, or removed from it")
+    pulses: int = counter("marks that the export is whole")
+
+
+@dataclass(kw_only=True, slots=True)
+class Exporter:
+    """Writer of the export.
+
+    Attributes:
+        revision: Returns the revision that the cache is of.
+        is_numbered: Tells whether the cluster has an id; without, nobody could use its rows.
+        is_current: Tells whether the replica hears etcd.
+    """
+
+    etcd: Etcd
+    keys: Keys
+    config: Config
+    office: Compare
+    backlog: Backlog
+    shares: Shares
+    revision: Callable[[], int]
+    is_numbered: Callable[[], bool]
+    is_current: Callable[[], bool]
+    counters: ExportCounters = field(default_factory=ExportCounters)
+    _started: float = field(default_factory=lambda: asyncio.get_running_loop().time())
+    _fences: dict[str, Compare] = field(default_factory=dict)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show its work."""
+        metrics.count("mesh_export", self.counters)
+        metrics.gauge("mesh_export_backlog", "rows of the export that wait to be written", lambda: len(self.backlog))
+        metrics.gauges(
+            "cilia_mesh_export_rows",
+            "rows that this cluster exports",
+            lambda: [({"kind": kind}, count) for kind, count in asdict(self.backlog.counts).items()],
+        )
+
+    async def run(self) -> None:
+        """Export until cancelled, or until etcd has begun another history.
+
+        Raises:
+            Unavailable: etcd doesn't answer, or isn't as it was left; begin again.
+        """
+        wakeup, history, clock = Wakeup(), self.etcd.history, asyncio.get_running_loop().time
+        self.backlog.on_change = wakeup.set
+        try:
+            last = await self._begin()
+            pulse = Pulse(history + 1, last.count + 1, secrets.token_hex(8))
+            due = max(self._started + FIRST_PULSES * self.config.pulse_seconds, clock())
+            if last.epoch != pulse.epoch:
+                log.warning("etcd was restored: the export isn't called whole for %g s", self.config.restore_seconds)
+                due = max(due, clock() + self.config.restore_seconds)
+            while self.etcd.history == history and self.is_numbered():
+                writes = self._take()
+                self.counters.writes += len(writes)
+                if not self.backlog and clock() >= due and self.is_current():
+                    writes.append((self.keys.export.pulse, msgspec.json.encode(pulse)))
+                    pulse, due = replace(pulse, count=pulse.count + 1), clock() + self.config.pulse_seconds
+                    self.counters.pulses += 1
+                await (self._write(writes) if writes else wakeup.wait(max(due - clock(), POLL_SECONDS)))
+        finally:
+            self.backlog.end()
+
+    async def _begin(self) -> Pulse:
+        """Take the export over as it is; return its last pulse."""
+        export = self.keys.export
+        while not self.is_numbered():  # noqa: ASYNC110 - it may never be
+            await asyncio.sleep(min(self.config.pulse_seconds, 10 * POLL_SECONDS))
+        now = await self.etcd.put(self.keys.progress(Role.MESH), b"")
+        while self.revision() < now:  # noqa: ASYNC110 - or we undid what the former leader wrote last
+            await asyncio.sleep(POLL_SECONDS)
+        self._fences.clear()
+        await self._write([(export.membership, self.backlog.wanted[export.membership])])
+        stored = {record.key: record.value for record in (await self.etcd.range(export.root))[0]}
+        backends = (key for key in stored if key.startswith(export.backends))
+        self.shares.inherit({key.removeprefix(export.backends): stored[key] for key in backends})
+        self.backlog.begin(stored)
+        try:
+            return msgspec.json.decode(stored.get(export.pulse, b""), type=Pulse)
+        except msgspec.DecodeError:
+            return Pulse(1, 0)
+
+    def _take(self) -> list[Write]:
+        """Return the writes of one transaction, with room for the pulse and for their framing."""
+        limits = self.etcd.limits.group
+        return self.backlog.take(limits.operations - 1, limits.size_bytes // 2)
+
+    async def _write(self, writes: list[Write]) -> None:
+        operations = [delete(key) if value is None else put(key, value) for key, value in writes]
+        outcome = await self.etcd.txn(Txn((self.office, *self._fences.values()), operations))
+        if not outcome.succeeded:
+            raise Unavailable(Role.MESH, "this replica doesn't lead, or the export isn't as it left it")
+        if writes[0][0] == self.keys.export.membership:
+            self._fences["run"] = unchanged(writes[0][0], outcome.revision)
+        key, value = writes[-1]
+        self._fences["last"] = absent(key) if value is None else unchanged(key, outcome.revision)

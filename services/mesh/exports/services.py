@@ -1,0 +1,49 @@
+"""Follower of the loadbalancer's tables, in every replica: a new leader waits for no snapshot."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping
+from typing import TypeVar
+
+from cilia.bus import Bus
+from cilia.contracts.services import BACKENDS, SERVICES
+from cilia.lifecycle import Loop
+from cilia.table.subscriber import ALL, TableSubscriber
+from services.mesh.exports.shares import Shares
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class ServiceTables:
+    """Subscriptions to services and backends, which feed ``shares``."""
+
+    def __init__(self, bus: Bus, shares: Shares) -> None:
+        self._services = TableSubscriber(bus, SERVICES, ALL)
+        self._backends = TableSubscriber(bus, BACKENDS, ALL)
+        self._shares = shares
+
+    def loops(self) -> dict[str, Loop]:
+        """Return its loops, for the supervisor."""
+        return {"services": self._services.run, "backends": self._backends.run, "shares": self._feed}
+
+    async def _feed(self) -> None:
+        await self._services.wait_complete()
+        await self._backends.wait_complete()
+        self._take()
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._follow(self._services, self._shares.feed_services))
+            group.create_task(self._follow(self._backends, self._shares.feed_backends))
+
+    async def _follow(self, table: TableSubscriber[K, V], feed: Callable[[Mapping[K, V], Iterable[K]], None]) -> None:
+        async for changes in table.changes():
+            for change in changes:
+                feed(change.upserts, change.removes)
+            self._take()
+
+    def _take(self) -> None:
+        """Feed what both tables have pending, and decide."""
+        for services in self._services.take_changes():
+            self._shares.feed_services(services.upserts, services.removes)
+        for backends in self._backends.take_changes():
+            self._shares.feed_backends(backends.upserts, backends.removes)
+        self._shares.decide()

@@ -1,0 +1,89 @@
+"""Membership of our own cluster, as it follows from its numbering, pools and nodes. Pure."""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from ipaddress import ip_network
+from typing import Final
+
+from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE, Numbering
+from cilia.contracts.ids import Identity
+from cilia.contracts.mesh import Membership
+from cilia.contracts.tables import Node, Pool
+from cilia.mesh.claims import flaw, network_flaw
+
+AROUND: Final = {4: 16, 6: 48}
+"""Family -> prefix length of the network that a node's address is taken to be in."""
+
+
+class OwnMembership:
+    """Sources of our claims.
+
+    Args:
+        node_networks: Those that are configured; none: they follow from the nodes.
+    """
+
+    def __init__(self, name: str, node_networks: Sequence[str]) -> None:
+        self._name = name
+        self._configured = tuple(sorted({str(ip_network(each)) for each in node_networks}))
+        self.clear()
+
+    def clear(self) -> None:
+        """Forget all but the settings."""
+        self.numbering = Numbering()
+        self.pools: dict[str, Pool] = {}
+        self.nodes: dict[str, Node] = {}
+        self._networks: Counter[str] = Counter()
+        self._routings: Counter[str] = Counter()
+
+    def set_node(self, name: str, node: Node | None) -> None:
+        """Take a node; None: it went."""
+        networks = _around(node) if node is not None else Counter()
+        if (former := self.nodes.pop(name, None)) is not None:
+            self._networks -= _around(former)
+            self._routings -= Counter((former.routing,))
+        if node is not None:
+            self.nodes[name] = node
+            self._networks += networks
+            self._routings.update(filter(None, (node.routing,)))
+
+    def claims(self) -> Membership:
+        """Return the claims; the routing is that of most nodes, which a stray one leaves alone."""
+        return Membership(
+            name=self._name,
+            numbering=self.numbering,
+            pod_networks=tuple(sorted(cidr for pool in self.pools.values() for cidr in pool.cidrs)),
+            node_networks=self._configured or tuple(sorted(self._networks)),
+            routing=max(sorted(self._routings), key=self._routings.__getitem__, default=""),
+        )
+
+    def unfit(self, identities: Iterable[Identity]) -> str:
+        """Return why the cluster can't join a mesh, and what helps; empty: it can.
+
+        Args:
+            identities: All that it has.
+        """
+        claims = self.claims()
+        if found := flaw(claims):
+            return found.text
+        numbers = self.numbering.numbers
+        if outside := [each for each in identities if FIRST_ALLOCATED <= each < PREFIX_SCOPE and each not in numbers]:
+            return _say_outside(claims, outside)
+        if stray := next((node for node in self.nodes.values() if node.routing not in ("", claims.routing)), None):
+            said = f"node {stray.name} of cluster {claims.name} routes by {stray.routing}, others by {claims.routing}"
+            return f"{said}; give all its agents the same routing"
+        return ""
+
+
+def _say_outside(claims: Membership, outside: Collection[Identity]) -> str:
+    numbers = claims.numbering.numbers
+    return (
+        f"cluster {claims.name} has identities outside of {numbers[0]} to {numbers[-1]}, the range of its id "
+        f"({len(outside):,} in all, such as {min(outside)}); wait until its service identity has renumbered its pods"
+    )
+
+
+def _around(node: Node) -> Counter[str]:
+    """Return the networks around a node's addresses, as far as other clusters could reach them."""
+    addresses = map(ip_network, filter(None, (node.ipv4, node.ipv6, *node.addresses)))
+    networks = {str(each.supernet(new_prefix=AROUND[each.version])) for each in addresses}
+    return Counter(each for each in networks if not network_flaw(each))

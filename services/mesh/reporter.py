@@ -1,0 +1,46 @@
+"""Reporter: how the mesh is, as the elected replica sees it; it alone follows the remotes."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from cilia.bus import Bus
+from cilia.calls import serve_alone
+from cilia.contracts.mesh_service import MeshReport, RemoteReport
+from cilia.contracts.messages import Empty
+from cilia.contracts.principals import Role
+from cilia.metrics import Metrics
+from services.mesh.cache import MeshCache
+from services.mesh.config import Config
+from services.mesh.gateway.room import advertised
+
+
+@dataclass(frozen=True, slots=True)
+class Reporter:
+    """Answer to ``survey``."""
+
+    bus: Bus
+    config: Config
+    cache: MeshCache
+    remotes: Callable[[], tuple[RemoteReport, ...]]
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show whether somebody is needed."""
+        metrics.gauge(
+            "mesh_unfit",
+            "1 while this cluster has remotes, and claims that don't go with theirs; 'cilia mesh status' says which",
+            lambda: bool(self.cache.remotes and self.cache.trouble()),
+        )
+
+    async def run(self) -> None:
+        """Answer until cancelled."""
+        await serve_alone(self.bus, Role.MESH, {"survey": (Empty, self.report)})
+
+    async def report(self, _: Empty) -> MeshReport:
+        """Return the report."""
+        return MeshReport(
+            membership=self.cache.membership,
+            endpoints=advertised(self.config),
+            exported=self.cache.choice.backlog.counts,
+            remotes=self.remotes(),
+            unfit=self.cache.trouble(),
+        )

@@ -1,0 +1,69 @@
+"""Validation of the requests that connect and disconnect. Pure; no refusal repeats a secret."""
+
+import re
+from typing import Final
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from cilia.contracts.mesh_service import Connect, PeerCredentials
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.errors import Refused
+from cilia.mesh.claims import SHOWN
+
+MOST_ENDPOINTS: Final = 16
+MOST_SECONDS: Final = 366 * 86_400
+_ENDPOINT: Final = re.compile(r"(?!unix:)([A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):(?P<port>[0-9]{1,5})")
+
+
+def is_endpoint(text: str) -> bool:
+    """Tell whether a text is ``host:port``, and none of gRPC's other targets."""
+    found = _ENDPOINT.fullmatch(text)
+    return found is not None and 0 < int(found["port"]) < 1 << 16
+
+
+def check_seconds(field: str, seconds: float) -> None:
+    """Refuse what is no length of time.
+
+    Raises:
+        Refused: Names the field.
+    """
+    if not 0 <= seconds <= MOST_SECONDS:
+        raise _invalid(field, f"{seconds:g}", "must be between 0 and a year")
+
+
+def check_connect(request: Connect) -> None:
+    """Refuse endpoints, timers and credentials that can't work; claims are judged elsewhere.
+
+    Raises:
+        Refused: Names the field.
+    """
+    remote = request.remote
+    if not 0 < len(remote.endpoints) <= MOST_ENDPOINTS:
+        raise _invalid("endpoints", str(len(remote.endpoints)), f"must be 1 to {MOST_ENDPOINTS} members of its etcd")
+    for endpoint in remote.endpoints:
+        if not is_endpoint(endpoint):
+            raise _invalid("endpoints", endpoint.rpartition("@")[2][:SHOWN], "must be host:port each")
+    check_seconds("drain_seconds", remote.drain_seconds)
+    check_seconds("forget_seconds", remote.forget_seconds)
+    if request.credentials is not None:
+        _check_credentials(request.credentials)
+
+
+def _check_credentials(credentials: PeerCredentials) -> None:
+    field = "authorities"
+    try:
+        x509.load_pem_x509_certificates(credentials.authorities.encode())
+        field = "certificate"
+        public = x509.load_pem_x509_certificate(credentials.certificate.encode()).public_key()
+        field = "key"
+        is_pair = load_pem_private_key(credentials.key.encode(), None).public_key() == public
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        raise _invalid(f"credentials.{field}", "", "can't be read as PEM") from None
+    if not is_pair:
+        raise _invalid("credentials.key", "", "is not that of the certificate")
+
+
+def _invalid(field: str, value: str, reason: str) -> Refused:
+    return Refused(Problem(ProblemCode.INVALID, f"{field} {reason}", field, value))
