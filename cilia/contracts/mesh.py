@@ -115,6 +115,8 @@ class Cluster(Row, frozen=True):
     is_local: bool = False
     scale: int = 0
     """Number of its nodes, rounded up to a power of two: every agent hears this row."""
+    node_networks: tuple[str, ...] = ()
+    """Networks of its nodes' addresses: an agent that meets a stranger there asks for its nodes."""
 
     @property
     def numbering(self) -> Numbering:
