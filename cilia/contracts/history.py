@@ -64,6 +64,15 @@ class RollbackPolicies(ChangeOfPolicies, frozen=True):
     dry_run: bool = False
 
 
+class RevertPolicies(ChangeOfPolicies, frozen=True):
+    """``policy.revert``: take back one revision, in one transaction; conflict if one of its
+    policies is no longer as it left it.
+    """
+
+    revision: Revision
+    author: str = ""
+
+
 class Origin(Message, frozen=True):
     """Revision that gave a rule, or a policy as a whole, its present text."""
 

@@ -8,7 +8,7 @@ from msgspec import structs
 
 from cilia.calls import Calls
 from cilia.contracts.explanations import Explained, ExplainFlow
-from cilia.contracts.history import Blamed, HistoryQuery, RollbackPolicies
+from cilia.contracts.history import Blamed, HistoryQuery, RevertPolicies, RollbackPolicies
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.policies import (
     ApplyPolicies,
@@ -58,6 +58,7 @@ class Requests:
             "delete": (DeletePolicies, self.delete),
             "history": (HistoryQuery, self.history.list),
             "rollback": (RollbackPolicies, self.store.rollback),
+            "revert": (RevertPolicies, self.store.revert),
             "blame": (ExplainFlow, self.blame),
             "explain": (ExplainFlow, self.explain),
             "wait": (WaitRealised, self.waiter.wait),

@@ -25,7 +25,7 @@ from cilia.bus import Bus, connect_bus
 from cilia.commands.pki_servers import compare_holders
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.flows import FlowPage, ListFlows, RecordFlows
-from cilia.contracts.history import RollbackPolicies
+from cilia.contracts.history import RevertPolicies, RollbackPolicies
 from cilia.contracts.identity_service import (
     AllocateIdentity,
     AllocatePrefixes,
@@ -242,6 +242,7 @@ async def test_only_admins_change_policies_and_under_their_own_names(secure: Sec
     changes: tuple[tuple[str, Message], ...] = (
         ("apply", ApplyPolicies(POLICY, author="ann")),
         ("delete", DeletePolicies(("CiliumNetworkPolicy/default/web",), author="ann")),
+        ("revert", RevertPolicies(Revision(1), author="ann")),
         ("rollback", RollbackPolicies(Revision(1), author="ann")),
     )
     async with secure.connected("admin.ann") as ann:

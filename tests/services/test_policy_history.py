@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from cilia.contracts.explanations import ExplainFlow, PeerSelector
-from cilia.contracts.history import Blamed, HistoryQuery, PolicyHistory, RollbackPolicies
+from cilia.contracts.history import Blamed, HistoryQuery, PolicyHistory, RevertPolicies, RollbackPolicies
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.policies import ApplyPolicies, DeletePolicies, PoliciesChanged
@@ -108,6 +108,21 @@ async def test_nothing_is_recorded_for_what_changes_nothing_or_fails(tmp_path: P
             with pytest.raises(Refused, match="nope"):
                 await store.delete(DeletePolicies((key("a"), key("nope"))))
             assert [each.revision for each in await history.read()] == [first.revision]
+
+
+async def test_a_revert_takes_back_one_revision_and_nobodys_newer_change(tmp_path: Path) -> None:
+    with start_etcd(tmp_path) as server:
+        async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
+            store = store_in(etcd, KEYS)
+            await store.apply([row("a", '"old"')])
+            ours = await store.apply([row("a", '"ours"'), row("b", '"ours"')])
+            await store.apply([row("b", '"theirs"'), row("c", '"theirs"')])
+            with pytest.raises(Refused, match="conflict"):
+                await store.revert(RevertPolicies(ours.revision))
+            assert (await contents(etcd))[key("a")] == '"ours"'
+            await store.apply([row("b", '"ours"')])
+            await store.revert(RevertPolicies(ours.revision))
+            assert await contents(etcd) == {key("a"): '"old"', key("c"): '"theirs"'}
 
 
 async def test_old_revisions_go_and_a_rollback_beyond_them_is_refused(tmp_path: Path) -> None:

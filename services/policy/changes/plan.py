@@ -40,6 +40,7 @@ class ChangeRequest:
         owner: The owner whose policies these are, for a sync; empty: nobody's in particular.
         adopt: The owner takes over what nobody owns.
         based_on: Key -> ``applied_ns`` that the stored policy must have; 0: there must be none.
+        left: Key -> document that the stored policy must have; empty: there must be none.
         spares_others: Policies of the other origin are left out, where they would be refused.
     """
 
@@ -50,12 +51,13 @@ class ChangeRequest:
     owner: str = ""
     adopt: bool = False
     based_on: Mapping[str, int] = field(default_factory=dict)
+    left: Mapping[str, str] = field(default_factory=dict)
     spares_others: bool = False
 
     @property
     def needs_reading(self) -> bool:
         """Tell whether its answer depends on what is stored, so that no cache will do."""
-        return bool(self.dry_run or self.must_exist or self.owner or self.based_on)
+        return bool(self.dry_run or self.must_exist or self.owner or self.based_on or self.left)
 
     def of_other_origin(self, stored: Mapping[str, StoredPolicy]) -> list[str]:
         """Return the keys of those of its policies that the other origin has stored."""
@@ -73,6 +75,9 @@ class ChangeRequest:
             raise OtherOrigin(others[0], stored[others[0]].row.author)
         for key, applied_ns in self.based_on.items():
             if applied_ns != (stored[key].row.applied_ns if key in stored else 0):
+                raise ChangedMeanwhile(key)
+        for key, document in self.left.items():
+            if document != (stored[key].row.document if key in stored else ""):
                 raise ChangedMeanwhile(key)
         missing = [key for key in self.desired if key not in stored]
         if self.must_exist and missing:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from cilia.backoff import Backoff
-from cilia.contracts.history import RollbackPolicies
+from cilia.contracts.history import HistoryQuery, RevertPolicies, RollbackPolicies
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.origins import is_imported
@@ -145,6 +145,20 @@ class Store:
         desired = restore(documents_at(own, request.revision), cause)
         change = ChangeRequest(desired=desired, cause=cause, dry_run=request.dry_run, spares_others=True)
         return await self._change(change)
+
+    async def revert(self, request: RevertPolicies) -> PoliciesChanged:
+        """Make the policies of one revision what they were before it.
+
+        Raises:
+            ChangedMeanwhile: One is no longer as that left it. The others as :meth:`rollback`.
+        """
+        history = await History(self.etcd, self.keys.policy_revisions).list(HistoryQuery(revision=request.revision))
+        steps = [step for row in history.rows if row.revision == request.revision for step in row.change.steps]
+        cause = read_cause(request, f"revert of {request.revision}", request.author)
+        desired = restore({step.key: step.before for step in steps}, cause)
+        return await self._change(
+            ChangeRequest(desired=desired, cause=cause, left={step.key: step.after for step in steps})
+        )
 
     async def _change(self, request: ChangeRequest) -> PoliciesChanged:
         most = self.etcd.limits.operations - OVERHEAD
