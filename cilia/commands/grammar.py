@@ -52,6 +52,7 @@ NOUNS: Final = {
     "cleanup": Noun("remove what the agent left on this node"),
     "config": Noun("settings of running agents and services"),
     "cluster": Noun("clusters on this machine, in network namespaces", ("clusters",)),
+    "mesh": Noun("connections with other clusters"),
     "install": Noun("install Cilia in a cluster of Kubernetes"),
     "upgrade": Noun("bring it to this version, or to other values"),
     "uninstall": Noun("remove it from a cluster of Kubernetes"),

@@ -14,6 +14,7 @@ from cilia.commands.arguments import Nouns, add_output, command, noun
 from cilia.commands.local_clusters import credentials_directory
 from cilia.commands.output import note, note_if_slow
 from cilia.commands.pki_servers import BEHIND, brought_into_force, compare_holders, nats_has_newest
+from cilia.commands.session import from_environment
 from cilia.contracts.principals import Principal, Role
 from cilia.errors import Unavailable
 from cilia.kvstore import EtcdConfig
@@ -102,11 +103,14 @@ def _command(
     return parser
 
 
-def open_directory(arguments: argparse.Namespace) -> PkiDirectory:
-    """Return the directory of credentials that a command line means."""
-    cluster = arguments.cluster or os.environ.get("CILIA_CLUSTER") or "local"
+def _open(arguments: argparse.Namespace) -> PkiDirectory:
+    return find_directory(arguments, arguments.cluster or os.environ.get("CILIA_CLUSTER") or "local")
+
+
+def find_directory(arguments: argparse.Namespace, cluster: str) -> PkiDirectory:
+    """Return the directory of a cluster's credentials that a command line means."""
     of_local_cluster = credentials_directory(cluster)
-    named = arguments.directory or os.environ.get("CILIA_PKI")
+    named = arguments.directory or from_environment(arguments, "CILIA_PKI")
     return PkiDirectory(Path(named or (of_local_cluster if of_local_cluster.exists() else "pki")), cluster)
 
 
@@ -121,7 +125,7 @@ def _now() -> datetime:
 def run_init(arguments: argparse.Namespace) -> None:
     """Make what is missing."""
     wanted = read_principals(arguments.principals)
-    directory = open_directory(arguments)
+    directory = _open(arguments)
     with brought_into_force(directory, arguments.nats):
         made = directory.complete(wanted, _hosts(arguments) or ["127.0.0.1"], _now())
     note(f"{directory.path}: {_issued(made) if made else 'nothing was missing'}")
@@ -130,7 +134,7 @@ def run_init(arguments: argparse.Namespace) -> None:
 def run_issue(arguments: argparse.Namespace) -> None:
     """Issue certificates."""
     wanted = read_principals(arguments.principals)
-    directory = open_directory(arguments)
+    directory = _open(arguments)
     with brought_into_force(directory, arguments.nats):
         directory.issue(wanted, _hosts(arguments), _now())
     note(f"{directory.path}: {_issued(wanted)}")
@@ -138,7 +142,7 @@ def run_issue(arguments: argparse.Namespace) -> None:
 
 def run_rotate(arguments: argparse.Namespace) -> None:
     """Renew certificates, or take a step of a new authority if nobody lacks the one before."""
-    directory = open_directory(arguments)
+    directory = _open(arguments)
     if arguments.authority in ("switch", "retire") and (behind := _behind(directory, arguments.nats)):
         raise WrongPhase(arguments.authority, "; ".join(f"{name}: {due}" for name, due in behind.items()))
     with brought_into_force(directory, arguments.nats):
@@ -159,7 +163,7 @@ def run_rotate(arguments: argparse.Namespace) -> None:
 def run_revoke(arguments: argparse.Namespace) -> None:
     """Revoke certificates."""
     wanted = read_principals(arguments.principals)
-    directory = open_directory(arguments)
+    directory = _open(arguments)
     with brought_into_force(directory, arguments.nats):
         directory.revoke(wanted, _now())
     note(f"no certificate of {', '.join(map(str, wanted))} that there was is good any more")
@@ -171,7 +175,7 @@ def run_status(arguments: argparse.Namespace) -> int:
     """Print who has a certificate, and what is to be done; exit code 1 if one ends within a month,
     or somebody goes by a former one.
     """
-    directory, now = open_directory(arguments), _now()
+    directory, now = _open(arguments), _now()
     ends = {f"authority ({phase})": end for phase, end in directory.authorities().items()}
     ends |= {str(principal): holder.expires for principal, holder in (directory.holders() | directory.peers()).items()}
     states = {name: _life(name, end - now) for name, end in ends.items()}
@@ -219,7 +223,7 @@ def _renewal(name: str) -> str:
 
 def run_authorize(arguments: argparse.Namespace) -> None:
     """Tell etcd its users."""
-    directory = open_directory(arguments)
+    directory = _open(arguments)
     credentials = directory.of(Principal(Role.KEEPER))
     asyncio.run(enforce_permissions(EtcdConfig(endpoints=(arguments.etcd,), tls=credentials), directory.cluster))
     note(f"etcd at {arguments.etcd} lets in who has a certificate, and does what that one may")

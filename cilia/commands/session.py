@@ -82,12 +82,13 @@ def choose_endpoint(endpoints: Sequence[Endpoint], name: str) -> Endpoint:
 
 
 class Session:
-    """A connection to a cluster, for one command; ``person`` runs it."""
+    """A connection to a cluster, for one command; ``person`` runs it, by ``credentials``."""
 
-    def __init__(self, bus: Bus, cluster: str, person: str = ANONYMOUS) -> None:
+    def __init__(self, bus: Bus, cluster: str, person: str = ANONYMOUS, credentials: Path | None = None) -> None:
         self.bus = bus
         self.cluster = cluster
         self.person = person
+        self.credentials = credentials
 
     async def request(self, service: str, call: str, message: Message, reply: type[R], *, timeout: float = 10.0) -> R:
         """Ask any replica of a service."""
@@ -274,12 +275,17 @@ class Session:
         return endpoint.node, EndpointReference(id=endpoint.id)
 
 
+def from_environment(arguments: argparse.Namespace, variable: str) -> str | None:
+    """Return a variable, unless the arguments are those of another cluster (:mod:`.contexts`)."""
+    return None if getattr(arguments, "is_other", False) else os.environ.get(variable)
+
+
 @asynccontextmanager
 async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
     """Connect to the cluster that the arguments mean: ``--nats URL`` anywhere, ``--cluster k8s``
     the one of kubectl, or a local one by name.
     """
-    credentials = arguments.tls or os.environ.get("CILIA_TLS")
+    credentials = arguments.tls or from_environment(arguments, "CILIA_TLS")
     async with AsyncExitStack() as stack:
         if is_kubernetes(arguments):
             from cilia.commands.kubernetes.access import open_access  # no other cluster needs it
@@ -297,7 +303,7 @@ async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
         principal = identify(config.tls)
         with note_if_slow(f"connecting to {', '.join(urls)}"):
             bus = await stack.enter_async_context(connect_bus(config, cluster=cluster, name=str(principal)))
-        yield Session(bus, cluster, principal.name)
+        yield Session(bus, cluster, principal.name, config.tls)
 
 
 def with_session(

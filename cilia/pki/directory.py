@@ -154,6 +154,11 @@ class PkiDirectory:
         if not are_peers:
             self.issue([principal for principal in wanted if principal in EVERYWHERE], (), now)
 
+    def is_trusted_by(self, credentials: Path) -> bool:
+        """Tell whether somebody's credentials are of the cluster whose authority is here."""
+        ours = self._current / CERTIFICATE
+        return ours.exists() and ours.read_bytes() in (credentials / AUTHORITIES).read_bytes()
+
     def peers(self) -> dict[Principal, Holder]:
         """Return the certificate that each remote cluster was given last."""
         return _read_holders(self._peers)

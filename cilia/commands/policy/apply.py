@@ -1,11 +1,14 @@
 """``cilia policy apply``, ``validate`` and ``delete``: policies of files, stored and removed."""
 
 import argparse
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from copy import copy
 from functools import partial
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cilia.commands.arguments import (
     Nouns,
@@ -16,7 +19,16 @@ from cilia.commands.arguments import (
     command,
 )
 from cilia.commands.output import count, say, warn
-from cilia.commands.policy.changes import ChangeReport, add_change, describe_unenforced, is_dry, report_change, store
+from cilia.commands.policy.changes import (
+    ChangeReport,
+    add_change,
+    describe_unenforced,
+    is_dry,
+    report_change,
+    request_to_store,
+    store,
+)
+from cilia.commands.policy.clusters import ClusterChange, Trial, add_clusters, change_clusters
 from cilia.commands.policy.files import add_files, read_given
 from cilia.commands.policy.names import NAME, find_named, select_keys
 from cilia.commands.session import Session, with_session
@@ -46,6 +58,7 @@ def add_verbs(verbs: Nouns) -> None:
         "store policies, all or none of them",
         "  cilia policy apply -f policy.yaml --wait -m 'the shop gets a cache'\n"
         "  cilia policy apply -f examples/shop -R --dry-run=server\n"
+        "  cilia policy apply -f policy.yaml --wait --clusters all\n"
         "  kubectl get cnp -o yaml | cilia policy apply -f -\n",
     )
     summary = "find all errors in files of policies; needs no cluster"
@@ -57,7 +70,7 @@ def add_verbs(verbs: Nouns) -> None:
     add_output(check, list[ValidObject], "name")
     summary = "put them in shadow: they change nothing, and report the verdicts that they would give"
     apply.add_argument("--shadow", action="store_true", help=summary)
-    add_change(apply, ChangeReport | list[ValidObject])
+    add_change(apply, ChangeReport | list[ValidObject] | list[ClusterChange])
     examples = "  cilia policy delete shop/allow-web --wait\n  cilia delete -f examples/shop\n"
     delete = command(verbs, "delete", delete_policies, "remove policies, all or none of them", examples)
     delete.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
@@ -66,8 +79,9 @@ def add_verbs(verbs: Nouns) -> None:
     add_selector(delete)
     delete.add_argument("--all", action="store_true", help="all of the namespace")
     delete.add_argument("--ignore-not-found", action="store_true", help="pass over those that aren't there")
-    add_change(delete)
+    add_change(delete, ChangeReport | list[ClusterChange])
     for parser in (apply, delete):
+        add_clusters(parser)
         parser.add_argument("--otlp", metavar="URL", default="", help="trace the change into this OTLP/HTTP collector")
 
 
@@ -96,6 +110,8 @@ def apply_policies(arguments: argparse.Namespace) -> int:
     policies = read_given(arguments, allow_unenforced=arguments.allow_unenforced).values()
     documents = [(put_in_shadow(each, True) if arguments.shadow else each).document for each in policies]
     cause = "apply in shadow" if arguments.shadow else "apply"
+    if arguments.clusters:
+        return asyncio.run(change_clusters(arguments, partial(_try_to_store, arguments, documents, cause)))
     return _run_traced("policy apply", partial(store, documents=documents, cause=cause), arguments)
 
 
@@ -104,6 +120,8 @@ def delete_policies(arguments: argparse.Namespace) -> int:
     if not (arguments.names or arguments.files or arguments.selector.terms or arguments.all):
         raise BadInput("policy delete", "name policies, or their files by -f, or their labels by -l")
     arguments.names = [*arguments.names, *(read_given(arguments) if arguments.files else ())]
+    if arguments.clusters:
+        return asyncio.run(change_clusters(arguments, partial(_try_to_delete, arguments)))
     return _run_traced("policy delete", _delete, arguments)
 
 
@@ -118,20 +136,28 @@ def _run_traced(
     return with_session(traced)(arguments)
 
 
+async def _try_to_store(arguments: argparse.Namespace, documents: Sequence[str], cause: str, session: Session) -> Trial:
+    request = request_to_store(arguments, session, documents=documents, cause=cause)
+    return Trial(await session.change("apply", replace(request, dry_run=True)), request)
+
+
 async def _delete(arguments: argparse.Namespace, session: Session) -> int:
-    known = await session.read(POLICIES)
+    planned, request = await _try_to_delete(arguments, session)
+    changed = planned if request is None or is_dry(arguments) else await session.change("delete", request)
+    return await report_change(arguments, session, changed)
+
+
+async def _try_to_delete(arguments: argparse.Namespace, session: Session) -> Trial:
+    known, arguments = await session.read(POLICIES), copy(arguments)
     keys = _doomed(arguments, known)
     if imported := {key for key in keys if is_imported(known[key].author)}:
         if arguments.names:
             raise BadInput(min(imported), "comes from Kubernetes; delete it with kubectl")
         warn(f"left to kubectl: {count(len(imported), 'policy')} from Kubernetes")
         keys = [key for key in keys if key not in imported]
-    if keys and not is_dry(arguments):
-        changed = await session.change("delete", DeletePolicies(tuple(keys), session.person, message=arguments.message))
-    else:
-        plan = (PolicyChange(key, ChangeAction.DELETED, known[key].document, owner=known[key].owner) for key in keys)
-        changed = PoliciesChanged(Revision(0), tuple(plan))
-    return await report_change(arguments, session, changed)
+    plan = (PolicyChange(key, ChangeAction.DELETED, known[key].document, owner=known[key].owner) for key in keys)
+    request = DeletePolicies(tuple(keys), session.person, message=arguments.message) if keys else None
+    return Trial(PoliciesChanged(Revision(0), tuple(plan)), request)
 
 
 def _doomed(arguments: argparse.Namespace, known: Mapping[str, PolicyObject]) -> list[str]:

@@ -7,6 +7,7 @@ from difflib import unified_diff
 from types import MappingProxyType
 
 import msgspec
+from msgspec.structs import replace
 
 from cilia.commands.arguments import add_dry_run, add_output, add_seconds
 from cilia.commands.output import count, format_time, name_some, note, warn
@@ -70,17 +71,24 @@ async def store(
     Args:
         based_on: Stored policies that the documents are edits of; None where there was none.
     """
-    request = ApplyPolicies(
+    request = request_to_store(arguments, session, documents=documents, cause=cause)
+    request = replace(request, based_on={key: row.applied_ns if row else 0 for key, row in based_on.items()})
+    return await report_change(arguments, session, await session.change("apply", request))
+
+
+def request_to_store(
+    arguments: argparse.Namespace, session: Session, *, documents: Iterable[str], cause: str
+) -> ApplyPolicies:
+    """Return the request that stores policies as a command line says."""
+    return ApplyPolicies(
         join_documents(documents),
         cause,
         author=session.person,
         dry_run=is_dry(arguments),
         allow_unenforced=arguments.allow_unenforced,
-        based_on={key: row.applied_ns if row else 0 for key, row in based_on.items()},
         cause=cause,
         message=arguments.message,
     )
-    return await report_change(arguments, session, await session.change("apply", request))
 
 
 async def report_change(arguments: argparse.Namespace, session: Session, changed: PoliciesChanged) -> int:
@@ -90,7 +98,7 @@ async def report_change(arguments: argparse.Namespace, session: Session, changed
         print_changes(arguments, changed, describe_forecast(changed.forecast))
     if arguments.wait and not dry:
         realised = await await_realised(session, changed.revision, arguments.timeout)
-    warnings = (*_warnings(changed.changes), *await _without_effect(session, changed, dry=dry))
+    warnings = await find_warnings(session, changed, dry=dry)
     for text in warnings:
         warn(text)
     report = ChangeReport(changed.revision, changed.changes, changed.forecast, dry, warnings, realised)
@@ -124,6 +132,11 @@ def print_changes(
 def describe_unenforced(key: str, paths: Iterable[str]) -> list[str]:
     """Return what becomes of each field of a policy that is not enforced yet."""
     return [f"{policy_name(key)}: {path} is not enforced yet: {describe_enforced_part(path)}" for path in paths]
+
+
+async def find_warnings(session: Session, changed: PoliciesChanged, *, dry: bool) -> tuple[str, ...]:
+    """Return all in which a change does less than its author may believe."""
+    return (*_warnings(changed.changes), *await _without_effect(session, changed, dry=dry))
 
 
 def _warnings(changes: Iterable[PolicyChange]) -> Iterator[str]:
@@ -161,9 +174,13 @@ async def note_realisation(session: Session, realised: Realised) -> None:
 
 
 async def await_realised(
-    session: Session, revision: Revision, timeout_seconds: float, *, owner: str = "policy"
+    session: Session, revision: Revision, timeout_seconds: float, *, owner: str = "policy", whose: str = ""
 ) -> Realised:
-    """Wait until a revision is in force, or for so long; say meanwhile which nodes are missing."""
+    """Wait until a revision is in force, or for so long; say meanwhile which nodes are missing.
+
+    Args:
+        whose: Text before their names.
+    """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_seconds
     while True:
@@ -173,7 +190,8 @@ async def await_realised(
         realised = await session.bus.request(subject, request, Realised, timeout=seconds + 5)
         if realised.complete or loop.time() >= deadline:
             return realised
-        note(f"waiting for {name_some(realised.stragglers) or f'the {owner} service to know the revision'}")
+        late = name_some(whose + node for node in realised.stragglers)
+        note(f"waiting for {late or f'the {whose}{owner} service to know the revision'}")
 
 
 async def _stale_nodes(session: Session) -> dict[NodeName, Staleness]:

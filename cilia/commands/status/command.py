@@ -18,6 +18,7 @@ from cilia.commands.session import open_session
 from cilia.commands.status.agents import check_agents
 from cilia.commands.status.checks import check_control_plane
 from cilia.commands.status.connectivity import check_connectivity, draw_matrix, find_faults
+from cilia.commands.status.mesh import check_mesh
 from cilia.commands.status.report import Check, Level, StatusReport, Verdict, conclude
 from cilia.commands.status.survey import Survey, take_survey
 from cilia.contracts.agent import AgentStatus
@@ -80,7 +81,13 @@ def report_on(survey: Survey, cluster: str, local: Sequence[Check] = ()) -> Stat
     # none speaks for another
     agents = [replace(each, node=node) for node, each in survey.agents.items() if isinstance(each, AgentStatus)]
     sizes = (count(len(agents), "node"), count(sum(each.endpoints for each in agents), "endpoint"))
-    found = [*check_control_plane(survey), *check_agents(survey, time.time_ns()), *check_connectivity(agents), *local]
+    found = [
+        *check_control_plane(survey),
+        *check_mesh(survey, time.time_ns()),
+        *check_agents(survey, time.time_ns()),
+        *check_connectivity(agents),
+        *local,
+    ]
     return conclude([Check("bus", Level.OK, "connected"), *found], agents, f"cluster {cluster}, {', '.join(sizes)}")
 
 

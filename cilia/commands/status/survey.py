@@ -9,6 +9,7 @@ from cilia.commands.session import Session
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.inspection import PolicySummary
+from cilia.contracts.mesh_service import MeshReport
 from cilia.contracts.messages import Empty
 from cilia.contracts.principals import OPTIONAL, SERVICES
 from cilia.contracts.replicas import ReplicaStatus
@@ -29,6 +30,7 @@ class Survey:
     agents: Mapping[NodeName, AgentStatus | Failure]
     stale: Mapping[NodeName, Staleness]
     findings: Mapping[str, Finding] | None
+    mesh: MeshReport | None = None
 
 
 async def take_survey(session: Session, local_nodes: Sequence[NodeName] = ()) -> Survey:
@@ -41,6 +43,7 @@ async def take_survey(session: Session, local_nodes: Sequence[NodeName] = ()) ->
         replicas = {str(service): ask(_ask_replicas(session, service)) for service in (*SERVICES, *OPTIONAL)}
         policies = ask(session.request("policy", "summary", Empty(), PolicySummary, timeout=ANSWER_SECONDS))
         stale, findings = ask(session.read(STALE_NODES, ANSWER_SECONDS)), ask(session.read(FINDINGS, ANSWER_SECONDS))
+        mesh = ask(session.request("mesh", "survey", Empty(), MeshReport, timeout=ANSWER_SECONDS))
         nodes = await _answer(session.read(NODES, ANSWER_SECONDS))
         names = set(local_nodes if nodes is None else nodes)
         if nodes is None and (summary := await policies):
@@ -53,6 +56,7 @@ async def take_survey(session: Session, local_nodes: Sequence[NodeName] = ()) ->
         agents=agents,
         stale=stale.result() or {},
         findings=findings.result(),
+        mesh=mesh.result(),
     )
 
 

@@ -21,6 +21,8 @@ from cilia.contracts import services
 from cilia.contracts.agent import AgentStatus, LocalEndpoints, MapContents, MapList, MapQuery
 from cilia.contracts.history import HistoryQuery, PolicyHistory
 from cilia.contracts.ids import NodeName
+from cilia.contracts.mesh import REMOTE_NODES
+from cilia.contracts.mesh_service import MeshReport
 from cilia.contracts.messages import Empty, Message
 from cilia.contracts.principals import OPTIONAL, SERVICES
 from cilia.contracts.reports import Report
@@ -47,6 +49,7 @@ async def collect_cluster(session: Session, collection: Collection) -> None:
     parts += [collection.add(f"tables/{table.name}.json", _keyed_rows(session, table)) for table in KEYED]
     parts.append(collection.add("tables/policies.json", _policies(session)))
     parts.append(collection.add("policy-history.json", _history(session)))
+    parts.append(_collect_mesh(session, collection))
     parts += [_collect_optional(session, collection, service) for service in OPTIONAL]
     await asyncio.gather(*parts, *(_collect_service(session, collection, service) for service in SERVICES))
 
@@ -83,6 +86,12 @@ async def _collect_optional(session: Session, collection: Collection, service: s
     with suppress(Refused, Unavailable):  # a cluster may have none
         for report in await session.ask_replicas(service, "report", Empty(), Report):
             _put_report(collection, f"services/{service}/{report.name}", report)
+
+
+async def _collect_mesh(session: Session, collection: Collection) -> None:
+    with suppress(Refused, Unavailable):  # likewise
+        collection.put("mesh.json", await session.request("mesh", "survey", Empty(), MeshReport))
+        await collection.add(f"tables/{REMOTE_NODES.name}.json", _rows(session, REMOTE_NODES))
 
 
 def _put_report(collection: Collection, folder: str, report: Report) -> None:

@@ -8,8 +8,11 @@ from msgspec.structs import replace
 
 from cilia.commands.status.checks import check_kvstore, check_policies, check_service
 from cilia.contracts.agent import AgentState, LoopName, LoopStatus
+from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.inspection import PolicySummary
+from cilia.contracts.mesh import Membership, Reach, Remote, Standing
+from cilia.contracts.mesh_service import Counts, MeshReport, RemoteReport
 from cilia.contracts.principals import SERVICES
 from cilia.contracts.replicas import KvstoreMember, ReplicaStatus
 from cilia.contracts.tables import Finding, Staleness
@@ -136,3 +139,16 @@ def test_hubble_is_shown_where_there_is_one(well: FakeCluster) -> None:
     assert "hubble" not in well.run("status").out
     well.answers["request.hubble.status"] = (ReplicaStatus("a", True, "the disk is full"),)
     assert ["hubble", "WARNING", "a: the disk is full; 1 replica"] in well.run("status").table
+
+
+def test_the_mesh_is_shown_where_there_is_one_and_another_clusters_fault_is_a_warning(well: FakeCluster) -> None:
+    assert "mesh" not in well.run("status").out
+    well.answers["node.node1.status"] = status(NODE1, loops=(LoopStatus(LoopName.MESH, 1, 0, 0, ""),))
+    assert well.run("status", "--brief").out == "DEGRADED: mesh: no replica answers\n"
+    ours, theirs = (Membership(name, Numbering(), (), (), "") for name in ("shop", "west"))
+    west = RemoteReport(Remote(theirs, ("west:1",)), Standing(Reach.READY), Counts())
+    well.answers |= {"request.mesh.status": (LEADER,), "request.mesh.survey": MeshReport(ours, (), Counts(), (west,))}
+    assert ["clusters", "OK", "1 remote: west"] in well.run("status").table
+    silent = replace(west, standing=Standing(Reach.SILENT, "no route"), age_seconds=70)
+    well.answers["request.mesh.survey"] = MeshReport(ours, (), Counts(), (silent,))
+    assert well.run("status", "--brief").out == "WARNING: shop <- west: silent, last heard 70s ago\n"

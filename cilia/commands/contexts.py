@@ -1,0 +1,76 @@
+"""Contexts: other clusters than the one that a command is run against, and how each is reached.
+
+A name is that of a local cluster, ``k8s:CONTEXT``, or a table of the file ``$CILIA_CONTEXTS``::
+
+    [west]
+    nats = "nats://nats.west.example:4222"
+    tls = "west/admin.ann"       # paths begin at the file
+    pki = "west"                 # only for 'cilia mesh'
+
+    [north]
+    kubernetes = "north-admin"   # context of kubectl
+"""
+
+import os
+from argparse import Namespace
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from cilia.commands.kubernetes.choice import KUBERNETES
+from cilia.commands.local_clusters import cluster_names
+from cilia.commands.session import Session, open_session
+from cilia.errors import BadInput
+
+
+class Context(Struct, frozen=True, forbid_unknown_fields=True):
+    """Table of the file."""
+
+    nats: str = ""
+    tls: str = ""
+    pki: str = ""
+    kubernetes: str = ""
+
+
+class NoContext(BadInput):
+    """Error of a cluster that nothing says the way to."""
+
+    def __init__(self, name: str, file: Path) -> None:
+        super().__init__(f"cluster {name!r}", f"it is no local one, and {file} doesn't name it")
+
+
+def arguments_for(name: str) -> Namespace:
+    """Return the options that would name a cluster; the environment's are about another.
+
+    Raises:
+        NoContext, BadInput: Nothing says how it is reached, or the file is wrong.
+    """
+    file = Path(os.environ.get("CILIA_CONTEXTS") or "~/.config/cilia/contexts.toml").expanduser()
+    context = _read_contexts(file).get(name)
+    if context is None and name.partition(":")[0] != KUBERNETES and name not in cluster_names():
+        raise NoContext(name, file)
+    if context is not None and bool(context.nats) == bool(context.kubernetes):
+        raise BadInput(str(file), f"[{name}] needs either nats or kubernetes")
+    context = context or Context()
+    tls, pki = (file.parent / Path(path).expanduser() if path else None for path in (context.tls, context.pki))
+    cluster = f"{KUBERNETES}:{context.kubernetes}" if context.kubernetes else name
+    return Namespace(cluster=cluster, nats=context.nats or None, tls=tls, directory=pki, is_other=True)
+
+
+@asynccontextmanager
+async def open_other(name: str) -> AsyncIterator[Session]:
+    """Connect to a cluster by its name, with the person's credentials there."""
+    async with open_session(arguments_for(name)) as session:
+        yield session
+
+
+def _read_contexts(file: Path) -> dict[str, Context]:
+    try:
+        return msgspec.toml.decode(file.read_bytes(), type=dict[str, Context])
+    except FileNotFoundError:
+        return {}
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise BadInput(str(file), str(error)) from None

@@ -1,0 +1,59 @@
+"""``cilia mesh check``: all clusters that the person reaches are asked, and compared."""
+
+import argparse
+import asyncio
+import time
+from collections.abc import Container
+
+from cilia.commands.arguments import Nouns, add_output, command
+from cilia.commands.contexts import NoContext, open_other
+from cilia.commands.local_clusters import cluster_names
+from cilia.commands.mesh.findings import compare_clusters
+from cilia.commands.remotes import staying, survey
+from cilia.commands.session import Session, with_session
+from cilia.commands.status.mesh import check_cluster
+from cilia.commands.status.report import Check, Level
+from cilia.contracts.mesh_service import MeshReport
+from cilia.errors import Failure
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the verb."""
+    examples = "  cilia mesh check\n  cilia mesh check north\n\nexit code: 1 if anything is not OK\n"
+    parser = command(
+        verbs, "check", with_session(check), "find what is wrong with the mesh, and say what helps", examples
+    )
+    parser.add_argument("others", nargs="*", default=[], metavar="CLUSTER", help="also these, which are to join")
+    add_output(parser, list[Check])
+
+
+async def check(arguments: argparse.Namespace, session: Session) -> int:
+    """Print the findings, the worst first."""
+    ours, now_ns = await survey(session), time.time_ns()
+    names, local = dict.fromkeys((*staying(ours), *arguments.others)), cluster_names()
+    answers = await asyncio.gather(*(_ask(name, arguments.others) for name in names if name not in local))
+    answers += [await _ask(name, ()) for name in names if name in local]  # each in its namespace
+    reports = {each.membership.name: each for each in (ours, *answers) if isinstance(each, MeshReport)}
+    checks = [found for report in reports.values() for found in check_cluster(report, now_ns)]
+    checks += [*compare_clusters(reports), *(each for each in answers if isinstance(each, Check))]
+    checks.sort(key=lambda each: -list(Level).index(each.level))
+    if arguments.output.is_data:
+        arguments.output.data(checks)
+    else:
+        rows = [(each.part, each.level.upper(), each.detail) for each in checks]
+        arguments.output.table(
+            ("part", "state", "detail"), rows, empty="no remote cluster; 'cilia mesh connect' adds one"
+        )
+    return int(any(each.level is not Level.OK for each in checks))
+
+
+async def _ask(name: str, named: Container[str]) -> MeshReport | Check:
+    try:
+        async with open_other(name) as other:
+            return await survey(other)
+    except NoContext:
+        if name in named:
+            raise
+        return Check(name, Level.OK, "not asked: you have no context for it")
+    except Failure as failure:
+        return Check(name, Level.ERROR, f"not asked: {failure}")

@@ -1,0 +1,77 @@
+"""Credentials that a cluster gives a remote one, by whichever authority it has."""
+
+import argparse
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+
+from msgspec import Struct
+
+from cilia.commands.kubernetes.choice import cluster_named, is_kubernetes
+from cilia.commands.kubernetes.programs import programs_for
+from cilia.commands.output import note, warn
+from cilia.commands.pki import find_directory
+from cilia.commands.session import Session
+from cilia.contracts.mesh_service import PeerCredentials
+from cilia.contracts.principals import Principal, Role
+from cilia.errors import BadInput
+from cilia.pki.authority import Issued, issue
+from cilia.pki.directory import REVOKED, PkiDirectory, read_principals
+from cilia.pki.errors import NotRevocable
+
+
+class _Secret(Struct, frozen=True):
+    data: dict[str, bytes]
+
+
+def add_directory(parser: argparse.ArgumentParser) -> None:
+    """Add ``--directory``."""
+    summary = "credentials as 'cilia pki' keeps them (default: $CILIA_PKI, those of a local cluster, or pki)"
+    parser.add_argument("--directory", type=Path, help=summary)
+
+
+@contextmanager
+def hand_over(arguments: argparse.Namespace, session: Session, name: str) -> Iterator[PeerCredentials | None]:
+    """Give the block credentials by which a cluster reads the session's; None if that has no TLS.
+
+    Raises:
+        BadInput, NoAuthority: The cluster's authority isn't at hand.
+    """
+    (principal,), now = read_principals([f"{Role.PEER}.{name}"]), datetime.now(UTC)
+    if session.credentials is None:
+        yield None
+    elif is_kubernetes(arguments):
+        files = programs_for(cluster_named(arguments)).get(_Secret, "secret", "cilia-authority").data
+        issued = issue(Issued(files["cluster.crt"], files["cluster.key"]), principal, (), now)
+        yield PeerCredentials(files["cluster.crt"].decode(), issued.certificate.decode(), issued.key.decode())
+    else:
+        with _directory(arguments, session).hand_to_peer(name, now) as credentials:
+            yield credentials
+
+
+def revoke(arguments: argparse.Namespace, session: Session, name: str) -> None:
+    """Revoke all that a cluster was given, or say that this is still to be done."""
+    if session.credentials is None or is_kubernetes(arguments):  # neither has a list
+        return
+    principal = Principal(Role.PEER, name)
+    try:
+        directory = _directory(arguments, session)
+        directory.revoke([principal], datetime.now(UTC))
+    except BadInput as error:
+        warn(f"{principal} is not revoked: {error}; 'cilia pki revoke {principal}' does that")
+    except NotRevocable:
+        return
+    else:
+        note(
+            f"{principal} is revoked"
+            + (f", in {directory.of(Principal(Role.MESH)) / REVOKED}" if arguments.nats else "")
+        )
+
+
+def _directory(arguments: argparse.Namespace, session: Session) -> PkiDirectory:
+    assert session.credentials is not None
+    directory = find_directory(arguments, session.cluster)
+    if not directory.is_trusted_by(session.credentials):
+        raise BadInput(str(directory.path), f"the authority of {session.cluster} isn't there; name its directory")
+    return directory

@@ -1,0 +1,55 @@
+"""``cilia mesh disconnect``: our side ends whatever has become of the other."""
+
+import argparse
+
+from cilia.commands.arguments import Nouns, add_seconds, command
+from cilia.commands.contexts import arguments_for, open_other
+from cilia.commands.mesh.credentials import add_directory, revoke
+from cilia.commands.output import format_age, note, warn
+from cilia.commands.remotes import call_mesh, remotes_of, survey
+from cilia.commands.session import Session, with_session
+from cilia.contracts.mesh_service import Disconnect
+from cilia.contracts.messages import Empty
+from cilia.contracts.names import suggest
+from cilia.errors import Failure
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the verb."""
+    examples = "  cilia mesh disconnect west\n  cilia mesh disconnect west --now\n"
+    summary = "end a connection, and revoke its certificates; in the other cluster too, if it is reached"
+    parser = command(verbs, "disconnect", with_session(disconnect), summary, examples)
+    parser.add_argument("other", metavar="CLUSTER", help="as 'cilia mesh status' names it")
+    when = parser.add_mutually_exclusive_group()
+    add_seconds(when, "--grace", Disconnect("").grace_seconds, "time for flows to end (default %(default)s)")  # type: ignore[arg-type]
+    when.add_argument("--now", dest="grace", action="store_const", const=0.0, help="forget it at once")
+    add_directory(parser)
+
+
+async def disconnect(arguments: argparse.Namespace, session: Session) -> None:
+    """End both ways."""
+    if ":" in arguments.other:  # of Kubernetes: only the cluster knows its name
+        async with open_other(arguments.other) as other:
+            name = other.cluster
+    else:
+        name = arguments.other
+    if not await _leave(arguments, session, name, arguments.grace):
+        return
+    try:
+        async with open_other(arguments.other) as other:
+            await _leave(arguments_for(arguments.other), other, session.cluster, arguments.grace)
+    except Failure as failure:
+        warn(f"{name} may still know us; run 'cilia mesh disconnect {session.cluster}' there ({failure})")
+
+
+async def _leave(arguments: argparse.Namespace, session: Session, name: str, grace_seconds: float) -> bool:
+    """End one way; tell whether there was one."""
+    remotes = remotes_of(await survey(session))
+    if name in remotes:
+        await call_mesh(session, "disconnect", Disconnect(name, grace_seconds), Empty)
+        done = f"forgets {name} in {format_age(grace_seconds)}" if grace_seconds else f"has forgotten {name}"
+        note(f"{session.cluster} {done}")
+    else:
+        warn(f"{session.cluster} is not connected with {name!r}{suggest(name, remotes)}")
+    revoke(arguments, session, name)  # an invitation may be out
+    return name in remotes

@@ -1,0 +1,66 @@
+"""``cilia mesh status``: this cluster and its remotes, as it sees them."""
+
+import argparse
+
+from cilia.commands.arguments import Nouns, add_output, command
+from cilia.commands.output import format_age, format_time, say, warn
+from cilia.commands.remotes import survey
+from cilia.commands.session import Session, with_session
+from cilia.contracts.mesh import Membership
+from cilia.contracts.mesh_service import Counts, MeshReport, RemoteReport
+
+COLUMNS = (
+    "cluster",
+    "id",
+    "state",
+    "age",
+    "nodes",
+    "identities",
+    "endpoints",
+    "backends",
+    "refused",
+    "certificate",
+    "pod networks",
+    "read at",
+)
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the verb."""
+    summary = "the clusters of the mesh, and how current each is here"
+    parser = command(verbs, "status", with_session(show), summary, "  cilia mesh status\n", aliases=("list", "get"))
+    add_output(parser, MeshReport, "name")
+
+
+async def show(arguments: argparse.Namespace, session: Session) -> None:
+    """Print the clusters, ours first with what it exports, and then why some aren't well."""
+    report = await survey(session)
+    if arguments.output.is_data:
+        arguments.output.data(report)
+        return
+    rows = [_row(report.membership, ("local", "-"), report.exported, ("-", "-"), report.endpoints)]
+    for each in report.remotes:
+        state = (state_of(each), "-" if each.age_seconds is None else format_age(each.age_seconds))
+        remarks = (each.refused, format_time(each.expires_ns).split()[0])
+        rows.append(_row(each.remote.membership, state, each.counts, remarks, each.remote.endpoints))
+    arguments.output.table(COLUMNS, rows, empty="", extra=COLUMNS[-3:])
+    if report.unfit:
+        warn(report.unfit)
+    for each in report.remotes if arguments.output.form != "name" else ():
+        for text in filter(None, (each.standing.reason, *(f"refused {refusal}" for refusal in each.refusals))):
+            say(f"{each.remote.membership.name}: {text}")
+
+
+def state_of(remote: RemoteReport) -> str:
+    """Return a remote's state in a word or two."""
+    if remote.remote.leave_seconds:
+        return "leaving"
+    return f"{remote.standing.reach},draining" if remote.standing.is_draining else remote.standing.reach
+
+
+def _row(
+    claims: Membership, state: tuple[str, str], counts: Counts, remarks: tuple[object, str], endpoints: tuple[str, ...]
+) -> tuple[object, ...]:
+    numbers = (counts.nodes, counts.identities, counts.endpoints, counts.backends)
+    places = (",".join(claims.pod_networks), ",".join(endpoints))
+    return (claims.name, claims.numbering.cluster_id, *state, *numbers, *remarks, *places)

@@ -1,0 +1,186 @@
+"""Changes of policies in several clusters: ``--clusters``.
+
+No cluster may write to another, so the command speaks to each. It tries the change in all, makes it
+in all side by side, and reverts it where it was made if one fails after all. That is no
+transaction: for a moment some clusters have it and others don't.
+"""
+
+import argparse
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack
+from typing import Final, NamedTuple, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cilia.commands.contexts import NoContext, open_other
+from cilia.commands.endings import describe_problem
+from cilia.commands.kubernetes.choice import cluster_named
+from cilia.commands.output import count, note, say, warn
+from cilia.commands.policy.changes import (
+    ChangeReport,
+    await_realised,
+    describe_forecast,
+    describe_realisation,
+    find_warnings,
+    is_dry,
+    print_changes,
+)
+from cilia.commands.remotes import staying, survey
+from cilia.commands.session import Session, open_session
+from cilia.contracts.history import HistoryQuery, PolicyHistory, RevertPolicies
+from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.policies import ApplyPolicies, ChangeAction, DeletePolicies, PoliciesChanged
+from cilia.contracts.realisation import Realised
+from cilia.errors import BadInput, Failure, Refused
+
+R = TypeVar("R")
+ALL: Final = "all"
+LOOKED_AT: Final = 200
+"""Newest revisions among which a change is looked for whose answer was lost."""
+
+
+class Trial(NamedTuple):
+    """Effect that a change would have in a cluster, and its request; None: nothing is to do."""
+
+    planned: PoliciesChanged
+    request: ApplyPolicies | DeletePolicies | None
+
+
+class ClusterChange(Struct, frozen=True):
+    """Result in one of the clusters."""
+
+    cluster: str
+    report: ChangeReport
+
+
+def add_clusters(parser: argparse.ArgumentParser) -> None:
+    """Add ``--clusters``."""
+    summary = "in each of these, or in none: 'all' of the mesh, or names with commas (docs/mesh/operation.md)"
+    parser.add_argument("--clusters", type=lambda text: text.split(","), metavar="NAMES", help=summary)
+
+
+async def change_clusters(arguments: argparse.Namespace, attempt: Callable[[Session], Awaitable[Trial]]) -> int:
+    """Make a change in all clusters or in none, and report it. Returns the exit code."""
+    async with AsyncExitStack() as stack:
+        sessions = await _open(arguments, stack)
+        tried = await asyncio.gather(*(_outcome(attempt(each)) for each in sessions))
+        trials = [each for each in tried if isinstance(each, Trial)]
+        if failures := _failures(sessions, tried):
+            note("nothing was stored in any cluster")
+            raise failures[0]
+        changed = [each.planned for each in trials] if is_dry(arguments) else await _make(sessions, trials)
+        results = await asyncio.gather(*(_follow(arguments, *each) for each in zip(sessions, changed, strict=True)))
+    if arguments.output.is_data:
+        arguments.output.data(results)
+    for result in results:
+        _print(arguments, result)
+    return 0 if all(each.report.realisation is None or each.report.realisation.complete for each in results) else 3
+
+
+async def _open(arguments: argparse.Namespace, stack: AsyncExitStack) -> list[Session]:
+    """Connect to one after the other: each local one is in a network namespace of its own."""
+    sessions, names = [], arguments.clusters
+    if names == [ALL]:
+        sessions.append(await stack.enter_async_context(open_session(arguments)))
+        names = staying(await survey(sessions[0]))
+    for name in names:
+        try:
+            sessions.append(await stack.enter_async_context(open_other(name)))
+        except NoContext:
+            if name != (cluster_named(arguments) or "local"):
+                raise
+            sessions.append(await stack.enter_async_context(open_session(arguments)))
+        except Failure:
+            note(f"{name} is not reached; nothing was stored in any cluster")
+            raise
+    if len({each.cluster for each in sessions}) < len(sessions):
+        raise BadInput(f"--clusters {','.join(arguments.clusters)}", "two have the same name")
+    return sessions
+
+
+async def _outcome(asking: Awaitable[R]) -> R | Failure:
+    try:
+        return await asking
+    except Failure as failure:
+        return failure
+
+
+def _failures(sessions: Sequence[Session], outcomes: Sequence[object]) -> list[Failure]:
+    """Return the failures among outcomes, and say whose they are."""
+    found = {each.cluster: one for each, one in zip(sessions, outcomes, strict=True) if isinstance(one, Failure)}
+    for cluster, failure in found.items():
+        note(f"{cluster}: {describe_problem(failure.problem) if isinstance(failure, Refused) else failure}")
+    return [*found.values()]
+
+
+async def _make(sessions: Sequence[Session], trials: Sequence[Trial]) -> list[PoliciesChanged]:
+    mark = f"in {count(len(sessions), 'cluster')} ({secrets.token_hex(3)})"
+
+    async def make(session: Session, trial: Trial) -> PoliciesChanged:
+        if trial.request is None:
+            return trial.planned
+        call = "apply" if isinstance(trial.request, ApplyPolicies) else "delete"
+        return await session.change(call, replace(trial.request, cause=f"{trial.request.cause or call} {mark}"))
+
+    try:
+        made = await asyncio.gather(*(_outcome(make(*each)) for each in zip(sessions, trials, strict=True)))
+    except asyncio.CancelledError:
+        warn(f"some clusters may have the change: their 'cilia policy history' says {mark!r}")
+        raise
+    if failures := _failures(sessions, made):
+        await asyncio.gather(*(_revert(*each, mark) for each in zip(sessions, made, strict=True)))
+        raise failures[0]
+    return [each for each in made if isinstance(each, PoliciesChanged)]
+
+
+async def _revert(session: Session, made: PoliciesChanged | Failure, mark: str) -> None:
+    """Take a change back, also one whose answer was lost; say how the cluster is left."""
+    if isinstance(made, PoliciesChanged):
+        is_changed = any(each.action is not ChangeAction.UNCHANGED for each in made.changes)
+        revision = made.revision if is_changed else None
+    elif isinstance(found := await _outcome(_find_revision(session, mark)), Failure):
+        warn(f"{session.cluster} may have the change: its 'cilia policy history' would say {mark!r}")
+        return
+    else:
+        revision = found
+    if revision is None:
+        note(f"{session.cluster}: nothing was stored")
+        return
+    reverted = await _outcome(session.change("revert", RevertPolicies(revision, session.person)))
+    if isinstance(reverted, Failure):
+        warn(f"{session.cluster} may still have the change, revision {revision}: {reverted}")
+    else:
+        note(f"{session.cluster}: revision {revision} is reverted by {reverted.revision}")
+
+
+async def _find_revision(session: Session, mark: str) -> Revision | None:
+    history = await session.request("policy", "history", HistoryQuery(limit=LOOKED_AT, brief=True), PolicyHistory)
+    return next((row.revision for row in history.rows if row.change.cause.endswith(mark)), None)
+
+
+async def _follow(arguments: argparse.Namespace, session: Session, changed: PoliciesChanged) -> ClusterChange:
+    """Wait until a change is in force, if that is wanted; nodes get their cluster's name."""
+    dry, realised, whose = is_dry(arguments), None, f"{session.cluster}/"
+    warnings = await find_warnings(session, changed, dry=dry)
+    if arguments.wait and not dry:
+        found = await _outcome(await_realised(session, changed.revision, arguments.timeout, whose=whose))
+        if isinstance(found, Failure):
+            warnings, realised = (*warnings, str(found)), Realised(changed.revision, False, (), ())
+        else:
+            realised = replace(found, stragglers=tuple(NodeName(whose + node) for node in found.stragglers))
+    report = ChangeReport(changed.revision, changed.changes, changed.forecast, dry, warnings, realised)
+    return ClusterChange(session.cluster, report)
+
+
+def _print(arguments: argparse.Namespace, result: ClusterChange) -> None:
+    report = result.report
+    if not arguments.output.is_data:
+        (note if arguments.output.form == "name" else say)(f"cluster {result.cluster}")
+        print_changes(arguments, report, describe_forecast(report.forecast))
+        if report.realisation is not None:
+            note(f"{result.cluster}: {describe_realisation(report.realisation)}")
+    for text in report.warnings:
+        warn(f"{result.cluster}: {text}")

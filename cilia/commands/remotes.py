@@ -1,0 +1,58 @@
+"""Calls of the mesh service, which are asked again while it changes its leader."""
+
+import asyncio
+from typing import Final, TypeVar
+
+from cilia.commands.session import Session
+from cilia.contracts.mesh_service import MeshReport, RemoteReport
+from cilia.contracts.messages import Empty, Message, Problem, ProblemCode
+from cilia.errors import Failure, NoResponders, Refused, Unavailable
+
+R = TypeVar("R")
+ATTEMPTS: Final = 5
+PAUSE_SECONDS: Final = 1.0
+ANSWER_SECONDS: Final = 5.0
+
+
+async def call_mesh(session: Session, call: str, message: Message, reply: type[R]) -> R:
+    """Make a call; all are idempotent.
+
+    Raises:
+        Refused, Unavailable: Either names the cluster.
+    """
+    who, reason = f"the mesh service of {session.cluster}", ""
+    for attempt in range(ATTEMPTS):
+        await asyncio.sleep(PAUSE_SECONDS if attempt else 0)
+        try:
+            return await session.request("mesh", call, message, reply, timeout=ANSWER_SECONDS)
+        except NoResponders:
+            reason = "none runs, or none is elected; docs/mesh/operation.md says how to start it"
+        except Unavailable as error:
+            reason = error.reason
+        except Refused as refused:
+            code, reason = refused.problem.code, refused.problem.message
+            if code not in (ProblemCode.BUSY, ProblemCode.UNAVAILABLE):
+                raise Refused(Problem(code, f"{session.cluster} refuses: {reason}")) from None
+    raise Unavailable(who, reason)
+
+
+async def survey(session: Session) -> MeshReport:
+    """Return what a cluster says of itself and of its remotes.
+
+    Raises:
+        Failure: It says that it is another, whose place and credentials it would get.
+    """
+    report = await call_mesh(session, "survey", Empty(), MeshReport)
+    if report.membership.name != session.cluster:
+        raise Failure(f"{session.cluster} says that its name is {report.membership.name!r}")
+    return report
+
+
+def remotes_of(report: MeshReport) -> dict[str, RemoteReport]:
+    """Return a cluster's remotes by name."""
+    return {each.remote.membership.name: each for each in report.remotes}
+
+
+def staying(report: MeshReport) -> list[str]:
+    """Return the names of a cluster's remotes, but for those that were disconnected."""
+    return [name for name, each in remotes_of(report).items() if not each.remote.leave_seconds]

@@ -1,0 +1,66 @@
+"""Checks of the mesh, where there is one. Pure.
+
+A fault of another cluster is a warning: this one works.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.commands.output import count, format_age, format_time, name_some
+from cilia.commands.remotes import remotes_of
+from cilia.commands.status.checks import check_service
+from cilia.commands.status.report import Check, Level
+from cilia.commands.status.survey import Survey
+from cilia.contracts.agent import AgentStatus, LoopName
+from cilia.contracts.mesh import Reach
+from cilia.contracts.mesh_service import MeshReport, RemoteReport
+
+SOON_NS: Final = 30 * 86_400 * 10**9
+
+
+def check_mesh(survey: Survey, now_ns: int) -> Iterator[Check]:
+    """Yield the checks of the service and of remote clusters; agents tell whether it is missed."""
+    if replicas := survey.replicas.get("mesh"):
+        yield check_service("mesh", replicas)
+    elif any(
+        each.name is LoopName.MESH
+        for agent in survey.agents.values()
+        if isinstance(agent, AgentStatus)
+        for each in agent.loops
+    ):
+        yield Check("mesh", Level.ERROR, "no replica answers; no change comes from other clusters, or gets to them")
+    if survey.mesh is not None and (remotes := [each.remote.membership.name for each in survey.mesh.remotes]):
+        faults = [each for each in check_cluster(survey.mesh, now_ns) if each.level is not Level.OK]
+        yield from (replace(each, level=Level.WARNING) for each in faults)
+        if not faults:
+            yield Check("clusters", Level.OK, f"{count(len(remotes), 'remote')}: {name_some(remotes)}")
+
+
+def check_cluster(report: MeshReport, now_ns: int) -> Iterator[Check]:
+    """Yield what a cluster knows by itself; a part ``a <- b`` is how a reads b."""
+    ours = report.membership.name
+    if report.unfit:
+        yield Check(ours, Level.ERROR, report.unfit)
+    for name, remote in remotes_of(report).items():
+        for level, text in _judge(remote, f"'cilia --cluster {ours} mesh connect {name}'", now_ns):
+            yield Check(f"{ours} <- {name}", level, text)
+
+
+def _judge(remote: RemoteReport, renewal: str, now_ns: int) -> Iterator[tuple[Level, str]]:
+    standing, left_ns = remote.standing, remote.expires_ns - now_ns
+    if remote.remote.leave_seconds:
+        yield Level.OK, "leaving"
+        return
+    if standing.reach is Reach.READY:
+        yield Level.OK, f"ready, {count(remote.counts.nodes, 'node')}, {count(remote.counts.endpoints, 'endpoint')}"
+    else:
+        age = "" if remote.age_seconds is None else f", last heard {format_age(remote.age_seconds)} ago"
+        reason = standing.reason or f"is {','.join(remote.remote.endpoints)} reached from there?"
+        yield Level.ERROR, f"{standing.reach}{age}; {reason}"
+    if remote.refused:
+        yield Level.WARNING, f"{count(remote.refused, 'row')} refused; {name_some(remote.refusals)}"
+    if remote.expires_ns and left_ns < SOON_NS:
+        level, verb = (Level.WARNING, "ends") if left_ns > 0 else (Level.ERROR, "ended")
+        yield level, f"its certificate {verb} on {format_time(remote.expires_ns).split()[0]}; {renewal} renews it"

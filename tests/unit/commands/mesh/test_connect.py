@@ -1,0 +1,176 @@
+"""``cilia mesh connect``, ``invite`` and ``disconnect``."""
+
+import asyncio
+import base64
+import json
+from datetime import UTC, datetime
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.commands.kubernetes.programs import Programs
+from cilia.contracts.mesh import Reach, Standing
+from cilia.contracts.messages import Empty, Problem, ProblemCode
+from cilia.contracts.principals import Principal, Role
+from cilia.errors import Refused
+from cilia.pki.authority import Holder, key_id, make_authority, read_certificate
+from cilia.pki.revoked import Revoked
+from tests.unit.commands.fake_cluster import UNAVAILABLE
+from tests.unit.commands.mesh.conftest import Member, Mesh
+
+
+def held(by: Member, host: str) -> Holder:
+    credentials = by.credentials[host]
+    assert credentials is not None
+    return read_certificate(credentials.certificate.encode())
+
+
+def is_revoked(holder: Holder, host: Member) -> bool:
+    return holder.serial in Revoked(host.pki.of(Principal(Role.MESH)))
+
+
+def test_each_gets_the_others_claims_and_a_certificate_of_the_others_authority(mesh: Mesh) -> None:
+    run = mesh.east.run("mesh", "connect", "west", "--wait")
+    assert run.code == 0
+    assert "west: id 2 of 8 bits; pods 10.2.0.0/16; nodes 172.31.0.0/16; routing native" in run.out
+    for guest, host in ((mesh.east, mesh.west), (mesh.west, mesh.east)):
+        remote, holder = guest.remotes[host.cluster.name].remote, held(guest, host.cluster.name)
+        assert (remote.membership, remote.endpoints) == (host.membership, host.endpoints)
+        assert str(holder.principal) == f"peer.{guest.cluster.name}"
+        assert holder.authority == key_id((host.pki.path / "mesh" / "ca.crt").read_bytes())
+    assert "PRIVATE" not in run.out + run.err
+
+
+def test_a_cluster_without_tls_gives_no_credentials(mesh: Mesh) -> None:
+    mesh.west.has_tls = False
+    assert mesh.east.run("mesh", "connect", "west").code == 0
+    assert (mesh.east.credentials["west"], held(mesh.west, "east").principal.name) == (None, "west")
+
+
+def test_a_second_time_renews_certificates_keeps_timers_and_names_new_claims(mesh: Mesh) -> None:
+    mesh.east.run("mesh", "connect", "west", "--drain-after", "30s", "--forget-after", "5m")
+    first = held(mesh.east, "west")
+    mesh.west.membership = replace(mesh.west.membership, pod_networks=("10.0.0.0/8",))
+    run = mesh.east.run("mesh", "rotate", "west", "--forget-after", "never")
+    assert "warning: west claims pods 10.0.0.0/8 in place of 10.2.0.0/16" in run.err
+    assert held(mesh.east, "west").serial != first.serial
+    assert not is_revoked(first, mesh.west)
+    remote = mesh.west.remotes["east"].remote
+    assert (remote.drain_seconds, remote.forget_seconds) == (30, 0)
+
+
+def test_nothing_is_stored_or_issued_by_a_dry_run_or_if_either_refuses(mesh: Mesh) -> None:
+    """Trap S23: an id that is taken is refused by name."""
+    assert mesh.east.run("mesh", "connect", "west", "--dry-run").code == 0
+    mesh.west.cluster.answers["request.mesh.connect"] = Refused(Problem(ProblemCode.CONFLICT, "id 1 is north's"))
+    run = mesh.east.run("mesh", "connect", "west")
+    assert (run.code, run.err) == (1, "cilia: west refuses: id 1 is north's\n")
+    assert (mesh.east.remotes, mesh.east.pki.peers(), mesh.west.pki.peers()) == ({}, {}, {})
+
+
+def test_a_cluster_gets_no_other_ones_place_by_saying_that_it_is_that(mesh: Mesh) -> None:
+    mesh.west.membership = replace(mesh.west.membership, name="north")
+    run = mesh.east.run("mesh", "connect", "west")
+    assert (run.code, run.err, mesh.east.remotes) == (1, "cilia: west says that its name is 'north'\n", {})
+
+
+def test_what_is_missing_is_named_before_anything_is_stored(mesh: Mesh) -> None:
+    def refusal(*words: str) -> tuple[int, str]:
+        run = mesh.east.run("mesh", "connect", *words)
+        assert not mesh.east.remotes
+        return run.code, run.err.replace(f"{mesh.contexts.parent}/", "").removeprefix("cilia: ").strip()
+
+    assert refusal() == (2, "mesh connect: name the other cluster, or its invitation by --from")
+    assert refusal("east") == (2, "east: its name is east, as is ours")
+    assert refusal("south") == (2, "cluster 'south': it is no local one, and contexts.toml doesn't name it")
+    wrong = ("--directory", str(mesh.north.pki.path))
+    assert refusal("west", *wrong) == (2, "north: the authority of east isn't there; name its directory")
+    mesh.west.unfit = "it has no id"
+    assert refusal("west") == (1, "west can't be part of a mesh: it has no id")
+    del mesh.west.cluster.answers["request.mesh.survey"]
+    assert refusal("west")[1].startswith("the mesh service of west is unavailable: none runs")
+    mesh.contexts.write_text('[west]\ntls = "x"')
+    assert refusal("west") == (2, "contexts.toml: [west] needs either nats or kubernetes")
+    mesh.contexts.write_text('[west]\nnast = "x"')
+    assert "unknown field `nast`" in refusal("west")[1]
+
+
+def test_a_change_of_leaders_is_waited_for_and_half_a_connection_is_said(mesh: Mesh) -> None:
+    answers = mesh.west.cluster.answers
+    answers["request.mesh.connect"] = [Empty(), UNAVAILABLE]
+    run = mesh.east.run("mesh", "connect", "west")
+    assert (run.code, "only east has the connection" in run.err) == (3, True)
+    answers["request.mesh.connect"] = [UNAVAILABLE, Refused(Problem(ProblemCode.UNAVAILABLE, "")), mesh.west.connect]
+    assert (mesh.east.run("mesh", "connect", "west").code, [*mesh.west.remotes]) == (0, ["east"])
+
+
+@pytest.mark.parametrize(("reach", "age"), [(Reach.SILENT, 0.0), (Reach.READY, 1000.0)])
+def test_waiting_ends_only_with_news_since_the_connection(full: Mesh, reach: Reach, age: float) -> None:
+    stale = replace(full.west.remotes["east"], standing=Standing(reach, "no route"), age_seconds=age)
+    full.west.cluster.answers["request.mesh.survey"] = replace(full.west.report(), remotes=(stale,))
+    run = full.east.run("mesh", "connect", "west", "--wait", "--timeout", "3")
+    assert (run.code, run.err.splitlines()[-1]) == (
+        3,
+        "cilia: east is unavailable: west has not read it within 3 s: no route",
+    )
+
+
+def test_two_admins_connect_by_invitations_and_each_is_good_for_its_guest_and_host_alone(mesh: Mesh) -> None:
+    mesh.contexts.unlink()
+    invitation = mesh.west.run("mesh", "invite", "east").out
+
+    def accept(guest: Member, *words: str, text: str = invitation) -> str:
+        run = guest.run("mesh", "connect", *words, "--from", "-", text=text)
+        return run.err if run.code else run.out
+
+    assert "it is for 'east', and this cluster is north" in accept(mesh.north)
+    assert "it is from 'west', not from north" in accept(mesh.east, "north")
+    assert "it is no invitation" in accept(mesh.east, text="{}")
+    assert accept(mesh.east).startswith("west: id 2 of 8 bits; pods 10.2.0.0/16")
+    assert (held(mesh.east, "west"), mesh.west.remotes) == (mesh.west.pki.peers()[Principal(Role.PEER, "east")], {})
+    assert "west is connected already" in accept(mesh.east)
+    assert accept(mesh.east, "west").startswith("west: id 2")
+
+
+def test_a_cluster_of_kubernetes_signs_by_the_authority_in_its_secret(mesh: Mesh) -> None:
+    authority = make_authority("k8s", datetime.now(UTC))
+    data = {"cluster.crt": authority.certificate, "cluster.key": authority.key}
+    secret = json.dumps({"data": {name: base64.b64encode(value).decode() for name, value in data.items()}})
+    mesh.contexts.write_text('[west]\nkubernetes = "west"')
+    mesh.east.cluster.monkeypatch.setattr(Programs, "kubectl", lambda self, *_: {"west": secret}[self.context])
+    assert mesh.east.run("mesh", "connect", "west").code == 0
+    assert held(mesh.east, "west").authority == key_id(authority.certificate)
+
+
+def test_no_new_authority_signs_before_each_peer_knows_it(full: Mesh) -> None:
+    full.east.cluster.monkeypatch.setattr("cilia.commands.pki.compare_holders", lambda *_: asyncio.sleep(0, {}))
+    full.east.pki.prepare_authority(datetime.now(UTC))
+    full.east.run("mesh", "connect", "north")
+    run = full.east.cluster.run("--cluster", "east", "pki", "rotate", "--authority", "switch")
+    assert (run.code, "'cilia mesh connect west' renews it" in run.err, "north" in run.err) == (1, True, False)
+    full.east.run("mesh", "connect", "west")
+    assert full.east.cluster.run("--cluster", "east", "pki", "rotate", "--authority", "switch").code == 0
+
+
+def test_a_disconnection_ends_both_ways_and_revokes_both_certificates(full: Mesh) -> None:
+    assert full.east.run("mesh", "disconnect", "west").code == 0
+    assert [full.east.remotes["west"].remote.leave_seconds, full.west.remotes["east"].remote.leave_seconds] == [
+        300,
+        300,
+    ]
+    assert full.east.run("mesh", "disconnect", "west", "--now").code == 0
+    assert [*full.east.remotes, *full.west.remotes] == ["north", "north"]
+    assert is_revoked(held(full.west, "east"), full.east)
+    assert is_revoked(held(full.east, "west"), full.west)
+    assert not is_revoked(held(full.north, "east"), full.east)
+
+
+def test_our_side_ends_whatever_has_become_of_the_other(full: Mesh) -> None:
+    full.west.is_reached = False
+    run = full.east.run("mesh", "disconnect", "west", "--now")
+    assert (run.code, [*full.east.remotes], is_revoked(held(full.west, "east"), full.east)) == (0, ["north"], True)
+    assert "run 'cilia mesh disconnect east' there" in run.err
+    run = full.east.run("mesh", "disconnect", "nort")
+    assert (run.code, "not connected with 'nort'" in run.err, "north" in run.err) == (0, True, True)
+    run = full.east.run("mesh", "disconnect", "north", "--directory", "nowhere")
+    assert (run.code, "peer.north is not revoked" in run.err) == (0, True)

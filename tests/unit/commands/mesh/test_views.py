@@ -1,0 +1,102 @@
+"""``cilia mesh status`` and ``check``."""
+
+import time
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from cilia.contracts.mesh import Reach, Standing
+from tests.unit.commands.mesh.conftest import Mesh
+
+DAY_NS = 86_400 * 10**9
+
+
+def faults(mesh: Mesh, *others: str) -> list[tuple[str, str, str]]:
+    run = mesh.east.run("mesh", "check", *others, "-o", "json")
+    found = [(each["part"], each["level"], each["detail"]) for each in run.json if each["level"] != "ok"]
+    assert run.code == bool(found)
+    return found
+
+
+def test_status_has_a_row_for_each_cluster_and_says_why_one_is_not_ready(full: Mesh) -> None:
+    silent = Standing(Reach.SILENT, "no route", is_draining=True)
+    full.east.remotes["north"] = replace(
+        full.east.remotes["north"], standing=silent, age_seconds=400, refused=7, refusals=("nodes/x: ours",)
+    )
+    assert full.east.run("mesh", "status").table[1:] == [
+        ["east", "1", "local", "-", "2", "3", "4", "5", "-", "-", "10.1.0.0/16", "east:2378"],
+        ["west", "2", "ready", "0s", "1", "2", "3", "4", "0", "-", "10.2.0.0/16", "west:2378"],
+        ["north", "3", "silent,draining", "6m", "1", "2", "3", "4", "7", "-", "10.3.0.0/16", "north:2378"],
+        ["north: no route"],
+        ["north: refused nodes/x: ours"],
+    ]
+    assert full.east.run("mesh", "status", "-o", "name").out.split() == ["east", "west", "north"]
+    assert full.east.run("mesh", "status", "-o", "json").json["remotes"][1]["standing"]["reach"] == "silent"
+
+
+def test_a_whole_mesh_has_no_fault_nor_has_one_whose_others_cannot_be_asked(full: Mesh) -> None:
+    assert len(full.east.run("mesh", "check").table) == 1 + 6
+    assert faults(full) == []
+    full.contexts.unlink()
+    assert faults(full) == []
+    assert full.east.run("mesh", "check", "west").code == 2
+
+
+@pytest.mark.parametrize(
+    ("fields", "level", "said"),
+    [
+        (
+            {"standing": Standing(Reach.SILENT, "no route"), "age_seconds": 70},
+            "error",
+            "silent, last heard 70s ago; no route",
+        ),
+        ({"standing": Standing(), "age_seconds": None}, "error", "connecting; is north:2378 reached from there?"),
+        ({"refused": 2, "refusals": ("a: b",)}, "warning", "2 rows refused; a: b"),
+        ({"expires_ns": time.time_ns() + 9 * DAY_NS}, "warning", "'cilia --cluster west mesh connect north' renews it"),
+        ({"expires_ns": DAY_NS}, "error", "its certificate ended on 1970"),
+    ],
+)
+def test_a_fault_between_two_others_is_found(full: Mesh, fields: dict[str, Any], level: str, said: str) -> None:
+    full.west.remotes["north"] = replace(full.west.remotes["north"], **fields)
+    ((part, found, detail),) = faults(full)
+    assert (part, found, said in detail) == ("west <- north", level, True)
+
+
+def test_connections_that_are_one_sided_or_missing_are_named_with_their_command(full: Mesh) -> None:
+    del full.west.remotes["north"]
+    assert faults(full) == [
+        (
+            "west <- north",
+            "error",
+            "one-sided: only north is connected; 'cilia --cluster west mesh connect north' completes it",
+        )
+    ]
+    del full.north.remotes["west"]
+    assert [fault[:2] for fault in faults(full)] == [("north, west", "warning")]
+
+
+def test_a_cluster_that_leaves_the_whole_mesh_is_no_fault(full: Mesh) -> None:
+    for member in (full.east, full.west):
+        member.run("mesh", "disconnect", "north")
+    assert faults(full) == []
+
+
+def test_claims_and_addresses_that_have_changed_are_named_and_so_are_their_conflicts(full: Mesh) -> None:
+    """Trap S25: a later change of what a cluster claims."""
+    full.north.membership = replace(full.north.membership, pod_networks=("10.2.0.0/17",))
+    full.west.endpoints = ("moved:1",)
+    found = {part: detail for part, _, detail in faults(full)}
+    assert found.keys() == {"east <- north", "west <- north", "east <- west", "north <- west", "north, west"}
+    assert found["east <- north"].startswith("north now has pods 10.2.0.0/17 in place of 10.3.0.0/16")
+    assert found["east <- west"].startswith("west now has its export at moved:1")
+    assert "10.2.0.0/17" in found["north, west"]
+
+
+def test_a_cluster_is_checked_before_it_joins(mesh: Mesh) -> None:
+    mesh.west.membership = replace(mesh.west.membership, numbering=mesh.east.membership.numbering)
+    mesh.north.unfit = "it has no id"
+    errors = [part for part, level, _ in faults(mesh, "west", "north") if level == "error"]
+    assert errors == ["north", "east, west"]
+    mesh.west.is_reached = False
+    assert faults(mesh, "west")[0][:2] == ("west", "error")
