@@ -5,6 +5,7 @@ bear them out.
 import socket
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import NamedTuple
 
 import pytest
@@ -86,8 +87,9 @@ class Tunnel:
         self._socket.close()
 
 
-@pytest.fixture(scope="module")
-def tunnel() -> Iterator[Tunnel]:
+@contextmanager
+def open_tunnel() -> Iterator[Tunnel]:
+    """Give a node whose pods take all that comes, and the way to send it tunnels' packets."""
     with node() as here:
         netlink = here.namespace.netlink
         netlink.addr("add", index=here.devices["uplink"], address=NODE, prefixlen=24)
@@ -106,6 +108,12 @@ def tunnel() -> Iterator[Tunnel]:
         yield made
         made.close()
         link.close()
+
+
+@pytest.fixture(scope="module")
+def tunnel() -> Iterator[Tunnel]:
+    with open_tunnel() as made:
+        yield made
 
 
 class Sender(NamedTuple):

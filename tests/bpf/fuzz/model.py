@@ -8,8 +8,9 @@ from dataclasses import dataclass, field, replace
 from ipaddress import IPv6Address
 from typing import Final, NamedTuple
 
-from cilia.abi.enums import DropReason, FragmentLimit, Hook, PolicyDirection, PolicyLimit
+from cilia.abi.enums import DropReason, FragmentLimit, Hook, Identity, PolicyDirection, PolicyLimit
 from cilia.abi.structs import PolicyEntry, PolicyKey
+from cilia.contracts.identities import Numbering
 from tests.bpf.datapath.rig import HOST, REMOTE_NODE, TC_ACT_OK, TC_ACT_SHOT, WORLD
 from tests.bpf.fuzz import parsing
 from tests.bpf.fuzz.neighbours import answer, control
@@ -96,6 +97,9 @@ class Model:
     pods: dict[int, End] = field(default_factory=dict)
     ipcache: dict[tuple[int, int], tuple[int, int, bool]] = field(default_factory=dict)
     """(address, length) -> (identity, tunnel, whether what is sent there doesn't enter it)."""
+    unplaced: set[tuple[int, int]] = field(default_factory=set)
+    """Those of these that are networks of other clusters' pods."""
+    numbering: Numbering | None = None
     current: dict[int, Version] = field(default_factory=dict)
     coming: dict[int, tuple[int, Version]] = field(default_factory=dict)
     """Slot -> (epoch from which it holds, version)."""
@@ -174,28 +178,39 @@ class Model:
     def device(self, end: End) -> int:
         return self.overlay if end.tunnel else end.ifindex
 
+    def refuse(self, frame: bytes, header: Header, place: tuple[Hook, int], source: End, target: End) -> int:
+        """Return why a packet is dropped for where its ends are; 0: it isn't."""
+        hook, ifindex = place
+        if hook == Hook.FROM_POD and (not source.ifindex or source.ifindex != ifindex):
+            return DropReason.INVALID_SOURCE
+        if hook == Hook.FROM_POD and frame[6:12] != source.mac:
+            return DropReason.INVALID_MAC
+        if hook == Hook.FROM_POD and header.protocol == UDP and header.destination_port == TUNNEL_PORT:
+            return DropReason.ENCAP_PROHIBITED
+        if hook == Hook.TO_POD and not source.identity:
+            return DropReason.MARTIAN
+        if hook == Hook.TO_POD and source.is_unplaced:
+            return DropReason.NO_REMOTE_NODE
+        if hook == Hook.TO_POD and (source.ifindex or source.tunnel):
+            return DropReason.INVALID_SOURCE
+        if target.is_unplaced:
+            return DropReason.NO_REMOTE_NODE
+        if hook == Hook.TO_POD and target.ifindex != ifindex:
+            return DropReason.NO_ENDPOINT
+        if not target.identity:
+            return DropReason.MARTIAN
+        is_node = target.identity in (HOST, REMOTE_NODE) or target.identity >> 24 == NODE_SCOPE
+        if hook == Hook.FROM_POD and header.protocol in WRAPPING and not target.ifindex and is_node:
+            return DropReason.ENCAP_PROHIBITED
+        if not target.ifindex and not target.tunnel and ALLOCATED <= target.identity < SCOPED:
+            return DropReason.NO_ENDPOINT
+        return 0
+
     def decide(self, frame: bytes, header: Header, hook: Hook, ifindex: int, former: Flow | None) -> Outcome:
         key, sender, receiver = flow_key_of(header)
         source, target = self.find(header.source), self.find(header.destination)
-        if hook == Hook.FROM_POD and (not source.ifindex or source.ifindex != ifindex):
-            return dropped(frame, DropReason.INVALID_SOURCE)
-        if hook == Hook.FROM_POD and frame[6:12] != source.mac:
-            return dropped(frame, DropReason.INVALID_MAC)
-        if hook == Hook.FROM_POD and header.protocol == UDP and header.destination_port == TUNNEL_PORT:
-            return dropped(frame, DropReason.ENCAP_PROHIBITED)
-        if hook == Hook.TO_POD and not source.identity:
-            return dropped(frame, DropReason.MARTIAN)
-        if hook == Hook.TO_POD and (source.ifindex or source.tunnel):
-            return dropped(frame, DropReason.INVALID_SOURCE)
-        if hook == Hook.TO_POD and target.ifindex != ifindex:
-            return dropped(frame, DropReason.NO_ENDPOINT)
-        if not target.identity:
-            return dropped(frame, DropReason.MARTIAN)
-        is_node = target.identity in (HOST, REMOTE_NODE) or target.identity >> 24 == NODE_SCOPE
-        if hook == Hook.FROM_POD and header.protocol in WRAPPING and not target.ifindex and is_node:
-            return dropped(frame, DropReason.ENCAP_PROHIBITED)
-        if not target.ifindex and not target.tunnel and ALLOCATED <= target.identity < SCOPED:
-            return dropped(frame, DropReason.NO_ENDPOINT)
+        if refusal := self.refuse(frame, header, (hook, ifindex), source, target):
+            return dropped(frame, refusal)
         if former is None and header.icmp_type in QUESTIONS.get(header.protocol, {}).values():
             return dropped(frame, DropReason.CT_INVALID)
         if former and former.ends[receiver].tunnel and not target.ifindex and not target.tunnel:
@@ -237,7 +252,9 @@ class Model:
             prefix = address >> (128 - length) << (128 - length)
             if (prefix, length) in self.ipcache:
                 identity, tunnel, routed = self.ipcache[prefix, length]
-                return End(address, identity, tunnel=0 if routed else tunnel)
+                return End(
+                    address, identity, tunnel=0 if routed else tunnel, is_unplaced=(prefix, length) in self.unplaced
+                )
         return End(address, WORLD)
 
     def recall(self, known: End, target: End) -> End:
@@ -288,12 +305,19 @@ class Model:
         for local_end, peer, direction in local:
             version = self.version(local_end.slot)
             assert version
-            query = Query(local_end.slot, peer.identity, direction, protocol, port)
+            query = Query(local_end.slot, peer.identity, direction, protocol, port, self.unknown_pod(peer.identity))
             reason, cookie, is_audited = consult(self.entries, version, query)
             audited |= is_audited
             if reason:
                 return reason, (direction, cookie, audited)
         return 0, (direction, cookie, audited)
+
+    def unknown_pod(self, identity: int) -> int:
+        """Return the identity of the unknown pods of the cluster that a number is of."""
+        ours = self.numbering
+        if ours is None or identity >> ours.shift == ours.cluster_id:
+            return Identity.POD
+        return Numbering(identity >> ours.shift, ours.cluster_id_bits).unknown_pod
 
     def judge_other_way(
         self,

@@ -17,6 +17,8 @@ class End:
     slot: int = 0
     id: int = 0
     mac: bytes = bytes(6)
+    is_unplaced: bool = False
+    """It is another cluster's, and no node is known to have it."""
 
 
 @dataclass(frozen=True, slots=True)

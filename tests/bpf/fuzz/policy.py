@@ -32,6 +32,8 @@ class Query(NamedTuple):
     direction: int
     protocol: int
     port: int
+    unknown_pod: int = Identity.POD
+    """Identity of the unknown pods of the peer's cluster, if it is a pod."""
 
 
 def consult(entries: Entries, version: Version, query: Query) -> tuple[int, int, bool]:
@@ -48,13 +50,17 @@ def is_pod(identity: int) -> bool:
 
 def choose(entries: Entries, version: Version, query: Query) -> PolicyEntry | None:
     """Return the longest match of the peer or of any: by precedence, by length, then the peer's."""
-    slot, identity, direction, protocol, port = query
+    slot, identity, direction, protocol, port, unknown_pod = query
     best: dict[bool, tuple[int, PolicyEntry]] = {}
     member = entries.get(PolicyKey(slot, version.entry_set, direction, identity, 0, 0, 0))
     if not version.shapes & 1:
         member = None
     if member and member.is_member:
         identity = member.cookie
+    elif not member and is_pod(identity) and unknown_pod != Identity.POD:
+        shared = entries.get(PolicyKey(slot, version.entry_set, direction, unknown_pod, 0, 0, 0))
+        if shared and shared.is_member and version.shapes & 1:
+            identity = shared.cookie
     elif not member and version.every_pod >> direction & 1 and is_pod(identity):
         identity = PeerSet.EVERY_POD
     for key, entry in entries.items():

@@ -19,6 +19,7 @@ def node() -> Iterator[Node]:
 def test_random_packets_over_random_maps_meet_what_the_model_says(node: Node) -> None:
     outcomes = run(node, seed=1, packets=15_000, shares=Shares(nearly=0, broken=0.05))
     every_day = {0, DropReason.POLICY_DENIED, DropReason.DENIED_BY_RULE, DropReason.POLICY_NOT_READY}
+    assert outcomes[DropReason.NO_REMOTE_NODE] > 50
     assert all(outcomes[reason] > 50 for reason in every_day)
 
 

@@ -6,8 +6,10 @@ from ipaddress import IPv4Address, ip_address, ip_network
 from random import Random
 from typing import Final
 
-from cilia.abi.enums import Identity, PeerSet, PolicyLimit, PolicyPrecedence, PolicyShape
+from cilia.abi import maps, structs
+from cilia.abi.enums import Identity, IpcacheFlag, PeerSet, PolicyLimit, PolicyPrecedence, PolicyShape
 from cilia.abi.structs import PolicyEntry, PolicyKey
+from cilia.contracts.identities import Numbering
 from tests.bpf.datapath.rig import (
     A6,
     B6,
@@ -65,9 +67,11 @@ IDENTITIES: Final = (
     R.identity,
     1007,
     Identity.POD,
+    *(1 << 16 | 300, 2 << 16 | 300, 2 << 16 | Identity.POD, 3 << 16 | Identity.POD),  # pods of three clusters
     1 << 24 | 5,
     2 << 24 | 5,
 )
+NUMBERINGS: Final = (None, Numbering(1), Numbering(2), Numbering(1, 7), Numbering(16, 12))
 PEER_SETS: Final = (1 << 31 | 1, 1 << 31 | 2, PeerSet.EVERY_POD)
 PROTOCOLS: Final = (1, 6, 17, 132, 47)
 PROTOCOLS6: Final = (58, 6, 17, 132, 47)
@@ -88,6 +92,9 @@ class World:
         self._revision = 0
         own = frozenset(map(as_number, (NODE, GATEWAY, NODE6, GATEWAY6)))
         self.model = model(own, as_number(GATEWAY), as_number(GATEWAY6), node.devices["overlay"])
+        ours = self.model.numbering = random.choice(NUMBERINGS)
+        with node.objects.map(maps.NUMBERING) as word:
+            word.update(0, structs.Numbering(ours.cluster_id, ours.shift) if ours else structs.Numbering(0, 0))
         for pod in (*PODS, *PODS6):
             self.place(pod)
         if random.random() < 0.5:
@@ -153,8 +160,10 @@ class World:
         identity = self._random.choice(IDENTITIES[1:])
         tunnel = self._random.choice(("", OTHER_NODE, "192.0.2.3"))
         routed = self._random.random() < 0.3
-        self._node.locate(str(prefix), identity, tunnel, routed=routed)
+        flags = self._random.choice((0, 0, 0, IpcacheFlag.FOREIGN, IpcacheFlag.FOREIGN | IpcacheFlag.UNPLACED))
+        self._node.locate(str(prefix), identity, tunnel, routed=routed, flags=flags)
         where = as_number(str(prefix.network_address)), 128 - cut
+        (self.model.unplaced.add if flags & IpcacheFlag.UNPLACED else self.model.unplaced.discard)(where)
         self.model.ipcache[where] = identity, int(IPv4Address(tunnel)) if tunnel else 0, routed
         self.renew(address)
 
