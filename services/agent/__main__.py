@@ -102,8 +102,8 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
         FlowRoom(config, kernel, node, store.endpoints, policy.reconciler, conntrack=conntrack, balancer=balancer)
     )
     sockets = opened(SocketRoom(config, kernel, balancer, store.endpoints))
-    mesh = opened(MeshRoom(config, kernel, node, ipcache, routes))
-    mesh.listen(balancer.directory, flows.sinks)
+    gc, services = conntrack.gc, balancer.directory
+    mesh = opened(MeshRoom(config, kernel, node, ipcache, routes, conntrack=gc, services=services, sinks=flows.sinks))
     addresses = ipcache.looks() | host.looks() | endpoints.looks() | node.looks() | nat.looks() | balancer.looks()
     looks = _group_looks(config, kernel, policy, endpoints, routes, addresses | sockets.looks() | mesh.looks())
     drift = opened(DriftRoom(DriftReporter(bus, config.node), looks))

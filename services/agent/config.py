@@ -259,7 +259,8 @@ class Config(Struct, frozen=True, kw_only=True):
     """Pause between two comparisons of the kernel's routes with the desired ones, if none go."""
     mesh_nodes: int = 2048
     """Most nodes of other clusters at which it hears of all; beyond that, of the clusters that it
-    has a use for. Those of each cluster count as the next power of two.
+    has a use for. Those of each cluster count as the next power of two. Under native routing
+    it hears of all.
     """
     vxlan_port: int = 8472
     block: int = 0xC111A

@@ -21,6 +21,7 @@ from services.agent.loader.drift import ProgramDrift
 from services.agent.loader.programs import Programs
 from services.agent.metrics.packets import PacketCounters
 from services.agent.netlink.notices import Notices, Subject
+from services.agent.netlink.sock_diag import socket_peers
 from services.agent.netlink.tc import TcBlocks
 from services.agent.netlink.worker import Worker, open_worker
 from services.agent.room import Room
@@ -62,6 +63,10 @@ class Kernel(Room):
     async def hook_sockets(self) -> None:
         """Have sockets balanced from now on; what keeps them from it stands in the status."""
         await self.links.run(self._programs.hook_sockets)
+
+    async def socket_peers(self) -> set[bytes]:
+        """Return the addresses that the node's own sockets are connected to."""
+        return await self.readers.run(socket_peers)
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the state of the hooks of sockets and of XDP, where they are wanted."""

@@ -60,6 +60,10 @@ class _MemoryKernel(Kernel):
     async def hook_sockets(self) -> None:
         """Do nothing: there are no sockets."""
 
+    async def socket_peers(self) -> set[bytes]:
+        """Return nothing."""
+        return set()
+
     def missing_features(self) -> tuple[str, ...]:
         """Return nothing."""
         return ()

@@ -210,6 +210,19 @@ class Conntrack:
         for table in self._tables:
             yield from starmap(self._twins[table.family].fold, table.map.batches(STEP))
 
+    async def ends(self) -> set[int]:
+        """Return the addresses of all flows, read in small steps.
+
+        Raises:
+            MapError: The kernel refused a read.
+        """
+        found: set[int] = set()
+        for table in self._tables:
+            for keys, _ in table.map.batches(STEP):
+                found.update(*map(table.addresses, table.keys(keys)))
+                await asyncio.sleep(REST_SECONDS)
+        return found
+
     def purge(self, address: int) -> None:
         """Forget the flows of an address, soon."""
         self._gone.add(address)

@@ -2,6 +2,7 @@
 
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter
+from collections.abc import Iterator
 from typing import Generic, TypeVar
 
 from services.agent.address import HOST_BITS, Prefix
@@ -37,12 +38,15 @@ class PrefixMap(Generic[V]):
 
     def around(self, inner: Prefix) -> V | None:
         """Return the value of the longest prefix that holds another, or is it."""
+        return next(self.all_around(inner), None)
+
+    def all_around(self, inner: Prefix) -> Iterator[V]:
+        """Yield the values of all prefixes that hold another, or are it, the longest first."""
         for length in sorted(self._lengths, reverse=True):
             behind = HOST_BITS - length
             found = self._values.get(Prefix(inner.address >> behind << behind, length))
             if found is not None and length <= inner.length:
-                return found
-        return None
+                yield found
 
     def within(self, outer: Prefix) -> list[Prefix]:
         """Return the prefixes that another holds, or that are it."""

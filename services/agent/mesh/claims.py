@@ -73,6 +73,11 @@ class Claims:
         changed, self._changed = self._changed, set()
         return {each: self.holding.get(each) for each in changed}
 
+    def cluster_at(self, address: int) -> str:
+        """Return the cluster whose node or pod has an address; empty: none of the others."""
+        claim = self.holding.get(Prefix(address))
+        return cluster_of(claim.node.name) if claim and claim.node else self._networks.around(Prefix(address)) or ""
+
     def set_clusters(self, rows: Iterable[Cluster]) -> None:
         """Take the remote clusters, in place of those before."""
         former = self._clusters
@@ -152,7 +157,7 @@ class Claims:
         return None if owner is None else Claim(Kind.NETWORK, self._clusters[owner][0], is_network=True)
 
     def _is_contested(self, address: Prefix, cluster: str) -> bool:
-        rivals = self._claimants.get(address) or ()
+        rivals = (name for name in self._claimants.get(address) or () if self._made[name][address] is Kind.TUNNEL)
         return address in self._our_addresses or any(cluster_of(name) != cluster for name in rivals)
 
 

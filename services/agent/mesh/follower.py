@@ -91,6 +91,10 @@ class Follower:
             self._claims.feed_nodes(upserts, removes)
             self._hand_on()
 
+    def cluster_at(self, address: int) -> str:
+        """Return the cluster whose node or pod has an address; empty: none of the others."""
+        return self._claims.cluster_at(address) if self._claims else ""
+
     def follow_hearing(self) -> None:
         """Hear the clusters that are to be heard now."""
         heard = self._hearing.heard

@@ -1,8 +1,7 @@
 """Clusters whose nodes an agent hears. Pure.
 
 All of them while the mesh is small, so that no first packet is lost; beyond that, those that the
-node has a use for. One that is heard stays so until it leaves the mesh: the node's own connections
-are in no map, so nobody can tell that no flow uses it.
+node has a use for. One that it had a use for stays heard until it leaves the mesh.
 """
 
 from collections.abc import Iterable, Mapping, Set
@@ -17,19 +16,22 @@ class Hearing:
     """Remote clusters, and the uses that the node has for them.
 
     Args:
-        most_nodes: Greatest sum of the remote clusters' scales at which all are heard.
+        most_nodes: Greatest sum of the remote clusters' scales at which all are heard, or
+            infinity.
 
     Attributes:
         numbering: Ours; None: the table has no row of our cluster.
         remotes: Those whose numbers can be told from ours.
     """
 
-    def __init__(self, most_nodes: int) -> None:
+    def __init__(self, most_nodes: float) -> None:
         self._most_nodes = most_nodes
         self.numbering: Numbering | None = None
         self.remotes: Mapping[str, Cluster] = {}
         self.is_small = True
-        self._networks: PrefixMap[str] | None = None
+        self._networks = PrefixMap[Set[str]]()
+        self._spare: set[str] = set()
+        """Clusters that were heard when the mesh was small."""
         self._names: set[str] = set()
         self._ids: set[int] = set()
 
@@ -43,16 +45,32 @@ class Hearing:
         }
         for name in self.remotes.keys() - remotes.keys():
             self._names.discard(name)
+            self._spare.discard(name)
             self._ids.discard(self.remotes[name].cluster_id)
-        self.remotes, self._networks = remotes, None
+        for name in self.remotes.keys() | remotes.keys():
+            if (before := self.remotes.get(name)) != (after := remotes.get(name)):
+                for network in _networks(before) ^ _networks(after):
+                    self._networks.put(network, (self._networks.get(network) or set()) ^ {name} or None)
+        self.remotes = remotes
         self.is_small = sum(row.scale for row in remotes.values()) <= self._most_nodes
         if self.is_small:
-            self._names.update(remotes)
+            self._spare = set(remotes)
 
     @property
     def heard(self) -> Set[str]:
         """Names of the clusters to hear."""
-        return {name for name, row in self.remotes.items() if name in self._names or row.cluster_id in self._ids}
+        used = (name for name, row in self.remotes.items() if name in self._names or row.cluster_id in self._ids)
+        return self._spare.union(used)
+
+    @property
+    def has_outgrown(self) -> bool:
+        """Tell whether clusters are still heard because the mesh was small."""
+        return bool(self._spare) and not self.is_small
+
+    def drop_spare(self) -> None:
+        """Hear only the clusters in use from now on, unless the mesh is small again."""
+        if not self.is_small:
+            self._spare.clear()
 
     def use_names(self, names: Iterable[str]) -> bool:
         """Note a use for clusters, also ahead of their rows; tell whether one is new."""
@@ -66,11 +84,13 @@ class Hearing:
         self._ids.update(identity >> shift for identity in identities)
         return len(self._ids) > before
 
-    def use_addresses(self, addresses: Iterable[int]) -> bool:
-        """Note a use for the clusters whose networks have addresses; tell whether one is new."""
-        if self._networks is None:
-            self._networks = PrefixMap()
-            for name, row in self.remotes.items():
-                for cidr in row.pod_networks:
-                    self._networks.put(prefix(cidr), name)
-        return self.use_names([self._networks.around(Prefix(address)) or "" for address in addresses])
+    def use_addresses(self, addresses: Set[int]) -> bool:
+        """Note a use for the clusters whose pods or nodes may have addresses; tell whether one is
+        new. Clusters may share the networks of their nodes.
+        """
+        found = (self._networks.all_around(Prefix(address)) for address in addresses)
+        return self.use_names(name for around in found for names in around for name in names)
+
+
+def _networks(row: Cluster | None) -> set[Prefix]:
+    return set(map(prefix, (*row.pod_networks, *row.node_networks))) if row else set()

@@ -1,13 +1,16 @@
 """Mesh: the networks, blocks and nodes of other clusters, in the ipcache and the routes."""
 
-from collections.abc import Iterable
+import math
+from collections.abc import Iterable, Set
 
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
+from services.agent.address import unpacked
 from services.agent.balancer.directory import ServiceDirectory
 from services.agent.config import Config, RoutingMode
+from services.agent.conntrack.gc import Conntrack
 from services.agent.drift.loop import Look
 from services.agent.flows.reader import Sink
 from services.agent.ipcache.room import IpcacheRoom
@@ -15,7 +18,7 @@ from services.agent.kernel import Kernel
 from services.agent.mesh.follower import Follower, MeshTables
 from services.agent.mesh.hearing import Hearing
 from services.agent.mesh.maps import NumberingWord
-from services.agent.mesh.uses import Uses
+from services.agent.mesh.uses import Users, Uses
 from services.agent.node.room import NodeRoom
 from services.agent.room import Room
 from services.agent.routes.room import RouteRoom
@@ -24,21 +27,37 @@ from services.agent.routes.room import RouteRoom
 class MeshRoom(Room):
     """Other clusters, as far as the node reaches them. Without any it shows in no status."""
 
-    def __init__(self, config: Config, kernel: Kernel, node: NodeRoom, ipcache: IpcacheRoom, routes: RouteRoom) -> None:
-        self._peers = ipcache.peers
+    def __init__(
+        self,
+        config: Config,
+        kernel: Kernel,
+        node: NodeRoom,
+        ipcache: IpcacheRoom,
+        routes: RouteRoom,
+        *,
+        conntrack: Conntrack,
+        services: ServiceDirectory,
+        sinks: list[Sink],
+    ) -> None:
+        """Open the map, and keep what a former agent left of other clusters.
+
+        Args:
+            sinks: Takers of the node's events.
+        """
+
+        async def ends() -> Set[int]:
+            return await conntrack.ends() | set(map(unpacked, await kernel.socket_peers()))
+
         self._tables = MeshTables(node.clusters, node.remote_nodes, node.tables.nodes)
-        self._hearing = Hearing(config.mesh_nodes)
-        self._word = NumberingWord(kernel.objects, ipcache.revisions.renew_all)
         tunnels = config.routing is RoutingMode.OVERLAY
+        # Without tunnels nothing tells a node that isn't heard of from the world.
+        self._hearing = Hearing(config.mesh_nodes if tunnels else math.inf)
+        self._word = NumberingWord(kernel.objects, ipcache.revisions.renew_all)
         self._follower = Follower(
             self._tables, self._hearing, self._word, ipcache.reconciler, routes.reconciler, tunnels=tunnels
         )
         node.feeds.append(self._follower.feed_nodes)
-
-    def listen(self, services: ServiceDirectory, sinks: list[Sink]) -> None:
-        """Learn of uses for other clusters from services and from events, beside policy."""
-        uses = Uses(self._hearing, self._peers, services, sinks, self._follower.follow_hearing)
-        self._follower.listeners.append(uses.begin)
+        self._uses = Uses(self._hearing, self._follower, Users(ipcache.peers, services, sinks, ends))
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops of the tables, and those that follow them."""
@@ -48,6 +67,7 @@ class MeshRoom(Room):
             "clusters": self._follower.watch_clusters,
             "remote nodes": self._follower.watch_nodes,
             "mesh prune": self._follower.prune,
+            "unused clusters": self._uses.run,
             "numbering": self._follower.forget_numbering,
         }
 

@@ -1,63 +1,98 @@
 """Uses that a node has for other clusters, which count once the mesh is too large to hear whole."""
 
-from collections.abc import Callable, Iterable, Sequence
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence, Set
+from dataclasses import dataclass
+from typing import Final
 
-from cilia.abi.enums import DropReason
+from cilia.abi.enums import DropReason, Hook
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.ids import Identity
+from cilia.datapath.errors import MapError
+from cilia.notify import Wakeup
 from services.agent.address import unpacked
 from services.agent.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.flows.reader import Sink
 from services.agent.ipcache.peers import PeerAddresses
+from services.agent.mesh.follower import Follower
 from services.agent.mesh.hearing import Hearing
+
+log = logging.getLogger(__name__)
+
+RETRY_SECONDS: Final = 30.0
+
+
+@dataclass(frozen=True, slots=True)
+class Users:
+    """Parts of the agent that may have a use for another cluster."""
+
+    peers: PeerAddresses
+    services: ServiceDirectory
+    sinks: list[Sink]
+    """Takers of the node's events."""
+    ends: Callable[[], Awaitable[Set[int]]]
+    """Gives the addresses that pods have flows with, and the node's own sockets."""
 
 
 class Uses:
     """Listener to policy, services and drops; until the mesh is large it costs them nothing.
 
-    Args:
-        sinks: Takers of the node's events.
-        changed: Called when there is a use for another cluster.
+    ``run`` goes to the supervisor.
     """
 
-    def __init__(
-        self,
-        hearing: Hearing,
-        peers: PeerAddresses,
-        services: ServiceDirectory,
-        sinks: list[Sink],
-        changed: Callable[[], None],
-    ) -> None:
+    def __init__(self, hearing: Hearing, follower: Follower, users: Users) -> None:
         self._hearing = hearing
-        self._peers = peers
-        self._services = services
-        self._sinks = sinks
-        self._changed = changed
+        self._follower = follower
+        self._users = users
         self._listens = False
+        self._grown = Wakeup()
+        follower.listeners.append(self._look_at_size)
 
-    def begin(self) -> None:
-        """Note all uses from now on, if the mesh is large."""
-        if self._listens or self._hearing.is_small:
+    async def run(self) -> None:
+        """Let go of the clusters that nothing uses when the mesh has grown, until cancelled."""
+        while True:
+            await self._grown.wait()
+            while self._hearing.has_outgrown:
+                try:
+                    ends = await self._users.ends()
+                except (MapError, OSError) as error:
+                    log.warning("all clusters stay heard, since the flows can't be read: %s", error)
+                    await asyncio.sleep(RETRY_SECONDS)
+                    continue
+                self._hearing.use_names(map(self._follower.cluster_at, ends))
+                self._hearing.drop_spare()
+                self._follower.follow_hearing()
+
+    def _look_at_size(self) -> None:
+        if self._hearing.is_small:
+            return
+        self._grown.set()
+        if self._listens:
             return
         self._listens = True
-        self._peers.listeners.append(self._note_peers)
-        self._services.listeners.append(self._note_service)
-        self._sinks.append(self._note_events)
-        self._note_peers(self._peers)
-        for name, view in self._services.views.items():
+        self._users.peers.listeners.append(self._note_peers)
+        self._users.services.listeners.append(self._note_service)
+        self._users.sinks.append(self._note_events)
+        self._note_peers(self._users.peers)
+        for name, view in self._users.services.views.items():
             self._note_service(name, None, view)
 
     def _note_peers(self, identities: Iterable[Identity]) -> None:
         numbering = self._hearing.numbering
         if numbering and self._hearing.use_identities(identities, numbering.shift):
-            self._changed()
+            self._follower.follow_hearing()
 
     def _note_service(self, _name: str, _before: ServiceView | None, view: ServiceView | None) -> None:
         if view and self._hearing.use_names(backend.cluster for backend in view.backends.values()):
-            self._changed()
+            self._follower.follow_hearing()
 
     def _note_events(self, events: Sequence[Event], _flows: Sequence[Flow]) -> None:
-        missed = (event for event in events if event.reason == DropReason.NO_REMOTE_NODE)
-        if self._hearing.use_addresses({unpacked(end) for each in missed for end in (each.source, each.destination)}):
-            self._changed()
+        """Note pods whose node isn't known, and nodes that sent by the tunnel and aren't."""
+        missed = {event.source for event in events if event.reason == DropReason.UNKNOWN_SENDER}
+        for event in events:
+            if event.reason == DropReason.NO_REMOTE_NODE:
+                missed.add(event.source if event.hook == Hook.FROM_OVERLAY else event.destination)
+        if self._hearing.use_addresses(set(map(unpacked, missed))):
+            self._follower.follow_hearing()

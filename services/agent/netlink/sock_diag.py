@@ -4,7 +4,8 @@ import errno
 import os
 import struct
 from collections.abc import Collection, Iterable, Iterator
-from socket import AF_INET, AF_INET6
+from itertools import product
+from socket import AF_INET, AF_INET6, IPPROTO_TCP, IPPROTO_UDP
 from typing import Final, NamedTuple
 
 from services.agent.netlink.rtnetlink import Request, RtNetlink, attribute, attributes
@@ -19,6 +20,7 @@ CONNECTED: Final = sum(1 << state for state in (1, 2, 4, 5, 8, 9, 11))
 """States ESTABLISHED, SYN_SENT, FIN_WAIT1 and 2, CLOSE_WAIT, LAST_ACK and CLOSING."""
 REQUEST: Final = struct.Struct("=BB2xI48s")
 ANSWER: Final = struct.Struct("=4x48s20x")
+PEER: Final = struct.Struct("=24x16s")
 COOKIE: Final = struct.Struct("=40xII")
 OPERATION: Final = struct.Struct("=BBH")
 HOST_CONDITION: Final = struct.Struct("=BB2xi")
@@ -65,6 +67,13 @@ class SockDiag(RtNetlink):
                     stored = attributes(stored).get(kind, b"")
                 yield Connected(high << 32 | low, stored, REQUEST.pack(family, protocol, CONNECTED, socket_id))
 
+    def peers(self) -> Iterator[bytes]:
+        """Yield the addresses, as the maps have them, that TCP and UDP sockets are connected to."""
+        for family, protocol in product((AF_INET, AF_INET6), (IPPROTO_TCP, IPPROTO_UDP)):
+            for answer in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, CONNECTED, b"")):
+                (address,) = PEER.unpack_from(answer)
+                yield address if family == AF_INET6 else MAPPED + address[:4]
+
     def destroy(self, sockets: Iterable[Connected]) -> int:
         """Have sockets fail with ECONNABORTED; return how many were still there.
 
@@ -75,6 +84,12 @@ class SockDiag(RtNetlink):
         for error in {*errors} - {0, errno.ENOENT, errno.ESTALE}:
             raise OSError(error, os.strerror(error))
         return errors.count(0)
+
+
+def socket_peers() -> set[bytes]:
+    """Return the addresses that the sockets of this thread's network namespace are connected to."""
+    with SockDiag() as sockets:
+        return set(sockets.peers())
 
 
 def _any_of(peers: Iterable[Peer]) -> bytes:

@@ -445,3 +445,17 @@ async def test_whatever_is_lost_for_a_while_all_agree_soon_after() -> None:
                 for shard in "0123":
                     await each.wait_sequence(shard, 299)
         assert [state(each) for each in followers] == [rows] * 4
+
+
+@in_fake_time
+async def test_an_optional_owner_that_is_not_there_is_asked_again_only_after_its_beacon() -> None:
+    broker = Broker()
+    some = Subscriber(broker.bus(), NUMBERS, ["1"], is_optional=True, clock=now)
+    async with running(some):
+        await asyncio.sleep(600)
+        assert some.counters.requests == 1
+        owner = publisher(broker.bus(), k1=10)
+        owner.lead()
+        async with running(owner), asyncio.timeout(3):
+            await some.wait_complete()
+        assert state(some) == {1: 10}

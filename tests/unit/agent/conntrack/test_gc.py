@@ -231,6 +231,12 @@ async def test_an_answered_query_is_over_where_room_is_short(table: Table, port:
     assert bool(table.ct4.held) is is_there
 
 
+async def test_the_ends_of_all_flows_are_told_as_they_are_now(table: Table) -> None:
+    assert await table.gc.ends() == set()
+    table.enter(POD, WORLD)
+    assert await table.gc.ends() == {POD, WORLD}
+
+
 async def test_a_purge_concerns_one_sweep_only(table: Table) -> None:
     table.gc.purge(POD)
     await table.gc.sweep()
