@@ -6,6 +6,7 @@ do here is to connect those that run, again and again: that changes nothing for 
 
 import argparse
 import asyncio
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
 
@@ -25,6 +26,7 @@ from cilia.errors import Failure, Unavailable
 
 OURS: Final = "cilia."
 NODE: Final = "cilia.node"
+CLUSTER: Final = "cilia.cluster"
 NAMESPACE: Final = "cilia.namespace"
 LABEL: Final = "cilia.label."
 """Prefix of the labels that become the endpoint's."""
@@ -33,14 +35,15 @@ REPEAT_SECONDS: Final = 5.0
 """Longest pause until all are connected once more: a node may have been away."""
 
 
-async def join_containers(_: argparse.Namespace, session: Session) -> None:
+async def join_containers(arguments: argparse.Namespace, session: Session) -> None:
     """Connect the labelled containers, now and as they start; tell what became of each, once."""
     told: dict[str, str] = {}
+    ours = {session.cluster} if arguments.only_named else {session.cluster, None}
     async with watch_starts(NODE) as starts:
         while not starts.at_eof():
             ids = await list_containers(NODE)
-            states = dict(zip(ids, await asyncio.gather(*(_join(session, each) for each in ids)), strict=True))
-            for text in (text for container_id, text in states.items() if told.get(container_id) != text):
+            states = dict(zip(ids, await asyncio.gather(*(_join(session, each, ours) for each in ids)), strict=True))
+            for text in (text for container_id, text in states.items() if text and told.get(container_id) != text):
                 note(text)
             told = states
             with suppress(TimeoutError):
@@ -49,12 +52,14 @@ async def join_containers(_: argparse.Namespace, session: Session) -> None:
     raise Unavailable("the engine", "it has ended the connection")
 
 
-async def _join(session: Session, container_id: str) -> str:
-    """Connect a container; return what became of it, in words."""
+async def _join(session: Session, container_id: str, ours: Collection[str | None]) -> str:
+    """Connect a container if the cluster that it names is one of ``ours``; say what became of it."""
     name = container_id[:12]
     try:
         container = await find_container(container_id)
         name, labels = container.name, await _own_labels(container)
+        if labels.get(CLUSTER) not in ours:
+            return ""
         request = CreateEndpoint(
             labels.get(NAMESPACE, "default"),
             endpoint_name(name),

@@ -16,7 +16,7 @@ from cilia.commands.arguments import (
     parse_pair,
     qualify,
 )
-from cilia.commands.containers import NODE, join_containers
+from cilia.commands.containers import CLUSTER, NODE, join_containers
 from cilia.commands.endpoint.views import NAME, print_endpoint, select_endpoints
 from cilia.commands.engine import find_container
 from cilia.commands.output import note
@@ -58,6 +58,7 @@ def add_verbs(verbs: Nouns) -> None:
     _add_create(verbs)
     summary = f"connect every container with the label {NODE}, now and as they start"
     join = command(verbs, "join", with_session(join_containers), summary, "  cilia endpoint join\n")
+    join.add_argument("--only-named", action="store_true", help=f"only those whose label {CLUSTER} names this cluster")
     join.set_defaults(connect_seconds=PATIENCE_SECONDS)
     relabel = command(
         verbs,

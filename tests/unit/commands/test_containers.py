@@ -83,6 +83,7 @@ class FakeSession:
     """A session whose nodes connect what they are asked to, unless they are away."""
 
     def __init__(self) -> None:
+        self.cluster = "east"
         self.is_away = False
         self.created: asyncio.Queue[tuple[str, CreateEndpoint]] = asyncio.Queue()
 
@@ -132,7 +133,7 @@ async def test_labelled_containers_join_their_node_now_and_as_they_start(
     monkeypatch.setattr(containers, "REPEAT_SECONDS", 3600.0)
     session = FakeSession()
     engine.run("one")
-    joining = asyncio.create_task(join_containers(Namespace(), cast(Session, session)))
+    joining = asyncio.create_task(join_containers(Namespace(only_named=False), cast(Session, session)))
     async with asyncio.timeout(30):
         node, request = await session.created.get()
         assert (node, request.namespace, request.name, request.labels) == ("node1", "shop", "one", {"app": "web"})
@@ -164,7 +165,7 @@ async def test_a_node_that_was_away_is_asked_again(
     session = FakeSession()
     session.is_away = True
     engine.run("My_shop-web-1")
-    joining = asyncio.create_task(join_containers(Namespace(), cast(Session, session)))
+    joining = asyncio.create_task(join_containers(Namespace(only_named=False), cast(Session, session)))
     async with asyncio.timeout(30):
         for _ in range(3):
             assert (await session.created.get())[1].name == "my-shop-web-1"
@@ -173,3 +174,18 @@ async def test_a_node_that_was_away_is_asked_again(
         "container 'My_shop-web-1': node1 is unavailable: nobody serves it",
         "container 'My_shop-web-1' is shop/my-shop-web-1 on node1",
     ]
+
+
+@pytest.mark.parametrize(("only_named", "joined"), [(False, {"plain", "east"}), (True, {"east"})])
+async def test_containers_of_another_cluster_are_left_to_it(
+    engine: FakeEngine, only_named: bool, joined: set[str]
+) -> None:
+    session = FakeSession()
+    for name in ("plain", "east", "west"):
+        engine.run(name)
+        if name != "plain":
+            engine.containers[name]["Config"] = {"Labels": {**LABELS, "cilia.cluster": name}}
+    engine.starts.put_nowait(b"")
+    with pytest.raises(Unavailable, match="it has ended the connection"):
+        await join_containers(Namespace(only_named=only_named), cast(Session, session))
+    assert {session.created.get_nowait()[1].name for _ in range(session.created.qsize())} == joined

@@ -41,6 +41,7 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
             "addresses": [],
             "draining": False,
             "in_kubernetes": "",
+            "routing": "",
             "stale_since": None,
         },
         {
@@ -52,6 +53,7 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
             "addresses": [],
             "draining": False,
             "in_kubernetes": "",
+            "routing": "",
             "stale_since": None,
         },
     ]
