@@ -1,0 +1,14 @@
+# The catalog answers the frontends of these two clusters, wherever it runs, and nobody else.
+apiVersion: cilium.io/v2
+kind: CiliumNetworkPolicy
+metadata:
+  name: catalog-of-the-mesh
+  namespace: shop
+spec:
+  endpointSelector:
+    matchLabels: {app: catalog}
+  ingress:
+    - fromEndpoints:
+        - matchLabels: {app: frontend}
+          matchExpressions:
+            - {key: io.cilium.k8s.policy.cluster, operator: In, values: [local, west]}
