@@ -2,13 +2,15 @@
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import partial
+from itertools import product
 from typing import Final
 
 import msgspec
 
 from cilia.contracts.keys import Keys
+from cilia.contracts.mesh import Remote
 from cilia.contracts.tables import Pool
 from cilia.errors import BadConfig, Unavailable
 from cilia.kvstore import Etcd, Txn, absent, put, unchanged_prefix
@@ -30,7 +32,8 @@ async def store_pools(etcd: Etcd, keys: Keys, configured: Mapping[str, AddressPo
     Pools in etcd that are not configured stay: nodes may hold blocks of them.
 
     Raises:
-        BadConfig: A pool would move, shrink, be cut differently, or overlap another; names both.
+        BadConfig: A pool would move, shrink, be cut differently, or overlap another or a remote
+            cluster; names both.
     """
     unreadable = Unreadable()
     for _ in range(ATTEMPTS):
@@ -45,8 +48,10 @@ async def store_pools(etcd: Etcd, keys: Keys, configured: Mapping[str, AddressPo
         refuse_overlaps(pools.values())
         if changed:
             await _refuse_blocks_of_others(etcd, keys, pools)
+            await _refuse_networks_of_remotes(etcd, keys, changed, unreadable)
         rows = tuple(put(keys.pool(pool.name), msgspec.json.encode(pool.row)) for pool in changed)
-        if not rows or (await etcd.txn(Txn((unchanged_prefix(keys.pools, revision),), rows))).succeeded:
+        conditions = [unchanged_prefix(prefix, revision) for prefix in (keys.pools, keys.remotes)]
+        if not rows or (await etcd.txn(Txn(conditions, rows))).succeeded:
             return
     raise Unavailable("etcd", "the pools change all the time")
 
@@ -79,6 +84,23 @@ async def _refuse_blocks_of_others(etcd: Etcd, keys: Keys, pools: Mapping[str, A
         if other is not None:
             reason = f"a node has {cidr} in it, of the pool {name!r}; call the pool that, or wait until none is used"
             raise BadConfig("pools", str(other), source="configuration", reason=reason)
+
+
+async def _refuse_networks_of_remotes(
+    etcd: Etcd, keys: Keys, pools: Collection[AddressPool], unreadable: Unreadable
+) -> None:
+    """Make sure that no pool lies where a remote cluster has its pods or nodes.
+
+    Raises:
+        BadConfig: Names the pool, the cluster and its network.
+    """
+    for record in (await etcd.range(keys.remotes))[0]:
+        if remote := unreadable.guard(record.key, partial(msgspec.json.decode, record.value, type=Remote), None):
+            claims = remote.membership
+            for pool, network in product(pools, (*claims.pod_networks, *claims.node_networks)):
+                if pool.overlaps(network):
+                    reason = f"it overlaps {network} of the remote cluster {claims.name}; choose another network"
+                    raise BadConfig("pools", str(pool), source="configuration", reason=reason)
 
 
 def _read(keys: Keys, key: str, value: bytes) -> AddressPool:

@@ -14,6 +14,7 @@ from services.ipam.pools import AddressPool, parse_pools
 from tests.fakes.clock import end, in_fake_time
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.ipam.test_grants import Replica, cluster, request
+from tests.unit.mesh.home import encode, remote
 
 KEYS = Keys("test")
 
@@ -48,6 +49,18 @@ async def test_a_pool_may_grow() -> None:
     assert stored(etcd) == {"default": Pool("10.0.0.0/8", 26, further=("172.16.0.0/12",))}
     with pytest.raises(BadConfig, match=r"is default=10\.0\.0\.0/8\+172\.16\.0\.0/12/26; it can only"):
         await store_pools(etcd, KEYS, parse_pools(["default=10.0.0.0/8/26"]))
+
+
+@in_fake_time
+async def test_no_pool_grows_into_a_remote_cluster_not_even_one_that_is_connected_meanwhile() -> None:
+    etcd = FakeEtcd()
+    await store_pools(etcd, KEYS, parse_pools(["default=10.0.0.0/16/26"]))
+    etcd.before_txn.append(lambda: etcd.set(KEYS.remotes + "b", encode(remote("b", 2))))
+    for text, network in (("10.0.0.0/8", "10.2.0.0/16"), ("10.0.0.0/16+192.0.7.0/24", "192.0.0.0/16")):
+        with pytest.raises(BadConfig, match=f"overlaps {network} of the remote cluster b"):
+            await store_pools(etcd, KEYS, parse_pools([f"default={text}/26"]))
+    await store_pools(etcd, KEYS, parse_pools(["default=10.0.0.0/15/26"]))
+    assert stored(etcd) == {"default": Pool("10.0.0.0/15", 26)}
 
 
 @pytest.mark.parametrize(
