@@ -87,7 +87,7 @@ class Choice:
 
     def set_identity(self, identity: Identity, labels: bytes | None) -> None:
         """Take an identity's canonical labels; None: it went."""
-        is_chosen = labels is not None and identity in self._numbers and self._selects(labels.decode())
+        is_chosen = labels is not None and self._selects(labels.decode()) and identity in self._numbers
         self.identities.pop(identity, None)
         if labels is not None:
             self.identities[identity] = labels

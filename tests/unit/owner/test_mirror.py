@@ -95,6 +95,30 @@ def test_a_restore_brings_back_what_was_decided_and_keeps_what_lives(written_sin
     run()
 
 
+@pytest.mark.parametrize("has_remotes", [False, True])
+def test_after_a_restore_the_mesh_is_waited_for_only_where_there_are_remotes(has_remotes: bool) -> None:
+    @in_fake_time
+    async def run() -> None:
+        etcd = populated()
+        etcd.set(KEYS.history("ipam"), b"0")
+        if has_remotes:
+            etcd.set(KEYS.remotes + "b", b"")
+        async with following(etcd) as follower:
+            backup = etcd.back_up()
+            etcd.set(POD, b"new")
+            await asyncio.sleep(1)
+            etcd.restore(backup)
+            await asyncio.sleep(1)
+            etcd.set(KEYS.history("ipam"), b"1")
+            await asyncio.sleep(1)
+            assert history_of(follower.revisions[-1]) == (0 if has_remotes else 1)
+            etcd.set(KEYS.history("mesh"), b"1")
+            await asyncio.sleep(1)
+            assert history_of(follower.revisions[-1]) == 1
+
+    run()
+
+
 @in_fake_time
 async def test_a_broken_connection_without_a_restore_changes_nothing() -> None:
     etcd = populated()

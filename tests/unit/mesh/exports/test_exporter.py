@@ -1,0 +1,165 @@
+"""The exporter: it writes at once, in batches under load, and pulses only for a whole export."""
+
+import asyncio
+
+import pytest
+
+from cilia.contracts.identities import Numbering
+from cilia.errors import Unavailable
+from cilia.kvstore import Txn, put
+from tests.fakes.clock import in_fake_time, settle
+from tests.unit.mesh.home import WEB, encode, endpoint
+from tests.unit.mesh.replica import KEYS, exported, populated, pulse, replica
+
+PODS = KEYS.export.endpoints + "n1/"
+
+
+@in_fake_time
+async def test_a_pod_is_exported_without_a_pause_and_an_idle_export_costs_a_pulse_outside_of_the_root() -> None:
+    etcd = populated()
+    async with replica(etcd):
+        etcd.set(KEYS.endpoints + "n1/3", endpoint(3, WEB))
+        await settle()
+        assert etcd.value(PODS + "3") == endpoint(3, WEB)
+        revision, first = etcd.revision, pulse(etcd)
+        await asyncio.sleep(10)
+        assert (etcd.revision - revision, pulse(etcd).count - first.count) == (10, 10)
+        assert [key for key, record in etcd.records.items() if record.mod_revision > revision] == [KEYS.export.pulse]
+
+
+@in_fake_time
+async def test_a_large_export_goes_in_batches_and_its_first_pulse_after_the_last() -> None:
+    """Trap S17: a reader takes away what an export lacks at its pulse."""
+    etcd = populated()
+    for number in range(1, 501):
+        etcd.set(f"{KEYS.endpoints}n1/{number}", endpoint(number, WEB))
+    revision = etcd.revision
+    async with replica(etcd, pulse_seconds=1e-3, leading=False) as one:
+        one.belief.leading = True
+        await asyncio.sleep(0.3)
+        rows = [etcd.records[key].mod_revision for key in etcd.keys(PODS)]
+        assert len(rows) == 500
+        assert max(rows) <= revision + 6
+        assert etcd.records[KEYS.export.pulse].create_revision >= max(rows)
+
+
+@in_fake_time
+async def test_a_successor_writes_only_the_difference_and_counts_on() -> None:
+    etcd = populated()
+    async with replica(etcd):
+        former, kept = pulse(etcd), etcd.records[PODS + "1"]
+    etcd.remove(KEYS.endpoints + "n1/2")
+    etcd.set(KEYS.export.root + "of-a-later-version", b"")
+    async with replica(etcd):
+        assert exported(etcd, PODS) == {"1"}
+        assert etcd.records[PODS + "1"] == kept
+        assert "of-a-later-version" in exported(etcd)
+        assert pulse(etcd).count == former.count + 1
+        assert pulse(etcd).writer != former.writer
+
+
+@in_fake_time
+async def test_a_replica_that_only_believes_to_lead_writes_nothing() -> None:
+    """Trap S28: a lease may end early."""
+    etcd = populated()
+    async with replica(etcd):
+        etcd.set(KEYS.leader("mesh"), b"another")
+        last = pulse(etcd)
+        etcd.remove(KEYS.endpoints + "n1/2")
+        await asyncio.sleep(5)
+        assert (exported(etcd, PODS), pulse(etcd)) == ({"1", "2"}, last)
+
+
+@in_fake_time
+async def test_a_replica_that_does_not_hear_etcd_has_no_pulse() -> None:
+    etcd = populated()
+    async with replica(etcd) as one:
+        one.belief.is_current, last = False, pulse(etcd)
+        await asyncio.sleep(5)
+        assert pulse(etcd) == last
+        one.belief.is_current = True
+        await asyncio.sleep(0.1)
+        assert pulse(etcd).count == last.count + 1
+
+
+@in_fake_time
+async def test_a_transaction_that_arrives_after_it_was_given_up_is_void(monkeypatch: pytest.MonkeyPatch) -> None:
+    etcd, delayed = populated(), list[Txn]()
+
+    async def delay(txn: Txn) -> None:
+        monkeypatch.undo()
+        delayed.append(txn)
+        raise Unavailable("etcd", "no answer")
+
+    async with replica(etcd):
+        monkeypatch.setattr(etcd, "txn", delay)
+        etcd.set(KEYS.endpoints + "n1/3", endpoint(3, WEB))
+        await settle()
+        etcd.remove(KEYS.endpoints + "n1/3")
+        await asyncio.sleep(1)
+        assert [each.key for each in delayed[0].success] == [PODS + "3"]
+        assert not etcd.apply(delayed[0]).succeeded
+
+
+@in_fake_time
+async def test_an_export_that_somebody_removed_is_written_again() -> None:
+    etcd = populated()
+    async with replica(etcd):
+        whole = exported(etcd)
+        await etcd.delete_prefix(KEYS.export.root)
+        await asyncio.sleep(3)
+        assert exported(etcd) == whole
+
+
+@in_fake_time
+async def test_a_cluster_without_an_id_writes_nothing_until_it_has_one() -> None:
+    etcd = populated()
+    revision = etcd.remove(KEYS.numbering)
+    async with replica(etcd):
+        assert etcd.revision == revision
+        etcd.set(KEYS.numbering, encode(Numbering(1)))
+        await asyncio.sleep(1)
+        assert {"membership", "pulse", "endpoints/n1/1"} < exported(etcd)
+
+
+@in_fake_time
+async def test_after_a_restore_there_is_no_pulse_until_agents_have_had_their_time() -> None:
+    """Trap S19: a pod that is younger than the backup would vanish elsewhere, and return."""
+    etcd = populated()
+    async with replica(etcd, restore_seconds=15.0):
+        backup, backed_up = etcd.back_up(), pulse(etcd)
+        etcd.set(KEYS.endpoints + "n1/3", endpoint(3, WEB))
+        await asyncio.sleep(0.1)
+        etcd.restore(backup)
+        await asyncio.sleep(14)
+        assert pulse(etcd) == backed_up
+        etcd.set(KEYS.endpoints + "n1/3", endpoint(3, WEB))
+        await asyncio.sleep(10)
+        assert (pulse(etcd).epoch, exported(etcd, PODS)) == (2, {"1", "2", "3"})
+
+
+@in_fake_time
+async def test_no_pulse_lands_on_a_restored_etcd_of_which_nobody_knows_yet() -> None:
+    """Trap S19: the backup has the same leader and the same pulse, and lacks a row."""
+    etcd = populated()
+    async with replica(etcd):
+        backup, backed_up = etcd.back_up(), pulse(etcd)
+        etcd.set(KEYS.endpoints + "n1/3", endpoint(3, WEB))
+        await settle()
+        seen = []
+        etcd.before_txn += [lambda: etcd.restore(backup), lambda: seen.append(pulse(etcd))]
+        await asyncio.sleep(2)
+        assert seen == [backed_up]
+
+
+@in_fake_time
+async def test_a_process_that_starts_on_a_restored_etcd_waits_as_well() -> None:
+    etcd = populated()
+    async with replica(etcd):
+        last = pulse(etcd)
+    etcd.apply(Txn((), [put(KEYS.history("identity"), b"1")]))
+    async with replica(etcd, restore_seconds=15.0):
+        await asyncio.sleep(10)
+        assert pulse(etcd) == last
+        await asyncio.sleep(5)
+        assert pulse(etcd).epoch == 2

@@ -1,0 +1,90 @@
+"""Shares of global services: our own backends only, and no emptiness that isn't proven."""
+
+from typing import Any
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from cilia.contracts.ids import Revision
+from cilia.contracts.mesh import SharedBackend
+from cilia.contracts.services import BackendState, Balancing
+from services.mesh.exports.shares import Shares
+from tests.unit.mesh.exports.test_choice import EXPORT, cache_of, wanted
+from tests.unit.mesh.home import WEB, endpoint, home
+from tests.unit.mesh.offers import GLOBAL, backend
+from tests.unit.mesh.replica import KEYS
+
+PREFIX = EXPORT.backends + "shop/web/"
+
+
+class Rig:
+    """Shares of a cluster that has the service shop/web."""
+
+    def __init__(self, **settings: Any) -> None:
+        self.cache = cache_of(home(KEYS), **settings)
+        self.shares = Shares(self.cache.choice)
+        self.shares.feed_services({"shop/web": GLOBAL}, ())
+
+    def decide(self, upserts: Any = None, removes: Any = ()) -> set[str]:
+        self.shares.feed_backends(upserts or {}, removes)
+        self.shares.decide()
+        return wanted(self.cache, PREFIX)
+
+
+def test_backends_of_remote_clusters_are_never_handed_on() -> None:
+    assert Rig().decide(backend("10.1.1.1") | backend("10.2.1.1", cluster="b")) == {"10.1.1.1"}
+
+
+@pytest.mark.parametrize("balancing", [Balancing(), Balancing(is_global=True, is_shared=False), None])
+def test_a_service_that_is_no_longer_global_shared_or_there_shares_nothing(balancing: Balancing | None) -> None:
+    rig = Rig()
+    assert rig.decide(backend("10.1.1.1"))
+    if balancing is None:
+        rig.shares.feed_services({}, ["shop/web"])
+    else:
+        rig.shares.feed_services({"shop/web": replace(GLOBAL, balancing=balancing)}, ())
+    assert rig.decide() == set()
+
+
+def test_rows_of_one_address_become_one_with_the_ports_that_are_fittest() -> None:
+    rig = Rig()
+    unready = backend("10.1.1.1", (9090, 0), state=BackendState.UNREADY)
+    rig.decide(unready | backend("10.1.1.1", weight=7, node="n1") | backend("10.1.1.1", (0, 5353)))
+    row = msgspec.json.decode(rig.cache.choice.backlog.wanted[PREFIX + "10.1.1.1"], type=SharedBackend)
+    assert (row.ports, row.state) == ((("dns", 17, 5353), ("http", 6, 8080)), BackendState.ACTIVE)
+
+
+def test_while_one_table_is_ahead_of_the_other_the_share_stays() -> None:
+    rig = Rig()
+    rig.decide(backend("10.1.1.1"))
+    assert rig.decide(removes=backend("10.1.1.1")) == {"10.1.1.1"}
+    assert rig.decide(backend("10.1.1.3", generation=2)) == {"10.1.1.1"}
+    rig.shares.feed_services({"shop/web": replace(GLOBAL, generation=2)}, ())
+    assert rig.decide() == {"10.1.1.3"}
+
+
+def test_a_successor_shares_what_is_stored_until_it_knows_better() -> None:
+    """Trap S20: what nobody has told yet is not obsolete."""
+    rig = Rig()
+    rig.shares.inherit({"shop/web/10.1.1.9": b"1", "shop/gone/fd00::1": b"2"})
+    assert wanted(rig.cache, EXPORT.backends) == {"shop/web/10.1.1.9", "shop/gone/fd00::1"}
+    rig.decide()
+    assert wanted(rig.cache, EXPORT.backends) == {"shop/web/10.1.1.9"}, "its backends are still to come"
+    assert rig.decide(backend("10.1.1.1")) == {"10.1.1.1"}
+    rig.shares.inherit({"shop/web/10.1.1.9": b"1"})
+    assert wanted(rig.cache, PREFIX) == {"10.1.1.1"}
+
+
+def test_a_namespace_that_is_not_chosen_shares_nothing_not_even_what_is_stored() -> None:
+    rig = Rig(export_namespaces=("vault",))
+    rig.shares.inherit({"shop/web/10.1.1.9": b"1"})
+    assert wanted(rig.cache, PREFIX) == rig.decide(backend("10.1.1.1")) == set()
+
+
+def test_with_a_selector_only_chosen_pods_are_shared_whichever_is_heard_of_first() -> None:
+    rig = Rig(export_selector="app=web")
+    assert rig.decide(backend("10.1.1.1") | backend("10.1.1.2") | backend("10.1.1.3")) == {"10.1.1.1"}
+    rig.cache.put(KEYS.endpoints + "n1/3", endpoint(3, WEB), Revision(2))
+    rig.cache.delete(KEYS.endpoints + "n1/1")
+    assert wanted(rig.cache, PREFIX) == {"10.1.1.3"}

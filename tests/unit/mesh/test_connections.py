@@ -1,0 +1,165 @@
+"""Connections: made, changed and ended in transactions; no answer or log has their secrets."""
+
+import asyncio
+import logging
+from datetime import UTC, datetime
+
+import msgspec
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from msgspec.structs import replace
+
+from cilia.contracts.identities import Numbering
+from cilia.contracts.mesh import Remote
+from cilia.contracts.mesh_service import Connect, Disconnect, PeerCredentials
+from cilia.contracts.tables import Pool
+from cilia.errors import Refused
+from tests.fakes.clock import in_fake_time
+from tests.fakes.etcd import FakeEtcd
+from tests.unit.mesh.home import encode, node, remote
+from tests.unit.mesh.offers import GLOBAL
+from tests.unit.mesh.replica import KEYS, populated, replica
+
+B = remote("b", 2)
+
+
+def credentials() -> PeerCredentials:
+    key, name = Ed25519PrivateKey.generate(), x509.Name.from_rfc4514_string("CN=peer.a")
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1).not_valid_before(
+        datetime(2020, 1, 1, tzinfo=UTC)
+    )
+    pem = builder.not_valid_after(datetime(2100, 1, 1, tzinfo=UTC)).sign(key, None).public_bytes(Encoding.PEM).decode()
+    return PeerCredentials(pem, pem, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode())
+
+
+SECRET, NEWER = credentials(), credentials()
+
+
+def stored(etcd: FakeEtcd) -> dict[str, Remote]:
+    rows = (msgspec.json.decode(etcd.value(key) or b"", type=Remote) for key in etcd.keys(KEYS.remotes))
+    return {each.membership.name: each for each in rows}
+
+
+def test_a_connection_is_written_when_it_differs_and_its_secret_is_outside_of_the_root(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """Trap S25: the same content is no reason to connect again."""
+
+    @in_fake_time
+    async def run() -> None:
+        etcd = populated()
+        async with replica(etcd, leading=False) as one:
+            revisions = [etcd.revision]
+            for request in (Connect(B, SECRET, True), Connect(B, SECRET), Connect(B, SECRET), Connect(B, NEWER)):
+                await one.connections.connect(request)
+                revisions.append(etcd.revision)
+            assert [each - revisions[0] for each in revisions] == [0, 0, 1, 1, 2]
+            assert etcd.records[KEYS.remotes + "b"].mod_revision == etcd.revision
+            assert [key for key, each in etcd.records.items() if b"PRIVATE" in each.value] == [KEYS.secrets + "b"]
+
+    caplog.set_level(logging.DEBUG)
+    run()
+    assert "cluster b is connected" in caplog.text
+    assert "BEGIN" not in caplog.text + repr(Connect(B, SECRET))
+
+
+@pytest.mark.parametrize(
+    ("request_", "field"),
+    [
+        (Connect(replace(B, endpoints=())), "endpoints"),
+        *((Connect(replace(B, endpoints=(each,))), "endpoints") for each in ("unix:1", "b", "b:0", "u:BEGIN@b:1")),
+        (Connect(replace(B, drain_seconds=-1)), "drain_seconds"),
+        (Connect(replace(B, forget_seconds=float("nan"))), "forget_seconds"),
+        (Connect(B, replace(SECRET, authorities="")), "credentials.authorities"),
+        (Connect(B, replace(SECRET, certificate=SECRET.key)), "credentials.certificate"),
+        (Connect(B, replace(SECRET, key=SECRET.key[:60])), "credentials.key"),
+        (Connect(B, replace(SECRET, key=NEWER.key)), "credentials.key"),
+        (Connect(remote("b", 2, "0.0.0.0/0")), "pod_networks"),
+        (Connect(remote("b", 2, "10.96.0.0/12")), "pod_networks"),
+        (Connect(remote("b", 1, "10.2.0.0/16"), dry_run=True), "cluster_id"),
+    ],
+)
+def test_a_bad_request_is_refused_by_its_field(request_: Connect, field: str) -> None:
+    @in_fake_time
+    async def run() -> None:
+        etcd = populated()
+        async with replica(etcd, leading=False) as one:
+            one.shares.feed_services({"shop/web": GLOBAL}, ())
+            with pytest.raises(Refused) as caught:
+                await one.connections.connect(request_)
+            assert caught.value.problem.field == field
+            assert "BEGIN" not in str(caught.value)
+            assert not etcd.keys(KEYS.mesh)
+
+    run()
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "reason"),
+    [
+        (KEYS.remotes + "c", encode(remote("c", 2, "10.3.0.0/16")), "clusters b and c both have the id 2"),
+        (KEYS.pool("more"), encode(Pool("10.2.0.0/24", 26)), "10.2.0.0/16 and 10.2.0.0/24, which overlap"),
+        (KEYS.numbering, encode(Numbering(2)), "has identities outside"),
+    ],
+)
+def test_what_changes_between_judgement_and_transaction_is_judged_too(key: str, value: bytes, reason: str) -> None:
+    @in_fake_time
+    async def run() -> None:
+        etcd = populated()
+        async with replica(etcd, leading=False) as one:
+            etcd.before_txn.append(lambda: etcd.set(key, value))
+            with pytest.raises(Refused, match=reason):
+                await one.connections.connect(Connect(B))
+
+    run()
+
+
+@in_fake_time
+async def test_an_unfit_cluster_takes_no_new_remote_and_still_new_credentials() -> None:
+    etcd = populated()
+    async with replica(etcd, leading=False) as one:
+        await one.connections.connect(Connect(B, SECRET))
+        etcd.set(KEYS.nodes + "n2", node("n2", 2, "vxlan:8472"))
+        await asyncio.sleep(1)
+        with pytest.raises(Refused, match="give all its agents the same routing"):
+            await one.connections.connect(Connect(remote("c", 3)))
+        await one.connections.connect(Connect(B, NEWER))
+        assert etcd.value(KEYS.secrets + "b") == encode(NEWER)
+
+
+@in_fake_time
+async def test_a_cluster_that_leaves_keeps_its_claims_and_stays_if_it_is_connected_again() -> None:
+    etcd = populated()
+    async with replica(etcd, leading=False) as one:
+        await one.connections.connect(Connect(B))
+        for grace, left in ((300, 300), (600, 300), (10, 10)):
+            await one.connections.disconnect(Disconnect("b", grace))
+            assert stored(etcd)["b"].leave_seconds == left
+        with pytest.raises(Refused, match="both have the id 2"):
+            await one.connections.connect(Connect(remote("c", 2)))
+        await one.connections.connect(Connect(B))
+        assert stored(etcd) == {"b": B}
+
+
+@in_fake_time
+async def test_without_a_grace_time_all_of_that_cluster_goes_and_nothing_of_a_namesake() -> None:
+    etcd = populated()
+    async with replica(etcd, leading=False) as one:
+        for name, number in (("b", 2), ("b2", 3)):
+            await one.connections.connect(Connect(remote(name, number), SECRET))
+            etcd.set(f"{KEYS.remote_endpoints}{name}/n1/1", b"")
+        await one.connections.disconnect(Disconnect("b", 0))
+        assert etcd.keys(KEYS.mesh) == [KEYS.remote_endpoints + "b2/n1/1", KEYS.remotes + "b2"]
+        assert etcd.keys(KEYS.secrets) == [KEYS.secrets + "b2"]
+
+
+@in_fake_time
+async def test_a_damaged_connection_stands_in_nobodys_way_and_can_be_ended() -> None:
+    etcd = populated()
+    etcd.set(KEYS.remotes + "c", b"{")
+    async with replica(etcd, leading=False) as one:
+        await one.connections.connect(Connect(B))
+        await one.connections.disconnect(Disconnect("c"))
+        assert stored(etcd) == {"b": B}
