@@ -24,6 +24,7 @@ class ServicePart(Message, frozen=True, omit_defaults=True):
     pod_addresses: tuple[str, ...] = ()
     """Listed backends that do."""
     is_imported: bool = False
+    is_global: bool = False
 
 
 class ListServiceParts(Message, frozen=True):
@@ -51,6 +52,5 @@ def read_part(value: bytes) -> ServicePart | None:
     others = tuple(str(ip_address(each.address)) for each in spec.backends if not each.pod)
     if isinstance(spec, SliceSpec):
         return ServicePart(f"{spec.namespace}/{spec.service}", True, {}, {}, others, of_pods, spec.is_imported)
-    return ServicePart(
-        f"{spec.namespace}/{spec.name}", False, spec.labels, spec.selector, others, of_pods, spec.is_imported
-    )
+    name, is_global = f"{spec.namespace}/{spec.name}", spec.balancing.is_global
+    return ServicePart(name, False, spec.labels, spec.selector, others, of_pods, spec.is_imported, is_global)

@@ -2,6 +2,8 @@
 
 A selector stands for itself in the service's namespace, a listed backend for its address. Unlike
 the peer's, a listed address means a pod that has it, too: a denial would miss it otherwise.
+
+A global service's selector means all clusters, where its backends are; any other's means ours.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -13,6 +15,7 @@ from cilia.policy.engine.rules import (
     CIDR,
     NAMESPACED,
     AddressList,
+    Clusters,
     Operator,
     Policy,
     Prefix,
@@ -42,7 +45,8 @@ def peers_of(parts: Sequence[ServicePart], *, deny: bool) -> Iterator[Selector]:
     yield from (Selector((Requirement(CIDR, str(prefix), Operator.EXISTS),)) for prefix in listed)
     if service.selector:
         labels = sorted((*service.selector.items(), (NAMESPACE, service.service.partition("/")[0])))
-        yield Selector(tuple(Requirement("k8s", key, Operator.IN, (value,)) for key, value in labels))
+        requirements = tuple(Requirement("k8s", key, Operator.IN, (value,)) for key, value in labels)
+        yield Selector(requirements, clusters=Clusters.ALL if service.is_global else Clusters.LOCAL)
     listed += (parse_prefix(address) for part in parts for address in part.pod_addresses)
     if listed:
         ipv4, ipv6 = (frozenset(int(each[0]) for each in listed if each.version == version) for version in (4, 6))
