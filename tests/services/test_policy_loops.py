@@ -24,6 +24,7 @@ from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig
 from cilia.lifecycle import supervise
 from cilia.policy.engine.engine import Engine
+from cilia.policy.stored.directory import RemoteRows
 from laboratory.services import Stage
 from services.policy.config import Config
 from services.policy.resolution.events import Event, IdentityEvent, PolicyEvent
@@ -89,7 +90,7 @@ class OneRule:
     def drop_trial(self, desired: DesiredPolicies) -> None:
         pass
 
-    def explain(self, request: ExplainFlow, nodes: Sequence[Node]) -> Explained:
+    def explain(self, request: ExplainFlow, nodes: Sequence[Node], remote: RemoteRows) -> Explained:
         raise Refused(Problem(ProblemCode.NOT_FOUND, request.source.name))
 
 

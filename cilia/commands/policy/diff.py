@@ -13,6 +13,8 @@ from cilia.commands.policy.names import find_named
 from cilia.commands.policy.recorded import Recorded, add_recorded, with_recorded
 from cilia.contracts.tables import policy_name
 from cilia.errors import BadInput
+from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
+from cilia.policy.language.parse import enforcement_among
 from cilia.policy.observed.comparison import FlowChange, PolicyDiff, change_policies, compare
 from cilia.policy.observed.usage import RuleUse, use_rules
 
@@ -88,7 +90,10 @@ def run_diff(arguments: argparse.Namespace, recorded: Recorded) -> int:
     removes = [find_named(arguments, recorded.policies or {}, name) for name in arguments.delete]
     before = None if recorded.policies is None else recorded.judge(recorded.in_force.values())
     policies = change_policies(recorded.in_force, (replace(put.policy, shadow=False) for put in puts.values()), removes)
-    after = recorded.judge(policies)
+    options = recorded.options
+    if ENFORCEMENT_KEY in (*puts, *removes):
+        options = enforcement_among(puts.values()).unaudited(options)
+    after = replace(recorded, options=options).judge(policies)
     found = compare(recorded.observed, before, after)
     if arguments.output.is_data:
         arguments.output.data(found)

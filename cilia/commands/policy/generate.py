@@ -46,7 +46,7 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
     except BadLabel as error:
         raise BadInput("--labels", str(error)) from error
     wanted = WorkloadFilter(arguments.namespace, arguments.workload, labels)
-    proposal = generate(recorded.observed, wanted, max_prefixes=arguments.most_addresses)
+    proposal = generate(recorded.observed, wanted, max_prefixes=arguments.most_addresses, home=recorded.options.home)
     if not proposal.policies:
         raise BadInput("policy generate", "no recorded allowed flow of such a workload")
     if arguments.output.is_data and arguments.output.form != "yaml":  # YAML is what can be applied

@@ -93,8 +93,10 @@ def with_recorded(
 def _from_files(arguments: argparse.Namespace) -> Recorded:
     flows = [flow for flow in read_flows(read_file(arguments.flows), arguments.flows) if _is_since(arguments, flow)]
     files = getattr(arguments, "policies", [])
-    policies = {key: each.policy for key, each in read_manifests(files, PolicyManifests(allow_unenforced=True)).items()}
-    return Recorded(flows, policies if files else None, services=cache(_no_services))
+    parsed = read_manifests(files, PolicyManifests(allow_unenforced=True))
+    policies = {key: each.policy for key, each in parsed.items()}
+    options = enforcement_among(parsed.values()).unaudited(Options(cluster=arguments.cluster or ""))
+    return Recorded(flows, policies if files else None, options, cache(_no_services))
 
 
 def _no_services() -> dict[str, ServicePart]:

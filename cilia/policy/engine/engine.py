@@ -49,7 +49,7 @@ class Engine:
         self._options = options or Options()
         self._mode = self._options.mode
         self._audit = False
-        self._home = Home(self._options.cluster, self._options.peer_clusters)
+        self._home = self._options.home
         self._index = SelectorIndex(self._home.name)
         self._labels: dict[Identity, Labels] = {}
         self._workloads: set[Identity] = set()
@@ -137,10 +137,10 @@ class Engine:
         """Return the specs in force that select a subject, each with its policy's key."""
         return [(bound.policy, bound.spec) for bound in self._specs.of_subject(self._index.selecting(subject))]
 
-    def labels_in_namespace(self, namespace: str) -> dict[str, str]:
-        """Return the namespace's own labels, as the identities of its workloads bear them."""
+    def labels_in_namespace(self, namespace: str, remote: str = "") -> dict[str, str]:
+        """Return the labels of a namespace, ours or a remote cluster's, as its pods bear them."""
         place = Label("k8s", NAMESPACE, namespace)
-        members = (labels for labels in self._labels.values() if place in labels and not self._home.remote_of(labels))
+        members = (each for each in self._labels.values() if place in each and self._home.remote_of(each) == remote)
         member = next(members, frozenset[Label]())
         return {label.key: label.value for label in member if label.key.startswith(NAMESPACE_LABELS)}
 

@@ -5,6 +5,7 @@ from enum import Enum
 
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
+from cilia.policy.engine.clusters import Home
 from cilia.policy.engine.rules import Clusters, Prefix
 
 
@@ -42,3 +43,8 @@ class Options:
     barred: frozenset[Prefix] = frozenset()
     cluster: str = ""
     peer_clusters: Clusters = Clusters.LOCAL
+
+    @property
+    def home(self) -> Home:
+        """Our cluster, as selectors see it at the start."""
+        return Home(self.cluster, self.peer_clusters)

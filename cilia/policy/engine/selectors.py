@@ -35,7 +35,7 @@ from cilia.policy.engine.rules import (
 COMMON_KEYS: Final = frozenset({NAMESPACE, CLUSTER})
 T = TypeVar("T")
 Anchor = tuple[str, ...]
-"""(source, key) or (source, key, value)."""
+"""(source, key) or (source, key, value); under () all identities are filed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -268,10 +268,10 @@ class SelectorIndex:
         return self._find(selector) if selection is None else selection.members
 
     def _find(self, selector: Selector) -> Iterable[Identity]:
-        anchors = _anchors(selector)
+        anchors = _anchors(selector) or ((),)
         files = (self._by_label, self._named_by_label) if clusters_of(selector) is Clusters.ALL else (self._by_label,)
         filed = (file[anchor] for file in files for anchor in anchors if anchor in file)
-        candidates = set[Identity]().union(*filed) if anchors else self._peers
+        candidates = set[Identity]().union(*filed)
         return (identity for identity in candidates if selects(selector, self._peers[identity]))
 
     def _file_of(self, peer: Peer) -> defaultdict[Anchor, set[Identity]]:
@@ -367,4 +367,4 @@ def _discard(index: dict[Anchor, set[T]], anchor: Anchor, item: T) -> None:
 
 
 def _filed_under(view: LabelView) -> list[Anchor]:
-    return [anchor for (source, key), value in view.items() for anchor in ((source, key), (source, key, value))]
+    return [(), *(anchor for (source, key), value in view.items() for anchor in ((source, key), (source, key, value)))]

@@ -2,6 +2,7 @@
 might exist.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple, Protocol
@@ -9,7 +10,8 @@ from typing import Final, NamedTuple, Protocol
 from cilia.contracts.explanations import PeerSelector
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
-from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, BadLabel, Label, parse_labels, workload
+from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, BadLabel, Label, Labels, parse_labels, workload
+from cilia.policy.engine.clusters import cluster_label
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.reserved import labels_of_prefix, world_of
 from cilia.policy.engine.rules import Prefix
@@ -18,6 +20,8 @@ from cilia.policy.errors import PolicyError
 
 ENTITIES: Final = {item.label.removeprefix("reserved:"): Identity(item) for item in Reserved}
 NOT_ALLOCATED: Final = Identity(0)
+POD_OF: Final = "pod of "
+"""Words before a remote cluster's name that mean its unknown pods."""
 
 
 class Owner(NamedTuple):
@@ -114,7 +118,9 @@ def find_party(engine: Engine, party: PeerSelector, directory: Directory) -> Par
     """
     if party.labels:
         return _imagined(engine, party)
-    for name in (f"{party.namespace}/{party.name}", party.name):
+    if party.name.startswith(POD_OF):
+        return _party_of(engine, find_unknown_pod(engine.labels, party.name.removeprefix(POD_OF)))
+    for name in (party.name,) if "/" in party.name else (f"{party.namespace}/{party.name}", party.name):
         pod = directory.pod(name)
         if pod is not None:
             return _party_of(engine, pod)
@@ -128,6 +134,19 @@ def find_party(engine: Engine, party: PeerSelector, directory: Directory) -> Par
         raise UnknownParty(party.name) from None
     owner = directory.at(str(address))
     return party_of_address(engine, ip_network(address)) if owner is None else _party_of(engine, owner)
+
+
+def find_unknown_pod(labels: Mapping[Identity, Labels], cluster: str) -> Owner:
+    """Return the pods of a remote cluster of which nothing more is known.
+
+    Raises:
+        UnknownParty: No identity stands for them.
+    """
+    own = {cluster_label(cluster)}
+    identity = next((identity for identity, each in labels.items() if each == own), None)
+    if identity is None:
+        raise UnknownParty(cluster, "is no remote cluster that is known here (yet)")
+    return Owner(POD_OF + cluster, identity)
 
 
 def _party_of(engine: Engine, owner: Owner) -> Party:
@@ -166,14 +185,12 @@ def _imagined(engine: Engine, party: PeerSelector) -> Party:
         given = parse_labels(party.labels)
     except BadLabel as error:
         raise UnknownParty(",".join(party.labels), str(error)) from error
-    of_namespace = engine.labels_in_namespace(party.namespace)
+    cluster = engine.home.remote_of(given)
+    of_namespace = engine.labels_in_namespace(party.namespace, cluster)
     known = {key.removeprefix(NAMESPACE_LABELS): value for key, value in of_namespace.items()}
     place = {each for each in workload(party.namespace, {}, known) if (each.source, each.key) not in _keys(given)}
-    return Party(
-        f"{party.namespace}/{{{','.join(sorted(party.labels))}}}",
-        view_peer(NOT_ALLOCATED, given | place, home=engine.home),
-        True,
-    )
+    peer = view_peer(NOT_ALLOCATED, given | place, home=engine.home)
+    return Party(f"{party.namespace}/{{{','.join(sorted(party.labels))}}}", peer, is_subject=not cluster)
 
 
 def _keys(labels: frozenset[Label]) -> set[tuple[str, str]]:

@@ -44,6 +44,8 @@ class RecordedParties:
     def _make(self, end: RecordedPeer) -> Party:
         labels = parse_labels(end.labels)
         reserved = next((label.key for label in labels if label.source == RESERVED), "")
+        if self._engine.home.remote_of(labels):
+            return Party(name_of(end), view_peer(NOT_ALLOCATED, labels, home=self._engine.home), is_subject=False)
         if end.address and (not reserved or reserved.startswith("world")):
             return party_of_address(self._engine, ip_network(end.address))
         identity = ENTITIES.get(reserved, NOT_ALLOCATED) if len(labels) == 1 else NOT_ALLOCATED

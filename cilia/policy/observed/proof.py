@@ -9,6 +9,8 @@ from typing import Any, Final
 
 from cilia.contracts.flows import PolicyVerdict, RecordedPeer
 from cilia.contracts.messages import Message
+from cilia.policy.engine.clusters import NAMELESS, Home
+from cilia.policy.engine.options import Options
 from cilia.policy.explain.packet import Packet
 from cilia.policy.language.parse import parse_policies
 from cilia.policy.observed.flows import ObservedFlow, name_of
@@ -60,7 +62,9 @@ class Proposal(Message, frozen=True):
     proof: Proof
 
 
-def generate(flows: Sequence[ObservedFlow], wanted: WorkloadFilter, *, max_prefixes: int) -> Proposal:
+def generate(
+    flows: Sequence[ObservedFlow], wanted: WorkloadFilter, *, max_prefixes: int, home: Home = NAMELESS
+) -> Proposal:
     """Propose policies and prove them; labels that tell copies apart are used only where it isn't
     exact without.
 
@@ -69,7 +73,7 @@ def generate(flows: Sequence[ObservedFlow], wanted: WorkloadFilter, *, max_prefi
         BadFlows: An end of a flow is none.
     """
     by_meaningful_labels, by_all_labels = (
-        _prove(propose(flows, wanted, max_prefixes=max_prefixes, every_label=every), flows, wanted)
+        _prove(propose(flows, wanted, max_prefixes=max_prefixes, every_label=every, home=home), flows, wanted, home)
         for every in (False, True)
     )
     better = len(by_all_labels.proof.lost), by_all_labels.proof.opened_count
@@ -80,9 +84,11 @@ def generate(flows: Sequence[ObservedFlow], wanted: WorkloadFilter, *, max_prefi
     )
 
 
-def _prove(policies: Sequence[dict[str, Any]], flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> Proposal:
+def _prove(
+    policies: Sequence[dict[str, Any]], flows: Sequence[ObservedFlow], wanted: WorkloadFilter, home: Home
+) -> Proposal:
     parsed = parse_policies("\n---\n".join(map(json.dumps, policies)), source="proposal")
-    judge = FlowJudge([each.policy for each in parsed])
+    judge = FlowJudge([each.policy for each in parsed], Options(cluster=home.name, peer_clusters=home.peers))
     kept, refused = 0, 0
     lost: list[ProbedFlow] = []
     opened: list[ProbedFlow] = []

@@ -15,6 +15,7 @@ from typing import Any, Final
 from cilia.contracts.flows import PolicyVerdict, RecordedPeer
 from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, NAMESPACE_LABELS, Label, parse_labels
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
+from cilia.policy.engine.clusters import NAMELESS, Home
 from cilia.policy.engine.rules import RESERVED, Prefix
 from cilia.policy.explain.packet import Packet
 from cilia.policy.observed.flows import ObservedFlow
@@ -75,12 +76,17 @@ class WorkloadTraffic:
 
 
 def is_workload(end: RecordedPeer) -> bool:
-    """Tell whether an end is a pod in a namespace."""
-    return not end.address and bool(_namespace(end)) and not _reserved(end)
+    """Tell whether an end is a pod of our cluster in a namespace."""
+    return not end.address and bool(_namespace(end)) and not _reserved(end) and not _remote(end)
 
 
 def propose(
-    flows: Iterable[ObservedFlow], wanted: WorkloadFilter, *, max_prefixes: int, every_label: bool = False
+    flows: Iterable[ObservedFlow],
+    wanted: WorkloadFilter,
+    *,
+    max_prefixes: int,
+    every_label: bool = False,
+    home: Home = NAMELESS,
 ) -> list[Json]:
     """Return policies that allow what was allowed to and from the workloads.
 
@@ -88,6 +94,7 @@ def propose(
         max_prefixes: Prefixes outside of the cluster that a peer's list may have; more become an
             entity.
         every_label: Select by all labels, also by those that only tell copies apart.
+        home: The cluster that they are for.
     """
     traffic_of: dict[Selection, WorkloadTraffic] = {}
 
@@ -97,7 +104,7 @@ def propose(
         to_node = not egress and _reserved(peer) == "host"  # a node always reaches its pods
         if not to_node and can_express(packet):
             peers = traffic.egress if egress else traffic.ingress
-            peers.setdefault(_peer_key(peer, every_label), set()).add(packet)
+            peers.setdefault(_peer_key(peer, every_label, home), set()).add(packet)
 
     for flow in flows:
         if flow.verdict is not PolicyVerdict.ALLOWED:
@@ -171,6 +178,8 @@ def collapse(addresses: Iterable[str]) -> list[Prefix]:
 def _endpoint_selector(selection: Selection, namespace: str) -> Json:
     target, labels = selection
     wanted = dict(labels)
+    if not target:  # an unknown pod of a remote cluster: nothing less than all of its pods has it
+        return {"matchLabels": wanted, "matchExpressions": [{"key": f"k8s:{NAMESPACE}", "operator": "Exists"}]}
     if target != namespace or not labels:
         wanted[f"k8s:{NAMESPACE}"] = target
     return {"matchLabels": wanted}
@@ -204,9 +213,11 @@ def _sort_key(packet: Packet) -> tuple[int, int]:
     return packet.protocol, packet.port
 
 
-def _peer_key(end: RecordedPeer, every_label: bool) -> PeerKey:
-    if is_workload(end):
-        return "Endpoints", _selection_of(end, every_label)
+def _peer_key(end: RecordedPeer, every_label: bool, home: Home) -> PeerKey:
+    if is_workload(end) or _remote(end):
+        namespace, labels = _selection_of(end, every_label)
+        cluster = _remote(end) or home.needed_name
+        return "Endpoints", (namespace, (*labels, (f"k8s:{CLUSTER}", cluster)) if cluster else labels)
     if end.address and _reserved(end) in ("", *WORLD_ENTITIES):
         return "CIDR", str(ip_network(end.address))
     return "Entities", _reserved(end)
@@ -225,12 +236,19 @@ def _selection_of(end: RecordedPeer, every_label: bool) -> Selection:
 
 
 def _namespace(end: RecordedPeer) -> str:
-    prefix = f"k8s:{NAMESPACE}="
-    return next((label.removeprefix(prefix) for label in end.labels if label.startswith(prefix)), "")
+    return _behind(f"k8s:{NAMESPACE}=", end)
+
+
+def _remote(end: RecordedPeer) -> str:
+    return _behind(f"k8s:{CLUSTER}=", end)
 
 
 def _reserved(end: RecordedPeer) -> str:
-    prefix = f"{RESERVED}:"
+    return _behind(f"{RESERVED}:", end)
+
+
+def _behind(prefix: str, end: RecordedPeer) -> str:
+    """Return what follows a prefix in the label that has it; empty if none has."""
     return next((label.removeprefix(prefix) for label in end.labels if label.startswith(prefix)), "")
 
 

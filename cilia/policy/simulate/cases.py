@@ -86,10 +86,13 @@ def _flows(cluster: DescribedCluster, case: Expectation) -> Iterator[tuple[Descr
 
 
 def _find(cluster: DescribedCluster, name: str) -> list[DescribedParty]:
-    """Return whom a name means; ``shop/*`` means all pods of a namespace."""
+    """Return whom a name means; ``shop/*`` means all pods of a namespace of ours, ``*/*/*`` all
+    pods of remote clusters.
+    """
     if "*" not in name:
         return [cluster.find(name)]
-    found = [cluster.parties[pod] for pod in cluster.pods if fnmatchcase(pod, name)]
+    near = (pod for pod in cluster.pods if (pod.count("/") == 2) == (name.count("/") == 2))
+    found = [cluster.parties[pod] for pod in near if fnmatchcase(pod, name)]
     if not found:
         raise BadDescription(repr(name), "matches no pod of this cluster")
     return found

@@ -3,9 +3,8 @@
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
-from itertools import count
 
-from cilia.contracts.identities import FIRST_ALLOCATED, Reserved, node_range, prefix_range
+from cilia.contracts.identities import Numbering, Reserved, node_range, prefix_range
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Labels, named_port_labels, node, parse_labels, workload
 from cilia.contracts.protocols import TRANSPORTS
@@ -20,7 +19,7 @@ from cilia.policy.engine.selectors import ContainerPort
 from cilia.policy.engine.service_peers import with_peers
 from cilia.policy.engine.verdict import StateLookup, Verdict
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import ENTITIES, Owner
+from cilia.policy.explain.parties import ENTITIES, POD_OF, Owner, find_unknown_pod
 from cilia.policy.explain.prohibited import is_prohibited
 from cilia.policy.language.parse import ParsedPolicy, parse_policies
 from cilia.policy.simulate.description import BadDescription, DescribedPort, DescribedService, Description
@@ -70,7 +69,8 @@ class DescribedCluster:
         self.engine.apply(map(_service, description.services))
         self.policies = {item.key: with_peers(item.policy, self.engine.services) for item in policies}
         self._labels: dict[Labels, Identity] = {}
-        self._numbers = count(FIRST_ALLOCATED)
+        self._numberings = {"": Numbering()}
+        """Numberings by remote cluster; the first of them has the id 2."""
         self._members: dict[Identity, tuple[set[str], set[ContainerPort]]] = {}
         self._prefixes = dict(zip(_sorted(_prefixes(self.policies.values())), prefix_range(), strict=False))
         self.parties = {party.name: party for party in (*self._identities(), *self._pods(), *self._nodes())}
@@ -86,6 +86,8 @@ class DescribedCluster:
 
     def pod(self, name: str) -> Owner | None:
         """Return a pod by ``namespace/name``, or a node (:class:`.Directory` of explanations)."""
+        if name.count("/") == 2:
+            name = name.removeprefix(f"{self.description.cluster}/")
         identity = self.pods.get(name)
         if identity is None:
             return None
@@ -100,12 +102,14 @@ class DescribedCluster:
         """Return a party by name: a pod, an identity's number, an entity, an address.
 
         Raises:
-            BadDescription: There is none.
+            BadDescription, UnknownParty: There is none.
         """
         if name in self.parties:
             return self.parties[name]
         if f"default/{name}" in self.parties:
             return self.parties[f"default/{name}"]
+        if name.startswith(POD_OF):
+            return DescribedParty(name, find_unknown_pod(self.engine.labels, name.removeprefix(POD_OF)).identity)
         if name in ENTITIES:
             return DescribedParty(name, ENTITIES[name])
         try:
@@ -167,15 +171,20 @@ class DescribedCluster:
 
     def _allocate(self, labels: Labels) -> Identity:
         if labels not in self._labels:
-            taken = set(self._labels.values())
-            self._labels[labels] = next(number for n in self._numbers if (number := Identity(n)) not in taken)
+            taken, numbers = set(self._labels.values()), self._numbering(self.engine.home.remote_of(labels)).numbers
+            self._labels[labels] = next(Identity(number) for number in numbers if number not in taken)
         return self._labels[labels]
+
+    def _numbering(self, remote: str) -> Numbering:
+        return self._numberings.setdefault(remote, Numbering(len(self._numberings) + 1))
 
     def _find_unknown_pods(self) -> Iterator[tuple[Identity, Identity]]:
         """Yield each identity of a remote cluster with that cluster's unknown pod."""
         for labels, identity in [*self._labels.items()]:
             if cluster := self.engine.home.remote_of(labels):
-                unknown = self._allocate(frozenset({cluster_label(cluster)}))
+                unknown = self._labels.setdefault(
+                    frozenset({cluster_label(cluster)}), self._numbering(cluster).unknown_pod
+                )
                 yield from ((identity, unknown), (unknown, unknown))
 
     def _addresses(self) -> Iterator[tuple[str, Owner]]:
@@ -233,7 +242,10 @@ def build_cluster(description: Description, *, source: str = "", more_policies: 
 
 def _service(item: DescribedService) -> ServiceChanged:
     name, addresses = f"{item.namespace}/{item.name}", tuple(str(ip_address(each)) for each in item.backends)
-    return ServiceChanged(name, ServicePart(name, labels=item.labels, selector=item.selector, addresses=addresses))
+    return ServiceChanged(
+        name,
+        ServicePart(name, labels=item.labels, selector=item.selector, addresses=addresses, is_global=item.is_global),
+    )
 
 
 def _port_labels(ports: Iterable[DescribedPort]) -> Labels:

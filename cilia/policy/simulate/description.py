@@ -77,6 +77,7 @@ class DescribedService(Described, frozen=True, kw_only=True):
     labels: dict[str, str] = {}
     selector: dict[str, str] = {}
     backends: tuple[str, ...] = ()
+    is_global: bool = msgspec.field(default=False, name="global")
 
 
 class Expected(StrEnum):

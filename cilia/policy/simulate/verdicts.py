@@ -19,7 +19,7 @@ class SideOutcome(StrEnum):
     AUDITED = "audited"
     """Let through and reported."""
     NOT_ENFORCED = "not-enforced"
-    """No policy is enforced there: outside of the cluster."""
+    """No policy is enforced there: outside of the cluster, also in another of the mesh."""
 
 
 class SideVerdict(Struct, frozen=True):

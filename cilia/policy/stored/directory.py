@@ -3,15 +3,34 @@
 It looks through all endpoints and nodes: it is asked by people, not by packets.
 """
 
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from ipaddress import ip_address, ip_network
+from typing import NamedTuple
 
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Labels, node
+from cilia.contracts.mesh import cluster_of
 from cilia.contracts.names import workload_name
 from cilia.contracts.tables import Endpoint, Node
-from cilia.policy.explain.parties import Owner, UnknownParty
+from cilia.policy.explain.parties import Owner, UnknownParty, find_unknown_pod
+
+
+class RemoteRows(NamedTuple):
+    """Some of what is known of remote clusters."""
+
+    endpoints: list[Endpoint]
+    nodes: list[Node]
+    pod_networks: dict[str, tuple[str, ...]]
+
+
+def has_address(networks: Iterable[str], text: str) -> bool:
+    """Tell whether a text is an address in one of some networks."""
+    try:
+        return any(ip_address(text) in ip_network(each) for each in networks)
+    except ValueError:
+        return False
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,22 +41,33 @@ class ClusterDirectory:
     nodes: Sequence[Node]
     labels: Mapping[Identity, Labels]
     """Labels of all identities."""
+    cluster: str = ""
+    """Our cluster's name."""
+    pod_networks: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """Networks of remote clusters' pods, by cluster."""
 
     def pod(self, name: str) -> Owner | None:
-        """Return a pod by ``namespace/name`` or ``node/id``, the pods of a workload, or a node.
+        """Return a pod by ``namespace/name`` or ``node/id``, the pods of a workload, or a node. The
+        name of a cluster may stand before the two.
 
         Raises:
             UnknownParty: Several go by the name, and policy tells them apart.
         """
-        scope, slash, own = name.partition("/")
+        place, slash, own = name.rpartition("/")
+        cluster, _, scope = place.rpartition("/")
+        if cluster == self.cluster:
+            cluster, place = "", scope
         if not slash:
             return next((self._node(machine) for machine in self.nodes if machine.name == name), None)
-        near = [row for row in self.endpoints if scope in (row.namespace, row.node)]
-        exact = [row for row in near if (scope, own) in ((row.namespace, row.name), (row.node, str(row.id)))]
+        near = [row for row in self.endpoints if row.namespace == scope or row.node == place]
+        near = [row for row in near if cluster_of(row.node) == cluster]
+        exact = [
+            row for row in near if (scope, own) == (row.namespace, row.name) or (place, own) == (row.node, str(row.id))
+        ]
         rows = exact or [row for row in near if row.namespace == scope and workload_name(row.name) == own]
         different = [*{row.identity: row for row in rows}.values()]
         if len(different) > 1:
-            some = (f"{row.node}/{row.id}" if exact else f"{scope}/{row.name}" for row in different[:3])
+            some = (f"{row.node}/{row.id}" if exact else f"{place}/{row.name}" for row in different[:3])
             raise UnknownParty(name, f"means pods with different labels; name one: {', '.join(some)}")
         if len(rows) > 1:
             return Owner(name, rows[0].identity)
@@ -51,17 +81,19 @@ class ClusterDirectory:
         for machine in self.nodes:
             if address in (machine.ipv4, machine.ipv6, *machine.gateways, *machine.addresses):
                 return self._node(machine)
-        return None
+        holders = (name for name, networks in self.pod_networks.items() if has_address(networks, address))
+        return next((find_unknown_pod(self.labels, name) for name in holders), None)
 
     def _node(self, machine: Node) -> Owner:
         return Owner(machine.name, self._identity(machine), machine.name, is_node=True)
 
     def _identity(self, machine: Node) -> Identity:
         """Return the identity that a node has to other nodes: that of its labels, if it has any."""
-        own = node(machine.labels)
+        own = node(() if cluster_of(machine.name) else machine.labels)
         known = (identity for identity, labels in self.labels.items() if own and labels == own)
         return next(known, Identity(Reserved.REMOTE_NODE))
 
 
 def _pod(row: Endpoint) -> Owner:
-    return Owner(f"{row.namespace}/{row.name}", row.identity, row.node)
+    cluster, name = cluster_of(row.node), f"{row.namespace}/{row.name}"
+    return Owner(f"{cluster}/{name}" if cluster else name, row.identity, row.node)

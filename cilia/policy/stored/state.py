@@ -43,7 +43,7 @@ class StoredState(NamedTuple):
         """
         engine = Engine(options)
         engine.apply(self._events())
-        directory = ClusterDirectory(self.endpoints.values(), [*self.nodes.values()], engine.labels)
+        directory = ClusterDirectory(self.endpoints.values(), [*self.nodes.values()], engine.labels, options.cluster)
         explained = explain_flow(engine, request, directory)
         passes = _passes(explained)
         if naming := [policy for policy in engine.policies.values() if policy.services]:

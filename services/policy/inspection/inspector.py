@@ -7,6 +7,7 @@ a change waits for no list.
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence, Set
+from dataclasses import replace
 from functools import cache
 from itertools import islice
 from typing import Final, TypeVar
@@ -32,7 +33,7 @@ from cilia.contracts.realisation import WaitRealised
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Unavailable
 from cilia.pace import Pace
-from cilia.policy.engine.rules import Selector, ServiceReference
+from cilia.policy.engine.rules import Clusters, Selector, ServiceReference
 from cilia.policy.engine.service_peers import peers_of
 from cilia.policy.explain.mismatch import describe_selector, describe_service
 from cilia.policy.explain.subjects import find_isolation, guess_label
@@ -217,7 +218,7 @@ def _selectors_of(row: PolicyObject) -> Iterable[tuple[str, str, Selector | Serv
     """Return key, field and selector of each selector of a policy, once."""
     key, found = object_key(row), list[tuple[str, str, Selector | ServiceReference]]()
     for spec in decode_object(row).policy.specs:
-        found.append((key, "subject", spec.subject))
+        found.append((key, "subject", replace(spec.subject, clusters=Clusters.LOCAL)))
         found += [(key, rule.path, peer) for rule in spec.rules for peer in rule.peers or ()]
         found += [(key, rule.path, service) for rule in spec.rules for service in rule.services]
     return dict.fromkeys(found)

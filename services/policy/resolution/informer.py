@@ -32,11 +32,13 @@ from cilia.owner.unreadable import Unreadable
 from cilia.pace import Pace
 from cilia.policy.engine.engine import Engine
 from cilia.policy.explain.parties import ENTITIES
+from cilia.policy.stored.directory import RemoteRows
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 from cilia.table.publisher import TablePublisher
 from services.policy.realisation.ledger import RealisationLedger
 from services.policy.resolution.events import CauseEvent, Event, IdentityEvent, PolicyEvent, identities_of, read_event
 from services.policy.resolution.identity_nodes import IdentityNodes
+from services.policy.resolution.remotes import RemoteReader
 from services.policy.resolution.stored import StoredPolicy
 from services.policy.resolution.subject_changes import ResolvedChanges
 from services.policy.resolution.trial import Trials
@@ -78,7 +80,7 @@ class Resolver(Trials, Protocol):
         """Forget everything; the whole state follows."""
         ...
 
-    def explain(self, request: ExplainFlow, nodes: Sequence[Node]) -> Explained:
+    def explain(self, request: ExplainFlow, nodes: Sequence[Node], remote: RemoteRows) -> Explained:
         """Explain why a flow is allowed or denied in the state of now."""
         ...
 
@@ -153,9 +155,11 @@ class PolicyInformer:
         """
         await self.reach_in_time(request.at_least)
         nodes = await self._nodes() if _may_mean_node(request) else ()
+        reader = RemoteReader(self.etcd, self.keys, self.unreadable)
+        remote = await reader.rows_for({request.source.name, request.destination.name})
 
         def explain() -> Explained:
-            explained = self.resolver.explain(request, nodes)
+            explained = self.resolver.explain(request, nodes, remote)
             return msgspec.structs.replace(explained, revision=Revision(self.resolved.changelog.sequence))
 
         return await self.turns.run(explain)

@@ -31,7 +31,7 @@ from cilia.policy.engine.service_peers import prefixes_behind
 from cilia.policy.errors import PolicyError
 from cilia.policy.explain.explanation import explain_flow
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
-from cilia.policy.stored.directory import ClusterDirectory
+from cilia.policy.stored.directory import ClusterDirectory, RemoteRows
 from cilia.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
 from cilia.policy.stored.policies import put_policy, services_of
 from services.policy.resolution.events import CauseEvent, Event, IdentityEvent, PolicyEvent
@@ -231,18 +231,22 @@ class EngineResolver:
             self._engine.apply(self._trials.pop().undo)
             self.counters.trials_dropped += 1
 
-    def explain(self, request: ExplainFlow, nodes: Sequence[Node] = ()) -> Explained:
+    def explain(self, request: ExplainFlow, nodes: Sequence[Node] = (), remote: RemoteRows | None = None) -> Explained:
         """Explain why a flow is allowed or denied.
 
         Args:
             nodes: Rows of all nodes; needed only where an address is asked about.
+            remote: Rows of remote clusters that an end may mean.
 
         Raises:
             Refused: An end or the port is unknown.
         """
         engine = self._settle()
+        pods, machines, networks = remote or RemoteRows([], [], {})
+        endpoints = [*self._endpoints.rows, *pods] if pods else self._endpoints.rows
+        directory = ClusterDirectory(endpoints, [*nodes, *machines], engine.labels, engine.home.name, networks)
         try:
-            return explain_flow(engine, request, ClusterDirectory(self._endpoints.rows, nodes, engine.labels))
+            return explain_flow(engine, request, directory)
         except PolicyError as error:
             raise Refused(Problem(ProblemCode.NOT_FOUND, str(error))) from error
 

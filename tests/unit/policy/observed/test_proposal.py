@@ -75,11 +75,10 @@ def test_labels_that_tell_copies_and_versions_apart_are_left_out_unless_asked_fo
     }
 
 
-def test_labels_of_namespace_cluster_and_ports_select_nobody_and_other_sources_are_named() -> None:
+def test_labels_of_namespace_and_ports_select_nobody_and_other_sources_are_named() -> None:
     peer = pod(
         "web",
         "k8s:io.cilium.k8s.namespace.labels.team=a",
-        "k8s:io.cilium.k8s.policy.cluster=c1",
         "container:image=nginx",
     )
     assert specs(flow(peer, pod("db")))["web"]["endpointSelector"] == endpoints("web", **{"container:image": "nginx"})

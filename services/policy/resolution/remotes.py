@@ -1,0 +1,57 @@
+"""Pods and nodes of remote clusters, read from etcd when somebody asks about one."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import TypeVar
+
+import msgspec
+
+from cilia.contracts.keys import Keys
+from cilia.contracts.mesh import Remote
+from cilia.contracts.tables import Endpoint, Node
+from cilia.kvstore import Etcd
+from cilia.owner.unreadable import Unreadable
+from cilia.policy.stored.directory import RemoteRows, has_address
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class RemoteReader:
+    """Reader of what the mesh has stored."""
+
+    etcd: Etcd
+    keys: Keys
+    unreadable: Unreadable
+
+    async def rows_for(self, names: Iterable[str]) -> RemoteRows:
+        """Return the rows that the ends of a flow may mean; nothing is read for our own pods."""
+        rows = RemoteRows([], [], {})
+        for name in names:
+            if name.count("/") == 2:
+                cluster, scope, _ = name.split("/")
+                rows.endpoints.extend(await self._read(f"{self.keys.remote_endpoints}{cluster}/", Endpoint, scope))
+            elif "/" not in name and ("." in name or ":" in name):
+                await self._read_around(name, rows)
+        return rows
+
+    async def _read_around(self, address: str, rows: RemoteRows) -> None:
+        """Add the nodes that may have an address, and the pods of the one whose block it is in."""
+        for remote in await self._read(self.keys.remotes, Remote):
+            claims = remote.membership
+            if not has_address((*claims.pod_networks, *claims.node_networks), address):
+                continue
+            rows.pod_networks[claims.name] = claims.pod_networks
+            nodes = await self._read(f"{self.keys.remote_nodes}{claims.name}/", Node)
+            rows.nodes.extend(nodes)
+            for node in (each for each in nodes if has_address(each.pod_cidrs, address)):
+                rows.endpoints.extend(await self._read(f"{self.keys.remote_endpoints}{node.name}/", Endpoint))
+
+    async def _read(self, prefix: str, kind: type[T], word: str = "") -> Sequence[T]:
+        """Return the rows below a prefix that have a word; others aren't worth decoding."""
+        records, _ = await self.etcd.range(prefix)
+        decode, wanted = partial(msgspec.json.decode, type=kind), word.encode()
+        near = (each for each in records if wanted in each.value)
+        found = (self.unreadable.guard(each.key, partial(decode, each.value), None) for each in near)
+        return [row for row in found if row is not None]
