@@ -1,0 +1,23 @@
+# The cluster east as policies.yaml expects it, with pods of the other clusters of its mesh.
+cluster: east
+pods:
+- {name: web, namespace: shop, labels: {app: web}}
+- {name: db, namespace: shop, labels: {app: db}}
+- {name: web, namespace: shop, labels: {app: web}, cluster: west}
+- {name: web, namespace: shop, labels: {app: web}, cluster: lab}
+cases:
+- name: the shops of east and west use the database
+  sources: [shop/web, west/shop/web]
+  destinations: [shop/db]
+  ports: [5432/TCP]
+  expect: allowed
+- name: other pods of west don't
+  sources: [pod of west]
+  destinations: [shop/db]
+  ports: [5432/TCP]
+  expect: denied
+- name: lab reaches nobody
+  sources: [lab/*/*, pod of lab]
+  destinations: [shop/*]
+  ports: [80/TCP, 5432/TCP]
+  expect: denied
