@@ -16,9 +16,9 @@ from cilia.contracts.explanations import Explained, Side, VerdictReason
 from cilia.contracts.flows import RecordedPeer
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
-from cilia.contracts.labels import Label
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS
 from cilia.contracts.tables import policy_cookie
+from cilia.policy.engine.clusters import cluster_label
 from cilia.policy.engine.options import Options
 from cilia.policy.explain.explanation import explain
 from cilia.policy.explain.judgement import Judge, Judgement
@@ -26,11 +26,11 @@ from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import Party, party_of_address, party_of_identity
 from cilia.policy.observed.judge import FlowJudge
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
-from tests.bpf.agreement.draw import LOCAL_PODS, NOBODY, OUTSIDERS, PORTS, draw
+from tests.bpf.agreement.draw import LOCAL_PODS, NOBODY, OUTSIDERS, PORTS, STRANGER, draw
 from tests.bpf.agreement.kernel import PODS, SIZES, Kernel
 from tests.bpf.datapath.rig import NODE, OTHER_NODE, node
 
-FLOWS_PER_WORLD: Final = 500
+FLOWS_PER_WORLD: Final = 250
 PROTOCOLS: Final = {6: 10, 17: 8, 132: 3, 1: 3, 47: 1, 4: 1, 50: 1, 112: 1, 253: 1}
 """Protocols of flows, and how often each comes."""
 PROHIBITED: Final = (DropReason.ENCAP_PROHIBITED, DropReason.MARTIAN)
@@ -98,20 +98,23 @@ class Trial:
         self._keys = {policy_cookie(key): key for key in world.policies}
         self._judge = Judge(world.engine)
         self._has_audits = any(spec.audit for policy in world.policies.values() for spec in policy.specs)
-        self._outlook = FlowJudge(world.policies.values(), Options(mode=world.engine.mode))
+        home = world.engine.home
+        options = Options(mode=world.engine.mode, cluster=home.name, peer_clusters=home.peers)
+        self._outlook = FlowJudge(world.policies.values(), options)
         self._parties = [*self._pods(), *map(self._outsider, (*OUTSIDERS, *NOBODY)), *self._nodes()]
 
     def _pods(self) -> Iterator[Participant]:
         for number, pod in enumerate(self._world.description.pods):
-            name = f"{pod.namespace}/{pod.name}"
+            name = self._world.description.name_of(pod)
             end = party_of_identity(self._world.engine, self._world.pods[name], name)
-            labels = sorted(
-                str(Label(source, key, value)) for (source, key), value in end.peer.labels.items() if source != "any"
-            )
+            labels = sorted(map(str, self._world.engine.labels[end.peer.identity]))
             ports = tuple((port.name, {6: "TCP", 17: "UDP"}[port.protocol], port.port) for port in end.peer.ports)
             prefixes = tuple(map(str, end.peer.prefixes))
             flow_end = RecordedPeer(tuple(labels), name, ports=ports, prefixes=prefixes)
             yield Participant(name, pod.addresses[0], end, flow_end, number < LOCAL_PODS)
+        if any(pod.cluster for pod in self._world.description.pods):
+            end = party_of_identity(self._world.engine, self._world.find("pod of b").identity, "pod of b")
+            yield Participant(end.name, STRANGER, end, RecordedPeer((str(cluster_label("b")),), end.name), False)
 
     def _outsider(self, address: str) -> Participant:
         end = party_of_address(self._world.engine, ip_network(address))
@@ -138,7 +141,8 @@ class Trial:
         self._compare_what_if(judged, said, where)
         self._compare_entry(event, source, destination, packet, where)
         verdict = "dropped" if event.kind == EventKind.DROP else "audited" if event.audited else "forwarded"
-        return f"{verdict} by {'a policy' if event.cookie else 'default'}"
+        across = " across clusters" if source.end.peer.cluster or destination.end.peer.cluster else ""
+        return f"{verdict} by {'a policy' if event.cookie else 'default'}{across}"
 
     def _compare_explained(
         self, event: Event, said: Explained, source: Participant, destination: Participant, where: str

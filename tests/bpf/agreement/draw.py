@@ -2,12 +2,17 @@
 outside.
 """
 
+import json
 from collections.abc import Callable
 from random import Random
 from typing import Any, Final
 
+from msgspec.structs import replace
+
+from cilia.contracts.labels import CLUSTER
 from cilia.policy.engine.options import Mode
-from cilia.policy.language.enforcement import AUDIT
+from cilia.policy.engine.rules import Clusters
+from cilia.policy.language.enforcement import AUDIT, Enforcement
 from cilia.policy.language.parse import SHADOW
 from cilia.policy.simulate.description import DescribedNode, DescribedPod, DescribedPort, Description
 from tests.bpf.datapath.rig import OTHER_NODE
@@ -34,12 +39,17 @@ NOBODY: Final = ("224.0.0.18", "255.255.255.255", "127.0.0.1", "0.0.0.7")
 LOCAL_PODS: Final = 8
 REMOTE_PODS: Final = 4
 POLICIES: Final = 12
+CLUSTERS: Final = ("a", "b", "c")
+"""Ours, and two more of its mesh."""
+FOREIGN_PODS: Final = ("b", "b", "b", "c")
+STRANGER: Final = "10.3.0.99"
+"""Address of a pod of b that b doesn't export."""
 
 Json = dict[str, Any]
 
 
 def draw(pick: Random) -> Description:
-    """Return a cluster."""
+    """Return a cluster; half of them are part of a mesh."""
     pods = [_pod(pick, number) for number in range(LOCAL_PODS + REMOTE_PODS)]
     kinds = pick.choices((_cilium, _clusterwide, _kubernetes), (6, 2, 3), k=pick.randint(1, POLICIES))
     policies = [kind(pick, f"p{number}") for number, kind in enumerate(kinds)]
@@ -47,14 +57,19 @@ def draw(pick: Random) -> Description:
     for policy in policies:
         annotations = {AUDIT: pick.random() < audited, SHADOW: pick.random() < 0.1}
         policy["metadata"]["annotations"] = {name: "true" for name, wanted in annotations.items() if wanted}
+    mode = pick.choices((Mode.DEFAULT, Mode.ALWAYS, Mode.NEVER), (12, 2, 1))[0]
+    if pick.random() < 0.5:
+        pods += (_foreign_pod(pick, number, cluster) for number, cluster in enumerate(FOREIGN_PODS))
+        policies.append(json.loads(Enforcement(mode, peer_clusters=pick.choice(tuple(Clusters))).document))
     return Description(
+        cluster=CLUSTERS[0],
         namespaces=NAMESPACES,
         pods=tuple(pods),
         nodes=(DescribedNode(name=OTHER_NODE, addresses=(OTHER_NODE,)),),
         addresses=(*OUTSIDERS, *NOBODY),
         entities=("host",),
         policies=tuple(policies),
-        mode=pick.choices((Mode.DEFAULT, Mode.ALWAYS, Mode.NEVER), (12, 2, 1))[0],
+        mode=mode,
     )
 
 
@@ -71,6 +86,20 @@ def _pod(pick: Random, number: int) -> DescribedPod:
         addresses=(f"10.{1 if number < LOCAL_PODS else 2}.0.{10 + number}",),
         ports=tuple(ports),
     )
+
+
+def _foreign_pod(pick: Random, number: int, cluster: str) -> DescribedPod:
+    return replace(_pod(pick, number), cluster=cluster, addresses=(f"10.3.0.{10 + number}",))
+
+
+def _of_clusters(pick: Random, selector: Json) -> Json:
+    """Return a selector that may name clusters, and may then ask for no more."""
+    if pick.random() < 0.6:
+        return selector
+    expression = {"key": CLUSTER, "operator": pick.choice(("In", "NotIn")), "values": [pick.choice(CLUSTERS)]}
+    if pick.random() < 0.5:
+        return {"matchExpressions": [expression, {"key": "io.kubernetes.pod.namespace", "operator": "Exists"}]}
+    return selector | {"matchExpressions": [*selector.get("matchExpressions", ()), expression]}
 
 
 def _labels(pick: Random, share: float) -> dict[str, str]:
@@ -151,7 +180,7 @@ def _endpoints(pick: Random) -> list[Any]:
         if pick.random() < 0.4:
             labels = selector.setdefault("matchLabels", {})
             labels["k8s:io.kubernetes.pod.namespace"] = pick.choice(tuple(NAMESPACES))
-        found.append(selector)
+        found.append(_of_clusters(pick, selector))
     return found
 
 
@@ -207,7 +236,7 @@ def _kubernetes_peer(pick: Random) -> Json:
         labels = pick.choice(({"team": "a"}, {"team": "b"}, {}))
         peer["namespaceSelector"] = {"matchLabels": labels} if labels else {}
     if not peer or pick.random() < 0.6:
-        peer["podSelector"] = _selector(pick)
+        peer["podSelector"] = _of_clusters(pick, _selector(pick))
     return peer
 
 

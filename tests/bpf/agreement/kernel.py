@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, ip_network
 from itertools import count
 
-from cilia.abi.structs import Ct4Key, Event
+from cilia.abi import maps
+from cilia.abi.structs import Ct4Key, Event, Numbering
 from cilia.contracts.ids import Identity
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS
 from cilia.policy.engine.rules import Prefix as Network
@@ -18,8 +19,9 @@ from services.agent.ipcache.maps import IpcacheMap
 from services.agent.ipcache.revisions import AddressRevisions
 from services.agent.policy.instructions import UNREALISED, AwaitGracePeriod, RealisedPolicy
 from services.agent.policy.maps import PolicyMaps
+from services.agent.policy.peers import peers_told_apart
 from services.agent.policy.plan import Change, plan, plan_release
-from tests.bpf.agreement.draw import LOCAL_PODS
+from tests.bpf.agreement.draw import LOCAL_PODS, STRANGER
 from tests.bpf.datapath.rig import HOST, NODE, OTHER_NODE, REMOTE_NODE, WORLD, Node, Pod, empty
 
 PODS = tuple(
@@ -35,6 +37,8 @@ SIZES = {
     "cilia_nat": 1024,
 }
 FIRST_SOURCE_PORT = 20_000
+UNHEARD_OF = Identity(2 << 16 | 9999)
+"""Number in the range of b that no identity has."""
 
 
 @dataclass
@@ -71,8 +75,11 @@ class Kernel:
         empty(self.node.flows)
         empty(self.node.endpoints)
         empty(self.node.ipcache)
-        self.ipcache.write(dict(self._locations(world)))
         slots = self._slots(world)
+        told_apart = {peer for each in slots for peer in peers_told_apart(world.engine.map_state(each).items())}
+        self.ipcache.write(dict(self._locations(world, told_apart)))
+        is_meshed = any(pod.cluster for pod in world.description.pods)
+        self.node.objects.map(maps.NUMBERING).update(0, Numbering(1, 16) if is_meshed else Numbering(0, 0))
         for pod in PODS:
             identity = _identity_at(world, pod.address)
             self.node.add_pod(pod._replace(identity=identity), slots[identity])
@@ -101,13 +108,15 @@ class Kernel:
             self.policy.perform([step for step in steps if not isinstance(step, AwaitGracePeriod)])
             self.held |= gone.after
 
-    def _locations(self, world: DescribedCluster) -> list[tuple[Prefix, Location]]:
+    def _locations(self, world: DescribedCluster, told_apart: set[Identity]) -> list[tuple[Prefix, Location]]:
         """Return the ipcache: pods, this node, the prefixes that policies name, and the world."""
-        found = [(prefix("0.0.0.0/0"), Location(WORLD))]
+        found = [(prefix("0.0.0.0/0"), Location(WORLD)), (prefix(f"{STRANGER}/32"), Location(UNHEARD_OF))]
         found += [(prefix(str(each)), Location(world.identity_of(each))) for each in named_prefixes(world)]
         for pod in world.description.pods:
-            for address in pod.addresses:
-                found.append((prefix(f"{address}/32"), Location(world.pods[f"{pod.namespace}/{pod.name}"])))
+            identity = world.pods[world.description.name_of(pod)]
+            if pod.cluster and identity not in told_apart:
+                identity = world.find(f"pod of {pod.cluster}").identity
+            found += [(prefix(f"{address}/32"), Location(identity)) for address in pod.addresses]
         return [*found, (prefix(f"{NODE}/32"), Location(HOST)), (prefix(f"{OTHER_NODE}/32"), Location(REMOTE_NODE))]
 
     def send(self, source: str, destination: str, protocol: int, port: int) -> Event:

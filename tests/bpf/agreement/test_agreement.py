@@ -13,6 +13,7 @@ def test_explanation_and_what_if_say_what_the_programs_do() -> None:
     assert sum(outcomes.values()) == 4000
     kinds = {outcome.split()[0] for outcome in outcomes if outcomes[outcome] > 20}
     assert kinds == {"forwarded", "dropped", "audited"}
+    assert min(outcomes[f"{verdict} by a policy across clusters"] for verdict in ("forwarded", "dropped")) > 0
 
 
 def test_an_explanation_that_forgets_deny_rules_is_found_out(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from cilia.contracts.identities import is_any_pod
+from cilia.contracts.identities import Numbering, is_any_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import EVERY_POD, PolicyEntry, PolicyKey
 from services.agent.policy.instructions import (
@@ -22,6 +22,7 @@ from services.agent.policy.instructions import (
 )
 
 UNSET = Version()
+OURS = Numbering(1)
 
 
 class Packet(NamedTuple):
@@ -55,8 +56,11 @@ def verdict(entries: Mapping[PolicyKey, PolicyEntry], packet: Packet, version: V
     """Allow, audit or deny, as the lookup of bpf/maps/policy.h gives it."""
     shapes = version.shapes
     own = entries.get(PolicyKey(packet.egress, packet.identity, 0, 0, 0)) if shapes & 1 else None  # type: ignore[arg-type]
+    unknown = OURS.unknown_pod_of(Identity(packet.identity))
+    if own is None and unknown and shapes & 1:
+        own = entries.get(PolicyKey(packet.egress, unknown, 0, 0, 0))
     peer = own.peer_set if own and own.peer_set else packet.identity
-    if own is None and version.every_pod >> packet.egress & 1 and is_any_pod(Identity(packet.identity)):
+    if not (own or unknown) and version.every_pod >> packet.egress & 1 and is_any_pod(Identity(packet.identity)):
         peer = EVERY_POD
     peers = (peer,) if version.named_only >> packet.egress & 1 else (peer, 0)
     found = [longest(entries, packet, identity, shapes) for identity in peers]

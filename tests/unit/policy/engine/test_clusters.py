@@ -1,0 +1,202 @@
+"""Selectors in a mesh: whose pods they mean, and what that costs."""
+
+import json
+
+import pytest
+
+from cilia.contracts.identities import Reserved
+from cilia.contracts.ids import Identity
+from cilia.contracts.labels import CLUSTER, NAMESPACE, Label
+from cilia.contracts.service_parts import ServicePart
+from cilia.policy.engine.clusters import ports_named_by
+from cilia.policy.engine.events import EndpointsChanged, IdentityPut, IdentityRemoved, ServiceChanged
+from cilia.policy.engine.rules import Clusters
+from cilia.policy.engine.verdict import decide
+from cilia.policy.errors import BadPolicy
+from cilia.policy.language.enforcement import Enforcement
+from cilia.policy.language.parse import parse_policies
+from services.agent.policy.peers import peers_told_apart
+from tests.unit.policy.mesh import (
+    B_JOB,
+    B_STRANGER,
+    B_WEB,
+    C_WEB,
+    DB,
+    OF_A,
+    OF_B,
+    OF_C,
+    PODS,
+    WEB,
+    B,
+    Json,
+    all_of,
+    app,
+    document,
+    meshed,
+    passing,
+    pod,
+    rule,
+)
+
+EVERYWHERE = Enforcement(peer_clusters=Clusters.ALL).event
+EVERY_POD = {"matchExpressions": [{"key": NAMESPACE, "operator": "Exists"}]}
+EVERYBODY = OF_A | OF_B | OF_C
+NOBODY = set[Identity]()
+
+
+def network_policy(peer: Json) -> str:
+    metadata, spec = {"name": "db", "namespace": "shop"}, {"podSelector": app("db"), "ingress": [{"from": [peer]}]}
+    return json.dumps(
+        {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": spec}
+    )
+
+
+def from_pods(selector: Json) -> str:
+    return document(ingress=[rule(selector)])
+
+
+def from_entity(name: str) -> str:
+    return document(ingress=[{"fromEntities": [name]}])
+
+
+@pytest.mark.parametrize(
+    ("text", "by_default", "everywhere"),
+    [
+        (from_pods(app("web")), {WEB}, {WEB, B_WEB, C_WEB}),
+        (from_pods(app("web", "a")), {WEB}, None),
+        (from_pods(app("web", "b")), {B_WEB}, None),
+        (from_pods(app("web", "nowhere")), NOBODY, None),
+        (from_pods({"matchLabels": {CLUSTER: "b"}}), {B_WEB, B_JOB}, None),
+        (
+            from_pods(app("web") | {"matchExpressions": [{"key": CLUSTER, "operator": "Exists"}]}),
+            {WEB, B_WEB, C_WEB},
+            None,
+        ),
+        (from_pods({"matchExpressions": [{"key": CLUSTER, "operator": "DoesNotExist"}]}), NOBODY, None),
+        (from_pods(EVERY_POD), OF_A, EVERYBODY),
+        (from_pods(all_of("a")), OF_A, None),
+        (from_pods(all_of("b")), OF_B, None),
+        (from_pods(all_of("b", operator="NotIn")), OF_A | OF_C, None),
+        (from_entity("cluster"), OF_A, None),
+        (from_entity("world"), NOBODY, None),
+        (from_entity("all"), EVERYBODY, None),
+        (document(ingress=[{"fromCIDR": ["0.0.0.0/0"]}]), NOBODY, None),
+        (network_policy({"podSelector": app("web")}), {WEB}, {WEB, B_WEB, C_WEB}),
+        (network_policy({"podSelector": app("web", "c")}), {C_WEB}, None),
+        (network_policy({"namespaceSelector": {}}), OF_A, EVERYBODY),
+        (network_policy({"ipBlock": {"cidr": "10.0.0.0/8"}}), {WEB}, None),
+    ],
+)
+def test_whom_a_rule_means(text: str, by_default: set[Identity], everywhere: set[Identity] | None) -> None:
+    addresses = {WEB: "10.1.0.1", B_WEB: "10.2.0.1"}
+    engine = meshed(text, *(EndpointsChanged(each, frozenset([at]), frozenset()) for each, at in addresses.items()))
+    assert passing(engine) == by_default
+    engine.apply([EVERYWHERE])
+    assert passing(engine) == (everywhere or by_default)
+    engine.apply([Enforcement().event])
+    assert passing(engine) == by_default
+
+
+@pytest.mark.parametrize("ports", [(), (80,), (80, 81)])
+def test_a_denial_of_a_cluster_holds_for_every_number_of_it(ports: tuple[int, ...]) -> None:
+    """Trap S21: pods that are forgotten, or were never exported, have no more than the known."""
+    allows = [{"fromEntities": ["all"]}, rule(app("web", "b"), 80, 90)]
+    assert passing(meshed(document(ingress=allows, ingressDeny=[rule(all_of("b"), *ports)]))) == OF_A | OF_C
+
+
+def test_a_pod_keeps_what_its_cluster_has_beside_its_own() -> None:
+    allows = [rule(all_of("b"), 80, 81), rule(app("web", "b"), 90)]
+    engine = meshed(document(ingress=allows, ingressDeny=[rule(app("job", "b"), 81)]))
+    assert [passing(engine, port) for port in (80, 81, 90)] == [OF_B, OF_B - {B_JOB}, {B_WEB}]
+    assert peers_told_apart(engine.map_state(DB).items()) == {B_WEB, B_JOB}
+
+
+def test_all_pods_of_a_cluster_are_one_entry_and_need_no_addresses() -> None:
+    engine = meshed(document(ingress=[rule(all_of("b"), 80)]))
+    assert {key.identity for key in engine.map_state(DB)} & EVERYBODY == {B.unknown_pod}
+    assert peers_told_apart(engine.map_state(DB).items()) == NOBODY
+    assert engine.apply([pod(B_STRANGER, "new", "b"), IdentityRemoved(B_JOB)]) == {}
+
+
+def test_a_remote_pod_is_told_apart_although_it_fares_as_our_unknown_ones() -> None:
+    allows = [rule(EVERY_POD, 80, 82), rule(app("web", "b"), 80, 82)]
+    engine = meshed(document(ingress=allows, ingressDeny=[rule(app("web"), 80)]))
+    assert B_WEB in peers_told_apart(engine.map_state(DB).items())
+
+
+@pytest.mark.parametrize("selector", [app("web"), EVERY_POD, {}])
+def test_a_policy_that_names_no_cluster_is_what_it_is_without_a_mesh(selector: Json) -> None:
+    engine = meshed(document(ingress=[rule(selector, 80)], egress=[rule(selector, 53, side="to")]))
+    assert engine.apply([IdentityRemoved(each.identity) for each in PODS if each.identity not in OF_A]) == {}
+
+
+def test_a_denial_of_remote_pods_leaves_ours_their_one_entry() -> None:
+    engine = meshed(document(ingress=[rule(EVERY_POD, 80)], ingressDeny=[rule(app("job", "b"))]))
+    assert not {key.identity for key in engine.map_state(DB)} & OF_A
+
+
+def test_remote_pods_are_no_subjects() -> None:
+    engine = meshed(from_pods(app("web")), pod(B_STRANGER, "db", "b"), EVERYWHERE)
+    assert engine.subjects == {Reserved.INIT, WEB, DB}
+
+
+@pytest.mark.parametrize(
+    "claim",
+    [
+        "reserved:host",
+        "reserved:world",
+        "cidr:10.0.0.0/8",
+        "cidr:rubbish",
+        f"any:{CLUSTER}=c",
+        f"container:{CLUSTER}=a",
+    ],
+)
+def test_no_label_makes_a_remote_pod_somebody_else(claim: str) -> None:
+    """Trap S23: labels of entities, of prefixes, and with another cluster's name."""
+    allows = [{"fromEntities": ["world", "cluster"]}, {"fromCIDR": ["10.0.0.0/8"]}, rule(all_of("a", "c"))]
+    assert passing(meshed(document(ingress=allows), pod(B_WEB, "web", "b", claim))) == OF_A | OF_C
+
+
+def test_a_namespace_that_is_not_meant_does_not_mean_the_world() -> None:
+    state = meshed(from_pods({"matchExpressions": [{"key": NAMESPACE, "operator": "NotIn", "values": ["x"]}]}))
+    for peer, allowed in ((WEB, True), (Reserved.WORLD_IPV4, False), (Reserved.REMOTE_NODE, False)):
+        assert decide(state.map_state(DB), Identity(peer), egress=False, protocol=6, port=80).allowed is allowed
+
+
+@pytest.mark.parametrize("peers", [rule(all_of("b"), "http", side="to"), {"toPorts": rule({}, "http")["toPorts"]}])
+def test_a_remote_pods_port_goes_by_the_name_that_its_labels_give(peers: Json) -> None:
+    engine = meshed(document(egress=[peers]), pod(B_WEB, "web", "b", "named-port:http/TCP/8080"))
+    assert (passing(engine, 8080, egress=True), passing(engine, 80, egress=True)) == ({B_WEB}, NOBODY)
+
+
+@pytest.mark.parametrize(
+    "key", ["http", "http/TCP", "http/X/80", "http/TCP/0", "http/TCP/65536", "a/TCP/" + "9" * 5000]
+)
+def test_a_label_that_names_no_port_is_passed_over(key: str) -> None:
+    assert not [*ports_named_by(frozenset({Label("named-port", key, "")}))]
+
+
+def test_a_service_means_remote_pods_while_it_is_global_whatever_the_default() -> None:
+    def service(*, is_global: bool) -> ServiceChanged:
+        return ServiceChanged("web", ServicePart("shop/web", selector={"app": "web"}, is_global=is_global))
+
+    engine = meshed(
+        document(egress=[{"toServices": [{"k8sService": {"serviceName": "web"}}]}]), service(is_global=True)
+    )
+    assert passing(engine, egress=True) == {WEB, B_WEB, C_WEB}
+    engine.apply([service(is_global=False), EVERYWHERE])
+    assert passing(engine, egress=True) == {WEB}
+
+
+def test_a_number_that_passes_to_another_cluster_leaves_its_entries() -> None:
+    engine = meshed(document(ingress=[rule(app("web"), 80)]), EVERYWHERE)
+    heard = engine.map_state(DB)
+    difference = engine.apply([IdentityPut(B_WEB, pod(WEB, "web").labels)])[DB]
+    assert {key: entry for key, entry in (heard | difference.rows).items() if entry} == engine.map_state(DB) != heard
+
+
+def test_the_default_is_a_field_of_the_enforcement() -> None:
+    text = Enforcement(peer_clusters=Clusters.ALL).document
+    assert parse_policies(text)[0].enforcement == Enforcement(peer_clusters=Clusters.ALL)
+    with pytest.raises(BadPolicy, match=r"spec\.peerClusters.*must be one of local, all"):
+        parse_policies(text.replace('"all"', '"west"'))
