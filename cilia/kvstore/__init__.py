@@ -4,6 +4,7 @@ Our own client of the etcd v3 API on grpc.aio: every other Python client that wa
 events when etcd dies.
 """
 
+from cilia.kvstore.channel import Stranger
 from cilia.kvstore.client import Etcd, connect_kvstore
 from cilia.kvstore.config import EtcdConfig
 from cilia.kvstore.election import Election
@@ -63,6 +64,7 @@ __all__ = [
     "Record",
     "Reset",
     "Restored",
+    "Stranger",
     "TransactionTooLarge",
     "Txn",
     "TxnResult",

@@ -6,9 +6,10 @@ is renewed once, however many calls met it.
 """
 
 import asyncio
+import sys
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 import grpc
@@ -39,7 +40,6 @@ _OPTIONS: Final = (
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.min_reconnect_backoff_ms", 1_000),  # despite its name the least time that an attempt to connect is given
     ("grpc.max_reconnect_backoff_ms", 500),
-    ("grpc.max_receive_message_length", -1),
     ("grpc.max_send_message_length", -1),
 )
 LOOK_SECONDS: Final = 1.0
@@ -59,14 +59,26 @@ and where an etcd with TLS is asked to end.
 _UNREACHED: Final = ("failed to connect", "Connection refused", "connection attempt timed out", "No route to host")
 
 
+class Stranger(NamedTuple):
+    """Terms with an etcd that isn't ours, and isn't trusted."""
+
+    pair: Pair | None
+    """Credentials that it gave us; None: it has no TLS."""
+    most_bytes: int
+    """Size of one answer, and of the events that come together."""
+
+
 class Channel:
     """Channels to all endpoints, and a token where users are in force."""
 
-    def __init__(self, config: EtcdConfig) -> None:
+    def __init__(self, config: EtcdConfig, stranger: Stranger | None = None) -> None:
+        self.most_bytes = stranger.most_bytes if stranger else sys.maxsize
+        """Size of one answer."""
+        self._options = (*_OPTIONS, ("grpc.max_receive_message_length", stranger.most_bytes if stranger else -1))
         self._config = config
         self._credentials = Credentials(config.tls) if config.tls else None
-        self._pair = self._credentials.pair() if self._credentials else None
-        self._channels = [_open(endpoint, self._pair, config.server_name) for endpoint in config.endpoints]
+        self._pair = self._credentials.pair() if self._credentials else stranger.pair if stranger else None
+        self._channels = self._open_all()
         self._next_look = 0.0
         self._of_streams: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
         self._current = 0
@@ -260,10 +272,11 @@ class Channel:
             self._next_look = now + LOOK_SECONDS
             if (pair := self._credentials.pair()) != self._pair:
                 self._pair = pair
-                self._channels = [
-                    _open(endpoint, pair, self._config.server_name) for endpoint in self._config.endpoints
-                ]
+                self._channels = self._open_all()
         return self._channels[self._current]
+
+    def _open_all(self) -> list[Any]:
+        return [_open(each, self._pair, self._config.server_name, self._options) for each in self._config.endpoints]
 
     def leave_endpoint(self, endpoint: int) -> None:
         """Use another endpoint than one that broke or hangs, unless that has happened already."""
@@ -298,12 +311,12 @@ class Channel:
         return (_HAS_LEADER, ("token", self._token))
 
 
-def _open(endpoint: str, pair: Pair | None, server_name: str) -> Any:
+def _open(endpoint: str, pair: Pair | None, server_name: str, options: tuple[tuple[str, int], ...]) -> Any:
     if pair is None:
-        return grpc.aio.insecure_channel(endpoint, options=_OPTIONS)
+        return grpc.aio.insecure_channel(endpoint, options=options)
     credentials = grpc.ssl_channel_credentials(pair.authorities, pair.key, pair.certificate)
     named = (("grpc.ssl_target_name_override", server_name),) if server_name else ()
-    return grpc.aio.secure_channel(endpoint, credentials, options=(*_OPTIONS, *named))
+    return grpc.aio.secure_channel(endpoint, credentials, options=(*options, *named))
 
 
 def _is_absence(error: grpc.aio.AioRpcError) -> bool:

@@ -14,15 +14,15 @@ from cilia.backoff import Backoff
 from cilia.contracts.ids import REVISIONS
 from cilia.contracts.replicas import KvstoreMember
 from cilia.errors import Unavailable
-from cilia.kvstore.channel import Channel
+from cilia.kvstore.channel import Channel, Stranger
 from cilia.kvstore.config import EtcdConfig
-from cilia.kvstore.errors import Compacted, LeaseNotFound
+from cilia.kvstore.errors import TOO_MUCH, Compacted, KvstoreRefused, LeaseNotFound
 from cilia.kvstore.group_commit import GroupCommit
 from cilia.kvstore.limits import Limits
 from cilia.kvstore.members import ask_members
 from cilia.kvstore.operations import Op, Record, Txn, TxnResult, delete, delete_prefix, prefix_end, put
 from cilia.kvstore.schema import message
-from cilia.kvstore.watch import Batch, watch
+from cilia.kvstore.watch import Batch, watch, watch_once
 
 log = logging.getLogger(__name__)
 
@@ -31,6 +31,7 @@ PAGE: Final = 20_000
 
 etcd counts the rest of the range for each page, so small pages cost quadratic time.
 """
+SHRINKAGE: Final = 12
 
 
 class Etcd:
@@ -52,9 +53,14 @@ class Etcd:
         self.history = history
         self._channel.begin_history()
 
-    async def get(self, key: str) -> Record | None:
-        """Read one key."""
-        response = await self._range(message("RangeRequest")(key=key.encode()))
+    async def get(self, key: str, *, revision: int = 0) -> Record | None:
+        """Read one key, as of a ``revision`` of this history (0: now).
+
+        Raises:
+            Compacted: The revision is no longer kept.
+        """
+        request = message("RangeRequest")(key=key.encode(), revision=revision and revision - self._base)
+        response = await self._range(request)
         return Record.read(response.kvs[0]).told(self._base) if response.kvs else None
 
     async def range(
@@ -69,6 +75,15 @@ class Etcd:
             Compacted: The revision is no longer kept.
         """
         records: list[Record] = []
+        async for more, at in self.pages(prefix, revision=revision, page=page, keys_only=keys_only):
+            records += more
+            revision = at
+        return records, revision
+
+    async def pages(
+        self, prefix: str, *, revision: int = 0, page: int = PAGE, keys_only: bool = False
+    ) -> AsyncGenerator[tuple[list[Record], int], None]:
+        """Yield the same in pages, at least one; smaller ones where an answer would be too large."""
         start, end, base = prefix.encode(), prefix_end(prefix), self._base
         if 0 < revision <= base:
             raise Compacted(revision, base + 1)
@@ -77,11 +92,17 @@ class Etcd:
             request = message("RangeRequest")(
                 key=start, range_end=end, limit=page, revision=revision, keys_only=keys_only
             )
-            response = await self._range(request)
+            try:
+                response = await self._range(request)
+            except KvstoreRefused as error:
+                if error.status != TOO_MUCH or page <= 1:
+                    raise
+                page = max(1, page // SHRINKAGE)
+                continue
             revision = revision or response.header.revision
-            records.extend(Record.read(kv).told(base) if base else Record.read(kv) for kv in response.kvs)
+            yield [Record.read(kv).told(base) if base else Record.read(kv) for kv in response.kvs], revision + base
             if not response.more:
-                return records, revision + base
+                return
             start = response.kvs[-1].key + b"\0"
 
     async def children(self, prefix: str) -> list[str]:
@@ -150,6 +171,12 @@ class Etcd:
             async for batch in batches:
                 yield batch.told(base) if base else batch
 
+    def watch_once(self, prefix: str, start: int) -> AsyncGenerator[Batch, None]:
+        """Yield the same until the stream breaks (:func:`cilia.kvstore.watch.watch_once`), with
+        etcd's own revisions: it is for a stranger's, of whose histories nothing is known.
+        """
+        return watch_once(self._channel, prefix, start)
+
     async def grant(self, ttl_seconds: int) -> int:
         """Make a lease; returns its id."""
         reply = await self._call(
@@ -210,17 +237,20 @@ class Etcd:
 
 
 @asynccontextmanager
-async def connect_kvstore(config: EtcdConfig, *, patience_seconds: float = 0.0) -> AsyncIterator[Etcd]:
+async def connect_kvstore(
+    config: EtcdConfig, *, patience_seconds: float = 0.0, stranger: Stranger | None = None
+) -> AsyncIterator[Etcd]:
     """Connect to etcd and see that it answers.
 
     Args:
         patience_seconds: Time in which it is asked again if it doesn't: it may be starting, too.
+        stranger: Terms with it, if it is another cluster's.
 
     Raises:
         Unavailable: No endpoint answers in time.
         NotAuthorised: The user, password or certificate is wrong.
     """
-    channel = Channel(config)
+    channel = Channel(config, stranger)
 
     async def send(request: Any) -> Any:
         return await channel.call("KV/Txn", request, "TxnResponse", idempotent=False)

@@ -13,9 +13,12 @@
     +-- KvstoreRefused        any other refusal, with etcd's words
 """
 
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from cilia.errors import Failure, Unavailable
+
+TOO_MUCH: Final = "RESOURCE_EXHAUSTED"
+"""Status of an answer that is larger than a stranger's may be."""
 
 
 class OutOfSpace(Unavailable):

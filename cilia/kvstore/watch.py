@@ -20,7 +20,7 @@ import grpc
 from cilia.backoff import Backoff
 from cilia.errors import Unavailable
 from cilia.kvstore.channel import OLD_PERMISSIONS, Channel, is_stale_token
-from cilia.kvstore.errors import Compacted
+from cilia.kvstore.errors import TOO_MUCH, Compacted, KvstoreRefused
 from cilia.kvstore.operations import Event, Record, prefix_end
 from cilia.kvstore.schema import message
 
@@ -65,7 +65,7 @@ async def watch(channel: Channel, prefix: str, start: int) -> AsyncGenerator[Bat
     while True:
         token = channel.token
         try:
-            async with _open(channel, prefix, start) as stream, aclosing(_batches(stream, start)) as batches:
+            async with _open(channel, prefix, start) as stream, aclosing(_batches(channel, stream, start)) as batches:
                 if resumed:
                     yield Batch(start - 1, (), resumed=True)
                 resumed = True
@@ -84,6 +84,24 @@ async def watch(channel: Channel, prefix: str, start: int) -> AsyncGenerator[Bat
             elif OLD_PERMISSIONS not in cancelled.reason:
                 raise channel.refusal("Watch", "CANCELLED", cancelled.reason) from None
         await backoff.pause()
+
+
+async def watch_once(channel: Channel, prefix: str, start: int) -> AsyncGenerator[Batch, None]:
+    """Yield likewise, but of one stream only; the first batch is empty, and says that it is open.
+
+    Raises:
+        Unavailable: The stream broke.
+        Compacted, KvstoreRefused, NotAuthorised: As :func:`watch`.
+    """
+    try:
+        async with _open(channel, prefix, start) as stream, aclosing(_batches(channel, stream, start)) as batches:
+            yield Batch(start - 1, ())
+            async for batch in batches:
+                yield batch
+    except grpc.aio.AioRpcError as error:
+        raise channel.translate(error, "Watch") from error
+    except _Cancelled as cancelled:
+        raise channel.refusal("Watch", "CANCELLED", cancelled.reason) from None
 
 
 class _Cancelled(Exception):
@@ -123,8 +141,9 @@ async def _open(channel: Channel, prefix: str, start: int) -> AsyncIterator[Any]
         stream.cancel()
 
 
-async def _batches(stream: Any, start: int) -> AsyncGenerator[Batch, None]:
+async def _batches(channel: Channel, stream: Any, start: int) -> AsyncGenerator[Batch, None]:
     fragments: list[Any] = []
+    size = 0
     while True:
         response = await _read(stream)
         _check(response, start)
@@ -132,6 +151,9 @@ async def _batches(stream: Any, start: int) -> AsyncGenerator[Batch, None]:
             yield Batch(start - 1, ())
             continue
         fragments.extend(response.events)
+        size = size + response.ByteSize() if response.fragment else 0
+        if size > channel.most_bytes:
+            raise KvstoreRefused("Watch", TOO_MUCH, f"more than {channel.most_bytes:,} bytes of events at once")
         if response.fragment:
             continue
         events = tuple(Event(Record.read(event.kv), event.type == _DELETE) for event in fragments)

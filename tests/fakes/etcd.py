@@ -131,9 +131,11 @@ class FakeEtcd(Etcd):
     def begin_history(self, history: int) -> None:
         self.history = history
 
-    async def get(self, key: str) -> Record | None:
+    async def get(self, key: str, *, revision: int = 0) -> Record | None:
         self._answer()
-        record = self.records.get(key)
+        if revision and revision - self._base < self._compacted:
+            raise Compacted(revision, self._compacted)
+        record = (self._past[revision - self._base] if revision else self.records).get(key)
         return None if record is None else record.told(self._base)
 
     async def range(
