@@ -25,6 +25,8 @@ class Link:
     def __init__(self, server: Server) -> None:
         self._server = server
         self._open = {way: asyncio.Event() for way in Way}
+        self._writers: set[asyncio.StreamWriter] = set()
+        self._bytes_left: int | None = None
         self.port = 0
         self.mend()
 
@@ -38,8 +40,18 @@ class Link:
         for way in ways:
             self._open[way].clear()
 
+    def cut_after(self, size_bytes: int) -> None:
+        """Let only so many more bytes come from the server."""
+        self._bytes_left = size_bytes
+
+    def hang_up(self) -> None:
+        """End all connections; what has waited is lost."""
+        for writer in self._writers:
+            writer.transport.abort()
+
     def mend(self) -> None:
         """Let everything pass, also what has waited."""
+        self._bytes_left = None
         for event in self._open.values():
             event.set()
 
@@ -50,9 +62,11 @@ class Link:
             asyncio.create_task(self._pipe(reader, far_writer, Way.TO_SERVER)),
             asyncio.create_task(self._pipe(far_reader, writer, Way.FROM_SERVER)),
         )
+        self._writers.add(writer)
         try:
             await asyncio.wait(pipes, return_when=asyncio.FIRST_COMPLETED)
         finally:
+            self._writers.discard(writer)
             for pipe in pipes:
                 pipe.cancel()
             writer.close()
@@ -61,7 +75,14 @@ class Link:
     async def _pipe(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: Way) -> None:
         with suppress(OSError):
             while data := await reader.read(65_536):
+                if way is Way.FROM_SERVER and self._bytes_left is not None:
+                    writer.write(data[: self._bytes_left])
+                    data, self._bytes_left = data[self._bytes_left :], max(0, self._bytes_left - len(data))
+                    if data:
+                        self.cut(way)
                 await self._open[way].wait()
+                if writer.is_closing():
+                    return
                 writer.write(data)
                 await writer.drain()
 
@@ -78,6 +99,7 @@ async def linked(server: Server) -> AsyncIterator[Link]:
         connections.add(task)
         with suppress(asyncio.CancelledError, OSError):
             await link.relay(reader, writer)
+        writer.close()  # also if the server was not reached
         connections.discard(task)
 
     listener = await asyncio.start_server(accept, "127.0.0.1", 0)
