@@ -94,7 +94,7 @@ class Reach(StrEnum):
 
 
 class Standing(Message, frozen=True):
-    """State of a remote cluster; written when it changes, and not with each pulse."""
+    """State of a remote cluster; written when it changes, and now and then while a timer runs."""
 
     reach: Reach = Reach.CONNECTING
     reason: str = ""
@@ -103,6 +103,11 @@ class Standing(Message, frozen=True):
     """Unix time in ns, by our clock, since which it is so; of a silent one, of its last pulse."""
     is_draining: bool = False
     """It is leaving, or has been silent for ``drain_seconds``."""
+    has_been_ready: bool = False
+    silent_seconds: float = 0.0
+    """Silence that was counted when this was written: the next leader counts on from there."""
+    left_seconds: float = 0.0
+    """Time since its disconnection, likewise."""
 
 
 class Cluster(Row, frozen=True):

@@ -23,6 +23,7 @@ from services.mesh.exports.exporter import Exporter
 from services.mesh.exports.services import ServiceTables
 from services.mesh.exports.shares import Shares
 from services.mesh.gateway.room import run_gateway
+from services.mesh.imports.room import Imports
 from services.mesh.reporter import Reporter
 
 
@@ -46,7 +47,9 @@ async def run(config: Config) -> None:
             is_numbered=lambda: cache.membership.numbering.cluster_id > 0,
             is_current=lambda: not resources.vitals.ailment(),
         )
-        reporter = Reporter(bus, config, cache, tuple)
+        imports = Imports(etcd=etcd, keys=keys, config=config, cache=cache, office=leads)
+        reporter = Reporter(bus, config, cache, imports.reports)
+        imports.measure(metrics)
         exporter.measure(metrics)
         reporter.measure(metrics)
         measure_unreadable(metrics, informer.unreadable)
@@ -63,6 +66,7 @@ async def run(config: Config) -> None:
                 "gateway": lambda: run_gateway(config, lambda name: name in cache.remotes, informer.ready),
                 **ServiceTables(bus, shares).loops(),
                 "exports": while_elected(exporter.run),
+                "imports": while_elected(imports.run),
                 "reports": while_elected(reporter.run),
             },
             ready=informer.ready,

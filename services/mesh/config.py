@@ -29,10 +29,25 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """Time after a restore of our etcd without such a mark: agents write what the backup lacked."""
     silent_seconds: float = 10.0
     """Time without such a mark of a remote cluster after which it is called silent."""
+    most_nodes: int = 5_000
+    """Nodes that are imported of one remote cluster; further ones are refused."""
+    most_blocks: int = 40_000
+    """Blocks of these nodes, likewise."""
+    most_identities: int = 30_000
+    """Identities that are imported of one remote cluster."""
+    most_endpoints: int = 200_000
+    """Pods that are imported of one remote cluster."""
+    most_backends: int = 50_000
+    """Backends that are imported of one remote cluster."""
+    most_bytes: int = 64 << 20
+    """Bytes of one remote cluster's rows in our etcd; in memory it may take four times as many."""
+    most_bytes_per_second: int = 128 << 10
+    """Changes of one remote cluster that are written in the long run; further ones wait."""
 
     def __post_init__(self) -> None:
         OwnerConfig.__post_init__(self)
         self.require_positive("pulse_seconds", "restore_seconds", "silent_seconds")
+        self.require_positive(*(field for field in self.__struct_fields__ if field.startswith("most_")))
         for namespace in self.export_namespaces:
             if not is_label(namespace):
                 raise BadConfig("export_namespaces", namespace, source="configuration", reason=LABEL_IN_WORDS)

@@ -1,0 +1,203 @@
+"""Admission of one remote cluster's rows: those that it offers go in, changes to store come out.
+
+Pure. A row that is right by itself (:mod:`.rows`) may still depend on others: an endpoint on its
+node's blocks and its identity, a node on nobody else having its addresses, all on room. Whenever
+one of these changes, the rows that depend on it are judged again, and no others.
+"""
+
+from collections import Counter, OrderedDict
+from collections.abc import Hashable, Iterable, Mapping
+from itertools import islice
+from typing import TypeAlias
+
+from cilia.contracts.mesh_service import Counts
+from cilia.pace import Steps
+from services.mesh.imports.bounds import Bounds, shown
+from services.mesh.imports.networks import Span
+from services.mesh.imports.node_addresses import NodeAddresses
+from services.mesh.imports.quota import Quota, weight
+from services.mesh.imports.rows import Candidate, Kind, Refusal, kind_of, read_row, without_addresses
+
+Rows: TypeAlias = dict[str, bytes | None]
+"""Key -> value; None: the row is gone."""
+
+
+class Admission:
+    """Rows of one cluster: each is admitted or refused."""
+
+    def __init__(self, bounds: Bounds, quota: Quota, addresses: NodeAddresses) -> None:
+        self._bounds = bounds
+        self._cluster = bounds.membership.name
+        self._quota = quota
+        self._all_addresses = addresses
+        self._weights: dict[str, int] = {}
+        self._candidates: dict[str, Candidate] = {}
+        self._dependents: dict[Hashable, set[str]] = {}
+        self._suspects: dict[Kind, set[str]] = {kind: set() for kind in Kind}
+        self._crowded_out: dict[Kind, OrderedDict[str, Candidate]] = {kind: OrderedDict() for kind in Kind}
+        self._blocks: dict[Span, str] = {}
+        self._addresses: Counter[int] = Counter()
+        self.admitted: dict[str, Candidate] = {}
+        self.refused: dict[str, str] = {}
+        """Key -> reason."""
+        self.held_bytes = 0
+        """Weight of all rows that are offered."""
+        self.judged = 0
+        """Times that a row was judged."""
+
+    @property
+    def offered(self) -> Iterable[str]:
+        """Keys of all rows."""
+        return self._weights
+
+    @property
+    def counts(self) -> Counts:
+        """Numbers of the admitted rows."""
+        return Counts(*(self._quota.used[kind] for kind in Kind))
+
+    def refusals(self, most: int) -> tuple[str, ...]:
+        """Return some refused rows in words."""
+        return tuple(f"{shown(key)}: {reason}" for key, reason in islice(self.refused.items(), most))
+
+    def suspect(self, address: int) -> bool:
+        """Note that a node's address has another owner; tell whether any row depends on that."""
+        self._suspect_dependents([address])
+        return address in self._dependents
+
+    def close(self) -> None:
+        """Give the addresses of its nodes back."""
+        self._all_addresses.release(self._addresses.elements())
+        self._addresses.clear()
+
+    def take(self, rows: Mapping[str, bytes | None]) -> Steps[Rows]:
+        """Take changes of an export, all as of one revision; return those of the admitted rows."""
+        for key, value in rows.items():
+            if (kind := kind_of(key)) is not None:
+                self._offer(kind, key, value)
+            yield
+        before: Rows = {}
+        while (kind := self._next_kind()) is not None:
+            yield from self._judge_suspects(kind, before)
+        after = {key: row.value if (row := self.admitted.get(key)) else None for key in before}
+        return {key: value for key, value in after.items() if value != before[key]}
+
+    def _offer(self, kind: Kind, key: str, value: bytes | None) -> None:
+        self.held_bytes -= self._weights.pop(key, 0)
+        row = None
+        if value is not None:
+            self._weights[key] = weight(key, value)
+            self.held_bytes += self._weights[key]
+            row = read_row(self._bounds, key, value)
+        former = self._candidates.get(key)
+        if former is not None and row == former:
+            return
+        self.refused.pop(key, None)
+        for need in _needs(kind, self._candidates.pop(key)) if former is not None else ():
+            self._dependents[need].remove(key)
+            if not self._dependents[need]:
+                del self._dependents[need]
+        if isinstance(row, Candidate):
+            self._candidates[key] = row
+            for need in _needs(kind, row):
+                self._dependents.setdefault(need, set()).add(key)
+        elif row is not None:
+            self.refused[key] = row.reason
+        self._suspects[kind].add(key)
+
+    def _next_kind(self) -> Kind | None:
+        """Return the first kind with rows to judge; else with one that waits, and has room now."""
+        if (suspected := next((kind for kind in Kind if self._suspects[kind]), None)) is not None:
+            return suspected
+        for kind, waiting in self._crowded_out.items():
+            for key, row in islice(waiting.items(), 1):
+                if not self._quota.lack(kind, key, row):
+                    self._suspects[kind].add(key)
+                    return kind
+        return None
+
+    def _judge_suspects(self, kind: Kind, before: Rows) -> Steps[None]:
+        """Take all suspects of a kind out, and admit them anew: two may have swapped something.
+
+        Those that were in and haven't changed come first, so that no newcomer displaces them.
+        """
+        keys, self._suspects[kind] = self._suspects[kind], set()
+        former: dict[str, Candidate] = {}
+        offered = {key: self._candidates[key] for key in keys if key in self._candidates}
+        try:
+            for key in keys:
+                self._crowded_out[kind].pop(key, None)
+                if key in self.admitted:
+                    former[key] = self._withdraw(kind, key)
+                before.setdefault(key, former[key].value if key in former else None)
+                yield
+            for key in sorted(offered, key=lambda key: (key not in former, former.get(key) != offered[key], key)):
+                self._judge(kind, key, offered[key])
+                yield
+        finally:  # only now, or another cluster could take in between what a node keeps
+            if kind is Kind.NODES:
+                self._all_addresses.release(each for row in former.values() for each in row.addresses)
+        if kind in (Kind.NODES, Kind.IDENTITIES):
+            changed = [key for key in keys if former.get(key) != self.admitted.get(key)]
+            rows = (row for key in changed for row in (former.get(key), self.admitted.get(key)) if row is not None)
+            self._suspect_dependents({*changed, *(need for row in rows for need in _needs(kind, row))})
+
+    def _suspect_dependents(self, needs: Iterable[Hashable]) -> None:
+        for need in needs:
+            for key in self._dependents.get(need, ()):
+                self._suspects[Kind(key.partition("/")[0])].add(key)
+
+    def _judge(self, kind: Kind, key: str, offered: Candidate) -> None:
+        self.judged += 1
+        row = self._verdict(kind, offered)
+        if isinstance(row, Refusal):
+            self.refused[key] = row.reason
+        elif lack := self._quota.lack(kind, key, row):
+            self.refused[key] = lack
+            self._crowded_out[kind][key] = row
+        else:
+            self.refused.pop(key, None)
+            self._admit(kind, key, row)
+
+    def _verdict(self, kind: Kind, row: Candidate) -> Candidate | Refusal:
+        if kind is Kind.NODES:
+            if holder := next((self._blocks[each] for each in row.blocks if each in self._blocks), ""):
+                return Refusal(f"one of its blocks is that of {holder}")
+            if any(map(self._is_contested, row.addresses)):
+                return without_addresses(row, self._is_contested)
+        elif kind is Kind.ENDPOINTS:
+            if missing := next((need for need in row.needs if need not in self.admitted), ""):
+                return Refusal(f"it refers to {missing}, which is missing or refused")
+            blocks = self.admitted[row.needs[0]].blocks
+            if not all(any(first <= each <= last for first, last in blocks) for each in row.addresses):
+                return Refusal("it has an address outside of its node's blocks")
+        elif not all(self._addresses[each] for each in row.addresses):
+            return Refusal("its address is neither a pod's nor that of one of its cluster's nodes")
+        return row
+
+    def _is_contested(self, address: int) -> bool:
+        return self._all_addresses.is_contested(self._cluster, address)
+
+    def _admit(self, kind: Kind, key: str, row: Candidate) -> None:
+        self.admitted[key] = row
+        self._quota.add(kind, key, row, 1)
+        if kind is Kind.NODES:
+            self._blocks.update(dict.fromkeys(row.blocks, key))
+            self._addresses.update(row.addresses)
+            self._all_addresses.claim(self._cluster, row.addresses)
+
+    def _withdraw(self, kind: Kind, key: str) -> Candidate:
+        row = self.admitted.pop(key)
+        self._quota.add(kind, key, row, -1)
+        if kind is Kind.NODES:
+            for block in row.blocks:
+                del self._blocks[block]
+            for address in row.addresses:
+                self._addresses[address] -= 1
+                if not self._addresses[address]:
+                    del self._addresses[address]
+        return row
+
+
+def _needs(kind: Kind, row: Candidate) -> tuple[Hashable, ...]:
+    """Return all that the verdict on a row depends on, but for room."""
+    return row.needs if kind is Kind.ENDPOINTS else (*row.addresses, *row.blocks)

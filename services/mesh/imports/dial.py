@@ -1,0 +1,58 @@
+"""Connections to a remote cluster's export, by credentials that are on no disk."""
+
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from cilia.contracts.mesh import Remote
+from cilia.contracts.mesh_service import PeerCredentials
+from cilia.contracts.principals import MESH_HOST
+from cilia.errors import BadInput
+from cilia.kvstore import Etcd, EtcdConfig, Stranger, connect_kvstore
+from cilia.pki.authority import expiry
+from cilia.tls import Pair
+
+MOST_MESSAGE_BYTES: Final = 32 << 20
+"""Size of one answer of a remote cluster, and of the changes of one revision."""
+
+
+@dataclass(frozen=True, slots=True)
+class Dialler:
+    """Way to a remote cluster.
+
+    Attributes:
+        secret: Its stored :class:`PeerCredentials`; None: it has no TLS.
+    """
+
+    remote: Remote
+    secret: bytes | None
+
+    def __call__(self, attempt: int) -> AbstractAsyncContextManager[Etcd]:
+        """Connect, with each attempt to another endpoint first.
+
+        Raises:
+            BadInput: The credentials are damaged; it is never tried without them.
+        """
+        pair, endpoints = self._pair(), self.remote.endpoints
+        first = attempt % len(endpoints)
+        config = EtcdConfig(endpoints=endpoints[first:] + endpoints[:first], server_name=MESH_HOST if pair else "")
+        return connect_kvstore(config, stranger=Stranger(pair, MOST_MESSAGE_BYTES))
+
+    def expires_ns(self) -> int:
+        """Return the Unix time in ns at which our certificate ends; 0: there is no good one."""
+        try:
+            pair = self._pair()
+            return int(expiry(pair.certificate).timestamp()) * 10**9 if pair else 0
+        except (BadInput, ValueError):
+            return 0
+
+    def _pair(self) -> Pair | None:
+        if self.secret is None:
+            return None
+        try:
+            found = msgspec.json.decode(self.secret, type=PeerCredentials)
+        except ValueError:
+            raise BadInput("our credentials for it", "they are damaged; connect it again") from None
+        return Pair(found.authorities.encode(), found.certificate.encode(), found.key.encode())

@@ -1,0 +1,193 @@
+"""Follower of one remote cluster's export: lists it, watches it, and goes on where it was.
+
+Each attempt has a connection of its own, so that the pauses between them are the only ones. It
+goes on at a revision only with an etcd that knows what happened last; else it lists again.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import AbstractAsyncContextManager, aclosing
+from dataclasses import dataclass, field
+from itertools import count, groupby
+from typing import Final, TypeAlias
+
+from cilia.backoff import Backoff
+from cilia.contracts.keys import ExportKeys
+from cilia.errors import Failure, Unavailable
+from cilia.kvstore import Batch, Compacted, Etcd, Event, KvstoreRefused, NotAuthorised, Record, Restored
+from cilia.pace import Pace
+from services.mesh.imports.bounds import Bounds, shown
+from services.mesh.imports.inbox import Inbox
+from services.mesh.imports.metrics import Counters
+from services.mesh.imports.proof import Overflow, Proof, Step
+from services.mesh.imports.quota import ROW_BYTES, Allowance, weight
+
+log = logging.getLogger(__name__)
+
+FIRST_PAUSE_SECONDS: Final = 0.1
+LONGEST_PAUSE_SECONDS: Final = 10.0
+STEADY_SECONDS: Final = 30.0
+"""Time that a connection must have lasted for the pauses to begin anew."""
+NO_PULSE: Final = "it answers, but its service mesh has not said that its export is whole"
+Dial: TypeAlias = Callable[[int], AbstractAsyncContextManager[Etcd]]
+"""Connects to a remote cluster; the attempt's number chooses among its endpoints."""
+
+
+@dataclass(slots=True)
+class News:
+    """Findings of a follower, for the timers."""
+
+    has_pulsed: bool = False
+    contradiction: str = ""
+    trouble: str = ""
+    """Reason to give if there are no pulses."""
+    wholes: int = 0
+    """Whole steps that were put into the inbox."""
+
+
+@dataclass(slots=True)
+class _Cursor:
+    """Place in the history of an etcd, and what it must know there if it is still the same."""
+
+    cluster_id: int
+    revision: int
+    proof: Proof
+    pulse: Record | None = None
+    newest: Event | None = None
+
+
+@dataclass(slots=True, kw_only=True)
+class Follower:
+    """Reader of one export.
+
+    Attributes:
+        lists: Turns of all followers at reading a page of a list.
+        most_bytes: Weight of the largest export that is read.
+        allowance: Weight that may be read, also of rows that change nothing.
+    """
+
+    bounds: Bounds
+    dial: Dial
+    inbox: Inbox
+    news: News
+    lists: asyncio.Semaphore
+    counters: Counters
+    most_bytes: int
+    allowance: Allowance
+    _cursor: _Cursor | None = None
+    _keys: ExportKeys = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._keys = ExportKeys(self.bounds.membership.name)
+
+    def start_over(self) -> None:
+        """Have the next step be a whole one: what came before is lost."""
+        self._cursor = None
+        self.inbox.clear()
+
+    async def run(self) -> None:
+        """Follow until cancelled, whatever the remote cluster does."""
+        backoff, clock = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), asyncio.get_running_loop().time
+        for attempt in count():
+            began = clock()
+            try:
+                async with self.dial(attempt) as etcd:
+                    await self._follow(etcd)
+            except Exception as error:  # a stranger's answers may be anything, and must not end the service
+                self._fail(error)
+            if clock() - began > STEADY_SECONDS:
+                backoff.reset()
+            await backoff.pause()
+
+    def _fail(self, error: Exception) -> None:
+        self.counters.failures += 1
+        if isinstance(error, Restored) or not isinstance(error, Unavailable | NotAuthorised):
+            self._cursor = None  # to go on there would end likewise
+        if isinstance(error, Overflow):
+            trouble = str(error)
+        elif isinstance(error, NotAuthorised):
+            trouble = "it doesn't let us read its export; connect it to this cluster"
+        else:
+            trouble = f"its export can't be read: {shown(getattr(error, 'reason', error))}"
+        if trouble != self.news.trouble:
+            bug = None if isinstance(error, Failure) else error
+            log.warning("cluster %s: %s", self.bounds.membership.name, trouble, exc_info=bug)
+        self.news.trouble = trouble
+
+    async def _follow(self, etcd: Etcd) -> None:
+        _, cluster_id = await etcd.status()
+        if self._cursor is not None and not await self._is_known(etcd, self._cursor, cluster_id):
+            self._cursor = None
+        cursor = self._cursor = self._cursor or await self._list(etcd, cluster_id)
+        async with aclosing(etcd.watch_once(self._keys.root, cursor.revision + 1)) as batches:
+            await anext(batches)
+            if not await self._is_known(etcd, cursor, cluster_id):  # another may answer since we looked
+                raise Restored(cursor.revision, "another etcd answers")
+            self.news.trouble = NO_PULSE
+            async for batch in batches:
+                await self._take(cursor, batch)
+                if self._cursor is not cursor:
+                    return
+
+    async def _is_known(self, etcd: Etcd, cursor: _Cursor, cluster_id: int) -> bool:
+        """Tell whether an etcd has the history that led to the cursor.
+
+        Its keys as they are now would not show it: the pulse is written again in any history.
+        """
+        witnesses = {self._keys.pulse: cursor.pulse}
+        if cursor.newest is not None:
+            witnesses[cursor.newest.key] = None if cursor.newest.removed else cursor.newest.record
+        try:
+            found = {key: await etcd.get(key, revision=cursor.revision) for key in witnesses}
+        except (Compacted, KvstoreRefused):  # the revision is no more, or not yet
+            return False
+        return cluster_id == cursor.cluster_id and found == witnesses
+
+    async def _list(self, etcd: Etcd, cluster_id: int) -> _Cursor:
+        self.counters.lists += 1
+        cursor, pace = _Cursor(cluster_id, 0, Proof(self.bounds, self.most_bytes)), Pace()
+        async with aclosing(etcd.pages(self._keys.root)) as pages:
+            while True:
+                async with self.lists:
+                    page = await anext(pages, None)
+                if page is None:
+                    break
+                records, cursor.revision = page
+                for record in records:
+                    self._note(cursor, Event(record, removed=False), is_listed=True)
+                    await pace.keep()
+                await self._pay(records)
+        self.news.contradiction = cursor.proof.contradiction
+        return cursor
+
+    async def _take(self, cursor: _Cursor, batch: Batch) -> None:
+        pace = Pace()
+        for _, events in groupby(batch.events, key=lambda event: event.revision):
+            for event in events:
+                self._note(cursor, event)
+                await pace.keep()
+            if self._cursor is not cursor:
+                return
+            self._hand_over(*cursor.proof.end_revision())
+        cursor.revision = batch.revision
+        self.news.contradiction = cursor.proof.contradiction
+        await self._pay(event.record for event in batch.events)
+
+    async def _pay(self, records: Iterable[Record]) -> None:
+        waited = await self.allowance.spend(ROW_BYTES + sum(weight(each.key, each.value) for each in records))
+        self.counters.throttled_seconds += waited
+
+    def _hand_over(self, step: Step | None, has_pulsed: bool) -> None:
+        if step is not None:
+            self.inbox.put(step)
+            self.news.wholes += step.is_whole
+        self.news.has_pulsed |= has_pulsed
+
+    def _note(self, cursor: _Cursor, event: Event, *, is_listed: bool = False) -> None:
+        if event.key == self._keys.pulse:
+            cursor.pulse = None if event.removed else event.record
+        if cursor.newest is None or cursor.newest.revision <= event.revision:
+            cursor.newest = event
+        value = None if event.removed else event.record.value
+        cursor.proof.add(event.key.removeprefix(self._keys.root), value, is_listed=is_listed)

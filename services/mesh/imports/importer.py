@@ -1,0 +1,193 @@
+"""Importer of one connection: its follower, the loop that writes its rows, and its timers.
+
+It begins with what our etcd has, as if the remote cluster had offered that. So a new leader writes
+only differences, and holds the rows against bounds and timers without reaching anybody.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from cilia.contracts.mesh import Reach, Remote, Standing
+from cilia.contracts.mesh_service import RemoteReport
+from cilia.lifecycle import supervise
+from cilia.pace import in_steps
+from services.mesh.config import Config
+from services.mesh.imports.admission import Admission, Rows
+from services.mesh.imports.bounds import Bounds
+from services.mesh.imports.dial import Dialler
+from services.mesh.imports.follower import Dial, Follower, News
+from services.mesh.imports.inbox import Inbox
+from services.mesh.imports.metrics import Counters
+from services.mesh.imports.node_addresses import NodeAddresses
+from services.mesh.imports.proof import Step
+from services.mesh.imports.quota import READ, Allowance, Quota, most_held_bytes
+from services.mesh.imports.rows import Kind, as_exported, kind_of, unknown_pod
+from services.mesh.imports.store import Store
+from services.mesh.imports.timers import TICK_SECONDS, Timers
+
+log = logging.getLogger(__name__)
+
+MOST_REFUSALS: Final = 10
+"""Refused rows that a report names."""
+JUDGEMENT_BYTES: Final = 20
+"""Bytes of the allowance that it costs to judge a row: one change may put many in question."""
+UNREAD: Final = "its export has not been read yet"
+_FORGOTTEN: Final = (Kind.ENDPOINTS, Kind.BACKENDS)
+
+
+@dataclass(frozen=True, slots=True)
+class Commons:
+    """Things that all importers share.
+
+    Attributes:
+        lists: Turns at reading a page of a list.
+        dial: Returns how to connect, given the way that the connection describes.
+    """
+
+    config: Config
+    addresses: NodeAddresses
+    lists: asyncio.Semaphore
+    dial: Callable[[Dialler], Dial]
+
+
+class Importer:
+    """Import of one remote cluster, for as long as its connection and its bounds are the same."""
+
+    def __init__(self, remote: Remote, bounds: Bounds, *, store: Store, commons: Commons, counters: Counters) -> None:
+        config = commons.config
+        self.bounds = bounds
+        self._remote = remote
+        self._store = store
+        self._commons = commons
+        self._counters = counters
+        self._admission = Admission(bounds, Quota(config), commons.addresses)
+        self._allowance = Allowance(config.most_bytes_per_second, 2 * config.most_bytes)
+        self._inbox = Inbox(most_held_bytes(config))
+        self._timers = Timers(remote, Standing(), config.silent_seconds)
+        self._news = News()
+        self._dialler = Dialler(remote, None)
+        self._expires_ns = 0
+        self._unwritten: Rows = {}
+        self._wholes_written = 0
+
+    def report(self) -> RemoteReport:
+        """Tell how the remote cluster is."""
+        timers, admission = self._timers, self._admission
+        refusals = admission.refusals(MOST_REFUSALS)
+        counts, refused = admission.counts, len(admission.refused)
+        return RemoteReport(
+            self._remote, timers.standing, counts, timers.age_seconds, refused, refusals, self._expires_ns
+        )
+
+    def suspect(self, address: int) -> None:
+        """Have the rows judged again that depend on a node's address."""
+        if self._admission.suspect(address):
+            self._inbox.wakeup.set()
+
+    def close(self) -> None:
+        """Give the addresses of its nodes back."""
+        self._admission.close()
+
+    async def open(self) -> None:
+        """Read the standing, and claim the addresses of the stored nodes before any other runs.
+
+        Raises:
+            Unavailable: Our etcd doesn't answer.
+        """
+        standing, secret = await self._store.open()
+        self._timers = Timers(self._remote, standing, self._commons.config.silent_seconds)
+        self._dialler = Dialler(self._remote, secret)
+        self._expires_ns = self._dialler.expires_ns()
+        if standing.reach is Reach.REFUSED:
+            self._news.contradiction = standing.reason
+        self._news.trouble = standing.reason or UNREAD
+        await self._recall([Kind.NODES])
+
+    async def run(self) -> None:
+        """Import until cancelled.
+
+        Raises:
+            Unavailable: Our etcd doesn't answer the first reads.
+        """
+        await self._recall([Kind.IDENTITIES, Kind.ENDPOINTS, Kind.BACKENDS])
+        config = self._commons.config
+        follower = Follower(
+            bounds=self.bounds,
+            dial=self._commons.dial(self._dialler),
+            inbox=self._inbox,
+            news=self._news,
+            lists=self._commons.lists,
+            counters=self._counters,
+            most_bytes=most_held_bytes(config),
+            allowance=Allowance(READ * config.most_bytes_per_second, 2 * most_held_bytes(config)),
+        )
+        loops = {"rows": lambda: self._keep_rows(follower), "timers": self._keep_time, "follower": follower.run}
+        await supervise(loops, stop=asyncio.Event())
+
+    async def _recall(self, kinds: Iterable[Kind]) -> None:
+        """Offer stored rows to the admission, and note how they differ from what it admits."""
+        stored, cluster = await self._store.read(kinds), self.bounds.membership.name
+        unknown, labels = unknown_pod(self.bounds)
+        if Kind.IDENTITIES in kinds and stored.pop(unknown, None) != labels:
+            self._unwritten[unknown] = labels
+        offered = {key: as_exported(cluster, key, value) for key, value in stored.items()}
+        admitted = await in_steps(self._admission.take(offered))
+        wanted = dict.fromkeys(stored) | admitted
+        self._unwritten |= {key: value for key, value in wanted.items() if value != stored.get(key, b"")}
+
+    async def _keep_rows(self, follower: Follower) -> None:
+        """Write each step at once, and all that have piled up meanwhile together."""
+        await self._store.write(self._unwritten)
+        self._unwritten, room, was_forgotten = {}, self._store.room, False
+        while True:
+            if not self._inbox:
+                await self._inbox.wakeup.wait()
+            is_forgotten = self._timers.is_forgotten and not self._news.has_pulsed
+            if is_forgotten and not was_forgotten:
+                follower.start_over()
+                step = Step(rows={key: None for key in self._admission.offered if kind_of(key) in _FORGOTTEN})
+            else:
+                step = self._inbox.take(room.operations, room.size_bytes)
+            was_forgotten = is_forgotten
+            await self._apply(step)
+            if step.rows and self._admission.held_bytes > follower.most_bytes:
+                follower.start_over()  # the list says whether it is still too large
+
+    async def _apply(self, step: Step) -> None:
+        admission, wholes, judged = self._admission, self._news.wholes, self._admission.judged
+        rows = dict.fromkeys(admission.offered) | step.rows if step.is_whole else step.rows
+        changes = await in_steps(admission.take(rows))
+        await self._store.write(changes)
+        self._counters.changes += len(changes)
+        self._wholes_written = wholes
+        cost = sum(len(key) + len(value or b"") for key, value in changes.items())
+        cost += (admission.judged - judged) * JUDGEMENT_BYTES
+        waited = await self._allowance.spend(cost)
+        self._counters.throttled_seconds += waited
+
+    async def _keep_time(self) -> None:
+        clock, timers, news = asyncio.get_running_loop().time, self._timers, self._news
+        then = clock()
+        while True:
+            former, was_forgotten, now = timers.standing, timers.is_forgotten, clock()
+            # Only a cluster whose rows are stored becomes ready, so that people may wait for that.
+            has_pulsed = news.has_pulsed and (former.reach is Reach.READY or self._wholes_written == news.wholes)
+            news.has_pulsed &= not has_pulsed
+            timers.tick(
+                now - then,
+                has_pulsed=has_pulsed,
+                contradiction=news.contradiction,
+                trouble=news.trouble,
+                now_ns=time.time_ns(),
+            )
+            then = now
+            if timers.standing.reach is not former.reach:
+                log.info("cluster %s is %s now", self.bounds.membership.name, timers.standing.reach)
+            if timers.is_forgotten or was_forgotten:
+                self._inbox.wakeup.set()
+            await (self._store.remove() if timers.has_left else self._store.write_standing(timers.standing))
+            await asyncio.sleep(TICK_SECONDS)

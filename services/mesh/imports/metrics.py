@@ -1,0 +1,53 @@
+"""Metrics of the imports, by remote cluster; only the elected replica has any."""
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+
+from cilia.contracts.mesh import Reach
+from cilia.contracts.mesh_service import RemoteReport
+from cilia.metrics import Metrics, Series
+from services.mesh.imports.rows import Kind
+
+
+@dataclass(slots=True)
+class Counters:
+    """Events of one remote cluster."""
+
+    failures: int = 0
+    lists: int = 0
+    changes: int = 0
+    throttled_seconds: float = 0.0
+
+
+def measure_imports(
+    metrics: Metrics, reports: Callable[[], Iterable[RemoteReport]], counters: Mapping[str, Counters]
+) -> None:
+    """Show how each remote cluster is."""
+
+    def reported(read: Callable[[RemoteReport], float | None]) -> Callable[[], Series]:
+        return lambda: [(_labels(each), value) for each in reports() if (value := read(each)) is not None]
+
+    def counted(field: str) -> Callable[[], Series]:
+        return lambda: [({"target_cluster": name}, getattr(each, field)) for name, each in counters.items()]
+
+    def rows() -> Series:
+        return [
+            ({**_labels(each), "kind": kind.value}, getattr(each.counts, kind)) for each in reports() for kind in Kind
+        ]
+
+    is_ready = reported(lambda each: each.standing.reach is Reach.READY)
+    metrics.gauges("cilia_mesh_remote_ready", "1 while a remote cluster's export is followed and has a pulse", is_ready)
+    age = reported(lambda each: each.age_seconds)
+    metrics.gauges("cilia_mesh_remote_age_seconds", "time since a remote cluster's last pulse", age)
+    metrics.gauges("cilia_mesh_remote_rows", "rows of a remote cluster that are admitted", rows)
+    refused = reported(lambda each: each.refused)
+    metrics.gauges("cilia_mesh_remote_refused_rows", "rows of a remote cluster that are refused", refused)
+    metrics.counters("cilia_mesh_remote_failures_total", "connections that failed or broke", counted("failures"))
+    metrics.counters("cilia_mesh_remote_lists_total", "times that a whole export was read", counted("lists"))
+    metrics.counters("cilia_mesh_remote_changes_total", "imported rows written or removed", counted("changes"))
+    waited = counted("throttled_seconds")
+    metrics.counters("cilia_mesh_remote_throttled_seconds_total", "time that changes waited for their limit", waited)
+
+
+def _labels(report: RemoteReport) -> dict[str, str]:
+    return {"target_cluster": report.remote.membership.name}

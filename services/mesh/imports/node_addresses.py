@@ -1,0 +1,45 @@
+"""Addresses of the nodes of all clusters, which may share a network: each is one cluster's. Pure.
+
+Ours always wins; of two remote clusters, that which had it first.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Set
+
+
+class NodeAddresses:
+    """Owners of nodes' addresses.
+
+    Args:
+        on_change: Told of each address that has become ours, or free.
+    """
+
+    def __init__(self, on_change: Callable[[int], None]) -> None:
+        self._on_change = on_change
+        self._ours: Set[int] = frozenset()
+        self._owners: dict[int, str] = {}
+        self._claims: Counter[int] = Counter()
+
+    def set_ours(self, addresses: Set[int]) -> None:
+        """Take the addresses of our own nodes."""
+        changed, self._ours = self._ours ^ addresses, addresses
+        for address in changed:
+            self._on_change(address)
+
+    def is_contested(self, cluster: str, address: int) -> bool:
+        """Tell whether an address is of another than this remote cluster."""
+        return address in self._ours or self._owners.get(address, cluster) != cluster
+
+    def claim(self, cluster: str, addresses: Iterable[int]) -> None:
+        """Give uncontested addresses to a cluster, until each claim is released."""
+        for address in addresses:
+            self._owners[address] = cluster
+            self._claims[address] += 1
+
+    def release(self, addresses: Iterable[int]) -> None:
+        """End one claim to each address."""
+        for address in addresses:
+            self._claims[address] -= 1
+            if not self._claims[address]:
+                del self._claims[address], self._owners[address]
+                self._on_change(address)

@@ -1,0 +1,93 @@
+"""Proof of an export: nothing of it counts until a pulse says that it is whole. Pure.
+
+A list may be of an etcd that was emptied or restored, and whose exporter isn't done yet; the pulse
+in it may be the backup's. So all is held back until a pulse is *written*, and then passes as one
+step: no valid row vanishes meanwhile, and none of a backup overrides a newer one.
+"""
+
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from cilia.contracts.mesh import Pulse
+from cilia.errors import Failure
+from services.mesh.imports.admission import Rows
+from services.mesh.imports.bounds import Bounds
+from services.mesh.imports.quota import weight
+from services.mesh.imports.rows import MOST_VALUE_BYTES, OVERSIZED
+
+MEMBERSHIP: Final = "membership"
+PULSE: Final = "pulse"
+
+
+class Overflow(Failure):
+    """An export takes more memory than one may."""
+
+    def __init__(self, most_bytes: int) -> None:
+        super().__init__(f"its export takes more than {most_bytes:,} bytes here; raise mesh's setting most_bytes")
+
+
+@dataclass(slots=True)
+class Step:
+    """Changes that lead from one revision of an export to another."""
+
+    is_whole: bool = False
+    """All rows that aren't among them are gone."""
+    rows: Rows = field(default_factory=dict)
+    held_bytes: int = 0
+
+    def add(self, key: str, value: bytes | None) -> None:
+        """Add a later change."""
+        if key in self.rows:
+            self.held_bytes -= weight(key, self.rows.pop(key))
+        if value is not None or not self.is_whole:
+            self.rows[key] = value
+            self.held_bytes += weight(key, value)
+
+
+class Proof:
+    """Reader of an export, from its list on."""
+
+    def __init__(self, bounds: Bounds, most_bytes: int) -> None:
+        self._bounds = bounds
+        self._most_bytes = most_bytes
+        self._step = Step(is_whole=True)
+        self._has_membership = self._has_pulsed = self._is_proven = False
+        self.contradiction = ""
+        """Claim of its membership that it wasn't connected with."""
+
+    def add(self, key: str, value: bytes | None, *, is_listed: bool = False) -> None:
+        """Take a row of the list, or a change since.
+
+        Raises:
+            Overflow: Too much is held back.
+        """
+        if value is not None and len(value) > MOST_VALUE_BYTES:
+            value = OVERSIZED
+        if key == MEMBERSHIP:
+            self._has_membership = value is not None
+            self.contradiction = "" if value is None else self._bounds.contradiction(value)
+        elif key == PULSE:
+            self._has_pulsed = self._is_proven = not is_listed and _is_pulse(value)
+        else:
+            self._step.add(key, value)
+            if self._step.held_bytes > self._most_bytes:
+                raise Overflow(self._most_bytes)
+
+    def end_revision(self) -> tuple[Step | None, bool]:
+        """Return what counts now, if anything does, and whether a pulse has proven it current."""
+        self._is_proven &= self._has_membership and not self.contradiction
+        has_pulsed, self._has_pulsed = self._has_pulsed and self._is_proven, False
+        if not self._is_proven or not (self._step.rows or self._step.is_whole):
+            return None, has_pulsed
+        step, self._step = self._step, Step()
+        return step, has_pulsed
+
+
+def _is_pulse(value: bytes | None) -> bool:
+    try:
+        msgspec.json.decode(value or b"", type=Pulse)
+    except (ValueError, RecursionError):
+        return False
+    return True

@@ -1,0 +1,167 @@
+"""Imports of the elected replica: one importer for each connection, begun and ended with it.
+
+A connection that is written anew has a new importer. So has each after a restore of our etcd, since
+all revisions are others then: it finds out what was lost, as a new leader does.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import ip_address
+from typing import Final
+
+from cilia.cancellation import end
+from cilia.contracts.keys import Keys
+from cilia.contracts.mesh_service import RemoteReport
+from cilia.contracts.tables import Node
+from cilia.kvstore import Compare, Etcd, Txn, absent, unchanged
+from cilia.metrics import Metrics
+from services.mesh.cache import Connection, MeshCache
+from services.mesh.config import Config
+from services.mesh.imports.bounds import Bounds
+from services.mesh.imports.dial import Dialler
+from services.mesh.imports.follower import Dial
+from services.mesh.imports.importer import Commons, Importer
+from services.mesh.imports.metrics import Counters, measure_imports
+from services.mesh.imports.networks import number_of
+from services.mesh.imports.node_addresses import NodeAddresses
+from services.mesh.imports.store import Store
+from services.mesh.removal import imported_prefixes, remove_remote
+
+MOST_LISTS: Final = 8
+"""Pages of lists that are read at once, of all remote clusters together."""
+LOOK_SECONDS: Final = 0.25
+
+
+@dataclass(slots=True)
+class _Import:
+    connection: Connection
+    importer: Importer
+    task: "asyncio.Task[None] | None" = None
+
+
+class Imports:
+    """Importers of all connections.
+
+    Args:
+        office: Condition that this replica leads.
+        dial: Returns how to connect, given the way that a connection describes.
+    """
+
+    def __init__(
+        self,
+        *,
+        etcd: Etcd,
+        keys: Keys,
+        config: Config,
+        cache: MeshCache,
+        office: Compare,
+        dial: Callable[[Dialler], Dial] = lambda dialler: dialler,
+    ) -> None:
+        self._etcd = etcd
+        self._keys = keys
+        self._cache = cache
+        self._office = office
+        self._commons = Commons(config, NodeAddresses(self._suspect), asyncio.Semaphore(MOST_LISTS), dial)
+        self._imports: dict[str, _Import] = {}
+        self._counters: dict[str, Counters] = {}
+
+    def reports(self) -> tuple[RemoteReport, ...]:
+        """Tell how each remote cluster is; of none, unless this replica leads."""
+        return tuple(each.importer.report() for _, each in sorted(self._imports.items()))
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show how each remote cluster is."""
+        measure_imports(metrics, self.reports, self._counters)
+
+    async def run(self) -> None:
+        """Import until cancelled.
+
+        Raises:
+            Unavailable: Our etcd doesn't answer a read.
+        """
+        cache, seen = self._cache, None
+        pruned_for: set[object] | None = None
+        try:
+            while True:
+                state = (dict(cache.remotes), cache.membership, tuple(cache.nodes.values()), self._etcd.history)
+                if state != seen:
+                    seen = state
+                    await self._arrange(state[0])
+                    owners = {self._etcd.history, *state[0]}
+                    if pruned_for is None or pruned_for - owners:
+                        await self._prune()
+                    pruned_for = owners
+                    continue
+                for each in self._imports.values():
+                    if each.task is not None and each.task.done():
+                        await each.task
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(LOOK_SECONDS):
+                        await cache.changed.wait()
+        finally:
+            ended, self._imports = self._imports, {}
+            self._counters.clear()
+            try:
+                await end(*(each.task for each in ended.values() if each.task))
+            finally:
+                for each in ended.values():
+                    each.importer.close()
+
+    async def _arrange(self, connections: dict[str, Connection]) -> None:
+        """Have an importer run for each connection; none until all have claimed their nodes."""
+        nodes, ours = tuple(self._cache.nodes.values()), self._cache.membership
+        self._commons.addresses.set_ours(frozenset(_addresses(nodes)))
+        for name in sorted(self._imports.keys() - connections.keys()):
+            await self._replace(name, None)
+        for name, connection in sorted(connections.items()):
+            blocks = (block for node in nodes for block in node.pod_cidrs)
+            bounds, former = Bounds.of(connection.remote.membership, ours, blocks), self._imports.get(name)
+            if former is None or (former.connection, former.importer.bounds) != (connection, bounds):
+                await self._replace(name, _Import(connection, self._importer(name, connection, bounds)))
+        for name, each in self._imports.items():
+            each.task = each.task or asyncio.create_task(each.importer.run(), name=f"import of {name}")
+
+    def _importer(self, name: str, connection: Connection, bounds: Bounds) -> Importer:
+        conditions = self._office, unchanged(self._keys.remotes + name, connection.revision)
+        store, counters = Store(self._etcd, self._keys, name, conditions), self._counters.setdefault(name, Counters())
+        return Importer(connection.remote, bounds, store=store, commons=self._commons, counters=counters)
+
+    async def _replace(self, name: str, successor: _Import | None) -> None:
+        """End an import; its successor has the addresses of its nodes before anybody else could."""
+        former = self._imports.get(name)
+        if former is not None and former.task is not None:
+            await end(former.task)
+        if successor is None:
+            del self._imports[name], self._counters[name]
+        else:
+            self._imports[name] = successor
+        try:
+            if successor is not None:
+                await successor.importer.open()
+        finally:
+            if former is not None:
+                former.importer.close()
+
+    async def _prune(self) -> None:
+        """Remove what is stored of clusters without a connection: a restore may leave that."""
+        keys, names = self._keys, set[str]()
+        for prefix in imported_prefixes(keys):
+            names.update(await self._etcd.children(prefix))
+        for prefix in (keys.standings, keys.secrets):
+            records, _ = await self._etcd.range(prefix, keys_only=True)
+            names.update(record.key.removeprefix(prefix) for record in records)
+        for name in sorted(names - self._imports.keys()):
+            await self._etcd.txn(Txn((self._office, absent(keys.remotes + name)), remove_remote(keys, name)))
+
+    def _suspect(self, address: int) -> None:
+        for each in self._imports.values():
+            each.importer.suspect(address)
+
+
+def _addresses(nodes: Iterable[Node]) -> Iterator[int]:
+    for node in nodes:
+        for address in filter(None, (node.ipv4, node.ipv6, *node.addresses)):
+            with suppress(ValueError):  # no remote cluster's row has one such
+                yield number_of(str(ip_address(address)) if ":" in address else address)

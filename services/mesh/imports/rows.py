@@ -1,0 +1,256 @@
+"""Rows of an export, each checked by itself and rewritten to our names. Pure.
+
+What is stored is encoded anew from the fields that were checked: none of a stranger's bytes pass.
+"""
+
+import re
+import sys
+from collections.abc import Callable, Mapping
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from cilia.balancing.fields import MOST_WEIGHT
+from cilia.contracts.ids import NodeName
+from cilia.contracts.labels import CLUSTER, DEFAULT_SOURCE, NAMED_PORT, Label, canonical, parse_labels
+from cilia.contracts.mesh import SharedBackend, remote_node
+from cilia.contracts.names import is_label, is_subdomain
+from cilia.contracts.tables import Endpoint, Node
+from services.mesh.imports.bounds import ADVICE, Bounds, shown
+from services.mesh.imports.networks import Span, number_of
+
+MOST_VALUE_BYTES: Final = 32_768
+MOST_ADDRESSES: Final = 16
+"""Further addresses of a node that are imported."""
+MOST_PORTS: Final = 256
+LEAST_BLOCK: Final = 4
+"""Addresses of the smallest block: its network's, the gateway's, and some pods'."""
+OVERSIZED: Final = b"\0"
+"""Value that is kept in place of one that is too large."""
+POD_SOURCES: Final = frozenset({DEFAULT_SOURCE, "container", NAMED_PORT})
+
+_NUMBER: Final = re.compile(r"[1-9][0-9]{0,9}")
+_PORT_LABEL: Final = re.compile(r"[-a-zA-Z0-9]{1,63}/[-A-Z0-9]{1,63}/([1-9][0-9]{0,4})")
+_ZONE: Final = re.compile(r"[-_.a-zA-Z0-9]{0,63}")
+_ROUTING: Final = re.compile(r"(native|vxlan:[0-9]{1,5})?")
+_NODE: Final = msgspec.json.Decoder(Node)
+_ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
+_BACKEND: Final = msgspec.json.Decoder(SharedBackend)
+
+
+class Kind(StrEnum):
+    """Kind of a row, and the first part of its key; rows depend on those of former kinds."""
+
+    NODES = "nodes"
+    IDENTITIES = "identities"
+    ENDPOINTS = "endpoints"
+    BACKENDS = "backends"
+
+
+KINDS: Final[Mapping[str, Kind]] = {kind.value: kind for kind in Kind}
+
+
+def kind_of(key: str) -> Kind | None:
+    """Return the kind of a row; None: this version knows none such."""
+    return KINDS.get(key.partition("/")[0])
+
+
+class Candidate(msgspec.Struct, frozen=True, gc=False):
+    """Row that is within its cluster's bounds; whether it is admitted depends on others."""
+
+    value: bytes
+    """Value to store."""
+    needs: tuple[str, ...] = ()
+    """Keys of the rows that it refers to: of an endpoint, its node and its identity."""
+    addresses: tuple[int, ...] = ()
+    """Addresses of a node or an endpoint; of a backend, that which one of its nodes must have."""
+    blocks: tuple[Span, ...] = ()
+
+
+class Refusal(NamedTuple):
+    """Reason why a row isn't admitted."""
+
+    reason: str
+
+
+class _Bad(ValueError):
+    """Error of a field."""
+
+    def __init__(self, field: str, value: object, reason: str) -> None:
+        super().__init__(f"{field} {shown(value)!r} {reason}")
+
+
+def read_row(bounds: Bounds, key: str, value: bytes) -> Candidate | Refusal:
+    """Check a row of a known kind against its cluster's bounds."""
+    kind, _, name = key.partition("/")
+    if value == OVERSIZED or len(value) > MOST_VALUE_BYTES:
+        return Refusal(f"its value has more than {MOST_VALUE_BYTES:,} bytes")
+    try:
+        return _READERS[kind](bounds, name, value)
+    except _Bad as error:
+        return Refusal(str(error))
+    except (ValueError, RecursionError) as error:
+        return Refusal(f"it can't be read ({shown(error)})")
+
+
+def unknown_pod(bounds: Bounds) -> tuple[str, bytes]:
+    """Return key and value of the identity of a cluster's unknown pods."""
+    key = f"{Kind.IDENTITIES}/{bounds.membership.numbering.unknown_pod}"
+    return key, canonical([_cluster_label(bounds)]).encode()
+
+
+def as_exported(cluster: str, key: str, stored: bytes) -> bytes:
+    """Return a value that :func:`read_row` turns into a stored one."""
+    ours = f'["{cluster}/'.encode()  # nodes and endpoints are arrays that begin with the node's name
+    return b'["' + stored[len(ours) :] if kind_of(key) is not Kind.IDENTITIES and stored.startswith(ours) else stored
+
+
+def without_addresses(node: Candidate, contested: Callable[[int], bool]) -> Candidate | Refusal:
+    """Return a node without those further addresses that are others', such as that of a bridge
+    which all machines have; refuse it if one of its two own is.
+    """
+    row = _NODE.decode(node.value)
+    for field, address in (("ipv4", row.ipv4), ("ipv6", row.ipv6)):
+        if address and contested(number_of(address)):
+            return Refusal(f"{field} {address!r} is the address of a node of another cluster")
+    row = replace(row, addresses=tuple(each for each in row.addresses if not contested(number_of(each))))
+    addresses = tuple(each for each in node.addresses if not contested(each))
+    return replace(node, value=msgspec.json.encode(row), addresses=addresses)
+
+
+def _node(bounds: Bounds, name: str, value: bytes) -> Candidate:
+    row = _NODE.decode(value)
+    _require(row.name == name and is_label(name), "name", row.name, "is no name of a node, or not that of its key")
+    fits = _ROUTING.fullmatch(row.routing) and (row.routing in ("", bounds.routing) or not bounds.routing)
+    _require(fits, "routing", row.routing, f"is not that of the mesh, {bounds.routing or 'native or vxlan'}")
+    own = _pair(row.ipv4, row.ipv6)
+    _require(row.ipv4, "ipv4", "", "is no address")
+    for field, address, number in own:
+        _require(_is_for_nodes(bounds, number), field, address, f"is outside of its node networks; {ADVICE}")
+    further = {each: _number("addresses", each) for each in row.addresses}
+    kept = [each for each, number in further.items() if _is_for_nodes(bounds, number)][:MOST_ADDRESSES]
+    blocks = tuple(_block(bounds, each) for each in row.pod_cidrs)
+    _require(len(set(blocks)) == len(blocks), "pod_cidrs", row.pod_cidrs, "name a block twice")
+    ours = Node(_our_name(bounds, name), row.ipv4, row.ipv6, (), row.pod_cidrs, tuple(kept), routing=row.routing)
+    addresses = {*(number for _, _, number in own), *(further[each] for each in kept)}
+    return Candidate(msgspec.json.encode(ours), (), tuple(sorted(addresses)), blocks)
+
+
+def _block(bounds: Bounds, block: str) -> Span:
+    address, _, length = block.partition("/")
+    _require(_NUMBER.fullmatch(length), "block", block, "has no length")
+    _number("block", address)
+    span = Span.of(block)
+    _require(span.last - span.first + 1 >= LEAST_BLOCK, "block", block, "has no room for pods")
+    _require(bounds.pods.holds(*span), "block", block, f"is outside of its pod networks; {ADVICE}")
+    _require(not bounds.ours.overlaps(*span), "block", block, "overlaps a block of one of our nodes")
+    return span
+
+
+def _identity(bounds: Bounds, name: str, value: bytes) -> Candidate:
+    numbers = bounds.membership.numbering.numbers
+    is_its = _NUMBER.fullmatch(name) and int(name) in numbers
+    _require(is_its, "identity", name, f"is none of its numbers, {numbers.start} to {numbers[-1]}")
+    cluster = _cluster_label(bounds)
+    labels = parse_labels(filter(None, value.decode().split(";"))) - {cluster}
+    _require(labels, "labels", "", "are none")
+    for label in sorted(labels):
+        _require(label.source in POD_SOURCES and ":" not in label.key, "label", label, "is none of a pod")
+        _require(label.key != CLUSTER, "label", label, "names a cluster")
+        if label.source == NAMED_PORT:
+            port = _PORT_LABEL.fullmatch(label.key)
+            _require(port and _is_port(int(port[1])) and not label.value, "label", label, "names no port")
+    stored = canonical(parse_labels(map(str, (*labels, cluster)))).encode()  # the limits hold with our label
+    _require(len(stored) <= MOST_VALUE_BYTES, "labels", value, f"have more than {MOST_VALUE_BYTES:,} bytes")
+    return Candidate(stored)
+
+
+def _endpoint(bounds: Bounds, name: str, value: bytes) -> Candidate:
+    row = _ENDPOINT.decode(value)
+    _require(name == f"{row.node}/{row.id}", "node and id", f"{row.node}/{row.id}", "are not those of its key")
+    _require(is_label(row.node), "node", row.node, "is no name of a node")
+    _require(1 <= row.id <= 0xFFFF, "id", row.id, "is not 1 to 65535")
+    _require(int(row.identity) in bounds.membership.numbering.numbers, "identity", row.identity, "is not its own")
+    _require(not row.namespace or is_label(row.namespace), "namespace", row.namespace, "is no name")
+    _require(not row.name or is_subdomain(row.name), "name", row.name, "is no name")
+    _require(len(row.named_ports) <= MOST_PORTS, "named_ports", len(row.named_ports), f"are over {MOST_PORTS}")
+    for port in row.named_ports:
+        is_named = is_label(port[0].lower()) and is_label(port[1].lower()) and (port[0] + port[1]).isascii()
+        _require(is_named and _is_port(port[2]), "named port", port, "is none")
+    own = _pair(row.ipv4, row.ipv6)
+    _require(own, "ipv4", "", "is no address")
+    for field, address, number in own:
+        _require(bounds.pods.holds(number, number), field, address, f"is outside of its pod networks; {ADVICE}")
+    needs = sys.intern(f"{Kind.NODES}/{row.node}"), sys.intern(f"{Kind.IDENTITIES}/{row.identity}")
+    ours = replace(row, node=_our_name(bounds, row.node))
+    return Candidate(msgspec.json.encode(ours), needs, tuple(number for _, _, number in own))
+
+
+def _backend(bounds: Bounds, name: str, value: bytes) -> Candidate:
+    row = _BACKEND.decode(value)
+    claimed = f"{row.service}/{row.address}"
+    _require(name == claimed, "service and address", claimed, "are not those of its key")
+    namespace, _, service = row.service.partition("/")
+    _require(is_label(namespace) and is_subdomain(service), "service", row.service, "is no namespace and name")
+    _require(0 <= row.weight <= MOST_WEIGHT, "weight", row.weight, f"is not 0 to {MOST_WEIGHT}")
+    _require(len(row.ports) <= MOST_PORTS, "ports", len(row.ports), f"are over {MOST_PORTS}")
+    for port in row.ports:
+        _require(
+            (not port[0] or is_label(port[0])) and 0 < port[1] < 256 and _is_port(port[2]), "port", port, "is none"
+        )
+    node = row.node.removeprefix(f"{bounds.membership.name}/")
+    _require(not node or is_subdomain(node), "node", row.node, "is no name of a node")
+    _require(_ZONE.fullmatch(row.zone), "zone", row.zone, "is no name")
+    _require(not row.pod or all(map(is_subdomain, row.pod.split("/", 1))), "pod", row.pod, "is no name")
+    number = _number("address", row.address)
+    is_pod = bounds.pods.holds(number, number)
+    _require(is_pod or _is_for_nodes(bounds, number), "address", row.address, f"is outside of its networks; {ADVICE}")
+    _require(not bounds.ours.holds(number, number), "address", row.address, "is in a block of one of our nodes")
+    ours = replace(row, node=node and _our_name(bounds, node))
+    return Candidate(msgspec.json.encode(ours), (), () if is_pod else (number,))
+
+
+_READERS: Final[Mapping[str, Callable[[Bounds, str, bytes], Candidate]]] = {
+    Kind.NODES: _node,
+    Kind.IDENTITIES: _identity,
+    Kind.ENDPOINTS: _endpoint,
+    Kind.BACKENDS: _backend,
+}
+
+
+def _require(holds: object, field: str, value: object, reason: str) -> None:
+    if not holds:
+        raise _Bad(field, value, reason)
+
+
+def _number(field: str, address: str) -> int:
+    try:
+        return number_of(address)
+    except ValueError as error:
+        raise _Bad(field, address, shown(error)) from None
+
+
+def _pair(ipv4: str, ipv6: str) -> list[tuple[str, str, int]]:
+    """Return field, text and number of those of a row's two addresses that it has."""
+    given = [(field, address) for field, address in (("ipv4", ipv4), ("ipv6", ipv6)) if address]
+    for field, address in given:
+        _require((":" in address) == (field == "ipv6"), field, address, "is no address of this family")
+    return [(field, address, _number(field, address)) for field, address in given]
+
+
+def _is_for_nodes(bounds: Bounds, number: int) -> bool:
+    return bounds.nodes.holds(number, number) and not bounds.ours.holds(number, number)
+
+
+def _is_port(number: int) -> bool:
+    return 1 <= number <= 0xFFFF
+
+
+def _our_name(bounds: Bounds, node: str) -> NodeName:
+    return remote_node(bounds.membership.name, node)
+
+
+def _cluster_label(bounds: Bounds) -> Label:
+    return Label(DEFAULT_SOURCE, CLUSTER, bounds.membership.name)

@@ -1,0 +1,152 @@
+"""Store of one remote cluster's rows and standing in our etcd.
+
+Each write is on three conditions: this replica leads, the connection is still the same, and the
+standing is. The last is a fence. After a write without an answer the standing is written again
+with the next, so that the lost one can't arrive later and undo what came after it.
+"""
+
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+from cilia.backoff import Backoff
+from cilia.contracts.keys import Keys
+from cilia.contracts.mesh import Standing
+from cilia.errors import Unavailable
+from cilia.kvstore import Compare, Etcd, Limits, Op, OutOfSpace, Txn, delete, get, get_prefix, put, unchanged
+from services.mesh.imports.admission import Rows
+from services.mesh.imports.rows import KINDS, Kind
+from services.mesh.removal import imported_prefixes, remove_remote
+
+log = logging.getLogger(__name__)
+
+FIRST_PAUSE_SECONDS: Final = 0.05
+LONGEST_PAUSE_SECONDS: Final = 1.0
+OPERATION_BYTES: Final = 256
+"""Bytes of an operation beside its row: our prefix, and protobuf's framing."""
+RESERVED_BYTES: Final = 4096
+"""Bytes of a transaction for its conditions and the standing."""
+_ORDER: Final = (Kind.IDENTITIES, Kind.NODES, Kind.ENDPOINTS, Kind.BACKENDS)
+
+
+def in_order(rows: Rows) -> list[tuple[str, bytes | None]]:
+    """Return changes so that no row refers to one that isn't there: what is needed is written
+    first, and removed last.
+    """
+    of_kind: dict[tuple[Kind, bool], list[tuple[str, bytes | None]]] = {}
+    for key, value in rows.items():
+        of_kind.setdefault((KINDS[key.partition("/")[0]], value is None), []).append((key, value))
+    order = [*((kind, False) for kind in _ORDER), *((kind, True) for kind in reversed(_ORDER))]
+    return [change for each in order for change in of_kind.get(each, ())]
+
+
+def transaction_room(limits: Limits) -> Limits:
+    """Return the room that one transaction has for rows."""
+    return Limits(limits.operations - 1, limits.size_bytes - RESERVED_BYTES)
+
+
+class Store:
+    """Rows and standing of one connection.
+
+    Args:
+        conditions: This replica leads, and the connection is unchanged.
+    """
+
+    def __init__(self, etcd: Etcd, keys: Keys, name: str, conditions: Sequence[Compare]) -> None:
+        self._etcd = etcd
+        self._keys = keys
+        self._name = name
+        self._conditions = conditions
+        self._prefixes = {
+            kind.value: f"{each}{name}/" for kind, each in zip(Kind, imported_prefixes(keys), strict=True)
+        }
+        self._standing_key = keys.standings + name
+        self._fence = 0
+        self._standing = Standing()
+        self.room = transaction_room(etcd.limits)
+
+    async def open(self) -> tuple[Standing, bytes | None]:
+        """Return the standing and the secret, once all that this process has sent is written.
+
+        Raises:
+            Unavailable: etcd doesn't answer.
+        """
+        secret = self._keys.secrets + self._name
+        barrier = get_prefix(self._prefixes[Kind.NODES], limit=1)  # a range overtakes no transaction
+        found = await self._etcd.txn(Txn((), (get(self._standing_key), get(secret), barrier)))
+        for record in found.records:
+            if record.key == self._standing_key:
+                self._fence = record.mod_revision
+                try:
+                    self._standing = msgspec.json.decode(record.value, type=Standing)
+                except ValueError as error:
+                    log.warning("%s is written anew: %s", record.key, error)
+        return self._standing, found.value(secret)
+
+    async def read(self, kinds: Iterable[Kind]) -> dict[str, bytes]:
+        """Return the stored rows of some kinds.
+
+        Raises:
+            Unavailable: etcd doesn't answer.
+        """
+        rows: dict[str, bytes] = {}
+        for kind in kinds:
+            records, _ = await self._etcd.range(self._prefixes[kind])
+            rows.update((f"{kind}/{each.key.removeprefix(self._prefixes[kind])}", each.value) for each in records)
+        return rows
+
+    async def write(self, rows: Rows) -> None:
+        """Store changes in order, in one transaction if they fit; as often as it takes."""
+        for operations in self._divide(in_order(rows)):
+            await self._commit(operations)
+
+    async def write_standing(self, standing: Standing) -> None:
+        """Store the standing, if it has changed."""
+        if standing != self._standing:
+            self._standing = standing
+            await self._commit((), with_standing=True)
+
+    async def remove(self) -> None:
+        """Try to remove the connection and all that is kept of it."""
+        try:
+            await self._etcd.txn(Txn(self._conditions, remove_remote(self._keys, self._name)))
+        except Unavailable as error:
+            log.warning("cluster %s is removed later: %s", self._name, error)
+
+    def _divide(self, changes: Iterable[tuple[str, bytes | None]]) -> Iterator[list[Op]]:
+        operations, size = list[Op](), 0
+        for key, value in changes:
+            cost = OPERATION_BYTES + len(key) + len(value or b"")
+            if operations and (len(operations) == self.room.operations or size + cost > self.room.size_bytes):
+                yield operations
+                operations, size = [], 0
+            kind, _, name = key.partition("/")
+            stored = self._prefixes[kind] + name
+            operations.append(delete(stored) if value is None else put(stored, value))
+            size += cost
+        if operations:
+            yield operations
+
+    async def _commit(self, operations: Sequence[Op], *, with_standing: bool = False) -> None:
+        """Carry operations out; without the office that is never, and this is soon cancelled."""
+        key, backoff = self._standing_key, Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        while True:
+            fence = self._fence
+            standing = [put(key, msgspec.json.encode(self._standing))] if with_standing else []
+            try:
+                txn = Txn((*self._conditions, unchanged(key, fence)), (*operations, *standing), (get(key),))
+                outcome = await self._etcd.txn(txn)
+            except Unavailable as error:
+                if not backoff.failures:
+                    log.warning("rows of cluster %s are written later: %s", self._name, error)
+                with_standing |= not isinstance(error, OutOfSpace)
+            else:
+                if outcome.succeeded:
+                    self._fence = outcome.revision if with_standing else self._fence
+                    return
+                self._fence = outcome.records[0].mod_revision if outcome.records else 0
+                if self._fence != fence:
+                    continue
+            await backoff.pause()

@@ -1,0 +1,90 @@
+"""Timers of a remote cluster, and the standing that follows from them. Pure.
+
+They count seconds that an elected replica has watched pass, and compare no clocks. The count is
+stored now and then, so that the next leader goes on from it: he is a little late, and never early.
+"""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.contracts.mesh import Reach, Remote, Standing
+
+TICK_SECONDS: Final = 0.25
+LONGEST_TICK_SECONDS: Final = 1.0
+"""Time of one tick that counts: beyond it we were paused, and have not listened."""
+LEAST_NOTE_SECONDS: Final = 2.0
+NOTE_PART: Final = 0.1
+"""Growth of a count after which it is stored again: both so many seconds, and this part of it."""
+
+
+class Timers:
+    """Silence of a remote cluster, and the time since its disconnection.
+
+    Args:
+        silent_seconds: Silence after which a cluster is called silent.
+    """
+
+    def __init__(self, remote: Remote, standing: Standing, silent_seconds: float) -> None:
+        self._remote = remote
+        self._silent_seconds = silent_seconds
+        self._silence = standing.silent_seconds
+        self._left = standing.left_seconds if remote.leave_seconds else 0.0
+        self.standing = standing
+        """Standing to store."""
+
+    @property
+    def age_seconds(self) -> float | None:
+        """Time since the last pulse; None: there never was one."""
+        return self._silence if self.standing.has_been_ready else None
+
+    @property
+    def is_forgotten(self) -> bool:
+        """True while its pods and backends are to be forgotten."""
+        return self._is_over(self._remote.forget_seconds, self.standing.reach)
+
+    @property
+    def has_left(self) -> bool:
+        """True once all of it is to be removed."""
+        return 0 < self._remote.leave_seconds <= self._left
+
+    def tick(self, seconds: float, *, has_pulsed: bool, contradiction: str, trouble: str, now_ns: int) -> None:
+        """Let time pass.
+
+        Args:
+            has_pulsed: A pulse has come meanwhile.
+            contradiction: Claim of its membership that it wasn't connected with.
+            trouble: Reason to give if there are no pulses.
+        """
+        seconds, former = min(seconds, LONGEST_TICK_SECONDS), self.standing
+        self._silence = 0.0 if has_pulsed else self._silence + seconds
+        self._left += seconds if self._remote.leave_seconds else 0.0
+        reach = Reach.REFUSED if contradiction else self._reach(has_pulsed)
+        since_ns = now_ns - int(self._silence * 1e9) if reach is Reach.SILENT else now_ns
+        standing = replace(
+            former,
+            reach=reach,
+            reason="" if reach is Reach.READY else contradiction or trouble,
+            since_ns=former.since_ns if reach is former.reach and former.since_ns else since_ns,
+            is_draining=bool(self._remote.leave_seconds) or self._is_over(self._remote.drain_seconds, reach),
+            has_been_ready=former.has_been_ready or has_pulsed,
+        )
+        silence = self._silence if reach is not Reach.READY else 0.0
+        if (
+            standing != former
+            or _is_stale(former.silent_seconds, silence)
+            or _is_stale(former.left_seconds, self._left)
+        ):
+            self.standing = replace(standing, silent_seconds=silence, left_seconds=self._left)
+
+    def _reach(self, has_pulsed: bool) -> Reach:
+        if has_pulsed or (self.standing.reach is Reach.READY and self._silence < self._silent_seconds):
+            return Reach.READY
+        return Reach.SILENT if self.standing.has_been_ready else Reach.CONNECTING
+
+    def _is_over(self, seconds: float, reach: Reach) -> bool:
+        return reach is not Reach.READY and 0 < seconds <= self._silence
+
+
+def _is_stale(stored: float, counted: float) -> bool:
+    return counted < stored or counted - stored >= max(LEAST_NOTE_SECONDS, stored * NOTE_PART)
