@@ -83,7 +83,7 @@ class Etcd:
     async def pages(
         self, prefix: str, *, revision: int = 0, page: int = PAGE, keys_only: bool = False
     ) -> AsyncGenerator[tuple[list[Record], int], None]:
-        """Yield the same in pages, at least one; smaller ones where an answer would be too large."""
+        """Yield the same in pages, at least one; smaller ones if an answer would be too large."""
         start, end, base = prefix.encode(), prefix_end(prefix), self._base
         if 0 < revision <= base:
             raise Compacted(revision, base + 1)

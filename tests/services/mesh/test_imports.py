@@ -54,7 +54,7 @@ class Pair:
         await asyncio.to_thread(self.server.kill)
         shutil.rmtree(self.directory / "etcd")
         if data is not None:
-            data.rename(self.directory / "etcd")
+            shutil.move(data, self.directory / "etcd")
         await asyncio.to_thread(self.server.start)
         self.export.etcd.begin_history(0)
         self.export = Export(self.export.etcd)
