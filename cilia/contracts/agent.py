@@ -15,6 +15,8 @@ call                  arguments                    answer
 ``endpoint-relabel``  :class:`RelabelEndpoint`     :class:`LocalEndpoint`
 ``endpoint-label``    :class:`LabelEndpoint`       :class:`LocalEndpoint`
 ``endpoint-audit``    :class:`AuditEndpoint`       :class:`LocalEndpoint`
+``endpoint-``         :class:`EndpointReference`   :class:`~.messages.Empty`, once the pod has the
+``republish``         by its id                    identity that its labels have now, if it can
 ``endpoint-list``     :class:`~.messages.Empty`    :class:`LocalEndpoints`
 ``endpoint-get``      :class:`EndpointReference`   :class:`LocalEndpoint`
 ``endpoint-place``    :class:`EndpointReference`   :class:`~.kernel_drops.EndpointPlace`

@@ -174,6 +174,7 @@ def of_service(subjects: Subjects, service: str) -> Permissions:
             *own,
             subjects.request("identity", "prefixes"),
             subjects.request("ipam", "usage"),
+            subjects.request("policy", "known"),
             subjects.request("*", "certificate"),
             subjects.node(NodeName("*")),
             subjects.every("snapshot"),

@@ -25,6 +25,7 @@ from services.identity.config import Config
 from services.identity.gc import GCCounters, IdentityGC
 from services.identity.numbering import settle_numbering
 from services.identity.numbers import number_range
+from services.identity.renumbering import Renumbering
 from services.identity.requests import Requests
 from services.identity.survivors import survivors_of
 
@@ -34,10 +35,13 @@ async def run(config: Config) -> None:
     numbers = number_range(config.numbering, config.identities)
     label_filter = read_label_filter(config.labels)
     keys, metrics, collected = Keys(config.cluster), Metrics(), GCCounters()
-    cache = IdentityCache(keys)
+    cache = IdentityCache(keys, config.numbering)
     metrics.count("identity_gc", collected)
     text = "identities allocated in this cluster"
     metrics.gauges("cilium_identity", text, lambda: [({"type": "cluster_local"}, len(cache.identities))])
+    metrics.gauge(
+        "stray_identities", "identities of a former range that renumbering has left", lambda: len(cache.strays)
+    )
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election
         await settle_numbering(etcd, keys, config.numbering, config.former_numbering)
@@ -57,12 +61,13 @@ async def run(config: Config) -> None:
             steps_per_second=config.gc_per_second,
             counters=collected,
         )
+        renumbering = Renumbering(bus, pods, gc, lambda: election.leading, config.renumber_seconds)
         measure_unreadable(metrics, informer.unreadable)
         owner = Owner(
             resources=resources,
             publishers=tables,
             calls=requests.calls,
-            loops={"informer": informer.run, "gc": gc.run, "backfill": backfill.run},
+            loops={"informer": informer.run, "gc": gc.run, "backfill": backfill.run, "renumbering": renumbering.run},
             ready=informer.ready,
             metrics=metrics,
         )

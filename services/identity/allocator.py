@@ -6,6 +6,9 @@ Any number of replicas allocate at once. The cache of a replica, which may lag, 
     labels unknown      if no value/<labels>, no id/n:  put id/n, value/<labels>, the use
                         else the value that is there tells the number, or another has taken n
 
+A number of a former range counts as none: the labels get a twin, on condition that the value is
+still the former one (renumbering.py). No identity is made by a numbering that has been replaced.
+
 Whoever begins to use an identity removes the mark of garbage collection in the same transaction
 (gc_plan.py).
 
@@ -24,7 +27,7 @@ from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.keys import Keys
 from cilia.deadline import TooLate
 from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, Op, Txn, absent, delete, get, put, value_is
+from cilia.kvstore import Etcd, Op, Txn, absent, delete, get, put, unchanged, value_is
 from services.identity.cache import IdentityCache
 from services.identity.errors import IdentitiesExhausted, TooContended
 from services.identity.member import Member
@@ -57,6 +60,7 @@ class Allocator:
     keys: Keys
     cache: IdentityCache
     numbers: range
+    """Numbers by the settings; they yield to a numbering that another replica has stored since."""
     random: Random
     _recent: dict[str, Identity] = field(default_factory=dict)
     """Canonical labels -> number, the latest last, which the cache may not know yet."""
@@ -132,36 +136,41 @@ class Allocator:
         lost: set[Identity] = set()
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS, self.random.uniform)
         for _ in range(ATTEMPTS):
-            number = self._free_number(lost) if known is None else known
-            outcome = await self.etcd.txn(self._transaction(number, canonical, use, member, is_new=known is None))
+            number = self._free_number(lost) if known is None or self.cache.is_stray(known) else known
+            outcome = await self.etcd.txn(self._transaction(number, canonical, use, member, known=known))
             if outcome.succeeded:
                 if self.cache.number_of(canonical) != number:
                     self._remember(canonical, number)
                 return number, Revision(outcome.revision)
             if member is not None and member.learn(outcome):
                 continue
-            found = outcome.value(self.keys.identity_value(canonical))
-            if found is None and known is None:  # the labels are still free, so somebody took the number
+            value = outcome.value(self.keys.identity_value(canonical))
+            found = None if value is None else Identity(int(value))
+            if found == known:  # the labels are as we thought, so the number is taken, or out of range now
                 lost.add(number)
                 await backoff.pause()
-            known = None if found is None else Identity(int(found))
+            known = found
         raise TooContended(f"identity of {canonical}", ATTEMPTS)
 
     def _transaction(
-        self, number: Identity, canonical: str, use: Use | None, member: Member | None, *, is_new: bool
+        self, number: Identity, canonical: str, use: Use | None, member: Member | None, *, known: Identity | None
     ) -> Txn:
         master, value = self.keys.identity(number), self.keys.identity_value(canonical)
         unmark = delete(self.keys.identity_unused(number))
         begin_use = (unmark,) if use is None else (use(number), unmark)
         conditions = () if member is None else member.conditions
         reads = (get(value),) if member is None else (get(value), member.read)
-        if not is_new:
-            return Txn((value_is(value, str(number).encode()), *conditions), begin_use, reads)
+        as_known = absent(value) if known is None else value_is(value, str(known).encode())
+        if number == known:
+            return Txn((as_known, *conditions), begin_use, reads)
+        in_range = unchanged(self.keys.numbering, self.cache.numbering_revision)
         make = (put(master, canonical.encode()), put(value, str(number).encode()))
-        return Txn((absent(value), absent(master), *conditions), make + begin_use, reads)
+        return Txn((as_known, absent(master), in_range, *conditions), make + begin_use, reads)
 
     def _free_number(self, lost: set[Identity]) -> Identity:
-        number = pick_number(self.numbers, _AnyOf(self.cache.identities, lost), self.random)
+        is_outdated = self.cache.is_stray(self.numbers[0]) or self.cache.is_stray(self.numbers[-1])
+        numbers = self.cache.numbering.numbers if is_outdated else self.numbers
+        number = pick_number(numbers, _AnyOf(self.cache.identities, lost), self.random)
         if number is None:
-            raise IdentitiesExhausted(self.numbers)
+            raise IdentitiesExhausted(numbers)
         return number

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from cilia.contracts.identities import Numbering, node_range, prefix_range
+from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE, Numbering, node_range, prefix_range
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import from_canonical
@@ -34,6 +34,7 @@ from services.identity.address_labels import node_labels, node_prefixes, prefix_
 from services.identity.endpoints import EndpointIndex
 from services.identity.member import Blocks
 from services.identity.numbering import NUMBERING
+from services.identity.remote_identities import RemoteIdentities
 
 _ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
 _NODE: Final = msgspec.json.Decoder(Node)
@@ -44,10 +45,16 @@ Change = RowChange[Any, Any]
 
 
 class IdentityCache:
-    """Identities, who uses them, and which await deletion."""
+    """Identities, who uses them, and which await deletion.
 
-    def __init__(self, keys: Keys) -> None:
+    Args:
+        numbering: The one that holds until etcd tells one; None: the default.
+    """
+
+    def __init__(self, keys: Keys, numbering: Numbering | None = None) -> None:
         self._keys = keys
+        self.numbering = numbering or Numbering()
+        """Numbering that was stored last; it outlives the removal of its key."""
         self.prefixes = (
             keys.identities,
             keys.identity_refs,
@@ -68,10 +75,11 @@ class IdentityCache:
     def clear(self) -> None:
         """Forget everything; the whole state follows."""
         self.endpoints = EndpointIndex()
-        self.numbering: Numbering | None = None
-        """Numbering as it is stored; None: the cluster has always had the default."""
-        self._remote: dict[Identity, tuple[str, str]] = {}
-        """Identity of a remote cluster -> its key and canonical labels."""
+        self.numbering_revision = Revision(0)
+        """Revision of the numbering's key; 0: there is none."""
+        self.strays: set[Identity] = set()
+        """Identities of our pods that a former numbering gave."""
+        self._remote = RemoteIdentities()
         self._numbers: dict[str, Identity] = {}
         self._created: dict[Identity, Revision] = {}
         self._uses: dict[str, Identity] = {}
@@ -109,7 +117,11 @@ class IdentityCache:
 
     def labels_of(self, identity: Identity) -> str:
         """Return the canonical labels of an identity, ours or a remote cluster's; empty: none."""
-        return self._canonical.get(identity) or self._remote.get(identity, ("", ""))[1]
+        return self._canonical.get(identity) or self._remote.labels_of(identity)
+
+    def is_stray(self, identity: int) -> bool:
+        """Tell whether a number is for pods, and none that the cluster may allocate now."""
+        return FIRST_ALLOCATED <= identity < PREFIX_SCOPE and identity not in self.numbering.numbers
 
     def users(self, identity: Identity) -> int:
         """Count the endpoints and references that use an identity."""
@@ -158,7 +170,7 @@ class IdentityCache:
             self.blocks[row.name] = Blocks(revision, row.pod_cidrs)
             return self._put_node(key, node_labels(row.labels), node_prefixes(row))
         elif key == keys.numbering:
-            self.numbering = NUMBERING.decode(value)
+            self._put_numbering(NUMBERING.decode(value), revision)
         else:
             return self._put_remote(key, value, revision)
         return ()
@@ -186,7 +198,7 @@ class IdentityCache:
             self.blocks.pop(NodeName(key.removeprefix(keys.nodes)), None)
             return self._put_node(key, "", ())
         elif key == keys.numbering:
-            self.numbering = None
+            self.numbering_revision = Revision(0)
         else:
             return self._delete_remote(key)
         return ()
@@ -203,10 +215,8 @@ class IdentityCache:
                 raise ValueError(f"it is the row of {row.node}/{row.id}")
             return self.endpoints.put(row, revision)
         if key.startswith(self._keys.remote_identities):
-            identity, canonical = Identity(int(key.rpartition("/")[2])), value.decode()
-            change = RowChange(IDENTITIES, identity, identity_row(canonical))
-            self._remote[identity] = key, canonical
-            return () if identity in self._canonical else (change,)
+            from_canonical(canonical := value.decode())  # what can't be read is not kept
+            return (self._identity_change(self._remote.put(key, canonical)),)
         return ()
 
     def _delete_remote(self, key: str) -> tuple[Change, ...]:
@@ -214,11 +224,13 @@ class IdentityCache:
             named = _endpoint_key(key.removeprefix(self._keys.remote_endpoints))
             return self.endpoints.delete(named) if cluster_of(named.node) else ()
         if key.startswith(self._keys.remote_identities):
-            identity = Identity(int(key.rpartition("/")[2]))
-            if self._remote.get(identity, ("", ""))[0] == key:
-                del self._remote[identity]
-                return (self._identity_change(identity),)
+            return (self._identity_change(self._remote.delete(key)),)
         return ()
+
+    def _put_numbering(self, numbering: Numbering, revision: Revision) -> None:
+        self.numbering, self.numbering_revision = numbering, revision
+        self.strays = set(filter(self.is_stray, self._canonical))
+        self._numbers |= {labels: number for number, labels in self._canonical.items() if number not in self.strays}
 
     def _identity_change(self, identity: Identity) -> Change:
         canonical = self.labels_of(identity)
@@ -227,7 +239,11 @@ class IdentityCache:
     def _put_identity(self, identity: Identity, canonical: str, revision: Revision) -> tuple[Change, ...]:
         row = identity_row(canonical)
         self._canonical[identity] = canonical
-        self._numbers[canonical] = identity
+        if self.is_stray(identity):
+            self.strays.add(identity)
+            self._numbers.setdefault(canonical, identity)  # its twin comes first
+        else:
+            self._numbers[canonical] = identity
         self._created[identity] = revision
         return (RowChange(IDENTITIES, identity, row), *self._prefix_changes(identity))
 
@@ -235,6 +251,7 @@ class IdentityCache:
         prefixes = self._prefixes_of(identity)
         canonical = self._canonical.pop(identity, None)
         self._created.pop(identity, None)
+        self.strays.discard(identity)
         if canonical is not None and self._numbers.get(canonical) == identity:
             del self._numbers[canonical]
         return (self._identity_change(identity), *map(self._change_at, prefixes))

@@ -15,6 +15,8 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """Id that the cluster has had until now, if it is to get another."""
     former_cluster_id_bits: int = 8
     """Bits that its id has had until now, likewise."""
+    renumber_seconds: float = 3.0
+    """Time between rounds in which pods are moved from identities of a former range."""
     identities: str = ""
     """``first-last`` to allocate only a part of the cluster's range."""
     labels: tuple[str, ...] = ()
@@ -27,7 +29,7 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         OwnerConfig.__post_init__(self)
-        self.require_positive("gc_seconds", "gc_per_second")
+        self.require_positive("gc_seconds", "gc_per_second", "renumber_seconds")
 
     @property
     def numbering(self) -> Numbering:

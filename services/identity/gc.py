@@ -2,13 +2,14 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
 from typing import assert_never
 
+from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.keys import Keys
 from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, Txn, absent, absent_prefix, delete, put, unchanged
+from cilia.kvstore import Etcd, Txn, TxnResult, absent, absent_prefix, delete, get, put, unchanged, value_is
 from cilia.metrics import counter
 from services.identity.cache import IdentityCache
 from services.identity.gc_plan import Delete, Mark, Step, Unmark, plan_round
@@ -43,31 +44,35 @@ class IdentityGC:
 
         Two replicas at once do no harm: what a round removes depends on the mark that it has seen.
         """
-        marks_before = dict(self.cache.marks)
+        marks: Mapping[Identity, Revision] = dict(self.cache.marks)
         while True:
             await asyncio.sleep(self.round_seconds)
-            if not self.elected():
-                marks_before = {}
-                continue
-            marks = dict(self.cache.marks)
-            steps = plan_round(
-                unused=self.cache.unused(),
-                marks=marks,
-                marks_before=marks_before,
-                known=self.cache.identities,
-            )
-            marks_before = marks
-            try:
-                await self._carry_out(steps)
-            except Unavailable as error:  # the next round sees what is left
-                self.counters.failed_rounds += 1
-                log.warning("a round of garbage collection ended early: %s", error)
+            marks = await self.collect(marks) if self.elected() else {}
+
+    async def collect(
+        self, marks_before: Mapping[Identity, Revision], *, among: Container[Identity] | None = None
+    ) -> Mapping[Identity, Revision]:
+        """Do one round; return the marks that it saw, for the next.
+
+        Args:
+            among: Identities that it is confined to; None: all.
+        """
+        marks, unused = dict(self.cache.marks), self.cache.unused()
+        steps = plan_round(unused=unused, marks=marks, marks_before=marks_before, known=self.cache.identities)
+        try:
+            await self._carry_out([step for step in steps if among is None or step.identity in among])
+        except Unavailable as error:  # the next round sees what is left
+            self.counters.failed_rounds += 1
+            log.warning("a round of garbage collection ended early: %s", error)
+        return marks
 
     async def _carry_out(self, steps: list[Step]) -> None:
         for step in steps:
             if not self.elected():
                 return
             outcome = await self.etcd.txn(self._transaction(step))
+            if isinstance(step, Delete) and not outcome.succeeded and self._has_twin(step, outcome):
+                outcome = await self.etcd.txn(self._deletion(step))
             match step, outcome.succeeded:
                 case Mark(), True:
                     self.counters.marked += 1
@@ -86,12 +91,21 @@ class IdentityGC:
                 return Txn((unchanged(master, master_revision), absent(mark)), (put(mark, b""),))
             case Unmark(_, mark_revision):
                 return Txn((unchanged(mark, mark_revision), absent(master)), (delete(mark),))
-            case Delete(identity, mark_revision, canonical):
-                value = keys.identity_value(canonical)
-                unreferenced = absent_prefix(f"{keys.identity_refs}{identity}/")
-                return Txn(
-                    (unchanged(mark, mark_revision), unreferenced),
-                    (delete(master), delete(value), delete(mark)),
-                )
+            case Delete(identity, _, canonical):
+                value, alone = keys.identity_value(canonical), self._deletion(step)
+                is_its_own = value_is(value, str(identity).encode())
+                return Txn((*alone.compares, is_its_own), (*alone.success, delete(value)), (get(value),))
             case _:
                 assert_never(step)
+
+    def _deletion(self, step: Delete) -> Txn:
+        """Return the deletion of an identity without the key of its labels."""
+        mark, master = self.keys.identity_unused(step.identity), self.keys.identity(step.identity)
+        unreferenced = absent_prefix(f"{self.keys.identity_refs}{step.identity}/")
+        return Txn((unchanged(mark, step.mark_revision), unreferenced), (delete(master), delete(mark)))
+
+    def _has_twin(self, step: Delete, refused: TxnResult) -> bool:
+        """Tell whether the key of an identity's labels has passed to a twin (renumbering.py), which
+        may be gone too. It never comes back while the identity exists.
+        """
+        return refused.value(self.keys.identity_value(step.canonical)) != str(step.identity).encode()

@@ -38,6 +38,15 @@ def check_change(stored: Numbering, wanted: Numbering, former: Numbering, remote
     raise BadConfig(field, getattr(wanted, field), source="configuration", reason=reason)
 
 
+async def store_if_absent(etcd: Etcd, keys: Keys, numbering: Numbering) -> None:
+    """Write the numbering again after somebody has removed its key.
+
+    Raises:
+        Unavailable: etcd doesn't answer.
+    """
+    await etcd.txn(Txn((absent(keys.numbering),), (put(keys.numbering, msgspec.json.encode(numbering)),)))
+
+
 async def settle_numbering(etcd: Etcd, keys: Keys, wanted: Numbering, former: Numbering) -> None:
     """Have ``wanted`` stored; a cluster that has always had the default stores nothing.
 

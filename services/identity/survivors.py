@@ -16,10 +16,11 @@ def survivors_of(keys: Keys, cache: IdentityCache) -> Survivors:
 
     def rows() -> dict[str, bytes]:
         identities = cache.identities.items()
+        numbers = {canonical: cache.number_of(canonical) or number for number, canonical in identities}  # of twins
         return {
-            **({} if cache.numbering is None else {keys.numbering: msgspec.json.encode(cache.numbering)}),
+            **({keys.numbering: msgspec.json.encode(cache.numbering)} if cache.numbering_revision else {}),
             **{keys.identity(number): canonical.encode() for number, canonical in identities},
-            **{keys.identity_value(canonical): str(number).encode() for number, canonical in identities},
+            **{keys.identity_value(canonical): str(number).encode() for canonical, number in numbers.items()},
             **dict.fromkeys((key for key in cache.uses if key.startswith(keys.identity_refs)), b""),
             **dict.fromkeys(map(keys.identity_unused, cache.marks), b""),
             **{keys.endpoint(row.node, row.id): msgspec.json.encode(row) for row in cache.endpoints.rows},

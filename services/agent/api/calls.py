@@ -78,6 +78,7 @@ class Api:
             "endpoint-relabel": (RelabelEndpoint, refusing(self._relabel)),
             "endpoint-label": (LabelEndpoint, refusing(self._label)),
             "endpoint-audit": (AuditEndpoint, refusing(self._audit)),
+            "endpoint-republish": (EndpointReference, refusing(self._republish)),
             "endpoint-list": (Empty, self._list),
             "endpoint-get": (EndpointReference, refusing(self._get)),
             "endpoint-place": (EndpointReference, refusing(self._place)),
@@ -108,6 +109,10 @@ class Api:
 
     async def _audit(self, request: AuditEndpoint) -> LocalEndpoint:
         return self._describe(await self._lifecycle.audit(request))
+
+    async def _republish(self, request: EndpointReference) -> Empty:
+        await self._lifecycle.republish(request.id)
+        return Empty()
 
     async def _list(self, _request: Empty) -> LocalEndpoints:
         return LocalEndpoints(tuple(map(self._describe, self._endpoints)))

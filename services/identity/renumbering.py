@@ -1,0 +1,104 @@
+"""Renumbering of a running cluster: its pods leave the *strays*, the identities of a former range.
+
+::
+
+    a twin      the same labels get a number of the new range; new pods take it at once
+    known       all nodes whose policy names the twin have it in force, beside the stray
+    the move    each pod's agent publishes it again, and switches as for other labels
+    the end     a stray that nothing uses is collected, in rounds of seconds
+
+Between the steps both numbers mean the same everywhere, so none of them is in a hurry: a pod whose
+agent is away keeps its stray until that is back. All is read from the cache anew in each round, so
+any leader goes on where another stopped.
+"""
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from cilia.bus import Bus
+from cilia.contracts.agent import EndpointReference
+from cilia.contracts.identities import Numbering
+from cilia.contracts.ids import Identity, NodeName, Revision
+from cilia.contracts.messages import Empty
+from cilia.contracts.realisation import Realised, WaitKnown
+from cilia.contracts.tables import Endpoint
+from cilia.errors import Refused, Unavailable
+from services.identity.allocator import Allocator
+from services.identity.gc import IdentityGC
+from services.identity.numbering import store_if_absent
+
+log = logging.getLogger(__name__)
+
+AT_ONCE: Final = 32
+"""Pods that are moved at a time."""
+ANSWER_SECONDS: Final = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class Renumbering:
+    """Mover of pods. ``run`` goes to the supervisor."""
+
+    bus: Bus
+    allocator: Allocator
+    gc: IdentityGC
+    elected: Callable[[], bool]
+    round_seconds: float
+
+    async def run(self) -> None:
+        """Do a round every ``round_seconds`` while elected, until cancelled."""
+        cache = self.allocator.cache
+        marks: Mapping[Identity, Revision] = {}
+        while True:
+            await asyncio.sleep(self.round_seconds)
+            try:
+                if self.elected() and not cache.numbering_revision and cache.numbering != Numbering():
+                    await store_if_absent(self.allocator.etcd, self.allocator.keys, cache.numbering)
+                if self.elected() and cache.strays:
+                    marks = await self.gc.collect(marks, among=cache.strays)
+                    await self._move_pods()
+                else:
+                    marks = {}
+            except (Refused, Unavailable) as error:
+                log.warning("renumbering goes on later: %s", error)
+
+    async def _move_pods(self) -> None:
+        """Move the pods of all strays whose twins are known.
+
+        Raises:
+            Refused, Unavailable: No number is free, or etcd or the policy service doesn't answer.
+        """
+        cache, absent = self.allocator.cache, set[NodeName]()
+        pods = defaultdict[Identity, list[Endpoint]](list)
+        for row in cache.endpoints.rows:
+            if row.identity in cache.strays:
+                pods[row.identity].append(row)
+        for stray, rows in pods.items():
+            if not self.elected():
+                return
+            if stray not in cache.strays:
+                continue
+            twin, revision = await self.allocator.reserve(cache.identities[stray])
+            question = WaitKnown(twin, revision)
+            known = await self.bus.request(self.bus.subjects.request("policy", "known"), question, Realised)
+            if known.complete:
+                await self._move(rows, absent)
+            else:
+                log.warning("pods of identity %d wait for %s", stray, ", ".join(known.stragglers) or "policy")
+
+    async def _move(self, rows: Sequence[Endpoint], absent: set[NodeName]) -> None:
+        """Ask the agents of some pods; those that don't answer are noted, and asked no more."""
+
+        async def ask(row: Endpoint) -> None:
+            subject = self.bus.subjects.node(row.node, "endpoint-republish")
+            try:
+                await self.bus.request(subject, EndpointReference(row.id), Empty, timeout=ANSWER_SECONDS)
+            except (Refused, Unavailable) as error:
+                log.warning("pods of %s keep their former identities for now: %s", row.node, error)
+                absent.add(row.node)
+
+        for first in range(0, len(rows), AT_ONCE):
+            await asyncio.gather(*(ask(row) for row in rows[first : first + AT_ONCE] if row.node not in absent))

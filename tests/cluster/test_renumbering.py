@@ -1,0 +1,43 @@
+"""A running cluster gets its id for a mesh, and its pods get identities of that range."""
+
+import asyncio
+
+import pytest
+
+from cilia.contracts.agent import LocalEndpoints
+from cilia.contracts.identities import Numbering
+from cilia.contracts.messages import Empty
+from laboratory.cluster import LocalCluster
+from laboratory.policies import Policies
+from laboratory.pool import Configuration
+from laboratory.wait import wait_until
+from tests.cluster.convergence import converge
+from tests.cluster.test_faults import assert_nothing_lost, watched_traffic
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+ALTERS_CLUSTER = True
+NEW = Numbering(1000, 10)
+
+
+@pytest.fixture(scope="module")
+def configuration() -> Configuration:
+    return Configuration(nodes=2)
+
+
+async def has_only_new_identities(policies: Policies) -> bool:
+    listed = await asyncio.to_thread(policies.cilia, "identity", "list", "-n", "shop", "-o", "name")
+    return all(int(number) in NEW.numbers for number in listed.stdout.split())
+
+
+async def test_pods_are_renumbered_under_traffic_and_policy(cluster: LocalCluster, policies: Policies) -> None:
+    """Traps S24, S25: maps and the tunnel hold the greatest ids whole, and nothing stays mixed."""
+    settings = {"cluster-id": "1000", "cluster-id-bits": "10", "renumber-seconds": "0.5"}
+    async with watched_traffic(cluster, policies) as watched:
+        assert not await has_only_new_identities(policies)
+        await asyncio.to_thread(cluster.restart, "service/identity-1", settings=settings)
+        await wait_until(lambda: has_only_new_identities(policies))
+        await converge(cluster)
+    assert_nothing_lost(watched)
+    for node in ("node1", "node2"):
+        pods = cluster.agent_call(node, "endpoint-list", Empty(), LocalEndpoints).endpoints
+        assert {pod.identity >> NEW.shift for pod in pods if pod.namespace == "shop"} == {NEW.cluster_id}

@@ -1,0 +1,176 @@
+"""A cluster's numbering: who may change it, and how its pods get to the new range."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import msgspec
+import pytest
+
+from cilia.contracts.agent import EndpointReference
+from cilia.contracts.identities import Numbering
+from cilia.contracts.ids import EndpointId, Identity, NodeName
+from cilia.contracts.messages import Empty
+from cilia.contracts.realisation import Realised, WaitKnown
+from cilia.contracts.tables import Endpoint
+from cilia.errors import BadConfig, Refused, Unavailable
+from cilia.kvstore import put
+from cilia.owner.survivors import write_survivors
+from services.identity.numbering import settle_numbering
+from services.identity.renumbering import Renumbering
+from services.identity.survivors import survivors_of
+from tests.fakes.clock import end, in_fake_time, settle
+from tests.fakes.etcd import FakeEtcd
+from tests.unit.agent.scripted_bus import ScriptedBus
+from tests.unit.identity.test_gc import KEYS, WEB, Replica
+
+NONE, THREE, FOUR = Numbering(), Numbering(3), Numbering(4)
+N1, N2, POD = NodeName("n1"), NodeName("n2"), EndpointId(1)
+ROUNDS = 10.0
+"""Time in which all of a renumbering is done that can be."""
+
+
+def stored(etcd: FakeEtcd) -> Numbering | None:
+    value = etcd.value(KEYS.numbering)
+    return None if value is None else msgspec.json.decode(value, type=Numbering)
+
+
+@in_fake_time
+async def test_a_cluster_without_an_id_stores_nothing_and_may_get_one_unasked() -> None:
+    etcd = FakeEtcd()
+    await settle_numbering(etcd, KEYS, NONE, NONE)
+    assert etcd.keys() == []
+    await settle_numbering(etcd, KEYS, THREE, NONE)
+    revision = etcd.revision
+    await settle_numbering(etcd, KEYS, THREE, NONE)
+    assert (stored(etcd), etcd.revision) == (THREE, revision)
+
+
+@pytest.mark.parametrize(
+    ("wanted", "said"), [(FOUR, "'cluster_id' = 4"), (NONE, "'cluster_id' = 0"), (Numbering(3, 9), "_bits' = 9")]
+)
+@in_fake_time
+async def test_another_numbering_needs_consent_and_no_remotes(wanted: Numbering, said: str) -> None:
+    """Traps S24, S25: a replica that disagrees is refused, and so is a change under a mesh."""
+    etcd = FakeEtcd()
+    await settle_numbering(etcd, KEYS, THREE, NONE)
+    with pytest.raises(BadConfig, match=f"{said}.*former_cluster_id=3"):
+        await settle_numbering(etcd, KEYS, wanted, NONE)
+    etcd.set(KEYS.remotes + "paris", b"{}")
+    with pytest.raises(BadConfig, match=f"{said}.*paris.*disconnect"):
+        await settle_numbering(etcd, KEYS, wanted, THREE)
+    assert stored(etcd) == THREE
+    etcd.remove(KEYS.remotes + "paris")
+    await settle_numbering(etcd, KEYS, wanted, THREE)
+    assert stored(etcd) == wanted
+
+
+@in_fake_time
+async def test_of_two_replicas_that_start_at_once_and_disagree_one_is_refused() -> None:
+    etcd = FakeEtcd()
+    starts = (settle_numbering(etcd, KEYS, each, NONE) for each in (THREE, FOUR))
+    outcomes = await asyncio.gather(*starts, return_exceptions=True)
+    assert [each for each, outcome in zip((THREE, FOUR), outcomes, strict=True) if outcome is None] == [stored(etcd)]
+
+
+class Cluster(Replica):
+    """A replica of the former numbering with two nodes, whose agents do as they are asked."""
+
+    def __init__(self) -> None:
+        super().__init__(FakeEtcd())
+        self.absent: set[NodeName] = set()
+        self.stragglers: tuple[NodeName, ...] = ()
+        bus = ScriptedBus()
+        bus.request = self._answer  # type: ignore[method-assign, assignment]
+        self.renumbering = Renumbering(bus.as_bus(), self.pods, self.gc, lambda: self.leading, 1.0)
+
+    async def _answer(self, subject: str, message: object, _: type, timeout: float = 0.0) -> object:
+        if isinstance(message, WaitKnown):
+            return Realised(message.revision, not self.stragglers, stragglers=self.stragglers)
+        assert message == EndpointReference(POD)
+        if (node := NodeName(subject.split(".")[-2])) in self.absent:
+            raise Unavailable(node, "no answer")
+        await self.publish(node)
+        return Empty()
+
+    async def publish(self, node: NodeName) -> Identity:
+        def row(identity: Identity) -> bytes:
+            return msgspec.json.encode(Endpoint(node, POD, identity, f"10.0.0.{node[1]}"))
+
+        return (await self.pods.allocate(WEB, lambda identity: put(KEYS.endpoint(node, POD), row(identity))))[0]
+
+    def identities_of_pods(self) -> list[Identity]:
+        return [row.identity for row in sorted(self.cache.endpoints.rows, key=lambda row: row.node)]
+
+
+@asynccontextmanager
+async def renumbered() -> AsyncIterator[tuple[Cluster, Identity]]:
+    """Yield a cluster that has just got an id, and the identity that its two pods have had."""
+    cluster = Cluster()
+    tasks = [asyncio.create_task(loop()) for loop in (cluster.follow, cluster.renumbering.run)]
+    try:
+        await settle()
+        stray, _ = await cluster.publish(N1), await cluster.publish(N2)
+        await settle_numbering(cluster.etcd, KEYS, THREE, NONE)
+        await settle()
+        yield cluster, stray
+    finally:
+        await end(*tasks)
+
+
+@in_fake_time
+async def test_pods_move_to_the_new_range_and_nothing_is_left_of_the_former() -> None:
+    """Trap S25: fully renumbered, never mixed; the replica's own settings are the former ones."""
+    async with renumbered() as (cluster, stray):
+        assert cluster.cache.strays == {stray}
+        await asyncio.sleep(ROUNDS)
+        twin, other = cluster.identities_of_pods()
+        assert twin == other
+        assert twin in THREE.numbers
+        assert cluster.etcd.keys(KEYS.all_identities) == [KEYS.identity(twin), KEYS.numbering, KEYS.identity_value(WEB)]
+        assert cluster.etcd.value(KEYS.identity_value(WEB)) == str(twin).encode()
+        assert cluster.cache.strays == set()
+
+
+@in_fake_time
+async def test_no_pod_moves_before_all_nodes_know_its_twin_but_new_pods_get_that_at_once() -> None:
+    async with renumbered() as (cluster, stray):
+        cluster.stragglers = (N2,)
+        await asyncio.sleep(ROUNDS)
+        assert cluster.identities_of_pods() == [stray, stray]
+        assert await cluster.publish(NodeName("n3")) in THREE.numbers
+
+
+@in_fake_time
+async def test_a_pod_whose_agent_is_away_keeps_its_identity_until_that_is_back() -> None:
+    async with renumbered() as (cluster, stray):
+        cluster.absent = {N1}
+        await asyncio.sleep(10 * ROUNDS)
+        kept, twin = cluster.identities_of_pods()
+        assert (kept, cluster.cache.identities) == (stray, {stray: WEB, twin: WEB})
+        cluster.absent = set()
+        await asyncio.sleep(ROUNDS)
+        assert cluster.cache.identities == {twin: WEB}
+
+
+@in_fake_time
+async def test_a_replica_that_has_not_heard_of_the_change_makes_no_identity_of_the_former_range() -> None:
+    async with renumbered() as (cluster, _):
+        twin = await cluster.publish(N1)
+        frozen = Replica(cluster.etcd)
+        for labels in (WEB, "k8s:app=new;"):
+            with pytest.raises(Refused, match="try again"):
+                await frozen.allocate(labels)
+        assert cluster.etcd.value(KEYS.identity_value(WEB)) == str(twin).encode()
+
+
+@in_fake_time
+async def test_the_numbering_and_the_twin_survive_a_restore_and_the_numbering_its_removal() -> None:
+    async with renumbered() as (cluster, _):
+        twin, restored = await cluster.publish(N1), FakeEtcd()
+        await settle()
+        await write_survivors(restored, survivors_of(KEYS, cluster.cache))
+        assert (stored(restored), restored.value(KEYS.identity_value(WEB))) == (THREE, str(twin).encode())
+        cluster.etcd.remove(KEYS.numbering)
+        await asyncio.sleep(ROUNDS)
+        assert (stored(cluster.etcd), cluster.identities_of_pods()) == (THREE, [twin, twin])
