@@ -36,6 +36,7 @@ MOST_LABELS: Final = 256
 MOST_LABEL: Final = 1024
 """Characters of a label; Kubernetes' longest, with a source and our prefixes, has 420."""
 
+_OF_CLUSTER: Final = f"{DEFAULT_SOURCE}:{CLUSTER}="
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
 
@@ -50,6 +51,16 @@ class BadLabel(ValueError):
 def is_platform_key(key: str) -> bool:
     """Tell whether only the platform may set a label of the source ``k8s``."""
     return key == NAMESPACE or key.startswith(PLATFORM_PREFIX)
+
+
+def cluster_label(cluster: str) -> str:
+    """Return the label that the identities of a remote cluster have here."""
+    return _OF_CLUSTER + cluster
+
+
+def cluster_in(labels: Iterable[str]) -> str:
+    """Return the remote cluster that some labels are of; empty: they are of ours, or of no pod."""
+    return next((label.removeprefix(_OF_CLUSTER) for label in labels if label.startswith(_OF_CLUSTER)), "")
 
 
 class Label(NamedTuple):

@@ -15,8 +15,9 @@ from typing import Final
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
+from cilia.contracts.names import in_cluster
 from cilia.contracts.services import DEFAULT_WEIGHT, BackendState
-from cilia.contracts.tables import ONE_SHARD, Node, Row, Table
+from cilia.contracts.tables import ONE_SHARD, Endpoint, Node, Row, Table
 
 VERSION: Final = 1
 """Version of exports; it changes when former readers would misread them."""
@@ -137,6 +138,11 @@ def remote_node(cluster: str, node: str) -> NodeName:
 def cluster_of(node: str) -> str:
     """Return the remote cluster that a node is of; empty: it is ours."""
     return node.rpartition("/")[0]
+
+
+def endpoint_name(row: Endpoint) -> str:
+    """Return ``namespace/name`` of a pod of ours, ``cluster/namespace/name`` of a remote one."""
+    return in_cluster(cluster_of(row.node), f"{row.namespace}/{row.name}")
 
 
 CLUSTERS: Final = Table[str, Cluster]("clusters", "mesh", str, Cluster, lambda _: ONE_SHARD)

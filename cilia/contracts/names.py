@@ -52,6 +52,11 @@ def is_text(text: str) -> bool:
     return len(text) <= MOST_TEXT and text.isprintable()
 
 
+def in_cluster(cluster: str, name: str) -> str:
+    """Return a name as people read it: with its cluster in front, if that is a remote one."""
+    return f"{cluster}/{name}" if cluster and name else name
+
+
 def workload_name(pod: str) -> str:
     """Return ``namespace/name`` of a pod without the ending that its controller gives each copy."""
     return _COPY.sub("", pod)

@@ -12,6 +12,7 @@ from typing import Final
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.identities import Reserved
+from cilia.contracts.labels import cluster_in
 from cilia.contracts.tables import policy_name
 
 MOST_TOLD: Final = 3
@@ -37,6 +38,8 @@ def describe(flow: Flow) -> str:
 
 
 def _peer(own: str, pod: str, labels: tuple[str, ...], address: str) -> str:
+    if cluster_in(labels):
+        return "a pod of another cluster"
     if pod.startswith(own):
         return f"pod {pod.removeprefix(own)}"
     if not pod and Reserved.WORLD.label in labels:

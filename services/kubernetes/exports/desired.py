@@ -7,8 +7,10 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw, Struct
 
-from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, Label
-from cilia.contracts.tables import Endpoint, IdentityRow, Node
+from cilia.contracts.ids import Identity
+from cilia.contracts.labels import DEFAULT_SOURCE, NAMESPACE, Label, cluster_in
+from cilia.contracts.mesh import cluster_of
+from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node
 from services.kubernetes.api.objects import Metadata
 from services.kubernetes.workloads.pods import Pod
 
@@ -48,6 +50,19 @@ def _metadata(labels: Mapping[str, str], *owners: tuple[str, str, str]) -> Body:
     """Return metadata; with an owner (kind, name, uid), Kubernetes collects the object after it."""
     references = [{"apiVersion": "v1", "kind": kind, "name": name, "uid": uid} for kind, name, uid in owners]
     return {"labels": {**labels, MANAGER: "true"}} | ({"ownerReferences": references} if references else {})
+
+
+def endpoint_key(_: EndpointKey, row: Endpoint) -> str:
+    """Return an endpoint's key among those to export; empty for a remote cluster's.
+
+    It has the node, since a pod that returns elsewhere may leave a row behind for a while.
+    """
+    return "" if cluster_of(row.node) else f"{row.node}/{row.namespace}/{row.name}"
+
+
+def identity_key(number: Identity, row: IdentityRow) -> str:
+    """Return an identity's key among those to export; empty for a remote cluster's."""
+    return "" if cluster_in(row.labels) else str(number)
 
 
 def endpoint_object(endpoint: Endpoint, pod: Pod, identity: IdentityRow, node: Node) -> Body:

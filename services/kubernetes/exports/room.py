@@ -19,7 +19,15 @@ from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.resources import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, CILIUM_NODES
 from services.kubernetes.api.store import Store
 from services.kubernetes.config import Config
-from services.kubernetes.exports.desired import Body, endpoint_object, identity_object, node_object, read_exported
+from services.kubernetes.exports.desired import (
+    Body,
+    endpoint_key,
+    endpoint_object,
+    identity_key,
+    identity_object,
+    node_object,
+    read_exported,
+)
 from services.kubernetes.exports.kind import Export, NotYet, Rate
 from services.kubernetes.node import Node
 from services.kubernetes.tables import TableStore
@@ -52,9 +60,8 @@ class Exports:
     ) -> None:
         self._pods, self._nodes, self._members = pods, nodes, members
         self._per_second = config.exports_per_second
-        # With its node in the key: a pod that returns elsewhere may leave a row behind for a while.
-        self._endpoints = TableStore(bus, tables.ENDPOINTS, lambda _, row: f"{row.node}/{row.namespace}/{row.name}")
-        self._identities = TableStore(bus, tables.IDENTITIES, lambda number, _: str(number))
+        self._endpoints = TableStore(bus, tables.ENDPOINTS, endpoint_key)
+        self._identities = TableStore(bus, tables.IDENTITIES, identity_key)
         self._exports = (
             Export(watches.watch(CILIUM_ENDPOINTS, read_exported), self._endpoint),
             Export(watches.watch(CILIUM_IDENTITIES, read_exported), self._identity),

@@ -30,6 +30,10 @@ DEFAULT = "on tcp/80, no rule allows it"
     [
         ({}, f"ingress from pod client {DEFAULT}"),
         ({"direction": Direction.EGRESS}, f"egress to pod web {DEFAULT}"),
+        (
+            {"source_labels": ("k8s:io.cilium.k8s.policy.cluster=b",)},
+            f"ingress from a pod of another cluster {DEFAULT}",
+        ),
         ({"source_endpoint": "shop-secret/client"}, f"ingress from a pod of another namespace {DEFAULT}"),
         (
             {"direction": Direction.EGRESS, "destination_endpoint": "bank/vault"},

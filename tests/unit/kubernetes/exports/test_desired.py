@@ -5,12 +5,14 @@ import asyncio
 import msgspec
 
 from cilia.contracts.ids import EndpointId, Identity, NodeName
-from cilia.contracts.tables import Endpoint, IdentityRow, Node
+from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node
 from services.kubernetes.exports.desired import (
     MANAGER,
     Body,
     digest_of,
+    endpoint_key,
     endpoint_object,
+    identity_key,
     identity_object,
     node_object,
     read_exported,
@@ -29,6 +31,13 @@ POD = Pod(ONE, "mirror", "static", (("app", "web"),), "default", ())
 def digest_as_read(body: Body, **metadata: object) -> bytes:
     stored = body | {"kind": "Any", "metadata": body["metadata"] | {"name": "a", "resourceVersion": "5", **metadata}}
     return read_exported(msgspec.Raw(msgspec.json.encode(stored, order="sorted"))).digest
+
+
+def test_rows_of_remote_clusters_are_not_exported() -> None:
+    key, theirs = EndpointKey(ONE, ENDPOINT.id), IdentityRow((*IDENTITY.labels, "k8s:io.cilium.k8s.policy.cluster=b"))
+    assert (endpoint_key(key, ENDPOINT), identity_key(Identity(300), IDENTITY)) == ("one-lan/shop/web", "300")
+    assert endpoint_key(key, msgspec.structs.replace(ENDPOINT, node="b/one-lan")) == ""
+    assert identity_key(Identity(0x20100), theirs) == ""
 
 
 def test_an_endpoint_belongs_to_its_pod_and_has_the_addresses_that_there_are() -> None:
