@@ -12,6 +12,7 @@ from msgspec.structs import astuple
 
 from cilia.contracts.flow_events import ANY_PEER, Flow, FlowFilter, ObserveFlows, PeerFilter
 from cilia.contracts.label_selectors import LabelSelector
+from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import workload_name
 from cilia.contracts.protocols import protocol_name
 
@@ -28,6 +29,11 @@ class End(NamedTuple):
     pod: str
     labels: tuple[str, ...]
     service: str = ""
+
+    @property
+    def cluster(self) -> str:
+        """Remote cluster that it is a pod of; empty: it is ours, or no pod."""
+        return cluster_in(self.labels)
 
 
 def ends_of(flow: Flow) -> tuple[End, End]:

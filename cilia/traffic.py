@@ -2,10 +2,11 @@
 
 A connection between pods of two nodes is seen by both. It counts where it arrives, so that one
 which is let out here and denied there is a drop and no flow, as it is between pods of one node.
-A packet is dropped only once.
+A packet is dropped only once. One to a remote cluster counts where it leaves, since no flows of
+other clusters are heard.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
@@ -15,16 +16,17 @@ from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind
 from cilia.contracts.identities import is_pod
 from cilia.contracts.ids import Identity
-from cilia.contracts.names import workload_name
+from cilia.contracts.labels import cluster_in
+from cilia.contracts.names import in_cluster, workload_name
 
 Pair = tuple[str, str]
-"""End that began, and the other: ``namespace/workload``, or an entity such as ``world``."""
+"""End that began, and the other: ``[cluster/]namespace/workload``, or such as ``world``."""
 
 MOST_PAIRS: Final = 10_000
 OTHERS: Final[Pair] = ("others", "others")
 """Pair under which those are added up that find no room."""
-LONGEST_NAME: Final = 63 + 1 + 253
-"""Characters of ``namespace/name``: a node may send megabytes, and names are kept."""
+LONGEST_NAME: Final = 63 + 1 + 63 + 1 + 253
+"""Characters of ``cluster/namespace/name``: a node may send megabytes, and names are kept."""
 
 _workload = lru_cache(maxsize=4096)(workload_name)
 
@@ -86,21 +88,24 @@ def pair_of(flow: Flow) -> Pair:
     return (destination, source) if flow.is_reply else (source, destination)
 
 
-def entity_of(labels: Iterable[str]) -> str:
+def entity_of(labels: Collection[str]) -> str:
     """Return what an end is that is no known pod, such as ``world``; else an empty text."""
+    if cluster := cluster_in(labels):
+        return f"pod of {cluster}"
     return next((label.removeprefix("reserved:") for label in labels if label.startswith("reserved:")), "")
 
 
 def _name(pod: str, labels: tuple[str, ...]) -> str:
-    name = pod or entity_of(labels)
+    name = in_cluster(cluster_in(labels), pod) or entity_of(labels)
     if not (0 < len(name) <= LONGEST_NAME and name.isprintable()):
         return "unknown"
-    return _workload(pod) if pod else name
+    return _workload(name) if pod else name
 
 
 def goes_on_to_a_pod(flow: Flow) -> bool:
-    """Tell whether another node has the last word on a flow."""
-    return flow.direction is Direction.EGRESS and is_pod(Identity(flow.destination_identity))
+    """Tell whether another node of ours has the last word on a flow."""
+    is_leaving = flow.direction is Direction.EGRESS and is_pod(Identity(flow.destination_identity))
+    return is_leaving and not cluster_in(flow.destination_labels)
 
 
 def _is_beginning(flow: Flow) -> bool:

@@ -5,6 +5,7 @@ import time
 from typing import Final, TypeVar
 
 from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, parse_since
+from cilia.commands.clusters import add_clusters
 from cilia.commands.grammar import NOUNS
 from cilia.commands.identity import IdentityView, print_identities
 from cilia.commands.output import format_time
@@ -14,7 +15,9 @@ from cilia.commands.policy.names import NAME, find_named
 from cilia.commands.session import Session, with_session
 from cilia.contracts.explanations import Explained
 from cilia.contracts.ids import Identity
+from cilia.contracts.mesh import cluster_of
 from cilia.contracts.messages import Message
+from cilia.contracts.names import in_cluster
 from cilia.contracts.tables import policy_name, policy_object_key
 from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastEndpoint, PastIdentity, PastPolicy
 from cilia.errors import BadInput, Unavailable, Unknown
@@ -46,6 +49,7 @@ def add_parser(nouns: Nouns) -> None:
         add_output(verb, result, "name")
     add_selector(identities)
     add_selector(endpoints)
+    add_clusters(endpoints)
 
     examples = "  cilia at 2h verdict --from shop/web --to shop/db --port 5432\n"
     verdict = command(verbs, "verdict", with_session(show_verdict), "why a flow was allowed or denied then", examples)
@@ -96,13 +100,17 @@ async def show_endpoints(arguments: argparse.Namespace, session: Session) -> Non
     listed = await _list(session, "endpoints-at", arguments.time, Page[PastEndpoint])
     found = [
         each
-        for each in sorted(listed, key=lambda each: (each.namespace, each.name))
+        for each in sorted(listed, key=lambda each: (cluster_of(each.node), each.namespace, each.name))
+        if arguments.clusters.has(cluster_of(each.node), session.cluster)
         if arguments.namespace in (None, each.namespace) and arguments.selector.selects(labels.get(each.identity, ()))
     ]
     if arguments.output.is_data:
         arguments.output.data(found)
         return
-    rows = [(f"{pod.namespace}/{pod.name}", pod.ipv4 or "-", pod.ipv6 or "-", pod.identity, pod.node) for pod in found]
+    names = (in_cluster(cluster_of(pod.node), f"{pod.namespace}/{pod.name}") for pod in found)
+    rows = [
+        (name, pod.ipv4 or "-", pod.ipv6 or "-", pod.identity, pod.node) for name, pod in zip(names, found, strict=True)
+    ]
     arguments.output.table(
         ("endpoint", "ipv4", "ipv6", "identity", "node"), rows, empty="no endpoints", extra=("ipv6",)
     )

@@ -10,15 +10,14 @@ from msgspec.structs import replace
 
 from cilia.commands.arguments import Nouns, add_output, sole_command
 from cilia.commands.observe.filters import Term, add_filters, at_side, read_peers, read_term, values_of, wanted_flows
-from cilia.commands.observe.pods import find_pods, require_pods
+from cilia.commands.observe.pods import find_pods, require_pods, workloads_of
 from cilia.commands.observe.printer import FlowPrinter
 from cilia.commands.observe.record import add_addresses, as_event, fetch_flows
 from cilia.commands.observe.words import describe_cause, name_end
 from cilia.commands.output import format_time, note
 from cilia.commands.session import Session, with_session
-from cilia.contracts.flow_events import FlowFilter, PeerFilter
+from cilia.contracts.flow_events import FlowFilter
 from cilia.contracts.flows import ListFlows, RecordedFlow
-from cilia.contracts.names import workload_name
 from cilia.errors import BadInput
 from cilia.selection import Selection, ends_of
 
@@ -87,14 +86,13 @@ async def _choice(arguments: argparse.Namespace, session: Session) -> Callable[[
             raise BadInput(term.option, "is not recorded; 'cilia monitor --last' has it")
         if not term.is_negated and (term.subject == "reply" or (term.subject, term.text) == ("type", "trace")):
             note("the record has verdicts, and a reply counts as its request; 'cilia monitor --last' has packets")
-    endpoints = await session.endpoints() if any(term.subject in BY_POD for term in arguments.terms) else []
+    endpoints = await session.endpoints(of_mesh=True) if any(term.subject in BY_POD for term in arguments.terms) else []
 
     def read(term: Term, namespaces: Sequence[str]) -> list[FlowFilter]:
         pods = find_pods(endpoints, read_peers(term, namespaces)) if term.subject in BY_POD else ()
-        workloads = tuple({*map(workload_name, pods)})
-        return read_term(term, namespaces) + ([at_side(term.side, PeerFilter(workloads))] if workloads else [])
+        return read_term(term, namespaces) + [at_side(term.side, peer) for peer in workloads_of(pods)]
 
-    selection = Selection(wanted_flows(arguments, read))
+    selection = Selection(wanted_flows(arguments, session.cluster, read))
     return lambda flow: flow.first_ns <= (arguments.until or flow.first_ns) and selection.matches(as_event(flow))
 
 

@@ -8,7 +8,7 @@ from cilia.commands.arguments import Nouns, add_listing, add_scope, add_selector
 from cilia.commands.session import Session, with_session
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.ids import Identity
-from cilia.contracts.labels import NAME_OF_NAMESPACE, NAMESPACE, NAMESPACE_LABELS
+from cilia.contracts.labels import NAME_OF_NAMESPACE, NAMESPACE, NAMESPACE_LABELS, cluster_in, cluster_label
 from cilia.contracts.tables import IDENTITIES
 from cilia.errors import Unknown
 
@@ -28,9 +28,14 @@ class IdentityView(Struct, frozen=True):
         return next((each.removeprefix(_IN_NAMESPACE) for each in self.labels if each.startswith(_IN_NAMESPACE)), "")
 
     @property
+    def cluster(self) -> str:
+        """Remote cluster that it is of; empty: it is ours."""
+        return cluster_in(self.labels)
+
+    @property
     def short_labels(self) -> str:
-        """Labels without those that only name its namespace."""
-        implied = (_IN_NAMESPACE, f"k8s:{NAMESPACE_LABELS}{NAME_OF_NAMESPACE}=")
+        """Labels without those that only name its namespace or its cluster."""
+        implied = (_IN_NAMESPACE, f"k8s:{NAMESPACE_LABELS}{NAME_OF_NAMESPACE}=", cluster_label(""))
         return ",".join(each.removeprefix("k8s:") for each in self.labels if not each.startswith(implied))
 
 
@@ -67,6 +72,10 @@ def print_identities(arguments: argparse.Namespace, views: list[IdentityView]) -
     ]
     if arguments.output.is_data:
         arguments.output.data(one_or_all(arguments, views))
+        return
+    columns = ("identity", "cluster", "namespace", "labels")
+    rows = [(view.identity, view.cluster or "-", view.namespace or "-", view.short_labels or "-") for view in views]
+    if any(view.cluster for view in views):
+        arguments.output.table(columns, rows, empty="no identities")
     else:
-        rows = [(view.identity, view.namespace or "-", view.short_labels or "-") for view in views]
-        arguments.output.table(("identity", "namespace", "labels"), rows, empty="no identities")
+        arguments.output.table((columns[0], *columns[2:]), [(row[0], *row[2:]) for row in rows], empty="no identities")

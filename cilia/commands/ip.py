@@ -8,11 +8,15 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from cilia.commands.arguments import Nouns, add_listing, add_scope, noun, one_or_all
-from cilia.commands.session import Session, with_session
+from cilia.commands.clusters import add_clusters
+from cilia.commands.session import GLANCE_SECONDS, Session, with_session
 from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import LocatePods, PodsLocated
+from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES, Cluster, cluster_of, endpoint_name
+from cilia.contracts.messages import Empty
+from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import POOLS, PREFIXES, Endpoint, Node
-from cilia.errors import BadInput
+from cilia.errors import BadInput, Unavailable
 
 
 class AddressView(Struct, frozen=True):
@@ -21,7 +25,9 @@ class AddressView(Struct, frozen=True):
     address: str
     owner: str
     kind: str
-    """``endpoint``, ``node``, ``gateway``, ``unassigned`` or ``world``."""
+    """``endpoint``, ``node``, ``gateway``, ``unassigned``, ``remote`` (of a remote cluster's pods,
+    of which none is known to have it) or ``world``.
+    """
     identity: int = 0
     node: str = ""
 
@@ -31,24 +37,40 @@ def add_parser(nouns: Nouns) -> None:
     examples = "  cilia ip list -n shop\n  cilia ip get 10.244.0.7\n"
     for parser in add_listing(noun(nouns, "ip"), with_session(show), AddressView, "addresses in use", examples):
         add_scope(parser)
+        add_clusters(parser)
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print whose some addresses are, or all those of nodes and endpoints."""
     addresses = [*map(_parse, arguments.names)]
     nodes = await session.nodes()
+    remotes = await _read_remotes(session) if addresses or arguments.clusters.names else []
+    if remotes:
+        nodes += sorted((await session.read(REMOTE_NODES)).values(), key=lambda node: node.name)
     if addresses:
         pods = await session.request("identity", "locate", LocatePods(tuple(map(str, addresses))), PodsLocated)
         owned = {view.address: view for view in _in_use(nodes, pods.endpoints)}
-        views = [owned.get(str(each)) or await _unowned(session, each, nodes) for each in addresses]
+        views = [owned.get(str(each)) or await _unowned(session, each, nodes, remotes) for each in addresses]
     else:
-        endpoints = [each for each in await session.endpoints() if arguments.namespace in (None, each.namespace)]
-        views = [*_in_use(() if arguments.namespace else nodes, endpoints)]
+        endpoints = [
+            each for each in await session.endpoints(of_mesh=True) if arguments.namespace in (None, each.namespace)
+        ]
+        listed = _in_use(() if arguments.namespace else nodes, endpoints)
+        views = [view for view in listed if arguments.clusters.has(cluster_of(view.node), session.cluster)]
     if arguments.output.is_data:
         arguments.output.data(one_or_all(arguments, views))
     else:
         rows = [[cell or "-" for cell in astuple(view)] for view in views]
         arguments.output.table(AddressView.__struct_fields__, rows, empty="no addresses in use", extra=("identity",))
+
+
+async def _read_remotes(session: Session) -> list[Cluster]:
+    """Return the remote clusters; a cluster without the service mesh isn't kept waiting."""
+    try:
+        await session.request("mesh", "status", Empty(), ReplicaStatus, timeout=GLANCE_SECONDS)
+    except Unavailable:
+        return []
+    return [cluster for cluster in (await session.read(CLUSTERS)).values() if not cluster.is_local]
 
 
 def _parse(text: str) -> IPv4Address | IPv6Address:
@@ -64,17 +86,22 @@ def _in_use(nodes: Iterable[Node], endpoints: Iterable[Endpoint]) -> Iterator[Ad
         yield from (AddressView(address, node.name, kind, 0, node.name) for address, kind in kinds.items() if address)
     for pod in endpoints:
         for address in filter(None, (pod.ipv4, pod.ipv6)):
-            yield AddressView(address, f"{pod.namespace}/{pod.name}", "endpoint", pod.identity, pod.node)
+            yield AddressView(address, endpoint_name(pod), "endpoint", pod.identity, pod.node)
 
 
-async def _unowned(session: Session, address: IPv4Address | IPv6Address, nodes: Sequence[Node]) -> AddressView:
+async def _unowned(
+    session: Session, address: IPv4Address | IPv6Address, nodes: Sequence[Node], remotes: Iterable[Cluster]
+) -> AddressView:
     def around(cidrs: Iterable[str]) -> list[str]:
         return [cidr for cidr in cidrs if address in ip_network(cidr)]
 
+    holder = next((node.name for node in nodes if around(node.pod_cidrs)), "")
     for name, pool in (await session.read(POOLS)).items():
         if around(pool.cidrs):
-            holder = next((node.name for node in nodes if around(node.pod_cidrs)), "")
             return AddressView(str(address), f"pool {name}", "unassigned", 0, holder)
+    for remote in remotes:
+        if around(remote.pod_networks):
+            return AddressView(str(address), f"cluster {remote.name}", "remote", remote.numbering.unknown_pod, holder)
     prefixes = await session.read(PREFIXES)
     longest = max(around(prefixes), key=lambda cidr: ip_network(cidr).prefixlen, default="")
     world = Reserved.WORLD_IPV4 if address.version == 4 else Reserved.WORLD_IPV6

@@ -87,7 +87,10 @@ async def _read_legend(session: Session, contents: MapContents) -> Legend:
         if_known("what cookies stand for", session.read(POLICIES)),
     )
     names = {
-        int(each.identity): f"{each.namespace} {each.short_labels}".strip() for each in (identities or {}).values()
+        int(each.identity): " ".join(
+            filter(None, (each.cluster and f"{each.cluster}:", each.namespace, each.short_labels))
+        )
+        for each in (identities or {}).values()
     }
     cookies = {policy_cookie(key): policy_name(key) for key in policies or ()}
     return Legend(names, cookies, {each.id: name for name, each in (services or {}).items()})

@@ -36,7 +36,7 @@ def add_parser(nouns: Nouns) -> None:
 
 async def show(arguments: argparse.Namespace, session: Session) -> int:
     """Print flows of the past, and those that come until told to stop."""
-    query, printer = read_query(arguments), FlowPrinter(arguments, session)
+    query, printer = read_query(arguments, session.cluster), FlowPrinter(arguments, session)
     agents = await find_agents(session, query)
     if query.follow:
         await require_pods(session, arguments.terms)
@@ -47,7 +47,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
     return code
 
 
-def read_query(arguments: argparse.Namespace) -> FlowQuery:
+def read_query(arguments: argparse.Namespace, cluster: str = "") -> FlowQuery:
     """Return what a command line asks for.
 
     Raises:
@@ -58,7 +58,7 @@ def read_query(arguments: argparse.Namespace) -> FlowQuery:
             raise BadInput(f"--{one}", f"can't be with --{other}")
     number, oldest_first = arguments.first or arguments.last or 0, bool(arguments.first or arguments.all)
     follow = arguments.follow or not (number or oldest_first or arguments.since or arguments.until)
-    wanted = wanted_flows(arguments)
+    wanted = wanted_flows(arguments, cluster)
     if reason := too_costly(wanted):
         raise BadInput("filters", reason)
     if wanted.records_seconds and arguments.output.form == "jsonpb":

@@ -20,6 +20,7 @@ from cilia.commands.output import note, note_if_slow, warn
 from cilia.contracts.agent import EndpointReference
 from cilia.contracts.flow_events import FlowBatch, ObserveFlows
 from cilia.contracts.ids import NodeName
+from cilia.contracts.mesh import cluster_of, endpoint_name
 from cilia.contracts.messages import Message
 from cilia.contracts.names import is_label
 from cilia.contracts.policies import PoliciesChanged
@@ -64,18 +65,17 @@ async def if_known(what: str, asking: Awaitable[R]) -> R | None:
 
 
 def choose_endpoint(endpoints: Sequence[Endpoint], name: str) -> Endpoint:
-    """Return the endpoint of a name: ``namespace/name``, ``name`` (in default) or ``node/id``.
+    """Return the endpoint of a name: ``namespace/name``, ``name`` (in default) or ``node/id``;
+    a remote cluster's has that cluster in front.
 
     Raises:
         Unknown, BadInput: There is none, or more than one.
     """
     scope, _, own = name.rpartition("/")
-    wanted = (scope or "default", own)
-    found = [each for each in endpoints if wanted in ((each.namespace, each.name), (each.node, str(each.id)))]
+    wanted = f"{scope or 'default'}/{own}"
+    found = [each for each in endpoints if wanted in (endpoint_name(each), f"{each.node}/{each.id}")]
     if not found:
-        raise Unknown(
-            "endpoint", name.removeprefix("default/"), (f"{each.namespace}/{each.name}" for each in endpoints)
-        )
+        raise Unknown("endpoint", name.removeprefix("default/"), map(endpoint_name, endpoints))
     if len(found) > 1:
         raise BadInput(name, f"several have this name; name one: {', '.join(f'{one.node}/{one.id}' for one in found)}")
     return found[0]
@@ -264,10 +264,14 @@ class Session:
         """Return the nodes whose agents are silent."""
         return await self.read(STALE_NODES)
 
-    async def endpoints(self) -> list[Endpoint]:
-        """Return all endpoints, by namespace and name."""
-        rows = (await self.read(ENDPOINTS)).values()
-        return sorted(rows, key=lambda endpoint: (endpoint.namespace, endpoint.name, endpoint.node))
+    async def endpoints(self, *, of_mesh: bool = False) -> list[Endpoint]:
+        """Return this cluster's endpoints, by namespace and name.
+
+        Args:
+            of_mesh: Those of remote clusters follow; their nodes are no agents that can be asked.
+        """
+        rows = (row for row in (await self.read(ENDPOINTS)).values() if of_mesh or not cluster_of(row.node))
+        return sorted(rows, key=lambda row: (cluster_of(row.node), row.namespace, row.name, row.node))
 
     async def find_endpoint(self, name: str) -> tuple[NodeName, EndpointReference]:
         """Find an endpoint as :func:`choose_endpoint` does."""

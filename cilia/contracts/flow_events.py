@@ -12,7 +12,7 @@ import msgspec
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.ids import NodeName
-from cilia.contracts.labels import NAMESPACE
+from cilia.contracts.labels import CLUSTER, NAMESPACE
 from cilia.contracts.messages import Count, Message, Natural
 
 UNASSIGNED: Final = "reserved:unassigned"
@@ -21,12 +21,15 @@ TCP_FLAGS: Final = ("FIN", "SYN", "RST", "PSH", "ACK", "URG", "ECE", "CWR")
 """Flags from the lowest bit on (RFC 9293, 3.1)."""
 LABEL_CHARACTERS: Final = 1500
 """Characters of the labels of a flow's end: no pod's may fill the messages that tell of others."""
+_ALWAYS_KEPT: Final = (f"k8s:{NAMESPACE}=", f"k8s:{CLUSTER}=")
 
 
 def labels_in_flows(labels: Iterable[str]) -> tuple[str, ...]:
-    """Return the labels of an end as flows carry them: of too many its namespace and short ones."""
+    """Return the labels of an end as flows carry them: of too many its namespace, its cluster,
+    and short ones.
+    """
     kept, room = [], LABEL_CHARACTERS
-    for label in sorted(labels, key=lambda label: (not label.startswith(f"k8s:{NAMESPACE}="), len(label))):
+    for label in sorted(labels, key=lambda label: (not label.startswith(_ALWAYS_KEPT), len(label))):
         room -= len(label)
         if room >= 0:
             kept.append(label)
@@ -97,7 +100,9 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     is_reply: bool = False
     """Sent by the end that did not begin the flow."""
     source_labels: tuple[str, ...] = ()
-    """Security labels of a pod, ``reserved:...`` of others."""
+    """Security labels of a pod, ``reserved:...`` of others. Those of a remote cluster's pod name
+    its cluster (:func:`~.labels.cluster_in`), also if nothing else is known of it.
+    """
     destination_labels: tuple[str, ...] = ()
     isolated_by: tuple[str, ...] = ()
     """Keys of the policies behind a default deny, as the node heard within the last half minute."""

@@ -28,6 +28,8 @@ class FlowPeer(Message, frozen=True, omit_defaults=True):
     """``namespace/name`` of a pod, without the ending that its controller gives each copy."""
     address: str = ""
     """Address of a peer that is no pod."""
+    cluster: str = ""
+    """Remote cluster of a pod without a name, whose identity may be one that isn't exported."""
 
 
 class DistinctFlow(Message, frozen=True, omit_defaults=True):
@@ -113,7 +115,8 @@ class RecordedFlow(Message, frozen=True, omit_defaults=True):
 class ListFlows(Message, frozen=True, omit_defaults=True):
     """``recorder.flows``: list recorded flows in the order of their keys, those after ``after``.
 
-    Empty fields match all. ``namespace`` and ``workload`` are of the source or the destination.
+    Empty fields match all. ``namespace`` and ``workload`` are of the source or the destination;
+    a remote cluster's workload is ``cluster/namespace/name``.
     """
 
     after: str = ""

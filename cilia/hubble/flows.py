@@ -154,12 +154,12 @@ def _summary(flow: Flow) -> str:
 def _endpoint(end: End, local_id: int, cluster: str) -> dict[str, Any]:
     namespace, _, name = end.pod.partition("/")
     pod = {
-        "cluster_name": cluster,
         "namespace": namespace,
         "pod_name": name,
         "workloads": [{"name": workload_name(name)}],
     }
-    return {"ID": local_id, "identity": end.identity, "labels": end.labels, **(pod if name else {})}
+    known = {"ID": local_id, "identity": end.identity, "labels": end.labels}
+    return known | {"cluster_name": end.cluster or (cluster if name else "")} | (pod if name else {})
 
 
 def _service(end: End) -> dict[str, str] | None:

@@ -13,7 +13,8 @@ from msgspec import structs
 from cilia.contracts.flows import DistinctFlow, FlowPage, FlowPeer, ListFlows, RecordedFlow, RecordedPeer
 from cilia.contracts.identities import Reserved, is_remote_node, is_reserved
 from cilia.contracts.ids import Identity
-from cilia.contracts.labels import NAMESPACE
+from cilia.contracts.labels import NAMESPACE, cluster_in, cluster_label
+from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import protocol_name
 
 MOST_ON_A_PAGE: Final = 1000
@@ -86,7 +87,7 @@ class FlowTable:
             if (
                 flow.last_ns >= query.since_ns
                 and query.verdict in (None, flow.verdict)
-                and (not query.workload or query.workload in (end.workload for end in ends))
+                and (not query.workload or query.workload in map(_workload, ends))
                 and (not query.namespace or any(namespace in end.labels for end in ends))
             ):
                 yield self._order[at]
@@ -113,6 +114,10 @@ class FlowTable:
         ends = (self._ends.setdefault(end, end) for end in (flow.source, flow.destination))
         source, destination = ends
         return structs.replace(flow, source=source, destination=destination)
+
+
+def _workload(end: RecordedPeer) -> str:
+    return in_cluster(cluster_in(end.labels), end.workload)
 
 
 def key_of(flow: RecordedFlow) -> str:
@@ -151,4 +156,6 @@ def _end(seen: FlowPeer, labels_of: LabelsOf, ports: tuple[tuple[str, str, int],
         labels = (_RESERVED.get(identity, Reserved.UNMANAGED.label),)
     else:
         labels = labels_of(identity)
+        if labels is None and seen.cluster:  # it is not exported, and nobody must wait for it
+            labels = (cluster_label(seen.cluster),)
     return None if labels is None else RecordedPeer(labels, seen.workload, seen.address, identity, ports)

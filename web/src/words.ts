@@ -26,15 +26,15 @@ export function moment(ms: number): string {
   return `${new Date(ms).toDateString().slice(4, 10)}, ${clock(ms)}`;
 }
 
-/** Split `namespace/name`; what is no pod has no namespace. */
+/** Split `namespace/name`; a remote cluster's namespace is `cluster/namespace`, and what is no pod has none. */
 export function split(name: string): [namespace: string, own: string] {
-  const slash = name.indexOf("/");
+  const slash = name.lastIndexOf("/");
   return [name.slice(0, Math.max(0, slash)), name.slice(slash + 1)];
 }
 
 /** Return a policy's key without its kind. */
 export function policyName(key: string): string {
-  return split(key)[1].replace(/^\//, "");
+  return key.slice(key.indexOf("/") + 1).replace(/^\//, "");
 }
 
 /** Shorten in the middle: names of one family differ at their ends. */

@@ -84,3 +84,15 @@ test("random graphs with cycles and loops are laid out without overlaps", () => 
 test("bytes have three digits", () => {
   assert.deepEqual([0, 999, 1234, 999_999].map(bytes), ["0 B", "999 B", "1.23 kB", "1 MB"]);
 });
+
+test("a remote cluster's namespace is neither ours of that name nor ours that is called like the cluster", () => {
+  const graph = fold([link("shop/web", "b/shop/web"), link("b/web", "b/shop/web")], [], "", []);
+  assert.deepEqual(
+    graph.cards.map((card) => [card.group, card.title]),
+    [
+      ["b/shop", "web"],
+      ["b", "web"],
+      ["shop", "web"],
+    ],
+  );
+});

@@ -1,6 +1,6 @@
 """``cilia endpoint list`` and ``get``: rows of the cluster, and what nodes and policy say of them.
 
-Whoever doesn't answer leaves his columns ``unknown``.
+Whoever doesn't answer leaves his columns ``unknown``. Nobody is asked about a remote cluster's pod.
 """
 
 import argparse
@@ -11,17 +11,21 @@ from typing import Final
 from msgspec.structs import asdict
 
 from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, qualify
+from cilia.commands.clusters import Clusters, add_clusters
 from cilia.commands.output import Output, name_some, say, warn
 from cilia.commands.session import GLANCE_SECONDS, Session, choose_endpoint, if_known, with_session
 from cilia.contracts.agent import EndpointState, LocalEndpoint, LocalEndpoints
 from cilia.contracts.ids import Identity
 from cilia.contracts.inspection import FindIsolation, Isolations
 from cilia.contracts.labels import split_workload
+from cilia.contracts.mesh import cluster_of, endpoint_name
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import IDENTITIES, Endpoint
 from cilia.errors import Failure
 
 UNKNOWN: Final = "unknown"
+REMOTE: Final = "remote"
+"""State of a remote cluster's pod."""
 NAME: Final = "namespace/name, a name in the namespace, or node/id"
 AT_ONCE: Final = 1000
 """Identities of one request."""
@@ -49,12 +53,13 @@ def add_verbs(verbs: Nouns) -> None:
         parser.add_argument("--node", metavar="NAME", help="only this node's")
         add_scope(parser)
         add_selector(parser)
+        add_clusters(parser)
         add_output(parser, result, "name")
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of endpoints."""
-    views = await select_endpoints(arguments, session)
+    views = await select_endpoints(arguments, session, arguments.clusters)
     if arguments.output.is_data:
         arguments.output.data(views)
         return
@@ -69,24 +74,34 @@ def _row(view: EndpointView) -> tuple[object, ...]:
     audit = UNKNOWN if view.audit is None else "on" if view.audit else "off"
     where = (view.ipv4 or "-", view.ipv6 or "-", view.identity, view.node, view.id)
     labels = _pairs(split_workload(view.labels)[0])
-    return f"{view.namespace}/{view.name}", *where, view.state, view.enforcement, audit, labels
+    return endpoint_name(view), *where, view.state, view.enforcement, audit, labels
 
 
 def _pairs(labels: dict[str, str]) -> str:
     return ",".join(map("=".join, labels.items())) or "-"
 
 
-async def select_endpoints(arguments: argparse.Namespace, session: Session) -> list[EndpointView]:
-    """Return the endpoints that a command line means; only their nodes are asked."""
-    rows = await session.endpoints()
+async def select_endpoints(
+    arguments: argparse.Namespace, session: Session, clusters: Clusters | None = None
+) -> list[EndpointView]:
+    """Return the endpoints that a command line means; only their nodes are asked.
+
+    Args:
+        clusters: Those that are listed if no endpoint is named; None: not even a name means a
+            remote cluster's.
+    """
+    rows = await session.endpoints(of_mesh=clusters is not None)
     named = [choose_endpoint(rows, qualify(arguments, name)) for name in arguments.names]
+    if clusters is not None and not cluster_of(arguments.node or ""):
+        rows = [row for row in rows if clusters.has(cluster_of(row.node), session.cluster)]
     rows = named or [row for row in rows if arguments.namespace in (None, row.namespace)]
     rows = [row for row in rows if arguments.node in (None, row.node)]
-    if arguments.node and not rows:
+    if arguments.node and not rows and not cluster_of(arguments.node):
         await session.require_nodes([arguments.node])
+    ours = [row for row in rows if not cluster_of(row.node)]
     answers, isolations = await asyncio.gather(
-        session.ask_nodes({row.node for row in rows}, "endpoint-list", Empty(), LocalEndpoints, GLANCE_SECONDS),
-        if_known("enforcement", _find_isolations(session, [*{row.identity for row in rows}])),
+        session.ask_nodes({row.node for row in ours}, "endpoint-list", Empty(), LocalEndpoints, GLANCE_SECONDS),
+        if_known("enforcement", _find_isolations(session, [*{row.identity for row in ours}])),
     )
     if silent := sorted(node for node, answer in answers.items() if isinstance(answer, Failure)):
         warn(f"no answer from {name_some(silent)}")
@@ -115,6 +130,8 @@ async def _find_isolations(session: Session, identities: Sequence[Identity]) -> 
 def _view(
     row: Endpoint, local: LocalEndpoint | None, labels: tuple[str, ...], policy: Isolations | None
 ) -> EndpointView:
+    if cluster_of(row.node):
+        return EndpointView(**asdict(row), state=REMOTE, labels=labels)
     sides = {"ingress": policy.ingress, "egress": policy.egress} if policy else {}
     isolated = {side: subjects[row.identity] for side, subjects in sides.items() if row.identity in subjects}
     is_audited = bool(local and local.audit) or any(each.audited for each in isolated.values())
@@ -129,8 +146,8 @@ def _view(
 
 
 async def show_one(arguments: argparse.Namespace, session: Session) -> None:
-    """Print one endpoint as its node knows it, or else the list."""
-    if len(arguments.names) != 1 or arguments.output.form == "wide":
+    """Print one endpoint as its node knows it, or else the list: no remote cluster's is asked."""
+    if len(arguments.names) != 1 or arguments.output.form == "wide" or arguments.names[0].count("/") > 1:
         await show(arguments, session)
         return
     node, reference = await session.find_endpoint(qualify(arguments, arguments.names[0]))

@@ -18,7 +18,8 @@ from cilia.commands.arguments import add_seconds, add_since, parse_count, parse_
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import TCP_FLAGS, FlowFilter, FlowKind, FlowVerdict, ObserveFlows, PeerFilter
 from cilia.contracts.ids import NodeName
-from cilia.contracts.names import suggest
+from cilia.contracts.labels import CLUSTER, NAMESPACE, cluster_label
+from cilia.contracts.names import LABEL_IN_WORDS, is_label, suggest
 from cilia.contracts.protocols import protocol_number
 from cilia.errors import BadInput
 from cilia.hubble.reasons import DROP_REASONS, REASON_NUMBERS
@@ -40,6 +41,11 @@ REASONS: Final = {
 """Reason by our name or by Hubble's -> ours."""
 ENTITIES: Final = ("world", "host", "remote-node", "unassigned")
 RECORDS_SECONDS: Final = 1.0
+NAMED: Final = ("pod", "workload", "endpoint")
+"""Subjects whose values may be ``cluster/namespace/name``."""
+THIS_CLUSTER: Final = "."
+OURS: Final = f"!k8s:{CLUSTER}"
+"""Selector of the ends that are of no remote cluster."""
 SIDES: Final = {"either": "--", "source": "--from-", "destination": "--to-"}
 
 
@@ -76,6 +82,9 @@ def _protocol(text: str) -> int:
 def read_peers(term: Term, namespaces: Sequence[str]) -> list[PeerFilter]:
     """Return the ends of which a term wants one; a name without a namespace is in one of these."""
     text = term.text
+    if term.subject in NAMED and text.count("/") == 2:
+        cluster, _, own = text.partition("/")
+        return [replace(peer, labels=_of_cluster(cluster)) for peer in read_peers(term._replace(text=own), namespaces)]
     names = (text,) if "/" in text else tuple(f"{namespace}/{text}" for namespace in namespaces)
     beginnings = tuple(f"{name.removesuffix('*')}*" for name in names)
     match term.subject:
@@ -90,6 +99,8 @@ def read_peers(term: Term, namespaces: Sequence[str]) -> list[PeerFilter]:
         case "label":
             parse_selector(text)
             return [PeerFilter(labels=(text,))]
+        case "cluster":
+            return [PeerFilter(labels=_of_cluster(text) if text != THIS_CLUSTER else (f"k8s:{NAMESPACE},{OURS}",))]
         case "ip":
             return [PeerFilter(prefixes=(str(ip_network(text, strict=False)),))]
         case "port":
@@ -100,7 +111,22 @@ def read_peers(term: Term, namespaces: Sequence[str]) -> list[PeerFilter]:
         return [PeerFilter(labels=(_choose({each: f"reserved:{each}" for each in ENTITIES}, text),))]
     with suppress(ValueError):
         return read_peers(term._replace(subject="ip"), namespaces)
-    return [PeerFilter(pods=names), PeerFilter(workloads=names)]
+    return [PeerFilter(pods=names, labels=(OURS,)), PeerFilter(workloads=names, labels=(OURS,))]
+
+
+def _of_cluster(name: str) -> tuple[str]:
+    if name == THIS_CLUSTER:
+        return (OURS,)
+    if not is_label(name):
+        raise ValueError(f"{name!r}: a cluster's name is {LABEL_IN_WORDS}")
+    return (cluster_label(name),)
+
+
+def at_home(term: Term, cluster: str) -> Term:
+    """Return a term with :data:`THIS_CLUSTER` for that cluster's name, which its flows lack."""
+    first, slash, rest = term.text.partition("/")
+    names_cluster = term.subject == "cluster" or (term.subject in NAMED and "/" in rest)
+    return term._replace(text=THIS_CLUSTER + slash + rest) if names_cluster and first == cluster else term
 
 
 def at_side(side: str, peer: PeerFilter, protocols: tuple[int, ...] = ()) -> FlowFilter:
@@ -184,6 +210,11 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
     for option, side in (("--endpoint", "either"), ("--from", "source"), ("--to", "destination")):
         summary = "a pod, workload, address or entity, as it is printed" if side == "either" else f"... as the {side}"
         add(option, const=Term("endpoint", side, ""), metavar="NAME", help=summary)
+    for side, option in (("either", "--peer-cluster"), ("source", "--from-cluster"), ("destination", "--to-cluster")):
+        summary = (
+            f"pods of a cluster of the mesh; {THIS_CLUSTER} is this one" if side == "either" else f"... as the {side}"
+        )
+        add(option, const=Term("cluster", side, ""), metavar="NAME", help=summary)
     add("--verdict", const=Term("verdict", "", ""), metavar="VERDICT", help="FORWARDED, DROPPED, AUDIT")
     add("--drops", const=Term("verdict", "", "dropped"), nargs=0, help="--verdict DROPPED")
     add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="--verdict AUDIT")
@@ -209,9 +240,14 @@ def namespaces_of(terms: Iterable[Term]) -> list[str]:
 
 
 def wanted_flows(
-    arguments: argparse.Namespace, read: Callable[[Term, Sequence[str]], list[FlowFilter]] = read_term
+    arguments: argparse.Namespace,
+    cluster: str = "",
+    read: Callable[[Term, Sequence[str]], list[FlowFilter]] = read_term,
 ) -> ObserveFlows:
     """Return what a command line asks for.
+
+    Args:
+        cluster: Name of the cluster that is asked.
 
     Raises:
         BadInput: It ends with ``--not``, or its times leave nothing.
@@ -221,7 +257,7 @@ def wanted_flows(
     if arguments.until and (arguments.follow or arguments.until < arguments.since):
         raise BadInput("--until", "can't be with --follow" if arguments.follow else "is before --since")
     groups, excluded = defaultdict[str, list[FlowFilter]](list), list[FlowFilter]()
-    for term in arguments.terms:
+    for term in (at_home(each, cluster) for each in arguments.terms):
         (excluded if term.is_negated else groups[term.option]).extend(read(term, namespaces_of(arguments.terms)))
     first, *others = [*map(tuple, groups.values())] or [(FlowFilter(),)]
     nodes = tuple(map(NodeName, values_of(arguments.terms, "node")))

@@ -1,23 +1,38 @@
 """Pods that filters name: a misspelt one would be listened to for ever, or look like silence."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
-from cilia.commands.observe.filters import Term, namespaces_of, read_peers
+from cilia.commands.observe.filters import OURS, Term, at_home, namespaces_of, read_peers
 from cilia.commands.output import warn
 from cilia.commands.session import Session, if_known
 from cilia.contracts.flow_events import PeerFilter
+from cilia.contracts.labels import cluster_label
+from cilia.contracts.mesh import cluster_of, endpoint_name
+from cilia.contracts.names import workload_name
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Unknown
 from cilia.selection import End, PeerSelection
 
 
-def find_pods(endpoints: Iterable[Endpoint], peers: Iterable[PeerFilter]) -> Iterator[str]:
-    """Yield ``namespace/name`` of the pods that one of some filters means by name or address."""
+def find_pods(endpoints: Iterable[Endpoint], peers: Iterable[PeerFilter]) -> Iterator[End]:
+    """Yield the pods that one of some filters means by name or address, with their clusters."""
     selections = [PeerSelection(peer) for peer in peers if peer.pods or peer.workloads or peer.prefixes]
     for pod in endpoints:
-        ends = [End(address, 0, pod.identity, f"{pod.namespace}/{pod.name}", ()) for address in (pod.ipv4, pod.ipv6)]
+        labels = (cluster_label(cluster),) if (cluster := cluster_of(pod.node)) else ()
+        ends = [
+            End(address, 0, pod.identity, f"{pod.namespace}/{pod.name}", labels) for address in (pod.ipv4, pod.ipv6)
+        ]
         if any(selection.matches(end) for selection in selections for end in ends):
-            yield ends[0].pod
+            yield ends[0]
+
+
+def workloads_of(pods: Iterable[End]) -> list[PeerFilter]:
+    """Return filters of the workloads of some pods, each in its own cluster."""
+    by_cluster = defaultdict[tuple[str, ...], set[str]](set)
+    for pod in pods:
+        by_cluster[pod.labels or (OURS,)].add(workload_name(pod.pod))
+    return [PeerFilter(tuple(names), labels=labels) for labels, names in by_cluster.items()]
 
 
 async def require_pods(session: Session, terms: Sequence[Term]) -> None:
@@ -26,12 +41,13 @@ async def require_pods(session: Session, terms: Sequence[Term]) -> None:
     Raises:
         Unknown: Names the first.
     """
-    named = {term: read_peers(term, namespaces_of(terms)) for term in terms if term.side and not term.is_negated}
+    wanted = [term for term in terms if term.side and not term.is_negated]
+    named = {term: read_peers(at_home(term, session.cluster), namespaces_of(terms)) for term in wanted}
     named = {term: peers for term, peers in named.items() if peers[0].pods or peers[0].workloads}
-    endpoints = await if_known("which pods there are", session.endpoints()) if named else None
+    endpoints = await if_known("which pods there are", session.endpoints(of_mesh=True)) if named else None
     for term, peers in named.items():
         if endpoints is None or any(find_pods(endpoints, peers)):
             continue
         if term.subject != "namespace" and not term.text.endswith("*"):
-            raise Unknown("endpoint", term.text, (f"{each.namespace}/{each.name}" for each in endpoints))
+            raise Unknown("endpoint", term.text, map(endpoint_name, endpoints))
         warn(f"{term.option} {term.text}: there is no such endpoint now")

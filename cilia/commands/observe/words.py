@@ -6,6 +6,7 @@ from typing import Final
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowVerdict, Totals
 from cilia.contracts.kernel_drops import KernelDrop
+from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS, protocol_number
 from cilia.contracts.tables import policy_name
 from cilia.selection import End, ends_of
@@ -50,7 +51,7 @@ def describe_service(flow: Flow) -> str:
 
 def name_end(end: End) -> str:
     """Return an end as ``cilia policy explain`` takes it."""
-    return end.pod or end.address or entity_of(end.labels) or str(end.identity or "unknown")
+    return in_cluster(end.cluster, end.pod) or end.address or entity_of(end.labels) or str(end.identity or "unknown")
 
 
 def with_port(name: str, port: int) -> str:

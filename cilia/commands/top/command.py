@@ -45,7 +45,7 @@ def add_parser(nouns: Nouns) -> None:
 
 async def top(arguments: argparse.Namespace, session: Session) -> None:
     """Show frames until told to stop."""
-    wanted = wanted_flows(arguments)
+    wanted = wanted_flows(arguments, session.cluster)
     if wanted.nodes:
         await session.require_nodes(wanted.nodes)
     await require_pods(session, arguments.terms)

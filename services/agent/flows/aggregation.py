@@ -17,8 +17,9 @@ from cilia.abi.structs import Event
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.flows import DistinctFlow, FlowPeer, PolicyVerdict
-from cilia.contracts.identities import Reserved, is_remote_node, is_reserved
+from cilia.contracts.identities import Reserved, is_remote_node
 from cilia.contracts.ids import Identity
+from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import workload_name
 from cilia.contracts.protocols import ICMP_ANSWERS
 from cilia.metrics import counter
@@ -141,8 +142,8 @@ def key_of(event: Event, flow: Flow) -> Key | None:
     verdict = VERDICTS.get((event.kind, event.reason or event.audited))
     if verdict is None or (event.reason and event.icmp_error):
         return None
-    source = _end(flow.source_identity, flow.source_endpoint, flow.source)
-    destination = _end(flow.destination_identity, flow.destination_endpoint, flow.destination)
+    source = _end(flow.source_identity, flow.source_endpoint, flow.source, flow.source_labels)
+    destination = _end(flow.destination_identity, flow.destination_endpoint, flow.destination, flow.destination_labels)
     port = flow.destination_port
     if event.is_reply:
         source, destination = destination, source
@@ -151,12 +152,12 @@ def key_of(event: Event, flow: Flow) -> Key | None:
 
 
 @lru_cache(maxsize=4096)
-def _end(identity: int, pod: str, address: str) -> FlowPeer:
+def _end(identity: int, pod: str, address: str, labels: tuple[str, ...]) -> FlowPeer:
     if is_remote_node(Identity(identity)):
         return FlowPeer(identity, "")
     if identity in WORLD or identity > LAST_POD:
         return FlowPeer(identity, "", address)
-    return FlowPeer(identity, "" if is_reserved(Identity(identity)) and not pod else workload_name(pod))
+    return FlowPeer(identity, workload_name(pod)) if pod else FlowPeer(identity, cluster=cluster_in(labels))
 
 
 def _seen(key: Key, row: Row) -> DistinctFlow:

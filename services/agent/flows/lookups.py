@@ -11,10 +11,13 @@ from cilia.abi.structs import Event
 from cilia.contracts.flow_events import UNASSIGNED, labels_in_flows
 from cilia.contracts.identities import Reserved, is_pod, is_remote_node
 from cilia.contracts.ids import EndpointId, Identity
+from cilia.contracts.labels import cluster_label
+from cilia.contracts.mesh import Cluster
 from cilia.contracts.tables import Pool
 from services.agent.address import Prefix, number, prefix, unpacked
 from services.agent.endpoint.store import Endpoints, Pod
 from services.agent.flows.aggregation import NamedPorts
+from services.agent.flows.clusters import RemoteClusters
 from services.agent.flows.naming import Peer
 from services.agent.node.directory import Directory, Subject
 
@@ -29,6 +32,7 @@ class Lookup:
 
     Args:
         pools: Gives the pools of pods' addresses.
+        clusters: Gives the clusters of the mesh.
         in_force: Gives the sequence of the policy that is in force for a subject.
         service_at: Gives the service at an address, a port and a protocol.
     """
@@ -39,12 +43,16 @@ class Lookup:
         directory: Directory,
         *,
         pools: Callable[[], Iterable[Pool]],
+        clusters: Callable[[], Iterable[Cluster]],
         in_force: Callable[[Identity], int],
         service_at: Callable[[bytes, int, int], str],
     ) -> None:
         self._local = local
         self._directory = directory
         self._pools = pools
+        self._clusters = clusters
+        self._index = lru_cache(maxsize=1)(RemoteClusters)
+        self._remotes = RemoteClusters(())
         self._in_force = in_force
         self._service_at = lru_cache(maxsize=1024)(service_at)
         self._at: dict[int, Pod] = {}
@@ -56,6 +64,7 @@ class Lookup:
         self._at = {_number(address): pod for pod in self._local for address in (pod.ipv4, pod.ipv6) if address}
         self._behind = {pod.ifindex: pod for pod in self._local}
         self._networks = [prefix(cidr) for pool in self._pools() for cidr in pool.cidrs]
+        self._remotes = self._index(tuple(self._clusters()))
         self._service_at.cache_clear()
         await asyncio.gather(
             self._learn_pods(events),
@@ -70,7 +79,7 @@ class Lookup:
 
         def is_doubtful(address: int) -> bool:
             pod = known.get(address)
-            return pod is None or ends[address] not in (pod.row.identity, *_VAGUE)
+            return pod is None or not (ends[address] == pod.row.identity or self._is_vague(ends[address]))
 
         await known.learn(remote, is_doubtful)
 
@@ -90,10 +99,15 @@ class Lookup:
         if pod is None or not self._may_be_pod(identity, address):
             return None
         row = pod.row
-        return Peer(row.identity if identity in _VAGUE else identity, f"{row.namespace}/{row.name}", pod.labels)
+        return Peer(row.identity if self._is_vague(identity) else identity, f"{row.namespace}/{row.name}", pod.labels)
+
+    def _is_vague(self, identity: int) -> bool:
+        return identity in _VAGUE or identity in self._remotes.unknown_pods
 
     def _reserved(self, identity: int, address: int) -> tuple[str, ...]:
-        """Return the label of an end that is no pod which we know."""
+        """Return the labels of an end that is no pod which we know."""
+        if cluster := self._remotes.find(identity, address):  # not unassigned: it may not be exported
+            return cluster_label(cluster.name), Reserved.POD.label
         if identity == Reserved.UNKNOWN:
             return ()
         if identity == Reserved.HOST or is_remote_node(Identity(identity)):
@@ -104,7 +118,9 @@ class Lookup:
         return (UNASSIGNED if self._is_for_pods(address) else Reserved.WORLD.label,)
 
     def _may_be_pod(self, identity: int, address: int) -> bool:
-        return is_pod(Identity(identity)) if identity else self._is_for_pods(address)
+        if identity:
+            return is_pod(Identity(identity))
+        return self._is_for_pods(address) or self._remotes.find(identity, address) is not None
 
     def _is_for_pods(self, address: int) -> bool:
         return any(network.holds(Prefix(address)) for network in self._networks)

@@ -46,7 +46,10 @@ def series_of(flow: Traits) -> Iterator[tuple[str, Pairs]]:
 
 
 def context_of(wanted: Sequence[str], side: str, pod: str) -> Pairs:
-    """Return the wanted labels of a pod, ``namespace/name``, as ``source`` or ``destination``."""
-    namespace, _, name = pod.partition("/")
+    """Return the wanted labels of a pod, ``[cluster/]namespace/name``, as ``source`` or
+    ``destination``. A remote cluster is named beside them, or its pods would count as ours.
+    """
+    *cluster, namespace, name = pod.split("/") if "/" in pod else (pod, "")
     known = {f"{side}_namespace": namespace, f"{side}_workload": workload_name(name), f"{side}_pod": name}
-    return tuple((label, value) for label, value in known.items() if value and label in wanted)
+    pairs = tuple((label, value) for label, value in known.items() if value and label in wanted)
+    return ((f"{side}_cluster", cluster[0]), *pairs) if cluster and pairs else pairs

@@ -11,6 +11,8 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 from cilia.contracts.flow_events import Flow
+from cilia.contracts.labels import cluster_in
+from cilia.contracts.names import in_cluster
 from cilia.errors import Refused, Unavailable
 from cilia.metrics import Metrics, Series
 from services.agent.config import FlowMetricsConfig
@@ -54,8 +56,8 @@ class FlowMetrics:
             [
                 (
                     (f.kind, f.verdict, f.protocol, f.reason, f.direction, f.tcp_flags, f.hook, ":" in f.source),
-                    (f.source_endpoint, f.source) if has_context and f.source_endpoint else None,
-                    (f.destination_endpoint, f.destination) if has_context and f.destination_endpoint else None,
+                    _pod(f.source_endpoint, f.source_labels, f.source) if has_context else None,
+                    _pod(f.destination_endpoint, f.destination_labels, f.destination) if has_context else None,
                 )
                 for f in flows
             ]
@@ -110,6 +112,10 @@ class FlowMetrics:
 
     def _end(self, side: str, pod: tuple[str, str] | None) -> End:
         return End(self._context(side, pod[0]), *pod) if pod else End()
+
+
+def _pod(name: str, labels: tuple[str, ...], address: str) -> tuple[str, str] | None:
+    return (in_cluster(cluster_in(labels), name), address) if name else None
 
 
 @lru_cache(512)

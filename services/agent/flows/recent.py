@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from cilia.contracts.flow_events import Flow, FlowStatus, RecalledFlows, RecallFlows, RingState
+from cilia.contracts.labels import cluster_in
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
 from cilia.pace import Steps
@@ -45,8 +46,10 @@ class RecentFlows:
             self._marks.append((second, self._seen))
         self._flows += flows
         self._seen += len(flows)
-        pods = {flow.source_endpoint for flow in flows} | {flow.destination_endpoint for flow in flows}
-        for namespace in {pod.partition("/")[0] for pod in pods if pod}:
+        sources = {flow.source_endpoint: flow.source_labels for flow in flows}
+        destinations = {flow.destination_endpoint: flow.destination_labels for flow in flows}
+        pods = (pod for pod, labels in (*sources.items(), *destinations.items()) if pod and not cluster_in(labels))
+        for namespace in {pod.partition("/")[0] for pod in pods}:
             self._namespaces[namespace] = second
             self._namespaces.move_to_end(namespace)
         while len(self._namespaces) > MOST_NAMESPACES:

@@ -53,6 +53,7 @@ class FlowRoom(Room):
             endpoints,
             node.directory,
             pools=lambda: node.tables.pools.rows(ONE_SHARD).values(),
+            clusters=lambda: node.clusters.rows(ONE_SHARD).values(),
             in_force=lambda subject: policy.realised.get(subject, 0),
             service_at=balancer.service_at,
         )

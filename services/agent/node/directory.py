@@ -7,6 +7,7 @@ from cilia.bus import Bus
 from cilia.contracts.identity_service import LocatePods, PodsLocated
 from cilia.contracts.ids import Identity
 from cilia.contracts.inspection import FindIsolation, Isolations
+from cilia.contracts.mesh import endpoint_name
 from cilia.contracts.policies import NamePolicies, PoliciesNamed
 from cilia.contracts.tables import Endpoint
 from services.agent.address import number, text
@@ -40,9 +41,9 @@ class Directory:
         self.isolating: Asked[Subject, tuple[str, ...]] = Asked("policies that isolate", self._find_isolating)
 
     async def pods_at(self, addresses: Sequence[str]) -> set[str]:
-        """Return ``namespace/name`` of the pods that have some addresses now, not from memory."""
+        """Return ``[cluster/]namespace/name`` of the pods at some addresses, not from memory."""
         found = await self._locate([*map(number, addresses)])
-        return {f"{pod.row.namespace}/{pod.row.name}" for pod in found.values()}
+        return {endpoint_name(pod.row) for pod in found.values()}
 
     async def _locate(self, addresses: Sequence[int]) -> Mapping[int, RemotePod]:
         request = LocatePods(tuple(map(text, addresses)))

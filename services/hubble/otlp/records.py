@@ -8,7 +8,7 @@ from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsSer
 from opentelemetry.proto.logs.v1.logs_pb2 import SEVERITY_NUMBER_INFO, SEVERITY_NUMBER_WARN, LogRecord
 
 from cilia.contracts.flow_events import Flow, FlowVerdict
-from cilia.contracts.names import workload_name
+from cilia.contracts.names import in_cluster, workload_name
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.selection import ends_of
 
@@ -29,7 +29,7 @@ def record_of(flow: Flow, observed_ns: int) -> LogRecord:
     record = LogRecord(
         time_unix_nano=flow.time_ns, observed_time_unix_nano=observed_ns, severity_number=severity, event_name=EVENT
     )
-    ends = " -> ".join(end.pod or end.address for end in ends_of(flow))
+    ends = " -> ".join(in_cluster(end.cluster, end.pod) or end.address for end in ends_of(flow))
     record.body.string_value = f"{ends} {flow.protocol} {flow.verdict} {flow.reason}".rstrip()
     record.attributes.add(key="cilia.flow.is_reply").value.bool_value = flow.is_reply
     for key, value in _attributes(flow):
@@ -69,6 +69,7 @@ def _attributes(flow: Flow) -> Iterator[tuple[str, str | int | tuple[str, ...] |
         yield f"{side}.address", end.address
         yield f"{side}.port", end.port if flow.protocol.upper() in TRANSPORTS else None
         yield f"cilia.{side}.identity", end.identity
+        yield f"cilia.{side}.cluster", end.cluster
         yield f"cilia.{side}.namespace", namespace
         yield f"cilia.{side}.workload", workload_name(name)
         yield f"cilia.{side}.pod", name

@@ -42,7 +42,7 @@ class Api:
         ]
 
     async def _flows(self, request: web.Request) -> web.StreamResponse:
-        choice = read_filter(request.query.get("filter", ""))
+        choice = read_filter(request.query.get("filter", ""), self.feed.session.cluster)
         if time_ns := read_time(request.query.get("at", "")):
             return _answer(await self.feed.recall(choice, time_ns))
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "X-Accel-Buffering": "no"})

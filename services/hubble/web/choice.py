@@ -11,7 +11,17 @@ from cilia.contracts.names import TEXT_IN_WORDS, is_label, is_text, suggest
 from cilia.contracts.times import parse_rfc3339
 from cilia.errors import BadInput
 
-RECORDED: Final = ("namespace", "label", "workload", "identity", "verdict", "protocol", "port", "traffic-direction")
+RECORDED: Final = (
+    "cluster",
+    "namespace",
+    "label",
+    "workload",
+    "identity",
+    "verdict",
+    "protocol",
+    "port",
+    "traffic-direction",
+)
 """Subjects of filters that mean the same for distinct flows as for single ones."""
 
 
@@ -30,8 +40,8 @@ class _Parser(argparse.ArgumentParser):
         raise BadInput("filter", message.removeprefix("argument "))
 
 
-def read_filter(text: str) -> Choice:
-    """Read options such as ``--namespace shop --not --port 53``.
+def read_filter(text: str, cluster: str = "") -> Choice:
+    """Read options such as ``--namespace shop --not --port 53``, for the flows of a cluster.
 
     Traces must be asked for: a connection has several, which would push its verdict off the table.
 
@@ -56,7 +66,7 @@ def read_filter(text: str) -> Choice:
     if not values_of(terms, "type") and not values_of(terms, "reply"):
         arguments.terms = [*terms, Term("type", "", "trace", is_negated=True)]
     return Choice(
-        wanted_flows(arguments),
+        wanted_flows(arguments, cluster),
         is_recorded=all(term.subject in RECORDED and term.option != "--from-port" for term in terms),
         is_one_sided=any(len(set(values_of(terms, subject))) == 1 for subject in ("node", "traffic-direction")),
     )

@@ -4,7 +4,9 @@ from cilia.contracts.flows import DistinctFlow, FlowPeer, ListFlows, PolicyVerdi
 from cilia.contracts.ids import Identity
 from services.recorder.flow_table import FlowTable, recorded
 
+OF_B = "k8s:io.cilium.k8s.policy.cluster=b"
 LABELS = {
+    0x20100: ("k8s:app=web", OF_B, "k8s:io.kubernetes.pod.namespace=shop"),
     300: ("k8s:app=web", "k8s:io.kubernetes.pod.namespace=shop"),
     301: ("k8s:app=db", "k8s:io.kubernetes.pod.namespace=shop"),
     400: ("k8s:app=web", "k8s:io.kubernetes.pod.namespace=shop"),
@@ -98,3 +100,12 @@ def test_the_oldest_make_room_outsiders_first_and_are_counted() -> None:
     assert kept.evicted == 160 - len(ports)
     assert kept.new == set(kept.rows)
     assert len(kept.page(ListFlows(limit=1000)).flows) == len(ports)
+
+
+def test_the_same_workload_in_two_clusters_is_two_peers_and_one_that_is_not_exported_is_its_cluster() -> None:
+    kept = table()
+    for source in (FlowPeer(300, "shop/web"), FlowPeer(0x20100, "shop/web"), FlowPeer(0x20101, cluster="b")):
+        kept.add(seen(source=source))
+    assert {flow.source.labels for flow in kept.page(ListFlows()).flows} == {LABELS[300], LABELS[0x20100], (OF_B,)}
+    for workload, identity in (("shop/web", 300), ("b/shop/web", 0x20100)):
+        assert [flow.source.identity for flow in kept.page(ListFlows(workload=workload)).flows] == [identity]

@@ -11,6 +11,7 @@ const EXAMPLES = {
   "--label app=web": "ends with such labels",
   "--ip 10.0.0.0/8": "an address or a network",
   "--to-port 53 --protocol udp": "all options must hold",
+  "--to-cluster paris": "pods of a cluster of the mesh",
   "--identity world": "or host, remote-node, a number",
   "--type trace": "packets of open connections, otherwise left out",
   "--not --node node1": "leaves out what the next one matches",

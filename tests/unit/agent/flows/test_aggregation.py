@@ -5,6 +5,7 @@ room.
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from cilia.abi.enums import DropReason, EventKind
 from cilia.abi.structs import Event
@@ -174,3 +175,10 @@ def test_every_verdict_is_reported_once_or_counted_as_lost(steps: list[tuple[int
     assert (reported == seen) == (lost_flows + lost == 0)
     assert flows.counters.lost == lost_flows + lost
     assert not flows.has_fresh
+
+
+def test_a_remote_pod_without_a_name_is_told_with_its_cluster() -> None:
+    flows, seen = distinct(), event()._replace(identity=(300, 0x20100))
+    named = flow_of(seen, NodeName("node1"), UnixClock(1000), NAMES)
+    flows.add(seen, replace(named, destination_endpoint="", destination_labels=("k8s:io.cilium.k8s.policy.cluster=b",)))
+    assert [flow.destination for flow in told(flows)] == [FlowPeer(0x20100, cluster="b")]

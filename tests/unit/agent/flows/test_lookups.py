@@ -8,6 +8,7 @@ from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import PodsLocated
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.inspection import Isolation, Isolations
+from cilia.contracts.mesh import Cluster
 from cilia.contracts.policies import PoliciesNamed
 from cilia.contracts.tables import Endpoint, Pool
 from services.agent.address import number, packed
@@ -20,7 +21,9 @@ from tests.unit.agent.scripted_bus import ScriptedBus
 
 HTTP, DNS = ("http", "TCP", 80), ("dns", "UDP", 53)
 DB = Endpoint(NodeName("node2"), EndpointId(9), Identity(301), "10.2.0.5", "fd00:2::5", "shop", "db", (DNS,))
-
+THEIRS = Endpoint(NodeName("b/node2"), EndpointId(9), Identity(0x20100), "172.20.0.5", "", "shop", "db")
+CLUSTERS = (Cluster("a", 1, 8, ("10.0.0.0/8",), is_local=True), Cluster("b", 2, 8, ("172.20.0.0/16",)))
+OF_B = "k8s:io.cilium.k8s.policy.cluster=b"
 
 WEB = replace(pod(7), named_ports=(HTTP,), ifindex=17, identity=Identity(300))
 ISOLATED = Isolations({Identity(301): Isolation(("into db",))}, {Identity(300): Isolation(("out of web",))})
@@ -28,7 +31,9 @@ ISOLATED = Isolations({Identity(301): Isolation(("into db",))}, {Identity(300): 
 
 async def lookup(*events: Event) -> Lookup:
     bus = ScriptedBus(
-        identity_locate=lambda _: PodsLocated((DB,), {DB.identity: ("k8s:app=db",)}),
+        identity_locate=lambda _: PodsLocated(
+            (DB, THEIRS), {DB.identity: ("k8s:app=db",), THEIRS.identity: ("k8s:app=db", OF_B)}
+        ),
         policy_names=lambda _: PoliciesNamed(((0xAB, "NetworkPolicy/shop/web"),)),
         policy_isolation=lambda _: ISOLATED,
     )
@@ -38,6 +43,7 @@ async def lookup(*events: Event) -> Lookup:
         Endpoints([WEB]),
         Directory(bus.as_bus()),
         pools=lambda: pools,
+        clusters=lambda: CLUSTERS,
         in_force=lambda _: 1,
         service_at=lambda *_: next(services),
     )
@@ -58,6 +64,14 @@ async def lookup(*events: Event) -> Lookup:
         ("10.1.0.1", Reserved.HOST, (1, "", ("reserved:host",))),
         ("10.2.0.1", Reserved.REMOTE_NODE, (6, "", ("reserved:remote-node",))),
         ("192.0.2.1", 1 << 24 | 5, (1 << 24 | 5, "", ("reserved:world",))),
+        ("10.2.0.6", 0x10100, (0x10100, "", ("reserved:pod",))),
+        (THEIRS.ipv4, 0x20100, (0x20100, "shop/db", ("k8s:app=db", OF_B))),
+        (THEIRS.ipv4, 0x200FF, (0x20100, "shop/db", ("k8s:app=db", OF_B))),
+        (THEIRS.ipv4, Reserved.UNKNOWN, (0x20100, "shop/db", ("k8s:app=db", OF_B))),
+        ("172.20.0.6", 0x200FF, (0x200FF, "", (OF_B, "reserved:pod"))),
+        ("172.20.0.6", 0x2FFFF, (0x2FFFF, "", (OF_B, "reserved:pod"))),
+        ("172.20.0.6", Reserved.UNKNOWN, (0, "", (OF_B, "reserved:pod"))),
+        ("172.20.0.1", Reserved.REMOTE_NODE, (6, "", ("reserved:remote-node",))),
     ],
 )
 async def test_an_end_is_who_has_its_address(address: str, seen_as: int, expected: object) -> None:

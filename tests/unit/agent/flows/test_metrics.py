@@ -218,3 +218,10 @@ async def test_series_of_a_local_pod_go_within_three_minutes() -> None:
 def test_a_bad_setting_is_named(name: str, value: str) -> None:
     with pytest.raises(BadConfig, match=rf"flow_metrics\.{name}.*{value}"):
         load(FlowMetricsConfig, [f"--{name.replace('_', '-')}={value}"])
+
+
+def test_a_remote_clusters_pod_has_series_of_its_own() -> None:
+    node, ours = Node("source_namespace"), replace(FLOW, source_endpoint="shop/web")
+    node.flows.add((), [ours, ours, replace(ours, source_labels=("k8s:io.cilium.k8s.policy.cluster=b",))])
+    counts = {(labels.get("source_cluster"), labels["source_namespace"]): count for labels, count in node.scrape()}
+    assert counts == {(None, "shop"): 2, ("b", "shop"): 1}

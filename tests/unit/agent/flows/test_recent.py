@@ -49,3 +49,9 @@ def test_the_rate_is_of_the_last_minute_and_namespaces_are_of_the_last_hour() ->
         recent.add([replace(DROP, source_endpoint=pod, destination_endpoint="")] * 120)
     status = recent.status("1")
     assert (status.per_second, status.namespaces, status.ring.overwritten) == (2, ("earlier", "new"), 355)
+
+
+def test_namespaces_of_remote_clusters_are_not_told_as_ours() -> None:
+    recent, labels = RecentFlows(5, lambda: 0.0), ("k8s:io.cilium.k8s.policy.cluster=b",)
+    recent.add([replace(DROP, source_endpoint="theirs/a", source_labels=labels, destination_endpoint="ours/a")])
+    assert recent.status("1").namespaces == ("ours",)

@@ -27,6 +27,7 @@ TOKEN = "sixteen-characters"
 class Sources:
     """Session and relay in one; a call without answers is served by nobody."""
 
+    cluster = "test"
     agents = SimpleNamespace(nodes=lambda: range(30))
 
     def __init__(self) -> None:

@@ -1,0 +1,25 @@
+"""Remote clusters as flows name them: by a pod's identity, or by its address. Pure."""
+
+from collections.abc import Iterable
+
+from cilia.contracts.identities import is_pod
+from cilia.contracts.ids import Identity
+from cilia.contracts.mesh import Cluster
+from services.agent.address import Prefix, prefix
+
+
+class RemoteClusters:
+    """Rows of the table of clusters, but for ours."""
+
+    def __init__(self, rows: Iterable[Cluster]) -> None:
+        remotes = [row for row in rows if not row.is_local]
+        self._shift = remotes[0].numbering.shift if remotes else 0
+        self._by_id = {row.cluster_id: row for row in remotes}
+        self._networks = [(prefix(network), row) for row in remotes for network in row.pod_networks]
+        self.unknown_pods = frozenset(row.numbering.unknown_pod for row in remotes)
+
+    def find(self, identity: int, address: int) -> Cluster | None:
+        """Return the cluster that an end is a pod of; the address counts if it has no identity."""
+        if identity:
+            return self._by_id.get(identity >> self._shift) if is_pod(Identity(identity)) else None
+        return next((row for network, row in self._networks if network.holds(Prefix(address))), None)
