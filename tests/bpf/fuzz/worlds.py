@@ -3,6 +3,7 @@ agent makes them.
 """
 
 from ipaddress import IPv4Address, ip_address, ip_network
+from itertools import product
 from random import Random
 from typing import Final
 
@@ -103,8 +104,26 @@ class World:
             self.realise(slot)
         for _ in range(random.choice((0, 20, 200))):
             self.rule()
+        if ours:
+            self.meet_cluster()
         for _ in range(random.randrange(8)):
             self.locate()
+
+    def meet_cluster(self) -> None:
+        """Have R be of another cluster, for all of whose pods some policies have one entry."""
+        identity = self._random.choice((2 << 16 | 300, 3 << 16 | 300))
+        for pod in (R, R6):
+            self._node.locate(pod.address, identity, OTHER_NODE, flags=IpcacheFlag.FOREIGN)
+            self.model.ipcache[as_number(pod.address), 128] = identity, int(IPv4Address(OTHER_NODE)), False
+        for slot, entry_set, direction in product(range(1, SLOTS), (0, 1), (0, 1)):
+            peers, is_denied = self._random.choice(PEER_SETS), self._random.randrange(2)
+            for peer, entry in (
+                (self.model.unknown_pod(identity), PolicyEntry(0, peers, 0, 0, 1)),
+                (peers, PolicyEntry(2, 8, is_denied, 0, 0)),
+            ):
+                key = PolicyKey(slot, entry_set, direction, peer, 0, 0, 0)
+                self._node.policy.update(key, entry)
+                self.model.entries[key] = entry
 
     def open(self) -> None:
         """Allow what no other entry denies, so that how a packet is read tells in flows."""
