@@ -76,7 +76,7 @@ enum backend_flag {
 	BACKEND_IN_CLUSTER_SET = 1, /* gets new flows of frontends that aren't FRONTEND_LOCAL */
 	BACKEND_IN_LOCAL_SET = 2,
 	BACKEND_KEEPS_FLOWS = 4,
-	BACKEND_IS_REMOTE = 8, /* of another cluster, whose nodes don't know our frontends */
+	BACKEND_IS_REMOTE = 8, /* backend of a cluster whose nodes don't know our frontends */
 };
 
 struct source_range_key {

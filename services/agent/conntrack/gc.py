@@ -217,7 +217,8 @@ class Conntrack:
             MapError: The kernel refused a read.
         """
         found: set[int] = set()
-        for table in self._tables:
+        tables: Iterable[FlowTable[Any]] = self._tables
+        for table in tables:
             for keys, _ in table.map.batches(STEP):
                 found.update(*map(table.addresses, table.keys(keys)))
                 await asyncio.sleep(REST_SECONDS)

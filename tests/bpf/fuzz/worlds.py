@@ -68,7 +68,7 @@ IDENTITIES: Final = (
     R.identity,
     1007,
     Identity.POD,
-    *(1 << 16 | 300, 2 << 16 | 300, 2 << 16 | Identity.POD, 3 << 16 | Identity.POD),  # pods of three clusters
+    *(1 << 16 | 300, 2 << 16 | 300, 2 << 16 | Identity.POD, 3 << 16 | Identity.POD),
     1 << 24 | 5,
     2 << 24 | 5,
 )

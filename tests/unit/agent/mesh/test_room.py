@@ -154,4 +154,4 @@ async def test_a_word_that_somebody_changed_is_mended_and_told() -> None:
         look = ours.room.looks()["numbering"]
         assert await look() == []
         machine.objects.loaded.array(maps.NUMBERING).store_u32(0, 0)
-        assert (len(await look()), machine.word, len(ours.renewals)) == (1, WORD, 2)
+        assert (len(list(await look())), machine.word, len(ours.renewals)) == (1, WORD, 2)
