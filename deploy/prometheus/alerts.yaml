@@ -58,6 +58,13 @@ groups:
         annotations:
           summary: "{{ $value }} objects of Kubernetes are refused."
           description: Run 'kubectl get events -A --field-selector reason=Refused'. A new policy that is refused isolates nobody.
+      - alert: CiliaMeshUnfit
+        expr: max(cilia_mesh_unfit) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: This cluster has changed in a way that doesn't go with its remote clusters.
+          description: What was connected goes on. 'cilia mesh status' says what is wrong and what helps.
       - alert: CiliaCertificateEnds
         expr: min(cilia_certificate_seconds) < 7 * 86400
         for: 5m

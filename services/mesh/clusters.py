@@ -43,6 +43,7 @@ class ClusterRows:
             is_local=is_local,
             node_networks=claims.node_networks,
             scale=nodes and 1 << (nodes - 1).bit_length(),
+            node_networks=claims.node_networks,
         )
         if self._rows.pop(name, None) != row:
             yield RowChange(CLUSTERS, name, row)

@@ -19,6 +19,8 @@ CiliaKubernetesBehind:
   cilia_watch_age_seconds{kind="Pod"}: ["60+0x30", "0+60x30"]
 CiliaKubernetesRefused:
   cilia_imports_refused: ["0+0x30", "1+0x30"]
+CiliaMeshUnfit:
+  cilia_mesh_unfit: ["0+0x30", "1+0x30"]
 CiliaCertificateEnds:
   cilia_certificate_seconds: ["700000-60x30", "600000-60x30"]
 CiliaUnreadableValues:

@@ -64,8 +64,8 @@ def test_our_own_row_is_there_from_the_first_remote_to_the_last() -> None:
     cache = cache_of(home(KEYS))
     assert told(cache, KEYS.nodes + "n2", node("n2", 2)) == {}
     assert told(cache, KEYS.remotes + "b", encode(remote("b", 2))) == {
-        "a": Cluster("a", 1, 8, ("10.1.0.0/16",), True, 2),
-        "b": Cluster("b", 2, 8, ("10.2.0.0/16",)),
+        "a": Cluster("a", 1, 8, ("10.1.0.0/16",), True, 2, ("192.0.0.0/16",)),
+        "b": Cluster("b", 2, 8, ("10.2.0.0/16",), False, 0, ("192.0.0.0/16",)),
     }
     assert told(cache, KEYS.remotes + "b", encode(remote("b", 2))) == {}, "new credentials are no news"
     assert told(cache, KEYS.remotes + "b", None) == {"a": None, "b": None}
