@@ -53,7 +53,7 @@ async def join_containers(arguments: argparse.Namespace, session: Session) -> No
 
 
 async def _join(session: Session, container_id: str, ours: Collection[str | None]) -> str:
-    """Connect a container if the cluster that it names is one of ``ours``; say what became of it."""
+    """Connect a container if it names a cluster of ``ours``; return what became of it."""
     name = container_id[:12]
     try:
         container = await find_container(container_id)

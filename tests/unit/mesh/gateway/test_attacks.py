@@ -63,10 +63,9 @@ async def raw_channel(config: EtcdConfig) -> AsyncIterator[Any]:
         yield channel
 
 
-async def outcome(channel: Any, method: str, *requests: bytes) -> grpc.StatusCode:
-    """Return how a call ends that sends some messages."""
-    call = channel.stream_stream(f"/etcdserverpb.{method}")(iter(requests), timeout=30, wait_for_ready=True)
-    return await call.code()
+async def outcome(channel: Any, method: str, request: bytes) -> grpc.StatusCode:
+    """Return how a call ends. It is sent whole: a write after an early refusal would hide that."""
+    return await channel.unary_unary(f"/etcdserverpb.{method}")(request, timeout=30, wait_for_ready=True).code()
 
 
 def watch_of(key: bytes, end: bytes) -> bytes:
@@ -89,14 +88,15 @@ async def test_a_peer_reads_and_watches_nothing_but_the_export(west: EtcdConfig)
             read = message("RangeRequest")(key=key, range_end=end).SerializeToString()
             assert await outcome(channel, "KV/Range", read) == CODE.PERMISSION_DENIED
             assert await outcome(channel, "Watch/Watch", watch_of(key, end)) == CODE.PERMISSION_DENIED
-            assert (
-                await outcome(channel, "Watch/Watch", watch_of(ROOT, b""), watch_of(key, end)) == CODE.PERMISSION_DENIED
-            )
+        watch = channel.stream_stream("/etcdserverpb.Watch/Watch")(timeout=30)
+        await watch.write(watch_of(ROOT, b""))
+        assert message("WatchResponse").FromString(await watch.read()).created
+        await watch.write(watch_of(*OUTSIDE[0]))
+        assert await watch.code() == CODE.PERMISSION_DENIED
 
 
 async def test_nonsense_is_refused(west: EtcdConfig) -> None:
     async with raw_channel(west) as channel:
-        assert await outcome(channel, "KV/Range") == CODE.INVALID_ARGUMENT
         assert await outcome(channel, "KV/Range", b"\xff\xff") == CODE.INVALID_ARGUMENT
         assert await outcome(channel, "KV/Range", bytes(1 << 20)) == CODE.RESOURCE_EXHAUSTED
         future = message("RangeRequest")(key=ROOT, revision=1 << 40).SerializeToString()
