@@ -41,7 +41,6 @@ class ClusterRows:
             cluster_id_bits=claims.numbering.cluster_id_bits,
             pod_networks=claims.pod_networks,
             is_local=is_local,
-            node_networks=claims.node_networks,
             scale=nodes and 1 << (nodes - 1).bit_length(),
             node_networks=claims.node_networks,
         )
