@@ -16,12 +16,13 @@ from cilia.backoff import Backoff
 from cilia.contracts.keys import ExportKeys
 from cilia.errors import Failure, Unavailable
 from cilia.kvstore import Batch, Compacted, Etcd, Event, KvstoreRefused, NotAuthorised, Record, Restored
-from cilia.pace import Pace
+from cilia.pace import Steps
 from services.mesh.imports.bounds import Bounds, shown
 from services.mesh.imports.inbox import Inbox
 from services.mesh.imports.metrics import Counters
 from services.mesh.imports.proof import Overflow, Proof, Step
 from services.mesh.imports.quota import ROW_BYTES, Allowance, weight
+from services.mesh.imports.turns import Turns
 
 log = logging.getLogger(__name__)
 
@@ -29,6 +30,8 @@ FIRST_PAUSE_SECONDS: Final = 0.1
 LONGEST_PAUSE_SECONDS: Final = 10.0
 STEADY_SECONDS: Final = 30.0
 """Time that a connection must have lasted for the pauses to begin anew."""
+FIRST_PAGE: Final = 5000
+LEAST_PAGE: Final = 100
 NO_PULSE: Final = "it answers, but its service mesh has not said that its export is whole"
 Dial: TypeAlias = Callable[[int], AbstractAsyncContextManager[Etcd]]
 """Connects to a remote cluster; the attempt's number chooses among its endpoints."""
@@ -72,10 +75,12 @@ class Follower:
     inbox: Inbox
     news: News
     lists: asyncio.Semaphore
+    turns: Turns
     counters: Counters
     most_bytes: int
     allowance: Allowance
     _cursor: _Cursor | None = None
+    _page: int = FIRST_PAGE
     _keys: ExportKeys = field(init=False)
 
     def __post_init__(self) -> None:
@@ -126,7 +131,8 @@ class Follower:
                 raise Restored(cursor.revision, "another etcd answers")
             self.news.trouble = NO_PULSE
             async for batch in batches:
-                await self._take(cursor, batch)
+                await self.turns.do(self._take_batch(cursor, batch))
+                await self._pay(event.record for event in batch.events)
                 if self._cursor is not cursor:
                     return
 
@@ -146,33 +152,35 @@ class Follower:
 
     async def _list(self, etcd: Etcd, cluster_id: int) -> _Cursor:
         self.counters.lists += 1
-        cursor, pace = _Cursor(cluster_id, 0, Proof(self.bounds, self.most_bytes)), Pace()
-        async with aclosing(etcd.pages(self._keys.root)) as pages:
+        cursor = _Cursor(cluster_id, 0, Proof(self.bounds, self.most_bytes))
+        page, self._page = self._page, max(LEAST_PAGE, self._page // 2)  # if it fails, the link may be slow
+        async with aclosing(etcd.pages(self._keys.root, page=page)) as pages:
             while True:
                 async with self.lists:
-                    page = await anext(pages, None)
-                if page is None:
+                    found = await anext(pages, None)
+                if found is None:
                     break
-                records, cursor.revision = page
-                for record in records:
-                    self._note(cursor, Event(record, removed=False), is_listed=True)
-                    await pace.keep()
+                records, cursor.revision = found
+                await self.turns.do(self._take_page(cursor, records))
                 await self._pay(records)
-        self.news.contradiction = cursor.proof.contradiction
+        self._page, self.news.contradiction = page, cursor.proof.contradiction
         return cursor
 
-    async def _take(self, cursor: _Cursor, batch: Batch) -> None:
-        pace = Pace()
+    def _take_page(self, cursor: _Cursor, records: Iterable[Record]) -> Steps[None]:
+        for record in records:
+            self._note(cursor, Event(record, removed=False), is_listed=True)
+            yield
+
+    def _take_batch(self, cursor: _Cursor, batch: Batch) -> Steps[None]:
         for _, events in groupby(batch.events, key=lambda event: event.revision):
             for event in events:
                 self._note(cursor, event)
-                await pace.keep()
+                yield
             if self._cursor is not cursor:
                 return
             self._hand_over(*cursor.proof.end_revision())
         cursor.revision = batch.revision
         self.news.contradiction = cursor.proof.contradiction
-        await self._pay(event.record for event in batch.events)
 
     async def _pay(self, records: Iterable[Record]) -> None:
         waited = await self.allowance.spend(ROW_BYTES + sum(weight(each.key, each.value) for each in records))

@@ -8,13 +8,12 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from cilia.contracts.mesh import Reach, Remote, Standing
 from cilia.contracts.mesh_service import RemoteReport
 from cilia.lifecycle import supervise
-from cilia.pace import in_steps
 from services.mesh.config import Config
 from services.mesh.imports.admission import Admission, Rows
 from services.mesh.imports.bounds import Bounds
@@ -28,9 +27,12 @@ from services.mesh.imports.quota import READ, Allowance, Quota, most_held_bytes
 from services.mesh.imports.rows import Kind, as_exported, kind_of, unknown_pod
 from services.mesh.imports.store import Store
 from services.mesh.imports.timers import TICK_SECONDS, Timers
+from services.mesh.imports.turns import Turns
 
 log = logging.getLogger(__name__)
 
+MOST_LISTS: Final = 8
+MOST_RECALLS: Final = 2
 MOST_REFUSALS: Final = 10
 """Refused rows that a report names."""
 JUDGEMENT_BYTES: Final = 20
@@ -44,14 +46,17 @@ class Commons:
     """Things that all importers share.
 
     Attributes:
-        lists: Turns at reading a page of a list.
         dial: Returns how to connect, given the way that the connection describes.
+        lists: Turns at reading a page of an export.
+        recalls: Turns at reading what our own etcd has.
     """
 
     config: Config
     addresses: NodeAddresses
-    lists: asyncio.Semaphore
     dial: Callable[[Dialler], Dial]
+    lists: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MOST_LISTS))
+    recalls: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MOST_RECALLS))
+    turns: Turns = field(default_factory=Turns)
 
 
 class Importer:
@@ -113,7 +118,8 @@ class Importer:
         Raises:
             Unavailable: Our etcd doesn't answer the first reads.
         """
-        await self._recall([Kind.IDENTITIES, Kind.ENDPOINTS, Kind.BACKENDS])
+        async with self._commons.recalls:
+            await self._recall([Kind.IDENTITIES, Kind.ENDPOINTS, Kind.BACKENDS])
         config = self._commons.config
         follower = Follower(
             bounds=self.bounds,
@@ -121,6 +127,7 @@ class Importer:
             inbox=self._inbox,
             news=self._news,
             lists=self._commons.lists,
+            turns=self._commons.turns,
             counters=self._counters,
             most_bytes=most_held_bytes(config),
             allowance=Allowance(READ * config.most_bytes_per_second, 2 * most_held_bytes(config)),
@@ -135,7 +142,7 @@ class Importer:
         if Kind.IDENTITIES in kinds and stored.pop(unknown, None) != labels:
             self._unwritten[unknown] = labels
         offered = {key: as_exported(cluster, key, value) for key, value in stored.items()}
-        admitted = await in_steps(self._admission.take(offered))
+        admitted = await self._commons.turns.do(self._admission.take(offered))
         wanted = dict.fromkeys(stored) | admitted
         self._unwritten |= {key: value for key, value in wanted.items() if value != stored.get(key, b"")}
 
@@ -160,7 +167,7 @@ class Importer:
     async def _apply(self, step: Step) -> None:
         admission, wholes, judged = self._admission, self._news.wholes, self._admission.judged
         rows = dict.fromkeys(admission.offered) | step.rows if step.is_whole else step.rows
-        changes = await in_steps(admission.take(rows))
+        changes = await self._commons.turns.do(admission.take(rows))
         await self._store.write(changes)
         self._counters.changes += len(changes)
         self._wholes_written = wholes

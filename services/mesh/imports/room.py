@@ -29,8 +29,6 @@ from services.mesh.imports.node_addresses import NodeAddresses
 from services.mesh.imports.store import Store
 from services.mesh.removal import imported_prefixes, remove_remote
 
-MOST_LISTS: Final = 8
-"""Pages of lists that are read at once, of all remote clusters together."""
 LOOK_SECONDS: Final = 0.25
 
 
@@ -63,7 +61,7 @@ class Imports:
         self._keys = keys
         self._cache = cache
         self._office = office
-        self._commons = Commons(config, NodeAddresses(self._suspect), asyncio.Semaphore(MOST_LISTS), dial)
+        self._commons = Commons(config, NodeAddresses(self._suspect), dial)
         self._imports: dict[str, _Import] = {}
         self._counters: dict[str, Counters] = {}
 

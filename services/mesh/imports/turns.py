@@ -1,0 +1,44 @@
+"""Turns at the processor. If each of 255 importers kept a pace of its own, one round of the loop
+would take seconds, and the replica would lose its office over it.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from cilia.pace import Steps
+
+T = TypeVar("T")
+
+FREE_SECONDS: Final = 0.0005
+"""Work that needs no turn: that of a few changes."""
+TURN_SECONDS: Final = 0.005
+
+
+class Turns:
+    """Turns of long pieces of work, one in each round of the loop, in the order of their asking."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._queue = asyncio.Lock()
+
+    async def do(self, work: Steps[T]) -> T:
+        """Do work that may pause."""
+        try:
+            self._work(work, FREE_SECONDS)
+            while True:
+                async with self._queue:
+                    await asyncio.sleep(0)
+                    self._work(work, TURN_SECONDS)
+        except StopIteration as end:
+            found: T = end.value
+            return found
+        finally:
+            work.close()
+
+    def _work(self, work: Steps[T], seconds: float) -> None:
+        until = self._clock() + seconds
+        next(work)
+        while self._clock() < until:
+            next(work)
