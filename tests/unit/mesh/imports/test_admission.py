@@ -1,0 +1,124 @@
+"""Rows that depend on others: they are judged again when those change, and only then."""
+
+from typing import Any
+
+import msgspec
+
+from cilia.contracts.mesh_service import Counts
+from cilia.contracts.tables import Node
+from services.mesh.config import Config
+from services.mesh.imports.admission import Admission, Rows
+from services.mesh.imports.bounds import Bounds
+from services.mesh.imports.networks import number_of
+from services.mesh.imports.node_addresses import NodeAddresses
+from services.mesh.imports.quota import Quota
+from tests.unit.mesh.imports.exports import ROUTING, SMALL, backend, endpoint, gone, identity, keys_of, membership, node
+
+
+class Mesh:
+    """Admissions of b and c, which share their nodes' network with us."""
+
+    def __init__(self, **settings: Any) -> None:
+        self.addresses = NodeAddresses(self._suspect)
+        config = Config(cluster="a", **settings)
+        self.b, self.c = (Admission(Bounds(membership(n), ROUTING), Quota(config), self.addresses) for n in "bc")
+
+    def _suspect(self, address: int) -> None:
+        self.b.suspect(address)
+        self.c.suspect(address)
+
+
+def take(admission: Admission, *rows: tuple[str, bytes | None]) -> Rows:
+    steps = admission.take(dict(rows))
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return dict(end.value)
+
+
+def test_an_endpoint_waits_for_its_node_and_identity_and_goes_with_either() -> None:
+    b = Mesh().b
+    assert take(b, endpoint(), identity()).keys() == keys_of(identity())
+    assert b.refusals(5) == ("endpoints/n1/5: it refers to nodes/n1, which is missing or refused",)
+    assert take(b, node()).keys() == keys_of(node(), endpoint())
+    assert (b.counts, b.refused) == (Counts(1, 1, 1, 0), {})
+    assert take(b, identity(0, "reserved:host=;")) == dict([gone(identity()), gone(endpoint())])
+
+
+def test_an_endpoint_is_within_the_blocks_of_its_own_node() -> None:
+    b = Mesh().b
+    take(b, *SMALL, node(2), endpoint(6, ipv4="10.2.2.6"))
+    assert b.refusals(5) == ("endpoints/n1/6: it has an address outside of its node's blocks",)
+    changes = take(b, node(1, pod_cidrs=("10.2.2.0/24",)), node(2, pod_cidrs=("10.2.1.0/24",)))
+    assert {key for key, value in changes.items() if value} == keys_of(node(1), node(2), endpoint(6))
+    assert changes[endpoint()[0]] is None
+
+
+def test_a_block_stays_with_the_node_that_had_it_until_that_goes() -> None:
+    b = Mesh().b
+    take(b, node(2))
+    assert take(b, node(1, pod_cidrs=("10.2.2.0/24",)), node(2, ipv4="192.168.2.9")).keys() == keys_of(node(2))
+    assert take(b, gone(node(2))).keys() == keys_of(node(1), node(2))
+
+
+def test_our_node_takes_its_address_also_when_it_comes_later() -> None:
+    """Trap S23: no local row is overridden."""
+    mesh, rows = Mesh(), (*SMALL, backend("192.168.2.1"))
+    take(mesh.b, *rows)
+    mesh.addresses.set_ours({number_of("192.168.2.1")})
+    assert take(mesh.b) == dict(map(gone, (node(), endpoint(), backend("192.168.2.1"))))
+    mesh.addresses.set_ours(set())
+    take(mesh.b)
+    assert mesh.b.admitted.keys() == keys_of(*rows)
+
+
+def test_of_two_remotes_the_first_keeps_an_address_through_its_changes() -> None:
+    mesh = Mesh()
+    take(mesh.b, node())
+    assert take(mesh.c, node(pod_cidrs=()), backend("192.168.2.1")) == {}
+    assert "the address of a node of another cluster" in mesh.c.refused["nodes/n1"]
+    for _ in mesh.b.take(dict([node(pod_cidrs=())])):
+        assert take(mesh.c) == {}
+    mesh.b.close()
+    assert take(mesh.c).keys() == keys_of(node(), backend("192.168.2.1"))
+
+
+def test_a_further_address_that_is_contested_costs_a_node_only_that() -> None:
+    mesh = Mesh()
+    mesh.addresses.set_ours({number_of("192.168.122.1")})
+    take(mesh.b, node(addresses=("192.168.122.1", "192.168.7.1")), backend("192.168.122.1"))
+    assert msgspec.json.decode(mesh.b.admitted["nodes/n1"].value, type=Node).addresses == ("192.168.7.1",)
+    assert mesh.b.refused.keys() == keys_of(backend("192.168.122.1"))
+
+
+def test_rows_beyond_a_limit_wait_for_room_and_displace_none() -> None:
+    b = Mesh(most_endpoints=2).b
+    take(b, node(), identity(), endpoint(8), endpoint(9))
+    assert take(b, endpoint(2), endpoint(3), node(ipv6="fd99::1")).keys() == keys_of(node())
+    assert "2 endpoints here at most (mesh's setting most_endpoints)" in b.refused["endpoints/n1/2"]
+    assert take(b, gone(endpoint(9))).keys() == keys_of(endpoint(9), endpoint(2))
+
+
+def test_bytes_and_blocks_are_limited_too() -> None:
+    b = Mesh(most_bytes=400, most_blocks=1).b
+    take(b, identity(1, f"k8s:a={'x' * 300};"))
+    assert take(b, node(1), node(2)) == {}
+    assert take(b, gone(identity(1))).keys() == keys_of(identity(1), node(1))
+
+
+def test_a_change_costs_the_same_however_many_rows_there_are() -> None:
+    b = Mesh().b
+    take(b, identity(), *map(node, range(10)), *(endpoint(each, on) for each in range(2, 50) for on in range(10)))
+    judged = b.judged
+    take(b, endpoint(77), node(3), ("later-kind/x", b"?"))
+    assert (b.judged - judged, b.refused) == (1, {})
+
+
+def test_nothing_is_left_of_rows_that_went() -> None:
+    mesh, rows = Mesh(most_nodes=1), (*SMALL, node(2), endpoint(9, on=7), ("nodes/x", b"?"), backend("192.168.2.1"))
+    take(mesh.b, *rows)
+    take(mesh.b, *map(gone, rows))
+    held = [each for each in (*vars(mesh.b).values(), *vars(mesh.addresses).values()) if isinstance(each, dict)]
+    assert not any(any(each.values()) for each in held)
+    assert (mesh.b.held_bytes, mesh.b.counts) == (0, Counts())

@@ -1,0 +1,158 @@
+"""Rows by themselves: what is within a cluster's bounds is rewritten, all else refused by name."""
+
+import json
+from typing import Any
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from cilia.contracts.identities import Numbering
+from cilia.contracts.labels import CLUSTER
+from cilia.contracts.mesh import SharedBackend
+from cilia.contracts.tables import Endpoint, Node
+from services.mesh.imports.bounds import Bounds
+from services.mesh.imports.networks import Networks, Span, number_of
+from services.mesh.imports.rows import Candidate, Refusal, as_exported, read_row, unknown_pod
+from tests.unit.mesh.imports.exports import BOUNDS, FIRST, SMALL, Row, backend, endpoint, identity, membership, node
+
+OURS = f"k8s:{CLUSTER}=b;"
+
+
+def stored(row: Row) -> bytes:
+    found = read_row(BOUNDS, *row)
+    assert isinstance(found, Candidate), found
+    return found.value
+
+
+def test_rows_get_our_names_and_the_label_of_their_cluster() -> None:
+    assert msgspec.json.decode(stored(endpoint()), type=Endpoint).node == "b/n1"
+    assert msgspec.json.decode(stored(backend(node="n1")), type=SharedBackend).node == "b/n1"
+    assert stored(identity(0, "named-port:http/TCP/80=;k8s:app=web;")).decode() == (
+        f"k8s:app=web;{OURS}named-port:http/TCP/80=;"
+    )
+    assert unknown_pod(BOUNDS) == (f"identities/{2 << 16 | 255}", OURS.encode())
+
+
+def test_a_node_loses_its_labels_and_the_addresses_that_are_not_of_its_networks() -> None:
+    further = ("172.17.0.1", "10.1.0.1", *(f"192.168.3.{each}" for each in range(20)))
+    row = msgspec.json.decode(stored(node(labels=("zone=a",), addresses=further, in_kubernetes="x")), type=Node)
+    assert (row.name, row.labels, row.in_kubernetes, row.addresses) == ("b/n1", (), "", further[2:18])
+
+
+@pytest.mark.parametrize("row", [*SMALL, backend(node="n1"), identity(0, '["b/x=;')], ids=lambda row: row[0])
+def test_a_stored_row_is_read_back_as_the_same(row: Row) -> None:
+    assert stored((row[0], as_exported("b", row[0], stored(row)))) == stored(row)
+
+
+FORGED: dict[str, tuple[Row, str]] = {
+    "our identity": ((f"identities/{1 << 16 | 300}", b"k8s:a=b;"), "is none of its numbers, 131328 to 196607"),
+    "the host's identity": (("identities/1", b"k8s:a=b;"), "none of its numbers"),
+    "its unknown pod": (identity(-1), "none of its numbers"),
+    "the next cluster's": (identity(65_280), "none of its numbers"),
+    "a second spelling": ((f"identities/0{FIRST}", b"k8s:a=b;"), "none of its numbers"),
+    "a huge number": ((f"identities/{'9' * 9000}", b"k8s:a=b;"), "none of its numbers"),
+    "reserved": (identity(0, "reserved:host=;"), "label 'reserved:host' is none of a pod"),
+    "hidden reserved": (identity(0, "k8s:reserved:host=;"), "is none of a pod"),
+    "cidr": (identity(0, "cidr:10.0.0.0/8=;"), "is none of a pod"),
+    "node": (identity(0, "node:zone=a;"), "is none of a pod"),
+    "our label": (identity(0, f"k8s:a=b;k8s:{CLUSTER}=a;"), "names a cluster"),
+    "our label, by another source": (identity(0, f"container:{CLUSTER}=a;"), "names a cluster"),
+    "no labels": (identity(0, OURS), "are none"),
+    "a port that is none": (identity(0, "named-port:http/TCP/99999=;"), "names no port"),
+    "no room for our label": (identity(0, "".join(f"k8s:{n}=;" for n in range(256))), "at most 256"),
+    "an escape": (identity(0, "k8s:a=\x1b[2J;"), "can't be read"),
+    "another's name": (node(name="n2"), "not that of its key"),
+    "a third cluster's node": (("nodes/c/n1", node(name="c/n1")[1]), "no name of a node"),
+    "our pod as a node": (node(ipv4="10.1.0.5"), "ipv4 '10.1.0.5' is outside of its node networks; if that"),
+    "no address": (node(ipv4="", ipv6="fd99::1"), "is no address"),
+    "the wrong family": (node(ipv6="192.168.2.1"), "no address of this family"),
+    "a zone": (node(ipv6="fd99::1%eth0"), "is no address"),
+    "our block": (node(pod_cidrs=("10.1.0.0/24",)), "outside of its pod networks"),
+    "more than its network": (node(pod_cidrs=("10.2.0.0/15",)), "outside of its pod networks"),
+    "a block without a gateway": (node(pod_cidrs=("10.2.0.1/32",)), "no room for pods"),
+    "a block twice": (node(pod_cidrs=("10.2.0.0/24",) * 2), "twice"),
+    "another routing": (node(routing="native"), "routing 'native' is not that of the mesh, vxlan:8472"),
+    "our pod": (endpoint(ipv4="10.1.0.5"), "outside of its pod networks"),
+    "our pod in disguise": (endpoint(ipv6="::ffff:10.1.0.5"), "usual form"),
+    "another key": (endpoint(id=6), "not those of its key"),
+    "a pod of our identity": (endpoint(identity=1 << 16 | 300), "is not its own"),
+    "a huge identity": (endpoint(identity=10**40), "is not its own"),
+    "a huge id": (endpoint(70_000), "1 to 65535"),
+    "a bad name": (endpoint(name="a b"), "name 'a b' is no name"),
+    "a bad port": (endpoint(named_ports=(("a;b", "TCP", 80),)), "named port"),
+    "our pod as a backend": (backend("10.1.0.5"), "outside of its networks"),
+    "the metadata service": (backend("169.254.169.254"), "outside of its networks"),
+    "another service": (backend(service="shop/db"), "not those of its key"),
+    "a weight": (backend(weight=1 << 16), "weight"),
+    "a port": (backend(ports=(("http", 6, -1),)), "port"),
+    "a third's node": (backend(node="c/n1"), "no name of a node"),
+    "no JSON": (("nodes/n1", b"{"), "can't be read"),
+    "no UTF-8": (("nodes/n1", b'["\xff",""]'), "can't be read"),
+    "deep JSON": (("backends/a/b/c", b'{"x":' + b"[" * 30_000), "can't be read"),
+    "10 MB": (("nodes/n1", b" " * 10_000_000), "more than 32,768 bytes"),
+}
+
+
+@pytest.mark.parametrize(("row", "words"), FORGED.values(), ids=FORGED)
+def test_a_forged_row_is_refused_in_few_printable_words(row: Row, words: str) -> None:
+    """Trap S23: rows of somebody else, keys that differ from values, and what is no row at all."""
+    found = read_row(BOUNDS, *row)
+    assert isinstance(found, Refusal)
+    assert words in found.reason
+    assert found.reason.isprintable()
+    assert len(found.reason) < 300
+
+
+TEXTS = st.builds(
+    "{}{}".format,
+    st.sampled_from(["", "n1", "b/n1", "10.2.1.0", "10.1.0.0", "192.168.2.1", "fd00:2::", "FD99::1", "\0", "\ud800"]),
+    st.sampled_from(["", "/0", "/24", "/64", "/129", "%x", "\n"]),
+)
+ATOMS = st.none() | st.integers() | TEXTS
+ANYTHING = ATOMS | st.lists(TEXTS | st.tuples(ATOMS, ATOMS, ATOMS), max_size=2)
+
+
+@settings(max_examples=200)
+@given(st.sampled_from([node(), endpoint(), backend()]), st.data(), ANYTHING)
+def test_whatever_a_field_holds_no_address_leaves_the_bounds(row: Row, data: st.DataObject, other: Any) -> None:
+    """Trap S23: fuzz of the keyspace."""
+    fields = json.loads(row[1])
+    fields[data.draw(st.sampled_from(list(fields) if isinstance(fields, dict) else range(len(fields))))] = other
+    found = read_row(BOUNDS, row[0], json.dumps(fields).encode())
+    if isinstance(found, Candidate):
+        its = Networks.of((*BOUNDS.membership.pod_networks, *BOUNDS.membership.node_networks))
+        assert all(its.holds(each, each) for each in found.addresses)
+        assert all(BOUNDS.pods.holds(*each) for each in found.blocks)
+        assert stored((row[0], as_exported("b", row[0], found.value))) == found.value
+
+
+def test_networks_hold_and_overlap_by_family() -> None:
+    networks = Networks.of(["10.0.0.0/8", "10.1.0.0/16", "::/64"])
+    assert networks.holds(*Span.of("10.200.0.0/16"))
+    assert not networks.holds(*Span.of("10.0.0.0/7"))
+    assert networks.overlaps(*Span.of("8.0.0.0/6"))
+    assert not networks.overlaps(number_of("11.0.0.0"), number_of("255.255.255.255"))
+
+
+def test_only_blocks_that_our_nodes_have_are_taken_from_a_remote() -> None:
+    ours = membership("a", pod_networks=("10.1.0.0/16", "10.2.0.0/17"))
+    bounds = Bounds.of(membership(), ours, ["10.1.0.0/24", "10.2.1.0/26"])
+    assert [isinstance(read_row(bounds, *row), Refusal) for row in (node(1), backend(), node(2))] == [True, True, False]
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        ({"numbering": Numbering(1)}, "its cluster_id is 1, not 2"),
+        ({"numbering": Numbering(2, 9)}, "its cluster_id_bits is 9, not 8"),
+        ({"version": 2}, "its version is 2, not 1"),
+        ({"routing": "native"}, "its routing is native, not vxlan:8472"),
+        ({"routing": ""}, ""),
+        ({"pod_networks": ("10.0.0.0/8",)}, ""),
+    ],
+)
+def test_a_membership_contradicts_the_pinned_one_by_name(changes: dict[str, Any], words: str) -> None:
+    """Traps S24 and S25: another id or split is never mixed with the former."""
+    assert BOUNDS.contradiction(msgspec.json.encode(membership(**changes))).partition(";")[0] == words

@@ -1,0 +1,58 @@
+"""Standings: by seconds that a leader has watched pass."""
+
+from cilia.contracts.mesh import Reach, Remote, Standing
+from services.mesh.imports.timers import Timers
+from tests.unit.mesh.imports.exports import membership
+
+REMOTE = Remote(membership(), ("there:2379",), drain_seconds=60, forget_seconds=300)
+READY = Standing(Reach.READY, since_ns=1, has_been_ready=True)
+
+
+def tick(timers: Timers, seconds: float = 1.0, *, has_pulsed: bool = False, now_ns: int = 10**12) -> Standing:
+    timers.tick(seconds, has_pulsed=has_pulsed, contradiction="", trouble="no route", now_ns=now_ns)
+    return timers.standing
+
+
+def test_silence_drains_and_forgets_each_in_its_time_and_a_pulse_ends_it() -> None:
+    """Trap S21: a short cut changes nothing, a long one isn't borne for ever."""
+    timers = Timers(REMOTE, READY, 10)
+    states = [(tick(timers).reach, timers.standing.is_draining, timers.is_forgotten) for _ in range(300)]
+    firsts = {state: states.index(state) + 1 for state in states}
+    assert list(firsts.values()) == [1, 10, 60, 300]
+    assert (timers.standing.since_ns, timers.age_seconds) == (10**12 - 10**10, 300)
+    assert tick(timers, has_pulsed=True, now_ns=1) == READY
+    assert not timers.is_forgotten
+
+
+def test_pulses_write_nothing_and_an_hour_of_silence_little() -> None:
+    timers = Timers(REMOTE, READY, 10)
+    assert {tick(timers, has_pulsed=each % 5 == 0) for each in range(100)} == {READY}
+    assert len({id(standing) for standing in [tick(timers) for _ in range(3600)]}) < 70
+
+
+def test_leaders_that_come_and_go_neither_reset_a_drain_nor_hasten_it() -> None:
+    """Their wall clocks are hours apart."""
+    standing, seconds = READY, 0
+    while not standing.is_draining:
+        timers = Timers(REMOTE, standing, 10)
+        for _ in range(15):
+            if not standing.is_draining:
+                standing, seconds = tick(timers, now_ns=(seconds % 7) * 10**13), seconds + 1
+    assert 60 <= seconds <= 70
+
+
+def test_a_pause_of_our_own_is_no_silence() -> None:
+    assert tick(Timers(REMOTE, READY, 10), 3600) == READY
+
+
+def test_a_cluster_that_was_never_read_has_no_age() -> None:
+    timers = Timers(REMOTE, Standing(), 10)
+    assert {tick(timers).reach for _ in range(20)} == {Reach.CONNECTING}
+    assert (timers.age_seconds, timers.standing.reason) == (None, "no route")
+
+
+def test_leaving_drains_at_once_and_a_new_connection_ends_it() -> None:
+    timers = Timers(Remote(membership(), (), leave_seconds=5), READY, 10)
+    states = [(tick(timers, has_pulsed=True).is_draining, timers.has_left) for _ in range(5)]
+    assert states == [(True, False)] * 4 + [(True, True)]
+    assert tick(Timers(REMOTE, timers.standing, 10), has_pulsed=True) == READY

@@ -1,0 +1,31 @@
+"""Turns at the processor, by a clock that each step of work moves."""
+
+import asyncio
+
+from cilia.pace import Steps
+from services.mesh.imports.turns import TURN_SECONDS, Turns
+from tests.fakes.clock import in_fake_time
+
+STEP_SECONDS = 0.0001
+
+
+@in_fake_time
+async def test_a_round_of_the_loop_has_one_turn_however_many_work_and_small_work_needs_none() -> None:
+    done = [0]
+    turns = Turns(lambda: done[0] * STEP_SECONDS)
+
+    def work(steps: int) -> Steps[int]:
+        for _ in range(steps):
+            done[0] += 1
+            yield
+        return steps
+
+    long = asyncio.gather(*(turns.do(work(200)) for _ in range(50)))
+    await asyncio.sleep(0)
+    before = done[0]
+    assert (await turns.do(work(2)), done[0]) == (2, before + 2)
+    while not long.done():
+        before = done[0]
+        await asyncio.sleep(0)
+        assert (done[0] - before) * STEP_SECONDS < 2 * TURN_SECONDS
+    assert await long == [200] * 50
