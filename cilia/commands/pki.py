@@ -218,7 +218,7 @@ def _life(name: str, left: timedelta) -> str:
 def _renewal(name: str) -> str:
     role, _, cluster = name.partition(".")
     rotation = "pki rotate --authority prepare" if name == "authority (current)" else "pki rotate"
-    return f"'cilia {f'mesh connect {cluster}' if role == Role.PEER else rotation}' renews it"
+    return f"'cilia {f'mesh rotate {cluster}' if role == Role.PEER else rotation}' renews it"
 
 
 def run_authorize(arguments: argparse.Namespace) -> None:

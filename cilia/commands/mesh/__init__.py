@@ -1,11 +1,11 @@
 """``cilia mesh``: connections with other clusters (docs/mesh/operation.md)."""
 
 from cilia.commands.arguments import Nouns, noun
-from cilia.commands.mesh import check, connect, disconnect, status
+from cilia.commands.mesh import check, connect, disconnect, invitations, status
 
 
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
     verbs = noun(nouns, "mesh")
-    for module in (status, check, connect, disconnect):
+    for module in (status, check, connect, invitations, disconnect):
         module.add_verbs(verbs)

@@ -1,25 +1,22 @@
-"""``cilia mesh connect`` and ``invite``: a connection is two rows, one in each cluster."""
+"""``cilia mesh connect`` and ``rotate``: a connection is two rows, one in each cluster."""
 
 import argparse
 import asyncio
-import sys
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Final, NamedTuple
 
-import msgspec
-from msgspec import Struct
 from msgspec.structs import replace
 
-from cilia.commands.arguments import Nouns, add_seconds, command, parse_seconds
+from cilia.commands.arguments import Nouns, add_dry_run, add_seconds, command, parse_seconds
 from cilia.commands.contexts import arguments_for, open_other
 from cilia.commands.mesh.credentials import add_directory, hand_over
+from cilia.commands.mesh.invitations import Invitation, check_invitation, fit_report, read_invitation
 from cilia.commands.mesh.words import describe_claims, describe_difference
 from cilia.commands.output import note, note_if_slow, say, warn
 from cilia.commands.remotes import call_mesh, remotes_of, survey
 from cilia.commands.session import Session, with_session
-from cilia.contracts.mesh import Membership, Reach, Remote
-from cilia.contracts.mesh_service import Connect, MeshReport, PeerCredentials
+from cilia.contracts.mesh import Reach, Remote
+from cilia.contracts.mesh_service import Connect, MeshReport
 from cilia.contracts.messages import Empty
 from cilia.errors import BadInput, Failure, Unavailable
 
@@ -28,15 +25,6 @@ TIMERS: Final = {
     "drain_seconds": ("--drain-after", "silence after which a cluster's backends are the last resort"),
     "forget_seconds": ("--forget-after", "silence after which its pods and backends are forgotten"),
 }
-
-
-class Invitation(Struct, frozen=True):
-    """All that the cluster ``guest`` needs to follow the one that wrote it."""
-
-    guest: str
-    membership: Membership
-    endpoints: tuple[str, ...]
-    credentials: PeerCredentials | None
 
 
 class _Way(NamedTuple):
@@ -53,58 +41,47 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia mesh connect west --wait\n  cilia mesh connect west --drain-after 30s\n"
         "  cilia mesh connect --from west.json --dry-run\n"
     )
-    summary = "connect with another cluster, both ways; done again, it renews certificates and claims"
-    parser = command(verbs, "connect", with_session(connect), summary, examples, aliases=("rotate",))
-    parser.add_argument("other", nargs="?", metavar="CLUSTER", help="a local one, k8s:CONTEXT, or of $CILIA_CONTEXTS")
-    parser.add_argument("--from", dest="file", metavar="FILE", help="one way, by an invitation; - is standard input")
+    summary = "connect with another cluster, both ways; done again, it accepts what that claims now"
+    first = command(verbs, "connect", with_session(connect), summary, examples)
+    first.set_defaults(keeps_claims=False)
     for field, (option, text) in TIMERS.items():
+        first.add_argument(option, dest=field, type=_parse_timer, metavar="SECONDS", help=f"{text}, or never")
+    summary = "renew the certificates of a connection, and nothing else"
+    again = command(verbs, "rotate", with_session(connect), summary, "  cilia mesh rotate west --wait\n")
+    again.set_defaults(keeps_claims=True, **dict.fromkeys(TIMERS))
+    for parser in (first, again):
         parser.add_argument(
-            option, dest=field, type=_parse_timer, metavar="SECONDS", help=f"{text} (as before, or never)"
+            "other", nargs="?", metavar="CLUSTER", help="a local one, k8s:CONTEXT, or of $CILIA_CONTEXTS"
         )
-    parser.add_argument(
-        "--dry-run",
-        nargs="?",
-        const="server",
-        default="none",
-        choices=("server", "none"),
-        help="only show the claims, and try them",
-    )
-    parser.add_argument("--wait", action="store_true", help="return when each has read the other")
-    add_seconds(parser, "--timeout", 60.0, "of --wait (default %(default)s)")
-    summary = "print what another cluster's admin needs to connect; it holds a private key"
-    invitation = command(verbs, "invite", with_session(invite), summary, "  cilia mesh invite west > east.json\n")
-    invitation.add_argument("other", metavar="CLUSTER", help="the name of the other cluster")
-    for each in (parser, invitation):
-        add_directory(each)
+        parser.add_argument(
+            "--from", dest="file", metavar="FILE", help="one way, by an invitation; - is standard input"
+        )
+        parser.add_argument("--wait", action="store_true", help="return when each has read the other")
+        add_seconds(parser, "--timeout", 60.0, "of --wait (default %(default)s)")
+        add_dry_run(parser)
+        add_directory(parser)
 
 
 def _parse_timer(text: str) -> float:
     return 0.0 if text == "never" else parse_seconds(text)
 
 
-async def invite(arguments: argparse.Namespace, session: Session) -> None:
-    """Print an invitation."""
-    report = await _fit_report(session)
-    with hand_over(arguments, session, arguments.other) as credentials:
-        invitation = Invitation(arguments.other, report.membership, report.endpoints, credentials)
-        print(msgspec.json.format(msgspec.json.encode(invitation)).decode(), flush=True)
-    note(f"for 'cilia mesh connect --from FILE' in {arguments.other}; hand it over in secret, and get one in return")
-
-
 async def connect(arguments: argparse.Namespace, session: Session) -> None:
     """Connect both ways, or one by an invitation."""
     if not (arguments.other or arguments.file):
-        raise BadInput("mesh connect", "name the other cluster, or its invitation by --from")
+        raise BadInput(f"mesh {arguments.verb}", "name the other cluster, or its invitation by --from")
     if arguments.file:
-        invitation, report = _read_invitation(arguments.file), await _fit_report(session)
-        _check_invitation(invitation, report, arguments.other)
+        invitation, report = read_invitation(arguments.file), await fit_report(session)
+        check_invitation(invitation, report, arguments.other)
+        if session.credentials is not None and invitation.credentials is None:
+            warn(f"{invitation.membership.name} is read without TLS")
         await _establish(arguments, [_Way(session, report, invitation)])
         return
-    ours = await _fit_report(session)
+    ours = await fit_report(session)
     async with open_other(arguments.other) as other:
         if other.cluster == session.cluster:
             raise BadInput(arguments.other, f"its name is {other.cluster}, as is ours")
-        theirs = await _fit_report(other)
+        theirs = await fit_report(other)
         ways = [
             _Way(session, ours, Invitation(session.cluster, theirs.membership, theirs.endpoints, None)),
             _Way(other, theirs, Invitation(other.cluster, ours.membership, ours.endpoints, None)),
@@ -146,6 +123,10 @@ def _request(arguments: argparse.Namespace, way: _Way) -> Connect:
     """Return the request of a way, with timers as before unless they are named; say its claims."""
     claims = way.invitation.membership
     former = remotes_of(way.report).get(claims.name)
+    if arguments.keeps_claims:  # it runs unattended, and a cluster that was taken over claims more
+        if former is None or former.remote.leave_seconds:
+            raise BadInput(claims.name, f"{way.session.cluster} is not connected with it")
+        return Connect(former.remote, way.invitation.credentials)
     say(f"{claims.name}: {describe_claims(claims)}; read at {','.join(way.invitation.endpoints)}")
     if former and (changed := describe_difference(former.remote.membership, claims)):
         warn(f"{claims.name} claims {changed}")
@@ -169,32 +150,3 @@ async def _await_ready(way: _Way, since: float, timeout_seconds: float) -> None:
                 reason = f": {found.standing.reason}" if found and found.standing.reason else ""
                 raise Unavailable(name, f"{way.session.cluster} has not read it within {timeout_seconds:g} s{reason}")
             await asyncio.sleep(POLL_SECONDS)
-
-
-async def _fit_report(session: Session) -> MeshReport:
-    report = await survey(session)
-    if report.unfit and not report.remotes:  # or one conflict would stop the renewal of all certificates
-        raise Failure(f"{session.cluster} can't be part of a mesh: {report.unfit}")
-    return report
-
-
-def _read_invitation(file: str) -> Invitation:
-    try:
-        return msgspec.json.decode(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes(), type=Invitation)
-    except OSError as error:
-        raise BadInput(file, error.strerror or str(error)) from None
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise BadInput(file, f"it is no invitation: {error}") from None
-
-
-def _check_invitation(invitation: Invitation, report: MeshReport, expected: str | None) -> None:
-    """Refuse one that is for another, or would take another's place unnoticed."""
-    host, ours = invitation.membership.name, report.membership.name
-    if invitation.guest != ours:
-        raise BadInput("invitation", f"it is for {invitation.guest!r}, and this cluster is {ours}")
-    if expected and expected != host:
-        raise BadInput("invitation", f"it is from {host!r}, not from {expected}")
-    if not expected and host in remotes_of(report):
-        raise BadInput(
-            "invitation", f"{host} is connected already; 'cilia mesh connect {host} --from FILE' renews that"
-        )

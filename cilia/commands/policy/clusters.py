@@ -64,6 +64,8 @@ def add_clusters(parser: argparse.ArgumentParser) -> None:
 
 async def change_clusters(arguments: argparse.Namespace, attempt: Callable[[Session], Awaitable[Trial]]) -> int:
     """Make a change in all clusters or in none, and report it. Returns the exit code."""
+    if arguments.otlp:
+        raise BadInput("--otlp", "a change is traced in one cluster; leave out --clusters")
     async with AsyncExitStack() as stack:
         sessions = await _open(arguments, stack)
         tried = await asyncio.gather(*(_outcome(attempt(each)) for each in sessions))

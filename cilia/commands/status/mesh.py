@@ -44,7 +44,7 @@ def check_cluster(report: MeshReport, now_ns: int) -> Iterator[Check]:
     if report.unfit:
         yield Check(ours, Level.ERROR, report.unfit)
     for name, remote in remotes_of(report).items():
-        for level, text in _judge(remote, f"'cilia --cluster {ours} mesh connect {name}'", now_ns):
+        for level, text in _judge(remote, f"'cilia --cluster {ours} mesh rotate {name}'", now_ns):
             yield Check(f"{ours} <- {name}", level, text)
 
 

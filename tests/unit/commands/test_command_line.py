@@ -247,7 +247,7 @@ def test_every_verb_that_prints_a_result_prints_json_too() -> None:
         and "--output" not in parser._option_string_actions
     }
     assert without == {
-        *(f"cilia mesh {verb}" for verb in ("connect", "disconnect", "invite")),
+        *(f"cilia mesh {verb}" for verb in ("connect", "disconnect", "invite", "rotate")),
         "cilia backup",
         "cilia cleanup",
         "cilia cluster up",

@@ -51,12 +51,21 @@ def test_a_second_time_renews_certificates_keeps_timers_and_names_new_claims(mes
     mesh.east.run("mesh", "connect", "west", "--drain-after", "30s", "--forget-after", "5m")
     first = held(mesh.east, "west")
     mesh.west.membership = replace(mesh.west.membership, pod_networks=("10.0.0.0/8",))
-    run = mesh.east.run("mesh", "rotate", "west", "--forget-after", "never")
+    run = mesh.east.run("mesh", "connect", "west", "--forget-after", "never")
     assert "warning: west claims pods 10.0.0.0/8 in place of 10.2.0.0/16" in run.err
     assert held(mesh.east, "west").serial != first.serial
     assert not is_revoked(first, mesh.west)
     remote = mesh.west.remotes["east"].remote
     assert (remote.drain_seconds, remote.forget_seconds) == (30, 0)
+
+
+def test_a_rotation_renews_certificates_and_accepts_nothing_else(mesh: Mesh) -> None:
+    assert mesh.east.run("mesh", "rotate", "west").code == 2
+    mesh.east.run("mesh", "connect", "west", "--drain-after", "30s")
+    first, remote = held(mesh.east, "west"), mesh.east.remotes["west"].remote
+    mesh.west.membership = replace(mesh.west.membership, pod_networks=("10.0.0.0/8",))
+    assert mesh.east.run("mesh", "rotate", "west", "--wait").code == 0
+    assert (held(mesh.east, "west") != first, mesh.east.remotes["west"].remote) == (True, remote)
 
 
 def test_nothing_is_stored_or_issued_by_a_dry_run_or_if_either_refuses(mesh: Mesh) -> None:
@@ -147,7 +156,7 @@ def test_no_new_authority_signs_before_each_peer_knows_it(full: Mesh) -> None:
     full.east.pki.prepare_authority(datetime.now(UTC))
     full.east.run("mesh", "connect", "north")
     run = full.east.cluster.run("--cluster", "east", "pki", "rotate", "--authority", "switch")
-    assert (run.code, "'cilia mesh connect west' renews it" in run.err, "north" in run.err) == (1, True, False)
+    assert (run.code, "'cilia mesh rotate west' renews it" in run.err, "north" in run.err) == (1, True, False)
     full.east.run("mesh", "connect", "west")
     assert full.east.cluster.run("--cluster", "east", "pki", "rotate", "--authority", "switch").code == 0
 

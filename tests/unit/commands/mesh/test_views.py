@@ -53,7 +53,7 @@ def test_a_whole_mesh_has_no_fault_nor_has_one_whose_others_cannot_be_asked(full
         ),
         ({"standing": Standing(), "age_seconds": None}, "error", "connecting; is north:2378 reached from there?"),
         ({"refused": 2, "refusals": ("a: b",)}, "warning", "2 rows refused; a: b"),
-        ({"expires_ns": time.time_ns() + 9 * DAY_NS}, "warning", "'cilia --cluster west mesh connect north' renews it"),
+        ({"expires_ns": time.time_ns() + 9 * DAY_NS}, "warning", "'cilia --cluster west mesh rotate north' renews it"),
         ({"expires_ns": DAY_NS}, "error", "its certificate ended on 1970"),
     ],
 )

@@ -1,0 +1,74 @@
+"""``cilia mesh invite``: one way of a connection as a file, for admins who share no credentials."""
+
+import argparse
+import sys
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from cilia.commands.arguments import Nouns, command
+from cilia.commands.mesh.credentials import add_directory, hand_over
+from cilia.commands.output import note
+from cilia.commands.remotes import remotes_of, survey
+from cilia.commands.session import Session, with_session
+from cilia.contracts.mesh import Membership
+from cilia.contracts.mesh_service import MeshReport, PeerCredentials
+from cilia.errors import BadInput, Failure
+
+
+class Invitation(Struct, frozen=True):
+    """All that the cluster ``guest`` needs to follow the one that wrote it."""
+
+    guest: str
+    membership: Membership
+    endpoints: tuple[str, ...]
+    credentials: PeerCredentials | None
+
+
+def add_verbs(verbs: Nouns) -> None:
+    """Add the verb."""
+    summary = "print what another cluster's admin needs to connect; it holds a private key"
+    parser = command(verbs, "invite", with_session(invite), summary, "  cilia mesh invite west > east.json\n")
+    parser.add_argument("other", metavar="CLUSTER", help="the name of the other cluster")
+    add_directory(parser)
+
+
+async def invite(arguments: argparse.Namespace, session: Session) -> None:
+    """Print an invitation."""
+    report = await fit_report(session)
+    with hand_over(arguments, session, arguments.other) as credentials:
+        invitation = Invitation(arguments.other, report.membership, report.endpoints, credentials)
+        print(msgspec.json.format(msgspec.json.encode(invitation)).decode(), flush=True)
+    note(f"for 'cilia mesh connect --from FILE' in {arguments.other}; hand it over in secret, and get one in return")
+
+
+async def fit_report(session: Session) -> MeshReport:
+    """Return the report of a cluster, unless it can't begin to be part of a mesh."""
+    report = await survey(session)
+    if report.unfit and not report.remotes:  # or one conflict would stop the renewal of all certificates
+        raise Failure(f"{session.cluster} can't be part of a mesh: {report.unfit}")
+    return report
+
+
+def read_invitation(file: str) -> Invitation:
+    """Return the invitation in a file; ``-`` is standard input."""
+    try:
+        return msgspec.json.decode(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes(), type=Invitation)
+    except OSError as error:
+        raise BadInput(file, error.strerror or str(error)) from None
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise BadInput(file, f"it is no invitation: {error}") from None
+
+
+def check_invitation(invitation: Invitation, report: MeshReport, expected: str | None) -> None:
+    """Refuse an invitation that is for another, or would take another's place unnoticed."""
+    host, ours = invitation.membership.name, report.membership.name
+    if invitation.guest != ours:
+        raise BadInput("invitation", f"it is for {invitation.guest!r}, and this cluster is {ours}")
+    if expected and expected != host:
+        raise BadInput("invitation", f"it is from {host!r}, not from {expected}")
+    if not expected and host in remotes_of(report):
+        raise BadInput(
+            "invitation", f"{host} is connected already; 'cilia mesh connect {host} --from FILE' replaces that"
+        )
