@@ -158,7 +158,7 @@ class Keys:
         """Prefix outside of the root, so that those who mirror the root are spared the flows."""
         self.flow_summary = self.flows + "summary"
         self.mesh = self.root + "mesh/"
-        """Prefix of all that is kept of remote clusters; in those below, the remote's name follows."""
+        """Prefix of what is kept of remote clusters; in those below, the remote's name follows."""
         self.remotes = self.mesh + "remotes/"
         self.standings = self.mesh + "standings/"
         self.remote_nodes = self.mesh + "nodes/"

@@ -58,6 +58,13 @@ groups:
         annotations:
           summary: "{{ $value }} objects of Kubernetes are refused."
           description: Run 'kubectl get events -A --field-selector reason=Refused'. A new policy that is refused isolates nobody.
+      - alert: CiliaMeshRemoteNotReady
+        expr: max by (target_cluster) (cilia_mesh_remote_ready) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nothing new is learnt of the remote cluster {{ $labels.target_cluster }}."
+          description: What was known of it is in force, unless its timers say otherwise. 'cilia mesh status' says why.
       - alert: CiliaMeshUnfit
         expr: max(cilia_mesh_unfit) > 0
         for: 5m

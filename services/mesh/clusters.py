@@ -35,16 +35,20 @@ class ClusterRows:
 
     def set_cluster(self, name: str, claims: Membership | None, nodes: int, *, is_local: bool) -> Iterator[Change]:
         """Take a cluster, and yield its row if that is news; None: it has none."""
-        row = claims and Cluster(
-            name=name,
-            cluster_id=claims.numbering.cluster_id,
-            cluster_id_bits=claims.numbering.cluster_id_bits,
-            pod_networks=claims.pod_networks,
-            is_local=is_local,
-            scale=nodes and 1 << (nodes - 1).bit_length(),
-            node_networks=claims.node_networks,
-        )
+        row = None if claims is None else _row(name, claims, nodes, is_local=is_local)
         if self._rows.pop(name, None) != row:
             yield RowChange(CLUSTERS, name, row)
         if row is not None:
             self._rows[name] = row
+
+
+def _row(name: str, claims: Membership, nodes: int, *, is_local: bool) -> Cluster:
+    return Cluster(
+        name=name,
+        cluster_id=claims.numbering.cluster_id,
+        cluster_id_bits=claims.numbering.cluster_id_bits,
+        pod_networks=claims.pod_networks,
+        is_local=is_local,
+        scale=nodes and 1 << (nodes - 1).bit_length(),
+        node_networks=claims.node_networks,
+    )

@@ -1,11 +1,13 @@
 """Settings of the mesh service."""
 
+from collections.abc import Callable
 from ipaddress import ip_network
 
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 from cilia.errors import BadConfig
 from cilia.owner.config import OwnerConfig
+from services.mesh.validation import is_endpoint
 
 
 class Config(OwnerConfig, frozen=True, kw_only=True):
@@ -51,9 +53,17 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
         for namespace in self.export_namespaces:
             if not is_label(namespace):
                 raise BadConfig("export_namespaces", namespace, source="configuration", reason=LABEL_IN_WORDS)
-        readings = [("node_networks", each, ip_network) for each in self.node_networks]
-        for field, text, read in (*readings, ("export_selector", self.export_selector or "any", LabelSelector.parse)):
-            try:
-                read(text)
-            except ValueError as error:
-                raise BadConfig(field, text, source="configuration", reason=str(error)) from error
+        for network in self.node_networks:
+            _require_readable("node_networks", network, ip_network)
+        if self.export_selector:
+            _require_readable("export_selector", self.export_selector, LabelSelector.parse)
+        for endpoint in self.advertise:
+            if not is_endpoint(endpoint):
+                raise BadConfig("advertise", endpoint, source="configuration", reason="must be host:port")
+
+
+def _require_readable(field: str, text: str, read: Callable[[str], object]) -> None:
+    try:
+        read(text)
+    except ValueError as error:
+        raise BadConfig(field, text, source="configuration", reason=str(error)) from error

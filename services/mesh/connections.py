@@ -60,7 +60,8 @@ class Connections:
         """
         check_connect(request)
         keys, remote = self.keys, replace(request.remote, leave_seconds=0.0)
-        name, secret = remote.membership.name, request.credentials and msgspec.json.encode(request.credentials)
+        name = remote.membership.name
+        secret = None if request.credentials is None else msgspec.json.encode(request.credentials)
         for _ in range(ATTEMPTS):
             records, revision = await self.etcd.range(keys.remotes)
             remotes = {each.membership.name: each for each in map(_read, records) if each is not None}

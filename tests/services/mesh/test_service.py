@@ -41,7 +41,7 @@ async def test_the_export_follows_etcd_and_the_loadbalancer_and_outlasts_both_se
     services.lead()
     backends.lead()
     async with (
-        running(*services.loops().values(), *backends.loops().values()),  # type: ignore[arg-type]
+        running(*services.loops().values(), *backends.loops().values()),
         stage.inside("mesh", "a", pulse_seconds="0.05"),
     ):
         await exports(stage, HOME | {"backends/shop/web/10.1.1.1"})

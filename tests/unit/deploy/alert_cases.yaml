@@ -19,6 +19,8 @@ CiliaKubernetesBehind:
   cilia_watch_age_seconds{kind="Pod"}: ["60+0x30", "0+60x30"]
 CiliaKubernetesRefused:
   cilia_imports_refused: ["0+0x30", "1+0x30"]
+CiliaMeshRemoteNotReady:
+  cilia_mesh_remote_ready{target_cluster="b"}: ["1+0x30", "0+0x30"]
 CiliaMeshUnfit:
   cilia_mesh_unfit: ["0+0x30", "1+0x30"]
 CiliaCertificateEnds:

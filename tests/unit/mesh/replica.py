@@ -30,7 +30,7 @@ KEYS = Keys("a")
 
 @dataclass
 class Belief:
-    """What a replica believes of itself."""
+    """Belief of a replica about itself."""
 
     leading: bool = True
     term: int = 1

@@ -101,6 +101,7 @@ async def test_imported_rows_survive_a_restore_of_our_etcd() -> None:
         ("node_networks", ("10.0.0.1/8",)),
         ("export_namespaces", ("Shop",)),
         ("export_selector", "app in"),
+        ("advertise", ("https://hub",)),
         ("pulse_seconds", 0),
         ("restore_seconds", 0),
     ],

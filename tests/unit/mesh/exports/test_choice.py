@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cilia.contracts.identities import PREFIX_SCOPE, Numbering, Reserved
-from cilia.contracts.ids import Revision
+from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.mesh_service import Counts
 from cilia.contracts.tables import Endpoint, Node
 from services.mesh.cache import MeshCache
@@ -73,7 +73,7 @@ def test_a_batch_is_bounded_by_bytes_and_has_one_row_at_least() -> None:
     assert len(backlog) == 3
 
 
-IDENTITIES = st.sampled_from([WEB, DB, (2 << 16) + 256])
+IDENTITIES = st.sampled_from([WEB, DB, Identity((2 << 16) + 256)])
 ACTS = st.one_of(
     st.tuples(IDENTITIES.map(KEYS.identity), st.sampled_from([None, labels("shop", "web"), labels("shop", "db")])),
     *(
