@@ -17,7 +17,7 @@ from cilia.contracts.flow_events import Flow, FlowKind
 from cilia.contracts.identities import is_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import cluster_in
-from cilia.contracts.names import in_cluster, workload_name
+from cilia.contracts.names import POD_OF, in_cluster, workload_name
 
 Pair = tuple[str, str]
 """End that began, and the other: ``[cluster/]namespace/workload``, or such as ``world``."""
@@ -91,7 +91,7 @@ def pair_of(flow: Flow) -> Pair:
 def entity_of(labels: Collection[str]) -> str:
     """Return what an end is that is no known pod, such as ``world``; else an empty text."""
     if cluster := cluster_in(labels):
-        return f"pod of {cluster}"
+        return POD_OF + cluster
     return next((label.removeprefix("reserved:") for label in labels if label.startswith("reserved:")), "")
 
 

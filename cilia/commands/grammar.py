@@ -99,6 +99,7 @@ def arrange(argv: Sequence[str]) -> CommandLine:
             del rest[:length]
         else:
             break
+    head[:1] = [SYNONYMS.get(word, word) for word in head[:1]]  # also behind --cluster
     if head and head[0] in VERBS_FIRST:
         head = _put_noun_first(*head)
     if not head or head[0] not in MEANINGS:

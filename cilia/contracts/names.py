@@ -27,6 +27,8 @@ LONGEST_NODE: Final = 58
 """Characters of a node's name that, after ``agent.``, fit into a certificate's common name."""
 MOST_TEXT: Final = 1024
 TEXT_IN_WORDS: Final = f"one line of at most {MOST_TEXT:,} printable characters"
+POD_OF: Final = "pod of "
+"""Beginning of the name of a remote cluster's pods of which nothing more is known."""
 
 
 def is_label(text: str) -> bool:

@@ -215,7 +215,7 @@ class IdentityCache:
                 raise ValueError(f"it is the row of {row.node}/{row.id}")
             return self.endpoints.put(row, revision)
         if key.startswith(self._keys.remote_identities):
-            from_canonical(canonical := value.decode())  # what can't be read is not kept
+            from_canonical(canonical := value.decode())  # unreadable labels are not kept
             return (self._identity_change(self._remote.put(key, canonical)),)
         return ()
 

@@ -211,7 +211,7 @@ def read_labels(texts: Iterable[str]) -> Labels:
     if not labels:
         raise BadField("labels", "", "an identity stands for at least one label")
     for label in labels:
-        if label.key == CLUSTER:  # of any source: a selector without one matches them all
+        if label.key == CLUSTER:  # a selector without a source matches them all
             raise BadField("labels", str(label), "only identities of remote clusters have it, and mesh gives it")
     return labels
 

@@ -16,7 +16,9 @@ def survivors_of(keys: Keys, cache: IdentityCache) -> Survivors:
 
     def rows() -> dict[str, bytes]:
         identities = cache.identities.items()
-        numbers = {canonical: cache.number_of(canonical) or number for number, canonical in identities}  # of twins
+        numbers = {
+            canonical: cache.number_of(canonical) or number for number, canonical in identities
+        }  # twins share one
         return {
             **({keys.numbering: msgspec.json.encode(cache.numbering)} if cache.numbering_revision else {}),
             **{keys.identity(number): canonical.encode() for number, canonical in identities},

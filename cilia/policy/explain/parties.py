@@ -11,6 +11,7 @@ from cilia.contracts.explanations import PeerSelector
 from cilia.contracts.identities import Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, BadLabel, Label, Labels, parse_labels, workload
+from cilia.contracts.names import POD_OF
 from cilia.policy.engine.clusters import cluster_label
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.reserved import labels_of_prefix, world_of
@@ -20,8 +21,6 @@ from cilia.policy.errors import PolicyError
 
 ENTITIES: Final = {item.label.removeprefix("reserved:"): Identity(item) for item in Reserved}
 NOT_ALLOCATED: Final = Identity(0)
-POD_OF: Final = "pod of "
-"""Words before a remote cluster's name that mean its unknown pods."""
 
 
 class Owner(NamedTuple):

@@ -4,6 +4,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from cilia.contracts.flows import PolicyVerdict, RecordedFlow, RecordedPeer
+from cilia.contracts.labels import cluster_in
+from cilia.contracts.names import POD_OF, in_cluster
 from cilia.contracts.protocols import protocol_number
 from cilia.policy.explain.packet import Packet
 
@@ -34,6 +36,8 @@ class ObservedFlow:
 
 def name_of(end: RecordedPeer) -> str:
     """Return how people call an end."""
+    if cluster := cluster_in(end.labels):
+        return in_cluster(cluster, end.workload) or POD_OF + cluster
     reserved = next((label.removeprefix("reserved:") for label in end.labels if label.startswith("reserved:")), "")
     return end.workload or end.address or reserved or f"identity {end.identity}"
 

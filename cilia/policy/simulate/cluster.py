@@ -7,6 +7,7 @@ from ipaddress import ip_address, ip_network
 from cilia.contracts.identities import Numbering, Reserved, node_range, prefix_range
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Labels, named_port_labels, node, parse_labels, workload
+from cilia.contracts.names import POD_OF
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.clusters import cluster_label
@@ -19,7 +20,7 @@ from cilia.policy.engine.selectors import ContainerPort
 from cilia.policy.engine.service_peers import with_peers
 from cilia.policy.engine.verdict import StateLookup, Verdict
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import ENTITIES, POD_OF, Owner, find_unknown_pod
+from cilia.policy.explain.parties import ENTITIES, Owner, find_unknown_pod
 from cilia.policy.explain.prohibited import is_prohibited
 from cilia.policy.language.parse import ParsedPolicy, parse_policies
 from cilia.policy.simulate.description import BadDescription, DescribedPort, DescribedService, Description

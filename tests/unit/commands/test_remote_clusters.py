@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import FlowBatch, FlowKind, FlowVerdict, labels_in_flows
+from cilia.contracts.flow_events import Flow, FlowBatch, FlowKind, FlowVerdict, labels_in_flows
 from cilia.contracts.flows import FlowPage, PolicyVerdict, RecordedFlow, RecordedPeer
 from cilia.contracts.identity_service import PodsLocated
 from cilia.contracts.ids import EndpointId, Identity, NodeName
@@ -12,6 +12,7 @@ from cilia.contracts.labels import cluster_label
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.replicas import ReplicaStatus
 from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node
+from cilia.policy.observed.flows import name_of
 from cilia.selection import Selection
 from cilia.traffic import Tally, Traffic
 from tests.unit.commands.fake_cluster import FakeCluster
@@ -98,9 +99,9 @@ def test_flows_name_the_cluster_of_an_end(cluster: FakeCluster) -> None:
 
 
 @pytest.mark.parametrize("flow", [FROM_THEIRS, FROM_UNKNOWN])
-def test_hubbles_readers_get_the_cluster_of_each_end(cluster: FakeCluster, flow: object) -> None:
-    cluster.published[SUBJECT] = [FlowBatch(NODE1, (flow,))]  # type: ignore[arg-type]
-    seen = cluster.run("observe", "--count", "1", "-o", "jsonpb").json["flow"]
+def test_hubbles_readers_get_the_cluster_of_each_end(cluster: FakeCluster, flow: Flow) -> None:
+    cluster.published[SUBJECT] = [FlowBatch(NODE1, (flow,))]
+    seen = cluster.run("--cluster", "shop", "observe", "--count", "1", "-o", "jsonpb").json["flow"]
     assert (seen["source"]["cluster_name"], seen["destination"]["cluster_name"]) == ("b", "shop")
     assert seen["node_name"] == "shop/node1"
 
@@ -131,6 +132,7 @@ def test_single_and_recorded_flows_are_chosen_by_cluster(cluster: FakeCluster, l
     sources = RecordedPeer(OURS, "shop/web"), RecordedPeer(THEIRS, "shop/web"), RecordedPeer((OF_B,))
     db = RecordedPeer(FROM_OURS.destination_labels, "shop/db")
     recorded = tuple(RecordedFlow(each, db, "TCP", 5432, PolicyVerdict.ALLOWED) for each in sources)
+    assert [*map(name_of, sources)] == ["shop/web", "b/shop/web", "pod of b"], "as policy diff says"
     cluster.answers["request.recorder.flows"] = FlowPage(recorded)
     printed = {"ours": "shop/web", "theirs": "b/shop/web", "unknown": "pod of b"}
     assert [row[0] for row in cluster.run("flows", *line.split()).table[1:]] == [*map(printed.get, wanted.split())]

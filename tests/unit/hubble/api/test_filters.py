@@ -158,3 +158,12 @@ async def test_an_expression_cannot_run_for_ever(nodes: Nodes, client: HubbleCli
 def test_a_filter_that_would_cost_too_much_is_refused(costly: Json) -> None:
     with pytest.raises(BadInput, match=r"at most|more than"):
         read_query(Request(whitelist=[costly]), (), FlowEncoder("east", lambda _: ()))
+
+
+@pytest.mark.parametrize(("cluster", "is_kept"), [("west", True), ("east", False)])
+def test_a_remote_pod_is_of_its_own_cluster(cluster: str, is_kept: bool) -> None:
+    flow = replace(FLOWS["a"], source_labels=("k8s:io.cilium.k8s.policy.cluster=west",))
+    request = Request(whitelist=[{"source_cluster_name": [cluster], "destination_cluster_name": ["east"]}])
+    query = read_query(request, (NODE1, NODE2), FlowEncoder("east", lambda _: ()))
+    assert query.keeps is not None
+    assert query.keeps(flow) == is_kept
