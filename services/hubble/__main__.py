@@ -38,7 +38,7 @@ async def run(config: Config) -> None:
     async with (
         stop_on_signals(SIGTERM, SIGINT) as stop,
         connect_bus(config.nats, cluster=config.cluster, name=f"hubble.{config.replica}") as bus,
-        open_history(bus, config.history, metrics) as history,
+        open_history(bus, config.history, metrics, cluster=config.cluster) as history,
     ):
         measure_process(metrics)
         otlp = FlowExport(config.otlp, config.cluster, metrics)

@@ -41,7 +41,7 @@ class History(NamedTuple):
 
 
 @asynccontextmanager
-async def open_history(bus: Bus, config: HistoryConfig, metrics: Metrics) -> AsyncIterator[History]:
+async def open_history(bus: Bus, config: HistoryConfig, metrics: Metrics, *, cluster: str) -> AsyncIterator[History]:
     """Keep history for the block; at its end the flows that wait are written."""
     if not config.directory:
         yield History({}, {})
@@ -49,7 +49,7 @@ async def open_history(bus: Bus, config: HistoryConfig, metrics: Metrics) -> Asy
     directory = Path(config.directory)
     archive = FlowArchive(directory, config.retention(config.flows_mebibytes))
     recorder = TimelineRecorder(bus, directory, config.retention(config.timeline_mebibytes))
-    options = Options(barred=frozenset(map(ip_network, config.barred)), cluster=config.cluster)
+    options = Options(barred=frozenset(map(ip_network, config.barred)), cluster=cluster)
     wanted = ObserveFlows(rate=config.rate, records_seconds=config.records_seconds)
     _measure(metrics, archive, recorder)
     own: Calls = {

@@ -84,7 +84,7 @@ async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
     monkeypatch.setattr("services.hubble.history.timeline.recorder.TICK_SECONDS", 0.02)
     world, stop = World(), asyncio.Event()
     config = HistoryConfig(directory=str(tmp_path / "data"), barred=("192.0.2.9",))
-    async with open_history(world.hubble, config, Metrics()) as history:
+    async with open_history(world.hubble, config, Metrics(), cluster="test") as history:
         loops = {name: loop for owner in world.owners.values() for name, loop in owner.loops().items()}
         loops |= {**history.loops, "calls": partial(serve, world.bus, "hubble", history.calls)}
         running = asyncio.create_task(supervise(loops, stop=stop))
