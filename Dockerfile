@@ -43,7 +43,7 @@ CMD ["etcd"]
 
 FROM debian:bookworm-slim AS cilia
 RUN apt-get update && apt-get install -y --no-install-recommends libbpf1 python3 \
-    && rm -rf /var/lib/apt/lists/* && install -d -o nobody -g nogroup -m 700 /pki /hubble
+    && rm -rf /var/lib/apt/lists/* && install -d -o nobody -g nogroup -m 700 /pki /west-pki /hubble
 COPY --from=build /opt/cilia /opt/cilia
 # For Kubernetes' nodes that lack it.
 COPY --from=plugins /usr/lib/cni/loopback /usr/lib/cni/

@@ -9,6 +9,7 @@ x-container: &container
 
 # A process's own credentials, which are a directory of the volume `pki`.
 x-tls: &tls {type: volume, source: pki, target: /tls, read_only: true}
+x-west-tls: &west-tls {<<: *tls, source: west-pki}
 
 x-service: &service
   <<: *container
@@ -65,41 +66,43 @@ services:
     environment: {CILIA_PKI: /pki, CILIA_NATS_URLS: nats://nats:4222}
     command: cilia pki init --hosts nats,etcd agent.node1 agent.node2 agent.node3 admin.compose
     volumes: ["pki:/pki"]
-  authorize:
+  authorize: &authorize
     <<: *pki
     command: cilia pki authorize etcd:2379
     depends_on: {etcd: *ready}
     volumes: [{<<: *tls, target: /pki/keeper, volume: {subpath: keeper}}]
 
   etcd:
-    <<: *container
-    image: cilia-etcd
-    pull_policy: never
     build: {context: ., target: etcd}
-    # It reads whom to trust when it starts: a change ends it, and the engine starts it again.
-    command: >-
-      sh -c "on-change /tls kill 1 & exec etcd --data-dir /var/lib/etcd --log-level error --listen-client-urls https://0.0.0.0:2379
-      --advertise-client-urls https://etcd:2379 --listen-metrics-urls http://127.0.0.1:2381
-      --client-cert-auth --client-cert-allowed-hostname etcd-client.cilia --enable-grpc-gateway=false
-      --trusted-ca-file /tls/ca.crt --cert-file /tls/tls.crt --key-file /tls/tls.key --client-crl-file /tls/revoked.crl
-      --max-txn-ops 10000 --max-request-bytes 10485760
-      --auto-compaction-mode periodic --auto-compaction-retention 10m"
-    depends_on: {pki: *done}
-    volumes: ["etcd:/var/lib/etcd", {<<: *tls, volume: {subpath: etcd}}]
-    healthcheck:
-      <<: *healthcheck
-      test: [CMD, bash, -c, "exec 3<>/dev/tcp/localhost/2381; printf 'GET /health HTTP/1.0\\r\\n\\r\\n' >&3; grep -q '200 OK' <&3"]
+    <<: &etcd
+      <<: *container
+      image: cilia-etcd
+      pull_policy: never
+      # It reads whom to trust when it starts: a change ends it, and the engine starts it again.
+      command: >-
+        sh -c "on-change /tls kill 1 & exec etcd --data-dir /var/lib/etcd --log-level error --listen-client-urls https://0.0.0.0:2379
+        --advertise-client-urls https://etcd:2379 --listen-metrics-urls http://127.0.0.1:2381
+        --client-cert-auth --client-cert-allowed-hostname etcd-client.cilia --enable-grpc-gateway=false
+        --trusted-ca-file /tls/ca.crt --cert-file /tls/tls.crt --key-file /tls/tls.key --client-crl-file /tls/revoked.crl
+        --max-txn-ops 10000 --max-request-bytes 10485760
+        --auto-compaction-mode periodic --auto-compaction-retention 10m"
+      depends_on: {pki: *done}
+      volumes: ["etcd:/var/lib/etcd", {<<: *tls, volume: {subpath: etcd}}]
+      healthcheck:
+        <<: *healthcheck
+        test: [CMD, bash, -c, "exec 3<>/dev/tcp/localhost/2381; printf 'GET /health HTTP/1.0\\r\\n\\r\\n' >&3; grep -q '200 OK' <&3"]
 
   nats:
-    <<: *container
-    image: cilia-nats
-    pull_policy: never
     build: {context: ., target: nats}
-    depends_on: {pki: *done}
-    volumes: [{<<: *tls, target: /pki/nats, volume: {subpath: nats}}]  # as nats.conf there has it
-    healthcheck:
-      <<: *healthcheck
-      test: [CMD, bash, -c, "exec 3<>/dev/tcp/localhost/8222; printf 'GET /healthz HTTP/1.0\\r\\n\\r\\n' >&3; grep -q '200 OK' <&3"]
+    <<: &nats
+      <<: *container
+      image: cilia-nats
+      pull_policy: never
+      depends_on: {pki: *done}
+      volumes: [{<<: *tls, target: /pki/nats, volume: {subpath: nats}}]  # as nats.conf there has it
+      healthcheck:
+        <<: *healthcheck
+        test: [CMD, bash, -c, "exec 3<>/dev/tcp/localhost/8222; printf 'GET /healthz HTTP/1.0\\r\\n\\r\\n' >&3; grep -q '200 OK' <&3"]
 
   # The command line (`docker compose exec cilia cilia status`). It connects the containers that have the label cilia.node.
   cilia:
@@ -113,9 +116,12 @@ services:
       - /var/run/docker.sock:/var/run/docker.sock
       - ./examples:/examples:ro
       - {<<: *tls, volume: {subpath: admin.compose}}
-    healthcheck: {test: [CMD, cilia, status], interval: 60s, start_period: 60s, start_interval: 3s}
+    healthcheck: &status {test: [CMD, cilia, status], interval: 60s, start_period: 60s, start_interval: 3s}
 
-  identity: {<<: *replicas, command: cilia-identity, volumes: [{<<: *tls, volume: {subpath: identity}}]}
+  identity:
+    <<: *replicas
+    command: cilia-identity --cluster-id ${CILIA_CLUSTER_ID:-0}
+    volumes: [{<<: *tls, volume: {subpath: identity}}]
   ipam: {<<: *replicas, command: cilia-ipam, volumes: [{<<: *tls, volume: {subpath: ipam}}]}
   operator: {<<: *replicas, command: cilia-operator, volumes: [{<<: *tls, volume: {subpath: operator}}]}
   policy: {<<: *replicas, command: cilia-policy, volumes: [{<<: *tls, volume: {subpath: policy}}]}
@@ -164,6 +170,85 @@ services:
     <<: *example
     labels: {cilia.node: node2, cilia.namespace: shop, cilia.label.app: catalog, cilia.label.tier: backend}
 
+  # The profile `mesh`: a second cluster, west, of one node, connected with this one (docs/mesh/operation.md).
+  mesh:
+    <<: *replicas
+    profiles: [mesh]
+    command: cilia-mesh --advertise mesh:2378
+    volumes: [{<<: *tls, volume: {subpath: mesh}}]
+  connect:
+    <<: *pki
+    profiles: [mesh]
+    command: cilia mesh connect west --wait
+    restart: "no"
+    environment: {CILIA_PKI: /pki, CILIA_TLS: /pki/admin.compose, CILIA_NATS_URLS: nats://nats:4222, CILIA_CONTEXTS: /examples/mesh/contexts.toml}
+    depends_on: {mesh: *ready, agent1: *ready, west-mesh: *ready, west-agent: *ready}
+    volumes: ["pki:/pki", "west-pki:/west-pki", "./examples:/examples:ro"]
+  west-pki:
+    <<: *pki
+    profiles: [mesh]
+    environment: {CILIA_CLUSTER: west, CILIA_PKI: /pki, CILIA_NATS_URLS: nats://west-nats:4222}
+    command: cilia pki init --hosts west-nats,west-etcd agent.node1 admin.compose
+    volumes: ["west-pki:/pki"]
+  west-authorize:
+    <<: *authorize
+    profiles: [mesh]
+    environment: {CILIA_CLUSTER: west, CILIA_PKI: /pki}
+    command: cilia pki authorize west-etcd:2379
+    depends_on: {west-etcd: *ready}
+    volumes: [{<<: *west-tls, target: /pki/keeper, volume: {subpath: keeper}}]
+  west-etcd:
+    <<: *etcd
+    profiles: [mesh]
+    depends_on: {west-pki: *done}
+    volumes: ["west-etcd:/var/lib/etcd", {<<: *west-tls, volume: {subpath: etcd}}]
+  west-nats:
+    <<: *nats
+    profiles: [mesh]
+    depends_on: {west-pki: *done}
+    volumes: [{<<: *west-tls, target: /pki/nats, volume: {subpath: nats}}]
+  west-identity:
+    <<: &west
+      <<: *service
+      profiles: [mesh]
+      depends_on: {west-authorize: *done, west-nats: *ready}
+      environment: &west-environment
+        <<: *environment
+        CILIA_CLUSTER: west
+        CILIA_NATS_URLS: nats://west-nats:4222
+        CILIA_ETCD_ENDPOINTS: west-etcd:2379
+        CILIA_EXPECTED_REPLICAS: 1
+        CILIA_POOLS: default=10.245.0.0/16/26,default6=fd00:245::/48/64
+    command: cilia-identity --cluster-id 2
+    volumes: [{<<: *west-tls, volume: {subpath: identity}}]
+  west-ipam: {<<: *west, command: cilia-ipam, volumes: [{<<: *west-tls, volume: {subpath: ipam}}]}
+  west-operator: {<<: *west, command: cilia-operator, volumes: [{<<: *west-tls, volume: {subpath: operator}}]}
+  west-policy: {<<: *west, command: cilia-policy, volumes: [{<<: *west-tls, volume: {subpath: policy}}]}
+  west-loadbalancer: {<<: *west, command: cilia-loadbalancer, volumes: [{<<: *west-tls, volume: {subpath: loadbalancer}}]}
+  west-recorder: {<<: *west, command: cilia-recorder, volumes: [{<<: *west-tls, volume: {subpath: recorder}}]}
+  west-mesh: {<<: *west, command: cilia-mesh --advertise west-mesh:2378, volumes: [{<<: *west-tls, volume: {subpath: mesh}}]}
+  west-node: {<<: *node, profiles: [mesh], hostname: west-node, volumes: ["west-pins:/sys/fs/bpf"]}
+  west-agent:
+    <<: *agent
+    profiles: [mesh]
+    depends_on: {west-authorize: *done, west-nats: *ready}
+    network_mode: service:west-node
+    environment: {<<: *west-environment, CILIA_NODE: node1}
+    volumes: ["west-pins:/sys/fs/bpf", "west-state:/var/lib/cilia", *pods, *cgroups, {<<: *west-tls, volume: {subpath: agent.node1}}]
+  west-cilia:
+    <<: *west
+    user: root
+    cap_add: [DAC_OVERRIDE]
+    healthcheck: *status
+    command: cilia endpoint join --only-named
+    depends_on: {connect: *done}
+    environment: {<<: *west-environment, CILIA_TLS: /tls}
+    volumes: [/var/run/docker.sock:/var/run/docker.sock, "./examples:/examples:ro", {<<: *west-tls, volume: {subpath: admin.compose}}]
+  west-catalog:
+    <<: *example
+    profiles: [mesh]
+    labels: {cilia.cluster: west, cilia.node: node1, cilia.namespace: shop, cilia.label.app: catalog, cilia.label.tier: backend}
+
 volumes:
   pki:
   etcd:
@@ -174,3 +259,7 @@ volumes:
   pins1: &bpffs {driver_opts: {type: bpf, device: bpf}}
   pins2: *bpffs
   pins3: *bpffs
+  west-pki:
+  west-etcd:
+  west-state:
+  west-pins: *bpffs

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from laboratory.wait import block_until
-from tests.compose.cluster import COMPOSE, FAMILIES, ComposeCluster
+from tests.compose.cluster import ASK, COMPOSE, FAMILIES, ComposeCluster
 from tests.compose.engine import start_engine
 from tests.compose.packages import prepare_programs
 from tests.compose.privileges import actual, documented
@@ -35,6 +35,9 @@ PKI_COMMANDS: Final = [
     line for line in (ROOT / "docs/security.md").read_text().splitlines() if line.startswith("docker compose run")
 ]
 """Commands that renew all certificates, revoke a node's, and let it in again."""
+MESH_COMMANDS: Final = (
+    (ROOT / "docs/mesh/operation.md").read_text().partition("## With Docker")[2].split("```")[1].splitlines()[1:]
+)
 STRANGER: Final = Path(__file__).with_name("stranger.py").read_text()
 ARCHIVE: Final = next(
     line for line in (ROOT / "docs/operations.md").read_text().splitlines() if line.startswith("docker compose exec -T")
@@ -204,6 +207,21 @@ def keep_state(cluster: ComposeCluster) -> None:
     check_policy(cluster)
 
 
+def join_mesh(cluster: ComposeCluster) -> None:
+    """the profile mesh adds a cluster by the documented lines, and a policy in both says who talks"""
+    cluster.engine.run("sh", "-ec", "\n".join(MESH_COMMANDS[:-1]))
+    inside = (*COMPOSE, "exec", "-T")
+    west = ("west-cilia", "cilia", "endpoint", "get", "shop/cilia-west-catalog-1", "-o", "jsonpath={.ipv4} [{.ipv6}]")
+    addresses = block_until(lambda: cluster.engine.attempt(*inside, *west).stdout.split())
+
+    def reached(source: str) -> list[str]:
+        return sorted(cluster.engine.attempt(*inside, source, "sh", "-c", ASK, "sh", *addresses).stdout.split())
+
+    block_until(lambda: reached("frontend") == FAMILIES)
+    assert not reached("catalog")
+    cluster.engine.run("sh", "-c", MESH_COMMANDS[-1])
+
+
 def leave_nothing(cluster: ComposeCluster) -> None:
     """down -v leaves no container, network, volume, interface or map"""
     maps = [number for node in NODES for number in cluster.maps(node).values()]
@@ -242,6 +260,7 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     lose_nodes,
     keep_state,
     leave_nothing,
+    join_mesh,
 )
 
 
