@@ -24,7 +24,7 @@ class Revoked:
         self._revoked: set[int] = set()
         self._expires = 0.0
 
-    def __contains__(self, serial: int) -> bool:
+    def __contains__(self, serial: object) -> bool:
         if self._clock() >= self._expires:
             self._expires = self._clock() + FRESH_SECONDS
             try:
