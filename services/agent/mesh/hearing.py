@@ -54,7 +54,7 @@ class Hearing:
         self.remotes = remotes
         self.is_small = sum(row.scale for row in remotes.values()) <= self._most_nodes
         if self.is_small:
-            self._spare = set(remotes)
+            self._spare = {name for name, row in remotes.items() if row.scale}
 
     @property
     def heard(self) -> Set[str]:

@@ -89,8 +89,8 @@ async def test_all_are_heard_of_a_small_mesh_and_under_native_routing(routing: R
 @in_fake_time
 async def test_clusters_whose_nodes_come_after_their_rows_are_let_go_when_the_mesh_turns_out_large() -> None:
     machine = Machine(flows=["10.1.1.5", "8.8.8.8", "192.0.2.19"])
-    empty = replace(B, scale=0), replace(C, scale=0)
-    async with mesh_service(machine, empty, B1, C1) as service, agent(machine, mesh_nodes=LARGE):
+    begun = replace(B, scale=1), replace(C, scale=1)
+    async with mesh_service(machine, begun, B1, C1) as service, agent(machine, mesh_nodes=LARGE):
         assert heard(machine) == ["b", "c"]
         service.clusters.commit(6, {"b": B, "c": C})
         await a_while()
