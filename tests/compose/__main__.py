@@ -208,11 +208,11 @@ def keep_state(cluster: ComposeCluster) -> None:
 
 
 def join_mesh(cluster: ComposeCluster) -> None:
-    """the profile mesh adds a cluster by the documented lines, and a policy in both says who talks"""
+    """the profile mesh adds a cluster by the documented lines, and one policy holds in both"""
     cluster.engine.run("sh", "-ec", "\n".join(MESH_COMMANDS[:-1]))
     inside = (*COMPOSE, "exec", "-T")
     west = ("west-cilia", "cilia", "endpoint", "get", "shop/cilia-west-catalog-1", "-o", "jsonpath={.ipv4} [{.ipv6}]")
-    addresses = block_until(lambda: cluster.engine.attempt(*inside, *west).stdout.split())
+    addresses = block_until(lambda: cluster.engine.attempt(*inside, *west).stdout).split()
 
     def reached(source: str) -> list[str]:
         return sorted(cluster.engine.attempt(*inside, source, "sh", "-c", ASK, "sh", *addresses).stdout.split())

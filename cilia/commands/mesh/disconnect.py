@@ -28,7 +28,7 @@ def add_verbs(verbs: Nouns) -> None:
 
 async def disconnect(arguments: argparse.Namespace, session: Session) -> None:
     """End both ways."""
-    if ":" in arguments.other:  # of Kubernetes: only the cluster knows its name
+    if ":" in arguments.other:  # a context of kubectl: only the cluster knows its name
         async with open_other(arguments.other) as other:
             name = other.cluster
     else:
