@@ -103,7 +103,7 @@ services:
   # Hubble's API at ports.hubble, for those who have a certificate (docs/hubble.md).
   hubble: {enabled: false, port: 9978, settings: {}, resources: *small}
   # The export to other clusters at ports.mesh; identity needs {cluster_id: N} (docs/mesh/operation.md).
-  mesh: {enabled: false, port: 9979, settings: {}, resources: *small}
+  mesh: {enabled: false, port: 9980, settings: {}, resources: *small}
 
 etcd:
   # Directory of its data, on its nodes.
