@@ -109,13 +109,13 @@ class Flow:
         self.socket.close()
 
 
-def distinct_flow(way: Way) -> Flow:
+def distinct_flow(way: Way, *, seconds: float = ANSWER_SECONDS) -> Flow:
     """Open a flow from a port that no other has, or had of late.
 
     UDP from a port that comes again is the former flow; and under DSR one port reaches a backend
     by one frontend at a time.
     """
-    return Flow(*way, source_port=next(DISTINCT_PORTS))
+    return Flow(*way, seconds=seconds, source_port=next(DISTINCT_PORTS))
 
 
 def reset_on_close(opened: socket.socket) -> None:

@@ -1,12 +1,14 @@
-"""Services of a local cluster without TLS, changed by the loadbalancer's calls."""
+"""Services of a local cluster, changed by the loadbalancer's calls."""
 
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Final, TypeVar
 
 from cilia.bus import BusConfig, connect_bus
+from cilia.commands.identify import identify
 from cilia.commands.session import Session
 from cilia.contracts.ids import Revision
 from cilia.contracts.loadbalancer import (
@@ -18,6 +20,7 @@ from cilia.contracts.loadbalancer import (
     ServicesChanged,
 )
 from cilia.contracts.messages import Message
+from cilia.contracts.principals import ANONYMOUS
 from cilia.contracts.realisation import Realised, WaitRealised
 from cilia.contracts.services import SERVICES, BackendState
 from cilia.contracts.tables import Table
@@ -44,6 +47,9 @@ class Services:
 
     def __init__(self, cluster: LocalCluster, seconds: float = PATIENCE_SECONDS) -> None:
         self._cluster, self._seconds = cluster, seconds
+        self._tls = Path(cluster.state.credentials) if cluster.state.credentials else None
+        self._principal = identify(self._tls)
+        self._author = self._principal.name if self._tls else ANONYMOUS
 
     def apply(self, *documents: Manifest | str) -> ServicesChanged:
         """Apply documents and wait until they are in force everywhere."""
@@ -51,15 +57,16 @@ class Services:
 
     def store(self, *documents: Manifest | str) -> ServicesChanged:
         """Apply documents without waiting for the nodes."""
-        return self.call("apply", ApplyServices(text_of(*documents), namespace=NAMESPACE), ServicesChanged)
+        request = ApplyServices(text_of(*documents), namespace=NAMESPACE, author=self._author)
+        return self.call("apply", request, ServicesChanged)
 
     def delete(self, *keys: str) -> None:
         """Remove objects, such as ``Service/shop/web``, and wait until that is in force."""
-        self._realise(self.call("delete", DeleteServices(keys), ServicesChanged))
+        self._realise(self.call("delete", DeleteServices(keys, self._author), ServicesChanged))
 
     def mark(self, service: str, backend: str, state: BackendState) -> None:
         """Set the state of a backend, by address or pod, and wait until that is in force."""
-        self._realise(self.call("mark", MarkBackend(service, backend, state), ServicesChanged))
+        self._realise(self.call("mark", MarkBackend(service, backend, state, author=self._author), ServicesChanged))
 
     def wait(self, revision: Revision = NEWEST) -> Realised:
         """Return which nodes have a revision in force, once all have or half of the time is up."""
@@ -88,10 +95,10 @@ class Services:
         layout = self._cluster.layout
 
         async def connected() -> R:
-            config = BusConfig(urls=(layout.nats,), connect_seconds=self._seconds)
+            config = BusConfig(urls=(layout.nats,), tls=self._tls, connect_seconds=self._seconds)
             with self._cluster.entered():
-                async with connect_bus(config, cluster=layout.name, name="laboratory") as bus:
-                    return await act(Session(bus, layout.name))
+                async with connect_bus(config, cluster=layout.name, name=str(self._principal)) as bus:
+                    return await act(Session(bus, layout.name, self._author))
 
         with ThreadPoolExecutor(1) as thread:
             return thread.submit(asyncio.run, connected()).result()
