@@ -1,19 +1,19 @@
 """Convergence: the kernels' maps hold what follows from etcd alone, and nothing else."""
 
 import asyncio
-import os
 import time
 from base64 import b64decode
 from collections.abc import Mapping
 from ipaddress import ip_address, ip_network
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from cilia.contracts.agent import EndpointPolicy, EndpointReference, MapContents, MapQuery
-from cilia.contracts.identities import Reserved
+from cilia.contracts.identities import PREFIX_SCOPE, Numbering, Reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
+from cilia.contracts.mesh import Remote, cluster_of
 from cilia.contracts.tables import Endpoint, Node, PolicyEntry, PolicyKey
 from cilia.errors import Failure, Unavailable
 from cilia.kvstore import Record
@@ -32,25 +32,34 @@ K = TypeVar("K")
 Resolved = Mapping[Identity, Mapping[PolicyKey, PolicyEntry]]
 
 
-async def read_etcd(cluster: LocalCluster) -> list[Record]:
-    """Return all that the cluster has in etcd.
+class Abroad(NamedTuple):
+    """Entries of the ipcache that remote clusters give: address or prefix -> identity, tunnel."""
+
+    places: Mapping[str, tuple[int, str]]
+    pods: Mapping[str, tuple[int, str]]
+
+
+def etcdctl(cluster: LocalCluster) -> tuple[str, ...]:
+    """Return the command that speaks to a cluster's etcd as its root."""
+    credentials, flags = cluster.layout.credentials / "keeper", tuple[str, ...]()
+    if cluster.state.credentials:
+        files = {"cacert": AUTHORITIES, "cert": CERTIFICATE, "key": KEY}
+        flags = tuple(f"--{flag}={credentials / name}" for flag, name in files.items())
+    entered = ("nsenter", f"--net={netns_path(cluster.layout.hub)}", "env", "ETCDCTL_API=3")
+    return (*entered, "etcdctl", f"--endpoints={cluster.layout.etcd}", *flags)
+
+
+async def read_etcd(cluster: LocalCluster, prefix: str = "") -> list[Record]:
+    """Return all that the cluster has in etcd, below its root or another prefix.
 
     By a process of its own: gRPC opens sockets in threads that may have begun in another namespace.
 
     Raises:
         Unavailable: etcd doesn't answer.
     """
-    credentials, flags = cluster.layout.credentials / "keeper", tuple[str, ...]()
-    if cluster.state.credentials:
-        files = {"cacert": AUTHORITIES, "cert": CERTIFICATE, "key": KEY}
-        flags = tuple(f"--{flag}={credentials / name}" for flag, name in files.items())
-    command = ("nsenter", f"--net={netns_path(cluster.layout.hub)}", "etcdctl", f"--endpoints={cluster.layout.etcd}")
-    root = Keys(cluster.layout.name).root
     reading = await asyncio.create_subprocess_exec(
-        *command,
-        *flags,
-        *("get", "--prefix", root, "--write-out=json"),
-        env={**os.environ, "ETCDCTL_API": "3"},
+        *etcdctl(cluster),
+        *("get", "--prefix", prefix or Keys(cluster.layout.name).root, "--write-out=json"),
         stdout=asyncio.subprocess.PIPE,
     )
     output, _ = await reading.communicate()
@@ -62,10 +71,10 @@ async def read_etcd(cluster: LocalCluster) -> list[Record]:
     ]
 
 
-def resolve(keys: Keys, records: list[Record]) -> Resolved:
+def resolve(keys: Keys, records: list[Record], cluster: str = "") -> Resolved:
     """Resolve policy anew, from nothing."""
     events = [read_event(keys, record.key, record.value) for record in records]
-    resolver = EngineResolver(ParseCache(), Options())
+    resolver = EngineResolver(ParseCache(), Options(cluster=cluster))
     resolver.load([event for event in events if event is not None])
     return {
         Identity(int(shard)): {key.key: entry for key, entry in rows.items()} for shard, rows in resolver.rows.items()
@@ -98,13 +107,14 @@ async def differences(cluster: LocalCluster) -> list[str]:
     orphans = {each.node for each in endpoints} - {each.name for each in nodes}
     if orphans:  # etcd was restored, and its owners write again what they know
         return [f"endpoints of {node}, which is no node" for node in sorted(orphans)]
-    resolved = resolve(keys, records)
+    resolved = resolve(keys, records, cluster.layout.name)
+    abroad = _abroad(keys, records)
     try:
         return [
             difference
             for node in nodes
             for difference in (
-                *_ipcache(cluster, node, nodes, endpoints, resolved),
+                *_ipcache(cluster, node, nodes, endpoints, resolved, abroad),
                 *_endpoints(cluster, node, endpoints),
                 *_policies(cluster, node, endpoints, resolved),
             )
@@ -114,10 +124,10 @@ async def differences(cluster: LocalCluster) -> list[str]:
 
 
 def _ipcache(
-    cluster: LocalCluster, node: Node, nodes: list[Node], endpoints: list[Endpoint], resolved: Resolved
+    cluster: LocalCluster, node: Node, nodes: list[Node], endpoints: list[Endpoint], resolved: Resolved, abroad: Abroad
 ) -> list[str]:
     """Compare what a node knows of addresses: its own pods, those that its policy tells apart, the
-    blocks of all others, and nodes.
+    blocks of all others, and nodes; likewise of remote clusters.
     """
     homes = {each.name: "0.0.0.0" if each.name == node.name else each.ipv4 for each in nodes}
     here = {each.identity for each in endpoints if each.node == node.name}
@@ -137,16 +147,35 @@ def _ipcache(
             _gateways(each), (Reserved.HOST, "0.0.0.0") if is_here else (Reserved.REMOTE_NODE, each.ipv4)
         )
     wanted |= {cidr: (Reserved.POD, each.ipv4) for each in nodes if each.name != node.name for cidr in each.pod_cidrs}
+    wanted |= abroad.places | {address: entry for address, entry in abroad.pods.items() if entry[0] in known}
     held = {
         _cidr(key): (value["identity"], value["tunnel"])
         for key, value in _map(cluster, node, "cilia_ipcache")
-        if key["prefixlen"] == 128 or value["identity"] == Reserved.POD
+        if key["prefixlen"] == 128 or _is_unknown_pod(value["identity"])
     }
-    with_flows = {each for each, (identity, _) in held.items() if identity == Reserved.POD and "/" not in each}
+    with_flows = {each for each, (identity, _) in held.items() if _is_unknown_pod(identity) and "/" not in each}
     held = {address: entry for address, entry in held.items() if address not in with_flows - wanted.keys()}
     own = {address for address, (identity, _) in held.items() if identity == Reserved.HOST}  # more than etcd knows
     held = {address: entry for address, entry in held.items() if address in wanted or address not in own}
-    return _compare(f"{node.name} ipcache", wanted, held)
+    return compare(f"{node.name} ipcache", wanted, held)
+
+
+def _abroad(keys: Keys, records: list[Record]) -> Abroad:
+    def rows(prefix: str, kind: type[K]) -> list[K]:
+        return [msgspec.json.decode(each.value, type=kind) for each in records if each.key.startswith(prefix)]
+
+    members = {each.membership.name: each.membership for each in rows(keys.remotes, Remote)}
+    nodes = {each.name: each for each in rows(keys.remote_nodes, Node) if cluster_of(each.name) in members}
+    places = {cidr: (each.numbering.unknown_pod, "0.0.0.0") for each in members.values() for cidr in each.pod_networks}
+    for node in nodes.values():
+        places |= dict.fromkeys(node.pod_cidrs, (members[cluster_of(node.name)].numbering.unknown_pod, node.ipv4))
+        places |= dict.fromkeys((*_both(node), *_gateways(node)), (Identity(Reserved.REMOTE_NODE), node.ipv4))
+    pods = [each for each in rows(keys.remote_endpoints, Endpoint) if each.node in nodes]
+    return Abroad(places, {address: (each.identity, nodes[each.node].ipv4) for each in pods for address in _both(each)})
+
+
+def _is_unknown_pod(identity: int | str) -> bool:
+    return int(identity) < PREFIX_SCOPE and int(identity) % (1 << Numbering().shift) == Reserved.POD
 
 
 def _cidr(key: Mapping[str, int | str]) -> str:
@@ -173,7 +202,7 @@ def _endpoints(cluster: LocalCluster, node: Node, endpoints: list[Endpoint]) -> 
     held = {
         str(key["address"]): (value["id"], value["identity"]) for key, value in _map(cluster, node, "cilia_endpoints")
     }
-    return _compare(f"{node.name} endpoints", wanted, held)
+    return compare(f"{node.name} endpoints", wanted, held)
 
 
 def _policies(cluster: LocalCluster, node: Node, endpoints: list[Endpoint], resolved: Resolved) -> list[str]:
@@ -183,7 +212,7 @@ def _policies(cluster: LocalCluster, node: Node, endpoints: list[Endpoint], reso
             continue
         policy = cluster.agent_call(node.name, "policy-get", EndpointReference(id=each.id), EndpointPolicy)
         held = {rule.key: rule.entry for rule in policy.rules}
-        wrong += _compare(f"{node.name} policy of {each.namespace}/{each.name}", resolved.get(each.identity, {}), held)
+        wrong += compare(f"{node.name} policy of {each.namespace}/{each.name}", resolved.get(each.identity, {}), held)
     return wrong
 
 
@@ -191,7 +220,7 @@ def _map(cluster: LocalCluster, node: Node, name: str) -> tuple[tuple[dict[str, 
     return cluster.agent_call(node.name, "map-get", MapQuery(name, 100_000), MapContents).entries
 
 
-def _compare(what: str, wanted: Mapping[K, object], held: Mapping[K, object]) -> list[str]:
+def compare(what: str, wanted: Mapping[K, object], held: Mapping[K, object]) -> list[str]:
     missing = [f"{what}: {key} is missing" for key in wanted.keys() - held.keys()]
     foreign = [f"{what}: {key} -> {held[key]} should not be there" for key in held.keys() - wanted.keys()]
     other = [

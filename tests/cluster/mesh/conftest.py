@@ -1,0 +1,57 @@
+"""One mesh for each routing mode, which all tests share; after one that failed it starts anew."""
+
+from collections.abc import Generator, Iterator
+from contextlib import closing
+
+import pytest
+
+from tests.cluster.mesh.extent import is_whole
+from tests.cluster.mesh.stage import Stage
+
+collect_ignore_glob = [] if is_whole() else ["test_[!c]*.py", "test_connections.py"]
+FAILED = pytest.StashKey[bool]()
+
+
+class SharedStage:
+    """Stage that is made when it is asked for."""
+
+    def __init__(self, routing: str) -> None:
+        self._routing = routing
+        self._stage: Stage | None = None
+
+    def get(self) -> Stage:
+        self._stage = self._stage or Stage(self._routing)
+        return self._stage
+
+    def close(self) -> None:
+        if stage := self._stage:
+            self._stage = None
+            stage.close()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    item.stash[FAILED] = report.failed
+    return report
+
+
+@pytest.fixture(scope="package", params=("overlay", "native") if is_whole() else ("overlay",))
+def shared_stage(request: pytest.FixtureRequest) -> Iterator[SharedStage]:
+    with closing(SharedStage(request.param)) as shared:
+        yield shared
+
+
+@pytest.fixture
+def stage(shared_stage: SharedStage, request: pytest.FixtureRequest) -> Iterator[Stage]:
+    stage, is_fit = shared_stage.get(), False
+    yield stage
+    try:
+        if request.node.stash[FAILED]:
+            print(stage.complaints())
+        else:
+            stage.clear()
+            is_fit = True
+    finally:
+        if not is_fit:
+            shared_stage.close()

@@ -1,0 +1,38 @@
+"""The core of what a mesh does, for ``make test``."""
+
+import pytest
+
+from cilia.contracts.mesh import Reach
+from laboratory.partitions import Plane, cut
+from tests.cluster.mesh.global_services import global_service, wait_for_backends, ways_to
+from tests.cluster.mesh.matrix import Attempt, check
+from tests.cluster.mesh.stage import MESH, Stage
+from tests.cluster.mesh.traffic import between, guard, steady
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
+
+
+def passes_the_guard(attempt: Attempt) -> bool:
+    source, target = attempt.source, attempt.target
+    if source.role == "client":
+        return target.role == "web"
+    return target.role == "client" or (target.role == "hidden" and source.site is not target.site.next)
+
+
+def test_all_pairs_pass_until_policies_name_clusters(stage: Stage) -> None:
+    check(stage, lambda _: True)
+    guard(stage)
+    check(stage, passes_the_guard)
+
+
+def test_a_global_service_goes_on_through_a_partition_and_a_restart(stage: Stage) -> None:
+    a, b, _ = stage
+    stage.everywhere(lambda site: site.services.apply(global_service()))
+    guard(stage)
+    wait_for_backends(by := ways_to(a), *stage)
+    with steady(stage, [*between(*stage), *by]):
+        with cut(a.cluster, b.cluster, Plane.CONTROL):
+            a.wait_for(b, Reach.SILENT)
+            b.add("node2", "late", {"app": "client", "version": "2"})
+            a.cluster.restart(MESH)
+        stage.converge()

@@ -1,0 +1,196 @@
+"""Faults under traffic, with changes meanwhile: nothing allowed is lost, nothing forbidden arrives,
+and in the end every cluster has the union of all etcds.
+"""
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from cilia.contracts.mesh import Reach
+from laboratory.balancing.clients import Way
+from laboratory.cluster import LocalCluster
+from laboratory.etcd_backups import copy_data, put_data_back, restore_snapshot, save_snapshot
+from laboratory.mesh import connect
+from laboratory.partitions import Plane, cut
+from laboratory.partitions import Way as Direction
+from laboratory.stepped_clock import stepped_clock
+from laboratory.wait import block_until
+from tests.cluster.mesh.global_services import global_service, offer_remote_services, wait_for_backends, ways_to
+from tests.cluster.mesh.stage import MESH, SILENT_SECONDS, Site, Stage
+from tests.cluster.mesh.traffic import between, guard, steady, ways
+from tests.cluster.mesh.union import imported
+
+pytestmark = [pytest.mark.cluster, pytest.mark.chaos, pytest.mark.timeout(600)]
+TIMERS = ("--drain-after", f"{SILENT_SECONDS + 1}s", "--forget-after", f"{SILENT_SECONDS + 4}s")
+Act = Callable[[LocalCluster, Path], None]
+
+
+@pytest.fixture
+def allowed(stage: Stage) -> list[Way]:
+    """Ways between all clusters: to pods, and to services that have only remote backends."""
+    guard(stage)
+    return [*between(*stage), *offer_remote_services(stage)]
+
+
+def change(site: Site, name: str) -> None:
+    """Replace the pods that a test has added by one of a new identity."""
+    former = site.pods[3:]
+    site.add("node2", name, {"app": "client", "version": name})
+    for pod in former:
+        site.remove(pod)
+
+
+@contextmanager
+def no_flap(site: Site, other: Site) -> Iterator[None]:
+    """Fail if a row that a cluster has of another before and after the block was gone between."""
+    before = imported(site.cluster, other.name)
+    yield
+    after = imported(site.cluster, other.name)
+    assert before.keys() & after.keys()
+    assert [
+        key for key in before.keys() & after.keys() if before[key].create_revision != after[key].create_revision
+    ] == []
+
+
+@pytest.mark.parametrize("letter", "abc")
+def test_each_process_of_a_cluster_is_killed_and_frozen(stage: Stage, allowed: list[Way], letter: str) -> None:
+    site: Site = getattr(stage, letter)
+    cluster = site.cluster
+    with steady(stage, allowed) as traffic, no_flap(site.next, site), no_flap(site, site.next):
+        for number, process in enumerate(("etcd", "nats", MESH, f"agent/node{1 + (letter == 'b')}")):
+            for fail, mend in ((cluster.kill, cluster.start), (cluster.freeze, cluster.thaw)):
+                fail(process)
+                change(site.next, f"{fail.__name__}{number}")
+                if process in ("etcd", MESH):
+                    site.next.wait_for(site, Reach.SILENT)
+                traffic.go_on()
+                mend(process)
+                stage.converge()
+
+
+@pytest.mark.parametrize("plane", [Plane.CONTROL, Plane.READING])
+def test_what_was_known_stays_in_a_partition_and_changes_arrive_after(
+    stage: Stage, allowed: list[Way], plane: Plane
+) -> None:
+    """Trap S17: what was deleted meanwhile goes, and nothing valid is ever missing."""
+    a, b, c = stage
+    doomed = [b.add("node1", f"doomed{number}", {"app": "client", "number": str(number)}) for number in range(3)]
+    backend = b.add("node2", "spare", {"app": "spare"})
+    stage.everywhere(lambda site: site.services.apply(global_service("spare", "spare")))
+    stage.converge()
+    with steady(stage, allowed), no_flap(a, b):
+        with cut(a.cluster, b.cluster, plane):
+            a.wait_for(b, Reach.SILENT)
+            known = imported(a.cluster, b.name)
+            for number in range(2):
+                b.add("node2", f"new{number}", {"app": "client", "new": str(number)})
+            for pod in (*doomed, backend):
+                b.remove(pod)
+            b.wait_for(a, Reach.READY if plane is Plane.READING else Reach.SILENT)
+            c.wait_for(b, Reach.READY)
+            assert (a.wait_for(b, Reach.SILENT).age_seconds or 0) >= SILENT_SECONDS
+            assert imported(a.cluster, b.name) == known
+        stage.converge()
+
+
+def test_a_whole_cluster_starts_anew_while_the_others_are_out_of_reach(stage: Stage, allowed: list[Way]) -> None:
+    """Trap S20: who restarts prunes no remote backend, node or identity for not hearing of it."""
+    a, b, c = stage
+    with steady(stage, allowed) as traffic, no_flap(a, b):
+        with cut(a.cluster, b.cluster, Plane.CONTROL), cut(a.cluster, c.cluster, Plane.CONTROL):
+            names = list(a.cluster.state.processes)
+            for name in names:
+                a.cluster.kill(name)
+            for name in (each for each in names if each != MESH):
+                a.cluster.start(name, wait=name in ("etcd", "nats"))
+            block_until(lambda: {name for name, problem in a.cluster.problems().items() if problem} == {MESH})
+            traffic.go_on(100)
+            a.cluster.start(MESH)
+            a.wait_for(b, Reach.SILENT)
+        stage.converge()
+
+
+@pytest.mark.parametrize("plane", [Plane.CONTROL, Plane.ALL])
+def test_a_partition_outlasts_all_timers(stage: Stage, plane: Plane) -> None:
+    """Trap S21: the silent cluster's backends are drained, and its pods never become the world."""
+    a, b, c = stage
+    connect(a.cluster, b.cluster, *TIMERS)
+    stage.everywhere(lambda site: site.services.apply(global_service()))
+    guard(stage)
+    wait_for_backends(by := ways_to(a), a, b, c)
+    with steady(stage, [*between(a, c), *between(b, c)]) as traffic:
+        with cut(a.cluster, b.cluster, plane):
+            change(b, "late")
+            wait_for_backends(by, a, c)
+            for one, other in ((a, b), (b, a)):
+                block_until(lambda: not one.wait_for(other, Reach.SILENT).counts.endpoints)  # noqa: B023
+            assert a.wait_for(b, Reach.SILENT).standing.is_draining
+            wait_for_backends(ways_to(c), a, b, c)
+            traffic.go_on(100)
+        stage.converge()
+        wait_for_backends(by, a, b, c)
+        with steady(stage, between(a, b)):
+            connect(a.cluster, b.cluster, "--drain-after", "0s", "--forget-after", "0s")
+
+
+def test_a_cut_of_data_one_way_concerns_nobody_else_and_heals_by_itself(stage: Stage) -> None:
+    a, b, c = stage
+    guard(stage)
+    with steady(stage, [*between(a, c), *between(b, c)]):
+        with cut(a.cluster, b.cluster, Plane.DATA, Direction.THERE):
+            change(b, "late")
+            stage.converge()
+        with steady(stage, between(a, b)):
+            pass
+
+
+@pytest.mark.parametrize(
+    ("back_up", "restore"), [(save_snapshot, restore_snapshot), (copy_data, put_data_back)], ids=["snapshot", "data"]
+)
+def test_an_etcd_is_restored_without_a_flap(
+    stage: Stage, allowed: list[Way], tmp_path: Path, back_up: Act, restore: Act
+) -> None:
+    """Trap S19: for a the restored etcd is a remote one, and for b its own, with a's rows."""
+    a, b, _ = stage
+    for site in (a, b):
+        change(site, "old")
+    stage.converge()
+    back_up(b.cluster, tmp_path / "backup")
+    stage.converge()
+    for site in (a, b):
+        change(site, "young")
+    stage.converge()
+    young = [way for one, other in ((a, b), (b, a)) for way in ways(one.pods[-1], other.web.addresses)]
+    with steady(stage, [*allowed, *young]), no_flap(a, b):
+        restore(b.cluster, tmp_path / "backup")
+        stage.converge()
+        block_until(lambda: not any(b.cluster.problems().values()))
+        a.add("node1", "after", {"app": "client", "version": "after"})
+        stage.converge()
+
+
+def test_a_cluster_whose_clock_jumps_a_day_ahead_is_neither_silent_nor_finds_others_so(
+    stage: Stage, allowed: list[Way], tmp_path: Path
+) -> None:
+    a, b, _ = stage
+    skewed, after_seconds = (MESH, "service/identity-1", "service/loadbalancer-1", "agent/node1"), 8
+    connect(a.cluster, b.cluster, "--drain-after", "10m", "--forget-after", "20m")
+    with steady(stage, allowed), no_flap(a, b), no_flap(b, a):
+        prefix = stepped_clock(tmp_path, step_seconds=86_400, after_seconds=after_seconds)
+        stepped = time.monotonic() + after_seconds + SILENT_SECONDS
+        for name in skewed:
+            b.cluster.kill(name)
+            b.cluster.start(name, prefix=prefix)
+        block_until(lambda: time.monotonic() > stepped)
+        for site in (a, b):
+            change(site, "late")
+        stage.converge()
+        for one, other in ((a, b), (b, a)):
+            assert (one.wait_for(other, Reach.READY).age_seconds or 0) < 600
+        for name in skewed:
+            b.cluster.restart(name)
+        connect(a.cluster, b.cluster, "--drain-after", "0s", "--forget-after", "0s")
+        stage.converge()
