@@ -8,5 +8,5 @@ each node's.
       br0 172.31.0.1 ---------------------- eth0 172.31.0.11 ------------- eth0 172.31.0.12
 
 All of it is made by this package, named after the cluster, recorded in /run/cilia/<name>, and
-removed with it.
+removed with it. Several clusters can share the underlay, and be a mesh (:mod:`laboratory.mesh`).
 """

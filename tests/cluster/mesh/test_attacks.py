@@ -69,7 +69,7 @@ def wait_for_refusals(stage: Stage, count: int) -> None:
     block_until(lambda: stage.a.wait_for(stage.c, Reach.READY).refused >= count)
 
 
-def test_it_takes_no_id_name_or_network_of_another(stage: Stage, secret: Pod) -> None:
+def test_it_takes_no_id_or_name_of_another(stage: Stage, secret: Pod) -> None:
     a, b, c = stage
     theirs = a.wait_for(b, Reach.READY).remote.membership
     with attacked(stage, secret) as forger:
@@ -78,7 +78,6 @@ def test_it_takes_no_id_name_or_network_of_another(stage: Stage, secret: Pod) ->
             replace(own, numbering=theirs.numbering),
             replace(own, numbering=Numbering(own.numbering.cluster_id, 9)),
             replace(own, name=theirs.name),
-            replace(own, pod_networks=theirs.pod_networks),
         ):
             forger.put({"membership": own})
             a.wait_for(c, Reach.READY)
@@ -114,7 +113,7 @@ def others_numbers(stage: Stage) -> tuple[int, ...]:
     return stage.b.web.endpoint.identity, stage.a.web.endpoint.identity, Reserved.HOST.value
 
 
-def test_it_takes_no_block_node_or_pod_of_another(stage: Stage, secret: Pod) -> None:
+def test_it_takes_no_network_block_node_or_pod_of_another(stage: Stage, secret: Pod) -> None:
     a, b, c = stage
     with attacked(stage, secret) as forger:
         node = msgspec.json.decode(forger.honest["nodes/node1"], type=Node)
@@ -132,6 +131,8 @@ def test_it_takes_no_block_node_or_pod_of_another(stage: Stage, secret: Pod) -> 
                 ),
                 f"endpoints/../../endpoints/{victim.name}/node1/1": row,
             }
+        own = msgspec.json.decode(forger.honest["membership"], type=Membership)
+        forger.put({"membership": replace(own, pod_networks=("10.0.0.0/8", "fd00::/8"), node_networks=("0.0.0.0/0",))})
         forger.put(claims | {"nodes/broken": b"{", "nodes/huge": bytes(1 << 20)})
         wait_for_refusals(stage, len(claims) + 2)
         assert imported(a.cluster, c.name) == before

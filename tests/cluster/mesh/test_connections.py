@@ -4,7 +4,7 @@ import pytest
 
 from cilia.contracts.mesh import CLUSTERS, Reach
 from laboratory.balancing.clients import SILENCE_SECONDS, outcome
-from laboratory.mesh import connect, disconnect
+from laboratory.mesh import connect, disconnect, run_mesh
 from laboratory.wait import block_until
 from tests.cluster.mesh.global_services import global_service, wait_for_backends, ways_to
 from tests.cluster.mesh.stage import Stage
@@ -47,7 +47,8 @@ def test_credentials_are_rotated_without_a_loss(stage: Stage) -> None:
     guard(stage)
     with steady(stage, between(*stage)):
         former = a.wait_for(b, Reach.READY).expires_ns
-        stage.mesh.connect_all()
+        for site in stage:
+            run_mesh(site.cluster, "rotate", site.next.name, "--wait")
         assert a.wait_for(b, Reach.READY).expires_ns > former
         b.add("node2", "late", {"app": "client", "version": "2"})
         stage.converge()

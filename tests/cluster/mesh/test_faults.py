@@ -25,6 +25,7 @@ from tests.cluster.mesh.union import imported
 
 pytestmark = [pytest.mark.cluster, pytest.mark.chaos, pytest.mark.timeout(600)]
 TIMERS = ("--drain-after", f"{SILENT_SECONDS + 1}s", "--forget-after", f"{SILENT_SECONDS + 4}s")
+NO_TIMERS = ("--drain-after", "never", "--forget-after", "never")
 Act = Callable[[LocalCluster, Path], None]
 
 
@@ -133,7 +134,7 @@ def test_a_partition_outlasts_all_timers(stage: Stage, plane: Plane) -> None:
         stage.converge()
         wait_for_backends(by, a, b, c)
         with steady(stage, between(a, b)):
-            connect(a.cluster, b.cluster, "--drain-after", "0s", "--forget-after", "0s")
+            connect(a.cluster, b.cluster, *NO_TIMERS)
 
 
 def test_a_cut_of_data_one_way_concerns_nobody_else_and_heals_by_itself(stage: Stage) -> None:
@@ -192,5 +193,5 @@ def test_a_cluster_whose_clock_jumps_a_day_ahead_is_neither_silent_nor_finds_oth
             assert (one.wait_for(other, Reach.READY).age_seconds or 0) < 600
         for name in skewed:
             b.cluster.restart(name)
-        connect(a.cluster, b.cluster, "--drain-after", "0s", "--forget-after", "0s")
+        connect(a.cluster, b.cluster, *NO_TIMERS)
         stage.converge()

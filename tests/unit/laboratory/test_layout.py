@@ -1,6 +1,7 @@
 """Names and addresses of a local cluster's parts."""
 
 from ipaddress import ip_address, ip_network
+from itertools import combinations
 
 import pytest
 from hypothesis import given
@@ -11,6 +12,7 @@ from laboratory.layout import (
     HUB_ADDRESS,
     HUB_IPV6,
     LARGEST,
+    SEATS,
     UNDERLAY_IPV6_PREFIX,
     UNDERLAY_PREFIX,
     BadNodeCount,
@@ -76,6 +78,16 @@ def test_every_node_has_addresses_of_its_own_on_the_underlay() -> None:
     for ipv4, ipv6 in addresses:
         assert ip_address(str(ipv4)) in underlay
         assert ip_address(str(ipv6)) in underlay_ipv6
+
+
+def test_seats_share_no_network_and_each_has_its_hub_and_nodes_in_its_own() -> None:
+    networks = []
+    for layout in (Layout("one", seat) for seat in SEATS):
+        own = [ip_network(each) for each in layout.node_networks]
+        for addresses in (layout.hub_addresses, *(node_addresses(index, layout.seat) for index in (0, LARGEST - 1))):
+            assert all(address in network for address, network in zip(addresses, own, strict=True))
+        networks += [*own, *(ip_network(pool.partition("=")[2].rpartition("/")[0]) for pool in layout.pools)]
+    assert not any(one.overlaps(other) for one, other in combinations(networks, 2))
 
 
 def test_a_family_that_pods_lack_has_no_pool() -> None:
