@@ -8,7 +8,7 @@ import asyncio
 from copy import copy
 from typing import Any
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from services.mesh.imports.rows import Candidate, read_row
@@ -110,8 +110,10 @@ class World:
         self.lasting, self.has_been_taken = set(self.home.rows()), self.is_taken
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=30, deadline=None)
 @given(ACTS)
+@example([[endpoint(6)], "settle", "restore"])
+@example([[node(2)], "settle", "cut", [gone(node(2))], "replace", "wait", "wait", "wait", "wait", "wait"])
 def test_what_is_stored_is_what_the_model_admits_and_no_valid_row_ever_vanishes(acts: list[Any]) -> None:
     @in_fake_time
     async def play() -> None:

@@ -49,13 +49,23 @@ class Pair:
         self.link.hang_up()
         await self.home.until(lambda: self.home.metric("failures_total") > failures)
 
+    async def copy_data(self, backup: Path) -> None:
+        """Copy the remote etcd's data, for which it is away."""
+        await asyncio.to_thread(self.server.kill)
+        shutil.copytree(self.directory / "etcd", backup)
+        await self._start()
+
+    async def _start(self) -> None:
+        await asyncio.to_thread(self.server.start)
+        await self.export.etcd.status()  # unlike a write it is tried again on a broken connection
+
     async def replace_data(self, data: Path | None) -> None:
         """Start the remote etcd on other data, or on none; its exporter is another."""
         await asyncio.to_thread(self.server.kill)
         shutil.rmtree(self.directory / "etcd")
         if data is not None:
             shutil.move(data, self.directory / "etcd")
-        await asyncio.to_thread(self.server.start)
+        await self._start()
         self.export.etcd.begin_history(0)
         self.export = Export(self.export.etcd)
 
@@ -137,13 +147,18 @@ async def test_another_etcd_at_the_address_is_read_anew(pair: Pair, is_ahead: bo
 
 @pytest.mark.parametrize("way", ["plain", "overtaken", "bumped"])
 async def test_a_restored_etcd_is_read_anew_and_its_old_rows_override_nothing(pair: Pair, way: str) -> None:
-    """Trap S19: revisions go back, or have overtaken ours again, or are bumped and compacted."""
+    """Trap S19: revisions go back, or have overtaken ours again, or are bumped and compacted. The
+    latter two keep the cluster id.
+    """
     home, backup = pair.home, pair.directory / "backup"
     await pair.stop_pulse()
-    await asyncio.to_thread(_back_up, pair.server, backup)
-    revision = await pair.advance(30)
+    await (asyncio.to_thread(_back_up, pair.server, backup) if way == "plain" else pair.copy_data(backup))
+    await pair.advance(30)
     await pair.export.write(identity(0, "k8s:app=db;"), endpoint(6), gone(backend()))
+    home.pulsing.add(pair.export)
     await home.has(keys_of(node(), identity(), endpoint(5), endpoint(6)))
+    await pair.stop_pulse()
+    revision = await pair.advance(0)
     await pair.cut()
     await pair.replace_data(backup)
     reached = await pair.advance(0 if way == "plain" else revision + 5)
@@ -152,7 +167,8 @@ async def test_a_restored_etcd_is_read_anew_and_its_old_rows_override_nothing(pa
     await pair.export.pulse()
     written = len(home.revisions)
     await pair.mend_without_pulse()
-    await pair.export.write(identity(0, "k8s:app=db;"), endpoint(6), gone(backend()), endpoint(7))
+    for row in (endpoint(7), identity(0, "k8s:app=db;"), endpoint(6), gone(backend())):
+        await pair.export.write(row)
     home.pulsing.add(pair.export)
     await home.has(keys_of(node(), identity(), endpoint(5), endpoint(6), endpoint(7)))
     assert [key for keys in home.revisions[written:] for key in keys if "standings" not in key] == ["endpoints/b/n1/7"]

@@ -35,7 +35,7 @@ async def test_a_cluster_is_ready_once_its_rows_are_stored_its_unknown_pod_first
     async with open_home() as home:
         await home.join(*SMALL, identity(1, "reserved:host=;"))
         assert home.rows().keys() == keys_of(*SMALL)
-        assert [key for keys in home.revisions for key in keys if "/b/" in key][0] == UNKNOWN.replace("/", "/b/")
+        assert next(key for keys in home.revisions for key in keys if "/b/" in key) == UNKNOWN.replace("/", "/b/")
         report = home.report()
         assert report is not None
         assert (report.counts, report.refused, report.age_seconds) == (Counts(1, 1, 1, 1), 1, 0)
