@@ -6,7 +6,7 @@ import asyncio
 import json
 import re
 import tempfile
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from itertools import product
@@ -17,7 +17,15 @@ from urllib.request import urlopen
 
 from cilia.bus import BusConfig, connect_bus
 from cilia.kvstore import EtcdConfig, connect_kvstore
-from laboratory.processes import MAX_PAYLOAD_BYTES, MAX_REQUEST_BYTES, MAX_TXN_OPS, PING_SECONDS, SERVICES
+from laboratory.cluster import NO_SERVICE_SETTINGS
+from laboratory.processes import (
+    MAX_PAYLOAD_BYTES,
+    MAX_REQUEST_BYTES,
+    MAX_TXN_OPS,
+    PING_SECONDS,
+    SERVICES,
+    ServiceSettings,
+)
 from laboratory.servers import Server, free_port, start_etcd, start_nats
 from laboratory.services import Stage
 
@@ -42,7 +50,7 @@ class Servers:
     """URL at which NATS tells of its connections."""
 
     @asynccontextmanager
-    async def stage(self) -> AsyncIterator[Stage]:
+    async def stage(self, cluster: str = CLUSTER) -> AsyncIterator[Stage]:
         """Connect to both for the block."""
         kvstore = EtcdConfig(
             endpoints=(self.etcd.address,),
@@ -51,18 +59,23 @@ class Servers:
             max_request_bytes=MAX_REQUEST_BYTES,
         )
         async with (
-            connect_bus(BusConfig(urls=(self.nats.url,)), cluster=CLUSTER, name="bench") as bus,
+            connect_bus(BusConfig(urls=(self.nats.url,)), cluster=cluster, name="bench") as bus,
             connect_kvstore(kvstore) as etcd,
         ):
-            yield Stage(CLUSTER, self.etcd, self.nats, self.directory, bus, etcd)
+            yield Stage(cluster, self.etcd, self.nats, self.directory, bus, etcd)
 
     async def traffic(self) -> dict[str, int]:
         """Return the bytes that passed between NATS and each client so far."""
-        told: Any = json.loads(await asyncio.to_thread(_read, f"{self.monitor}/connz?limit=10000"))
         return {
             each["name"]: each["in_bytes"] + each["out_bytes"] + FRAME_BYTES * (each["in_msgs"] + each["out_msgs"])
-            for each in told["connections"]
+            for each in await self._connections()
         }
+
+    async def delivered(self, prefix: str) -> tuple[int, int]:
+        """Return the messages and bytes that NATS gave the clients whose names begin so."""
+        some = [each for each in await self._connections() if each["name"].startswith(prefix)]
+        messages = sum(each["out_msgs"] for each in some)
+        return messages, sum(each["out_bytes"] for each in some) + FRAME_BYTES * messages
 
     async def etcd_mb(self) -> float:
         """Return the size of etcd's data, without what is free in its file."""
@@ -70,6 +83,9 @@ class Servers:
         found = _IN_USE.search(told)
         assert found is not None
         return float(found[1]) / 1e6
+
+    async def _connections(self) -> Any:
+        return json.loads(await asyncio.to_thread(_read, f"{self.monitor}/connz?limit=10000"))["connections"]
 
 
 @contextmanager
@@ -88,8 +104,13 @@ def start_servers() -> Iterator[Servers]:
 
 
 @asynccontextmanager
-async def run_services(stage: Stage) -> AsyncIterator[Mapping[str, int]]:
-    """Run all services for the block, which begins when all replicas are healthy.
+async def run_services(
+    stage: Stage,
+    names: Sequence[str] = SERVICES,
+    replicas: Sequence[str] = REPLICAS,
+    own_settings: ServiceSettings = NO_SERVICE_SETTINGS,
+) -> AsyncIterator[Mapping[str, int]]:
+    """Run services for the block, which begins when all replicas are healthy.
 
     Yields:
         The pid of each replica.
@@ -102,9 +123,9 @@ async def run_services(stage: Stage) -> AsyncIterator[Mapping[str, int]]:
         "etcd_timeout_seconds": str(ETCD_SECONDS),
     }
     async with AsyncExitStack() as stack:
-        for name, replica in product(SERVICES, REPLICAS):
+        for name, replica in product(names, replicas):
             listen = f"127.0.0.1:{free_port()}"
-            running = stage.service(name, replica, telemetry_listen=listen, **settings)
+            running = stage.service(name, replica, telemetry_listen=listen, **settings, **own_settings.get(name, {}))
             pids[f"{name}-{replica}"] = (await stack.enter_async_context(running)).process.pid
             urls.append(f"http://{listen}/healthz")
         for url in urls:

@@ -1,0 +1,37 @@
+"""Times of changes, their figures, and a run that is cut short."""
+
+import asyncio
+
+import pytest
+
+from bench.mesh.changes import beside_local, time_change
+from bench.mesh.progress import figures_of
+from bench.report import Figure, summarize
+
+
+def test_a_ratio_is_of_the_same_change() -> None:
+    found = {each.name: each.value for each in beside_local("known", [(1, 2), (10, 20), (100, 900)])}
+    assert (found["known.ms"], found["known.local.ms"], found["known.ratio"]) == (20, 10, 2)
+
+
+async def test_a_wait_that_doesnt_depend_on_the_change_gives_no_time() -> None:
+    with pytest.raises(ExceptionGroup) as raised:
+        await time_change(lambda: asyncio.sleep(0), _at_once())
+    assert raised.group_contains(AssertionError, match="before its change")
+
+
+async def _at_once() -> None:
+    """End."""
+
+
+def test_what_was_measured_before_an_interruption_is_kept() -> None:
+    first = summarize("first.ms", "ms", [1])
+
+    async def measure(figures: list[Figure]) -> None:
+        figures.append(first)
+        raise KeyboardInterrupt
+
+    figures = figures_of(measure)
+    assert next(figures) == first
+    with pytest.raises(KeyboardInterrupt):
+        next(figures)

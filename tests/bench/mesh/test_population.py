@@ -1,0 +1,50 @@
+"""Simulated clusters can be of one mesh, and export what a real one would."""
+
+from itertools import islice
+
+import msgspec
+
+from bench.mesh.population import Population, routed_node
+from bench.scale.population import Size
+from bench.scale.rows import rows_of_pods
+from cilia.contracts.keys import Keys
+from cilia.contracts.tables import Pool
+from cilia.kvstore import Record, Reset
+from cilia.mesh.conflicts import conflict
+from cilia.owner.informer import fold
+from cilia.owner.unreadable import Unreadable
+from services.mesh.cache import MeshCache
+from services.mesh.config import Config
+
+SIZE = Size(3, 60)
+
+
+def test_an_export_is_what_the_mesh_service_makes_of_such_a_cluster() -> None:
+    population = Population(7, SIZE)
+    keys, encode = Keys(population.name), msgspec.json.encode
+    rows = {keys.numbering: encode(population.membership.numbering), keys.pool("p"): encode(Pool("10.7.0.0/16", 24))}
+    rows |= {keys.node(node.name): encode(node) for node in map(routed_node, population.nodes)}
+    rows |= rows_of_pods(keys, population.pods)
+    cache = MeshCache(keys, Config(cluster=population.name))
+    records = (Record(key, value, 1, 1) for key, value in sorted(rows.items()) if key.startswith(tuple(cache.prefixes)))
+    fold(cache, Reset(1, tuple(records)), Unreadable())
+    assert cache.choice.backlog.wanted == dict(population.export())
+
+
+def test_no_two_clusters_conflict() -> None:
+    ours, *others = (Population(number, SIZE).membership for number in range(1, 52))
+    assert not any(conflict(each, ours, others[:at]) for at, each in enumerate(others))
+
+
+def test_changes_are_of_pods_nodes_and_identities_and_each_is_news() -> None:
+    population = Population(7, SIZE)
+    rows: dict[str, bytes | None] = dict(population.export())
+    changes = list(islice(population.changes(), 300))
+    for key, value in changes:
+        assert value is None or rows.get(key) is None
+        rows[key] = value
+    assert {key.removeprefix(population.keys.root).partition("/")[0] for key, _ in changes} == {
+        "nodes",
+        "identities",
+        "endpoints",
+    }
