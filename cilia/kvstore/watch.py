@@ -183,6 +183,8 @@ async def _read(stream: Any) -> Any:
             return await reading
     except TimeoutError:
         pass
+    except asyncio.InvalidStateError:  # gRPC's word for a write to a stream that has just ended
+        raise Unavailable("etcd", "the watch ended") from None
     finally:
         reading.cancel()
     raise Unavailable("etcd", "the watch hangs")

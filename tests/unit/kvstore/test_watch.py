@@ -3,7 +3,12 @@
 import asyncio
 from contextlib import aclosing
 
+import pytest
+
+from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Txn, put
+from cilia.kvstore.watch import _read
+from tests.fakes.clock import in_fake_time
 
 
 async def test_a_revision_is_never_split_even_when_etcd_sends_it_in_fragments(etcd: Etcd) -> None:
@@ -38,3 +43,19 @@ async def test_removals_and_writes_arrive_in_the_order_of_their_revisions(etcd: 
             if len(events) == 3:
                 break
     assert events == [(0, False, b"x"), (1, True, b""), (3, False, b"y")]
+
+
+class _EndingStream:
+    """Stream that has ended when it is asked for progress, while its read hasn't heard of that."""
+
+    async def read(self) -> None:
+        await asyncio.Event().wait()
+
+    async def write(self, _request: object) -> None:
+        raise asyncio.InvalidStateError("RPC already finished.")
+
+
+@in_fake_time
+async def test_a_watch_that_ends_while_it_is_asked_for_progress_is_only_unavailable() -> None:
+    with pytest.raises(Unavailable, match="the watch ended"):
+        await _read(_EndingStream())
