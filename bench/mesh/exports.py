@@ -17,9 +17,9 @@ from cilia.contracts.mesh import Remote
 from cilia.kvstore import Etcd, EtcdConfig, connect_kvstore
 from laboratory.servers import start_etcd
 
-ETCD_BYTES: Final = 400_000_000
-"""Memory of the machine for each etcd; one needs a tenth of it."""
-TIMERS: Final = ("--heartbeat-interval=50", "--election-timeout=250")
+ETCDS_PER_CORE: Final = 4
+"""More would take the processor from what is measured: an idle etcd needs some of it, too."""
+TIMERS: Final = ("--heartbeat-interval=100", "--election-timeout=500")
 CHANGES_PER_SECOND: Final = 2.0
 """Changes of a cluster: twice those of 2,000 pods that live for an hour."""
 
@@ -49,8 +49,8 @@ class Export:
 
 
 def etcds_that_fit() -> int:
-    """Return the number of etcds for which the machine has memory."""
-    return max(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // ETCD_BYTES, 1)
+    """Return the number of etcds for which the machine has processors."""
+    return ETCDS_PER_CORE * len(os.sched_getaffinity(0))
 
 
 @asynccontextmanager

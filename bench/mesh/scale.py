@@ -98,7 +98,7 @@ class Measurement:
     async def _count(self, state: str, agent: AgentProcess, services: Mapping[str, int]) -> list[float]:
         """Take what the agent hears and holds, and what services spend; return its messages."""
         tell(f"counting the agent's messages: {state.removeprefix('.') or 'all clusters'}")
-        await asyncio.sleep(self.plan.seconds / 2)  # what the last step set off is over by then
+        await asyncio.sleep(self.plan.seconds / 2)  # the effects of the last step are over by then
         began, used = time.monotonic(), spent(services.values())
         messages, sizes = zip(*[await self._window() for _ in range(WINDOWS)], strict=True)
         shares = {pid: 100 * seconds / (time.monotonic() - began) for pid, seconds in since(used).items()}
