@@ -35,8 +35,8 @@ Resolved = Mapping[Identity, Mapping[PolicyKey, PolicyEntry]]
 class Abroad(NamedTuple):
     """Entries of the ipcache that remote clusters give: address or prefix -> identity, tunnel."""
 
-    places: Mapping[str, tuple[int, str]]
-    pods: Mapping[str, tuple[int, str]]
+    places: dict[str, tuple[int, str]]
+    pods: dict[str, tuple[int, str]]
 
 
 def etcdctl(cluster: LocalCluster) -> tuple[str, ...]:
@@ -148,6 +148,8 @@ def _ipcache(
         )
     wanted |= {cidr: (Reserved.POD, each.ipv4) for each in nodes if each.name != node.name for cidr in each.pod_cidrs}
     wanted |= abroad.places | {address: entry for address, entry in abroad.pods.items() if entry[0] in known}
+    if node.routing == "native":
+        wanted = {address: (identity, "0.0.0.0") for address, (identity, _) in wanted.items()}
     held = {
         _cidr(key): (value["identity"], value["tunnel"])
         for key, value in _map(cluster, node, "cilia_ipcache")

@@ -15,6 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.identities import Numbering, Reserved
+from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import CLUSTER
 from cilia.contracts.mesh import Membership, Reach, SharedBackend
@@ -120,10 +121,10 @@ def test_it_takes_no_network_block_node_or_pod_of_another(stage: Stage, secret: 
         row = msgspec.json.decode(forger.honest[f"endpoints/node1/{c.web.endpoint.id}"], type=Endpoint)
         before, claims = imported(a.cluster, c.name), dict[str, object]()
         for number, victim in enumerate((a, b)):
-            theirs, spare = victim.services.read(NODES)["node1"], str(ip_address(node.ipv4) + 100 + number)
+            theirs, spare = victim.services.read(NODES)[NodeName("node1")], str(ip_address(node.ipv4) + 100 + number)
             claims |= {
                 f"nodes/blocks{number}": Node(
-                    f"blocks{number}", spare, pod_cidrs=theirs.pod_cidrs, routing=node.routing
+                    NodeName(f"blocks{number}"), spare, pod_cidrs=theirs.pod_cidrs, routing=node.routing
                 ),
                 f"nodes/address{number}": replace(theirs, name=f"address{number}", pod_cidrs=()),
                 f"endpoints/node1/{900 + number}": replace(

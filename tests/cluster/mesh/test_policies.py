@@ -155,7 +155,7 @@ def test_flows_name_the_remote_pod_its_identity_and_its_cluster(stage: Stage) ->
         with closing(Flow(b.client, Target(address, TARGET_PORT))) as flow:
             flow.ask()
             port = str(flow.socket.getsockname()[1])
-        run = a.policies.cilia("observe", "--last", "100", "--from-port", port, "--to-ip", address, "-o", "json")
+        run = a.policies.cilia("observe", "--last", "100", "--from-port", port, "--to-ip", address, "-o", "jsonpb")
         assert run.returncode == 0, run.stderr
         return [json.loads(line)["flow"] for line in run.stdout.splitlines()]
 

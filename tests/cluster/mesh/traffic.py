@@ -13,6 +13,7 @@ from typing import Final
 from cilia.reach.sockets import listen
 from laboratory.balancing.clients import Flow, Target, Way, distinct_flow
 from laboratory.balancing.manifests import PROTOCOLS, TARGET_PORT
+from laboratory.machine import Machine
 from laboratory.pod import Pod
 from laboratory.wait import block_until
 from tests.cluster.mesh.extent import COUNTS
@@ -54,7 +55,7 @@ def forbidden_pairs(stage: Stage) -> Iterator[tuple[Pod, Pod]]:
         yield site.client, site.next.client  # not the world
 
 
-def ways(client: Pod, addresses: Iterable[str], port: int = TARGET_PORT) -> list[Way]:
+def ways(client: Machine, addresses: Iterable[str], port: int = TARGET_PORT) -> list[Way]:
     """Return the ways to some addresses by both protocols."""
     return [Way(client, Target(address, port, protocol)) for address in addresses for protocol in PROTOCOLS]
 

@@ -91,7 +91,7 @@ def _differences(clusters: Sequence[LocalCluster]) -> list[str]:
 
 def _look_at(cluster: LocalCluster) -> View:
     async def read(session: Session) -> dict[str, Any]:
-        return {table.name: await session.read(table) for table in TABLES}  # type: ignore[misc]
+        return {table.name: await session.read(table) for table in TABLES}
 
     return View(cluster.layout.name, asyncio.run(read_etcd(cluster)), Services(cluster).run(read))
 
