@@ -178,6 +178,10 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
                 self._ipcache.feed_prefixes(change.upserts, ())
                 self.wake()
 
+    async def wait_policy(self, revision: Revision) -> None:
+        """Wait until policy here knows of the identities that there were at a revision."""
+        await self._policy.wait_reached(revision)
+
     async def wait_prefixes(self, cidrs: Iterable[str]) -> None:
         """Wait until the kernel knows prefixes; bound it with ``asyncio.timeout``."""
         for cidr in cidrs:

@@ -13,7 +13,7 @@ The outcome doesn't depend on the order of the rows.
 
 import logging
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from enum import IntEnum, auto
 from ipaddress import IPv4Address, IPv6Address
 from typing import NamedTuple
@@ -58,8 +58,8 @@ class Claims:
     def __init__(self) -> None:
         self.holding: dict[Prefix, Claim] = {}
         self._changed: set[Prefix] = set()
-        self._clusters: dict[str, tuple[int, tuple[str, ...]]] = {}
-        """Cluster -> identity of its unknown pods, and its networks."""
+        self._clusters: dict[str, tuple[int, tuple[str, ...], bool]] = {}
+        """Cluster -> identity of its unknown pods, its networks, and whether its blocks wait."""
         self._networks = PrefixMap[str]()
         self._nodes: dict[str, dict[NodeName, Node]] = {}
         """Cluster -> its nodes; ours has the empty name."""
@@ -78,19 +78,19 @@ class Claims:
         claim = self.holding.get(Prefix(address))
         return cluster_of(claim.node.name) if claim and claim.node else self._networks.around(Prefix(address)) or ""
 
-    def set_clusters(self, rows: Iterable[Cluster]) -> None:
-        """Take the remote clusters, in place of those before."""
+    def set_clusters(self, rows: Iterable[Cluster], waiting: Container[str] = ()) -> None:
+        """Take the remote clusters, in place of those before; no block of a waiting one holds."""
         former = self._clusters
-        self._clusters = {row.name: (row.numbering.unknown_pod, row.pod_networks) for row in rows}
+        self._clusters = {row.name: (row.numbering.unknown_pod, row.pod_networks, row.name in waiting) for row in rows}
         touched: set[Prefix] = set()
-        for name, (_, cidrs) in sorted(former.items() - self._clusters.items()):
+        for name, (_, cidrs, _) in sorted(former.items() - self._clusters.items()):
             for network in map(prefix, cidrs):
                 if self._networks.get(network) == name:
                     self._networks.put(network, None)
-        for name, (_, cidrs) in sorted(self._clusters.items() - former.items()):
+        for name, (_, cidrs, _) in sorted(self._clusters.items() - former.items()):
             for network in map(prefix, cidrs):
                 self._networks.put(network, name)
-        for name, (_, cidrs) in former.items() ^ self._clusters.items():
+        for name, (_, cidrs, _) in former.items() ^ self._clusters.items():
             for network in map(prefix, cidrs):
                 touched.update([network], self._claimants.within(network))
             touched.update(each for node in self._nodes.get(name, ()) for each in self._made[node])
@@ -150,7 +150,10 @@ class Claims:
                 continue
             node = self._nodes[cluster][name]
             if kind is Kind.BLOCK:
-                return Claim(kind, self._clusters[cluster][0], node, self._networks.get(claimed) is not None)
+                unknown_pod, _, waits = self._clusters[cluster]
+                if waits:
+                    continue
+                return Claim(kind, unknown_pod, node, self._networks.get(claimed) is not None)
             is_doubtful = kind is Kind.ADDRESS and self._is_contested(Prefix(number(node.ipv4)), cluster)
             return Claim(Kind.DOUBTFUL_ADDRESS if is_doubtful else kind, Reserved.REMOTE_NODE, node)
         owner = self._networks.get(claimed)

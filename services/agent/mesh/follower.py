@@ -3,6 +3,10 @@
 What a former agent left of other clusters is desired as it was found until both tables are
 complete, however long the mesh service is away. So the reconcilers prune what is ours meanwhile, as
 they do without a mesh.
+
+A new cluster's blocks wait until policy here knows of that cluster, as a new prefix does. Until
+then its pods are dropped: a denial of them would miss, and what its id's former owner was allowed
+would hold for them.
 """
 
 import asyncio
@@ -12,7 +16,7 @@ from typing import Final
 
 from cilia.abi.enums import IpcacheFlag
 from cilia.abi.structs import Numbering
-from cilia.contracts.ids import NodeName
+from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.tables import ONE_SHARD, Node
 from cilia.notify import Broadcast, Wakeup
@@ -69,6 +73,8 @@ class Follower:
         self._shards: set[str] = set()
         self._fed: set[str] = set()
         """Shards whose snapshots the claims have."""
+        self._admitted: set[tuple[str, int]] = set()
+        """Names and ids of the clusters that policy knows of."""
         self._has_clusters = False
         self._advanced = Broadcast()
         self._left = Wakeup()
@@ -82,8 +88,14 @@ class Follower:
 
     @property
     def awaited(self) -> int:
-        """Number of the clusters to hear whose nodes haven't come yet."""
-        return len(self._shards - self._fed)
+        """Number of the clusters to hear whose nodes haven't come yet, or that wait for policy."""
+        return len(self._shards - self._fed | {name for name, _ in self._newcomers()})
+
+    def _newcomers(self) -> set[tuple[str, int]]:
+        """Return the clusters that have nodes, and that policy may not know of. The identity of
+        their unknown pods is stored before their first node.
+        """
+        return {(name, row.cluster_id) for name, row in self._hearing.remotes.items() if row.scale} - self._admitted
 
     def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
         """Take changes of the nodes of any cluster, ours included."""
@@ -116,14 +128,29 @@ class Follower:
                 if self._claims is None:
                     self._claims = Claims()
                     self._claims.feed_nodes(self._tables.nodes.rows(ONE_SHARD), ())
-            if self._claims is not None:
-                self._claims.set_clusters(self._hearing.remotes.values())
-                self._hand_on()
+            self._claim_clusters()
             for listener in self.listeners:
                 listener()
             self.follow_hearing()
             self._has_clusters = True
             self._advanced.notify()
+
+    async def admit(self) -> None:
+        """Have the blocks of new clusters count once policy knows of these, until cancelled."""
+        while True:
+            await self._advanced.wait_until(lambda: bool(self._newcomers()))
+            newcomers = self._newcomers()
+            await self._ipcache.wait_policy(Revision(self._tables.clusters.sequence(ONE_SHARD)))
+            self._admitted |= newcomers
+            self._claim_clusters()
+            self._advanced.notify()
+
+    def _claim_clusters(self) -> None:
+        remotes = self._hearing.remotes
+        self._admitted &= {(name, row.cluster_id) for name, row in remotes.items()}
+        if self._claims is not None:
+            self._claims.set_clusters(remotes.values(), remotes.keys() - {name for name, _ in self._admitted})
+            self._hand_on()
 
     async def watch_nodes(self) -> None:
         """Take changes of the table of remote nodes until cancelled."""

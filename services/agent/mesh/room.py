@@ -65,6 +65,7 @@ class MeshRoom(Room):
             "table clusters": self._tables.clusters.run,
             "table remote-nodes": self._follower.run_remote_nodes,
             "clusters": self._follower.watch_clusters,
+            "new clusters": self._follower.admit,
             "remote nodes": self._follower.watch_nodes,
             "mesh prune": self._follower.prune,
             "unused clusters": self._uses.run,
@@ -79,7 +80,7 @@ class MeshRoom(Room):
         """Return how many clusters are heard, and whether those of a former agent are in force."""
         kept = len(self._follower.pinned)
         if kept or self._hearing.numbering:
-            why = f"{kept} entries of other clusters stay as they were, until the mesh service answers" if kept else ""
+            why = f"{kept} entries of other clusters stay as they were, until mesh and policy answer" if kept else ""
             yield LoopStatus(LoopName.MESH, len(self._hearing.heard), self._follower.awaited or int(bool(kept)), 0, why)
 
     def measure(self, metrics: Metrics) -> None:

@@ -1,6 +1,7 @@
 """The room mesh with the ipcache and the routes below it, over a fake bus and a fake kernel."""
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -55,6 +56,12 @@ class Machine:
     """Addresses that pods have flows with."""
     sockets: list[str] = field(default_factory=list)
     """Addresses that its own sockets are connected to."""
+    policy: float = math.inf
+    """Revision of the policy in force."""
+
+    async def wait_reached(self, revision: int) -> None:
+        while self.policy < revision:  # noqa: ASYNC110
+            await asyncio.sleep(1)
 
     async def ends(self) -> set[int]:
         return set(map(number, self.flows))
@@ -109,7 +116,7 @@ class Agent:
             Ipcache(ME.name, ME.ipv4, tunnels=tunnels),
             machine.ipcache,
             IpcacheSources(self.nodes.subscriber, self.prefixes.subscriber),
-            PolicyInForce(lambda _: asyncio.sleep(0), lambda _: None),
+            PolicyInForce(machine.wait_reached, lambda _: None),
             now,
         )
         sources: dict[int, str] = {}

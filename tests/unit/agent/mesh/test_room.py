@@ -104,7 +104,7 @@ async def test_a_restarted_agent_keeps_other_clusters_until_their_tables_are_com
         ours_alone = {prefix(each) for each in ("10.1.2.0/24", "10.1.2.1", A2.ipv4, *A2.addresses, "10.2.1.9")}
         assert written(machine) == ours_alone
         assert machine.routes.written == [{ip_network("10.1.2.0/24"): None}]
-        assert "until the mesh service answers" in next(iter(ours.room.statuses())).last_error
+        assert "until mesh and policy answer" in next(iter(ours.room.statuses())).last_error
         await ours.ipcache.put_pods(WEB)
         assert machine.at("10.2.1.9"), "a pod needs no row of its node"
 
@@ -155,3 +155,32 @@ async def test_a_word_that_somebody_changed_is_mended_and_told() -> None:
         assert await look() == []
         machine.objects.loaded.array(maps.NUMBERING).store_u32(0, 0)
         assert (len(list(await look())), machine.word, len(ours.renewals)) == (1, WORD, 2)
+
+
+@each_routing
+@pytest.mark.parametrize("leaving", [[], ["b"]], ids=["a new id", "the id of one that left"])
+@in_fake_time
+async def test_a_new_cluster_is_dropped_until_policy_knows_of_it(routing: RoutingMode, leaving: list[str]) -> None:
+    machine, new = Machine(routing, policy=5), replace(C, cluster_id=B.cluster_id) if leaving else C
+    async with mesh_service(machine, (B,), B1) as service, agent(machine):
+        service.clusters.commit(6, {"c": new}, leaving)
+        service.nodes.commit(6, named(C1, B2))
+        await a_while()
+        assert machine.at("10.3.0.0/16") == Location(new.numbering.unknown_pod, 0, FOREIGN | UNPLACED)
+        assert not machine.at("10.3.1.0/24")
+        assert leaving or machine.at("10.2.2.0/24"), "the others don't wait"
+        machine.policy = 6
+        await a_while()
+        assert machine.at("10.3.1.0/24")
+
+
+@in_fake_time
+async def test_a_restarted_agent_keeps_other_clusters_while_policy_is_away() -> None:
+    machine = Machine()
+    async with mesh_service(machine, (B,), B1):
+        async with agent(machine):
+            machine.policy = 4
+        async with agent(machine):
+            machine.policy = 5
+            await a_while()
+            assert (written(machine), machine.routes.written) == (set(), [])
