@@ -6,7 +6,8 @@ transaction is on three conditions, so that what the backlog believes of etcd is
 - the replica leads;
 - the membership is the one that this run wrote first, which voids whatever a former run still has
   under way;
-- the last write of this run is there, which no backup of an earlier time has.
+- the last write and the last pulse of this run are there, which no earlier backup has. A removal
+  alone wouldn't tell: a backup may be older than the row.
 
 The pulse goes with a transaction that leaves no backlog. It lies outside of the root, so it wakes
 nobody in this cluster.
@@ -142,3 +143,5 @@ class Exporter:
             self._fences["run"] = unchanged(writes[0][0], outcome.revision)
         key, value = writes[-1]
         self._fences["last"] = absent(key) if value is None else unchanged(key, outcome.revision)
+        if key == self.keys.export.pulse:
+            self._fences["pulse"] = self._fences.pop("last")

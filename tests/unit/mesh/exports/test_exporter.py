@@ -153,6 +153,23 @@ async def test_no_pulse_lands_on_a_restored_etcd_of_which_nobody_knows_yet() -> 
 
 
 @in_fake_time
+async def test_nor_does_one_if_the_last_write_removed_a_pod_that_the_backup_never_had() -> None:
+    """Trap S19: that a key is absent is as true of any time before it was written."""
+    etcd = populated()
+    async with replica(etcd):
+        backup, backed_up = etcd.back_up(), pulse(etcd)
+        for number in (3, 4):
+            etcd.set(f"{KEYS.endpoints}n1/{number}", endpoint(number, WEB))
+        await asyncio.sleep(5)
+        etcd.remove(KEYS.endpoints + "n1/4")
+        await settle()
+        seen = []
+        etcd.before_txn += [lambda: etcd.restore(backup), lambda: seen.append(pulse(etcd))]
+        await asyncio.sleep(2)
+        assert seen == [backed_up]
+
+
+@in_fake_time
 async def test_a_process_that_starts_on_a_restored_etcd_waits_as_well() -> None:
     etcd = populated()
     async with replica(etcd):
