@@ -175,16 +175,12 @@ def _endpoint(bounds: Bounds, name: str, value: bytes) -> Candidate:
     _require(int(row.identity) in bounds.membership.numbering.numbers, "identity", row.identity, "is not its own")
     _require(not row.namespace or is_label(row.namespace), "namespace", row.namespace, "is no name")
     _require(not row.name or is_subdomain(row.name), "name", row.name, "is no name")
-    _require(len(row.named_ports) <= MOST_PORTS, "named_ports", len(row.named_ports), f"are over {MOST_PORTS}")
-    for port in row.named_ports:
-        is_named = is_label(port[0].lower()) and is_label(port[1].lower()) and (port[0] + port[1]).isascii()
-        _require(is_named and _is_port(port[2]), "named port", port, "is none")
     own = _pair(row.ipv4, row.ipv6)
     _require(own, "ipv4", "", "is no address")
     for field, address, number in own:
         _require(bounds.pods.holds(number, number), field, address, f"is outside of its pod networks; {ADVICE}")
     needs = sys.intern(f"{Kind.NODES}/{row.node}"), sys.intern(f"{Kind.IDENTITIES}/{row.identity}")
-    ours = replace(row, node=_our_name(bounds, row.node))
+    ours = replace(row, node=_our_name(bounds, row.node), named_ports=())  # its identity's labels tell them
     return Candidate(msgspec.json.encode(ours), needs, tuple(number for _, _, number in own))
 
 
@@ -203,7 +199,7 @@ def _backend(bounds: Bounds, name: str, value: bytes) -> Candidate:
     node = row.node.removeprefix(f"{bounds.membership.name}/")
     _require(not node or is_subdomain(node), "node", row.node, "is no name of a node")
     _require(_ZONE.fullmatch(row.zone), "zone", row.zone, "is no name")
-    _require(not row.pod or all(map(is_subdomain, row.pod.split("/", 1))), "pod", row.pod, "is no name")
+    _require(not row.pod or is_subdomain(row.pod), "pod", row.pod, "is no name")
     number = _number("address", row.address)
     is_pod = bounds.pods.holds(number, number)
     _require(is_pod or _is_for_nodes(bounds, number), "address", row.address, f"is outside of its networks; {ADVICE}")

@@ -35,6 +35,11 @@ def test_rows_get_our_names_and_the_label_of_their_cluster() -> None:
     assert unknown_pod(BOUNDS) == (f"identities/{2 << 16 | 255}", OURS.encode())
 
 
+def test_a_pod_loses_its_named_ports_which_would_fill_the_messages_that_tell_of_other_flows() -> None:
+    ports = tuple((f"{each:063}", "t" * 50, 80) for each in range(250))
+    assert stored(endpoint(named_ports=ports)) == stored(endpoint())
+
+
 def test_a_node_loses_its_labels_and_the_addresses_that_are_not_of_its_networks() -> None:
     further = ("172.17.0.1", "10.1.0.1", *(f"192.168.3.{each}" for each in range(20)))
     row = msgspec.json.decode(stored(node(labels=("zone=a",), addresses=further, in_kubernetes="x")), type=Node)
@@ -81,7 +86,7 @@ FORGED: dict[str, tuple[Row, str]] = {
     "a huge identity": (endpoint(identity=10**40), "is not its own"),
     "a huge id": (endpoint(70_000), "1 to 65535"),
     "a bad name": (endpoint(name="a b"), "name 'a b' is no name"),
-    "a bad port": (endpoint(named_ports=(("a;b", "TCP", 80),)), "named port"),
+    "a pod that loadbalancer can't read": (backend(pod="shop/web"), "pod 'shop/web' is no name"),
     "our pod as a backend": (backend("10.1.0.5"), "outside of its networks"),
     "the metadata service": (backend("169.254.169.254"), "outside of its networks"),
     "another service": (backend(service="shop/db"), "not those of its key"),
