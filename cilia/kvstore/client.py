@@ -171,11 +171,11 @@ class Etcd:
             async for batch in batches:
                 yield batch.told(base) if base else batch
 
-    def watch_once(self, prefix: str, start: int) -> AsyncGenerator[Batch, None]:
+    def watch_once(self, prefix: str, start: int, patience: int = 1) -> AsyncGenerator[Batch, None]:
         """Yield the same until the stream breaks (:func:`cilia.kvstore.watch.watch_once`), with
         etcd's own revisions: it is for a stranger's, of whose histories nothing is known.
         """
-        return watch_once(self._channel, prefix, start)
+        return watch_once(self._channel, prefix, start, patience)
 
     async def grant(self, ttl_seconds: int) -> int:
         """Make a lease; returns its id."""

@@ -86,15 +86,21 @@ async def watch(channel: Channel, prefix: str, start: int) -> AsyncGenerator[Bat
         await backoff.pause()
 
 
-async def watch_once(channel: Channel, prefix: str, start: int) -> AsyncGenerator[Batch, None]:
+async def watch_once(channel: Channel, prefix: str, start: int, patience: int = 1) -> AsyncGenerator[Batch, None]:
     """Yield likewise, but of one stream only; the first batch is empty, and says that it is open.
+
+    Args:
+        patience: Multiple of the usual time that one answer may take.
 
     Raises:
         Unavailable: The stream broke.
         Compacted, KvstoreRefused, NotAuthorised: As :func:`watch`.
     """
     try:
-        async with _open(channel, prefix, start) as stream, aclosing(_batches(channel, stream, start)) as batches:
+        async with (
+            _open(channel, prefix, start) as stream,
+            aclosing(_batches(channel, stream, start, patience)) as batches,
+        ):
             yield Batch(start - 1, ())
             async for batch in batches:
                 yield batch
@@ -141,11 +147,11 @@ async def _open(channel: Channel, prefix: str, start: int) -> AsyncIterator[Any]
         stream.cancel()
 
 
-async def _batches(channel: Channel, stream: Any, start: int) -> AsyncGenerator[Batch, None]:
+async def _batches(channel: Channel, stream: Any, start: int, patience: int = 1) -> AsyncGenerator[Batch, None]:
     fragments: list[Any] = []
     size = 0
     while True:
-        response = await _read(stream)
+        response = await _read(stream, patience)
         _check(response, start)
         if response.watch_id == _ASKED_FOR:
             yield Batch(start - 1, ())
@@ -164,7 +170,7 @@ async def _batches(channel: Channel, stream: Any, start: int) -> AsyncGenerator[
             start = revision + 1
 
 
-async def _read(stream: Any) -> Any:
+async def _read(stream: Any, patience: int = 1) -> Any:
     """Return the next response of a stream that lives.
 
     Raises:
@@ -176,9 +182,9 @@ async def _read(stream: Any) -> Any:
             await asyncio.wait((reading,), timeout=SILENCE_SECONDS)
             if reading.done():
                 return await reading
-            async with asyncio.timeout(SILENCE_SECONDS):
+            async with asyncio.timeout(SILENCE_SECONDS * patience):
                 await stream.write(message("WatchRequest")(progress_request=message("WatchProgressRequest")()))
-        await asyncio.wait((reading,), timeout=SILENCE_SECONDS)
+        await asyncio.wait((reading,), timeout=SILENCE_SECONDS * (patience * (QUESTIONS + 1) - QUESTIONS))
         if reading.done():
             return await reading
     except TimeoutError:

@@ -6,7 +6,7 @@ goes on at a revision only with an etcd that knows what happened last; else it l
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import dataclass, field
 from itertools import count, groupby
@@ -32,7 +32,11 @@ STEADY_SECONDS: Final = 30.0
 """Time that a connection must have lasted for the pauses to begin anew."""
 FIRST_PAGE: Final = 5000
 LEAST_PAGE: Final = 100
+QUICK_SECONDS: Final = 1.0
+"""Time of a page beyond which a cluster takes its turns among the slow ones, for good."""
+MOST_PATIENCE: Final = 16
 NO_PULSE: Final = "it answers, but its service mesh has not said that its export is whole"
+Page: TypeAlias = tuple[list[Record], int]
 Dial: TypeAlias = Callable[[int], AbstractAsyncContextManager[Etcd]]
 """Connects to a remote cluster; the attempt's number chooses among its endpoints."""
 
@@ -66,6 +70,7 @@ class Follower:
 
     Attributes:
         lists: Turns of all followers at reading a page of a list.
+        slow_lists: The same for those that have once been slow, so that they hold up no others.
         most_bytes: Weight of the largest export that is read.
         allowance: Weight that may be read, also of rows that change nothing.
     """
@@ -75,12 +80,14 @@ class Follower:
     inbox: Inbox
     news: News
     lists: asyncio.Semaphore
+    slow_lists: asyncio.Semaphore
     turns: Turns
     counters: Counters
     most_bytes: int
     allowance: Allowance
     _cursor: _Cursor | None = None
     _page: int = FIRST_PAGE
+    _patience: int = 1
     _keys: ExportKeys = field(init=False)
 
     def __post_init__(self) -> None:
@@ -125,12 +132,15 @@ class Follower:
         if self._cursor is not None and not await self._is_known(etcd, self._cursor, cluster_id):
             self._cursor = None
         cursor = self._cursor = self._cursor or await self._list(etcd, cluster_id)
-        async with aclosing(etcd.watch_once(self._keys.root, cursor.revision + 1)) as batches:
+        patience = self._patience
+        async with aclosing(etcd.watch_once(self._keys.root, cursor.revision + 1, patience)) as batches:
             await anext(batches)
+            self._patience = min(2 * patience, MOST_PATIENCE)  # if it brings nothing, the link may be slow
             if not await self._is_known(etcd, cursor, cluster_id):  # another may answer since we looked
                 raise Restored(cursor.revision, "another etcd answers")
             self.news.trouble = NO_PULSE
             async for batch in batches:
+                self._patience = 1 if batch.events else self._patience
                 await self.turns.do(self._take_batch(cursor, batch))
                 await self._pay(event.record for event in batch.events)
                 if self._cursor is not cursor:
@@ -155,16 +165,22 @@ class Follower:
         cursor = _Cursor(cluster_id, 0, Proof(self.bounds, self.most_bytes))
         page, self._page = self._page, max(LEAST_PAGE, self._page // 2)  # if it fails, the link may be slow
         async with aclosing(etcd.pages(self._keys.root, page=page)) as pages:
-            while True:
-                async with self.lists:
-                    found = await anext(pages, None)
-                if found is None:
-                    break
+            while (found := await self._in_turn(pages)) is not None:
                 records, cursor.revision = found
                 await self.turns.do(self._take_page(cursor, records))
                 await self._pay(records)
         self._page, self.news.contradiction = page, cursor.proof.contradiction
         return cursor
+
+    async def _in_turn(self, pages: AsyncIterator[Page]) -> Page | None:
+        clock = asyncio.get_running_loop().time
+        async with self.lists:
+            began = clock()
+            try:
+                return await anext(pages, None)
+            finally:
+                if clock() - began > QUICK_SECONDS:
+                    self.lists = self.slow_lists
 
     def _take_page(self, cursor: _Cursor, records: Iterable[Record]) -> Steps[None]:
         for record in records:

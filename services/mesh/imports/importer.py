@@ -48,6 +48,7 @@ class Commons:
     Attributes:
         dial: Returns how to connect, given the way that the connection describes.
         lists: Turns at reading a page of an export.
+        slow_lists: The same for the clusters that have been slow at it.
         recalls: Turns at reading what our own etcd has.
     """
 
@@ -55,6 +56,7 @@ class Commons:
     addresses: NodeAddresses
     dial: Callable[[Dialler], Dial]
     lists: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MOST_LISTS))
+    slow_lists: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MOST_LISTS))
     recalls: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MOST_RECALLS))
     turns: Turns = field(default_factory=Turns)
 
@@ -127,6 +129,7 @@ class Importer:
             inbox=self._inbox,
             news=self._news,
             lists=self._commons.lists,
+            slow_lists=self._commons.slow_lists,
             turns=self._commons.turns,
             counters=self._counters,
             most_bytes=most_held_bytes(config),

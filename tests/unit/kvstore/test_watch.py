@@ -59,3 +59,20 @@ class _EndingStream:
 async def test_a_watch_that_ends_while_it_is_asked_for_progress_is_only_unavailable() -> None:
     with pytest.raises(Unavailable, match="the watch ended"):
         await _read(_EndingStream())
+
+
+class _SlowStream:
+    """Stream whose answer takes seven seconds."""
+
+    async def read(self) -> str:
+        return await asyncio.sleep(7, "answer")
+
+    async def write(self, _request: object) -> None:
+        pass
+
+
+@in_fake_time
+async def test_a_slow_answer_is_taken_for_a_hang_but_by_a_patient_watch() -> None:
+    with pytest.raises(Unavailable, match="hangs"):
+        await _read(_SlowStream(), 3)
+    assert await _read(_SlowStream(), 4) == "answer"

@@ -14,6 +14,7 @@ from cilia.contracts.mesh import Membership, Pulse, Reach, Remote
 from cilia.contracts.mesh_service import RemoteReport
 from cilia.errors import Unavailable
 from cilia.kvstore import Batch, Etcd, KvstoreRefused, Record, Txn, delete, put
+from cilia.kvstore.watch import QUESTIONS, SILENCE_SECONDS
 from cilia.metrics import Metrics
 from cilia.owner.informer import fold
 from cilia.owner.leadership import office
@@ -63,7 +64,9 @@ class FakeRemote(FakeEtcd):
         self.cluster_id = 1
         self.is_cut = False
         """While True, it answers only its own cluster."""
-        self.page_seconds = 0.0
+        self.page_seconds = self.answer_seconds = 0.0
+        """Times that a page takes, and an answer with changes."""
+        self.page_count = 1
         self.dials: list[float] = []
         self.lists = self.listing = 0
 
@@ -84,19 +87,22 @@ class FakeRemote(FakeEtcd):
 
     async def pages(self, prefix: str, **_: Any) -> AsyncGenerator[tuple[list[Record], int], None]:
         self.lists += 1
-        self.listing += 1
-        try:
-            await asyncio.sleep(self.page_seconds)
-        finally:
-            self.listing -= 1
-        yield await self.range(prefix)
+        for _turn in range(self.page_count):
+            self.listing += 1
+            try:
+                await asyncio.sleep(self.page_seconds)
+            finally:
+                self.listing -= 1
+            yield await self.range(prefix)
 
-    async def watch_once(self, prefix: str, start: int) -> AsyncGenerator[Batch, None]:
+    async def watch_once(self, prefix: str, start: int, patience: int = 1) -> AsyncGenerator[Batch, None]:
         yield Batch(start - 1, ())
         async for batch in self.watch(prefix, start):
             self._require_link()
             if batch.resumed:
                 raise Unavailable("etcd", "it was restored")
+            if batch.events and self.answer_seconds > patience * (QUESTIONS + 1) * SILENCE_SECONDS:
+                raise Unavailable("etcd", "the watch hangs")
             yield batch
 
     def _require_link(self) -> None:

@@ -313,6 +313,29 @@ async def test_many_remotes_return_spread_out_and_list_in_turns() -> None:
 
 
 @in_fake_time
+async def test_remotes_that_stall_in_their_lists_hold_up_no_other() -> None:
+    async with open_home() as home:
+        for name in "cdefghijklmnopqr":
+            home.remotes[name] = FakeRemote()
+            home.remotes[name].page_seconds, home.remotes[name].page_count = 2.9, 1000
+            await home.connect(membership(name))
+        await asyncio.sleep(10)
+        began = now()
+        await home.join(*SMALL)
+        assert now() - began < 2
+
+
+@in_fake_time
+async def test_changes_that_take_long_on_a_slow_link_arrive_in_the_end() -> None:
+    async with open_home() as home:
+        export = await home.join(*SMALL)
+        home.remotes["b"].answer_seconds = 10.0
+        await export.write(endpoint(6))
+        await home.has(keys_of(*SMALL, endpoint(6)))
+        assert home.remotes["b"].lists == 1
+
+
+@in_fake_time
 async def test_a_flood_is_slowed_down_and_holds_up_no_other() -> None:
     async with open_home(most_bytes=20_000, most_bytes_per_second=1000) as home:
         flooder, other = await home.join(*SMALL), await home.join(name="c")
