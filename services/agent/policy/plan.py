@@ -20,7 +20,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import EVERY_POD, FIRST_PEER_SET, PolicyEntry, PolicyKey
+from cilia.contracts.tables import EVERY_POD, FIRST_PEER_SET, REMOTE_POD, PolicyEntry, PolicyKey
 from services.agent.errors import PolicyDoesNotFit
 from services.agent.policy.instructions import (
     AwaitGracePeriod,
@@ -113,13 +113,15 @@ def is_churn(old: Entries, new: Entries) -> bool:
     )
 
 
-def plan(changes: Sequence[Change], *, policy_epoch: int, free: int) -> Plan:
+def plan(changes: Sequence[Change], *, policy_epoch: int, free: int, reserve: int = 0) -> Plan:
     """Plan the way from what the kernel holds to what is desired.
 
     Args:
         changes: At most one for each slot.
         epoch: The value of cilia_policy_epoch.
         free: Entries for which cilia_policy has room.
+        reserve: Those of them that no further remote pods get. Else another cluster could fill the
+            map, and leave no room for any change, not even for their removal.
     """
     visible: list[Instruction] = []
     cleanup: list[Instruction] = []
@@ -138,6 +140,10 @@ def plan(changes: Sequence[Change], *, policy_epoch: int, free: int) -> Plan:
         if added > free:
             refused.append(PolicyDoesNotFit(change.identity, added, free))
             continue
+        growth = len(change.desired) - len(realised.entries)
+        if growth > max(0, free - reserve) and _remote_pods(change.desired) > _remote_pods(realised.entries):
+            refused.append(PolicyDoesNotFit(change.identity, growth, max(0, free - reserve)))
+            continue
         free -= added
         if churn:
             steps, after[change.slot] = _churn(change)
@@ -152,6 +158,10 @@ def plan(changes: Sequence[Change], *, policy_epoch: int, free: int) -> Plan:
         together = _switch_together if len(switching) > 1 else _switch_one
         policy_epoch = together(switching, policy_epoch, visible, cleanup, after)
     return Plan(tuple(visible), tuple(cleanup), after, policy_epoch, tuple(refused))
+
+
+def _remote_pods(entries: Entries) -> int:
+    return sum(1 for entry in entries.values() if entry.peer_set and entry.precedence == REMOTE_POD)
 
 
 def plan_release(slot: int, realised: RealisedPolicy) -> Plan:

@@ -37,6 +37,8 @@ log = logging.getLogger(__name__)
 
 REACH_PAUSE_SECONDS: Final = 0.2
 """Longest wait for one shard, after which its identity may have ceased to live here."""
+RESERVE: Final = 1 / 8
+"""Part of cilia_policy that identities of remote clusters leave free."""
 
 Acknowledge = Callable[[Mapping[Identity, Revision]], Awaitable[None]]
 """Function that tells the cluster which sequences are in force."""
@@ -274,7 +276,9 @@ class PolicyReconciler:
             return
         sequences = {each.identity: Revision(self._resolved.sequence(str(each.identity))) for each in changes}
         free = self._maps.capacity - self._entries - self.cleanups.entries
-        steps = plan(changes, policy_epoch=self._maps.policy_epoch, free=free)
+        steps = plan(
+            changes, policy_epoch=self._maps.policy_epoch, free=free, reserve=int(self._maps.capacity * RESERVE)
+        )
         self._maps.perform(steps.visible)
         self._note(steps)
         self._note_refused(sequences, steps)

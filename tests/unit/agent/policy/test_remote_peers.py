@@ -2,12 +2,15 @@
 
 from itertools import compress, permutations, product
 
-from cilia.contracts.ids import Identity
+from cilia.contracts.ids import Identity, Revision
 from cilia.policy.engine.events import IdentityRemoved
 from services.agent.policy.instructions import UNREALISED, Entries
 from services.agent.policy.plan import Change, is_churn, plan
+from tests.unit.agent.loops import running, until
+from tests.unit.agent.policy.fake_maps import FakePolicyMaps
 from tests.unit.agent.policy.policy_model import Kernel, Packet
-from tests.unit.policy.mesh import B_STRANGER, B_WEB, C_WEB, DB, all_of, app, document, meshed, rule
+from tests.unit.agent.policy.test_reconciler import WEB, Agent
+from tests.unit.policy.mesh import B_STRANGER, B_WEB, C_WEB, DB, B, all_of, app, document, meshed, pod, rule
 
 RULES = (rule(all_of("b"), 80), rule(app("web", "b"), 80), rule(app("web", "b"), 90), rule(all_of("c"), 80))
 PACKETS = [Packet(False, peer, 6, port) for peer in (B_WEB, B_STRANGER, C_WEB) for port in (80, 90)]
@@ -37,3 +40,19 @@ def test_each_packet_of_a_remote_pod_meets_its_old_verdict_or_its_new_one() -> N
     for old, new in in_place:
         walk(old, new)
         walk(old, dict(reversed([*new.items()])))
+
+
+async def test_a_remote_cluster_that_fills_the_map_leaves_room_for_taking_its_rule_back() -> None:
+    agent = Agent(FakePolicyMaps(capacity=40))
+    engine = meshed(document(ingress=[rule(app("web", "b"), 80)], ingressDeny=[rule(app("web"), 80)]))
+    async with running(*agent.loops):
+        agent.reconciler.ensure(WEB)
+        for sequence, number in enumerate(B.numbers[10:60], 1):
+            engine.apply([pod(Identity(number), "web", "b", f"copy={number}")])
+            agent.resolve(sequence, web=engine.map_state(DB))
+            await agent.reconciler.wait_realised(WEB, Revision(sequence))
+        assert WEB in agent.reconciler.refused
+        assert agent.reconciler.entries == 35
+        without = meshed(document(ingressDeny=[rule(app("web"), 80)])).map_state(DB)
+        agent.resolve(99, web=without)
+        await until(lambda: agent.in_force(WEB) == without)
