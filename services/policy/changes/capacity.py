@@ -4,6 +4,9 @@ An agent writes a subject's next entries beside those in force, and removes the 
 subjects that change together do so at once. So a change needs room for all that a node has and all
 that the changed subjects will have. What doesn't fit is refused by name; should the state move
 between forecast and change, the agent refuses the same whole.
+
+Identities may outgrow a map by themselves, above all those of a remote cluster. The agent then
+holds less than is resolved, and a change after which all fits again is admitted whatever its peak.
 """
 
 import asyncio
@@ -37,12 +40,18 @@ class EntriesNeeded:
     """Entries of a node's policy map that a change needs.
 
     Attributes:
+        before: Until the change is made.
         afterwards: Once the change is made.
         peak: While it is made.
     """
 
+    before: int
     afterwards: int
     peak: int
+
+    def fits(self, capacity: int) -> bool:
+        """Tell whether the change has room in a map, or ends its overflow."""
+        return self.peak <= capacity or self.afterwards <= capacity < self.before
 
 
 def needs_of(
@@ -58,9 +67,9 @@ def needs_of(
     for node in nodes:
         here = identity_nodes.on(node)
         afterwards = sum(map(size, here))
-        needs[node] = EntriesNeeded(
-            afterwards, afterwards + sum(sizes.before[each] for each in here & sizes.after.keys())
-        )
+        changed = here & sizes.after.keys()
+        peak = afterwards + sum(sizes.before[each] for each in changed)
+        needs[node] = EntriesNeeded(peak - sum(sizes.after[each] for each in changed), afterwards, peak)
     return needs
 
 
@@ -149,8 +158,8 @@ class Admission:
         capacities = await self.capacities(set(needs))
         found = [NodeForecast(node, need.afterwards, need.peak, capacities[node]) for node, need in needs.items()]
         found.sort(key=lambda each: (each.peak / each.capacity, each.node), reverse=True)
-        if found and found[0].peak > found[0].capacity:
-            raise await self.turns.run(partial(self._refuse, desired, sizes, found[0]))
+        if full := next((each for each in found if not needs[each.node].fits(each.capacity)), None):
+            raise await self.turns.run(partial(self._refuse, desired, sizes, full))
         return tuple(found)
 
     def _refuse(self, desired: DesiredPolicies, sizes: Sizes, node: NodeForecast) -> TooManyEntries:

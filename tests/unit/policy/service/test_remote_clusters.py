@@ -71,3 +71,18 @@ async def test_a_change_for_whose_remote_peers_there_is_no_room_is_refused_and_l
         with pytest.raises(TooManyEntries):
             await one.store.apply([EVERYWHERE])
         assert peers_of(one) == {302}
+
+
+@in_fake_time
+async def test_a_rule_whose_remote_peers_have_outgrown_a_map_can_be_taken_back() -> None:
+    etcd = small_cluster()
+    async with replica(etcd, capacity=100) as one:
+        await one.store.apply([policy("db", "db", 80), EVERYWHERE])
+        for number in B.numbers[:100]:
+            last = put_remote(etcd, number, f"k8s:copy={number}")
+        await one.informer.reach(last)
+        with pytest.raises(TooManyEntries):
+            await one.store.apply([policy("db", "db", 81)])
+        at_home = msgspec.structs.replace(EVERYWHERE, document=Enforcement().document)
+        await one.informer.reach((await one.store.apply([at_home])).revision)
+        assert peers_of(one) == {302}
