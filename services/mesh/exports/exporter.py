@@ -10,7 +10,8 @@ transaction is on three conditions, so that what the backlog believes of etcd is
   alone wouldn't tell: a backup may be older than the row.
 
 The pulse goes with a transaction that leaves no backlog. It lies outside of the root, so it wakes
-nobody in this cluster.
+nobody in this cluster. But it raises etcd's revision, which services learn at different times, and
+agents wait for one to reach another's. So now and then a write below the root brings all level.
 """
 
 import asyncio
@@ -41,6 +42,8 @@ FIRST_PULSES: Final = 3
 """Pulses that a process leaves out at its start. If etcd was restored while all services were down,
 nobody knows before the agents have told what they know.
 """
+LEVEL_PULSES: Final = 10
+"""Pulses from one write below the root to the next, while nothing else changes."""
 
 
 @dataclass(slots=True)
@@ -103,6 +106,8 @@ class Exporter:
                 writes = self._take()
                 self.counters.writes += len(writes)
                 if not self.backlog and clock() >= due and self.is_current():
+                    if not writes and not pulse.count % LEVEL_PULSES:
+                        writes.append((self.keys.progress(Role.MESH), b""))
                     writes.append((self.keys.export.pulse, msgspec.json.encode(pulse)))
                     pulse, due = replace(pulse, count=pulse.count + 1), clock() + self.config.pulse_seconds
                     self.counters.pulses += 1

@@ -15,7 +15,10 @@ PODS = KEYS.export.endpoints + "n1/"
 
 
 @in_fake_time
-async def test_a_pod_is_exported_without_a_pause_and_an_idle_export_costs_a_pulse_outside_of_the_root() -> None:
+async def test_a_pod_is_exported_without_a_pause_and_an_idle_export_costs_only_its_pulses() -> None:
+    """One in ten is seen below the root: else a service that started later, or was told of etcd's
+    progress, is ahead of policy for minutes, and so long a restarted agent waits for that.
+    """
     etcd = populated()
     async with replica(etcd):
         etcd.set(KEYS.endpoints + "n1/3", endpoint(3, WEB))
@@ -24,7 +27,8 @@ async def test_a_pod_is_exported_without_a_pause_and_an_idle_export_costs_a_puls
         revision, first = etcd.revision, pulse(etcd)
         await asyncio.sleep(10)
         assert (etcd.revision - revision, pulse(etcd).count - first.count) == (10, 10)
-        assert [key for key, record in etcd.records.items() if record.mod_revision > revision] == [KEYS.export.pulse]
+        written = {key for key, record in etcd.records.items() if record.mod_revision > revision}
+        assert written == {KEYS.export.pulse, KEYS.progress("mesh")}
 
 
 @in_fake_time
