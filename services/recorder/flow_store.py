@@ -17,12 +17,12 @@ import msgspec
 
 from cilia.contracts.flows import RecordedFlow
 from cilia.contracts.keys import Keys, RecordSummary
-from cilia.kvstore import Etcd
+from cilia.kvstore import Etcd, TransactionTooLarge
 from cilia.owner.unreadable import Unreadable
 from services.recorder.flow_table import FlowTable
 
 PIECE: Final = 2000
-"""Flows in one value."""
+"""Flows in one value; fewer if etcd would not take it."""
 SPARE_PIECES: Final = 64
 """Pieces beyond those needed that may stand before all are joined."""
 _PIECE_KEY: Final = re.compile(r"\d{20}-[0-9a-f]{8}")
@@ -47,6 +47,8 @@ class FlowStore:
         self._keys = keys
         self._clock_ns = clock_ns
         self._pieces: list[str] = []
+        self._joined = 0
+        """Pieces that the last joining left."""
         self._newest_ns = 0
         """Time in the key of the newest piece; the next one's is later, whatever the clock says."""
         self._summary = b""
@@ -87,7 +89,7 @@ class FlowStore:
         if summary != self._summary and (new or counts):
             await self._etcd.put(self._keys.flow_summary, summary)
             self._summary = summary
-        if len(self._pieces) > SPARE_PIECES + len(table.rows) // PIECE:
+        if len(self._pieces) > SPARE_PIECES + max(len(table.rows) // PIECE, self._joined - 1):
             await self._join(table)
 
     async def _join(self, table: FlowTable) -> None:
@@ -98,10 +100,18 @@ class FlowStore:
             self._pieces = old + self._pieces
         await self._etcd.delete_many(old)
         self._pieces = self._pieces[len(old) :]
+        self._joined = len(self._pieces)
 
-    async def _put(self, flows: Sequence[RecordedFlow]) -> None:
-        for at in range(0, len(flows), PIECE):
+    async def _put(self, flows: Sequence[RecordedFlow], most: int = PIECE) -> None:
+        for at in range(0, len(flows), most):
+            some = flows[at : at + most]
             self._newest_ns = max(self._clock_ns(), self._newest_ns + 1)
             key = f"{self._keys.flows}{self._newest_ns:020}-{secrets.token_hex(4)}"
-            await self._etcd.put(key, zlib.compress(msgspec.json.encode(flows[at : at + PIECE])))
-            self._pieces.append(key)
+            try:
+                await self._etcd.put(key, zlib.compress(msgspec.json.encode(some)))
+            except TransactionTooLarge:
+                if len(some) == 1:
+                    raise
+                await self._put(some, (len(some) + 1) // 2)
+            else:
+                self._pieces.append(key)

@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 from msgspec import structs
 
+from cilia.contracts.flow_events import labels_in_flows
 from cilia.contracts.flows import DistinctFlow, FlowPage, FlowPeer, ListFlows, RecordedFlow, RecordedPeer
 from cilia.contracts.identities import Reserved, is_remote_node, is_reserved
 from cilia.contracts.ids import Identity
@@ -158,4 +159,6 @@ def _end(seen: FlowPeer, labels_of: LabelsOf, ports: tuple[tuple[str, str, int],
         labels = labels_of(identity)
         if labels is None and seen.cluster:  # it is not exported, and nobody must wait for it
             labels = (cluster_label(seen.cluster),)
+        elif labels and cluster_in(labels):  # a stranger's must not fill the pages that tell of ours
+            labels = labels_in_flows(labels)
     return None if labels is None else RecordedPeer(labels, seen.workload, seen.address, identity, ports)

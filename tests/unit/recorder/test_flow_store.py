@@ -1,12 +1,14 @@
 """The record in etcd: written in pieces, joined when they are many, read back whole."""
 
+from base64 import b64encode
 from contextlib import suppress
 from itertools import count
+from random import Random
 
 import msgspec
 import pytest
 
-from cilia.contracts.flows import RecordedFlow
+from cilia.contracts.flows import RecordedFlow, RecordedPeer
 from cilia.contracts.keys import Keys, RecordSummary
 from cilia.errors import Unavailable
 from services.recorder.flow_store import PIECE, SPARE_PIECES, FlowStore
@@ -191,3 +193,13 @@ async def test_a_damaged_piece_costs_no_other_and_keeps_no_replica_from_recordin
     etcd.set(pieces(etcd)[0], b"no piece")
     etcd.set(KEYS.flow_summary, b"[")
     assert [flow.port for flow in (await loaded(etcd)).rows.values()] == [1]
+
+
+@in_fake_time
+async def test_flows_of_pods_with_long_labels_are_written_in_pieces_that_etcd_takes() -> None:
+    etcd, table, random = FakeEtcd(), FlowTable(PIECE, since_ns=7), Random(1)
+    for port in range(PIECE):
+        source = RecordedPeer((f"k8s:a={b64encode(random.randbytes(1000)).decode()}",))
+        table.add(msgspec.structs.replace(seen(port), source=source))
+    await store(etcd).write(table, counts=False)
+    assert (await loaded(etcd)).rows == table.rows

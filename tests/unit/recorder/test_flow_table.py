@@ -1,5 +1,6 @@
 """The record: flows add up, are found by page, and make room."""
 
+from cilia.contracts.flow_events import LABEL_CHARACTERS
 from cilia.contracts.flows import DistinctFlow, FlowPeer, ListFlows, PolicyVerdict, RecordedFlow
 from cilia.contracts.ids import Identity
 from services.recorder.flow_table import FlowTable, recorded
@@ -7,6 +8,7 @@ from services.recorder.flow_table import FlowTable, recorded
 OF_B = "k8s:io.cilium.k8s.policy.cluster=b"
 LABELS = {
     0x20100: ("k8s:app=web", OF_B, "k8s:io.kubernetes.pod.namespace=shop"),
+    0x20102: ("k8s:app=web", OF_B, *(f"k8s:x{each}={'x' * 1000}" for each in range(30))),
     300: ("k8s:app=web", "k8s:io.kubernetes.pod.namespace=shop"),
     301: ("k8s:app=db", "k8s:io.kubernetes.pod.namespace=shop"),
     400: ("k8s:app=web", "k8s:io.kubernetes.pod.namespace=shop"),
@@ -109,3 +111,9 @@ def test_the_same_workload_in_two_clusters_is_two_peers_and_one_that_is_not_expo
     assert {flow.source.labels for flow in kept.page(ListFlows()).flows} == {LABELS[300], LABELS[0x20100], (OF_B,)}
     for workload, identity in (("shop/web", 300), ("b/shop/web", 0x20100)):
         assert [flow.source.identity for flow in kept.page(ListFlows(workload=workload)).flows] == [identity]
+
+
+def test_a_remote_pod_can_not_fill_a_page_with_its_labels() -> None:
+    labels = seen(source=FlowPeer(0x20102, "shop/web")).source.labels
+    assert labels[:2] == ("k8s:app=web", OF_B)
+    assert sum(map(len, labels)) <= LABEL_CHARACTERS
