@@ -42,7 +42,8 @@ def take_screens(columns: int) -> dict[str, str]:
                 elif line and not line.startswith("#"):
                     pages[name] += _screen(line, columns, *type_in(line, columns, environment, Path(room)))
         finally:
-            remove(Layout(CLUSTER))
+            for cluster in (f"{CLUSTER}-west", CLUSTER):
+                remove(Layout(cluster))
     return {name: text.rstrip() + "\n" for name, text in pages.items()}
 
 

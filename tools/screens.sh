@@ -80,6 +80,17 @@ cilia config diff
 cilia pki status
 cilia node drain node3
 
+## mesh
+cilia cluster up --name screens-west --nodes 1 --mesh screens
+cilia mesh connect screens-west --drain-after 30s --wait
+cilia mesh status
+cilia mesh check
+  sed 's/local, west/screens, screens-west/' examples/mesh/catalog.yaml >catalog.yaml
+cilia policy apply -f catalog.yaml --wait --clusters all
+  cilia policy delete -f catalog.yaml --wait --clusters all
+cilia mesh disconnect screens-west --now
+  cilia cluster down --name screens-west
+
 ## mistakes
 cilia polcy list
 cilia policy list --namspace shop
