@@ -24,6 +24,7 @@ from cilia.table.subscriber import TableSubscriber
 from services.agent.address import Prefix
 from services.agent.ipcache.reconciler import IpcacheReconciler
 from services.agent.mesh.claims import Claim, Claims
+from services.agent.mesh.departures import Departures
 from services.agent.mesh.desired import location_of, network_of, pinned_places, routes_of
 from services.agent.mesh.hearing import Hearing
 from services.agent.mesh.maps import NO_MESH, NumberingWord
@@ -79,6 +80,9 @@ class Follower:
         self._advanced = Broadcast()
         self._left = Wakeup()
         self.listeners: list[Callable[[], None]] = []
+        self.departures = Departures(
+            routes, ipcache.plan.applied.get, lambda gone: ipcache.set_foreign(gone, word.written.shift)
+        )
         self.pinned = pinned_places(ipcache.plan.applied)
         if self.pinned:
             ipcache.set_foreign(self.pinned, word.written.shift)
@@ -196,5 +200,8 @@ class Follower:
         if self._claims is not None:
             changes |= self._claims.take_changes()
         entries = {prefix: claim and location_of(claim, tunnels=self._tunnels) for prefix, claim in changes.items()}
+        routes = routes_of(changes, tunnels=self._tunnels)
+        if not self._tunnels:  # a route into the overlay leads nowhere without an entry
+            self.departures.hold_back(entries, routes)
         self._ipcache.set_foreign(entries, self._word.written.shift)
-        self._routes.set_abroad(routes_of(changes, tunnels=self._tunnels))
+        self._routes.set_abroad(routes)

@@ -68,6 +68,7 @@ class MeshRoom(Room):
             "new clusters": self._follower.admit,
             "remote nodes": self._follower.watch_nodes,
             "mesh prune": self._follower.prune,
+            "departures": self._follower.departures.run,
             "unused clusters": self._uses.run,
             "numbering": self._follower.forget_numbering,
         }

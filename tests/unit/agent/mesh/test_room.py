@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Callable
 from ipaddress import ip_network
 
 import pytest
@@ -81,6 +82,26 @@ async def test_the_word_comes_before_the_first_entry_and_goes_after_the_last(rou
 
 
 @in_fake_time
+async def test_no_route_leads_to_a_cluster_that_has_left_when_its_pods_become_the_world() -> None:
+    machine = Machine(RoutingMode.NATIVE)
+    async with mesh_service(machine, (B, C), B1, C1) as service, agent(machine, (ME,)) as ours:
+        may_write = asyncio.Event()
+
+        async def late(function: Callable[..., object], *arguments: object) -> object:
+            await may_write.wait()
+            return function(*arguments)
+
+        vars(ours.routes)["_in_thread"] = late
+        service.clusters.commit(6, {}, ["b"])
+        await a_while()
+        assert ip_network("10.2.1.0/24") in machine.routes.held
+        assert machine.at("10.2.0.0/16") == Location(OF_B, 0, FOREIGN | UNPLACED)
+        may_write.set()
+        await a_while()
+        assert (ip_network("10.2.1.0/24") in machine.routes.held, machine.at("10.2.0.0/16")) == (False, None)
+
+
+@in_fake_time
 async def test_without_a_mesh_service_an_agent_asks_once_and_says_nothing(caplog: pytest.LogCaptureFixture) -> None:
     """Trap S22: thousands of agents poll for nothing."""
     machine = Machine()
@@ -116,7 +137,8 @@ async def test_a_restarted_agent_keeps_other_clusters_until_their_tables_are_com
             machine.broker.loses = lambda _: False
             await a_while()
         gone = ("10.2.2.0/24", "10.2.2.1", B2.ipv4, "10.3.0.0/16", "10.3.1.0/24", "10.3.1.1", C1.ipv4)
-        assert machine.ipcache.written == [dict.fromkeys(map(prefix, gone))]
+        assert [each for batch in machine.ipcache.written for each in batch.values()] == [None] * len(gone)
+        assert written(machine) == set(map(prefix, gone))
         routes = gone[3:4] if routing is RoutingMode.OVERLAY else (gone[0], *gone[3:5])
         assert machine.routes.written[1:] == [dict.fromkeys(map(ip_network, routes))]
         assert [(loop.pending, loop.last_error) for loop in ours.room.statuses()] == [(0, "")]

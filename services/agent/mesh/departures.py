@@ -1,0 +1,62 @@
+"""Networks of clusters that have left: their entries outlive their routes.
+
+Routes are written in a worker thread, later than the ipcache. A native route that outlived the
+entry would carry to a former remote pod whatever policy lets go to the world, masqueraded.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from cilia.abi.enums import IpcacheFlag
+from cilia.notify import Wakeup
+from services.agent.address import Prefix
+from services.agent.ipcache.location import Location
+from services.agent.routes.desired import Abroad, Network, Route
+from services.agent.routes.reconciler import RouteReconciler
+
+PAUSE_SECONDS: Final = 0.05
+"""Pause between two looks whether the routes are gone."""
+
+
+class Departures:
+    """Holder of the removals of networks from the ipcache; ``run`` goes to the supervisor.
+
+    Args:
+        entry_of: Returns what the kernel's ipcache has for a prefix.
+        remove: Takes the removals when it is time.
+    """
+
+    def __init__(
+        self,
+        routes: RouteReconciler,
+        entry_of: Callable[[Prefix], Location | None],
+        remove: Callable[[Mapping[Prefix, None]], None],
+    ) -> None:
+        self._routes, self._entry_of, self._remove = routes, entry_of, remove
+        self._networks: set[Prefix] = set()
+        self._doomed: dict[Network, Route] = {}
+        self._wakeup = Wakeup()
+
+    def hold_back(self, entries: dict[Prefix, Location | None], routes: Mapping[Network, Abroad | None]) -> None:
+        """Take the removals of networks out of the changes of entries that go with some routes."""
+        for prefix, location in list(entries.items()):
+            self._networks.discard(prefix)
+            if location is None and (held := self._entry_of(prefix)) and held.flags & IpcacheFlag.UNPLACED:
+                self._networks.add(prefix)
+                del entries[prefix]
+        for network, way in routes.items():
+            self._doomed.pop(network, None)
+            if way is None and (route := self._routes.plan.applied.get(network)):
+                self._doomed[network] = route
+        if self._networks or self._doomed:
+            self._wakeup.set()
+
+    async def run(self) -> None:
+        """Hand on what was held back once the routes are gone, until cancelled."""
+        while True:
+            await self._wakeup.wait(PAUSE_SECONDS if self._doomed else None)
+            applied = self._routes.plan.applied
+            self._doomed = {network: route for network, route in self._doomed.items() if applied.get(network) == route}
+            if not self._doomed:
+                self._remove(dict.fromkeys(self._networks))
+                self._networks.clear()
