@@ -9,7 +9,7 @@ from os.path import normpath
 from pathlib import Path
 from typing import Final
 
-PAPERS: Final = ("*.md", "docs/*.md", "docs/kubernetes/*.md", "docs/services/*.md", "bpf/*.md")
+PAPERS: Final = ("*.md", "docs/*.md", "docs/*/*.md", "bpf/*.md")
 NO_PATHS: Final = frozenset({"services/bad-empty"})
 """Names of other things that look like paths: a case of a corpus of policies."""
 _CODE: Final = re.compile(r"```.*?```|`([^`\n]+)`", re.S)
