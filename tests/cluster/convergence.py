@@ -154,6 +154,7 @@ def _ipcache(
         _cidr(key): (value["identity"], value["tunnel"])
         for key, value in _map(cluster, node, "cilia_ipcache")
         if key["prefixlen"] == 128 or _is_unknown_pod(value["identity"])
+        if ip_address(str(key["address"])) not in cluster.layout.hub_addresses  # barred by a setting
     }
     with_flows = {each for each, (identity, _) in held.items() if _is_unknown_pod(identity) and "/" not in each}
     held = {address: entry for address, entry in held.items() if address not in with_flows - wanted.keys()}

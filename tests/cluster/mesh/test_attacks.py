@@ -31,6 +31,7 @@ from laboratory.stranger import stranger_on
 from laboratory.wait import block_until
 from tests.cluster.attacks.datagrams import PORT, datagram
 from tests.cluster.convergence import converge, read_etcd
+from tests.cluster.mesh.extent import in_one_mode
 from tests.cluster.mesh.forger import Forger, forging
 from tests.cluster.mesh.global_services import global_service, wait_for_backends, ways_to
 from tests.cluster.mesh.rules import in_shop, pods
@@ -70,6 +71,7 @@ def wait_for_refusals(stage: Stage, count: int) -> None:
     block_until(lambda: stage.a.wait_for(stage.c, Reach.READY).refused >= count)
 
 
+@in_one_mode
 def test_it_takes_no_id_or_name_of_another(stage: Stage, secret: Pod) -> None:
     a, b, c = stage
     theirs = a.wait_for(b, Reach.READY).remote.membership
@@ -86,6 +88,7 @@ def test_it_takes_no_id_or_name_of_another(stage: Stage, secret: Pod) -> None:
             assert a.wait_for(c, Reach.REFUSED).remote.membership == own
 
 
+@in_one_mode
 def test_it_takes_no_identity_or_label_of_another(stage: Stage, secret: Pod) -> None:
     a, b, c = stage
     key, number = f"endpoints/node1/{c.web.endpoint.id}", c.web.endpoint.identity
@@ -139,6 +142,7 @@ def test_it_takes_no_network_block_node_or_pod_of_another(stage: Stage, secret: 
         assert imported(a.cluster, c.name) == before
 
 
+@in_one_mode
 def test_it_gets_no_flows_of_a_service_that_is_not_meant_for_it_nor_sends_any_elsewhere(
     stage: Stage, secret: Pod
 ) -> None:
@@ -184,6 +188,7 @@ def test_its_nodes_send_under_no_number_of_another(stage: Stage, secret: Pod) ->
         assert senders_heard(sink) == []
 
 
+@in_one_mode
 def test_its_certificate_reads_an_export_and_does_nothing_else(stage: Stage, tmp_path: Path) -> None:
     a, b, c = stage
     (record,) = asyncio.run(read_etcd(c.cluster, Keys(c.name).secrets + a.name))

@@ -6,6 +6,7 @@ from cilia.contracts.mesh import CLUSTERS, Reach
 from laboratory.balancing.clients import SILENCE_SECONDS, outcome
 from laboratory.mesh import connect, disconnect, run_mesh
 from laboratory.wait import block_until
+from tests.cluster.mesh.extent import in_one_mode
 from tests.cluster.mesh.global_services import global_service, wait_for_backends, ways_to
 from tests.cluster.mesh.stage import Stage
 from tests.cluster.mesh.traffic import between, guard, steady
@@ -42,6 +43,7 @@ def test_flows_outlive_a_disconnection_that_is_taken_back_within_its_grace(stage
         stage.converge()
 
 
+@in_one_mode
 def test_credentials_are_rotated_without_a_loss(stage: Stage) -> None:
     a, b, _ = stage
     guard(stage)

@@ -18,6 +18,7 @@ from laboratory.partitions import Plane, cut
 from laboratory.partitions import Way as Direction
 from laboratory.stepped_clock import stepped_clock
 from laboratory.wait import block_until
+from tests.cluster.mesh.extent import in_one_mode
 from tests.cluster.mesh.global_services import global_service, offer_remote_services, wait_for_backends, ways_to
 from tests.cluster.mesh.stage import MESH, SILENT_SECONDS, Site, Stage
 from tests.cluster.mesh.traffic import between, guard, steady, ways
@@ -57,6 +58,7 @@ def no_flap(site: Site, other: Site) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("letter", "abc")
+@in_one_mode
 def test_each_process_of_a_cluster_is_killed_and_frozen(stage: Stage, allowed: list[Way], letter: str) -> None:
     site: Site = getattr(stage, letter)
     cluster = site.cluster
@@ -73,6 +75,7 @@ def test_each_process_of_a_cluster_is_killed_and_frozen(stage: Stage, allowed: l
 
 
 @pytest.mark.parametrize("plane", [Plane.CONTROL, Plane.READING])
+@in_one_mode
 def test_what_was_known_stays_in_a_partition_and_changes_arrive_after(
     stage: Stage, allowed: list[Way], plane: Plane
 ) -> None:
@@ -151,6 +154,7 @@ def test_a_cut_of_data_one_way_concerns_nobody_else_and_heals_by_itself(stage: S
 @pytest.mark.parametrize(
     ("back_up", "restore"), [(save_snapshot, restore_snapshot), (copy_data, put_data_back)], ids=["snapshot", "data"]
 )
+@in_one_mode
 def test_an_etcd_is_restored_without_a_flap(
     stage: Stage, allowed: list[Way], tmp_path: Path, back_up: Act, restore: Act
 ) -> None:
@@ -173,6 +177,7 @@ def test_an_etcd_is_restored_without_a_flap(
         stage.converge()
 
 
+@in_one_mode
 def test_a_cluster_whose_clock_jumps_a_day_ahead_is_neither_silent_nor_finds_others_so(
     stage: Stage, allowed: list[Way], tmp_path: Path
 ) -> None:

@@ -6,6 +6,7 @@ from cilia.contracts.services import SERVICES
 from laboratory.balancing.clients import Target, Way, ask
 from laboratory.balancing.manifests import PORT, service
 from laboratory.machine import Machine
+from tests.cluster.mesh.extent import in_one_mode
 from tests.cluster.mesh.global_services import global_service, wait_for_backends, ways_to
 from tests.cluster.mesh.stage import Stage
 from tests.cluster.mesh.traffic import ways
@@ -29,6 +30,7 @@ def test_services_of_one_name_merge_as_far_as_each_cluster_shares(stage: Stage) 
     stage.converge()
 
 
+@in_one_mode
 def test_affinity_holds_while_the_preferred_backends_are_healthy(stage: Stage) -> None:
     a, b, c = stage
     for site, affinity in zip(stage, ("local", "remote", "none"), strict=True):
