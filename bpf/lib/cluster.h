@@ -13,8 +13,9 @@
  * the same below its id for a remote one. Numbers without an id are ours: the reserved ones, and
  * those from before the mesh.
  *
- * Global, so that the verifier looks at it once, not on each way that leads here. */
-__noinline __u32 unknown_pod_of(__u32 identity)
+ * Inlined: policy asks at the end of the deepest chain of calls, where Linux 6.1 has no stack left
+ * for another frame. */
+static __always_inline __u32 unknown_pod_of(__u32 identity)
 {
 	__u32 zero = 0, shift, cluster_id;
 	const volatile __u32 *word = bpf_map_lookup_elem(&cilia_numbering, &zero);
@@ -30,8 +31,10 @@ __noinline __u32 unknown_pod_of(__u32 identity)
 	return cluster_id << shift | IDENTITY_POD;
 }
 
-/* Tell whether two pods' numbers are of one cluster. */
-static __always_inline bool is_same_cluster(__u32 one, __u32 other)
+/* Tell whether two pods' numbers are of one cluster.
+ *
+ * Global, so that the verifier looks at it once, not on each way that leads here. */
+__noinline bool is_same_cluster(__u32 one, __u32 other)
 {
 	return unknown_pod_of(one) == unknown_pod_of(other);
 }
