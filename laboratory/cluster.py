@@ -136,11 +136,7 @@ class LocalCluster:
             cluster.state.save()
             pki = cluster._make_credentials() if secure else None
             processes.write_nats_config(layout, pki)
-            create_underlay(layout, members, has_xdp=agent_settings.get("balancer-xdp") == "true")
-            for neighbour in cluster.neighbours():
-                plug_trunk(layout, neighbour.layout)
-            if external_host:
-                create_external_host(layout, members)
+            cluster._wire(has_xdp=agent_settings.get("balancer-xdp") == "true", external_host=external_host)
             commands = processes.commands(layout, members, replicas, otlp, agent_settings, service_settings, pki)
             cluster._start(commands, progress, timeout_seconds)
         except BaseException:
@@ -156,6 +152,14 @@ class LocalCluster:
             NoSuchCluster: There is none.
         """
         return cls(load_state(name))
+
+    def _wire(self, *, has_xdp: bool, external_host: bool) -> None:
+        """Make the underlay, with its links to other clusters and to the host beyond."""
+        create_underlay(self.layout, self.state.nodes, has_xdp=has_xdp)
+        for neighbour in self.neighbours():
+            plug_trunk(self.layout, neighbour.layout)
+        if external_host:
+            create_external_host(self.layout, self.state.nodes)
 
     def _make_credentials(self) -> PkiDirectory:
         """Make certificates for all processes, and for whoever starts them."""

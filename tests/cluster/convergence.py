@@ -169,7 +169,9 @@ def _abroad(keys: Keys, records: list[Record]) -> Abroad:
 
     members = {each.membership.name: each.membership for each in rows(keys.remotes, Remote)}
     nodes = {each.name: each for each in rows(keys.remote_nodes, Node) if cluster_of(each.name) in members}
-    places = {cidr: (each.numbering.unknown_pod, "0.0.0.0") for each in members.values() for cidr in each.pod_networks}
+    places: dict[str, tuple[int, str]] = {
+        cidr: (each.numbering.unknown_pod, "0.0.0.0") for each in members.values() for cidr in each.pod_networks
+    }
     for node in nodes.values():
         places |= dict.fromkeys(node.pod_cidrs, (members[cluster_of(node.name)].numbering.unknown_pod, node.ipv4))
         places |= dict.fromkeys((*_both(node), *_gateways(node)), (Identity(Reserved.REMOTE_NODE), node.ipv4))

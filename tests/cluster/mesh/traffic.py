@@ -50,7 +50,7 @@ def forbidden_pairs(stage: Stage) -> Iterator[tuple[Pod, Pod]]:
     for site in stage:
         yield site.next.web, site.web  # no client
         yield site.next.hidden, site.web  # a client by its labels, which are not exported
-        yield site.next.web, site.hidden  # of the denied cluster
+        yield site.next.web, site.hidden  # a pod of the denied cluster
         yield site.next.hidden, site.hidden  # likewise, and unknown
         yield site.client, site.next.client  # not the world
 
