@@ -68,6 +68,8 @@ def test_the_stages_come_in_order_and_leftovers_are_looked_for_after_each(tree: 
         "leftovers 1",
         "python -m tests.cluster.upgrade --rounds 2",
         "leftovers 1",
+        "python -m tests.cluster.mesh -k native",
+        "leftovers 1",
         "python -m tests.cluster.balancing",
         "leftovers 1",
         "python -m tests.compose --allow-skip",
