@@ -95,7 +95,7 @@ def test_a_suggestion_opens_to_one_cluster(enforcement: Enforcement, name: str, 
 @pytest.mark.parametrize("default", Clusters)
 def test_a_proposal_is_for_our_pods_and_names_the_clusters_of_their_peers(default: Clusters) -> None:
     db, ours = observed.pod("db"), observed.pod("web")
-    theirs = observed.pod("web", f"k8s:{CLUSTER}=b", workload="b/shop/web")
+    theirs = observed.pod("web", f"k8s:{CLUSTER}=b", workload="shop/web")
     unknown = RecordedPeer((f"k8s:{CLUSTER}=c",), "pod of c")
     flows = [observed.flow(ours, db, 80), observed.flow(theirs, db, 81), observed.flow(db, unknown, 82)]
     proposal = generate(flows, WorkloadFilter(), max_prefixes=1, home=Home("a", default))
@@ -104,7 +104,7 @@ def test_a_proposal_is_for_our_pods_and_names_the_clusters_of_their_peers(defaul
 
 
 def test_a_difference_tells_whom_another_default_would_let_in(tmp_path: Path) -> None:
-    theirs = {"labels": [*record.WEB["labels"], f"k8s:{CLUSTER}=b"], "workload": "b/shop/web"}
+    theirs = {"labels": [*record.WEB["labels"], f"k8s:{CLUSTER}=b"], "workload": "shop/web"}
     flows = tmp_path / "flows.json"
     flows.write_text(json.dumps([record.flow(theirs, record.DB, "80/TCP", "denied")]))
     now = record.write(tmp_path / "now.yaml", json.loads(document(ingress=[rule(app("web"))])))
