@@ -4,11 +4,13 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
+from cilia.backoff import Backoff
 from cilia.bus import Bus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty, OwnCertificate
@@ -29,6 +31,14 @@ Way = Callable[[], Awaitable[str]]
 """Gives the PEM of a certificate; empty: there is none."""
 
 
+@dataclass(slots=True)
+class _Question:
+    """Time at which a principal is asked next: soon if it didn't answer, for it may be starting."""
+
+    due: float
+    backoff: Backoff = field(default_factory=lambda: Backoff(1.0, ASK_SECONDS))
+
+
 class Certificates:
     """Ends of certificates, by principal; of who doesn't answer, as it was heard last."""
 
@@ -36,7 +46,7 @@ class Certificates:
         self._bus = bus
         self._config = config
         self._clock = clock
-        self._asked_at: dict[str, float] = {}
+        self._questions: dict[str, _Question] = {}
         self._ends: dict[str, datetime] = {}
 
     @property
@@ -50,8 +60,9 @@ class Certificates:
             return {}
         ways = self._ways(nodes)
         self._ends = {name: end for name, end in self._ends.items() if name in ways}
-        since, turns = self._clock() - ASK_SECONDS, asyncio.Semaphore(AT_ONCE)
-        due = [name for name in ways if self._asked_at.get(name, since) <= since]
+        now, turns = self._clock(), asyncio.Semaphore(AT_ONCE)
+        self._questions = {name: self._questions.get(name) or _Question(now) for name in ways}
+        due = [name for name, question in self._questions.items() if question.due <= now]
         await asyncio.gather(*(self._learn(name, ways[name], turns) for name in due))
         return self._ends
 
@@ -67,14 +78,17 @@ class Certificates:
         }
 
     async def _learn(self, name: str, way: Way, turns: asyncio.Semaphore) -> None:
+        question = self._questions[name]
         async with turns:
-            self._asked_at[name] = self._clock()
             try:
                 pem = await way()
                 if pem:
                     self._ends[name] = expiry(pem.encode())
             except (Refused, Unavailable, OSError, ValueError) as error:  # a timeout is an OSError
                 log.info("the certificate of %s is not known: %s", name, error)
+                question.due = self._clock() + question.backoff.next_seconds()
+            else:
+                self._questions[name] = _Question(self._clock() + ASK_SECONDS)
 
     async def _ask(self, subject: str) -> str:
         return (await self._bus.request(subject, Empty(), OwnCertificate, timeout=ANSWER_SECONDS)).pem

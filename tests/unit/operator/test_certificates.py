@@ -1,0 +1,66 @@
+"""Questions of the operator for certificates, on a clock that the test sets."""
+
+from datetime import UTC, datetime
+from pathlib import Path
+
+from cilia.bus.config import BusConfig
+from cilia.contracts.messages import OwnCertificate
+from cilia.errors import Unavailable
+from cilia.pki.authority import make_authority
+from services.operator.certificates import ASK_SECONDS, Certificates
+from services.operator.config import Config
+from tests.unit.agent.scripted_bus import ScriptedBus
+
+PEM = make_authority("any", datetime.now(UTC)).certificate.decode()
+ROUND_SECONDS = Config(cluster="test").round_seconds
+
+
+class Cluster(ScriptedBus):
+    """Services and a node that show their certificates once they are up; no server answers."""
+
+    def __init__(self, credentials: Path) -> None:
+        super().__init__()
+        self.is_up = False
+        self.now = 0.0
+        self.questions = 0
+        config = Config(cluster="test", nats=BusConfig(tls=credentials))
+        self.certificates = Certificates(self.as_bus(), config, lambda: self.now)
+
+    async def request(self, subject: str, *_: object, **__: object) -> OwnCertificate:
+        self.questions += ".node1." in subject
+        if not self.is_up:
+            raise Unavailable(subject, "nobody answers")
+        return OwnCertificate(PEM)
+
+    async def known_after(self, seconds: float) -> set[str]:
+        """Let the operator make its rounds; return whose certificates it knows then."""
+        end = self.now + seconds
+        while self.now < end:
+            known = await self.certificates.ends(["node1"])
+            self.now += ROUND_SECONDS
+        return set(known)
+
+
+async def test_who_starts_after_the_operator_is_known_by_the_next_round(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path)
+    assert await cluster.known_after(ROUND_SECONDS) == set()
+    cluster.is_up = True
+    assert await cluster.known_after(ROUND_SECONDS) >= {"agent.node1", "ipam"}
+
+
+async def test_who_has_answered_is_left_alone_and_stays_known(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path)
+    cluster.is_up = True
+    await cluster.known_after(ASK_SECONDS)
+    assert cluster.questions == 1
+    cluster.is_up = False
+    assert "agent.node1" in await cluster.known_after(ASK_SECONDS)
+    assert cluster.questions > 1
+
+
+async def test_who_never_answers_is_asked_more_and_more_seldom(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path)
+    await cluster.known_after(3 * ASK_SECONDS)
+    cluster.questions = 0
+    await cluster.known_after(3 * ASK_SECONDS)
+    assert 2 <= cluster.questions <= 6
