@@ -1,0 +1,42 @@
+"""The lint of the stack, on programs whose frames are known."""
+
+from pathlib import Path
+
+import pytest
+
+from tools import bpf_stack
+from tools.build import compile_bpf
+
+PROGRAM = """
+#define NOINLINE __attribute__((noinline))
+static long (*const helper)(void *) = (void *)1;
+
+static NOINLINE int shallow(void) {{ char frame[8]; return helper(frame); }}
+static NOINLINE int deep(void) {{ char frame[{bytes}]; return helper(frame); }}
+{linkage} NOINLINE int middle(void) {{ char frame[40]; return helper(frame) + shallow() + deep(); }}
+
+__attribute__((section("tc"))) int entry(void) {{ return shallow() + middle(); }}
+"""
+
+
+def compiled(directory: Path, frame_bytes: int, linkage: str = "static") -> Path:
+    source, target = directory / "chain.c", directory / "chain.o"
+    source.write_text(PROGRAM.format(bytes=frame_bytes, linkage=linkage))
+    compile_bpf(source, target)
+    return target
+
+
+@pytest.mark.parametrize("linkage", ["static", ""])
+def test_each_frame_of_the_deepest_chain_is_rounded_up(tmp_path: Path, linkage: str) -> None:
+    (chain,) = bpf_stack.deepest_chains(compiled(tmp_path, 200, linkage))
+    assert [each.name for each in chain] == ["entry", "middle", "deep"]
+    assert bpf_stack.depth(chain) == 32 + 64 + 224
+
+
+@pytest.mark.parametrize(("frame_bytes", "status"), [(416, 0), (424, 1)])
+def test_a_chain_beyond_the_limit_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], frame_bytes: int, status: int
+) -> None:
+    monkeypatch.setattr(bpf_stack, "OBJECTS", compiled(tmp_path, frame_bytes).parent)
+    assert bpf_stack.main() == status
+    assert ("too deep" in capsys.readouterr().out) == bool(status)

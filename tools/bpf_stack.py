@@ -1,0 +1,105 @@
+"""Lint of the programs' stack, as the oldest kernel counts it, which no newer one would tell.
+
+A chain of calls may have 512 bytes in all. Linux 6.1 rounds each function's frame up to 32 bytes
+(``check_max_stack_depth`` in kernel/bpf/verifier.c), later kernels to 16 where they compile, so
+what loads here may not load there. ``python -m tools.bpf_stack`` prints each program's deepest
+chain, and exits 1 if one is too deep. It reads machine code, and so also counts what the verifier
+would prune; ``make kernels`` has the last word.
+"""
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from cilia.datapath.objects import OBJECTS
+
+LIMIT: Final = 512
+ALIGNMENT: Final = 32
+SUBPROGRAMS: Final = ".text"
+"""Section of the functions that are no programs."""
+INSTRUCTION_BYTES: Final = 8
+
+_SECTION: Final = re.compile(r"^Disassembly of section (\S+):$", re.MULTILINE)
+_FUNCTION: Final = re.compile(r"^([0-9a-f]+) <(?!LBB)(\w+)>:$", re.MULTILINE)
+_ACCESS: Final = re.compile(r"\(r10 - (\d+)\)")
+_POINTER: Final = re.compile(r"(r\d) = r10\n(?:(?!.*\t\1 ).*\n)*.*\t\1 \+= -(\d+)")
+"""Register that is made to point into the stack, and how far."""
+_CALL: Final = re.compile(r"^ +(\d+):\t85 10 .*\tcall (-?\d+)(?:\n.*R_BPF_64_32\s+(\S+))?", re.MULTILINE)
+"""Call of a function, not of a helper: its place, its distance, and the symbol that it is from."""
+
+Place = tuple[str, int]
+"""Section, and number of an instruction in it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Function:
+    """Function of an object; ``stack_bytes`` is its own frame."""
+
+    name: str
+    stack_bytes: int
+    callees: frozenset[Place]
+
+
+Chain = tuple[Function, ...]
+
+
+def depth(chain: Chain) -> int:
+    """Return the bytes that Linux 6.1 counts for a chain of calls."""
+    return sum(-(-max(each.stack_bytes, 1) // ALIGNMENT) * ALIGNMENT for each in chain)
+
+
+def deepest_chains(file: Path) -> list[Chain]:
+    """Return the deepest chain of calls of each program of an object."""
+    listing = subprocess.run(["llvm-objdump", "-dr", str(file)], capture_output=True, text=True, check=True).stdout
+    functions = _functions(listing)
+
+    def deepest(function: Function) -> Chain:
+        return (function, *max((deepest(functions[callee]) for callee in function.callees), key=depth, default=()))
+
+    return [deepest(function) for (section, _), function in functions.items() if section != SUBPROGRAMS]
+
+
+def _functions(listing: str) -> Mapping[Place, Function]:
+    bodies = {name: (place, code) for place, name, code in _bodies(listing)}
+    symbols = {SUBPROGRAMS: 0} | {name: start for name, ((_, start), _) in bodies.items()}
+    return {
+        place: Function(name, _stack_bytes(code), frozenset(_callees(code, symbols)))
+        for name, (place, code) in bodies.items()
+    }
+
+
+def _stack_bytes(code: str) -> int:
+    offsets = [*_ACCESS.findall(code), *(offset for _, offset in _POINTER.findall(code))]
+    return max(map(int, offsets), default=0)
+
+
+def _callees(code: str, symbols: Mapping[str, int]) -> Iterator[Place]:
+    for at, distance, symbol in _CALL.findall(code):
+        start = symbols.get(symbol) if symbol else int(at)
+        if start is not None:  # else it is a function of the kernel
+            yield SUBPROGRAMS, start + int(distance) + 1
+
+
+def _bodies(listing: str) -> Iterator[tuple[Place, str, str]]:
+    """Yield the place, the name and the instructions of each function."""
+    _, *sections = _SECTION.split(listing)
+    for section, text in zip(sections[::2], sections[1::2], strict=True):
+        _, *parts = _FUNCTION.split(text)
+        for address, name, code in zip(parts[::3], parts[1::3], parts[2::3], strict=True):
+            yield (section, int(address, 16) // INSTRUCTION_BYTES), name, code
+
+
+def main() -> int:
+    chains = [chain for file in sorted(OBJECTS.glob("*.o")) for chain in deepest_chains(file)]
+    for chain in chains:
+        calls = " > ".join(f"{each.name} {each.stack_bytes}" for each in chain)
+        print(f"{depth(chain):3} of {LIMIT} bytes{', too deep for Linux 6.1' * (depth(chain) > LIMIT)}: {calls}")
+    return int(any(depth(chain) > LIMIT for chain in chains))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
