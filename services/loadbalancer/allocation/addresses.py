@@ -4,11 +4,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from cilia.contracts.service_objects import ServiceSpec, SliceSpec
+from cilia.spans import address_at, family_of, number_of
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.errors import BadObject, NoRoom, Taken
 from services.loadbalancer.state.catalog import pool_with
 from services.loadbalancer.state.records import Claim
-from services.loadbalancer.state.spans import address_at, family_of, number_of
 
 STATIC_BAND: Final = 256
 """First ClusterIPs, which are allocated last: people ask for them, as for DNS (KEP-3070)."""

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec
 from cilia.contracts.services import HOST_PORT_IDS, Service
 from cilia.pace import Steps
+from cilia.spans import Span, family_of
 from services.loadbalancer.allocation import addresses, pools, ports
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.allocation.sharing import sharing_of
 from services.loadbalancer.state.catalog import BalancerPool, service_of
 from services.loadbalancer.state.index import assign
 from services.loadbalancer.state.records import IDS, Allocation, Claim
-from services.loadbalancer.state.spans import Span, family_of
 
 ID_SPAN: Final = Span(1, HOST_PORT_IDS - 1)
 

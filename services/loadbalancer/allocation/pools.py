@@ -13,12 +13,12 @@ from cilia.contracts.names import suggest
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import Service, ServiceType
 from cilia.pace import Steps
+from cilia.spans import address_at, family_of
 from services.loadbalancer.allocation.addresses import check_external, claim_frontends
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.allocation.sharing import shareable, why_not_shared
 from services.loadbalancer.errors import BadObject, Missing, Taken
 from services.loadbalancer.state.catalog import BalancerPool, pool_with
-from services.loadbalancer.state.spans import address_at, family_of
 
 ADDRESS_FIELD: Final = "spec.loadBalancerIP"
 POOL_FIELD: Final = "metadata.annotations[service.cilia.io/pool]"

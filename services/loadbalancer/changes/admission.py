@@ -8,10 +8,10 @@ from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.service_objects import AnySpec, ServiceSpec, SliceSpec
 from cilia.contracts.services import MOST_BACKENDS
 from cilia.pace import Steps
+from cilia.spans import family_of
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.errors import NoRoom
 from services.loadbalancer.state.catalog import Catalog, key_of, service_of
-from services.loadbalancer.state.spans import family_of
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.demand import MAPS, NO_DEMAND, Demand, demand_of, exchange
 from services.loadbalancer.tables.members import members_of

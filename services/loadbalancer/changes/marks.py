@@ -7,11 +7,11 @@ from cilia.contracts.loadbalancer import MarkBackend, ReportHealth
 from cilia.contracts.policies import ChangeAction, PolicyChange
 from cilia.contracts.services import BackendKey, BackendState
 from cilia.pace import Steps
+from cilia.spans import address_at, family_of, number_of
 from services.loadbalancer.changes.plan import Plan
 from services.loadbalancer.errors import BadObject, Missing
 from services.loadbalancer.state.catalog import key_of
 from services.loadbalancer.state.records import Mark, OwnKeys
-from services.loadbalancer.state.spans import address_at, family_of, number_of
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.members import SEVERITY
 from services.loadbalancer.tables.roster import UNMARKED

@@ -9,9 +9,9 @@ from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec, Slic
 from cilia.contracts.services import Affinity
 from cilia.label_filter import read_label_filter
 from cilia.pace import Steps
+from cilia.spans import family_of
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.state.catalog import key_of, service_of
-from services.loadbalancer.state.spans import family_of
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.derivation import FROZEN
 from services.loadbalancer.tables.members import target_of

@@ -5,9 +5,9 @@ from typing import NamedTuple
 
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec, SliceSpec
+from cilia.spans import Span, number_of
 from services.loadbalancer.state.index import Index, assign
 from services.loadbalancer.state.records import Allocation, Claim, Mark
-from services.loadbalancer.state.spans import Span, number_of
 
 
 def service_of(spec: ServiceSpec | SliceSpec) -> str:

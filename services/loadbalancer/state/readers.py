@@ -6,9 +6,9 @@ from msgspec.json import decode
 
 from cilia.contracts.service_objects import PoolSpec, ServiceObject
 from cilia.contracts.tables import Endpoint, Pool
+from cilia.spans import Span, number_of
 from services.loadbalancer.state.catalog import BalancerPool
 from services.loadbalancer.state.records import Allocation
-from services.loadbalancer.state.spans import Span, number_of
 
 
 class PodPool(NamedTuple):

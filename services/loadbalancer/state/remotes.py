@@ -9,8 +9,8 @@ from msgspec.json import decode
 
 from cilia.contracts.mesh import SharedBackend, Standing
 from cilia.contracts.names import is_label, is_subdomain
+from cilia.spans import address_at, number_of
 from services.loadbalancer.state.index import Index
-from services.loadbalancer.state.spans import address_at, number_of
 
 LONGEST_NAME: Final = 253
 

@@ -12,8 +12,8 @@ import msgspec
 
 from cilia.contracts.services import ZONE_LABEL
 from cilia.contracts.tables import Node
+from cilia.spans import Span, number_of
 from services.loadbalancer.state.index import Index, assign
-from services.loadbalancer.state.spans import Span, number_of
 
 HASHES: Final = 1 << 56
 RING: Final = Span(HASHES, 2 * HASHES - 1)

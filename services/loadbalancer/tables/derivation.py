@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.services import Backend, BackendKey, Service, ServiceType
 from cilia.pace import Steps
+from cilia.spans import Span
 from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
 from services.loadbalancer.state.index import Index, assign
 from services.loadbalancer.state.pods import Pod, Pods
 from services.loadbalancer.state.remotes import Remotes
-from services.loadbalancer.state.spans import Span
 from services.loadbalancer.state.topology import Topology
 from services.loadbalancer.tables.demand import NO_DEMAND, Demand, demand_of, exchange
 from services.loadbalancer.tables.members import Member, members_of, pod_members, remote_members

@@ -12,8 +12,8 @@ from cilia.contracts.protocols import protocol_name
 from cilia.contracts.service_objects import ListedBackend, ServiceSpec, SliceSpec
 from cilia.contracts.services import BackendState, Service, ServicePort
 from cilia.contracts.tables import Endpoint
+from cilia.spans import family_of
 from services.loadbalancer.state.pods import Pod, Pods
-from services.loadbalancer.state.spans import family_of
 
 SEVERITY: Final = (
     BackendState.ACTIVE,

@@ -12,8 +12,8 @@ from typing import TypeAlias
 
 from cilia.contracts.mesh_service import Counts
 from cilia.pace import Steps
+from cilia.spans import Span
 from services.mesh.imports.bounds import Bounds, shown
-from services.mesh.imports.networks import Span
 from services.mesh.imports.node_addresses import NodeAddresses
 from services.mesh.imports.quota import Quota, weight
 from services.mesh.imports.rows import Candidate, Kind, Refusal, kind_of, read_row, without_addresses

@@ -8,7 +8,8 @@ from typing import Final
 import msgspec
 
 from cilia.contracts.mesh import Membership
-from services.mesh.imports.networks import Networks, Span
+from cilia.spans import Span
+from services.mesh.imports.networks import Networks
 
 ADVICE: Final = "if that is meant, connect it again"
 MOST_SHOWN: Final = 120

@@ -1,48 +1,29 @@
 """Addresses and networks of remote clusters as numbers: a million rows are held against them."""
 
-import socket
 from bisect import bisect_right
 from collections.abc import Iterable
-from ipaddress import ip_network
-from typing import Final, NamedTuple
+from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
+from typing import Final
 
-_IPV6: Final = 1 << 128
-"""Bit of all numbers of that family."""
-_MAPPED: Final = range(_IPV6 | 0xFFFF << 32, _IPV6 | 1 << 48)
+from cilia.spans import IPV6, Span
+
+_MAPPED: Final = Span.of("::ffff:0:0/96")
 """IPv4 addresses in the guise of IPv6."""
 
 
-class Span(NamedTuple):
-    """Addresses from ``first`` to ``last``, both included."""
-
-    first: int
-    last: int
-
-    @classmethod
-    def of(cls, network: str) -> "Span":
-        """Read a network such as ``10.0.0.0/24``.
-
-        Raises:
-            ValueError: It is none.
-        """
-        found = ip_network(network)
-        first = int(found.network_address) | (_IPV6 if found.version == 6 else 0)
-        return cls(first, first + found.num_addresses - 1)
-
-
-def number_of(address: str) -> int:
-    """Return the number of an address of either family.
+def canonical_number_of(address: str) -> int:
+    """Return the number of a remote cluster's address, which it may spell in one way only.
 
     Raises:
         ValueError: It is no address, or not in the one form that each has.
     """
-    family, mark = (socket.AF_INET6, _IPV6) if ":" in address else (socket.AF_INET, 0)
+    family, base = (AF_INET6, IPV6) if ":" in address else (AF_INET, 0)
     try:
-        packed = socket.inet_pton(family, address)
+        packed = inet_pton(family, address)
     except OSError:
         raise ValueError("is no address") from None
-    number = int.from_bytes(packed) | mark
-    if number in _MAPPED or socket.inet_ntop(family, packed) != address:
+    number = base + int.from_bytes(packed)
+    if _MAPPED.has(number) or inet_ntop(family, packed) != address:
         raise ValueError("is not the usual form of its address")
     return number
 

@@ -24,7 +24,7 @@ from services.mesh.imports.dial import Dialler
 from services.mesh.imports.follower import Dial
 from services.mesh.imports.importer import Commons, Importer
 from services.mesh.imports.metrics import Counters, measure_imports
-from services.mesh.imports.networks import number_of
+from services.mesh.imports.networks import canonical_number_of
 from services.mesh.imports.node_addresses import NodeAddresses
 from services.mesh.imports.store import Store
 from services.mesh.removal import imported_prefixes, remove_remote
@@ -162,4 +162,4 @@ def _addresses(nodes: Iterable[Node]) -> Iterator[int]:
     for node in nodes:
         for address in filter(None, (node.ipv4, node.ipv6, *node.addresses)):
             with suppress(ValueError):  # no remote cluster's row has one such
-                yield number_of(str(ip_address(address)) if ":" in address else address)
+                yield canonical_number_of(str(ip_address(address)) if ":" in address else address)

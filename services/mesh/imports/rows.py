@@ -18,8 +18,9 @@ from cilia.contracts.labels import CLUSTER, DEFAULT_SOURCE, NAMED_PORT, Label, c
 from cilia.contracts.mesh import SharedBackend, remote_node
 from cilia.contracts.names import is_label, is_subdomain
 from cilia.contracts.tables import Endpoint, Node
+from cilia.spans import Span
 from services.mesh.imports.bounds import ADVICE, Bounds, shown
-from services.mesh.imports.networks import Span, number_of
+from services.mesh.imports.networks import canonical_number_of
 
 MOST_VALUE_BYTES: Final = 32_768
 MOST_ADDRESSES: Final = 16
@@ -113,9 +114,9 @@ def without_addresses(node: Candidate, contested: Callable[[int], bool]) -> Cand
     """
     row = _NODE.decode(node.value)
     for field, address in (("ipv4", row.ipv4), ("ipv6", row.ipv6)):
-        if address and contested(number_of(address)):
+        if address and contested(canonical_number_of(address)):
             return Refusal(f"{field} {address!r} is the address of a node of another cluster")
-    row = replace(row, addresses=tuple(each for each in row.addresses if not contested(number_of(each))))
+    row = replace(row, addresses=tuple(each for each in row.addresses if not contested(canonical_number_of(each))))
     addresses = tuple(each for each in node.addresses if not contested(each))
     return replace(node, value=msgspec.json.encode(row), addresses=addresses)
 
@@ -223,7 +224,7 @@ def _require(holds: object, field: str, value: object, reason: str) -> None:
 
 def _number(field: str, address: str) -> int:
     try:
-        return number_of(address)
+        return canonical_number_of(address)
     except ValueError as error:
         raise _Bad(field, address, shown(error)) from None
 

@@ -6,10 +6,10 @@ import pytest
 
 from cilia.contracts.tables import Pool
 from cilia.errors import BadConfig
+from cilia.spans import Span, family_of
 from services.loadbalancer.allocation import ports
 from services.loadbalancer.config import Config
 from services.loadbalancer.errors import BadObject, NoRoom
-from services.loadbalancer.state.spans import Span, family_of
 from tests.unit.loadbalancer.world import KEYS, World, balancer, pool, service
 
 

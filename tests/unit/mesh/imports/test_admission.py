@@ -9,7 +9,7 @@ from cilia.contracts.tables import Node
 from services.mesh.config import Config
 from services.mesh.imports.admission import Admission, Rows
 from services.mesh.imports.bounds import Bounds
-from services.mesh.imports.networks import number_of
+from services.mesh.imports.networks import canonical_number_of
 from services.mesh.imports.node_addresses import NodeAddresses
 from services.mesh.imports.quota import Quota
 from tests.unit.mesh.imports.exports import ROUTING, SMALL, backend, endpoint, gone, identity, keys_of, membership, node
@@ -66,7 +66,7 @@ def test_our_node_takes_its_address_also_when_it_comes_later() -> None:
     """Trap S23: no local row is overridden."""
     mesh, rows = Mesh(), (*SMALL, backend("192.168.2.1"))
     take(mesh.b, *rows)
-    mesh.addresses.set_ours({number_of("192.168.2.1")})
+    mesh.addresses.set_ours({canonical_number_of("192.168.2.1")})
     assert take(mesh.b) == dict(map(gone, (node(), endpoint(), backend("192.168.2.1"))))
     mesh.addresses.set_ours(set())
     take(mesh.b)
@@ -86,7 +86,7 @@ def test_of_two_remotes_the_first_keeps_an_address_through_its_changes() -> None
 
 def test_a_further_address_that_is_contested_costs_a_node_only_that() -> None:
     mesh = Mesh()
-    mesh.addresses.set_ours({number_of("192.168.122.1")})
+    mesh.addresses.set_ours({canonical_number_of("192.168.122.1")})
     take(mesh.b, node(addresses=("192.168.122.1", "192.168.7.1")), backend("192.168.122.1"))
     assert msgspec.json.decode(mesh.b.admitted["nodes/n1"].value, type=Node).addresses == ("192.168.7.1",)
     assert mesh.b.refused.keys() == keys_of(backend("192.168.122.1"))

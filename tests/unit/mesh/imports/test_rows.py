@@ -12,8 +12,9 @@ from cilia.contracts.identities import Numbering
 from cilia.contracts.labels import CLUSTER
 from cilia.contracts.mesh import SharedBackend
 from cilia.contracts.tables import Endpoint, Node
+from cilia.spans import Span
 from services.mesh.imports.bounds import Bounds
-from services.mesh.imports.networks import Networks, Span, number_of
+from services.mesh.imports.networks import Networks, canonical_number_of
 from services.mesh.imports.rows import Candidate, Refusal, as_exported, read_row, unknown_pod
 from tests.unit.mesh.imports.exports import BOUNDS, FIRST, SMALL, Row, backend, endpoint, identity, membership, node
 
@@ -138,7 +139,7 @@ def test_networks_hold_and_overlap_by_family() -> None:
     assert networks.holds(*Span.of("10.200.0.0/16"))
     assert not networks.holds(*Span.of("10.0.0.0/7"))
     assert networks.overlaps(*Span.of("8.0.0.0/6"))
-    assert not networks.overlaps(number_of("11.0.0.0"), number_of("255.255.255.255"))
+    assert not networks.overlaps(canonical_number_of("11.0.0.0"), canonical_number_of("255.255.255.255"))
 
 
 def test_only_blocks_that_our_nodes_have_are_taken_from_a_remote() -> None:
