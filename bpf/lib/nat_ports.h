@@ -128,8 +128,8 @@ __noinline int try_port(struct __sk_buff *ctx, __u32 number)
 	return take_port(ctx, room);
 }
 
-/* Compare the mapping that has a random port with the one that has idled longest so far. One of the
- * same pod goes first. */
+/* Compare a mapping of the sample with the one that has idled longest so far. One of the same pod
+ * goes first. The sample is spread evenly from the random start, so that of few ports it is all. */
 __noinline int compare_port(__u32 number)
 {
 	struct nat_scratch *room = nat_scratch();
@@ -138,9 +138,8 @@ __noinline int compare_port(__u32 number)
 
 	if (!room || !room->ports)
 		return false;
-	room->start = bpf_get_prandom_u32();
 	room->other = room->reply;
-	room->other.local_port = port_at(room, number);
+	room->other.local_port = port_at(room, number * (room->ports / NAT_SAMPLES ?: 1));
 	spare = spare_ticks(room);
 	if (spare < 0)
 		return false;

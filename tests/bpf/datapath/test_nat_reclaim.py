@@ -128,6 +128,17 @@ def test_a_pod_s_own_idle_port_goes_before_another_s(here: Node) -> None:
     assert send(here, udp(B, W, 9), B) == taken[2]
 
 
+def test_of_no_more_ports_than_a_sample_has_the_idle_one_is_never_missed() -> None:
+    ports = range(1, 33)
+    with router(nat_quota=0) as here:
+        renewed(here)
+        here.set_ports(FIRST, FIRST + len(ports) - 1)
+        taken = {port: send(here, udp(A, W, port, 4433)) for port in ports}
+        for port in ports:
+            idle(here, HOUR, has_port(port))
+            assert send(here, udp(A, W, 100 + port, 4433)) == taken[port]
+
+
 def has_port(port: int) -> Callable[[Any], bool]:
     return lambda key: port in key.port
 
