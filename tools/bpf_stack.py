@@ -1,16 +1,17 @@
 """Lint of the programs' stack, as the oldest kernel counts it, which no newer one would tell.
 
-A chain of calls may have 512 bytes in all. Linux 6.1 rounds each function's frame up to 32 bytes
-(``check_max_stack_depth`` in kernel/bpf/verifier.c), later kernels to 16 where they compile, so
-what loads here may not load there. ``python -m tools.bpf_stack`` prints each program's deepest
-chain, and exits 1 if one is too deep. It reads machine code, and so also counts what the verifier
-would prune; ``make kernels`` has the last word.
+A chain of calls may have 512 bytes and 8 frames in all. Linux 6.1 rounds each function's frame up
+to 32 bytes (``check_max_stack_depth`` in kernel/bpf/verifier.c), later kernels to 16 where they
+compile, and the latest allow more frames, so what loads here may not load there. ``python -m
+tools.bpf_stack`` prints each program's deepest chain, and exits 1 if one is too deep or too long.
+It reads machine code, and so also counts what the verifier would prune; ``make kernels`` has the
+last word.
 """
 
 import re
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -19,6 +20,7 @@ from cilia.datapath.objects import OBJECTS
 
 LIMIT: Final = 512
 ALIGNMENT: Final = 32
+FRAMES: Final = 8
 SUBPROGRAMS: Final = ".text"
 """Section of the functions that are no programs."""
 INSTRUCTION_BYTES: Final = 8
@@ -52,13 +54,13 @@ def depth(chain: Chain) -> int:
     return sum(-(-max(each.stack_bytes, 1) // ALIGNMENT) * ALIGNMENT for each in chain)
 
 
-def deepest_chains(file: Path) -> list[Chain]:
-    """Return the deepest chain of calls of each program of an object."""
+def deepest_chains(file: Path, by: Callable[[Chain], int] = depth) -> list[Chain]:
+    """Return the deepest chain of calls of each program of an object, in bytes or ``by`` else."""
     listing = subprocess.run(["llvm-objdump", "-dr", str(file)], capture_output=True, text=True, check=True).stdout
     functions = _functions(listing)
 
     def deepest(function: Function) -> Chain:
-        return (function, *max((deepest(functions[callee]) for callee in function.callees), key=depth, default=()))
+        return (function, *max((deepest(functions[callee]) for callee in function.callees), key=by, default=()))
 
     return [deepest(function) for (section, _), function in functions.items() if section != SUBPROGRAMS]
 
@@ -94,11 +96,15 @@ def _bodies(listing: str) -> Iterator[tuple[Place, str, str]]:
 
 
 def main() -> int:
-    chains = [chain for file in sorted(OBJECTS.glob("*.o")) for chain in deepest_chains(file)]
+    files = sorted(OBJECTS.glob("*.o"))
+    chains = [chain for file in files for chain in deepest_chains(file)]
     for chain in chains:
         calls = " > ".join(f"{each.name} {each.stack_bytes}" for each in chain)
         print(f"{depth(chain):3} of {LIMIT} bytes{', too deep for Linux 6.1' * (depth(chain) > LIMIT)}: {calls}")
-    return int(any(depth(chain) > LIMIT for chain in chains))
+    long = [chain for file in files for chain in deepest_chains(file, len) if len(chain) > FRAMES]
+    for chain in long:
+        print(f"{len(chain)} of {FRAMES} frames, too many for Linux 6.1: {' > '.join(each.name for each in chain)}")
+    return int(bool(long) or any(depth(chain) > LIMIT for chain in chains))
 
 
 if __name__ == "__main__":

@@ -40,3 +40,18 @@ def test_a_chain_beyond_the_limit_fails(
     monkeypatch.setattr(bpf_stack, "OBJECTS", compiled(tmp_path, frame_bytes).parent)
     assert bpf_stack.main() == status
     assert ("too deep" in capsys.readouterr().out) == bool(status)
+
+
+@pytest.mark.parametrize(("frames", "status"), [(8, 0), (9, 1)])
+def test_a_chain_of_too_many_frames_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], frames: int, status: int
+) -> None:
+    calls = [f"__attribute__((noinline)) int f{n}(void) {{ return f{n - 1}() + 1; }}" for n in range(1, frames)]
+    calls[-1] = '__attribute__((section("tc"))) ' + calls[-1]
+    (tmp_path / "long.c").write_text(
+        "\n".join(["volatile int v; __attribute__((noinline)) int f0(void) { return v; }", *calls])
+    )
+    compile_bpf(tmp_path / "long.c", tmp_path / "long.o")
+    monkeypatch.setattr(bpf_stack, "OBJECTS", tmp_path)
+    assert bpf_stack.main() == status
+    assert ("too many" in capsys.readouterr().out) == bool(status)
