@@ -1,6 +1,6 @@
 """Cost of the programs under traffic, by kernel.bpf_stats, beside the minimal program.
 
-The minimal program is put in front of ours at the same pods' links, and finds the flows that ours
+The minimal program is put in front of ours at the same pods' links, and learns the flows that ours
 have entered; what it doesn't know goes on to ours.
 """
 
@@ -76,7 +76,7 @@ def measure_live(ours: Ours, generator: Generator, minimal: Program, turns: Turn
 def minimal_program(ours: Ours) -> Iterator[Program]:
     """Load the minimal program over the flows of the client's node, for the block."""
     with ExitStack() as stack:
-        sizes = dict.fromkeys((maps.CT4.name, maps.CT6.name), FLOW_ENTRIES)
+        sizes = dict.fromkeys((maps.CT4.name, maps.CT6.name, "minimal_flows"), FLOW_ENTRIES)
         loading = LoadOptions(max_entries=sizes, pin_directory=ours.cluster.layout.pins / NODE)
         yield stack.enter_context(load(stack.enter_context(compiled("minimal")), loading)).program("minimal")
 

@@ -104,6 +104,7 @@ def subjects(here: Node, limited: Node, empty: Program, minimal: LoadedObject) -
     with minimal.map(maps.CT4) as flows:
         flows.update(*here.flow())
     floor = minimal.program("minimal")
+    floor.test_run(forward)  # it learns the flow
     limited.run("from_pod", denied, "lxc1", 2 * LIMITS["event_burst"])
     return {
         "empty": lambda: empty.test_run(forward, repeat=REPEAT).duration_ns,
@@ -122,6 +123,7 @@ def among_many(here: Node) -> dict[str, Callable[[], float]]:
     """Make FLOWS flows, and return what is measured among them in random order."""
     packet = tcp(A, B, CLIENT_PORT, PORTS[0])
     here.run("first_from_pod", tcp(A, B, CLIENT_PORT, PORTS[0], SYN), "lxc1", FLOWS)
+    here.run("random_minimal", packet, "lxc1", 10 * FLOWS)  # it learns them
     return {
         "minimal_cold": runs(here, "random_minimal", "lxc1", packet, COLD_REPEAT),
         "forward_cold": runs(here, "random_from_pod", "lxc1", packet, COLD_REPEAT),

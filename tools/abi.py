@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from cilia.abi.kinds import HEADER
 from tools.abi_render import render_defaults, render_enums, render_maps, render_offsets, render_structs
 from tools.btf import ObjectBtf
 from tools.build import ROOT, compile_bpf
@@ -52,9 +53,13 @@ def render(btf: ObjectBtf) -> dict[str, str]:
         "structs.py": render_structs(btf.structs()),
         "maps.py": render_maps(btf.maps()),
         "offsets.py": render_offsets(btf.structs()),
-        "defaults.py": render_defaults(one for one in btf.variables() if not one.name.startswith(ANCHOR)),
+        "defaults.py": render_defaults(one for one in btf.variables() if _is_configuration(one.name)),
     }
     return {name: _formatted(source) for name, source in sources.items()}
+
+
+def _is_configuration(variable: str) -> bool:
+    return not variable.startswith(ANCHOR) and not variable.endswith(HEADER)
 
 
 def _formatted(source: str) -> str:

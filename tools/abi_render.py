@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Iterable
 
-from cilia.abi.kinds import MapKind
+from cilia.abi.kinds import INDEX, MapKind
 from cilia.datapath.errors import UnsupportedType
 from cilia.datapath.layout import Array, Enum, Integer, Struct, Type
 from tools.abi_layout import (
@@ -137,7 +137,8 @@ def _dependencies_first(structs: Iterable[Struct]) -> list[Struct]:
 def render_maps(maps: Iterable[MapDefinition]) -> str:
     """Give the source of maps.py."""
     lines = []
-    for one in sorted(maps, key=lambda one: one.name):
+    named = {one.name: one for one in maps}
+    for _, one in sorted(named.items()):
         constant = one.name.removeprefix("cilia_").upper()
         if one.key is None or one.value is None:
             lines.append(f'{constant}: Final = RingLayout("{one.name}", {one.max_entries})')
@@ -145,6 +146,8 @@ def render_maps(maps: Iterable[MapDefinition]) -> str:
         flags = f", {one.flags:#x}" if one.flags else ""
         key, value = _codec(one.key), _codec(one.value)
         kind = MapKind(one.kind).name
+        if one.name + INDEX in named and isinstance(one.value, Struct):
+            kind, (key, value) = MapKind.TABLE.name, (_codec(member.type) for member in one.value.members)
         lines.append(
             f'{constant}: Final = MapLayout("{one.name}", MapKind.{kind}, {key}, {value}, {one.max_entries}{flags})'
         )

@@ -76,7 +76,8 @@ def build_extension(root: Path = ROOT, *, force: bool = False) -> list[Path]:
     native = root / NATIVE
     sources = sorted(native.glob("*.c"))
     target = root / "cilia/datapath/_libbpf.abi3.so"
-    if not force and not is_stale(target, [*sources, *native.glob("*.h"), *native.glob("*.cdef")]):
+    headers = [*native.glob("*.h"), *native.glob("*.cdef"), *root.glob("bpf/maps/table.h")]
+    if not force and not is_stale(target, [*sources, *headers]):
         return []
     ffi = FFI()
     for declarations in ("libbpf.cdef", "cilia.cdef"):

@@ -127,7 +127,9 @@ def _floors(replay: Replay, here: Node, stack: ExitStack) -> Subjects:
     with minimal.map(maps.CT4) as flows:
         flows.update_many(here.flows.items())
     frame, nothing = _segment(CLIENT, SERVER), empty.program("empty")
+    floor = minimal.program("minimal")
+    floor.test_run(frame)  # it learns the flow
     return {
-        "minimal": lambda: _checked(replay.run(minimal.program("minimal"), frame), (CLIENT, SERVER)),
+        "minimal": lambda: _checked(replay.run(floor, frame), (CLIENT, SERVER)),
         "replay": lambda: replay.run(nothing, frame).duration_ns - nothing.test_run(frame, repeat=REPEAT).duration_ns,
     }

@@ -17,7 +17,7 @@ from bench.services.population import PORT, Numbered, numbered
 from bench.services.scale import fill
 from bench.traffic import Generator, Way, compiled_generator
 from cilia.abi import maps
-from cilia.datapath.maps import Map
+from cilia.datapath.table import Table
 from laboratory.balancing.manifests import NAMESPACE
 from laboratory.cluster import LocalCluster
 from laboratory.layout import Layout, netns_path
@@ -79,6 +79,6 @@ def _check_hooks(cluster: LocalCluster, generator: Generator, ways: Mapping[str,
     """Assert that a link meets a frontend's address unless sockets are balanced."""
     for name, node in NODES.items():
         generator.run("rr", ways[name], SECONDS, shares_cpu=True)
-        with Map.open_pinned(cluster.layout.pins / node, maps.CT4) as flows:
+        with Table.open_pinned(cluster.layout.pins / node, maps.CT4) as flows:
             keys = bytes(flows.dump()[0])
         assert (inet_aton(ways[name].address) in keys) == (name == "tc"), f"{name} is balanced elsewhere"

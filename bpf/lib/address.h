@@ -26,6 +26,18 @@ static __always_inline __be32 ipv4_of(const struct address *address)
 	return word_of(address, 3);
 }
 
+static __always_inline void copy_address(struct address *to, const struct address *from)
+{
+	for (int i = 0; i < 2; i++)
+		((__u64 *)to->byte)[i] = ((const __u64 *)from->byte)[i];
+}
+
+static __always_inline void copy_mac(__u8 *to, const __u8 *from)
+{
+	*(__u32 *)to = *(const __u32 *)from;
+	*(__u16 *)(to + 4) = *(const __u16 *)(from + 4);
+}
+
 static __always_inline void map_ipv4(struct address *mapped, __be32 ipv4)
 {
 	__be32 *word = words_of(mapped);

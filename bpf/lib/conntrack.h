@@ -14,15 +14,11 @@
 #include "lib/clock.h"
 #include "lib/config.h"
 #include "lib/icmp.h"
+#include "lib/likely.h"
 #include "lib/packet.h"
 #include "lib/policy.h"
+#include "lib/table/store.h"
 #include "maps/conntrack.h"
-
-/* Key of a flow of either family. */
-union ct_key {
-	struct ct4_key ipv4;
-	struct ct6_key ipv6;
-} __attribute__((aligned(8)));
 
 /* Side of a flow. Written as a choice of two, since the verifier knows no bounds of an index that
  * the compiler has computed. */
@@ -36,30 +32,39 @@ static __always_inline __u32 identity_of(const struct ct_entry *entry, __u32 sid
 	return side ? entry->identity[1] : entry->identity[0];
 }
 
-/* Number by which the ends of an IPv4 flow are ordered. */
-static __always_inline __u64 ct4_order(__be32 address, __be16 port)
+/* Keys are written by whole words, as they are read: the processor waits for a word that it has to
+ * put together of stores. */
+_Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "words of keys");
+
+static __always_inline __u64 ports_word(__be16 low, __be16 high, __u8 protocol)
 {
-	return (__u64)bpf_ntohl(address) << 16 | bpf_ntohs(port);
+	return (__u64)protocol << 32 | (__u32)high << 16 | low;
+}
+
+static __always_inline __u8 protocol_of(__u32 family, const union ct_key *key)
+{
+	return family == 6 ? key->ipv6.protocol : key->ipv4.protocol;
+}
+
+static __always_inline __be16 port_of(__u32 family, const union ct_key *key, __u32 side)
+{
+	return key->word[key_words(family) - 1] >> 16 * (side & 1);
 }
 
 /* Make the key of the flow between two ends; returns the side that the source is. */
-static __always_inline __u32 ct4_key_between(struct ct4_key *key, __be32 source, __be32 destination,
+static __always_inline __u32 ct4_key_between(union ct_key *key, __be32 source, __be32 destination,
 					     __be16 source_port, __be16 destination_port,
 					     __u8 protocol)
 {
-	key->protocol = protocol;
-	key->pad[0] = key->pad[1] = key->pad[2] = 0;
-	if (ct4_order(source, source_port) <= ct4_order(destination, destination_port)) {
-		key->address[0] = source;
-		key->address[1] = destination;
-		key->port[0] = source_port;
-		key->port[1] = destination_port;
+	if (unlikely(source == destination) ? bpf_ntohs(source_port) <= bpf_ntohs(destination_port)
+					    : bpf_ntohl(source) < bpf_ntohl(destination)) {
+		key->word[0] = (__u64)destination << 32 | source;
+		key->word[1] = ports_word(source_port, destination_port, protocol);
+		barrier(); /* one branch, rather than a choice for each field */
 		return 0;
 	}
-	key->address[0] = destination;
-	key->address[1] = source;
-	key->port[0] = destination_port;
-	key->port[1] = source_port;
+	key->word[0] = (__u64)source << 32 | destination;
+	key->word[1] = ports_word(destination_port, source_port, protocol);
 	return 1;
 }
 
@@ -85,7 +90,7 @@ static __always_inline __be16 destination_port_of(const struct packet *packet)
 							      : packet->destination_port;
 }
 
-static __always_inline __u32 ct4_key_of(const struct packet *packet, struct ct4_key *key)
+static __always_inline __u32 ct4_key_of(const struct packet *packet, union ct_key *key)
 {
 	return ct4_key_between(key, ipv4_of(&packet->source), ipv4_of(&packet->destination),
 			       source_port_of(packet), destination_port_of(packet),
@@ -113,27 +118,23 @@ static __always_inline bool is_source_lower(const struct address *source,
 	return bpf_ntohs(source_port) <= bpf_ntohs(destination_port);
 }
 
-static __always_inline __u32 ct6_key_between(struct ct6_key *key, const struct address *source,
+static __always_inline __u32 ct6_key_between(union ct_key *key, const struct address *source,
 					     const struct address *destination, __be16 source_port,
 					     __be16 destination_port, __u8 protocol)
 {
-	key->protocol = protocol;
-	key->pad[0] = key->pad[1] = key->pad[2] = 0;
 	if (is_source_lower(source, destination, source_port, destination_port)) {
-		key->address[0] = *source;
-		key->address[1] = *destination;
-		key->port[0] = source_port;
-		key->port[1] = destination_port;
+		copy_address(&key->ipv6.address[0], source);
+		copy_address(&key->ipv6.address[1], destination);
+		key->word[4] = ports_word(source_port, destination_port, protocol);
 		return 0;
 	}
-	key->address[0] = *destination;
-	key->address[1] = *source;
-	key->port[0] = destination_port;
-	key->port[1] = source_port;
+	copy_address(&key->ipv6.address[0], destination);
+	copy_address(&key->ipv6.address[1], source);
+	key->word[4] = ports_word(destination_port, source_port, protocol);
 	return 1;
 }
 
-static __always_inline __u32 ct6_key_of(const struct packet *packet, struct ct6_key *key)
+static __always_inline __u32 ct6_key_of(const struct packet *packet, union ct_key *key)
 {
 	return ct6_key_between(key, &packet->source, &packet->destination, source_port_of(packet),
 			       destination_port_of(packet), packet->protocol);
@@ -142,8 +143,7 @@ static __always_inline __u32 ct6_key_of(const struct packet *packet, struct ct6_
 /* Make the key of a packet's flow; returns the side that sent it. */
 static __always_inline __u32 ct_key_of(const struct packet *packet, union ct_key *key)
 {
-	return packet->family == 6 ? ct6_key_of(packet, &key->ipv6)
-				   : ct4_key_of(packet, &key->ipv4);
+	return packet->family == 6 ? ct6_key_of(packet, key) : ct4_key_of(packet, key);
 }
 
 /* Odd numbers that spread bits; from the golden ratio and XXH64. */
@@ -151,12 +151,11 @@ static __always_inline __u32 ct_key_of(const struct packet *packet, union ct_key
 #define TAG_PRIME_2 0xc2b2ae3d27d4eb4fULL
 #define TAG_PRIME_3 0x165667b19e3779f9ULL
 
-/* Tag by which a flow's entry is known to be that of a key. The kernel gives an entry that was
- * removed to another key at once (kernel/bpf/hashtab.c), while a program that was interrupted
- * between lookup and use still reads it. */
+/* Tag by which a flow's entry is known to be that of a key. The slot of one that was removed may
+ * be another key's while a program that was interrupted between lookup and use still reads it. */
 static __always_inline __u32 tag_of(__u32 family, const union ct_key *key)
 {
-	const __u64 *word = (const __u64 *)key;
+	const __u64 *word = key->word;
 
 	if (family == 6)
 		return (word[0] ^ word[2] ^ word[1] * TAG_PRIME_1 ^ word[3] * TAG_PRIME_2 ^
@@ -165,34 +164,20 @@ static __always_inline __u32 tag_of(__u32 family, const union ct_key *key)
 	return (word[0] * TAG_PRIME_1 ^ word[1] * TAG_PRIME_2) >> 32;
 }
 
-/* Look a flow up. The barrier keeps the compiler from making one call with either map of the two:
- * it couldn't be inlined, and cost 22 ns more. */
 static __always_inline struct ct_entry *lookup_flow(const struct packet *packet,
 						    const union ct_key *key)
 {
-	struct ct_entry *entry;
+	__u32 slot = find_slot(packet->family, key);
 
-	if (packet->family == 6) {
-		entry = bpf_map_lookup_elem(&cilia_ct6, &key->ipv6);
-		barrier_var(entry);
-		return entry;
-	}
-	return bpf_map_lookup_elem(&cilia_ct4, &key->ipv4);
+	return packet->family == 6 ? entry_at(6, slot) : entry_at(4, slot);
 }
 
-static __always_inline int update_flow(const struct packet *packet, const union ct_key *key,
-				       const struct ct_entry *entry, __u64 flags)
+/* Put an entry in the place of a flow's; returns 0 or a negative errno. Both are there for a
+ * moment, so in a full table another flow makes room. */
+static __always_inline int replace_flow(const struct packet *packet, const union ct_key *key,
+					const struct ct_entry *entry)
 {
-	if (packet->family == 6)
-		return bpf_map_update_elem(&cilia_ct6, &key->ipv6, entry, flags);
-	return bpf_map_update_elem(&cilia_ct4, &key->ipv4, entry, flags);
-}
-
-static __always_inline int remove_flow(const struct packet *packet, const union ct_key *key)
-{
-	if (packet->family == 6)
-		return bpf_map_delete_elem(&cilia_ct6, &key->ipv6);
-	return bpf_map_delete_elem(&cilia_ct4, &key->ipv4);
+	return store_entry(packet->family, key, entry, STORE_REPLACES | STORE_EVICTS);
 }
 
 static __always_inline __u32 owner_changes(__u32 bucket)
@@ -265,9 +250,14 @@ static __always_inline bool is_closed(const struct ct_entry *entry)
 	return entry->state & CT_RESET || (entry->state & CT_ENDED) == CT_ENDED;
 }
 
+static __always_inline bool opens(__u8 tcp_flags)
+{
+	return (tcp_flags & (TCP_SYN | TCP_ACK | TCP_FIN | TCP_RST)) == TCP_SYN;
+}
+
 static __always_inline bool is_syn(const struct packet *packet)
 {
-	return (packet->tcp_flags & (TCP_SYN | TCP_ACK | TCP_FIN | TCP_RST)) == TCP_SYN;
+	return opens(packet->tcp_flags);
 }
 
 /* Tell whether a packet begins a new connection in place of the known one: where that has been
@@ -287,7 +277,9 @@ static __always_inline bool is_reopening(const struct ct_entry *entry, const str
 
 static __always_inline bool is_trace_due(const struct ct_side *side, __u32 now)
 {
-	return trace_ticks && now - side->traced >= trace_ticks;
+	__u32 ticks = trace_ticks;
+
+	return ticks && now - side->traced >= ticks;
 }
 
 /* Add a packet to what a side has sent; returns the TCP flags that it shows for the first time.
@@ -300,11 +292,11 @@ static __always_inline __u8 ct_add(struct ct_entry *entry, struct ct_side *side,
 
 	side->packets++;
 	side->bytes += bytes;
-	if (fresh)
+	if (unlikely(fresh))
 		side->tcp_flags |= tcp_flags;
 	if (tcp_flags & TCP_ACK)
 		side->acknowledged = bpf_ntohl(acknowledged);
-	if (entry->last_seen != now)
+	if (unlikely(entry->last_seen != now))
 		entry->last_seen = now;
 	return fresh;
 }

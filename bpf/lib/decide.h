@@ -264,11 +264,8 @@ static __always_inline int enter_flow(const struct packet *packet, const union c
 
 	if (verdict)
 		return verdict;
-	error = update_flow(packet, key, entry, BPF_NOEXIST);
-	if (!error)
-		return 0;
-	discharge_flow(packet, entry);
-	return error == -EEXIST ? 0 : -DROP_CT_CREATE;
+	error = enter_charged(packet, key, entry);
+	return !error || error == -EEXIST ? 0 : -DROP_CT_CREATE;
 }
 
 /* Let a flow pass from now on. Returns 0 or a verdict. */
@@ -289,7 +286,7 @@ static __always_inline int admit_flow(struct __sk_buff *ctx, const struct packet
 	side->traced = entry->last_seen; /* its verdict is reported */
 	if (!is_charged)
 		return enter_flow(packet, key, decision, entry);
-	return update_flow(packet, key, entry, BPF_ANY) ? -DROP_CT_CREATE : 0;
+	return replace_flow(packet, key, entry) ? -DROP_CT_CREATE : 0;
 }
 
 /* Deny a known flow from now on. If that finds no room, the former entry stays, which isn't current
@@ -303,7 +300,7 @@ static __always_inline int deny_flow(const struct packet *packet, const union ct
 	entry->direction = decision->findings.direction;
 	entry->cookie = decision->findings.cookie;
 	entry->last_seen = coarse_now();
-	update_flow(packet, key, entry, BPF_ANY);
+	replace_flow(packet, key, entry);
 	return verdict;
 }
 

@@ -87,8 +87,10 @@ encapsulate(struct __sk_buff *ctx, const struct packet *packet, __u32 identity, 
 }
 
 /* Read who sent a packet, and from which node; false if it doesn't come by the tunnel. A host that
- * sends through the tunnel is another node's, and not ours, whatever it calls itself. */
-static __always_inline bool read_tunnel(struct __sk_buff *ctx, struct packet *packet)
+ * sends through the tunnel is another node's, and not ours, whatever it calls itself. A function
+ * of its own for the room that the key takes on the stack. */
+static __noinline __attribute__((unused)) bool read_tunnel(struct __sk_buff *ctx,
+							   struct packet *packet)
 {
 	struct bpf_tunnel_key key = {};
 

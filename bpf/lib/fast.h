@@ -91,7 +91,7 @@ static __always_inline bool read_plain_ipv4(struct __sk_buff *ctx, const struct 
 	if (!read_plain_l4(ctx, l4, bytes - sizeof(*ip), ip->protocol, plain) ||
 	    !has_plain_checksum(ctx, ip->protocol, ETH_HLEN + sizeof(*ip)))
 		return false;
-	plain->from = ct4_key_between(&plain->key.ipv4, ip->saddr, ip->daddr, l4->source_port,
+	plain->from = ct4_key_between(&plain->key, ip->saddr, ip->daddr, l4->source_port,
 				      l4->destination_port, ip->protocol);
 	return true;
 }
@@ -112,7 +112,7 @@ static __always_inline bool read_plain_ipv6(struct __sk_buff *ctx, const struct 
 	    !has_plain_checksum(ctx, ip->nexthdr, ETH_HLEN + sizeof(*ip)))
 		return false;
 	plain->from =
-	    ct6_key_between(&plain->key.ipv6, (const void *)&ip->saddr, (const void *)&ip->daddr,
+	    ct6_key_between(&plain->key, (const void *)&ip->saddr, (const void *)&ip->daddr,
 			    l4->source_port, l4->destination_port, ip->nexthdr);
 	return true;
 }
@@ -198,11 +198,11 @@ static __noinline int pass_plain(struct __sk_buff *ctx)
 	if (*protocol == bpf_htons(ETH_P_IP)) {
 		if (!read_plain_ipv4(ctx, frame + ETH_HLEN, &plain))
 			return NOT_PLAIN;
-		entry = bpf_map_lookup_elem(&cilia_ct4, &plain.key.ipv4);
+		entry = lookup_in(4, &plain.key);
 		return entry ? pass_plain_of(ctx, &plain, entry, 4) : NOT_PLAIN;
 	}
 	if (*protocol != bpf_htons(ETH_P_IPV6) || !read_plain_ipv6(ctx, frame + ETH_HLEN, &plain))
 		return NOT_PLAIN;
-	entry = bpf_map_lookup_elem(&cilia_ct6, &plain.key.ipv6);
+	entry = lookup_in(6, &plain.key);
 	return entry ? pass_plain_of(ctx, &plain, entry, 6) : NOT_PLAIN;
 }

@@ -74,8 +74,7 @@ static __always_inline void enter_front(const struct packet *packet, const union
 	if (!account || !share)
 		return;
 	charge(account, share, ipv6, front);
-	if (update_flow(packet, key, front, BPF_NOEXIST))
-		discharge_flow(packet, front);
+	enter_charged(packet, key, front);
 }
 
 /* Let a choice count, now that its flow has passed. Global, so that the verifier looks at it once.
@@ -137,5 +136,5 @@ __noinline int keep_front(const struct packet *packet)
 		return 0;
 	}
 	keep_charge(&room->entry, front);
-	return update_flow(packet, key, &room->entry, BPF_ANY);
+	return replace_flow(packet, key, &room->entry);
 }

@@ -60,12 +60,12 @@ static __always_inline __s32 idle_ticks(__u32 last_seen)
 
 /* Ticks by which the mapping whose reply key stands in `other` of the room has idled longer than it
  * may, or -1. One whose flow is gone has idled longest. */
-static __noinline __s32 spare_ticks(struct nat_scratch *room)
+static __always_inline __s32 spare_ticks(struct nat_scratch *room)
 {
 	const struct nat_entry *back = bpf_map_lookup_elem(&cilia_nat, &room->other);
 	struct packet *former = &room->former;
 	const struct ct_entry *flow;
-	union ct_key key;
+	union ct_key *key = (union ct_key *)&room->flow;
 	__s32 spare;
 
 	if (!back)
@@ -81,8 +81,8 @@ static __noinline __s32 spare_ticks(struct nat_scratch *room)
 	former->destination = room->other.remote;
 	former->destination_port = room->other.remote_port;
 	former->icmp_type = bpf_ntohs(room->other.remote_port);
-	ct_key_of(former, &key);
-	flow = lookup_flow(former, &key);
+	ct_key_of(former, key);
+	flow = lookup_flow(former, key);
 	if (!flow)
 		return LONGEST_SECONDS;
 	spare = idle_ticks(flow->last_seen) -

@@ -20,6 +20,7 @@ struct nat_scratch {
 	struct nat_entry back; /* value under `reply` */
 	struct nat_entry forth;
 	struct packet former; /* packet of another mapping's flow */
+	struct ct6_key flow;  /* its key, of either family */
 	struct nat_turn turn;
 	__s32 spare; /* ticks by which `oldest` has idled longer than it may; -1: there is none */
 	__u32 start; /* first try of the search, from `first` on */

@@ -178,7 +178,7 @@ __noinline int pass_known(struct __sk_buff *ctx, struct packet *packet, __u32 so
 	if (!packet)
 		return TC_ACT_SHOT;
 	from = flow_key_of(packet, &key);
-	entry = lookup_flow(packet, &key);
+	entry = packet->family == 6 ? lookup_in(6, &key) : lookup_in(4, &key);
 	if (!entry) {
 		packet->is_known = false;
 		return drop_remembered(ctx, packet) ? TC_ACT_SHOT : defer(&key, from, word);

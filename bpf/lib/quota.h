@@ -3,7 +3,7 @@
  * the tables evict nobody's flow, as long as the agent removes those that have ended.
  *
  * While the agent is away nothing is limited: nobody counts what ended, and the tables evict what
- * was longest unused.
+ * has idled long.
  */
 #pragma once
 
@@ -34,6 +34,11 @@ static __always_inline struct flow_share *flow_share_of(const struct ct_entry *e
 	return bpf_map_lookup_elem(&cilia_flow_shares, &index);
 }
 
+static __always_inline bool is_limited(const struct flow_account *account, __u32 ipv6)
+{
+	return account->capacity[ipv6] && coarse_now() - account->last_swept <= account->lease;
+}
+
 /* Parts of its share that an endpoint has to hold. */
 enum {
 	SHARE_HALF = 4,
@@ -49,7 +54,7 @@ static __always_inline bool holds(const struct flow_account *account,
 	__u32 held = account->created[ipv6] - account->removed[ipv6];
 	__u32 capacity = account->capacity[ipv6], own = share->created - share->removed;
 
-	if (!capacity || coarse_now() - account->last_swept > account->lease)
+	if (!is_limited(account, ipv6))
 		return false;
 	if (held >= capacity)
 		return true;
@@ -115,6 +120,20 @@ static __noinline void discharge_flow(const struct packet *packet, const struct 
 		discharge(account, share, ipv6, entry->born == account->sweep);
 }
 
+/* Enter a new flow that is charged, or take that back; returns 0, -EEXIST or -ENOSPC. No flow makes
+ * room for it while quotas hold. */
+static __always_inline int enter_charged(const struct packet *packet, const union ct_key *key,
+					 const struct ct_entry *entry)
+{
+	const struct flow_account *account = flow_account();
+	bool is_kept = account && is_limited(account, packet->family == 6);
+	int error = store_entry(packet->family, key, entry, is_kept ? 0 : STORE_EVICTS);
+
+	if (error)
+		discharge_flow(packet, entry);
+	return error;
+}
+
 /* Forget an entry, and take back its charge. */
 static __always_inline void forget_flow(const struct packet *packet, const union ct_key *key,
 					const struct ct_entry *entry)
@@ -123,7 +142,7 @@ static __always_inline void forget_flow(const struct packet *packet, const union
 	struct flow_account *account = flow_account();
 	struct flow_share *share = flow_share_of(entry, ipv6);
 
-	if (account && share && !remove_flow(packet, key))
+	if (account && share && !remove_entry(packet->family, key))
 		discharge(account, share, ipv6, born == account->sweep);
 }
 

@@ -26,9 +26,9 @@ __noinline int twin_key(union ct_key *key, const struct address *client, const s
 	if (!key || !client || !twin)
 		return 0;
 	if (is_ipv4(client))
-		return ct4_key_between(&key->ipv4, ipv4_of(client), ipv4_of(&twin->address),
+		return ct4_key_between(key, ipv4_of(client), ipv4_of(&twin->address),
 				       twin->client_port, twin->port, protocol);
-	return ct6_key_between(&key->ipv6, client, &twin->address, twin->client_port, twin->port,
+	return ct6_key_between(key, client, &twin->address, twin->client_port, twin->port,
 			       protocol);
 }
 

@@ -7,6 +7,8 @@
  * was, and a redirect. Counters are plain adds: two CPUs that carry one direction of one flow at
  * the same time may lose a count, never a verdict.
  *
+ * Each family has a table (maps/table.h).
+ *
  * Writers: the programs; the agent removes what has expired. Lifetime: pinned; outlives the agent.
  */
 #pragma once
@@ -15,6 +17,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "maps/address.h"
+#include "maps/table.h"
 
 enum tcp_flag {
 	TCP_FIN = 0x01,
@@ -85,11 +88,11 @@ struct ct_twin {
 
 struct ct_entry {
 	__u32 generation;     /* see cilia_addresses; with the tag of its key, tag_of() */
+	__u32 stamp;          /* see cilia_change; likewise. Both come first, see store_in() */
 	__u16 policy_slot[2]; /* slot of each end; 0 where it isn't local */
 	__u32 bucket[2];      /* each end's address's in cilia_addresses */
 	__u32 identity[2];    /* each end's */
 	__u32 last_seen;      /* time of its latest packet; see lib/clock.h */
-	__u32 stamp;          /* see cilia_change; XORed, as the generation, with the key's tag */
 	__u32 cookie;         /* denied: of the policy that decided; 0: none */
 	__u16 endpoint;       /* id of the endpoint that it is charged to, see maps/quota.h */
 	__u8 initiator;       /* end that sent the first packet */
@@ -111,16 +114,50 @@ _Static_assert(sizeof(struct ct6_key) == 40, "ct6_key");
 _Static_assert(sizeof(struct ct_side) == 48, "ct_side");
 _Static_assert(sizeof(struct ct_entry) == 176, "ct_entry");
 
+/* Copies of the headers of the indexes, which the loader sets: they cost no lookup. */
+const volatile struct table_header cilia_ct4_header = {};
+const volatile struct table_header cilia_ct6_header = {};
+
+struct ct4_slot {
+	struct ct4_key key;
+	struct ct_entry entry;
+};
+
+struct ct6_slot {
+	struct ct6_key key;
+	struct ct_entry entry;
+};
+
+/* Mappable, so that they begin with a line of the cache. The loader sizes each index by its slots.
+ */
 struct {
-	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 131072);
-	__type(key, struct ct4_key);
-	__type(value, struct ct_entry);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__type(key, __u32);
+	__type(value, struct ct4_slot);
 } cilia_ct4 SEC(".maps");
 
 struct {
-	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__type(key, __u32);
+	__type(value, struct table_line);
+} cilia_ct4_index SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 131072);
-	__type(key, struct ct6_key);
-	__type(value, struct ct_entry);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__type(key, __u32);
+	__type(value, struct ct6_slot);
 } cilia_ct6 SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__type(key, __u32);
+	__type(value, struct table_line);
+} cilia_ct6_index SEC(".maps");

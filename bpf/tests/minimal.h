@@ -11,7 +11,25 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
-#include "maps/conntrack.h"
+#include "lib/table/search.h"
+
+/* Flows in the kernel's own table, as any other data plane has them; learnt from ours. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 131072);
+	__type(key, struct ct4_key);
+	__type(value, struct ct_entry);
+} minimal_flows SEC(".maps");
+
+static __noinline int learn_flow(const struct ct4_key *ipv4)
+{
+	union ct_key key = {.ipv4 = *ipv4};
+	const struct ct_entry *entry = entry_at(4, find_slot(4, &key));
+
+	if (entry)
+		bpf_map_update_elem(&minimal_flows, &key, entry, BPF_ANY);
+	return TC_ACT_UNSPEC;
+}
 
 struct ends {
 	__be32 source;
@@ -60,8 +78,8 @@ static __always_inline int forward_between(const struct ends *ends)
 	key.address[1] = from ? ends->source : ends->destination;
 	key.port[0] = from ? ends->destination_port : ends->source_port;
 	key.port[1] = from ? ends->source_port : ends->destination_port;
-	entry = bpf_map_lookup_elem(&cilia_ct4, &key);
+	entry = bpf_map_lookup_elem(&minimal_flows, &key);
 	if (!entry)
-		return TC_ACT_UNSPEC;
+		return learn_flow(&key);
 	return bpf_redirect_peer(from ? entry->side[1].ifindex : entry->side[0].ifindex, 0);
 }

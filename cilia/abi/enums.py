@@ -270,6 +270,15 @@ class SocketConstant(IntEnum):
     PROBE_ADDRESS = 2131497242
 
 
+class TableLimit(IntEnum):
+    """``enum table_limit``."""
+
+    CELLS = 16
+    SLOTS_PER_SET = 4
+    MOST_SLOTS = 16777216
+    HELD_BACK = 64
+
+
 class TcpFlag(IntEnum):
     """``enum tcp_flag``."""
 

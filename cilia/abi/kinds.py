@@ -22,14 +22,21 @@ class MapKind(IntEnum):
     PERCPU_CGROUP_STORAGE = 21
     SK_STORAGE = 24
     RINGBUF = 27
+    TABLE = 1 << 16
+    """None of the kernel's: an array of slots with its index (bpf/maps/table.h)."""
 
+
+INDEX = "_index"
+"""Ending that makes the name of a table that of its index."""
+HEADER = "_header"
+"""Likewise that of the variable with a copy of the index's header."""
 
 PER_CPU = frozenset(
     {MapKind.PERCPU_HASH, MapKind.PERCPU_ARRAY, MapKind.LRU_PERCPU_HASH, MapKind.PERCPU_CGROUP_STORAGE}
 )
 """Kinds with a value for each key and CPU."""
 
-LRU = frozenset({MapKind.LRU_HASH, MapKind.LRU_PERCPU_HASH})
+LRU = frozenset({MapKind.LRU_HASH, MapKind.LRU_PERCPU_HASH, MapKind.TABLE})
 """Kinds that evict entries when they are full."""
 
 TRANSIENT = frozenset({MapKind.PROG_ARRAY, MapKind.RINGBUF})

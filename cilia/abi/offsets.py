@@ -40,6 +40,13 @@ class Ct4KeyOffset(IntEnum):
     PROTOCOL = 12
 
 
+class Ct4SlotOffset(IntEnum):
+    """Members of ``struct ct4_slot``."""
+
+    KEY = 0
+    ENTRY = 16
+
+
 class Ct6KeyOffset(IntEnum):
     """Members of ``struct ct6_key``."""
 
@@ -48,15 +55,22 @@ class Ct6KeyOffset(IntEnum):
     PROTOCOL = 36
 
 
+class Ct6SlotOffset(IntEnum):
+    """Members of ``struct ct6_slot``."""
+
+    KEY = 0
+    ENTRY = 40
+
+
 class CtEntryOffset(IntEnum):
     """Members of ``struct ct_entry``."""
 
     GENERATION = 0
-    POLICY_SLOT = 4
-    BUCKET = 8
-    IDENTITY = 16
-    LAST_SEEN = 24
-    STAMP = 28
+    STAMP = 4
+    POLICY_SLOT = 8
+    BUCKET = 12
+    IDENTITY = 20
+    LAST_SEEN = 28
     COOKIE = 32
     ENDPOINT = 36
     INITIATOR = 38
@@ -409,3 +423,27 @@ class SourceRangeKeyOffset(IntEnum):
     SERVICE = 4
     RANGES = 8
     ADDRESS = 16
+
+
+class TableHandOffset(IntEnum):
+    """Members of ``struct table_hand``."""
+
+    SPARE = 0
+    WORD = 8
+
+
+class TableHeaderOffset(IntEnum):
+    """Members of ``struct table_header``."""
+
+    SECRET = 0
+    SETS = 40
+    WORDS = 44
+    STRIDE = 48
+    FIRST_BITS = 52
+    FIRST_HAND = 56
+
+
+class TableLineOffset(IntEnum):
+    """Members of ``struct table_line``."""
+
+    WORD = 0

@@ -137,42 +137,6 @@ class Ct4Key(NamedTuple):
 CT4_KEY: Final = Codec("struct ct4_key", 16, Ct4Key.pack, Ct4Key.unpack)
 
 
-CT6_KEY_FORMAT = Struct("=16s16sHHB3x")
-
-
-class Ct6Key(NamedTuple):
-    """``struct ct6_key``, 40 bytes."""
-
-    address: tuple[bytes, bytes]  # struct address[2]
-    port: tuple[int, int]  # __be16[2]
-    protocol: int  # __u8
-
-    def pack(self) -> bytes:
-        return CT6_KEY_FORMAT.pack(
-            exact(self.address[0], 16),
-            exact(self.address[1], 16),
-            htons(self.port[0]),
-            htons(self.port[1]),
-            self.protocol,
-        )
-
-    @classmethod
-    def of(cls, v: tuple[Any, ...]) -> Self:
-        """Build from the values of the flat format."""
-        return tuple.__new__(cls, [(v[0], v[1]), (ntohs(v[2]), ntohs(v[3])), v[4]])
-
-    @classmethod
-    def unpack(cls, data: Buffer) -> Self:
-        return cls.of(CT6_KEY_FORMAT.unpack(data))
-
-    @classmethod
-    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, CT6_KEY_FORMAT.iter_unpack(data))
-
-
-CT6_KEY: Final = Codec("struct ct6_key", 40, Ct6Key.pack, Ct6Key.unpack)
-
-
 CT_SIDE_FORMAT = Struct("=QQIIII6sBBII")
 
 
@@ -253,18 +217,18 @@ class CtTwin(NamedTuple):
 CT_TWIN: Final = Codec("struct ct_twin", 20, CtTwin.pack, CtTwin.unpack)
 
 
-CT_ENTRY_FORMAT = Struct("=IHHIIIIIIIHBBBBBBIHHIQQIIII6sBBIIQQIIII6sBBII16sHHI")
+CT_ENTRY_FORMAT = Struct("=IIHHIIIIIIHBBBBBBIHHIQQIIII6sBBIIQQIIII6sBBII16sHHI")
 
 
 class CtEntry(NamedTuple):
     """``struct ct_entry``, 176 bytes."""
 
     generation: int  # __u32
+    stamp: int  # __u32
     policy_slot: tuple[int, int]  # __u16[2]
     bucket: tuple[int, int]  # __u32[2]
     identity: tuple[int, int]  # __u32[2]
     last_seen: int  # __u32
-    stamp: int  # __u32
     cookie: int  # __u32
     endpoint: int  # __u16
     initiator: int  # __u8
@@ -283,6 +247,7 @@ class CtEntry(NamedTuple):
     def pack(self) -> bytes:
         return CT_ENTRY_FORMAT.pack(
             self.generation,
+            self.stamp,
             self.policy_slot[0],
             self.policy_slot[1],
             self.bucket[0],
@@ -290,7 +255,6 @@ class CtEntry(NamedTuple):
             self.identity[0],
             self.identity[1],
             self.last_seen,
-            self.stamp,
             self.cookie,
             self.endpoint,
             self.initiator,
@@ -338,10 +302,10 @@ class CtEntry(NamedTuple):
             cls,
             [
                 v[0],
-                (v[1], v[2]),
-                (v[3], v[4]),
-                (v[5], v[6]),
-                v[7],
+                v[1],
+                (v[2], v[3]),
+                (v[4], v[5]),
+                (v[6], v[7]),
                 v[8],
                 v[9],
                 v[10],
@@ -373,6 +337,266 @@ class CtEntry(NamedTuple):
 
 
 CT_ENTRY: Final = Codec("struct ct_entry", 176, CtEntry.pack, CtEntry.unpack)
+
+
+CT4_SLOT_FORMAT = Struct("=IIHHB3xIIHHIIIIIIHBBBBBBIHHIQQIIII6sBBIIQQIIII6sBBII16sHHI")
+
+
+class Ct4Slot(NamedTuple):
+    """``struct ct4_slot``, 192 bytes."""
+
+    key: Ct4Key  # struct ct4_key
+    entry: CtEntry  # struct ct_entry
+
+    def pack(self) -> bytes:
+        return CT4_SLOT_FORMAT.pack(
+            htonl(self.key.address[0]),
+            htonl(self.key.address[1]),
+            htons(self.key.port[0]),
+            htons(self.key.port[1]),
+            self.key.protocol,
+            self.entry.generation,
+            self.entry.stamp,
+            self.entry.policy_slot[0],
+            self.entry.policy_slot[1],
+            self.entry.bucket[0],
+            self.entry.bucket[1],
+            self.entry.identity[0],
+            self.entry.identity[1],
+            self.entry.last_seen,
+            self.entry.cookie,
+            self.entry.endpoint,
+            self.entry.initiator,
+            self.entry.state,
+            self.entry.reason,
+            self.entry.direction,
+            self.entry.is_outgoing,
+            self.entry.role,
+            self.entry.born,
+            self.entry.owner[0],
+            self.entry.owner[1],
+            self.entry.started,
+            self.entry.side[0].packets,
+            self.entry.side[0].bytes_,
+            self.entry.side[0].source_ifindex,
+            self.entry.side[0].ifindex,
+            htonl(self.entry.side[0].tunnel),
+            self.entry.side[0].traced,
+            exact(self.entry.side[0].mac, 6),
+            self.entry.side[0].tcp_flags,
+            self.entry.side[0].is_queued,
+            self.entry.side[0].acknowledged,
+            self.entry.side[0].fin,
+            self.entry.side[1].packets,
+            self.entry.side[1].bytes_,
+            self.entry.side[1].source_ifindex,
+            self.entry.side[1].ifindex,
+            htonl(self.entry.side[1].tunnel),
+            self.entry.side[1].traced,
+            exact(self.entry.side[1].mac, 6),
+            self.entry.side[1].tcp_flags,
+            self.entry.side[1].is_queued,
+            self.entry.side[1].acknowledged,
+            self.entry.side[1].fin,
+            exact(self.entry.twin.address, 16),
+            htons(self.entry.twin.port),
+            htons(self.entry.twin.client_port),
+            self.entry.service,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(
+            cls,
+            [
+                Ct4Key((ntohl(v[0]), ntohl(v[1])), (ntohs(v[2]), ntohs(v[3])), v[4]),
+                CtEntry(
+                    v[5],
+                    v[6],
+                    (v[7], v[8]),
+                    (v[9], v[10]),
+                    (v[11], v[12]),
+                    v[13],
+                    v[14],
+                    v[15],
+                    v[16],
+                    v[17],
+                    v[18],
+                    v[19],
+                    v[20],
+                    v[21],
+                    v[22],
+                    (v[23], v[24]),
+                    v[25],
+                    (
+                        CtSide(v[26], v[27], v[28], v[29], ntohl(v[30]), v[31], v[32], v[33], v[34], v[35], v[36]),
+                        CtSide(v[37], v[38], v[39], v[40], ntohl(v[41]), v[42], v[43], v[44], v[45], v[46], v[47]),
+                    ),
+                    CtTwin(v[48], ntohs(v[49]), ntohs(v[50])),
+                    v[51],
+                ),
+            ],
+        )
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(CT4_SLOT_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, CT4_SLOT_FORMAT.iter_unpack(data))
+
+
+CT4_SLOT: Final = Codec("struct ct4_slot", 192, Ct4Slot.pack, Ct4Slot.unpack)
+
+
+CT6_KEY_FORMAT = Struct("=16s16sHHB3x")
+
+
+class Ct6Key(NamedTuple):
+    """``struct ct6_key``, 40 bytes."""
+
+    address: tuple[bytes, bytes]  # struct address[2]
+    port: tuple[int, int]  # __be16[2]
+    protocol: int  # __u8
+
+    def pack(self) -> bytes:
+        return CT6_KEY_FORMAT.pack(
+            exact(self.address[0], 16),
+            exact(self.address[1], 16),
+            htons(self.port[0]),
+            htons(self.port[1]),
+            self.protocol,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [(v[0], v[1]), (ntohs(v[2]), ntohs(v[3])), v[4]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(CT6_KEY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, CT6_KEY_FORMAT.iter_unpack(data))
+
+
+CT6_KEY: Final = Codec("struct ct6_key", 40, Ct6Key.pack, Ct6Key.unpack)
+
+
+CT6_SLOT_FORMAT = Struct("=16s16sHHB3xIIHHIIIIIIHBBBBBBIHHIQQIIII6sBBIIQQIIII6sBBII16sHHI")
+
+
+class Ct6Slot(NamedTuple):
+    """``struct ct6_slot``, 216 bytes."""
+
+    key: Ct6Key  # struct ct6_key
+    entry: CtEntry  # struct ct_entry
+
+    def pack(self) -> bytes:
+        return CT6_SLOT_FORMAT.pack(
+            exact(self.key.address[0], 16),
+            exact(self.key.address[1], 16),
+            htons(self.key.port[0]),
+            htons(self.key.port[1]),
+            self.key.protocol,
+            self.entry.generation,
+            self.entry.stamp,
+            self.entry.policy_slot[0],
+            self.entry.policy_slot[1],
+            self.entry.bucket[0],
+            self.entry.bucket[1],
+            self.entry.identity[0],
+            self.entry.identity[1],
+            self.entry.last_seen,
+            self.entry.cookie,
+            self.entry.endpoint,
+            self.entry.initiator,
+            self.entry.state,
+            self.entry.reason,
+            self.entry.direction,
+            self.entry.is_outgoing,
+            self.entry.role,
+            self.entry.born,
+            self.entry.owner[0],
+            self.entry.owner[1],
+            self.entry.started,
+            self.entry.side[0].packets,
+            self.entry.side[0].bytes_,
+            self.entry.side[0].source_ifindex,
+            self.entry.side[0].ifindex,
+            htonl(self.entry.side[0].tunnel),
+            self.entry.side[0].traced,
+            exact(self.entry.side[0].mac, 6),
+            self.entry.side[0].tcp_flags,
+            self.entry.side[0].is_queued,
+            self.entry.side[0].acknowledged,
+            self.entry.side[0].fin,
+            self.entry.side[1].packets,
+            self.entry.side[1].bytes_,
+            self.entry.side[1].source_ifindex,
+            self.entry.side[1].ifindex,
+            htonl(self.entry.side[1].tunnel),
+            self.entry.side[1].traced,
+            exact(self.entry.side[1].mac, 6),
+            self.entry.side[1].tcp_flags,
+            self.entry.side[1].is_queued,
+            self.entry.side[1].acknowledged,
+            self.entry.side[1].fin,
+            exact(self.entry.twin.address, 16),
+            htons(self.entry.twin.port),
+            htons(self.entry.twin.client_port),
+            self.entry.service,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(
+            cls,
+            [
+                Ct6Key((v[0], v[1]), (ntohs(v[2]), ntohs(v[3])), v[4]),
+                CtEntry(
+                    v[5],
+                    v[6],
+                    (v[7], v[8]),
+                    (v[9], v[10]),
+                    (v[11], v[12]),
+                    v[13],
+                    v[14],
+                    v[15],
+                    v[16],
+                    v[17],
+                    v[18],
+                    v[19],
+                    v[20],
+                    v[21],
+                    v[22],
+                    (v[23], v[24]),
+                    v[25],
+                    (
+                        CtSide(v[26], v[27], v[28], v[29], ntohl(v[30]), v[31], v[32], v[33], v[34], v[35], v[36]),
+                        CtSide(v[37], v[38], v[39], v[40], ntohl(v[41]), v[42], v[43], v[44], v[45], v[46], v[47]),
+                    ),
+                    CtTwin(v[48], ntohs(v[49]), ntohs(v[50])),
+                    v[51],
+                ),
+            ],
+        )
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(CT6_SLOT_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, CT6_SLOT_FORMAT.iter_unpack(data))
+
+
+CT6_SLOT: Final = Codec("struct ct6_slot", 216, Ct6Slot.pack, Ct6Slot.unpack)
 
 
 ENDPOINT_FORMAT = Struct("=IIHH6sB1x")
@@ -1577,3 +1801,131 @@ class SourceRangeKey(NamedTuple):
 
 
 SOURCE_RANGE_KEY: Final = Codec("struct source_range_key", 32, SourceRangeKey.pack, SourceRangeKey.unpack)
+
+
+TABLE_HAND_FORMAT = Struct("=QI4x")
+
+
+class TableHand(NamedTuple):
+    """``struct table_hand``, 16 bytes."""
+
+    spare: int  # __u64
+    word: int  # __u32
+
+    def pack(self) -> bytes:
+        return TABLE_HAND_FORMAT.pack(self.spare, self.word)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(TABLE_HAND_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, TABLE_HAND_FORMAT.iter_unpack(data))
+
+
+TABLE_HAND: Final = Codec("struct table_hand", 16, TableHand.pack, TableHand.unpack)
+
+
+TABLE_HEADER_FORMAT = Struct("=IIIIIIIIIIIIIII")
+
+
+class TableHeader(NamedTuple):
+    """``struct table_header``, 60 bytes."""
+
+    secret: tuple[int, ...]  # __u32[10]
+    sets: int  # __u32
+    words: int  # __u32
+    stride: int  # __u32
+    first_bits: int  # __u32
+    first_hand: int  # __u32
+
+    def pack(self) -> bytes:
+        return TABLE_HEADER_FORMAT.pack(
+            self.secret[0],
+            self.secret[1],
+            self.secret[2],
+            self.secret[3],
+            self.secret[4],
+            self.secret[5],
+            self.secret[6],
+            self.secret[7],
+            self.secret[8],
+            self.secret[9],
+            self.sets,
+            self.words,
+            self.stride,
+            self.first_bits,
+            self.first_hand,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(
+            cls, [(v[0], v[1], v[2], v[3], v[4], v[5], v[6], v[7], v[8], v[9]), v[10], v[11], v[12], v[13], v[14]]
+        )
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(TABLE_HEADER_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, TABLE_HEADER_FORMAT.iter_unpack(data))
+
+
+TABLE_HEADER: Final = Codec("struct table_header", 60, TableHeader.pack, TableHeader.unpack)
+
+
+TABLE_LINE_FORMAT = Struct("=IIIIIIIIIIIIIIII")
+
+
+class TableLine(NamedTuple):
+    """``struct table_line``, 64 bytes."""
+
+    word: tuple[int, ...]  # __u32[16]
+
+    def pack(self) -> bytes:
+        return TABLE_LINE_FORMAT.pack(
+            self.word[0],
+            self.word[1],
+            self.word[2],
+            self.word[3],
+            self.word[4],
+            self.word[5],
+            self.word[6],
+            self.word[7],
+            self.word[8],
+            self.word[9],
+            self.word[10],
+            self.word[11],
+            self.word[12],
+            self.word[13],
+            self.word[14],
+            self.word[15],
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(
+            cls,
+            [(v[0], v[1], v[2], v[3], v[4], v[5], v[6], v[7], v[8], v[9], v[10], v[11], v[12], v[13], v[14], v[15])],
+        )
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(TABLE_LINE_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, TABLE_LINE_FORMAT.iter_unpack(data))
+
+
+TABLE_LINE: Final = Codec("struct table_line", 64, TableLine.pack, TableLine.unpack)

@@ -23,6 +23,9 @@ class Map(RawMap, Generic[K, V]):
             MapMismatch: Its keys or values have other sizes than the layout's.
         """
         super().__init__(fd, layout.name)
+        self._adopt(layout)
+
+    def _adopt(self, layout: MapLayout[K, V]) -> None:
         self.layout = layout
         self._pack_key, self._pack_value = layout.key.pack, layout.value.pack
         sizes = {

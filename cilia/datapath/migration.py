@@ -14,6 +14,8 @@ a packet through.
     commit      renames next to switching: from here on a start goes forward
     (attach)    the caller replaces the programs; flows are known to the new ones already
     finish      brings in what the old programs wrote since, moves the pins over the old ones
+
+The index of a table is filled with its slots, and moved right after them, by the order of names.
 """
 
 import logging
@@ -22,11 +24,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from cilia.datapath.descriptor import get_pinned
+from cilia.abi.kinds import INDEX
 from cilia.datapath.errors import CannotMigrate
-from cilia.datapath.map_types import types_of_map
 from cilia.datapath.objects import NEXT, LoadedObject
-from cilia.datapath.raw_map import RawMap
+from cilia.datapath.table import open_raw
 from cilia.datapath.transfer import Transfer
 
 log = logging.getLogger(__name__)
@@ -44,7 +45,7 @@ def recover(pins: Path) -> None:
         return
     for made in sorted(switching.iterdir()):
         missing = 0
-        if (pins / made.name).exists():
+        if (pins / made.name).exists() and not made.name.endswith(INDEX):
             with ExitStack() as stack:
                 missing = _transfer(pins / made.name, made, stack).insert_missing()
         made.rename(pins / made.name)
@@ -68,7 +69,7 @@ class Migration:
             CannotMigrate, MapFull: An entry doesn't fit into a new map.
         """
         try:
-            for name in self._objects.remade:
+            for name in (name for name in self._objects.remade if not name.endswith(INDEX)):
                 transfer = _transfer(self._pins / name, self._pins / NEXT / name, self._stack)
                 copied = transfer.copy()
                 self._transfers.append(transfer)
@@ -89,7 +90,7 @@ class Migration:
         """Copy what was written meanwhile, move the pins, and drop maps that the object lacks."""
         for transfer in self._transfers:
             transfer.catch_up()
-        for name in self._objects.remade:
+        for name in sorted(self._objects.remade):
             (self._pins / SWITCHING / name).rename(self._pins / name)
         if self._transfers:
             (self._pins / SWITCHING).rmdir()
@@ -105,8 +106,8 @@ class Migration:
 
 
 def _transfer(old: Path, new: Path, stack: ExitStack) -> Transfer:
-    maps = [stack.enter_context(RawMap(get_pinned(path), old.name)) for path in (old, new)]
-    types = [types_of_map(one.fileno()) for one in maps]
+    maps = [stack.enter_context(open_raw(path)) for path in (old, new)]
+    types = [one.types for one in maps]
     if types[0] is None or types[1] is None:
         raise CannotMigrate(old.name, "it was made without BTF, so its fields are unknown")
     return Transfer(maps[0], maps[1], types[0], types[1])

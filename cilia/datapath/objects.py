@@ -7,13 +7,16 @@ verifier prunes by, so one object serves every mode.
 import os
 import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from cilia.abi.codec import K, MapLayout, RingLayout, V
+from cilia.abi.enums import TableLimit
+from cilia.abi.kinds import HEADER, INDEX, MapKind
+from cilia.abi.structs import TableHeader
 from cilia.datapath.array_memory import ArrayMemory
 from cilia.datapath.btf import Btf
 from cilia.datapath.descriptor import Descriptor, checked, ffi, lib
@@ -24,6 +27,7 @@ from cilia.datapath.maps import Map
 from cilia.datapath.per_cpu_map import PerCpuMap
 from cilia.datapath.programs import Program
 from cilia.datapath.ring import RingBuffer
+from cilia.datapath.table import Table, index_lines, plan_index, read_header, write_header
 
 OBJECTS = Path(__file__).parent / "objects"
 """Directory of the objects that the build compiles."""
@@ -85,6 +89,8 @@ class LoadedObject:
 
         Raises UnknownName, or MapMismatch for another layout.
         """
+        if layout.kind is MapKind.TABLE:
+            return Table(self.map_fd(layout.name), self.map_fd(layout.name + INDEX), layout)
         return Map(self.map_fd(layout.name), layout)
 
     def per_cpu_map(self, layout: MapLayout[K, V]) -> PerCpuMap[K, V]:
@@ -135,9 +141,12 @@ def load(file: Path, options: LoadOptions | None = None) -> LoadedObject:
             _set_variable(handle, file, name, value)
         _choose_programs(handle, file, options.programs)
         remade = _prepare_maps(handle, file, options)
+        headers = {name: _choose_header(handle, file, name, slots, index) for name, slots, index in _tables(handle)}
         failed = lib.bpf_object__load(handle)
         if failed:
             raise _load_failed(file, -failed)
+        for name, slots, index in _tables(handle):
+            write_header(os.dup(lib.bpf_map__fd(index)), headers[name], lib.bpf_map__max_entries(slots))
         return _taken_over(handle, file, remade)
 
 
@@ -166,6 +175,12 @@ def _maps(handle: Any) -> Iterator[tuple[str, Any]]:
         if not lib.bpf_map__is_internal(one):
             yield ffi.string(lib.bpf_map__name(one)).decode(), one
         one = lib.bpf_object__next_map(handle, one)
+
+
+def _tables(handle: Any) -> Iterator[tuple[str, Any, Any]]:
+    """Give the name, the slots and the index of each table of an object."""
+    present = dict(_maps(handle))
+    return ((name, one, present[name + INDEX]) for name, one in present.items() if name + INDEX in present)
 
 
 def _programs(handle: Any) -> Iterator[tuple[str, Any]]:
@@ -237,21 +252,49 @@ def _prepare_maps(handle: Any, file: Path, options: LoadOptions) -> tuple[str, .
         if name not in present:
             raise UnknownName(file, "map", name, present)
         checked(lib.bpf_map__set_max_entries(present[name], max_entries), f"set max_entries of map {name}")
-    if options.pin_directory is None:
-        return ()
-    btf = btf_of_object(handle)
-    remade = []
+    for name, slots, index in _tables(handle):
+        wanted = lib.bpf_map__max_entries(slots)
+        if wanted > TableLimit.MOST_SLOTS:
+            raise MapMismatch(name, {"max_entries": (wanted, f"at most {TableLimit.MOST_SLOTS}")})
+        checked(lib.bpf_map__set_max_entries(index, index_lines(plan_index(wanted))), f"size the index of {name}")
+    return _pin_maps(handle, options.pin_directory, migrate=options.migrate) if options.pin_directory else ()
+
+
+def _pin_maps(handle: Any, pins: Path, *, migrate: bool) -> tuple[str, ...]:
+    present, btf = dict(_maps(handle)), btf_of_object(handle)
+    tables = [(name, name + INDEX) for name, _, _ in _tables(handle)]
+    for halves in tables:
+        _unpin_half([pins / name for name in halves])
+    remade = set()
     for name, one in present.items():
-        path = options.pin_directory / name
-        differences = _differences(path, one, btf)
-        if differences and not options.migrate:
-            raise MapMismatch(name, differences)
-        if differences:
-            remade.append(name)
-            path = options.pin_directory / NEXT / name
-            path.parent.mkdir(exist_ok=True)
+        if differences := _differences(pins / name, one, btf):
+            if not migrate:
+                raise MapMismatch(name, differences)
+            remade.add(name)
+            (pins / NEXT).mkdir(exist_ok=True)
+    remade.update(*(halves for halves in tables if not remade.isdisjoint(halves)))
+    for name, one in present.items():
+        path = pins / NEXT / name if name in remade else pins / name
         checked(lib.bpf_map__set_pin_path(one, bytes(path)), f"set the pin of map {name}")
-    return tuple(remade)
+    return tuple(sorted(remade))
+
+
+def _choose_header(handle: Any, file: Path, name: str, slots: Any, index: Any) -> TableHeader:
+    """Give the programs the header of a table's index: the pinned one's, or a fresh one."""
+    pin = lib.bpf_map__pin_path(index)
+    pinned = read_header(Path(os.fsdecode(ffi.string(pin)))) if pin != ffi.NULL else None
+    header = pinned or plan_index(lib.bpf_map__max_entries(slots))
+    _set_variable(handle, file, name + HEADER, header.pack())
+    return header
+
+
+def _unpin_half(halves: Iterable[Path]) -> None:
+    """Unpin the slots or the index of a table if the other is gone: alone it says nothing."""
+    match [pin for pin in halves if pin.exists()]:
+        case [alone] if open_map_info(alone).kind == MapKind.ARRAY:
+            alone.unlink()
+        case _:
+            pass
 
 
 def _differences(path: Path, wanted: Any, btf: Btf | None) -> dict[str, tuple[object, object]]:

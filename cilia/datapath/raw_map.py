@@ -12,6 +12,7 @@ from typing import Any, Final
 from cilia.datapath.descriptor import Descriptor, ffi, lib
 from cilia.datapath.errors import ENOTSUPP, MapError, MapFull
 from cilia.datapath.map_info import map_info, memory_bytes
+from cilia.datapath.map_types import Types, types_of_map
 
 DUMP_STEP: Final = 4096
 """Elements asked for at a time when a map is read whole."""
@@ -39,6 +40,11 @@ class RawMap(Descriptor):
     def memory_bytes(self) -> int:
         """Memory it takes in the kernel."""
         return memory_bytes(self.fileno())
+
+    @property
+    def types(self) -> Types | None:
+        """Types of its keys and values; None if it was made without BTF."""
+        return types_of_map(self.fileno())
 
     def lookup_bytes(self, key: bytes) -> bytes | None:
         """Return the value of ``key`` (in an LPM trie, of the longest prefix over it), or None."""

@@ -1,16 +1,17 @@
 """Transfer of a map's entries into another map of its name, which has another layout or size.
 
-Maps of kind LRU and those with a value per CPU are written by the programs, which go on while
-entries are copied; what they change meanwhile is brought in afterwards. All others are written by
-the agent alone.
+Tables, maps of kind LRU and those with a value per CPU are written by the programs, which go on
+while entries are copied; what they change meanwhile is brought in afterwards. All others are
+written by the agent alone.
 """
 
 from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Final
 
 from cilia.abi.kinds import LRU, TRANSIENT
 from cilia.datapath.conversion import DoesNotFit, Field, conversion, fields_of
-from cilia.datapath.errors import CannotMigrate
+from cilia.datapath.errors import CannotMigrate, MapFull
 from cilia.datapath.map_info import padded
 from cilia.datapath.map_types import Types
 from cilia.datapath.raw_map import RawMap
@@ -49,7 +50,7 @@ class Transfer:
 
         Raises:
             CannotMigrate: A value doesn't fit into the new layout; but a flow is left out.
-            MapFull: The new map is too small.
+            MapFull: The new map is too small; likewise.
         """
         if self._is_transient:
             return 0
@@ -63,6 +64,8 @@ class Transfer:
                 keys += converted[0]
                 values += converted[1]
                 count += 1
+        if self._is_lossy:
+            return self._write_what_fits(keys, values, min(count, self._new.info.max_entries))
         self._new.update_packed(keys, values, count)
         return count
 
@@ -81,8 +84,9 @@ class Transfer:
                 continue
             converted = self._converted(key, value)
             if converted:
-                self._merge(*converted, self._converted(key, before) if before else None)
-                changed += 1
+                with self._room():
+                    self._merge(*converted, self._converted(key, before) if before else None)
+                    changed += 1
             self._copied[key] = value
         return changed
 
@@ -94,9 +98,26 @@ class Transfer:
         for key, value in self._entries():
             converted = self._converted(key, value)
             if converted and self._new.lookup_bytes(converted[0]) is None:
-                self._new.update_bytes(*converted)
-                missing += 1
+                with self._room():
+                    self._new.update_bytes(*converted)
+                    missing += 1
         return missing
+
+    def _write_what_fits(self, keys: bytearray, values: bytearray, count: int) -> int:
+        written = 0
+        while True:
+            try:
+                self._new.update_packed(keys, values, count)
+            except MapFull as full:
+                written, passed = written + full.done, full.done + 1
+                del keys[: passed * self._new.key_bytes], values[: passed * self._new.element_bytes]
+                count -= passed
+            else:
+                return written + count
+
+    def _room(self) -> AbstractContextManager[None]:
+        """Return the context of a write, in which a flow that finds no room is left out."""
+        return suppress(MapFull) if self._is_lossy else nullcontext()
 
     def _entries(self) -> Iterator[tuple[bytes, bytes]]:
         return ((bytes(key), bytes(value)) for key, value in self._old.pairs())

@@ -9,6 +9,7 @@ from typing import Final, NoReturn
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
+from cilia.abi.enums import TableLimit
 from cilia.bus import BusConfig
 from cilia.config import Sources
 from cilia.contracts.ids import NodeName
@@ -82,12 +83,15 @@ class MapSizes(Struct, frozen=True, kw_only=True):
             _refuse("maps.memory_share", self.memory_share, "a part of the memory, 0 to 0.5")
         if not 0 < self.flow_share <= 1:
             _refuse("maps.flow_share", self.flow_share, "a part of what is free, above 0 and up to 1")
-        for name in ("conntrack", "nat", "endpoints", "ipcache", "policy", "non_masquerade"):
+        for name in ("nat", "endpoints", "ipcache", "policy", "non_masquerade"):
             if not 0 <= getattr(self, name) <= LARGEST_MAP:
                 _refuse(f"maps.{name}", getattr(self, name), f"entries, 0 to {LARGEST_MAP}")
+        for name in ("conntrack", "most_entries"):
+            if not 0 <= getattr(self, name) <= TableLimit.MOST_SLOTS:
+                _refuse(f"maps.{name}", getattr(self, name), f"entries, 0 to {TableLimit.MOST_SLOTS}")
         if not 0 < self.external <= LARGEST_MAP // 2:
             _refuse("maps.external", self.external, f"flows, 1 to {LARGEST_MAP // 2}")
-        if not 0 < self.least_entries <= self.most_entries <= LARGEST_MAP:
+        if not 0 < self.least_entries <= self.most_entries:
             _refuse("maps.least_entries", self.least_entries, f"must be 1 to most_entries, {self.most_entries}")
 
 

@@ -46,8 +46,8 @@ def _summary(objects: LoadedObject, name: str) -> MapSummary:
         return MapSummary(
             name=name,
             kind=(layout.kind if layout else MapKind.RINGBUF).name.lower(),
-            key_bytes=info.key_size,
-            value_bytes=info.value_size,
+            key_bytes=layout.key.size if layout else 0,
+            value_bytes=layout.value.size if layout else 0,
             entries=_count(objects, layout) if layout else -1,
             max_entries=info.max_entries,
             memory_bytes=memory_bytes(held.fileno()),

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from cilia.abi import maps
 from cilia.abi.codec import MapLayout
-from cilia.abi.enums import FlowShareLimit
+from cilia.abi.enums import FlowShareLimit, TableLimit
 from cilia.abi.offsets import FlowAccountOffset, FlowShareOffset
 from cilia.abi.structs import CtEntry
 from cilia.datapath.clock import TICKS_PER_SECOND
@@ -23,9 +23,9 @@ WORD_BYTES: Final = 4
 WRAP: Final = 1 << 32
 WHOLE: Final = 256
 """``share`` counts parts of it."""
-HELD_BACK: Final = 128
-"""Entries that each CPU may hold back from the others (LOCAL_FREE_TARGET in
-kernel/bpf/bpf_lru_list.c).
+HELD_BACK: Final = 2 * TableLimit.HELD_BACK
+"""Slots that are left free for each CPU: it holds some back from the others, and needs one more to
+replace an entry.
 """
 LEASE_SWEEPS: Final = 4
 """Sweeps that may be missing before the programs take the agent to be away."""

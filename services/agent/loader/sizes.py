@@ -12,11 +12,16 @@ from typing import Any, Final
 
 from cilia.abi import maps
 from cilia.abi.codec import MapLayout
+from cilia.abi.enums import TableLimit
+from cilia.abi.kinds import MapKind
+from cilia.abi.structs import TABLE_LINE
 from services.agent.config import MapSizes
 
 FLOWS: Final = (maps.CT4, maps.CT6)
 ENTRY_OVERHEAD_BYTES: Final = 72
-"""``struct htab_elem`` with its place in the LRU list, and a bucket (kernel/bpf/hashtab.c)."""
+"""``struct htab_elem`` and a bucket (kernel/bpf/hashtab.c)."""
+INDEX_BYTES: Final = TABLE_LINE.size // TableLimit.SLOTS_PER_SET
+"""Part of a table's index that each slot has."""
 STEP: Final = 1024
 """Sizes are multiples of it, so that a kernel that keeps some pages more for itself changes none.
 """
@@ -29,7 +34,8 @@ def memory_bytes() -> int:
 
 def entry_bytes(layout: MapLayout[Any, Any]) -> int:
     """Return what one entry of a map takes in the kernel, about."""
-    return ENTRY_OVERHEAD_BYTES + sum((size + 7) & ~7 for size in (layout.key.size, layout.value.size))
+    overhead = INDEX_BYTES if layout.kind is MapKind.TABLE else ENTRY_OVERHEAD_BYTES
+    return overhead + sum((size + 7) & ~7 for size in (layout.key.size, layout.value.size))
 
 
 def entries_from_memory(total_bytes: int, sizes: MapSizes, layouts: Iterable[MapLayout[Any, Any]]) -> int:

@@ -12,7 +12,7 @@ from cilia.abi.kinds import MapKind
 from cilia.datapath.objects import LoadedObject
 from cilia.metrics import Metrics, Series
 
-HOLDING: Final = frozenset({MapKind.HASH, MapKind.LRU_HASH, MapKind.LPM_TRIE})
+HOLDING: Final = frozenset({MapKind.HASH, MapKind.LRU_HASH, MapKind.LPM_TRIE, MapKind.TABLE})
 """Kinds that fill; an array always has all of its elements."""
 LAYOUTS: Final[tuple[MapLayout[Any, Any], ...]] = tuple(
     layout for layout in vars(maps).values() if isinstance(layout, MapLayout) and layout.kind in HOLDING

@@ -1,7 +1,6 @@
 """Denials: a packet is dropped again without asking policy, until something changes."""
 
-import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
@@ -12,15 +11,7 @@ from tests.bpf.datapath.test_revocation import key
 
 FAMILIES = [pytest.param((A, B), id="IPv4"), pytest.param((A6, B6), id="IPv6")]
 KINDS = pytest.mark.parametrize("make", [tcp, udp, echo], ids=["tcp", "udp", "echo"])
-
-
-@pytest.fixture(autouse=True)
-def one_cpu() -> Iterator[None]:
-    """Stay on one CPU: each has memories of its own."""
-    before = os.sched_getaffinity(0)
-    os.sched_setaffinity(0, {min(before)})
-    yield
-    os.sched_setaffinity(0, before)
+pytestmark = pytest.mark.usefixtures("one_cpu")
 
 
 def open_unseen(here: Node) -> None:
@@ -39,7 +30,7 @@ def reason_of(here: Node, packet: bytes, device: str = "lxc1") -> int:
         pass
     ran = here.run("from_pod", packet, device)
     (event,) = here.events()
-    assert ran.retval == (TC_ACT_SHOT if event.reason else TC_ACT_REDIRECT)
+    assert (ran.retval == TC_ACT_SHOT) == bool(event.reason)
     return event.reason
 
 

@@ -1,34 +1,70 @@
 """New flows that find no room."""
 
-from pathlib import Path
+from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
 from cilia.abi.enums import DropReason, EventKind, Hook
+from cilia.abi.structs import Ct4Key
+from cilia.datapath.clock import CoarseClock
+from services.agent.conntrack.quota import FlowQuota
 from tests.bpf.datapath.packets import tcp
-from tests.bpf.datapath.rig import EGRESS, INGRESS, SIZES, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, node, populate
-from tools.build import ROOT, compile_bpf
+from tests.bpf.datapath.rig import EGRESS, INGRESS, SIZES, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, node, populate
+
+pytestmark = pytest.mark.usefixtures("one_cpu")
+SLOTS = 12
+"""So few that all are the sample of an eviction."""
+KNOWN, FRESH = tcp(A, B, 40000, flags="A"), tcp(A, B, 40001)
 
 
 @pytest.fixture
-def full(tmp_path: Path) -> Path:
-    """Compile bpf/tests/full.c."""
-    target = tmp_path / "full.o"
-    compile_bpf(ROOT / "bpf/tests/full.c", target)
-    return target
-
-
-def test_a_new_flow_that_finds_no_room_is_dropped_and_known_ones_pass(full: Path) -> None:
-    with node(full, max_entries=SIZES | {"cilia_ct4": 1}) as here:
+def full() -> Iterator[Node]:
+    """A node whose table holds one connection that is in use, and others that idle."""
+    with node(max_entries=SIZES | {"cilia_ct4": SLOTS}) as here:
         populate(here)
         here.allow(A, EGRESS)
         here.allow(B, INGRESS)
-        known, fresh = tcp(A, B, 40000), tcp(A, B, 40001)
-        assert here.run("from_pod", known, "lxc1").retval == TC_ACT_REDIRECT
+        for port in range(40000, 40000 - SLOTS, -1):
+            here.run("from_pod", tcp(A, B, port), "lxc1")
+        idle = {key: entry for key, entry in here.flows.items() if 40000 not in key.port}
+        here.flows.delete_many(idle)
+        here.flows.update_many(
+            (key, entry._replace(last_seen=(entry.last_seen - 1000) % 2**32)) for key, entry in idle.items()
+        )
         here.events()
-        ran = here.run("from_pod", fresh, "lxc1")
-        (event,) = here.events()
-        assert (ran.retval, ran.packet) == (TC_ACT_SHOT, fresh)
-        assert (event.kind, event.reason, event.port) == (EventKind.DROP, DropReason.CT_CREATE, (40001, 80))
-        assert here.counted(DropReason.CT_CREATE, Hook.FROM_POD) == 1
-        assert here.run("from_pod", known, "lxc1").retval == TC_ACT_REDIRECT
+        yield here
+
+
+def hold_quotas(here: Node) -> None:
+    """Have quotas hold that take the table to be empty."""
+    with closing(FlowQuota(here.objects, share=1, sweep_seconds=300)) as quota:
+        quota.end(quota.begin(), CoarseClock(here.objects.program("read_clock")).now())
+
+
+def ports(here: Node) -> set[int]:
+    keys: Iterator[Ct4Key] = here.flows.keys()
+    return {port for key in keys for port in key.port}
+
+
+def test_while_quotas_hold_it_is_dropped_and_known_ones_pass(full: Node) -> None:
+    hold_quotas(full)
+    ran = full.run("from_pod", FRESH, "lxc1")
+    (event,) = full.events()
+    assert (ran.retval, ran.packet) == (TC_ACT_SHOT, FRESH)
+    assert (event.kind, event.reason, event.port) == (EventKind.DROP, DropReason.CT_CREATE, (40001, 80))
+    assert full.counted(DropReason.CT_CREATE, Hook.FROM_POD) == 1
+    assert full.run("from_pod", KNOWN, "lxc1").retval == TC_ACT_REDIRECT
+
+
+def test_while_the_agent_is_away_one_that_idles_makes_room(full: Node) -> None:
+    assert full.run("from_pod", FRESH, "lxc1").retval == TC_ACT_REDIRECT
+    assert ports(full) >= {40000, 40001}
+    assert len(full.flows.items()) == SLOTS
+
+
+def test_a_known_flow_is_decided_anew_though_quotas_hold(full: Node) -> None:
+    hold_quotas(full)
+    full.realise(B.slot, 2)
+    assert full.run("from_pod", KNOWN, "lxc1").retval == TC_ACT_REDIRECT
+    assert [event.kind for event in full.events()] == [EventKind.VERDICT]

@@ -2,45 +2,35 @@
 is let through.
 """
 
-import os
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from scapy.packet import Packet
 
+from cilia.abi import maps
 from cilia.abi.enums import EventKind, Hook, Outcome
 from cilia.datapath.conversion import fields_of
-from cilia.datapath.descriptor import get_pinned
 from cilia.datapath.errors import CannotMigrate, MapFull
-from cilia.datapath.features import BPFFS, ensure_bpffs
 from cilia.datapath.map_info import open_map_info
-from cilia.datapath.map_types import types_of_map
+from cilia.datapath.maps import Map
 from cilia.datapath.migration import SWITCHING, Migration, recover
 from cilia.datapath.objects import NEXT, OBJECTS, LoadedObject, LoadOptions, load
 from cilia.datapath.programs import skb_context
-from cilia.datapath.raw_map import RawMap
+from cilia.datapath.table import open_raw
 from tests.bpf.datapath.packets import tcp
 from tests.bpf.datapath.rig import EGRESS, INGRESS, SIZES, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, node, populate
 from tests.bpf.datapath.variant import SMALLER_NAMES, WIDER_FLOWS, WIDER_POLICY, compile_variant
+from tools.build import ROOT, compile_bpf
 
 Entries = dict[bytes, dict[str, int]]
+TABLES = ("cilia_ct4", "cilia_ct4_index", "cilia_ct6", "cilia_ct6_index")
 
 
 @pytest.fixture(scope="module")
 def later(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A later version, with other flows and another policy map."""
     return compile_variant(tmp_path_factory.mktemp("later"), WIDER_FLOWS, WIDER_POLICY)
-
-
-@pytest.fixture
-def pins() -> Iterator[Path]:
-    ensure_bpffs()
-    directory = BPFFS / f"cilia-test-{os.getpid()}"
-    directory.mkdir()
-    yield directory
-    shutil.rmtree(directory)
 
 
 @pytest.fixture
@@ -72,8 +62,8 @@ def run(here: Node, objects: LoadedObject, packet: Packet, device: str) -> int:
 
 def entries(pin: Path) -> Entries:
     """Read a pinned map by the names of its fields, as its own BTF has them."""
-    with RawMap(get_pinned(pin), pin.name) as pinned:
-        types = types_of_map(pinned.fileno())
+    with open_raw(pin) as pinned:
+        types = pinned.types
         assert types
         fields = list(fields_of(types[1]))
         pairs = ((bytes(key), bytes(value)) for key, value in pinned.pairs())
@@ -135,7 +125,7 @@ def test_the_policy_in_force_is_the_same(here: Node, later: Path, pins: Path) ->
 def test_the_new_pins_take_the_place_of_the_old(here: Node, later: Path, pins: Path) -> None:
     ids = {pin.name: open_map_info(pin).id for pin in pins.iterdir()}
     with load_later(here, later, pins) as objects:
-        assert {"cilia_ct4", "cilia_ct6", "cilia_policy", "cilia_scratch"} == set(objects.remade)
+        assert set(objects.remade) == {*TABLES, "cilia_policy", "cilia_scratch"}
         migration = Migration(objects, pins)
         migration.copy()
         migration.commit()
@@ -149,7 +139,7 @@ def test_the_new_pins_take_the_place_of_the_old(here: Node, later: Path, pins: P
 
 def test_a_map_that_only_gets_another_size_keeps_its_entries(here: Node, pins: Path) -> None:
     with load_later(here, OBJECTS / "cilia.o", pins, cilia_ct4=8192, cilia_policy=512) as objects:
-        assert set(objects.remade) == {"cilia_ct4", "cilia_policy"}
+        assert set(objects.remade) == {"cilia_ct4", "cilia_ct4_index", "cilia_policy"}
         migration = Migration(objects, pins)
         migration.copy()
         migration.commit()
@@ -157,6 +147,38 @@ def test_a_map_that_only_gets_another_size_keeps_its_entries(here: Node, pins: P
         assert run(here, objects, tcp(B, A, 80, 40000, flags="A"), "lxc2") == TC_ACT_REDIRECT
         assert here.events() == []
     assert open_map_info(pins / "cilia_ct4").max_entries == 8192
+
+
+def test_a_table_that_shrinks_keeps_as_many_flows_as_it_can(here: Node, pins: Path) -> None:
+    for port in range(1, 200):
+        here.run("from_pod", tcp(A, B, port), "lxc1")
+    before = entries(pins / "cilia_ct4")
+    with load_later(here, OBJECTS / "cilia.o", pins, cilia_ct4=8) as objects:
+        migration = Migration(objects, pins)
+        migration.copy()
+        migration.commit()
+        migration.finish()
+    after = entries(pins / "cilia_ct4")
+    assert len(after) == 8
+    assert after.items() <= before.items()
+
+
+def test_flows_of_the_kernels_own_hash_move_into_a_table(here: Node, pins: Path, tmp_path: Path) -> None:
+    """There earlier versions had them."""
+    for name in TABLES:
+        (pins / name).unlink()
+    compile_bpf(ROOT / "bpf/tests/minimal.c", tmp_path / "minimal.o")
+    with load(tmp_path / "minimal.o") as other, Map(other.map_fd("minimal_flows"), maps.CT4) as former:
+        former.update(*here.flow())
+        former.pin(pins / "cilia_ct4")
+    with load_later(here, OBJECTS / "cilia.o", pins) as objects:
+        migration = Migration(objects, pins)
+        migration.copy()
+        migration.commit()
+        migration.finish()
+        assert run(here, objects, tcp(B, A, 80, 40000, flags="A"), "lxc2") == TC_ACT_REDIRECT
+        assert here.events() == []
+    assert len(entries(pins / "cilia_ct4")) == 1
 
 
 def test_a_map_that_is_too_small_leaves_everything_as_it_was(here: Node, pins: Path) -> None:
@@ -184,7 +206,7 @@ def test_a_process_that_died_before_it_committed_changed_nothing(here: Node, lat
     assert {pin.name: open_map_info(pin).id for pin in pins.iterdir()} == ids
 
 
-@pytest.mark.parametrize("moved", [0, 1, 4])
+@pytest.mark.parametrize("moved", [0, 1, 2, 7])
 def test_one_that_died_later_is_completed(here: Node, later: Path, pins: Path, moved: int) -> None:
     with load_later(here, later, pins) as objects:
         migration = Migration(objects, pins)

@@ -6,8 +6,7 @@ from pathlib import Path
 import pytest
 
 from cilia.abi.maps import CT4
-from cilia.datapath.descriptor import get_pinned
-from cilia.datapath.maps import Map
+from cilia.datapath.table import Table
 from tests.bpf.datapath.variant import SWAPPED_COUNTERS, compile_variant
 from tests.cluster.agent.node import Node, monitor
 from tests.cluster.agent.test_agent import answered, ping
@@ -32,7 +31,7 @@ async def former(node: Node, former_objects: Path) -> Node:
 
 def packets_of_the_flow(node: Node) -> tuple[int, ...]:
     """Return how many packets each end has sent, as the kernel counts them."""
-    with Map(get_pinned(node.pins / CT4.name), CT4) as flows:
+    with Table.open_pinned(node.pins, CT4) as flows:
         ((_, entry),) = flows.items()
         return tuple(side.packets for side in entry.side)
 

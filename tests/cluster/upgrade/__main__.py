@@ -23,11 +23,9 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from cilia.abi.structs import CtEntry
 from cilia.contracts.protocols import IpProtocol
-from cilia.datapath.descriptor import get_pinned
 from cilia.datapath.map_info import open_map_info
-from cilia.datapath.raw_map import RawMap
+from cilia.datapath.table import Table
 from laboratory import processes
 from laboratory.cluster import LocalCluster
 from laboratory.former_tree import ROOT, former_tree
@@ -38,8 +36,8 @@ from tests.cluster.test_faults import OTHER, PORT, watched_traffic
 
 REVISION: Final = "c0abde222a5c84fa"
 """First revision whose processes speak today's contracts: subjects end with their signer's name."""
-ALTERED: Final = frozenset({"cilia_ct4", "cilia_ct6", "cilia_scratch", "cilia_nat_scratch"})
-"""Maps whose layout has changed since: they are made anew each way, with all that is in them."""
+ALTERED: Final = frozenset({"cilia_ct4", "cilia_ct4_index", "cilia_ct6", "cilia_ct6_index"})
+"""Maps of another size or layout there: they are made anew each way, with all that is in them."""
 FORMER_FLOWS: Final = "150000"
 """Size of the maps of flows that former agents want in every other round."""
 START_SECONDS: Final = 3.0
@@ -103,10 +101,9 @@ class Upgrade:
     def _packets(self) -> Iterator[tuple[str, int]]:
         """Give the established flows of each node, with the packets that it has counted of them."""
         for pins, layout in product(self._pins, FAMILIES):
-            with RawMap(get_pinned(pins / layout.name), layout.name) as table:
-                flows = [(layout.key.unpack(key), bytes(value)) for key, value in table.pairs()]
-            for key, value in flows:
-                entry = CtEntry.unpack(value.ljust(layout.value.size, b"\0"))  # it has grown at its end
+            with Table.open_pinned(pins, layout) as table:
+                flows = table.items()
+            for key, entry in flows:
                 if key.protocol == IpProtocol.UDP and PORT in key.port:
                     yield f"{pins.name}: {key}", sum(side.packets for side in entry.side)
 

@@ -23,6 +23,7 @@ class MemoryMap:
     def __init__(self, name: str, kind: MapKind, key_size: int, value_size: int, max_entries: int = 100) -> None:
         self.name = name
         self.info = MapInfo(1, kind, key_size, value_size, max_entries, 0)
+        self.key_bytes, self.element_bytes = key_size, self.info.element_bytes
         self.entries: dict[bytes, bytes] = {}
 
     def pairs(self) -> Iterator[tuple[memoryview, memoryview]]:

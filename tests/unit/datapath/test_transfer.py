@@ -92,6 +92,22 @@ def test_a_flow_that_does_not_fit_is_left_out() -> None:
     assert move.new.entries == {key(2): b"\7\0\0\0"}
 
 
+def test_flows_that_find_no_room_are_left_out_and_the_others_copied() -> None:
+    class Crowded(MemoryMap):
+        def update_bytes(self, key: bytes, value: bytes, *, done: int = 0) -> None:
+            if key[0] % 3 == 0:
+                raise MapFull(self.name, 100, 28, key=key, done=done)
+            super().update_bytes(key, value)
+
+    old, new = MemoryMap("flows", MapKind.TABLE, 4, 8), Crowded("flows", MapKind.TABLE, 4, NEW.size)
+    transfer = Transfer(cast(RawMap, old), cast(RawMap, new), (U32, OLD), (U32, NEW))
+    old.entries = {key(number): old_value(number) for number in range(7)}
+    assert transfer.copy() == 4
+    old.entries |= {key(number): old_value(number) for number in (8, 9)}
+    assert (transfer.catch_up(), transfer.insert_missing()) == (1, 0)
+    assert new.entries == {key(number): new_value(number) for number in (1, 2, 4, 5, 8)}
+
+
 def test_values_per_cpu_cannot_become_one_value() -> None:
     with pytest.raises(CannotMigrate, match="kind 6 can't become kind 2"):
         Move(MapKind.PERCPU_ARRAY, MapKind.ARRAY)

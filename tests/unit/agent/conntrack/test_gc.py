@@ -38,11 +38,11 @@ def flow(
         protocol,
         CtEntry(
             1,
+            0,
             (1, 0),
             (0, 0),
             (300, 301),
             last_seen,
-            0,
             0,
             endpoint,
             0,

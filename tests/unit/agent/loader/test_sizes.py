@@ -41,7 +41,14 @@ def test_a_little_less_memory_changes_no_size() -> None:
 
 @pytest.mark.parametrize(
     ("setting", "value"),
-    [("memory_share", 0.6), ("memory_share", -0.1), ("conntrack", -1), ("policy", 1 << 27), ("least_entries", 0)],
+    [
+        ("memory_share", 0.6),
+        ("memory_share", -0.1),
+        ("conntrack", -1),
+        ("conntrack", 1 << 25),
+        ("policy", 1 << 27),
+        ("least_entries", 0),
+    ],
 )
 def test_a_size_out_of_range_is_refused_by_name(setting: str, value: float) -> None:
     with pytest.raises(BadConfig, match=f"maps.{setting}"):

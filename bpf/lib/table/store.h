@@ -1,0 +1,171 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Changes of a table, by compare-and-swap of its cells: nobody waits for anybody. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/errno.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/clock.h"
+#include "lib/table/search.h"
+#include "lib/table/slots.h"
+
+#define EVICTION_SETS 3 /* sets of a sample: a dozen flows in a full table */
+#define STORE_TRIES   3
+
+enum {
+	STORE_REPLACES = 1, /* an entry that has the key; else that stays */
+	STORE_EVICTS = 2,   /* a flow that has idled long, if there is no room */
+};
+
+/* Compare and swap; tells whether it did. */
+static __always_inline bool swap_word(__u32 *word, __u32 former, __u32 next)
+{
+	return __sync_val_compare_and_swap(word, former, next) == former;
+}
+
+/* Put a cell in the place of the first that is `former`, from `home` on; false if none is. */
+__noinline int swap_cell(struct table_line *set, __u32 home, __u32 former, __u32 cell)
+{
+	if (!set)
+		return false;
+#pragma nounroll
+	for (__u32 i = 0; i < TABLE_CELLS; i++) {
+		__u32 *word = &set->word[(home + i) % TABLE_CELLS];
+
+		if (*(volatile __u32 *)word == former && swap_word(word, former, cell))
+			return true;
+	}
+	return false;
+}
+
+/* Age of a cell's flow: the ticks that it has idled, and below them the cell; 0 of none. */
+__noinline __u64 age_of(__u32 family, __u32 line, __u32 position)
+{
+	const struct table_line *set = line_at(family, line);
+	__u32 cell = set ? cell_at(set, position) : 0;
+	const struct ct_entry *entry = cell ? entry_at(family, cell % TABLE_MOST_SLOTS) : NULL;
+	__s32 idle;
+
+	if (!entry)
+		return 0;
+	idle = coarse_now() - entry->last_seen;
+	return (__u64)(idle > 0 ? idle : 0) << 32 | cell;
+}
+
+/* Remove the flow that has idled longest in so many sets from `line` on; returns its slot, which is
+ * still taken, or NO_SLOT. */
+__noinline __u32 evict(__u32 family, __u32 line, __u32 sets)
+{
+	__u32 found = 0;
+	__u64 oldest = 0;
+
+#pragma nounroll
+	for (__u32 i = 0; i < EVICTION_SETS * TABLE_CELLS && i < sets * TABLE_CELLS; i++) {
+		__u32 at = 1 + (line - 1 + i / TABLE_CELLS) % header_of(family)->sets;
+		__u64 age = age_of(family, at, i);
+
+		if (age > oldest) {
+			oldest = age;
+			found = at;
+		}
+	}
+	if (!oldest || !swap_cell(line_at(family, found), 0, oldest, 0))
+		return NO_SLOT;
+	return oldest % TABLE_MOST_SLOTS;
+}
+
+/* Have a cell name a slot that was written with a key; returns 0, or a negative errno after it has
+ * given the slot back.
+ *
+ * Who has entered a key looks for another cell with it, and withdraws if there is one: of two that
+ * do so at once at least one sees the other. If both withdraw, the later sees nobody and stays. */
+__noinline int publish_slot(__u32 family, const union ct_key *key, __u32 slot, __u32 flags)
+{
+	__u32 other;
+	struct place place;
+	int error = -ENOSPC;
+
+	if (!key || !find_place(family, key, &place))
+		return error;
+#pragma nounroll
+	for (int i = 0; i < STORE_TRIES; i++) {
+		other = search_set(family, key, place.set, place.mark, NO_SLOT);
+		if (other != NO_SLOT && !(flags & STORE_REPLACES)) {
+			error = -EEXIST;
+			break;
+		}
+		if (other != NO_SLOT) {
+			if (!swap_cell(place.set, place.home, place.mark | other,
+				       place.mark | slot))
+				other = slot; /* as if ours had been there just before */
+			return release_slot(family, other);
+		}
+		if (swap_cell(place.set, place.home, 0, place.mark | slot)) {
+			if (search_set(family, key, place.set, place.mark, slot) == NO_SLOT ||
+			    !swap_cell(place.set, place.home, place.mark | slot, 0))
+				return 0;
+		} else if (flags & STORE_EVICTS) {
+			other = evict(family, place.line, 1);
+			if (other != NO_SLOT)
+				release_slot(family, other);
+		}
+	}
+	release_slot(family, slot);
+	return error;
+}
+
+/* Store an entry under a key; `family` is a constant. Nearly every new key finds its home free and
+ * nobody with its mark, and needs no search. */
+static __always_inline int store_in(__u32 family, const union ct_key *key,
+				    const struct ct_entry *entry, __u32 flags)
+{
+	struct place place;
+	__u32 number, *home;
+	__u64 *slot;
+
+	if (!find_place(family, key, &place))
+		return -ENOSPC;
+	number = claim_slot(family);
+	if (number == NO_SLOT && flags & STORE_EVICTS)
+		number = evict(family, place.line, EVICTION_SETS);
+	slot = slot_at(family, number);
+	if (!slot)
+		return -ENOSPC;
+	/* in this order: who still reads the former entry sees its tag go first */
+	for (int i = 0; i < key_words(family); i++)
+		((volatile __u64 *)slot)[i] = key->word[i];
+#pragma unroll
+	for (__u32 i = 0; i < sizeof(*entry) / 8; i++)
+		((volatile __u64 *)entry_in(family, slot))[i] = ((const __u64 *)entry)[i];
+	home = &place.set->word[place.home];
+	if (!(flags & STORE_REPLACES) && swap_word(home, 0, place.mark | number) &&
+	    (count_marked(place.set, place.mark) == 1 || !swap_word(home, place.mark | number, 0)))
+		return 0;
+	return publish_slot(family, key, number, flags);
+}
+
+/* Store an entry under a key, whole at once for whoever looks it up; returns 0, -EEXIST or -ENOSPC.
+ */
+__noinline int store_entry(__u32 family, const union ct_key *key, const struct ct_entry *entry,
+			   __u32 flags)
+{
+	if (!key || !entry)
+		return -ENOSPC;
+	return family == 6 ? store_in(6, key, entry, flags) : store_in(4, key, entry, flags);
+}
+
+/* Remove the entry of a key; returns 0 or -ENOENT. One that was replaced meanwhile stays. */
+__noinline int remove_entry(__u32 family, const union ct_key *key)
+{
+	struct place place;
+	__u32 slot;
+
+	if (!key || !find_place(family, key, &place))
+		return -ENOENT;
+	slot = search_set(family, key, place.set, place.mark, NO_SLOT);
+	if (slot == NO_SLOT || !swap_cell(place.set, place.home, place.mark | slot, 0))
+		return -ENOENT;
+	return release_slot(family, slot);
+}

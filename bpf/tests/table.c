@@ -1,0 +1,115 @@
+// SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
+/* The tables of flows by themselves, for tests/bpf/table. An order stands behind the Ethernet
+ * header of a frame, and a program returns what the table said. */
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/table/store.h"
+
+char _license[] SEC("license") = "Dual BSD/GPL";
+
+struct order {
+	__u32 family;
+	__u32 flags;
+	__u32 idle;   /* ticks since the entry was last seen */
+	__u32 cookie; /* the entry's; not 0 */
+	union ct_key key;
+};
+
+static __always_inline struct order order_of(struct __sk_buff *ctx)
+{
+	struct order order = {};
+
+	bpf_skb_load_bytes(ctx, ETH_HLEN, &order, sizeof(order));
+	return order;
+}
+
+/* Cookie of a key's entry; 0: it has none, -1: the two ways to find it differ. */
+SEC("tc")
+int find(struct __sk_buff *ctx)
+{
+	struct order order = order_of(ctx);
+	const struct ct_entry *entry =
+	    order.family == 6 ? lookup_in(6, &order.key) : lookup_in(4, &order.key);
+	__u32 cookie = entry ? entry->cookie : 0;
+
+	entry = entry_at(order.family, find_slot(order.family, &order.key));
+	return cookie == (entry ? entry->cookie : 0) ? (int)cookie : -1;
+}
+
+SEC("tc")
+int store(struct __sk_buff *ctx)
+{
+	struct order order = order_of(ctx);
+	struct ct_entry entry = {.cookie = order.cookie, .last_seen = coarse_now() - order.idle};
+
+	return -store_entry(order.family, &order.key, &entry, order.flags);
+}
+
+SEC("tc")
+int erase(struct __sk_buff *ctx)
+{
+	struct order order = order_of(ctx);
+
+	return -remove_entry(order.family, &order.key);
+}
+
+/* Keys of IPv4 that CPUs fight about, by their first word; the first LASTING are only replaced. */
+#define LASTING 4
+#define KEYS    48
+
+enum fault {
+	MISSED,
+	TORN,
+	FAULTS,
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, FAULTS);
+	__type(key, __u32);
+	__type(value, __u64);
+} faults SEC(".maps");
+
+static __always_inline int note(__u32 fault)
+{
+	__u64 *count = bpf_map_lookup_elem(&faults, &fault);
+
+	if (count)
+		__sync_fetch_and_add(count, 1);
+	return 0;
+}
+
+/* Check an entry as programs believe one: its end counts if its beginning still is the key's. */
+static __always_inline int check(const union ct_key *key, __u32 number)
+{
+	const volatile struct ct_entry *entry = lookup_in(4, key);
+	__u32 end;
+
+	if (!entry)
+		return number <= LASTING ? note(MISSED) : 0;
+	end = entry->service;
+	return entry->stamp == number && end != number ? note(TORN) : 0;
+}
+
+/* Do something at random to one of few keys. */
+SEC("tc")
+int churn(struct __sk_buff *ctx)
+{
+	__u32 random = bpf_get_prandom_u32(), number = 1 + (random >> 8) % KEYS;
+	struct ct_entry entry = {.stamp = number, .service = number};
+	union ct_key key = {.word = {number}};
+
+	(void)ctx;
+	switch (random % 4) {
+	case 0:
+		return store_entry(4, &key, &entry, 0);
+	case 1:
+		return store_entry(4, &key, &entry, STORE_REPLACES);
+	case 2:
+		return number > LASTING ? remove_entry(4, &key) : 0;
+	default:
+		return check(&key, number);
+	}
+}

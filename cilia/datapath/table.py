@@ -1,0 +1,193 @@
+"""Tables of flows: two arrays, NAME and NAME_index (bpf/maps/table.h), that read as one hash map.
+
+bpf/README.md says why flows aren't in one of the kernel's.
+"""
+
+import errno
+import secrets
+from collections.abc import Iterator
+from itertools import count
+from math import gcd
+from pathlib import Path
+from typing import Any, ClassVar, Final, Self
+from weakref import WeakValueDictionary, finalize
+
+from cilia.abi.codec import K, MapLayout, V
+from cilia.abi.enums import TableLimit
+from cilia.abi.kinds import INDEX, MapKind
+from cilia.abi.structs import TABLE_HEADER, TABLE_LINE, TableHeader
+from cilia.datapath.descriptor import Descriptor, ffi, get_pinned, lib
+from cilia.datapath.errors import KernelError, MapError, MapFull
+from cilia.datapath.layout import Struct
+from cilia.datapath.map_info import map_info, possible_cpus
+from cilia.datapath.map_types import Types, types_of_map
+from cilia.datapath.maps import Map
+from cilia.datapath.raw_map import DUMP_STEP, RawMap
+
+WORD_BITS: Final = 64
+WORDS_OF_A_LINE: Final = TABLE_LINE.size * 8 // WORD_BITS
+SECRET_WORDS: Final = 10
+GOLDEN: Final = 0.618
+"""Part of a ring by which steps leave the smallest gaps."""
+
+
+def plan_index(slots: int) -> TableHeader:
+    """Return the header of an index for so many slots, with a fresh secret."""
+    sets, words = -(-slots // TableLimit.SLOTS_PER_SET), -(-slots // WORD_BITS)
+    stride = next(each for each in count(int(words * GOLDEN)) if gcd(each, words) == 1)
+    secret = tuple(secrets.randbits(32) for _ in range(SECRET_WORDS))
+    return TableHeader(secret, sets, words, stride, 1 + sets, 1 + sets + -(-words // WORDS_OF_A_LINE))
+
+
+def index_lines(header: TableHeader) -> int:
+    """Return the elements of an index."""
+    return header.first_hand + possible_cpus()
+
+
+def read_header(pin: Path) -> TableHeader | None:
+    """Return the header of a pinned index; None if none is pinned, or it has none yet."""
+    if not pin.exists():
+        return None
+    header = _Index.of(get_pinned(pin)).header
+    return header if header.sets else None
+
+
+def write_header(fd: int, header: TableHeader, slots: int) -> None:
+    """Give the index behind ``fd``, which is taken over, its header, unless it has one."""
+    index = _Index.of(fd)
+    if index.header.sets:
+        return
+    lines, beyond = ffi.buffer(index.memory, index.size), -1 << (slots - 1) % WORD_BITS + 1
+    bits = memoryview(lines)[header.first_bits * TABLE_LINE.size :].cast("Q")
+    bits[header.words - 1] = beyond % (1 << WORD_BITS)
+    lines[: TABLE_HEADER.size] = header.pack()
+
+
+class _Index:
+    """Memory of an index, mapped for as long as anybody refers to it."""
+
+    _mapped: ClassVar["WeakValueDictionary[int, _Index]"] = WeakValueDictionary()
+
+    def __init__(self, fd: int, size: int) -> None:
+        self.size = size
+        self.memory: Any = lib.cilia_map_memory(fd, size)
+        if self.memory == ffi.NULL:
+            raise KernelError("map the memory of an index", ffi.errno)
+        finalize(self, lib.cilia_unmap_memory, self.memory, size)
+
+    @classmethod
+    def of(cls, fd: int) -> "_Index":
+        """Take ``fd`` over. A process maps each index once: every mapping counts as its memory."""
+        with Descriptor(fd):
+            info = map_info(fd)
+            index = cls._mapped.get(info.id) or cls(fd, info.max_entries * TABLE_LINE.size)
+        return cls._mapped.setdefault(info.id, index)
+
+    @property
+    def header(self) -> TableHeader:
+        return TableHeader.unpack(ffi.buffer(self.memory, TABLE_HEADER.size)[:])
+
+
+class RawTable(RawMap):
+    """A table of any layout, as its BTF has it. Unlike the programs, it evicts nothing."""
+
+    def __init__(self, fd: int, index_fd: int, name: str) -> None:
+        """Take over the descriptors of slots and index.
+
+        Raises:
+            MapError: They aren't those of a table.
+        """
+        RawMap.__init__(self, fd, name)
+        index = _Index.of(index_fd)
+        self._index: _Index | None = index
+        self._sets = index.header.sets
+        match types_of_map(fd):
+            case (_, Struct(members=(key, entry))) if self._sets:
+                self._types = key.type, entry.type
+            case _:
+                self.close()
+                raise MapError(name, "open as a table", errno.EINVAL)
+        self.key_bytes, self.element_bytes = key.type.size, entry.type.size
+        self.info = self.info._replace(kind=MapKind.TABLE, key_size=self.key_bytes, value_size=self.element_bytes)
+        self._native = ffi.new("struct cilia_table *", (index.memory, fd, self.key_bytes, self.element_bytes))
+
+    @property
+    def types(self) -> Types:
+        """Types of its keys and entries."""
+        return self._types
+
+    def close(self) -> None:
+        """Give both maps back; harmless when repeated."""
+        self._index = None
+        super().close()
+
+    def lookup_bytes(self, key: bytes) -> bytes | None:
+        """Return the entry of ``key``, or None."""
+        value = bytearray(self.element_bytes)
+        return None if lib.cilia_table_lookup(self._open(), key, ffi.from_buffer(value)) else bytes(value)
+
+    def update_bytes(self, key: bytes, value: bytes, *, done: int = 0) -> None:
+        """Set ``key`` to ``value``; raises MapFull, which says ``done``, and MapError."""
+        result = lib.cilia_table_update(self._open(), key, value)
+        if result == -errno.ENOSPC:
+            raise MapFull(self.name, self.info.max_entries, -result, key=key, done=done)
+        if result:
+            raise MapError(self.name, "update", -result, key)
+
+    def delete_bytes(self, key: bytes) -> bool:
+        """Remove ``key``; tell whether it was there."""
+        return not lib.cilia_table_delete(self._open(), key)
+
+    def update_packed(self, keys: bytes | bytearray, values: bytes | bytearray, count: int) -> None:
+        """Set ``count`` keys to their values, in order; raises as ``update_bytes`` does."""
+        pairs = zip(_pieces(keys, self.key_bytes), _pieces(values, self.element_bytes), strict=True)
+        for done, (key, value) in zip(range(count), pairs, strict=False):
+            self.update_bytes(key, value, done=done)
+
+    def delete_packed(self, packed: bytes) -> int:
+        """Remove every key of ``packed``, where they stand in a row; return how many were there."""
+        return sum(map(self.delete_bytes, _pieces(packed, self.key_bytes)))
+
+    def walk(self) -> Iterator[bytes]:
+        """Walk the keys."""
+        return (key for keys, _ in self.batches() for key in _pieces(keys, self.key_bytes))
+
+    def batches(self, step: int = DUMP_STEP) -> Iterator[tuple[memoryview, memoryview]]:
+        """Read the table in steps of about ``step`` flows; one that stays is read once."""
+        room, at, sets = step + TableLimit.CELLS - 1, ffi.new("uint32_t *"), self._sets
+        while at[0] < sets:
+            keys, values = bytearray(room * self.key_bytes), bytearray(room * self.element_bytes)
+            read = lib.cilia_table_read(self._open(), at, ffi.from_buffer(keys), ffi.from_buffer(values), room)
+            yield memoryview(keys)[: read * self.key_bytes], memoryview(values)[: read * self.element_bytes]
+
+    def _open(self) -> Any:
+        """Return the table for a native call, which would crash on memory that was given back."""
+        if self._index is None:
+            raise MapError(self.name, "use", errno.EBADF)
+        return self._native
+
+
+class Table(RawTable, Map[K, V]):
+    """A table with keys and entries as :mod:`cilia.abi` has them."""
+
+    def __init__(self, fd: int, index_fd: int, layout: MapLayout[K, V]) -> None:
+        """Take over the descriptors of slots and index; raises MapError, MapMismatch."""
+        super().__init__(fd, index_fd, layout.name)
+        self._adopt(layout)
+
+    @classmethod
+    def open_pinned(cls, directory: Path, layout: MapLayout[K, V]) -> Self:
+        """Open the table pinned in ``directory``; raises NotPinned, MapMismatch."""
+        return cls(get_pinned(directory / layout.name), get_pinned(directory / f"{layout.name}{INDEX}"), layout)
+
+
+def open_raw(pin: Path) -> RawMap:
+    """Open a pinned map of any layout, as a table if an index is beside it; raises NotPinned."""
+    index = pin.with_name(pin.name + INDEX)
+    if index.exists():
+        return RawTable(get_pinned(pin), get_pinned(index), pin.name)
+    return RawMap(get_pinned(pin), pin.name)
+
+
+def _pieces(packed: bytes | bytearray | memoryview, size: int) -> Iterator[bytes]:
+    return (bytes(packed[at : at + size]) for at in range(0, len(packed), size))

@@ -1,0 +1,1 @@
+"""The tables of flows by themselves (bpf/lib/table), from the programs and from the agent."""

@@ -1,0 +1,17 @@
+"""The programs, compiled once."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.bpf.datapath.conftest import one_cpu, pins
+from tools.build import ROOT, compile_bpf
+
+__all__ = ["one_cpu", "pins"]
+
+
+@pytest.fixture(scope="package")
+def file(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    target = tmp_path_factory.mktemp("table") / "table.o"
+    compile_bpf(ROOT / "bpf/tests/table.c", target)
+    return target
