@@ -12,10 +12,11 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from bench.report import Figure, summarize
-from cilia.abi import maps
+from cilia.abi import defaults, maps
 from cilia.abi.enums import PolicyShape
 from cilia.abi.structs import NatEntry, NatKey
 from cilia.datapath.clock import TICKS_PER_SECOND
+from cilia.datapath.features import reads_kernel_context
 from cilia.datapath.objects import LoadedObject, load
 from cilia.datapath.programs import Program
 from laboratory.turns import Turns, ratios
@@ -40,13 +41,15 @@ SHIPPED: Final = {
     "ticks_per_second": TICKS_PER_SECOND,
     "trace_ticks": 5 * TICKS_PER_SECOND,
     "masquerades": 1,
+    "precedent_ticks": defaults.PRECEDENT_TICKS,
+    "reads_offload": reads_kernel_context(),
     "event_rate": UNLIMITED,
     "event_burst": 4 * UNLIMITED,
     "node_event_rate": UNLIMITED,
     "node_event_burst": 4 * UNLIMITED,
 }
 """Configuration as agents set it, but for budgets that no run exceeds."""
-BESIDE_MINIMAL: Final = ("forward", "reply", "new", "drop", "drop_new", "drop_flood", "snat")
+BESIDE_MINIMAL: Final = ("forward", "reply", "new", "new_alone", "drop", "drop_new", "drop_flood", "snat")
 """Figures that are told as ratios to the minimal program, too."""
 
 
@@ -91,11 +94,14 @@ def map_to_itself(here: Node) -> bytes:
     return tcp(A, W, CLIENT_PORT, PORTS[0])
 
 
-def subjects(here: Node, limited: Node, empty: Program, minimal: LoadedObject) -> dict[str, Callable[[], float]]:
+def subjects(
+    here: Node, limited: Node, forgetful: Node, empty: Program, minimal: LoadedObject
+) -> dict[str, Callable[[], float]]:
     """Return what is measured: name -> mean of one round, in ns.
 
     Args:
         limited: A node where most reports of a flood are above their limit.
+        forgetful: A node where no flow is admitted by a precedent.
     """
     forward, reply = tcp(A, B, CLIENT_PORT, PORTS[0]), tcp(B, A, PORTS[0], CLIENT_PORT)
     first, denied = (tcp(A, B, CLIENT_PORT, port, SYN) for port in (PORTS[0], DENIED))
@@ -112,6 +118,7 @@ def subjects(here: Node, limited: Node, empty: Program, minimal: LoadedObject) -
         "forward": runs(here, "from_pod", "lxc1", forward),
         "reply": runs(here, "from_pod", "lxc2", reply),
         "new": runs(here, "first_from_pod", "lxc1", first),
+        "new_alone": runs(forgetful, "first_from_pod", "lxc1", first),
         "drop": runs(here, "from_pod", "lxc1", denied),
         "drop_new": runs(here, "first_from_pod", "lxc1", denied),
         "drop_flood": runs(limited, "from_pod", "lxc1", denied),
@@ -149,10 +156,11 @@ def measure_programs(rounds: int, turns: Turns | None = None) -> Iterator[Figure
         file = stack.enter_context(compiled("flows"))
         here = stack.enter_context(node(file, max_entries={}, variables=SHIPPED))
         limited = stack.enter_context(node(file, variables=SHIPPED | LIMITS))
-        for each in (here, limited):
+        forgetful = stack.enter_context(node(file, max_entries={}, variables=SHIPPED | {"precedent_ticks": 0}))
+        for each in (here, limited, forgetful):
             prepare(each)
         empty, minimal = (stack.enter_context(load(stack.enter_context(compiled(n)))) for n in ("empty", "minimal"))
-        samples = turns.take("programs", subjects(here, limited, empty.program("empty"), minimal), rounds)
+        samples = turns.take("programs", subjects(here, limited, forgetful, empty.program("empty"), minimal), rounds)
         yield from means(samples)
         for name in BESIDE_MINIMAL:
             yield summarize(f"datapath.{name}.ratio", "ratio", ratios(samples[name], samples["minimal"]))

@@ -62,7 +62,7 @@ static __noinline int handle_neighbour(struct __sk_buff *ctx, struct packet *pac
 SEC("tc")
 int from_pod(struct __sk_buff *ctx)
 {
-	int verdict = pass_plain(ctx);
+	int verdict = front_from_pod(ctx);
 	struct packet packet;
 
 	if (verdict != NOT_PLAIN)
@@ -107,11 +107,15 @@ static __always_inline int finish(struct __sk_buff *ctx, const struct packet *pa
 SEC("tc")
 int from_overlay(struct __sk_buff *ctx)
 {
-	struct packet packet = {.hook = HOOK_FROM_OVERLAY};
-	int verdict = -DROP_NO_TUNNEL_KEY;
+	struct sender sender = read_tunnel(ctx);
+	int verdict = front_from_overlay(ctx, sender);
+	struct packet packet;
 
-	if (read_tunnel(ctx, &packet))
-		verdict = parse(ctx, &packet);
+	if (verdict != NOT_PLAIN)
+		return verdict;
+	packet = (struct packet){
+	    .hook = HOOK_FROM_OVERLAY, .identity = sender.identity, .tunnel = sender.node};
+	verdict = sender.identity ? parse(ctx, &packet) : -DROP_NO_TUNNEL_KEY;
 	if (!verdict && packet.identity == IDENTITY_WORLD)
 		verdict = balance_tunnelled(ctx, &packet);
 	if (verdict)
@@ -143,11 +147,12 @@ static __always_inline int send_from_host(struct __sk_buff *ctx, const struct pa
 SEC("tc")
 int to_overlay(struct __sk_buff *ctx)
 {
-	struct packet packet = {.hook = HOOK_TO_OVERLAY};
+	struct packet packet;
 	int verdict;
 
-	if (read_tunnel(ctx, &packet))
+	if (read_tunnel(ctx).identity)
 		return TC_ACT_OK;
+	packet = (struct packet){.hook = HOOK_TO_OVERLAY};
 	verdict = parse(ctx, &packet);
 	if (!verdict)
 		verdict = send_from_host(ctx, &packet);

@@ -21,6 +21,11 @@ struct cursor {
 /* Most bytes that the length of an IP packet can tell. */
 #define LONGEST_PACKET 0xffff
 
+static __always_inline bool is_in_frame(struct __sk_buff *ctx, const void *end)
+{
+	return end <= (void *)(long)ctx->data_end;
+}
+
 /* Pointer to the first `bytes` of the frame; NULL if it is shorter or keeps them elsewhere. */
 static __always_inline void *frame_bytes(struct __sk_buff *ctx, __u32 bytes)
 {

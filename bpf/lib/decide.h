@@ -25,28 +25,17 @@
 #include "lib/count.h"
 #include "lib/cursor.h"
 #include "lib/decision.h"
-#include "lib/denial.h"
 #include "lib/drop.h"
 #include "lib/ending.h"
 #include "lib/event.h"
 #include "lib/external/guest.h"
 #include "lib/forward.h"
 #include "lib/locate.h"
+#include "lib/plain.h"
 #include "lib/policy.h"
+#include "lib/precedent.h"
 #include "lib/quota.h"
 #include "lib/twin.h"
-
-static __always_inline bool has_source_mac(struct __sk_buff *ctx, const __u8 *mac)
-{
-	const struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
-
-	if (!ethernet)
-		return false;
-	for (int i = 0; i < ETH_ALEN; i++)
-		if (ethernet->h_source[i] != mac[i])
-			return false;
-	return true;
-}
 
 /* Locate the pod that sends: from its own addresses, and never to the tunnel's port, where nodes
  * would take it for one of them. */
@@ -55,7 +44,7 @@ static __always_inline int locate_sender(struct __sk_buff *ctx, const struct pac
 {
 	if (!locate_local(&packet->source, source) || source->ifindex != ctx->ifindex)
 		return -DROP_INVALID_SOURCE;
-	if (!has_source_mac(ctx, source->mac))
+	if (!has_mac(ctx, source->mac))
 		return -DROP_INVALID_MAC;
 	if (is_to_tunnel(packet))
 		return -DROP_ENCAP_PROHIBITED;
@@ -258,9 +247,9 @@ static __always_inline void fill_flow(const struct packet *packet, const union c
 /* Enter a flow that wasn't known, unless another CPU has done so meanwhile. Returns 0 or a verdict.
  */
 static __always_inline int enter_flow(const struct packet *packet, const union ct_key *key,
-				      const struct decision *decision, struct ct_entry *entry)
+				      struct ct_entry *entry)
 {
-	int verdict = charge_flow(packet, decision, entry), error;
+	int verdict = charge_flow(packet, entry), error;
 
 	if (verdict)
 		return verdict;
@@ -284,9 +273,10 @@ static __always_inline int admit_flow(struct __sk_buff *ctx, const struct packet
 	    !decision->event)
 		decision->event = EVENT_TRACE;
 	side->traced = entry->last_seen; /* its verdict is reported */
-	if (!is_charged)
-		return enter_flow(packet, key, decision, entry);
-	return replace_flow(packet, key, entry) ? -DROP_CT_CREATE : 0;
+	if (is_charged)
+		return replace_flow(packet, key, entry) ? -DROP_CT_CREATE : 0;
+	name_payer(entry, decision->findings.endpoint);
+	return enter_flow(packet, key, entry);
 }
 
 /* Deny a known flow from now on. If that finds no room, the former entry stays, which isn't current
@@ -395,6 +385,8 @@ static __always_inline int decide_flow(struct __sk_buff *ctx, const struct packe
 	if (former) {
 		recall_remote(&decision->destination, &packet->destination, former, !from);
 		decision->state = former->state & ~CT_DENIED;
+		decision->findings.identity[1] = decision->destination.identity;
+		decision->is_general = false;
 	} else if (is_answer(packet)) {
 		return -DROP_CT_INVALID;
 	} else if (packet->protocol == IPPROTO_TCP && !is_syn(packet)) {
@@ -423,10 +415,7 @@ static __always_inline int decide_flow(struct __sk_buff *ctx, const struct packe
 	return admit_flow(ctx, packet, key, from, decision, entry, known);
 }
 
-/* Report a decision, and take the packet to its exit; returns a TC action. A function of its own,
- * so that the verifier of 6.1 looks at it once. */
-static __noinline int conclude(struct __sk_buff *ctx, const struct packet *packet,
-			       struct decision *decision, int verdict)
+static __always_inline void name_ends(struct decision *decision)
 {
 	struct findings *findings = &decision->findings;
 
@@ -435,13 +424,39 @@ static __noinline int conclude(struct __sk_buff *ctx, const struct packet *packe
 	findings->link = decision->destination.ifindex;
 	findings->endpoint[0] = decision->source.endpoint;
 	findings->endpoint[1] = decision->destination.endpoint;
-	if (verdict == -DROP_POLICY_DENIED || verdict == -DROP_DENIED_BY_RULE)
-		if (!packet->is_known)
-			remember_denial(ctx, packet, findings, decision->word, -verdict);
+}
+
+static __always_inline bool is_denial(int verdict)
+{
+	return verdict == -DROP_POLICY_DENIED || verdict == -DROP_DENIED_BY_RULE;
+}
+
+/* Tell whether a packet between these ends, if it is admitted, speaks for the next that the front
+ * path finds like it. A service chooses for each flow, and behind each port of a node there may be
+ * another guest. */
+static __always_inline bool is_general(const struct packet *packet, const struct decision *decision)
+{
+	if (packet->hook != HOOK_FROM_POD && packet->hook != HOOK_FROM_OVERLAY)
+		return false;
+	if (packet->translation || packet->frontend_port || packet->fragment ||
+	    packet->offset != plain_offset(packet->family))
+		return false;
+	return (packet->protocol == IPPROTO_UDP || is_syn(packet)) &&
+	       !is_remote_node(decision->source.identity) &&
+	       !is_remote_node(decision->destination.identity);
+}
+
+/* Report a decision as an `event`, if that isn't 0, and take the packet to its exit; returns a TC
+ * action. Global, so that the verifier looks at it once. */
+__noinline int conclude(struct __sk_buff *ctx, const struct packet *packet,
+			const struct findings *findings, __u32 event, int verdict)
+{
+	if (!packet || !findings)
+		return TC_ACT_SHOT;
 	if (verdict < 0)
 		return drop_of_flow(ctx, packet, findings, verdict);
-	if (decision->event)
-		report(ctx, packet, findings, decision->event, 0);
+	if (event)
+		report(ctx, packet, findings, event, 0);
 	if (findings->audited)
 		count(AUDITED, packet->hook, ctx->len);
 	return forwarded(ctx, packet, verdict);
@@ -476,17 +491,22 @@ __noinline int decide(struct __sk_buff *ctx, const struct packet *packet)
 	__builtin_memset(decision, 0, sizeof(*decision));
 	decision->word = room->word;
 	verdict = locate_ends(ctx, packet, decision);
+	decision->is_general = is_general(packet, decision);
+	if (!verdict)
+		locate_guest(packet, decision);
+	name_ends(decision);
 	if (verdict)
-		return conclude(ctx, packet, decision, verdict);
-	locate_guest(packet, decision);
+		return conclude(ctx, packet, &decision->findings, 0, verdict);
 	/* from another node to this host: no pod's policy is concerned */
 	if (!decision->source.ifindex && !decision->destination.ifindex) {
 		track_fragment(ctx, packet);
 		return forwarded(ctx, packet, deliver_to_host(ctx));
 	}
 	verdict = decide_flow(ctx, packet, key, from, decision, &room->entry);
+	if (verdict ? is_denial(verdict) && !packet->is_known : decision->is_general)
+		set_precedent(ctx, packet, -verdict);
 	if (!verdict)
 		verdict =
 		    forward(ctx, packet, side_of(&room->entry, from), decision->source.identity);
-	return conclude(ctx, packet, decision, verdict);
+	return conclude(ctx, packet, &decision->findings, decision->event, verdict);
 }

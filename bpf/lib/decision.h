@@ -17,14 +17,14 @@ struct decision {
 	struct location destination;
 	struct policy_query query;
 	struct policy_answer answer;
-	struct findings findings; /* for the report; who the ends are is filled in at last */
+	struct findings findings; /* for the report */
 	__u32 changes; /* changes of both addresses' owners, read before these were located */
 	__u32 generation;
-	__u32 word;     /* as in struct scratch */
-	__u8 initiator; /* side of the flow */
-	__u8 state;     /* that the flow keeps or gets, enum ct_state */
-	__u8 event;     /* enum event_kind of its report; 0: as before, and no trace is due */
-	__u8 pad;
+	__u32 word;      /* as in struct scratch */
+	__u8 initiator;  /* side of the flow */
+	__u8 state;      /* that the flow keeps or gets, enum ct_state */
+	__u8 event;      /* enum event_kind of its report; 0: as before, and no trace is due */
+	__u8 is_general; /* it holds for whatever its sender begins alike (lib/precedent.h) */
 };
 
 /* Packet of a pod to a service, on the long way (lib/service.h). */

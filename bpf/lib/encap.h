@@ -86,17 +86,21 @@ encapsulate(struct __sk_buff *ctx, const struct packet *packet, __u32 identity, 
 	return is_too_big(ctx, packet) ? -DROP_TOO_BIG : send_by_tunnel(ctx, identity, node);
 }
 
-/* Read who sent a packet, and from which node; false if it doesn't come by the tunnel. A host that
- * sends through the tunnel is another node's, and not ours, whatever it calls itself. A function
- * of its own for the room that the key takes on the stack. */
-static __noinline __attribute__((unused)) bool read_tunnel(struct __sk_buff *ctx,
-							   struct packet *packet)
+/* Sender of a packet, as the tunnel's key has it. */
+struct sender {
+	__u32 identity; /* 0: it doesn't come by the tunnel */
+	__be32 node;
+};
+
+/* Read who sent a packet. A host that sends through the tunnel is another node's, and not ours,
+ * whatever it calls itself. */
+static __always_inline struct sender read_tunnel(struct __sk_buff *ctx)
 {
 	struct bpf_tunnel_key key = {};
 
 	if (bpf_skb_get_tunnel_key(ctx, &key, TUNNEL_KEY_BYTES, 0) || !key.tunnel_id)
-		return false;
-	packet->identity = key.tunnel_id == IDENTITY_HOST ? IDENTITY_REMOTE_NODE : key.tunnel_id;
-	packet->tunnel = bpf_htonl(key.remote_ipv4);
-	return true;
+		return (struct sender){};
+	return (struct sender){key.tunnel_id == IDENTITY_HOST ? IDENTITY_REMOTE_NODE
+							      : key.tunnel_id,
+			       bpf_htonl(key.remote_ipv4)};
 }

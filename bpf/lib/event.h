@@ -7,6 +7,7 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/address.h"
 #include "lib/budget.h"
 #include "lib/config.h"
 #include "lib/count.h"
@@ -70,9 +71,9 @@ static __always_inline void fill_packet(struct event *event, const struct packet
 	event->icmp_error = packet->is_error * packet->icmp_type;
 	event->port[0] = is_icmp(packet) ? 0 : packet->source_port;
 	event->port[1] = is_icmp(packet) ? bpf_htons(packet->icmp_type) : packet->destination_port;
-	event->source = packet->source;
-	event->destination = packet->destination;
-	event->frontend = packet->frontend;
+	copy_address(&event->source, &packet->source);
+	copy_address(&event->destination, &packet->destination);
+	copy_address(&event->frontend, &packet->frontend);
 	event->frontend_port = packet->frontend_port;
 }
 
@@ -105,12 +106,12 @@ static __always_inline void report(struct __sk_buff *ctx, const struct packet *p
 		count(LOST_EVENT, packet->hook, sizeof(*event));
 		return;
 	}
-	event->time_ns = bpf_ktime_get_ns();
 	event->kind = kind;
 	event->reason = reason;
 	event->length = ctx->len;
 	event->ifindex = ctx->ifindex;
 	fill_packet(event, packet);
 	fill_findings(event, findings);
+	event->time_ns = bpf_ktime_get_ns(); /* last: meanwhile the ring's memory is fetched */
 	bpf_ringbuf_submit(event, flags);
 }

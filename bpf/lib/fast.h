@@ -1,21 +1,18 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Front path: plain TCP and UDP of an established flow, from a pod of this node to another pod.
+/* Front path: plain packets (lib/plain.h) that pods send, here or by the tunnel.
  *
- * Such a packet fares as in pass(), but no more of it is read than that needs. Whatever else it is,
- * or if there is anything to decide, to follow or to report, it is left to pass() untouched: IP
- * options, extension headers, fragments, other protocols; SYN, FIN and RST; flows that aren't
- * known, are denied, reset, ending or closed, lead elsewhere, are due to be traced, or weren't
- * looked at since something changed; checksums that aren't to be made in their header.
+ * Such a packet fares as in pass(), but no more of it is read than that needs: if its flow is
+ * established and leads to a pod, or it begins one that has a precedent. Whatever else there is to
+ * decide, to follow or to report is left to pass(), with the packet untouched: the answer to a SYN,
+ * FIN and RST; flows that are denied, reset, ending or closed, are due to be traced, or weren't
+ * looked at since something changed.
  */
 #pragma once
 
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <linux/in.h>
-#include <linux/ip.h>
-#include <linux/ipv6.h>
 #include <stdbool.h>
-#include <stddef.h>
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
@@ -24,98 +21,15 @@
 #include "lib/count.h"
 #include "lib/cursor.h"
 #include "lib/encap.h"
-#include "lib/ending.h"
+#include "lib/follow.h"
 #include "lib/forward.h"
-#include "lib/ipv4.h"
-#include "lib/l4.h"
-#include "lib/offload.h"
+#include "lib/likely.h"
+#include "lib/plain.h"
 #include "lib/rewrite_plain.h"
 #include "lib/twin.h"
 
-/* Verdict on a packet that is left to pass(). */
-#define NOT_PLAIN -1
-
-#define IPV6_PLAIN   0x60
-#define IPV6_VERSION 0xf0 /* the other bits of the first byte are of the traffic class */
-
-/* TCP header as far as it is looked at; UDP has the ports. */
-struct plain_l4 {
-	__be16 source_port;
-	__be16 destination_port;
-	__be32 sequence; /* UDP: length and checksum */
-	__be32 acknowledged;
-	__u8 length;
-	__u8 tcp_flags;
-	__u8 rest[6];
-};
-
-struct plain {
-	union ct_key key;
-	__be32 acknowledged;
-	__u32 from; /* side that sent it */
-	__u8 tcp_flags;
-};
-
-static __always_inline bool is_in_frame(struct __sk_buff *ctx, const void *end)
-{
-	return end <= (void *)(long)ctx->data_end;
-}
-
-/* Read the header behind IP, of which the packet has `bytes`; false if it isn't plain. */
-static __always_inline bool read_plain_l4(struct __sk_buff *ctx, const struct plain_l4 *l4,
-					  __u32 bytes, __u8 protocol, struct plain *plain)
-{
-	plain->acknowledged = 0;
-	plain->tcp_flags = 0;
-	if (protocol == IPPROTO_UDP)
-		return bytes >= L4_PORTS_BYTES && l4->destination_port != bpf_htons(tunnel_port);
-	if (protocol != IPPROTO_TCP || bytes < TCP_HEADER_BYTES || !is_in_frame(ctx, l4 + 1))
-		return false;
-	plain->acknowledged = l4->acknowledged;
-	plain->tcp_flags = l4->tcp_flags;
-	return !(l4->tcp_flags & RARE_TCP_FLAGS);
-}
-
-static __always_inline bool read_plain_ipv4(struct __sk_buff *ctx, const struct iphdr *ip,
-					    struct plain *plain)
-{
-	const struct plain_l4 *l4 = (const void *)(ip + 1);
-	__u32 bytes;
-
-	if (!is_in_frame(ctx, &l4->acknowledged))
-		return false;
-	bytes = bpf_ntohs(ip->tot_len);
-	if (*(const __u8 *)ip != IPV4_PLAIN || bytes < sizeof(*ip) || ETH_HLEN + bytes > ctx->len ||
-	    ip->frag_off & bpf_htons(MORE_FRAGMENTS | FRAGMENT_OFFSET))
-		return false;
-	if (!read_plain_l4(ctx, l4, bytes - sizeof(*ip), ip->protocol, plain) ||
-	    !has_plain_checksum(ctx, ip->protocol, ETH_HLEN + sizeof(*ip)))
-		return false;
-	plain->from = ct4_key_between(&plain->key, ip->saddr, ip->daddr, l4->source_port,
-				      l4->destination_port, ip->protocol);
-	return true;
-}
-
-static __always_inline bool read_plain_ipv6(struct __sk_buff *ctx, const struct ipv6hdr *ip,
-					    struct plain *plain)
-{
-	const struct plain_l4 *l4 = (const void *)(ip + 1);
-	__u32 bytes;
-
-	if (!is_in_frame(ctx, &l4->acknowledged))
-		return false;
-	bytes = bpf_ntohs(ip->payload_len);
-	if ((*(const __u8 *)ip & IPV6_VERSION) != IPV6_PLAIN ||
-	    ETH_HLEN + sizeof(*ip) + bytes > ctx->len)
-		return false;
-	if (!read_plain_l4(ctx, l4, bytes, ip->nexthdr, plain) ||
-	    !has_plain_checksum(ctx, ip->nexthdr, ETH_HLEN + sizeof(*ip)))
-		return false;
-	plain->from =
-	    ct6_key_between(&plain->key, (const void *)&ip->saddr, (const void *)&ip->daddr,
-			    l4->source_port, l4->destination_port, ip->nexthdr);
-	return true;
-}
+/* Outcome beside TC actions and NOT_PLAIN: the packet is a SYN, or a datagram of no known flow. */
+#define BEGINS -2
 
 /* Send a plain packet to a pod, here or by the tunnel; returns a TC action, or a negative number if
  * it leads elsewhere, or may be too long for the tunnel. */
@@ -129,80 +43,142 @@ static __always_inline int send_plain(struct __sk_buff *ctx, const struct ct_sid
 	return side->ifindex ? deliver_to_pod(ctx, side) : NOT_PLAIN;
 }
 
-/* Send a plain packet the way that an entry had at `stamp`, and account for it; returns a TC action
- * or NOT_PLAIN. An entry that is reused for another key meanwhile shows another stamp, before
- * anything of it is believed. */
+/* Send a plain packet the way that its side has, and account for it; returns a TC action or
+ * NOT_PLAIN. The entry must have `stamp`, which is asked last: one that is another key's by now
+ * shows another, before anything of it is believed. */
 static __always_inline int forward_plain(struct __sk_buff *ctx, const struct plain *plain,
-					 struct ct_entry *entry, __u32 stamp, __u32 now)
+					 struct ct_entry *entry, struct ct_side *side, __u32 stamp,
+					 __u32 now, __u32 hook)
 {
-	struct ct_side *side = side_of(entry, plain->from), known;
-	__u32 identity = identity_of(entry, plain->from);
+	__u32 identity = side->tunnel ? identity_of(entry, plain->from) : 0;
+	struct ct_side known;
 	int verdict;
 
 	known.tunnel = side->tunnel;
 	known.ifindex = side->ifindex;
 	known.is_queued = side->is_queued;
-	__builtin_memcpy(known.mac, side->mac, sizeof(known.mac));
+	copy_mac(known.mac, side->mac);
 	barrier();
-	if (*(volatile __u32 *)&entry->stamp != stamp)
+	if (entry->stamp != stamp)
 		return NOT_PLAIN;
 	verdict = send_plain(ctx, &known, identity);
 	if (verdict < 0)
 		return NOT_PLAIN;
 	ct_add(entry, side, plain->tcp_flags, plain->acknowledged, ctx->len, now);
-	count(FORWARDED, HOOK_FROM_POD, ctx->len);
+	count(FORWARDED, hook, ctx->len);
 	return verdict;
 }
 
-/* Pass a plain packet of a flow, translated if that is a service's; returns a TC action or
- * NOT_PLAIN. */
-static __always_inline int pass_plain_of(struct __sk_buff *ctx, const struct plain *plain,
-					 struct ct_entry *entry, __u32 family)
+/* Tell whether a plain packet comes from where its flow's do, as is_from() does. */
+static __always_inline bool is_plain_from(struct __sk_buff *ctx, const struct plain *plain,
+					  struct ct_entry *entry, const struct ct_side *side,
+					  __u32 hook)
 {
-	const struct ct_side *side = side_of(entry, plain->from);
-	__u32 stamp = *(volatile __u32 *)&entry->stamp, now = coarse_now(), role;
+	if (side->source_ifindex != ctx->ifindex)
+		return false;
+	return hook == HOOK_FROM_POD ||
+	       (plain->sender.node && side_of(entry, !plain->from)->tunnel == plain->sender.node &&
+		identity_of(entry, plain->from) == plain->sender.identity);
+}
+
+/* Fill in what only follow_precedent() asks of a packet, which Linux 6.1 wants whole. */
+static __always_inline int begins(struct plain *plain, __u32 family, __u32 hook)
+{
+	for (int i = key_words(family); i < key_words(6); i++)
+		plain->key.word[i] = 0;
+	if (hook == HOOK_FROM_POD)
+		plain->sender = (struct sender){};
+	plain->family = family;
+	plain->hook = hook;
+	plain->pad = 0;
+	return BEGINS;
+}
+
+/* Pass a plain packet of a flow, translated if that is a service's; returns a TC action,
+ * NOT_PLAIN or BEGINS. */
+static __always_inline int pass_plain_of(struct __sk_buff *ctx, struct plain *plain, __u32 family,
+					 __u32 hook)
+{
+	__u32 stamp, now, role;
+	struct ct_entry *entry;
+	struct ct_side *side;
 	struct ct_twin twin;
 	int verdict;
 
-	if (!is_stamped(stamp, change_word(), tag_of(family, &plain->key)) ||
-	    entry->state & CT_CARE || is_closed(entry))
+	if (unlikely(plain->tcp_flags & RARE_TCP_FLAGS))
+		return opens(plain->tcp_flags) ? begins(plain, family, hook) : NOT_PLAIN;
+	stamp = change_word() ^ tag_of(family, &plain->key);
+	entry = lookup_in(family, &plain->key);
+	if (unlikely(!entry))
+		return protocol_of(family, &plain->key) == IPPROTO_UDP ? begins(plain, family, hook)
+								       : NOT_PLAIN;
+	if (unlikely(entry->state) && (entry->state & CT_CARE || is_closed(entry)))
 		return NOT_PLAIN;
-	if (side->source_ifindex != ctx->ifindex || is_trace_due(side, now))
+	now = coarse_now();
+	side = side_of(entry, plain->from);
+	barrier_var(side);
+	if (!is_plain_from(ctx, plain, entry, side, hook) || is_trace_due(side, now))
 		return NOT_PLAIN;
 	role = entry->role;
-	if (!role)
-		return forward_plain(ctx, plain, entry, stamp, now);
+	if (likely(!role))
+		return forward_plain(ctx, plain, entry, side, stamp, now, hook);
 	if (role & CT_MOVED ||
 	    (role & CT_FRONT ? !stands_in(entry, now) : entry->initiator == plain->from))
 		return NOT_PLAIN;
 	twin = entry->twin;
-	verdict = forward_plain(ctx, plain, entry, stamp, now);
+	verdict = forward_plain(ctx, plain, entry, side, stamp, now, hook);
 	if (verdict == NOT_PLAIN ||
 	    !rewrite_plain(ctx, family, role & CT_BACK, &twin.address, twin.port))
 		return verdict;
-	count(DROP_INVALID_PACKET, HOOK_FROM_POD, ctx->len);
+	count(DROP_INVALID_PACKET, hook, ctx->len);
 	return TC_ACT_SHOT;
 }
 
-/* Pass a packet that a pod sent, if it is plain; returns a TC action or NOT_PLAIN. A function of
- * its own, so that the long way has its stack. */
-static __noinline int pass_plain(struct __sk_buff *ctx)
+/* Pass a packet if it is plain; returns as above. `hook` is a constant. */
+static __always_inline int pass_plain(struct __sk_buff *ctx, struct plain *plain, __u32 hook)
 {
-	const void *frame = (void *)(long)ctx->data;
-	const __be16 *protocol = frame + offsetof(struct ethhdr, h_proto);
-	struct ct_entry *entry;
-	struct plain plain;
+	const void *ip = (void *)(long)ctx->data + ETH_HLEN;
+	const __be16 *protocol = ip - sizeof(*protocol);
 
-	if (!has_front_path || !is_in_frame(ctx, frame + ETH_HLEN))
+	if (!is_in_frame(ctx, ip))
 		return NOT_PLAIN;
-	if (*protocol == bpf_htons(ETH_P_IP)) {
-		if (!read_plain_ipv4(ctx, frame + ETH_HLEN, &plain))
-			return NOT_PLAIN;
-		entry = lookup_in(4, &plain.key);
-		return entry ? pass_plain_of(ctx, &plain, entry, 4) : NOT_PLAIN;
-	}
-	if (*protocol != bpf_htons(ETH_P_IPV6) || !read_plain_ipv6(ctx, frame + ETH_HLEN, &plain))
+	if (likely(*protocol == bpf_htons(ETH_P_IP)))
+		return likely(read_plain_ipv4(ctx, ip, plain)) ? pass_plain_of(ctx, plain, 4, hook)
+							       : NOT_PLAIN;
+	if (*protocol == bpf_htons(ETH_P_IPV6) && read_plain_ipv6(ctx, ip, plain))
+		return pass_plain_of(ctx, plain, 6, hook);
+	return NOT_PLAIN;
+}
+
+/* Functions of their own, so that the long way has their stack. */
+static __noinline int pass_plain_from_pod(struct __sk_buff *ctx, struct plain *plain)
+{
+	return pass_plain(ctx, plain, HOOK_FROM_POD);
+}
+
+static __noinline int pass_plain_from_overlay(struct __sk_buff *ctx, struct plain *plain)
+{
+	return pass_plain(ctx, plain, HOOK_FROM_OVERLAY);
+}
+
+/* Take a packet that a pod here sent by the front path; returns a TC action or NOT_PLAIN. */
+static __always_inline int front_from_pod(struct __sk_buff *ctx)
+{
+	struct plain plain;
+	int verdict = has_front_path ? pass_plain_from_pod(ctx, &plain) : NOT_PLAIN;
+
+	return verdict == BEGINS ? follow_precedent(ctx, &plain) : verdict;
+}
+
+/* Likewise one that came by the tunnel, if a pod sent it. */
+static __always_inline int front_from_overlay(struct __sk_buff *ctx, struct sender sender)
+{
+	struct plain plain;
+	int verdict;
+
+	if (!has_front_path || !is_allocated(sender.identity))
 		return NOT_PLAIN;
-	entry = lookup_in(6, &plain.key);
-	return entry ? pass_plain_of(ctx, &plain, entry, 6) : NOT_PLAIN;
+	plain.sender = sender;
+	verdict = pass_plain_from_overlay(ctx, &plain);
+	return verdict == BEGINS ? follow_precedent(ctx, &plain) : verdict;
 }

@@ -10,11 +10,13 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/address.h"
 #include "lib/config.h"
 #include "lib/count.h"
 #include "lib/cursor.h"
 #include "lib/encap.h"
 #include "lib/fragment.h"
+#include "lib/likely.h"
 #include "lib/translate.h"
 #include "maps/conntrack.h"
 #include "maps/metrics.h"
@@ -40,13 +42,13 @@ static __always_inline bool is_queued(const struct __sk_buff *ctx)
  * sees the gateway as the sender. */
 static __always_inline int deliver_to_pod(struct __sk_buff *ctx, const struct ct_side *side)
 {
-	struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
+	struct ethhdr *ethernet = (void *)(long)ctx->data;
 
-	if (!ethernet)
+	if (!is_in_frame(ctx, ethernet + 1))
 		return -DROP_INVALID_PACKET;
-	__builtin_memcpy(ethernet->h_dest, side->mac, ETH_ALEN);
+	copy_mac(ethernet->h_dest, side->mac);
 	write_gateway_mac(ethernet->h_source);
-	if (side->is_queued) {
+	if (unlikely(side->is_queued)) {
 		ctx->mark = QUEUED_MARK;
 		return bpf_redirect(side->ifindex, 0);
 	}

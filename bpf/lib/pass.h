@@ -8,12 +8,12 @@
 
 #include "lib/conntrack.h"
 #include "lib/decide.h"
-#include "lib/denial.h"
 #include "lib/drop.h"
 #include "lib/ending.h"
 #include "lib/event.h"
 #include "lib/forward.h"
 #include "lib/locate.h"
+#include "lib/precedent.h"
 #include "lib/twin.h"
 
 /* Tell whether the packet comes from where the flow's packets come from, and its sender is who it
@@ -181,7 +181,8 @@ __noinline int pass_known(struct __sk_buff *ctx, struct packet *packet, __u32 so
 	entry = packet->family == 6 ? lookup_in(6, &key) : lookup_in(4, &key);
 	if (!entry) {
 		packet->is_known = false;
-		return drop_remembered(ctx, packet) ? TC_ACT_SHOT : defer(&key, from, word);
+		return drop_by_precedent(ctx, packet, &key, from) ? TC_ACT_SHOT
+								  : defer(&key, from, word);
 	}
 	packet->is_known = true;
 	generation = *(volatile __u32 *)&entry->generation;

@@ -13,7 +13,6 @@
 
 #include "lib/clock.h"
 #include "lib/conntrack.h"
-#include "lib/decision.h"
 #include "lib/drop_reasons.h"
 #include "lib/packet.h"
 #include "maps/conntrack.h"
@@ -70,19 +69,22 @@ static __always_inline void charge(struct flow_account *account, struct flow_sha
 	__sync_fetch_and_add(&share->created, 1);
 }
 
-/* Charge a new flow, which its sender begins, to an endpoint that lives here; returns 0 or a
- * verdict. The agent is told when it has to sweep sooner. */
-static __noinline int charge_flow(const struct packet *packet, const struct decision *decision,
-				  struct ct_entry *entry)
+/* Name whom a new flow is charged to, by the ids of its initiator and responder, 0 where they live
+ * elsewhere. */
+static __always_inline void name_payer(struct ct_entry *entry, const __u16 *endpoint)
+{
+	entry->is_outgoing = endpoint[0] != 0;
+	entry->endpoint = endpoint[0] ?: endpoint[1];
+}
+
+/* Charge a new flow to its endpoint; returns 0 or a verdict. The agent is told when it has to sweep
+ * sooner. */
+static __noinline int charge_flow(const struct packet *packet, struct ct_entry *entry)
 {
 	__u32 ipv6 = packet->family == 6;
 	struct flow_account *account = flow_account();
-	struct flow_share *share;
+	struct flow_share *share = flow_share_of(entry, ipv6);
 
-	entry->is_outgoing = decision->source.ifindex != 0;
-	entry->endpoint =
-	    entry->is_outgoing ? decision->source.endpoint : decision->destination.endpoint;
-	share = flow_share_of(entry, ipv6);
 	if (!account || !share)
 		return 0;
 	if (holds(account, share, ipv6, SHARE_CROWDED)) {

@@ -214,6 +214,14 @@ __noinline int visit_service(struct __sk_buff *ctx, struct packet *packet)
 	return is_served ? choose_for_visit(ctx, packet) : UNDECIDED;
 }
 
+/* Drop a packet that was aimed if a precedent denies its backend; tells whether it did. */
+static __always_inline bool drop_aimed(struct __sk_buff *ctx, const struct packet *packet)
+{
+	const struct scratch *room = scratch();
+
+	return room && drop_by_precedent(ctx, packet, (const union ct_key *)&room->key, room->from);
+}
+
 /* Pass a packet that a pod sent, to a service or not; returns a TC action. */
 static __always_inline int pass_from_pod(struct __sk_buff *ctx, struct packet *packet)
 {
@@ -225,7 +233,7 @@ static __always_inline int pass_from_pod(struct __sk_buff *ctx, struct packet *p
 		return action == UNDECIDED ? decide(ctx, packet) : action;
 	if (packet->is_known)
 		action = pass(ctx, packet, ctx->ifindex);
-	else if (packet->translation & CT_HAIRPIN || !drop_remembered(ctx, packet))
+	else if (packet->translation & CT_HAIRPIN || !drop_aimed(ctx, packet))
 		action = decide(ctx, packet);
 	else
 		return TC_ACT_SHOT;

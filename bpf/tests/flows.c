@@ -12,60 +12,43 @@ __u32 next_flow = 0;
 
 /* MAC address of pod A in the tests: a run that is repeated finds the packet as it was delivered,
  * with the gateway's. */
-const __u8 sender_mac[6] = {0x02, 0xaa, 0, 0, 0, 0x01};
+const __u8 sender_mac[6] __attribute__((aligned(4))) = {0x02, 0xaa, 0, 0, 0, 0x01};
 
-static __always_inline void restore_sender(struct __sk_buff *ctx)
+/* Make a plain packet of IPv4 one of another flow, as its pod sent it. More flows than a port has
+ * values: they go to two ports of the server, an even one and the next. */
+static __always_inline void take_for(struct __sk_buff *ctx, __u32 flow)
 {
-	struct ethhdr *ethernet = (void *)(long)ctx->data;
+	struct ethhdr *ethernet = frame_bytes(ctx, plain_offset(4) + L4_PORTS_BYTES);
+	__be16 *port = (void *)ethernet + plain_offset(4);
 
-	if ((void *)(ethernet + 1) > (void *)(long)ctx->data_end)
+	if (!ethernet)
 		return;
-	for (int i = 0; i < ETH_ALEN; i++)
-		ethernet->h_source[i] = sender_mac[i];
-}
-
-/* More flows than a port has values: they go to two ports of the server. */
-static __always_inline void take_for(struct packet *packet, __u32 flow)
-{
-	packet->source_port = flow;
-	if (flow >> 16)
-		packet->destination_port += bpf_htons(1);
+	copy_mac(ethernet->h_source, sender_mac);
+	port[0] = flow;
+	port[1] = (port[1] & ~bpf_htons(1)) | bpf_htons(flow >> 16);
 }
 
 SEC("tc")
-int first_from_pod(struct __sk_buff *ctx)
+__attribute__((flatten)) int first_from_pod(struct __sk_buff *ctx)
 {
-	struct packet packet = {.hook = HOOK_FROM_POD};
-
-	restore_sender(ctx);
-	if (parse(ctx, &packet))
-		return TC_ACT_SHOT;
-	take_for(&packet, next_flow++ % FLOWS);
-	return pass_from_pod(ctx, &packet);
+	take_for(ctx, next_flow);
+	next_flow = next_flow + 1 < FLOWS ? next_flow + 1 : 0;
+	return from_pod(ctx);
 }
 
 SEC("tc")
-int random_from_pod(struct __sk_buff *ctx)
+__attribute__((flatten)) int random_from_pod(struct __sk_buff *ctx)
 {
-	struct packet packet = {.hook = HOOK_FROM_POD};
-
-	if (parse(ctx, &packet))
-		return TC_ACT_SHOT;
-	take_for(&packet, bpf_get_prandom_u32() % FLOWS);
-	return pass_from_pod(ctx, &packet);
+	take_for(ctx, bpf_get_prandom_u32() % FLOWS);
+	return from_pod(ctx);
 }
 
 /* The minimal program likewise. */
 SEC("tc")
 int random_minimal(struct __sk_buff *ctx)
 {
-	__u32 flow = bpf_get_prandom_u32() % FLOWS;
 	struct ends ends;
 
-	if (!read_ends(ctx, &ends))
-		return TC_ACT_SHOT;
-	ends.source_port = flow;
-	if (flow >> 16)
-		ends.destination_port += bpf_htons(1);
-	return forward_between(&ends);
+	take_for(ctx, bpf_get_prandom_u32() % FLOWS);
+	return read_ends(ctx, &ends) ? forward_between(&ends) : TC_ACT_SHOT;
 }

@@ -32,6 +32,7 @@ from tests.bpf.datapath.rig import (
     version_word,
 )
 
+pytestmark = pytest.mark.usefixtures("one_cpu")
 STEPS = 400
 PORTS = (80, 81)
 DENIED = 82
@@ -83,7 +84,7 @@ class Step(NamedTuple):
 def segment(random: Random, pods: tuple[Pod, Pod]) -> Step:
     """Return a segment or datagram between two pods, either way, on one of few flows."""
     client, server = pods
-    sport, dport = random.choice((40000, 40001)), random.choice((*PORTS, DENIED))
+    sport, dport = random.choice((40000, 40001, random.randrange(40002, 40020))), random.choice((*PORTS, DENIED))
     is_reply = random.random() < 0.4
     ends, ports = ((server, client), (dport, sport)) if is_reply else ((client, server), (sport, dport))
     if random.random() < 0.3:

@@ -4,7 +4,7 @@ bear them out.
 
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import NamedTuple
 
@@ -88,9 +88,9 @@ class Tunnel:
 
 
 @contextmanager
-def open_tunnel() -> Iterator[Tunnel]:
+def open_tunnel(variables: Mapping[str, int] | None = None) -> Iterator[Tunnel]:
     """Give a node whose pods take all that comes, and the way to send it tunnels' packets."""
-    with node() as here:
+    with node(variables=variables) as here:
         netlink = here.namespace.netlink
         netlink.addr("add", index=here.devices["uplink"], address=NODE, prefixlen=24)
         for device in ("uplink", "beyond", "overlay"):
