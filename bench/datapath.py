@@ -12,12 +12,14 @@ Figures, by name:
 - ``datapath.*.ns``: one program, one packet: BPF_PROG_TEST_RUN, and ``live*`` by kernel.bpf_stats;
   ``datapath.*.ratio``: to the minimal program of the same round, which is the figure to compare
   between machines. ``forward``, ``reply``: of an established flow; ``new``: the first of a flow,
-  with its event; ``drop``: a denied packet, with its event, ``drop_new``: the first of its flow;
-  ``drop_flood``: one of a flood, whose events are above the limit; ``snat``: what ``to_uplink``
-  does to a packet of a masqueraded flow.
+  with its event, in a run of flows between two pods; ``new_alone``: of one without a precedent;
+  ``drop``: a denied packet, with its event, ``drop_new``: the first of its flow; ``drop_flood``:
+  one of a flood, whose events are above the limit; ``snat``: what ``to_uplink`` does to a packet
+  of a masqueraded flow.
 - ``local.*``, ``vxlan.*``: ours, on one node and across two, with a policy of 10 ports at either
   end; ``local.N.*``: of N ports.
 - ``plain.*``, ``plain_vxlan.*``: the same links, addresses and MTU without programs.
+- ``bare_vxlan.*``: our tunnel and hooks, with programs that only forward (bench/bare.py).
 - ``minimal.*``, ``tcx.*``: the minimal program in place of ours; ours by TCX links instead of the
   pods' shared blocks.
 - ``nft.N.*``: plain routing under N rules, established packets accepted first, as firewalls do;
@@ -33,9 +35,11 @@ import os
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
+from functools import partial
 from itertools import chain
 from typing import Final
 
+from bench.bare import bare_programs
 from bench.live import from_pod, in_front, measure_live, minimal_program
 from bench.nftables import Order, nftables
 from bench.ours import ENTRIES, Ours, our_cluster
@@ -124,16 +128,23 @@ def ratios_on_one_node(kind: str, samples: Samples) -> Iterator[Figure]:
 
 def measure_two_nodes(ours: Ours, generator: Generator, turns: Turns, rounds: int) -> Iterator[Figure]:
     """Put ours beside plain VXLAN."""
-    with plain_vxlan(Layout(f"bench-{os.getpid()}-vxlan")) as plain:
+    with plain_vxlan(Layout(f"bench-{os.getpid()}-vxlan")) as plain, bare_programs(ours) as bare:
         ways = {"vxlan": ours.way(ours.remote), "plain_vxlan": plain}
+
+        def by_bare(kind: str) -> Sample:
+            with bare():
+                return generator.run(kind, ways["vxlan"], SECONDS)
+
         for kind, name, count in (
             ("rr", "requests", rounds),
             ("crr", "connections", rounds),
             ("stream", "throughput", STREAMS * rounds),
         ):
-            samples = turns.take(f"{name} over VXLAN", runs(generator, kind, ways), count)
+            limit: Runs = {} if kind == "stream" else {"bare_vxlan": partial(by_bare, kind)}
+            samples = turns.take(f"{name} over VXLAN", runs(generator, kind, ways) | limit, count)
             yield from throughput(samples) if kind == "stream" else transactions(kind, samples)
-            yield ratio(f"vxlan.{kind}.ratio", samples["vxlan"], samples["plain_vxlan"])
+            for each in ("vxlan", *limit):
+                yield ratio(f"{each}.{kind}.ratio", samples[each], samples["plain_vxlan"])
 
 
 def replaced(generator: Generator, ours: Ours, program: Program) -> Sample:

@@ -1,0 +1,72 @@
+"""Programs that do nothing but carry two pods' packets through our tunnel (bpf/tests/bare.c), in
+front of ours at the same hooks: what is left of a packet's cost is the kernel's.
+"""
+
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bench.ours import Ours
+from bench.programs import compiled
+from cilia.datapath.links import BEFORE_ALL, AttachType, Link
+from cilia.datapath.objects import LoadOptions, load
+from cilia.datapath.programs import Program
+from cilia.netns import inside
+from laboratory.layout import netns_path
+from laboratory.pod import Pod
+from services.agent.loader.devices import VXLAN
+
+UPLINK: Final = "eth0"
+
+
+class Hook(NamedTuple):
+    """Place of a program."""
+
+    namespace: Path
+    program: Program
+    side: AttachType
+    ifindex: int
+
+
+@contextmanager
+def bare_programs(ours: Ours) -> Iterator[Callable[[], AbstractContextManager[None]]]:
+    """Load them for the client and the remote server; give what attaches them for a block."""
+    with ExitStack() as stack:
+        file = stack.enter_context(compiled("bare"))
+        pairs = (ours.client, ours.remote), (ours.remote, ours.client)
+        hooks = [hook for pod, peer in pairs for hook in _hooks(ours, pod, peer, file, stack)]
+        yield lambda: _attached(hooks)
+
+
+def _hooks(ours: Ours, pod: Pod, peer: Pod, file: Path, stack: ExitStack) -> list[Hook]:
+    namespace = netns_path(ours.cluster.layout.namespace(pod.node))
+    with inside(namespace):
+        vxlan, uplink = socket.if_nametoindex(VXLAN), socket.if_nametoindex(UPLINK)
+    (other,) = (node for node in ours.cluster.state.nodes if node.name == peer.node)
+    variables: dict[str, int | bytes] = {
+        "overlay_ifindex": vxlan,
+        "peer_node": int(IPv4Address(other.ipv4)),
+        "pod_ifindex": pod.endpoint.ifindex,
+        "pod_mac": bytes.fromhex(pod.endpoint.mac.replace(":", "")),
+    }
+    objects = stack.enter_context(load(file, LoadOptions(variables=variables)))
+    places = (
+        ("from_pod", AttachType.TCX_INGRESS, pod.endpoint.ifindex),
+        ("from_overlay", AttachType.TCX_INGRESS, vxlan),
+        ("pass", AttachType.TCX_EGRESS, vxlan),
+        ("pass", AttachType.TCX_INGRESS, uplink),
+        ("pass", AttachType.TCX_EGRESS, uplink),
+    )
+    return [Hook(namespace, objects.program(name), side, ifindex) for name, side, ifindex in places]
+
+
+@contextmanager
+def _attached(hooks: list[Hook]) -> Iterator[None]:
+    with ExitStack() as stack:
+        for hook in hooks:
+            with inside(hook.namespace):
+                stack.callback(Link.attach(hook.program, hook.side, hook.ifindex, BEFORE_ALL).close)
+        yield

@@ -1,0 +1,43 @@
+// SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
+/* The limit of bench.datapath between two nodes: the same hooks and the same tunnel, with programs
+ * that know one pod and one peer, and no flows, policy, counts or reports. */
+#include <linux/bpf.h>
+#include <linux/pkt_cls.h>
+#include <bpf/bpf_helpers.h>
+
+#pragma clang diagnostic ignored "-Wunused-function" /* headers have more than it needs */
+
+#include "lib/address.h"
+#include "lib/config.h"
+#include "lib/encap.h"
+
+char _license[] SEC("license") = "Dual BSD/GPL";
+
+const volatile __be32 peer_node = 0;
+const volatile __u32 pod_ifindex = 0;
+const volatile __u8 pod_mac[6] __attribute__((aligned(4))) = {};
+
+SEC("tc")
+int from_pod(struct __sk_buff *ctx)
+{
+	return send_by_tunnel(ctx, IDENTITY_ALLOCATED, peer_node);
+}
+
+SEC("tc")
+int from_overlay(struct __sk_buff *ctx)
+{
+	struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
+
+	if (!ethernet)
+		return TC_ACT_SHOT;
+	copy_mac(ethernet->h_dest, (const __u8 *)pod_mac);
+	return bpf_redirect_peer(pod_ifindex, 0);
+}
+
+/* At the other hooks. */
+SEC("tc")
+int pass(struct __sk_buff *ctx)
+{
+	(void)ctx;
+	return TC_ACT_OK;
+}
