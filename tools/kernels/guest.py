@@ -19,7 +19,7 @@ STEPS: Final = {
     "load": ("-m", "tools.complexity", "--check"),
     "binding": (*PYTEST, "tests/bpf/binding"),
     "sockets": (*PYTEST, "tests/bpf/sockets"),
-    "packets": (*PYTEST, "tests/bpf/datapath", "tests/bpf/internal"),
+    "packets": (*PYTEST, "tests/bpf/table", "tests/bpf/datapath", "tests/bpf/internal"),
     "fuzz": ("-m", "tests.bpf.fuzz", "--packets", "2000"),
     "agent": (*PYTEST, "tests/cluster/agent/test_agent.py", "-k", "talks or killed or deleted or denied"),
 }
