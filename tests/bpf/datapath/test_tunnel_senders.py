@@ -5,7 +5,7 @@ bear them out.
 import socket
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from typing import NamedTuple
 
 import pytest
@@ -16,7 +16,7 @@ from scapy.packet import Raw
 
 from cilia.abi.enums import DropReason, EventKind
 from cilia.abi.structs import Event
-from cilia.datapath.links import AttachType, Link
+from cilia.datapath.links import AttachType
 from tests.bpf.datapath.packets import tcp, udp
 from tests.bpf.datapath.rig import (
     A6,
@@ -41,6 +41,7 @@ from tests.bpf.datapath.rig import (
     node,
     populate,
 )
+from tests.bpf.datapath.test_traffic import attach
 
 STRANGER = "192.0.2.66"
 THIRD_NODE = "192.0.2.3"
@@ -90,7 +91,7 @@ class Tunnel:
 @contextmanager
 def open_tunnel(variables: Mapping[str, int] | None = None) -> Iterator[Tunnel]:
     """Give a node whose pods take all that comes, and the way to send it tunnels' packets."""
-    with node(variables=variables) as here:
+    with node(variables=variables) as here, ExitStack() as stack:
         netlink = here.namespace.netlink
         netlink.addr("add", index=here.devices["uplink"], address=NODE, prefixlen=24)
         for device in ("uplink", "beyond", "overlay"):
@@ -102,12 +103,8 @@ def open_tunnel(variables: Mapping[str, int] | None = None) -> Iterator[Tunnel]:
             here.locate(gateway, LABELLED_NODE, OTHER_NODE)
         for pod in (A, B):
             here.allow(pod, INGRESS)
-        with here.namespace.inside():
-            link = Link.attach(here.objects.program("from_overlay"), AttachType.TCX_INGRESS, here.devices["overlay"])
-        made = Tunnel(here)
-        yield made
-        made.close()
-        link.close()
+        attach(here, stack, "from_overlay", AttachType.TCX_INGRESS, "overlay")
+        yield stack.enter_context(closing(Tunnel(here)))
 
 
 @pytest.fixture(scope="module")
