@@ -106,7 +106,7 @@ static __always_inline __be16 port_at(const struct nat_scratch *room, __u32 numb
  * it is found when the mapping is checked the next time. */
 static __always_inline bool take_port(struct __sk_buff *ctx, struct nat_scratch *room)
 {
-	long failed;
+	int failed; /* before Linux 6.4 the upper half of what a map returns is 0 */
 
 	if (!is_port_free(ctx, &room->reply))
 		return false;
