@@ -90,6 +90,18 @@ def test_a_full_set_refuses_a_key_or_gives_up_its_idlest(file: Path, family: int
         table.check_slots()
 
 
+@FAMILIES
+def test_a_key_is_not_entered_twice_though_its_home_is_free_by_now(file: Path, family: int) -> None:
+    with flows(file, 256, family) as table:
+        members = list(islice(table.colliding(), TableLimit.CELLS))
+        assert {table.run("store", number) for number in members} == {0}
+        while members:
+            assert {table.run("store", number, cookie=2) for number in members} == {EEXIST}
+            assert table.run("erase", members.pop(0)) == 0
+        assert table.held() == {}
+        table.check_slots()
+
+
 @pytest.mark.parametrize("step", [1, 1 << 8, 1 << 16, WORD, WORD << 8, WORD << 16, WORD + 1])
 def test_keys_in_a_row_spread_as_random_ones_do(file: Path, step: int) -> None:
     """Random ones leave 1.8 % of the sets of a full table empty."""
