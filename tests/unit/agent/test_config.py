@@ -41,7 +41,7 @@ def test_an_impossible_setting_is_refused_with_its_value(flags: list[str], field
         (["--masquerade-exclude", "192.0.2.0/33"], "masquerade_exclude", "192.0.2.0/33"),
         (["--masquerade-exclude", "192.0.2.1/24"], "masquerade_exclude", "has host bits set"),
         (["--labels", "=x"], "labels", "key is empty"),
-        (["--maps-conntrack", "-1"], "maps.conntrack", "0 to 67108864"),
+        (["--maps-conntrack", "-1"], "maps.conntrack", "0 to 16777216"),
         (["--maps-memory-share", "0.9"], "maps.memory_share", "0 to 0.5"),
         (["--maps-least-entries", "0"], "maps.least_entries", "must be 1 to"),
         (["--routing", "magic"], "routing", "magic"),
