@@ -53,6 +53,14 @@ def load_later(here: Node, file: Path, pins: Path, **sizes: int) -> LoadedObject
     return load(file, loading)
 
 
+def migrate(objects: LoadedObject, pins: Path) -> None:
+    """Take all steps of a migration, with no packet between them."""
+    migration = Migration(objects, pins)
+    migration.copy()
+    migration.commit()
+    migration.finish()
+
+
 def run(here: Node, objects: LoadedObject, packet: Packet, device: str) -> int:
     """Run a program of ``objects`` as if it were the one in place."""
     with here.namespace.inside():
@@ -126,10 +134,7 @@ def test_the_new_pins_take_the_place_of_the_old(here: Node, later: Path, pins: P
     ids = {pin.name: open_map_info(pin).id for pin in pins.iterdir()}
     with load_later(here, later, pins) as objects:
         assert set(objects.remade) == {*TABLES, "cilia_policy", "cilia_precedents", "cilia_scratch"}
-        migration = Migration(objects, pins)
-        migration.copy()
-        migration.commit()
-        migration.finish()
+        migrate(objects, pins)
         remade = set(objects.remade)
     assert {name for name, number in ids.items() if open_map_info(pins / name).id != number} == remade
     assert {pin.name for pin in pins.iterdir()} == ids.keys()
@@ -140,10 +145,7 @@ def test_the_new_pins_take_the_place_of_the_old(here: Node, later: Path, pins: P
 def test_a_map_that_only_gets_another_size_keeps_its_entries(here: Node, pins: Path) -> None:
     with load_later(here, OBJECTS / "cilia.o", pins, cilia_ct4=8192, cilia_policy=512) as objects:
         assert set(objects.remade) == {"cilia_ct4", "cilia_ct4_index", "cilia_policy"}
-        migration = Migration(objects, pins)
-        migration.copy()
-        migration.commit()
-        migration.finish()
+        migrate(objects, pins)
         assert run(here, objects, tcp(B, A, 80, 40000, flags="A"), "lxc2") == TC_ACT_REDIRECT
         assert here.events() == []
     assert open_map_info(pins / "cilia_ct4").max_entries == 8192
@@ -154,10 +156,7 @@ def test_a_table_that_shrinks_keeps_as_many_flows_as_it_can(here: Node, pins: Pa
         here.run("from_pod", tcp(A, B, port), "lxc1")
     before = entries(pins / "cilia_ct4")
     with load_later(here, OBJECTS / "cilia.o", pins, cilia_ct4=8) as objects:
-        migration = Migration(objects, pins)
-        migration.copy()
-        migration.commit()
-        migration.finish()
+        migrate(objects, pins)
     after = entries(pins / "cilia_ct4")
     assert len(after) == 8
     assert after.items() <= before.items()
@@ -172,10 +171,7 @@ def test_flows_of_the_kernels_own_hash_move_into_a_table(here: Node, pins: Path,
         former.update(*here.flow())
         former.pin(pins / "cilia_ct4")
     with load_later(here, OBJECTS / "cilia.o", pins) as objects:
-        migration = Migration(objects, pins)
-        migration.copy()
-        migration.commit()
-        migration.finish()
+        migrate(objects, pins)
         assert run(here, objects, tcp(B, A, 80, 40000, flags="A"), "lxc2") == TC_ACT_REDIRECT
         assert here.events() == []
     assert len(entries(pins / "cilia_ct4")) == 1
