@@ -1,16 +1,10 @@
-"""Objects compiled once for all tests of the binding, and a directory for pins that leaves nothing
-behind.
-"""
+"""Objects compiled once for all tests of the binding."""
 
-import os
-import secrets
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from cilia.datapath.features import BPFFS, ensure_bpffs
 from cilia.datapath.objects import LoadedObject, load
 from tools.build import compile_bpf
 
@@ -35,13 +29,3 @@ def refused_object(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def loaded(fixture_object: Path) -> Iterator[LoadedObject]:
     with load(fixture_object) as loaded:
         yield loaded
-
-
-@pytest.fixture
-def pins() -> Iterator[Path]:
-    """A directory of its own on the BPF file system."""
-    ensure_bpffs()
-    directory = BPFFS / f"cilia-test-{os.getpid()}-{secrets.token_hex(4)}"
-    directory.mkdir()
-    yield directory
-    shutil.rmtree(directory)

@@ -6,10 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.bpf.binding.conftest import pins
 from tests.bpf.sockets.node import Node
-
-__all__ = ["pins"]
 
 
 @pytest.fixture

@@ -4,10 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.bpf.datapath.conftest import one_cpu, pins
 from tools.build import ROOT, compile_bpf
-
-__all__ = ["one_cpu", "pins"]
 
 
 @pytest.fixture(scope="package")
