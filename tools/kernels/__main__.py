@@ -1,21 +1,23 @@
 """Kernel matrix: the data plane on Debian's kernels in QEMU, over this machine's read-only root.
 
-``python -m tools.kernels`` prints kernel x step and exits 1 if a step failed or wasn't reached.
+``python -m tools.kernels`` runs all kernels side by side, prints kernel x step and exits 1 if a
+step failed or wasn't reached; meanwhile build/kernels/*.results has the steps that are done.
 ``--record`` writes what the programs cost each verifier into bpf/complexity.txt.
 """
 
 import argparse
 import sys
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from tools import complexity
 from tools.build import build_extension, build_objects
 from tools.kernels.guest import STEPS
 from tools.kernels.images import PACKAGES, CannotPrepare, prepare
-from tools.kernels.machine import Outcome, Report, boot
+from tools.kernels.machine import Outcome, Report, boot, snapshot
 
-LIMIT_SECONDS: Final = 3600
+LIMIT_SECONDS: Final = 7200
 NOT_REACHED: Final = Outcome(False, 0.0, "not reached")
 
 
@@ -62,10 +64,9 @@ def main() -> int:
     build_objects()
     build_extension()
     try:
-        reports = [
-            boot(prepare(version), steps, LIMIT_SECONDS, accept=options.record)
-            for version in options.kernels or PACKAGES
-        ]
+        images, tree = [prepare(version) for version in options.kernels or PACKAGES], snapshot()
+        with ThreadPoolExecutor() as guests:
+            reports = list(guests.map(lambda one: boot(one, tree, steps, LIMIT_SECONDS, accept=options.record), images))
     except CannotPrepare as problem:
         print(f"kernels: {problem}", file=sys.stderr)
         return 1

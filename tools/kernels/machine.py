@@ -43,14 +43,16 @@ def snapshot() -> Path:
     return tree
 
 
-def boot(image: Image, steps: Iterable[str], limit_seconds: int, *, accept: bool) -> Report:
+def boot(image: Image, tree: Path, steps: Iterable[str], limit_seconds: int, *, accept: bool) -> Report:
     """Boot, wait until the guest has gone, return its report.
 
-    ``accept``: costs of programs are measured, and growth beyond the records is no failure.
+    Args:
+        tree: The project, by ``snapshot``.
+        accept: Costs of programs are measured, and growth beyond the records is no failure.
     """
     console, results = CACHE / f"{image.release}.console", CACHE / f"{image.release}.results"
     results.unlink(missing_ok=True)
-    parameters = kernel_parameters(snapshot(), steps, accept=accept)
+    parameters = kernel_parameters(tree, steps, accept=accept)
     command = qemu_command(image, parameters, console=console, results=results)
     try:
         ended = subprocess.run(command, timeout=limit_seconds, capture_output=True, text=True, check=False)

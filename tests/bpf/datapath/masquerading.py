@@ -18,12 +18,14 @@ FIRST, LAST = 5000, 5003
 PORTS = set(range(FIRST, LAST + 1))
 FAMILIES = [(A, W, Pod(NODE, HOST)), (A6, W6, Pod(NODE6, HOST))]
 IDS = ["IPv4", "IPv6"]
+SECOND_TICKS = 100 * TICKS_PER_SECOND
+"""A second of the programs: so long that the time which a test takes, in emulation too, is none."""
 
 
 @contextmanager
 def router(**variables: int) -> Iterator[Node]:
     """Load a node that masquerades by the ports from FIRST to LAST."""
-    with node(variables={"masquerades": 1, "ticks_per_second": TICKS_PER_SECOND, **variables}) as made:
+    with node(variables={"masquerades": 1, "ticks_per_second": SECOND_TICKS, **variables}) as made:
         made.set_ports(FIRST, LAST)
         yield made
 
@@ -76,14 +78,14 @@ def idle(here: Node, seconds: float, is_chosen: Callable[[Any], bool] = lambda k
     for table in tables:
         for key, entry in table.items():
             if is_chosen(key):
-                past = (entry.last_seen - round(seconds * TICKS_PER_SECOND)) % TICKS_WRAP
+                past = (entry.last_seen - round(seconds * SECOND_TICKS)) % TICKS_WRAP
                 table.update(key, entry._replace(last_seen=past))
 
 
 def pass_checks(here: Node, seconds: float) -> None:
     """Have mappings, and echos of the node, be unchecked for longer than they are."""
     for key, entry in here.nat.items():
-        past = (entry.checked - round(seconds * TICKS_PER_SECOND)) % TICKS_WRAP
+        past = (entry.checked - round(seconds * SECOND_TICKS)) % TICKS_WRAP
         here.nat.update(key, entry._replace(checked=past))
 
 

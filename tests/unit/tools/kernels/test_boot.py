@@ -17,6 +17,7 @@ from tools.kernels.machine import Outcome, Report, boot
 
 IMAGE = Image("6.1.0", Path("/k"), Path("/i"))
 COST = Complexity(1, 2, 3)
+TREE = Path("/tree")
 Guest = Callable[[list[str]], "subprocess.CompletedProcess[str]"]
 
 
@@ -28,7 +29,6 @@ def ended(command: list[str], code: int = 0, errors: str = "") -> "subprocess.Co
 def guest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[Guest], None]:
     """Have a function take QEMU's place."""
     monkeypatch.setattr(machine, "CACHE", tmp_path)
-    monkeypatch.setattr(machine, "snapshot", lambda: tmp_path)
 
     def become(function: Guest) -> None:
         monkeypatch.setattr(subprocess, "run", lambda command, **_: function(command))
@@ -47,9 +47,9 @@ def test_what_a_guest_reported_is_returned_and_an_older_report_is_not(
         return ended(command)
 
     guest(report)
-    assert boot(IMAGE, ["load"], 10, accept=False).steps == {"boot": Outcome(True, 2.0, "TCX")}
+    assert boot(IMAGE, TREE, ["load"], 10, accept=False).steps == {"boot": Outcome(True, 2.0, "TCX")}
     guest(ended)
-    assert boot(IMAGE, ["load"], 10, accept=False).steps == {}
+    assert boot(IMAGE, TREE, ["load"], 10, accept=False).steps == {}
 
 
 def test_a_guest_that_takes_too_long_has_not_reached_the_rest(guest: Callable[[Guest], None]) -> None:
@@ -57,7 +57,7 @@ def test_a_guest_that_takes_too_long_has_not_reached_the_rest(guest: Callable[[G
         raise subprocess.TimeoutExpired(command, 10)
 
     guest(hang)
-    assert boot(IMAGE, ["load"], 10, accept=False).steps == {}
+    assert boot(IMAGE, TREE, ["load"], 10, accept=False).steps == {}
 
 
 def test_a_qemu_that_is_missing_or_refuses_is_named(guest: Callable[[Guest], None]) -> None:
@@ -66,10 +66,10 @@ def test_a_qemu_that_is_missing_or_refuses_is_named(guest: Callable[[Guest], Non
 
     guest(missing)
     with pytest.raises(CannotPrepare, match="apt-get install qemu-system-x86"):
-        boot(IMAGE, [], 10, accept=False)
+        boot(IMAGE, TREE, [], 10, accept=False)
     guest(lambda command: ended(command, 1, "no such processor\n"))
     with pytest.raises(CannotPrepare, match="no such processor"):
-        boot(IMAGE, [], 10, accept=False)
+        boot(IMAGE, TREE, [], 10, accept=False)
 
 
 @pytest.fixture
@@ -77,13 +77,15 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., int]:
     """Run the matrix's command, with guests that pass the step ``load`` and no other."""
     monkeypatch.setattr(complexity, "RECORDS", tmp_path / "complexity.txt")
     complexity.write({Row("6.1", "gone"): COST, Row("6.18", "other"): COST})
-    for name in ("build_objects", "build_extension"):
+    for name in ("build_objects", "build_extension", "snapshot"):
         monkeypatch.setattr(matrix, name, lambda: None)
     monkeypatch.setattr(matrix, "prepare", lambda version: Image(version, Path("/k"), Path("/i")))
     steps = {name: Outcome(True, 1.0, "") for name in ("boot", "load")}
     measured = complexity.render({Row("6.1", "stays"): COST})
     monkeypatch.setattr(
-        matrix, "boot", lambda image, _steps, _limit, *, accept: Report(image.release, Path("/c"), steps, measured)
+        matrix,
+        "boot",
+        lambda image, _tree, _steps, _limit, *, accept: Report(image.release, Path("/c"), steps, measured),
     )
 
     def command(*words: str) -> int:
