@@ -6,16 +6,20 @@ from itertools import islice
 from typing import Any, Final
 
 from cilia.abi import maps
-from cilia.abi.codec import MapLayout
-from cilia.abi.kinds import PER_CPU, MapKind
+from cilia.abi.codec import MapLayout, RingLayout
+from cilia.abi.kinds import INDEX, PER_CPU, MapKind
 from cilia.contracts.agent import MapContents, MapSummary
 from cilia.datapath.descriptor import Descriptor
 from cilia.datapath.map_info import map_info, memory_bytes
 from cilia.datapath.objects import LoadedObject
 
-LAYOUTS: Final[Mapping[str, MapLayout[Any, Any]]] = {
-    layout.name: layout for layout in vars(maps).values() if isinstance(layout, MapLayout)
+ALL: Final[Mapping[str, MapLayout[Any, Any] | RingLayout]] = {
+    layout.name: layout for layout in vars(maps).values() if isinstance(layout, MapLayout | RingLayout)
 }
+LAYOUTS: Final[Mapping[str, MapLayout[Any, Any]]] = {
+    name: layout for name, layout in ALL.items() if isinstance(layout, MapLayout) and not name.endswith(INDEX)
+}
+"""Maps that have entries to show. The index of a table has none, but the secret of its hash."""
 PLAIN: Final = frozenset({MapKind.ARRAY, MapKind.PERCPU_ARRAY})
 ADDRESS_FIELDS: Final = frozenset({"tunnel", "address", "source", "destination"})
 DIGEST_FIELDS: Final = frozenset({"set", "ranges"})
@@ -26,14 +30,14 @@ Fields = dict[str, int | str]
 
 def summarise(objects: LoadedObject) -> tuple[MapSummary, ...]:
     """Return every map of the data plane."""
-    return tuple(_summary(objects, name) for name in sorted({*LAYOUTS, maps.EVENTS.name}))
+    return tuple(_summary(objects, name) for name in sorted(ALL))
 
 
 def contents(objects: LoadedObject, name: str, limit: int) -> MapContents:
     """Return up to ``limit`` entries of a map; of an array those that aren't zero.
 
     Raises:
-        KeyError: There is no such map, or it holds no entries (a ring buffer).
+        KeyError: There is no such map, or it holds no entries (a ring buffer, an index).
     """
     entries = list(islice(_entries(objects, LAYOUTS[name]), limit + 1))
     return MapContents(name, tuple(entries[:limit]), truncated=len(entries) > limit)
@@ -45,7 +49,7 @@ def _summary(objects: LoadedObject, name: str) -> MapSummary:
         info = map_info(held.fileno())
         return MapSummary(
             name=name,
-            kind=(layout.kind if layout else MapKind.RINGBUF).name.lower(),
+            kind=(layout.kind if layout else MapKind(info.kind)).name.lower(),
             key_bytes=layout.key.size if layout else 0,
             value_bytes=layout.value.size if layout else 0,
             entries=_count(objects, layout) if layout else -1,

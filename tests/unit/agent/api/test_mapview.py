@@ -78,3 +78,8 @@ def test_an_entry_that_goes_while_it_is_read_is_left_out(objects: FakeObjects) -
 def test_a_map_that_there_is_not_has_no_contents(objects: FakeObjects) -> None:
     with pytest.raises(KeyError):
         shown(objects, "cilia_nothing")
+
+
+def test_the_index_of_a_table_is_not_shown_since_it_has_the_secret(objects: FakeObjects) -> None:
+    with pytest.raises(KeyError):
+        shown(objects, maps.CT4_INDEX.name)
