@@ -49,7 +49,17 @@ SHIPPED: Final = {
     "node_event_burst": 4 * UNLIMITED,
 }
 """Configuration as agents set it, but for budgets that no run exceeds."""
-BESIDE_MINIMAL: Final = ("forward", "reply", "new", "new_alone", "drop", "drop_new", "drop_flood", "snat")
+BESIDE_MINIMAL: Final = (
+    "forward",
+    "reply",
+    "new",
+    "new_scattered",
+    "new_alone",
+    "drop",
+    "drop_new",
+    "drop_flood",
+    "snat",
+)
 """Figures that are told as ratios to the minimal program, too."""
 
 
@@ -95,13 +105,14 @@ def map_to_itself(here: Node) -> bytes:
 
 
 def subjects(
-    here: Node, limited: Node, forgetful: Node, empty: Program, minimal: LoadedObject
+    here: Node, limited: Node, forgetful: Node, scattered: Node, empty: Program, minimal: LoadedObject
 ) -> dict[str, Callable[[], float]]:
     """Return what is measured: name -> mean of one round, in ns.
 
     Args:
         limited: A node where most reports of a flood are above their limit.
         forgetful: A node where no flow is admitted by a precedent.
+        scattered: A node for the flows whose ports don't ascend.
     """
     forward, reply = tcp(A, B, CLIENT_PORT, PORTS[0]), tcp(B, A, PORTS[0], CLIENT_PORT)
     first, denied = (tcp(A, B, CLIENT_PORT, port, SYN) for port in (PORTS[0], DENIED))
@@ -118,9 +129,10 @@ def subjects(
         "forward": runs(here, "from_pod", "lxc1", forward),
         "reply": runs(here, "from_pod", "lxc2", reply),
         "new": runs(here, "first_from_pod", "lxc1", first),
-        "new_alone": runs(forgetful, "first_from_pod", "lxc1", first),
+        "new_scattered": runs(scattered, "scattered_from_pod", "lxc1", first),
+        "new_alone": runs(forgetful, "scattered_from_pod", "lxc1", first),
         "drop": runs(here, "from_pod", "lxc1", denied),
-        "drop_new": runs(here, "first_from_pod", "lxc1", denied),
+        "drop_new": runs(here, "scattered_from_pod", "lxc1", denied),
         "drop_flood": runs(limited, "from_pod", "lxc1", denied),
         "snat": runs(here, "to_uplink", "uplink", map_to_itself(here)),
     }
@@ -129,7 +141,7 @@ def subjects(
 def among_many(here: Node) -> dict[str, Callable[[], float]]:
     """Make FLOWS flows, and return what is measured among them in random order."""
     packet = tcp(A, B, CLIENT_PORT, PORTS[0])
-    here.run("first_from_pod", tcp(A, B, CLIENT_PORT, PORTS[0], SYN), "lxc1", FLOWS)
+    here.run("scattered_from_pod", tcp(A, B, CLIENT_PORT, PORTS[0], SYN), "lxc1", FLOWS)
     here.run("random_minimal", packet, "lxc1", 10 * FLOWS)  # it learns them
     return {
         "minimal_cold": runs(here, "random_minimal", "lxc1", packet, COLD_REPEAT),
@@ -157,10 +169,12 @@ def measure_programs(rounds: int, turns: Turns | None = None) -> Iterator[Figure
         here = stack.enter_context(node(file, max_entries={}, variables=SHIPPED))
         limited = stack.enter_context(node(file, variables=SHIPPED | LIMITS))
         forgetful = stack.enter_context(node(file, max_entries={}, variables=SHIPPED | {"precedent_ticks": 0}))
-        for each in (here, limited, forgetful):
+        scattered = stack.enter_context(node(file, max_entries={}, variables=SHIPPED))
+        for each in (here, limited, forgetful, scattered):
             prepare(each)
         empty, minimal = (stack.enter_context(load(stack.enter_context(compiled(n)))) for n in ("empty", "minimal"))
-        samples = turns.take("programs", subjects(here, limited, forgetful, empty.program("empty"), minimal), rounds)
+        measured = subjects(here, limited, forgetful, scattered, empty.program("empty"), minimal)
+        samples = turns.take("programs", measured, rounds)
         yield from means(samples)
         for name in BESIDE_MINIMAL:
             yield summarize(f"datapath.{name}.ratio", "ratio", ratios(samples[name], samples["minimal"]))

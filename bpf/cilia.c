@@ -65,7 +65,7 @@ int from_pod(struct __sk_buff *ctx)
 	int verdict = front_from_pod(ctx);
 	struct packet packet;
 
-	if (verdict != NOT_PLAIN)
+	if (likely(verdict != NOT_PLAIN))
 		return verdict;
 	packet = (struct packet){.hook = HOOK_FROM_POD};
 	verdict = parse(ctx, &packet);
@@ -111,7 +111,7 @@ int from_overlay(struct __sk_buff *ctx)
 	int verdict = front_from_overlay(ctx, sender);
 	struct packet packet;
 
-	if (verdict != NOT_PLAIN)
+	if (likely(verdict != NOT_PLAIN))
 		return verdict;
 	packet = (struct packet){
 	    .hook = HOOK_FROM_OVERLAY, .identity = sender.identity, .tunnel = sender.node};
@@ -150,7 +150,7 @@ int to_overlay(struct __sk_buff *ctx)
 	struct packet packet;
 	int verdict;
 
-	if (read_tunnel(ctx).identity)
+	if (likely(read_tunnel(ctx).identity))
 		return TC_ACT_OK;
 	packet = (struct packet){.hook = HOOK_TO_OVERLAY};
 	verdict = parse(ctx, &packet);
@@ -190,13 +190,14 @@ static __noinline void record_returned(struct __sk_buff *ctx, struct packet *pac
 SEC("tc")
 int from_uplink(struct __sk_buff *ctx)
 {
-	struct packet packet = {.hook = HOOK_FROM_UPLINK};
+	struct packet packet;
 	bool is_noted, is_to_pod;
 	__u32 returned = 0; /* port here of a first fragment that comes back, and bit 16 */
 	int origin, verdict;
 
-	if (is_tunnel_frame(ctx))
+	if (likely(is_tunnel_frame(ctx)))
 		return TC_ACT_UNSPEC;
+	packet = (struct packet){.hook = HOOK_FROM_UPLINK};
 	verdict = parse(ctx, &packet);
 	if (!verdict && overlay_ifindex && is_to_tunnel(&packet))
 		return TC_ACT_UNSPEC; /* the kernel's business, and from_overlay's */
@@ -257,14 +258,20 @@ static __noinline int judge_unread(const struct packet *packet, int verdict)
 SEC("tc")
 int to_uplink(struct __sk_buff *ctx)
 {
-	struct packet packet = {.hook = HOOK_TO_UPLINK};
-	struct rewrite source = {};
-	struct location pod = {};
-	bool is_mapped, balances = has_external_flows();
+	bool is_mapped, balances;
+	struct rewrite source;
+	struct packet packet;
+	struct location pod;
 	int verdict;
 
-	if ((!masquerades && !balances) || is_tunnel_frame(ctx) || complete_relayed(ctx))
+	if (likely(is_tunnel_frame(ctx)))
 		return TC_ACT_UNSPEC;
+	balances = has_external_flows();
+	if ((!masquerades && !balances) || complete_relayed(ctx))
+		return TC_ACT_UNSPEC;
+	packet = (struct packet){.hook = HOOK_TO_UPLINK};
+	source = (struct rewrite){};
+	pod = (struct location){};
 	verdict = parse(ctx, &packet);
 	if (!verdict && balances) {
 		verdict = balance_leaving(ctx, &packet);

@@ -12,6 +12,7 @@
 
 #include "lib/clock.h"
 #include "lib/config.h"
+#include "lib/likely.h"
 #include "maps/event.h"
 
 /* Refill a budget for the time since it was last refilled. Two CPUs may do so for the same tick,
@@ -20,22 +21,36 @@ static __always_inline void refill(struct event_budget *budget, __u32 now, __u32
 {
 	__u64 most = (__u64)burst * ticks_per_second, credit;
 
-	if (budget->refilled == now)
+	if (likely(budget->refilled == now))
 		return;
 	credit = budget->credit + (__u64)(now - budget->refilled) * rate;
 	budget->credit = credit < most ? credit : most;
 	budget->refilled = now;
 }
 
-/* Tell whether a packet at a hook may be reported, and note that it is. `link` is the device of the
- * pod concerned; 0: none is known. */
-static __noinline bool spend_report(__u32 link, __u32 hook)
+/* Budget of a pod's device at a hook; link 0: no pod is known. NULL can't be. */
+static __always_inline struct event_budget *budget_of(__u32 link, __u32 hook)
+{
+	__u32 index = link % EVENT_LINKS * HOOKS + hook;
+
+	return bpf_map_lookup_elem(&cilia_event_budgets, &index);
+}
+
+/* Tell whether a link's budget is known to have nothing left in this tick. */
+static __always_inline bool is_spent(__u32 link, __u32 hook, __u32 now)
+{
+	const struct event_budget *own = budget_of(link, hook);
+
+	return event_rate && own && own->refilled == now && own->credit < ticks_per_second;
+}
+
+/* Tell whether a packet may be reported at the cost of a link, and note that it is. */
+static __always_inline bool spend_report(__u32 link, __u32 hook)
 {
 	__u32 index = EVENT_BUDGETS_OF_LINKS, now = coarse_now();
-	struct event_budget *node = bpf_map_lookup_elem(&cilia_event_budgets, &index), *own;
+	struct event_budget *node = bpf_map_lookup_elem(&cilia_event_budgets, &index);
+	struct event_budget *own = budget_of(link, hook);
 
-	index = link % EVENT_LINKS * HOOKS + hook;
-	own = bpf_map_lookup_elem(&cilia_event_budgets, &index);
 	if (!own || !node)
 		return true;
 	refill(own, now, event_rate, event_burst);

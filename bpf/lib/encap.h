@@ -8,7 +8,6 @@
 #include <linux/ip.h>
 #include <linux/udp.h>
 #include <stdbool.h>
-#include <stddef.h>
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
@@ -21,8 +20,9 @@
 #include "maps/identity.h"
 
 #define TUNNEL_TTL 64
-#define TUNNEL_KEY_BYTES                                                                           \
-	offsetof(struct bpf_tunnel_key, local_ipv4) /* fields on which 6.1 and later agree */
+
+/* Keys go whole, as Linux 6.1 has them: of any other size the kernel makes a copy. */
+_Static_assert(sizeof(struct bpf_tunnel_key) == 44, "bpf_tunnel_key");
 
 /* Tell whether a packet is for the tunnel's port, where nodes take packets for each other's. */
 static __always_inline bool is_to_tunnel(const struct packet *packet)
@@ -65,9 +65,8 @@ static __always_inline int set_tunnel(struct __sk_buff *ctx, __u32 identity, __b
 	    .tunnel_ttl = TUNNEL_TTL,
 	};
 
-	return bpf_skb_set_tunnel_key(ctx, &key, TUNNEL_KEY_BYTES, BPF_F_ZERO_CSUM_TX)
-		   ? -DROP_NO_OVERLAY
-		   : 0;
+	return bpf_skb_set_tunnel_key(ctx, &key, sizeof(key), BPF_F_ZERO_CSUM_TX) ? -DROP_NO_OVERLAY
+										  : 0;
 }
 
 /* Send a packet that fits to a node through the tunnel; returns a verdict. */
@@ -98,7 +97,7 @@ static __always_inline struct sender read_tunnel(struct __sk_buff *ctx)
 {
 	struct bpf_tunnel_key key = {};
 
-	if (bpf_skb_get_tunnel_key(ctx, &key, TUNNEL_KEY_BYTES, 0) || !key.tunnel_id)
+	if (bpf_skb_get_tunnel_key(ctx, &key, sizeof(key), 0) || !key.tunnel_id)
 		return (struct sender){};
 	return (struct sender){key.tunnel_id == IDENTITY_HOST ? IDENTITY_REMOTE_NODE
 							      : key.tunnel_id,

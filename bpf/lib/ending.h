@@ -57,24 +57,15 @@ static __always_inline __u8 judge_reset(__u8 state, __u8 flags, __u32 sequence,
 	return state;
 }
 
-/* Follow what a packet from side `from` of a TCP flow says of its end; to be called before the
- * packet is accounted for. */
-static __noinline void follow_ending(struct __sk_buff *ctx, const struct packet *packet,
-				     struct ct_entry *entry, __u32 from)
+/* Follow what a segment from side `from` says of its connection's end. */
+static __always_inline void note_ending(struct ct_entry *entry, __u32 from, __u8 flags,
+					__u32 sequence, __u32 acknowledged)
 {
 	struct ct_side *side = side_of(entry, from), *other = side_of(entry, !from);
-	__u8 state = entry->state & ~CT_ENDING, flags = packet->tcp_flags;
-	__u32 acknowledged = side->acknowledged;
-	__be32 number = 0;
-	__u32 sequence;
+	__u8 state = judge_reset(entry->state & ~CT_ENDING, flags, sequence, other);
 
-	if (flags & (TCP_FIN | TCP_RST) &&
-	    bpf_skb_load_bytes(ctx, packet->offset + TCP_SEQUENCE_OFFSET, &number, sizeof(number)))
-		return;
-	sequence = bpf_ntohl(number);
-	if (flags & TCP_ACK)
-		acknowledged = bpf_ntohl(packet->acknowledged);
-	state = judge_reset(state, flags, sequence, other);
+	if (!(flags & TCP_ACK))
+		acknowledged = side->acknowledged;
 	if (flags & TCP_FIN && !(state & ended(from)))
 		side->fin = sequence;
 	flags |= side->tcp_flags;
@@ -83,4 +74,17 @@ static __noinline void follow_ending(struct __sk_buff *ctx, const struct packet 
 	state = judge_fin(state, ended(!from), other->tcp_flags, other->fin, flags, acknowledged);
 	if (state != entry->state)
 		entry->state = state;
+}
+
+/* Likewise of a packet on the long way. */
+static __noinline void follow_ending(struct __sk_buff *ctx, const struct packet *packet,
+				     struct ct_entry *entry, __u32 from)
+{
+	__u8 flags = packet->tcp_flags;
+	__be32 number = 0;
+
+	if (flags & (TCP_FIN | TCP_RST) &&
+	    bpf_skb_load_bytes(ctx, packet->offset + TCP_SEQUENCE_OFFSET, &number, sizeof(number)))
+		return;
+	note_ending(entry, from, flags, bpf_ntohl(number), bpf_ntohl(packet->acknowledged));
 }

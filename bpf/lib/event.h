@@ -11,6 +11,7 @@
 #include "lib/budget.h"
 #include "lib/config.h"
 #include "lib/count.h"
+#include "lib/likely.h"
 #include "lib/packet.h"
 #include "maps/event.h"
 
@@ -47,19 +48,51 @@ static __always_inline __u64 wake_flags(void)
 	return BPF_RB_NO_WAKEUP;
 }
 
-/* Tell whether a packet may be reported, at the cost of the pod that sends it or, if it comes from
+/* Device of the pod at whose cost a packet is reported: who sends it or, if it comes from
  * elsewhere, is to get it. */
-static __always_inline bool is_within_limit(struct __sk_buff *ctx, const struct packet *packet,
-					    const struct findings *findings)
+static __always_inline __u32 paying_link(struct __sk_buff *ctx, __u32 hook, __u32 receiver)
 {
-	__u32 link = ctx->ifindex;
+	__u32 own = ctx->ifindex;
 
-	if (!event_rate)
+	barrier_var(own); /* else the load is put off, to a pointer that may be either's */
+	return hook == HOOK_FROM_POD || hook == HOOK_TO_POD ? own : receiver;
+}
+
+/* Tell whether a link may have a report; one that it may not is counted. */
+static __always_inline bool afford_report(__u32 link, __u32 hook)
+{
+	if (!event_rate || likely(spend_report(link, hook)))
 		return true;
-	barrier_var(link); /* else the load is put off, to a pointer that may be either's */
-	if (packet->hook != HOOK_FROM_POD && packet->hook != HOOK_TO_POD)
-		link = findings->link;
-	return spend_report(link, packet->hook);
+	count(LIMITED_EVENT, hook, sizeof(struct event));
+	return false;
+}
+
+/* Likewise, for the many places of the long way. */
+static __noinline bool is_within_limit(__u32 link, __u32 hook)
+{
+	return afford_report(link, hook);
+}
+
+/* Take room for a report; NULL if there is none, which is counted. Both of its ends are read: the
+ * processor then fetches them at once, and for stores would do so one after the other. */
+static __always_inline struct event *reserve_report(__u32 hook)
+{
+	struct event *event = bpf_ringbuf_reserve(&cilia_events, sizeof(*event), 0);
+
+	if (unlikely(!event)) {
+		count(LOST_EVENT, hook, sizeof(*event));
+		return NULL;
+	}
+	(void)*(volatile __u8 *)event;
+	(void)((volatile __u8 *)event)[sizeof(*event) - 1];
+	return event;
+}
+
+/* Hand a report to the reader; `flags` by wake_flags(), before its room was taken. */
+static __always_inline void submit_report(struct event *event, __u64 flags)
+{
+	event->time_ns = bpf_ktime_get_ns();
+	bpf_ringbuf_submit(event, flags);
 }
 
 static __always_inline void fill_packet(struct event *event, const struct packet *packet)
@@ -96,22 +129,17 @@ static __always_inline void report(struct __sk_buff *ctx, const struct packet *p
 	struct event *event;
 	__u64 flags;
 
-	if (!is_within_limit(ctx, packet, findings)) {
-		count(LIMITED_EVENT, packet->hook, sizeof(*event));
+	if (!is_within_limit(paying_link(ctx, packet->hook, findings->link), packet->hook))
 		return;
-	}
 	flags = wake_flags();
-	event = bpf_ringbuf_reserve(&cilia_events, sizeof(*event), 0);
-	if (!event) {
-		count(LOST_EVENT, packet->hook, sizeof(*event));
+	event = reserve_report(packet->hook);
+	if (!event)
 		return;
-	}
 	event->kind = kind;
 	event->reason = reason;
 	event->length = ctx->len;
 	event->ifindex = ctx->ifindex;
 	fill_packet(event, packet);
 	fill_findings(event, findings);
-	event->time_ns = bpf_ktime_get_ns(); /* last: meanwhile the ring's memory is fetched */
-	bpf_ringbuf_submit(event, flags);
+	submit_report(event, flags);
 }

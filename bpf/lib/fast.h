@@ -3,8 +3,8 @@
  *
  * Such a packet fares as in pass(), but no more of it is read than that needs: if its flow is
  * established and leads to a pod, or it begins one that has a precedent. Whatever else there is to
- * decide, to follow or to report is left to pass(), with the packet untouched: the answer to a SYN,
- * FIN and RST; flows that are denied, reset, ending or closed, are due to be traced, or weren't
+ * decide, to follow or to report is left to pass(), with the packet untouched: RST; handshake and
+ * ending while they are reported; flows that are denied or reset, are due to be traced, or weren't
  * looked at since something changed.
  */
 #pragma once
@@ -21,6 +21,7 @@
 #include "lib/count.h"
 #include "lib/cursor.h"
 #include "lib/encap.h"
+#include "lib/ending.h"
 #include "lib/follow.h"
 #include "lib/forward.h"
 #include "lib/likely.h"
@@ -37,9 +38,8 @@ static __always_inline int send_plain(struct __sk_buff *ctx, const struct ct_sid
 				      __u32 identity)
 {
 	if (side->tunnel)
-		return overlay_mtu && ctx->len > overlay_mtu + ETH_HLEN
-			   ? NOT_PLAIN
-			   : send_by_tunnel(ctx, identity, side->tunnel);
+		return is_too_long(ctx, side) ? NOT_PLAIN
+					      : send_by_tunnel(ctx, identity, side->tunnel);
 	return side->ifindex ? deliver_to_pod(ctx, side) : NOT_PLAIN;
 }
 
@@ -94,6 +94,31 @@ static __always_inline int begins(struct plain *plain, __u32 family, __u32 hook)
 	return BEGINS;
 }
 
+/* Follow a segment of a connection that begins or ends, as pass_current() would; false if that has
+ * more to do: to report it, to believe a RST, to tell a service's twin, or to forget the flow. */
+static __noinline bool follow_turn(struct __sk_buff *ctx, const struct plain *plain,
+				   struct ct_entry *entry, __u32 family, __u32 hook)
+{
+	struct ct_side *side = side_of(entry, plain->from);
+	__u32 flags = plain->tcp_flags, now = coarse_now();
+
+	if (!(flags & RARE_TCP_FLAGS) && !(entry->state & CT_CARE) && !is_closed(entry))
+		return true;
+	if (entry->role || entry->state & (CT_DENIED | CT_RESET) || flags & TCP_RST)
+		return false;
+	if (trace_ticks && flags & ~side->tcp_flags & RARE_TCP_FLAGS) {
+		if (!is_spent(paying_link(ctx, hook, side->ifindex), hook, now))
+			return false;
+		count(LIMITED_EVENT, hook, sizeof(struct event));
+		side->tcp_flags |= flags;
+		side->traced = now;
+	}
+	if (flags & TCP_FIN || entry->state & CT_ENDING)
+		note_ending(entry, plain->from, flags, plain_sequence(ctx, family),
+			    bpf_ntohl(plain->acknowledged));
+	return flags & (TCP_SYN | TCP_FIN) || !is_closed(entry) || !forgets_closed(family, entry);
+}
+
 /* Pass a plain packet of a flow, translated if that is a service's; returns a TC action,
  * NOT_PLAIN or BEGINS. */
 static __always_inline int pass_plain_of(struct __sk_buff *ctx, struct plain *plain, __u32 family,
@@ -105,19 +130,21 @@ static __always_inline int pass_plain_of(struct __sk_buff *ctx, struct plain *pl
 	struct ct_twin twin;
 	int verdict;
 
-	if (unlikely(plain->tcp_flags & RARE_TCP_FLAGS))
-		return opens(plain->tcp_flags) ? begins(plain, family, hook) : NOT_PLAIN;
+	if (unlikely(opens(plain->tcp_flags)))
+		return begins(plain, family, hook);
 	stamp = change_word() ^ tag_of(family, &plain->key);
+	barrier_var(stamp); /* else it is put off, and its parts wait on the stack */
 	entry = lookup_in(family, &plain->key);
 	if (unlikely(!entry))
 		return protocol_of(family, &plain->key) == IPPROTO_UDP ? begins(plain, family, hook)
 								       : NOT_PLAIN;
-	if (unlikely(entry->state) && (entry->state & CT_CARE || is_closed(entry)))
-		return NOT_PLAIN;
 	now = coarse_now();
 	side = side_of(entry, plain->from);
 	barrier_var(side);
 	if (!is_plain_from(ctx, plain, entry, side, hook) || is_trace_due(side, now))
+		return NOT_PLAIN;
+	if (unlikely(entry->state | (plain->tcp_flags & RARE_TCP_FLAGS)) &&
+	    (entry->stamp != stamp || !follow_turn(ctx, plain, entry, family, hook)))
 		return NOT_PLAIN;
 	role = entry->role;
 	if (likely(!role))

@@ -73,7 +73,8 @@ static __always_inline void enter_front(const struct packet *packet, const union
 
 	if (!account || !share)
 		return;
-	charge(account, share, ipv6, front);
+	front->born = account->sweep;
+	charge(account, share, ipv6);
 	enter_charged(packet, key, front);
 }
 

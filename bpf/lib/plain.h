@@ -52,19 +52,29 @@ static __always_inline __u32 plain_offset(__u32 family)
 	return ETH_HLEN + (family == 6 ? sizeof(struct ipv6hdr) : sizeof(struct iphdr));
 }
 
+/* Sequence number of a plain segment. */
+static __always_inline __u32 plain_sequence(struct __sk_buff *ctx, __u32 family)
+{
+	const struct plain_l4 *l4 = (void *)(long)ctx->data + plain_offset(family);
+
+	return is_in_frame(ctx, l4 + 1) ? bpf_ntohl(l4->sequence) : 0;
+}
+
 /* Read the header behind IP, of which the packet has `bytes`; false if it isn't plain. */
 static __always_inline bool read_plain_l4(struct __sk_buff *ctx, const struct plain_l4 *l4,
 					  __u32 bytes, __u8 protocol, struct plain *plain)
 {
+	if (protocol == IPPROTO_TCP) {
+		if (bytes < TCP_HEADER_BYTES || !is_in_frame(ctx, l4 + 1))
+			return false;
+		plain->acknowledged = l4->acknowledged;
+		plain->tcp_flags = l4->tcp_flags;
+		return true;
+	}
 	plain->acknowledged = 0;
 	plain->tcp_flags = 0;
-	if (protocol == IPPROTO_UDP)
-		return bytes >= L4_PORTS_BYTES && l4->destination_port != bpf_htons(tunnel_port);
-	if (protocol != IPPROTO_TCP || bytes < TCP_HEADER_BYTES || !is_in_frame(ctx, l4 + 1))
-		return false;
-	plain->acknowledged = l4->acknowledged;
-	plain->tcp_flags = l4->tcp_flags;
-	return true;
+	return protocol == IPPROTO_UDP && bytes >= L4_PORTS_BYTES &&
+	       l4->destination_port != bpf_htons(tunnel_port);
 }
 
 static __always_inline bool read_plain_ipv4(struct __sk_buff *ctx, const struct iphdr *ip,

@@ -20,21 +20,20 @@
 #include "lib/cursor.h"
 #include "lib/decision.h"
 #include "lib/drop.h"
+#include "lib/encap.h"
 #include "lib/event.h"
 #include "lib/icmp.h"
 #include "lib/packet.h"
+#include "lib/quota.h"
 
 #define PRECEDENT_BITS 8
 
 /* Beginning of a flow, as far as its verdict depends on it; beside device and MAC address. */
 struct beginning {
 	__u64 key[sizeof(union ct_key) / 8]; /* the flow's, without the sender's port */
-	__u32 identity;                      /* from the overlay: the sender's */
-	__be32 tunnel;                       /* from the overlay: the node that sent it */
-	__u8 family;
-	__u8 from; /* side of the key that sent it */
-	__u8 hook;
-	__u8 pad[5];
+	__u64 sender;                        /* from the overlay: its node and its identity */
+	__u32 way;                           /* family, hook, and side of the key that sent it */
+	__u32 pad;
 };
 
 struct precedent {
@@ -44,7 +43,7 @@ struct precedent {
 	__u8 mac[ETH_ALEN]; /* sender's */
 	__u8 reason;        /* enum drop_reason; 0: it was admitted */
 	__u8 pad;
-	struct packet packet; /* for reports: whoever follows it fills in port and flags */
+	struct event report; /* whoever follows it fills in what is its own */
 	struct findings findings;
 	__u32 made;            /* time, as lib/clock.h counts */
 	__u32 generation;      /* admitted: without a tag */
@@ -58,15 +57,19 @@ struct {
 	__type(value, struct precedent);
 } cilia_precedents SEC(".maps");
 
-/* Fill in the key of a beginning that has its family and side. */
-static __always_inline void begin_with(struct beginning *beginning, __u32 family,
-				       const union ct_key *key)
+/* Make the beginning of the flow with a key, whose side `from` sends at a hook; by the overlay from
+ * `sender`. `family` is a constant. */
+static __always_inline void begin(struct beginning *beginning, __u32 family,
+				  const union ct_key *key, __u32 from, __u32 hook,
+				  struct sender sender)
 {
 	const int last = key_words(family) - 1;
 
 	for (int i = 0; i < last; i++)
 		beginning->key[i] = key->word[i];
-	beginning->key[last] = key->word[last] & ~(0xffffULL << 16 * (beginning->from & 1));
+	beginning->key[last] = key->word[last] & ~(0xffffULL << 16 * (from & 1));
+	beginning->sender = (__u64)sender.node << 32 | sender.identity;
+	beginning->way = family << 16 | hook << 8 | from;
 }
 
 /* Place of the precedent of a beginning; NULL can't be. `family` is a constant. */
@@ -104,8 +107,7 @@ precedent_of(struct __sk_buff *ctx, const struct beginning *one, __u32 family, _
 	for (int i = 0; i < key_words(family); i++)
 		if (one->key[i] != other->key[i])
 			return NULL;
-	if (other->family != family || other->from != one->from || other->hook != one->hook ||
-	    other->identity != one->identity || other->tunnel != one->tunnel)
+	if (other->way != one->way || other->sender != one->sender)
 		return NULL;
 	return precedent->ifindex == ctx->ifindex && has_mac(ctx, precedent->mac) ? precedent
 										  : NULL;
@@ -116,12 +118,8 @@ static __always_inline void beginning_of(const struct packet *packet, __u32 fami
 					 const union ct_key *key, __u32 from,
 					 struct beginning *beginning)
 {
-	beginning->family = family;
-	beginning->from = from;
-	beginning->hook = packet->hook;
-	beginning->identity = packet->identity;
-	beginning->tunnel = packet->tunnel;
-	begin_with(beginning, family, key);
+	begin(beginning, family, key, from, packet->hook,
+	      (struct sender){packet->identity, packet->tunnel});
 }
 
 /* Drop a packet of no known flow if a precedent denies what it begins; tells whether it did.
@@ -168,6 +166,7 @@ __noinline int set_precedent(struct __sk_buff *ctx, const struct packet *packet,
 	const struct scratch *room = scratch();
 	const struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
 	struct precedent *precedent;
+	struct event *report;
 
 	if (!packet || !room || !ethernet)
 		return 0;
@@ -180,13 +179,17 @@ __noinline int set_precedent(struct __sk_buff *ctx, const struct packet *packet,
 	copy_mac(precedent->mac, ethernet->h_source);
 	precedent->reason = reason;
 	precedent->findings = room->decision.findings;
-	precedent->packet = *packet;
-	precedent->packet.frontend = (struct address){};
-	precedent->packet.frontend_port = 0;
+	report = &precedent->report;
+	report->ifindex = ctx->ifindex;
+	fill_packet(report, packet);
+	fill_findings(report, &precedent->findings);
+	report->frontend = (struct address){};
+	report->frontend_port = 0;
 	if (reason)
 		return 0;
 	precedent->made = coarse_now();
 	precedent->generation = room->decision.generation;
 	precedent->entry = room->entry;
+	name_payer(&precedent->entry, precedent->findings.endpoint);
 	return 0;
 }

@@ -14,6 +14,7 @@
 #include "lib/clock.h"
 #include "lib/conntrack.h"
 #include "lib/drop_reasons.h"
+#include "lib/likely.h"
 #include "lib/packet.h"
 #include "maps/conntrack.h"
 #include "maps/quota.h"
@@ -62,9 +63,8 @@ static __always_inline bool holds(const struct flow_account *account,
 }
 
 static __always_inline void charge(struct flow_account *account, struct flow_share *share,
-				   __u32 ipv6, struct ct_entry *entry)
+				   __u32 ipv6)
 {
-	entry->born = account->sweep;
 	__sync_fetch_and_add(&account->created[ipv6], 1);
 	__sync_fetch_and_add(&share->created, 1);
 }
@@ -77,8 +77,18 @@ static __always_inline void name_payer(struct ct_entry *entry, const __u16 *endp
 	entry->endpoint = endpoint[0] ?: endpoint[1];
 }
 
-/* Charge a new flow to its endpoint; returns 0 or a verdict. The agent is told when it has to sweep
- * sooner. */
+/* Tell whether an endpoint may have another flow. The agent is told when it has to sweep sooner. */
+static __always_inline bool has_room(struct flow_account *account, const struct flow_share *share,
+				     __u32 ipv6)
+{
+	if (likely(!holds(account, share, ipv6, SHARE_CROWDED)))
+		return true;
+	if (!account->is_pressed)
+		account->is_pressed = 1;
+	return !holds(account, share, ipv6, SHARE_WHOLE);
+}
+
+/* Charge a new flow to its endpoint; returns 0 or a verdict. */
 static __noinline int charge_flow(const struct packet *packet, struct ct_entry *entry)
 {
 	__u32 ipv6 = packet->family == 6;
@@ -87,13 +97,10 @@ static __noinline int charge_flow(const struct packet *packet, struct ct_entry *
 
 	if (!account || !share)
 		return 0;
-	if (holds(account, share, ipv6, SHARE_CROWDED)) {
-		if (!account->is_pressed)
-			account->is_pressed = 1;
-		if (holds(account, share, ipv6, SHARE_WHOLE))
-			return -DROP_CT_QUOTA;
-	}
-	charge(account, share, ipv6, entry);
+	if (!has_room(account, share, ipv6))
+		return -DROP_CT_QUOTA;
+	entry->born = account->sweep;
+	charge(account, share, ipv6);
 	return 0;
 }
 
@@ -148,17 +155,22 @@ static __always_inline void forget_flow(const struct packet *packet, const union
 		discharge(account, share, ipv6, born == account->sweep);
 }
 
-/* Forget a connection with its last packet, if its endpoint holds half of its share: who opens and
- * closes many a second doesn't have to wait for the agent. What comes late of such a connection
- * belongs to none then. Tells whether it did. */
+/* Tell whether a connection is to be forgotten with its last packet, since its endpoint holds half
+ * of its share: who opens and closes many a second doesn't have to wait for the agent. What comes
+ * late of such a connection belongs to none then. */
+static __always_inline bool forgets_closed(__u32 family, const struct ct_entry *entry)
+{
+	const struct flow_account *account = flow_account();
+	const struct flow_share *share = flow_share_of(entry, family == 6);
+
+	return account && share && holds(account, share, family == 6, SHARE_HALF);
+}
+
+/* Forget a closed connection if so; tells whether it did. */
 static __noinline bool forget_closed(const struct packet *packet, const union ct_key *key,
 				     const struct ct_entry *entry)
 {
-	__u32 ipv6 = packet->family == 6;
-	struct flow_account *account = flow_account();
-	struct flow_share *share = flow_share_of(entry, ipv6);
-
-	if (!account || !share || !holds(account, share, ipv6, SHARE_HALF))
+	if (!forgets_closed(packet->family, entry))
 		return false;
 	forget_flow(packet, key, entry);
 	return true;

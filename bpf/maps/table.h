@@ -10,6 +10,11 @@
  * the number of a slot. The cells alone say what the table holds. A slot is written whole before a
  * cell names it; who takes that cell away, by compare-and-swap, gives the slot back.
  *
+ * Linux gives the connections to one destination ascending ports, 2 to 16 apart. So keys that
+ * differ only in TABLE_ROW_BITS of their higher port are a *row*: they have sets one behind
+ * another, each its own, from where the row's hash says. The processor sees that coming, and waits
+ * 150 ns for a line anywhere else.
+ *
  * There is a set for every four slots, so that of a full table one in 200,000 has no cell left.
  */
 #pragma once
@@ -20,11 +25,13 @@ enum table_limit {
 	TABLE_CELLS = 16,
 	TABLE_SLOTS_PER_SET = 4,
 	TABLE_MOST_SLOTS = 1 << 24,
-	TABLE_HELD_BACK = 64, /* free slots that a CPU takes at once: a word of bits */
+	TABLE_ROW_BITS = 0x7fe, /* bits of a port in which the keys of a row differ */
+	TABLE_HELD_BACK = 64,   /* free slots that a CPU takes at once: a word of bits */
 };
 
+/* With another hash its member needs another name: the loader makes a table anew by its types. */
 struct table_line {
-	__u32 word[TABLE_CELLS];
+	__u32 cell[TABLE_CELLS];
 };
 
 /* First line of an index, written once by the loader. */
@@ -35,6 +42,7 @@ struct table_header {
 	__u32 stride;     /* in words, by which a search for free slots comes by all of them */
 	__u32 first_bits; /* line at which the bits begin */
 	__u32 first_hand; /* likewise */
+	__u32 step;       /* half the way from one set to the next, in the upper half of a hash */
 };
 
 /* Free slots that a CPU has taken, and gives to flows one behind another: the processor sees that
@@ -46,19 +54,25 @@ struct table_hand {
 };
 
 _Static_assert(sizeof(struct table_line) == 64, "table_line");
-_Static_assert(sizeof(struct table_header) == 60, "table_header");
+_Static_assert(sizeof(struct table_header) == 64, "table_header");
 
-/* Hash of a key of so many words: NH (RFC 4418, 5.2.2), under which two keys collide once in 2^32
- * secrets, and a multiplication that spreads what is alike. */
+/* Hash of a key of so many words, the last of which begins with its ports. That of its row is NH
+ * (RFC 4418, 5.2.2), under which two collide once in 2^32 secrets, and a multiplication that
+ * spreads what is alike. Which end has which port doesn't count. */
 static inline __attribute__((always_inline)) __u64
 table_hash(const volatile struct table_header *header, const __u64 *key, int words)
 {
+	__u32 ports = __builtin_bswap32(key[words - 1]), turned = ports << 16 | ports >> 16, within;
 	__u64 sum = 0;
 
+	if (turned < ports)
+		ports = turned; /* the higher one is the lower half */
+	within = ports & TABLE_ROW_BITS;
 	for (int i = 0; i < words; i++)
-		sum += (__u64)((__u32)key[i] + header->secret[2 * i]) *
+		sum += (__u64)((i < words - 1 ? (__u32)key[i] : ports ^ within) +
+			       header->secret[2 * i]) *
 		       ((__u32)(key[i] >> 32) + header->secret[2 * i + 1]);
-	return (sum ^ sum >> 32) * 0x9e3779b97f4a7c15ULL;
+	return (sum ^ sum >> 32) * 0x9e3779b97f4a7c15ULL + ((__u64)(within * header->step) << 32);
 }
 
 /* Line of a hash's set. */

@@ -441,9 +441,10 @@ class TableHeaderOffset(IntEnum):
     STRIDE = 48
     FIRST_BITS = 52
     FIRST_HAND = 56
+    STEP = 60
 
 
 class TableLineOffset(IntEnum):
     """Members of ``struct table_line``."""
 
-    WORD = 0
+    CELL = 0

@@ -1832,11 +1832,11 @@ class TableHand(NamedTuple):
 TABLE_HAND: Final = Codec("struct table_hand", 16, TableHand.pack, TableHand.unpack)
 
 
-TABLE_HEADER_FORMAT = Struct("=IIIIIIIIIIIIIII")
+TABLE_HEADER_FORMAT = Struct("=IIIIIIIIIIIIIIII")
 
 
 class TableHeader(NamedTuple):
-    """``struct table_header``, 60 bytes."""
+    """``struct table_header``, 64 bytes."""
 
     secret: tuple[int, ...]  # __u32[10]
     sets: int  # __u32
@@ -1844,6 +1844,7 @@ class TableHeader(NamedTuple):
     stride: int  # __u32
     first_bits: int  # __u32
     first_hand: int  # __u32
+    step: int  # __u32
 
     def pack(self) -> bytes:
         return TABLE_HEADER_FORMAT.pack(
@@ -1862,13 +1863,15 @@ class TableHeader(NamedTuple):
             self.stride,
             self.first_bits,
             self.first_hand,
+            self.step,
         )
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
         return tuple.__new__(
-            cls, [(v[0], v[1], v[2], v[3], v[4], v[5], v[6], v[7], v[8], v[9]), v[10], v[11], v[12], v[13], v[14]]
+            cls,
+            [(v[0], v[1], v[2], v[3], v[4], v[5], v[6], v[7], v[8], v[9]), v[10], v[11], v[12], v[13], v[14], v[15]],
         )
 
     @classmethod
@@ -1880,7 +1883,7 @@ class TableHeader(NamedTuple):
         return map(cls.of, TABLE_HEADER_FORMAT.iter_unpack(data))
 
 
-TABLE_HEADER: Final = Codec("struct table_header", 60, TableHeader.pack, TableHeader.unpack)
+TABLE_HEADER: Final = Codec("struct table_header", 64, TableHeader.pack, TableHeader.unpack)
 
 
 TABLE_LINE_FORMAT = Struct("=IIIIIIIIIIIIIIII")
@@ -1889,26 +1892,26 @@ TABLE_LINE_FORMAT = Struct("=IIIIIIIIIIIIIIII")
 class TableLine(NamedTuple):
     """``struct table_line``, 64 bytes."""
 
-    word: tuple[int, ...]  # __u32[16]
+    cell: tuple[int, ...]  # __u32[16]
 
     def pack(self) -> bytes:
         return TABLE_LINE_FORMAT.pack(
-            self.word[0],
-            self.word[1],
-            self.word[2],
-            self.word[3],
-            self.word[4],
-            self.word[5],
-            self.word[6],
-            self.word[7],
-            self.word[8],
-            self.word[9],
-            self.word[10],
-            self.word[11],
-            self.word[12],
-            self.word[13],
-            self.word[14],
-            self.word[15],
+            self.cell[0],
+            self.cell[1],
+            self.cell[2],
+            self.cell[3],
+            self.cell[4],
+            self.cell[5],
+            self.cell[6],
+            self.cell[7],
+            self.cell[8],
+            self.cell[9],
+            self.cell[10],
+            self.cell[11],
+            self.cell[12],
+            self.cell[13],
+            self.cell[14],
+            self.cell[15],
         )
 
     @classmethod

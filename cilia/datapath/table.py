@@ -27,6 +27,7 @@ from cilia.datapath.raw_map import DUMP_STEP, RawMap
 WORD_BITS: Final = 64
 WORDS_OF_A_LINE: Final = TABLE_LINE.size * 8 // WORD_BITS
 SECRET_WORDS: Final = 10
+HALF_OF_A_HASH: Final = 1 << 32
 GOLDEN: Final = 0.618
 """Part of a ring by which steps leave the smallest gaps."""
 
@@ -36,7 +37,8 @@ def plan_index(slots: int) -> TableHeader:
     sets, words = -(-slots // TableLimit.SLOTS_PER_SET), -(-slots // WORD_BITS)
     stride = next(each for each in count(int(words * GOLDEN)) if gcd(each, words) == 1)
     secret = tuple(secrets.randbits(32) for _ in range(SECRET_WORDS))
-    return TableHeader(secret, sets, words, stride, 1 + sets, 1 + sets + -(-words // WORDS_OF_A_LINE))
+    first_bits, step = 1 + sets, -(-HALF_OF_A_HASH // (2 * sets))
+    return TableHeader(secret, sets, words, stride, first_bits, first_bits + -(-words // WORDS_OF_A_LINE), step)
 
 
 def index_lines(header: TableHeader) -> int:

@@ -75,7 +75,7 @@ static __always_inline struct ct_entry *entry_at(__u32 family, __u32 number)
 
 static __always_inline __u32 cell_at(const struct table_line *set, __u32 position)
 {
-	return *(const volatile __u32 *)&set->word[position % TABLE_CELLS];
+	return *(const volatile __u32 *)&set->cell[position % TABLE_CELLS];
 }
 
 static __always_inline bool has_key(__u32 family, const __u64 *slot, const union ct_key *key)
@@ -157,20 +157,25 @@ __noinline __u32 search_set(__u32 family, const union ct_key *key, const struct 
 			   : search_cells(4, key, set, mark, own);
 }
 
-/* Look a key up, with no call if its cell is at home or there is none; `family` is a constant. */
+/* Look a key up at its place, with no call if its cell is at home or there is none; `family` is a
+ * constant. */
+static __always_inline struct ct_entry *lookup_at(__u32 family, const union ct_key *key,
+						  const struct place *place)
+{
+	__u64 *slot = slot_at(family, table_slot(cell_at(place->set, place->home), place->mark));
+
+	if (likely(slot && has_key(family, slot, key)))
+		return entry_in(family, slot);
+	if (!count_marked(place->set, place->mark))
+		return NULL;
+	return entry_at(family, search_set(family, key, place->set, place->mark, NO_SLOT));
+}
+
 static __always_inline struct ct_entry *lookup_in(__u32 family, const union ct_key *key)
 {
 	struct place place;
-	__u64 *slot;
 
-	if (!find_place(family, key, &place))
-		return NULL;
-	slot = slot_at(family, table_slot(cell_at(place.set, place.home), place.mark));
-	if (likely(slot && has_key(family, slot, key)))
-		return entry_in(family, slot);
-	if (!count_marked(place.set, place.mark))
-		return NULL;
-	return entry_at(family, search_set(family, key, place.set, place.mark, NO_SLOT));
+	return find_place(family, key, &place) ? lookup_at(family, key, &place) : NULL;
 }
 
 /* Slot that has a key; NO_SLOT: none. */

@@ -72,31 +72,32 @@ static __always_inline __u32 lowest_bit(__u64 word)
 	return ((sum + (sum >> 4)) & 0x0f0f0f0f0f0f0f0f) * 0x0101010101010101 >> 56;
 }
 
-static __always_inline __u32 next_slot(const struct table_hand *hand)
-{
-	return hand->word * 64 + lowest_bit(hand->spare);
-}
+/* Free slot that is next in this CPU's hand. */
+struct vacancy {
+	struct table_hand *hand;
+	__u64 *slot;
+	__u32 number;
+};
 
-/* Take a free slot; NO_SLOT if none was found. */
-static __always_inline __u32 claim_slot(__u32 family)
+/* Find it, and leave it there; false if there is none. It is read, so that the processor waits for
+ * it and for the set of the flow that is looked up next at once. */
+static __always_inline bool find_vacancy(__u32 family, struct vacancy *vacancy)
 {
 	struct table_hand *hand = hand_of(family);
-	__u32 slot;
 
-	if (!hand || (!hand->spare && !fill_hand(family)))
-		return NO_SLOT;
-	slot = next_slot(hand);
-	hand->spare &= hand->spare - 1;
-	return slot;
+	if (!hand || (unlikely(!hand->spare) && !fill_hand(family)))
+		return false;
+	vacancy->hand = hand;
+	vacancy->number = hand->word * 64 + lowest_bit(hand->spare);
+	vacancy->slot = slot_at(family, vacancy->number);
+	for (int i = 0; vacancy->slot && i < 3; i++)
+		(void)((volatile __u64 *)vacancy->slot)[i * sizeof(struct table_line) / 8];
+	return vacancy->slot;
 }
 
-/* Read the slot that this CPU takes next, for a flow that is about to be looked up and stored: the
- * processor then waits for slot and set at once. */
-static __always_inline void fetch_next_slot(__u32 family)
+/* Take it out of the hand; returns its number. */
+static __always_inline __u32 claim_vacancy(const struct vacancy *vacancy)
 {
-	const struct table_hand *hand = hand_of(family);
-	const volatile __u64 *slot = hand ? slot_at(family, next_slot(hand)) : NULL;
-
-	for (int i = 0; slot && i < 3; i++)
-		(void)slot[i * sizeof(struct table_line) / 8];
+	vacancy->hand->spare &= vacancy->hand->spare - 1;
+	return vacancy->number;
 }

@@ -32,7 +32,7 @@ __noinline int swap_cell(struct table_line *set, __u32 home, __u32 former, __u32
 		return false;
 #pragma nounroll
 	for (__u32 i = 0; i < TABLE_CELLS; i++) {
-		__u32 *word = &set->word[(home + i) % TABLE_CELLS];
+		__u32 *word = &set->cell[(home + i) % TABLE_CELLS];
 
 		if (*(volatile __u32 *)word == former && swap_word(word, former, cell))
 			return true;
@@ -116,34 +116,50 @@ __noinline int publish_slot(__u32 family, const union ct_key *key, __u32 slot, _
 	return error;
 }
 
-/* Store an entry under a key; `family` is a constant. Nearly every new key finds its home free and
- * nobody with its mark, and needs no search. */
-static __always_inline int store_in(__u32 family, const union ct_key *key,
-				    const struct ct_entry *entry, __u32 flags)
+/* Write a slot that no cell names. In this order: who still reads the former entry sees its tag go
+ * first. `family` is a constant. */
+static __always_inline void write_slot(__u32 family, __u64 *slot, const union ct_key *key,
+				       const struct ct_entry *entry)
 {
-	struct place place;
-	__u32 number, *home;
-	__u64 *slot;
-
-	if (!find_place(family, key, &place))
-		return -ENOSPC;
-	number = claim_slot(family);
-	if (number == NO_SLOT && flags & STORE_EVICTS)
-		number = evict(family, place.line, EVICTION_SETS);
-	slot = slot_at(family, number);
-	if (!slot)
-		return -ENOSPC;
-	/* in this order: who still reads the former entry sees its tag go first */
 	for (int i = 0; i < key_words(family); i++)
 		((volatile __u64 *)slot)[i] = key->word[i];
 #pragma unroll
 	for (__u32 i = 0; i < sizeof(*entry) / 8; i++)
 		((volatile __u64 *)entry_in(family, slot))[i] = ((const __u64 *)entry)[i];
-	home = &place.set->word[place.home];
-	if (!(flags & STORE_REPLACES) && swap_word(home, 0, place.mark | number) &&
-	    (count_marked(place.set, place.mark) == 1 || !swap_word(home, place.mark | number, 0)))
+}
+
+/* Do as publish_slot(), at the key's place. Nearly every new key finds its home free and nobody
+ * with its mark, and needs no search. */
+static __always_inline int publish_at(__u32 family, const union ct_key *key,
+				      const struct place *place, __u32 slot, __u32 flags)
+{
+	__u32 *home = &place->set->cell[place->home], cell = place->mark | slot;
+
+	if (!(flags & STORE_REPLACES) && likely(swap_word(home, 0, cell)) &&
+	    (likely(count_marked(place->set, place->mark) == 1) || !swap_word(home, cell, 0)))
 		return 0;
-	return publish_slot(family, key, number, flags);
+	return publish_slot(family, key, slot, flags);
+}
+
+static __always_inline int store_in(__u32 family, const union ct_key *key,
+				    const struct ct_entry *entry, __u32 flags)
+{
+	__u32 number = NO_SLOT;
+	struct vacancy vacancy;
+	struct place place;
+	__u64 *slot;
+
+	if (!find_place(family, key, &place))
+		return -ENOSPC;
+	if (find_vacancy(family, &vacancy))
+		number = claim_vacancy(&vacancy);
+	else if (flags & STORE_EVICTS)
+		number = evict(family, place.line, EVICTION_SETS);
+	slot = slot_at(family, number);
+	if (!slot)
+		return -ENOSPC;
+	write_slot(family, slot, key, entry);
+	return publish_at(family, key, &place, number, flags);
 }
 
 /* Store an entry under a key, whole at once for whoever looks it up; returns 0, -EEXIST or -ENOSPC.

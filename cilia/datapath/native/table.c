@@ -22,7 +22,7 @@ struct place {
 
 static __u32 *line_at(const struct cilia_table *table, __u32 line)
 {
-	return ((struct table_line *)table->index)[line].word;
+	return ((struct table_line *)table->index)[line].cell;
 }
 
 static __u64 *bits_of(const struct cilia_table *table)

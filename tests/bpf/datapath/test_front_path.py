@@ -3,6 +3,7 @@ is believed for exactly as long as the word of changes says.
 """
 
 from collections.abc import Iterator
+from operator import sub
 from random import Random
 from typing import NamedTuple
 
@@ -12,6 +13,7 @@ from scapy.layers.inet import IP, TCP, UDP
 from cilia.abi.enums import ChangePart, Hook, Outcome
 from cilia.abi.structs import CtEntry, Event
 from cilia.datapath.clock import TICKS_PER_SECOND
+from cilia.datapath.programs import RunResult
 from tests.bpf.datapath.packets import echo, sent, tcp, udp
 from tests.bpf.datapath.rig import (
     A6,
@@ -38,6 +40,8 @@ PORTS = (80, 81)
 DENIED = 82
 TRACES = {"overlay_mtu": 1450, "trace_ticks": 3600 * TICKS_PER_SECOND, "ticks_per_second": TICKS_PER_SECOND}
 """Configuration in which flows are traced when TCP begins or ends, and not by the clock."""
+SPENT = TRACES | {"event_rate": 1, "event_burst": 0}
+"""Likewise, but no budget has anything: handshake and ending take the front path."""
 
 
 class Pair(NamedTuple):
@@ -47,9 +51,9 @@ class Pair(NamedTuple):
     long: Node
 
 
-@pytest.fixture(scope="module")
-def loaded_pair() -> Iterator[Pair]:
-    with node(variables=TRACES) as short, node(variables=TRACES | {"has_front_path": 0}) as long:
+@pytest.fixture(scope="module", params=[TRACES, SPENT], ids=["reported", "spent"])
+def loaded_pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
+    with node(variables=request.param) as short, node(variables=request.param | {"has_front_path": 0}) as long:
         yield Pair(short, long)
 
 
@@ -188,25 +192,51 @@ def state_of(here: Node) -> tuple[object, ...]:
     return flows, flows6, [seen(event) for event in here.events()]
 
 
-def forwarded(here: Node) -> int:
-    return here.counted(Outcome.FORWARDED, Hook.FROM_POD)
+def counts_of(here: Node) -> list[int]:
+    return [here.counted(each, Hook.FROM_POD) for each in (Outcome.FORWARDED, Outcome.LIMITED_EVENT)]
 
 
-@pytest.mark.parametrize("seed", range(6))
+def run_after_a_drop(here: Node, frame: bytes, device: str) -> RunResult:
+    """Run a frame in the tick in which its pod's budget was last asked, nearly always."""
+    here.run("from_pod", bytes(60), device)
+    return here.run("from_pod", frame, device)
+
+
+@pytest.mark.parametrize("seed", range(4))
 def test_packets_fare_as_by_the_long_way(pair: Pair, seed: int) -> None:
     random = Random(seed)
-    before = [forwarded(each) for each in pair]
+    before = [counts_of(each) for each in pair]
     for number in range(STEPS):
         if random.random() < 0.05:
             calls = change(random, 2 + number)
             for each in pair:
                 carry_out(each, calls)
         frame, device = step(random)
-        short, long = (each.run("from_pod", frame, device) for each in pair)
+        short, long = (run_after_a_drop(each, frame, device) for each in pair)
         assert (short.retval, short.packet) == (long.retval, long.packet), frame.hex()
         assert state_of(pair.short) == state_of(pair.long), frame.hex()
-    counts = [forwarded(each) - earlier for each, earlier in zip(pair, before, strict=True)]
-    assert counts[0] == counts[1] > STEPS // 10
+    counts = [list(map(sub, counts_of(each), earlier)) for each, earlier in zip(pair, before, strict=True)]
+    assert counts[0] == counts[1]
+    assert counts[0][0] > STEPS // 10
+
+
+@pytest.mark.parametrize("ends", [(A, B), (A6, B6)], ids=["IPv4", "IPv6"])
+def test_connections_of_one_port_in_a_row_fare_as_by_the_long_way(pair: Pair, ends: tuple[Pod, Pod]) -> None:
+    """Also with FINs that are forged or come early, and with changes between two of them."""
+    random = Random(0)
+    for number in range(30):
+        if random.random() < 0.3:
+            calls = change(random, 2 + number)
+            for each in pair:
+                carry_out(each, calls)
+        for each in pair:
+            each.run("from_pod", tcp(*ends, 41000 + number), "lxc1")  # a precedent
+        for flags, side in (("S", 0), ("SA", 1), ("A", 0), ("FA", 1), ("A", 0), ("FA", 0), ("A", 1)):
+            ports, far = ((40000, 80), (80, 40000))[side], (random.random() < 0.1) << 30
+            frame = sent(ends[side], ends[not side], TCP(sport=ports[0], dport=ports[1], flags=flags, seq=far + 5))
+            short, long = (run_after_a_drop(each, frame, ends[side].device) for each in pair)
+            assert (short.retval, short.packet) == (long.retval, long.packet)
+            assert state_of(pair.short) == state_of(pair.long), (number, flags)
 
 
 def connect(here: Node, ends: tuple[Pod, Pod]) -> None:

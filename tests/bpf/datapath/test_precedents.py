@@ -137,3 +137,14 @@ def test_a_connection_in_the_place_of_a_closed_one_begins_anew_and_is_not_charge
         _, entry = here.flow()
         assert (entry.state, sorted(side.packets for side in entry.side)) == (0, [0, 1])
         assert quota.held(A.id * 4 + 2) == 1
+
+
+def test_a_closed_connection_of_the_other_end_lends_its_entry_to_nobody(here: Node) -> None:
+    open_all(here)
+    reason_of(here, tcp(B, A, 80, 40001, "S"), "lxc2")
+    here.run("from_pod", tcp(A, B, 40001, flags="R"), "lxc1")
+    ((key, closed),) = here.flows.items()
+    assert closed.state
+    reason_of(here, tcp(A, B, 40000))
+    assert reason_of(here, tcp(A, B, 40001)) == 0
+    assert [entry.initiator for each, entry in here.flows.items() if each == key] == [1 - closed.initiator]

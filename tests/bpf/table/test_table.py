@@ -1,5 +1,6 @@
 """A table is a dictionary that programs and agent share, and loses no slot."""
 
+import struct
 from errno import EEXIST, ENOENT, ENOSPC
 from itertools import islice
 from pathlib import Path
@@ -8,6 +9,7 @@ from random import Random
 import pytest
 
 from cilia.abi.enums import TableLimit
+from cilia.abi.structs import TABLE_LINE
 from cilia.datapath.errors import MapError, MapFull, MapMismatch
 from tests.bpf.table.rig import EVICTS, REPLACES, WORD, flows
 
@@ -156,3 +158,17 @@ def test_a_table_that_is_closed_says_so(file: Path) -> None:
             table.get(1)
         with pytest.raises(MapError, match="cilia_ct4"):
             table.held()
+
+
+@FAMILIES
+@pytest.mark.parametrize("ports", ["!H2x", "!2xH"], ids=["first", "second"])
+def test_flows_from_ascending_ports_have_sets_in_a_row_each_its_own(file: Path, family: int, ports: str) -> None:
+    row, sets = range(40960, 43008, 2), 4096
+    with flows(file, sets * TableLimit.SLOTS_PER_SET, family) as table:
+        for port in row:
+            packed = struct.pack(ports, port)
+            assert table.run("store", 1 + int.from_bytes(packed, "little") * WORD) == 0
+        cells = table.index()[1][TABLE_LINE.size :].cast("I")[: sets * TableLimit.CELLS]
+        taken = [at // TableLimit.CELLS for at, cell in enumerate(cells) if cell]
+    assert len(set(taken)) == len(row)
+    assert sum((each + 1) % sets not in taken for each in taken) == 1

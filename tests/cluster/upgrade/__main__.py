@@ -35,8 +35,10 @@ from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, watched_traffic
 
 REVISION: Final = "cf955239c4b28b65"
-"""First revision whose flows are in today's tables: an earlier one can't read them."""
-ALTERED: Final = frozenset({"cilia_ct4", "cilia_ct4_index", "cilia_ct6", "cilia_ct6_index", "cilia_scratch"})
+"""First revision whose flows are in tables of our own: an earlier one can't read them."""
+ALTERED: Final = frozenset(
+    {"cilia_ct4", "cilia_ct4_index", "cilia_ct6", "cilia_ct6_index", "cilia_precedents", "cilia_scratch"}
+)
 """Maps of another size or layout there: they are made anew each way, with all that is in them."""
 FORMER_FLOWS: Final = "150000"
 """Size of the maps of flows that former agents want in every other round."""
