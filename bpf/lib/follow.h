@@ -105,18 +105,21 @@ static __always_inline void clear_side(struct ct_side *side)
 }
 
 /* Let a connection have the entry of the closed one before it, if that is reusable; returns 0 or
- * NOT_PLAIN. What was decided isn't written, so that no reader finds it torn. */
+ * NOT_PLAIN. What was decided stays, so that no reader finds it torn. Should the slot have become
+ * another flow's meanwhile, that stays denied if it is, and is decided anew for its wrong tags. */
 static __always_inline int reuse_flow(struct __sk_buff *ctx, struct ct_entry *known,
 				      const struct ct_entry *next, const struct plain *plain,
 				      __u32 now)
 {
 	if (!is_reusable(known, next))
 		return NOT_PLAIN;
-	known->stamp = next->stamp;
-	known->state = 0;
+	*(volatile __u8 *)&known->state &= CT_DENIED;
 	clear_side(&known->side[0]);
 	clear_side(&known->side[1]);
 	count_first(ctx, known, plain, now);
+	barrier();
+	known->generation = next->generation;
+	known->stamp = next->stamp;
 	return 0;
 }
 
