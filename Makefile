@@ -59,7 +59,7 @@ abi: setup ## generate cilia/abi from the C objects' BTF
 complexity: setup ## record what the programs cost the verifier, after a change of bpf/ that is worth it
 	@$(PYTHON) -m tools.complexity --record
 
-kernels: setup ## the data plane on Debian's kernels 6.1 and 6.12, in QEMU; side by side, some 40 minutes
+kernels: setup ## the data plane on Debian's kernels 6.1 and 6.12, in QEMU; side by side, nearly an hour
 	@$(PYTHON) -m tools.kernels
 
 format: setup ## format Python, C and the page
