@@ -37,8 +37,6 @@ ENTRIES: Final = 2000
 """Entries of each map: all of most, a sample of a large one."""
 HISTORY: Final = 100
 """Revisions that are listed, without documents."""
-RING: Final = "ringbuf"
-"""Kind of maps that have no entries to read."""
 LOG_BYTES: Final = 2 << 20
 """End of a log that is taken."""
 
@@ -121,7 +119,7 @@ async def collect_node(session: Session, collection: Collection, node: NodeName)
         return
     collection.put(f"{folder}/maps.json", maps)
     for each in maps.maps:
-        if each.kind != RING:
+        if each.entries >= 0:  # a ring or an index has none to show
             asking = ask("map-get", MapQuery(each.name, ENTRIES), MapContents)
             await collection.add(f"{folder}/maps/{each.name}.json", asking)
 

@@ -40,9 +40,10 @@ def test_every_map_is_counted_and_its_numbers_have_names(cilia: Shell, web: Pod,
     cilia("apply -f - --wait", isolate("db", ingress=[rule]))
     assert not pings(web, db.ipv4)
     assert pings(db, web.ipv4)
-    maps = [each for each in cilia("map list --node node2 -o json").json if each["kind"] != "ringbuf"]
-    assert all(each["entries"] >= 0 for each in maps)
-    for each in maps:
-        cilia(f"map get --node node2 {each['name']} -o json")
+    maps = {each["name"]: each["entries"] for each in cilia("map list --node node2 -o json").json}
+    counted = {name for name, entries in maps.items() if entries >= 0}
+    assert maps.keys() - counted == {"cilia_events", "cilia_ct4_index", "cilia_ct6_index"}
+    for name in counted:
+        cilia(f"map get --node node2 {name} -o json")
     cilia.until("map get --node node2 policy", f"{web.endpoint.identity} (shop", "TCP", "ingress", "shop/db")
     cilia.until("map get --node node2 metrics", "policy-denied")
