@@ -12,15 +12,13 @@ Figures, by name:
 - ``datapath.*.ns``: one program, one packet: BPF_PROG_TEST_RUN, and ``live*`` by kernel.bpf_stats;
   ``datapath.*.ratio``: to the minimal program of the same round, which is the figure to compare
   between machines. ``forward``, ``reply``: of an established flow; ``new``: the first of a flow,
-  with its event, in a run of flows between two pods from ports as Linux gives them out;
-  ``new_scattered``: from ports in no order; ``new_alone``: such a one without a precedent;
+  with its event, in a run of flows between two pods; ``new_alone``: of one without a precedent;
   ``drop``: a denied packet, with its event, ``drop_new``: the first of its flow; ``drop_flood``:
   one of a flood, whose events are above the limit; ``snat``: what ``to_uplink`` does to a packet
   of a masqueraded flow.
 - ``local.*``, ``vxlan.*``: ours, on one node and across two, with a policy of 10 ports at either
   end; ``local.N.*``: of N ports.
 - ``plain.*``, ``plain_vxlan.*``: the same links, addresses and MTU without programs.
-- ``tuned_vxlan.*``: plain VXLAN whose device has GRO off, as ours has.
 - ``bare_vxlan.*``: our tunnel and hooks, with programs that only forward (bench/bare.py).
 - ``minimal.*``, ``tcx.*``: the minimal program in place of ours; ours by TCX links instead of the
   pods' shared blocks.
@@ -130,11 +128,7 @@ def ratios_on_one_node(kind: str, samples: Samples) -> Iterator[Figure]:
 
 def measure_two_nodes(ours: Ours, generator: Generator, turns: Turns, rounds: int) -> Iterator[Figure]:
     """Put ours beside plain VXLAN."""
-    with (
-        plain_vxlan(Layout(f"bench-{os.getpid()}-vxlan")) as plain,
-        plain_vxlan(Layout(f"bench-{os.getpid()}-tuned"), has_gro=False) as tuned,
-        bare_programs(ours) as bare,
-    ):
+    with plain_vxlan(Layout(f"bench-{os.getpid()}-vxlan")) as plain, bare_programs(ours) as bare:
         ways = {"vxlan": ours.way(ours.remote), "plain_vxlan": plain}
 
         def by_bare(kind: str) -> Sample:
@@ -146,8 +140,7 @@ def measure_two_nodes(ours: Ours, generator: Generator, turns: Turns, rounds: in
             ("crr", "connections", rounds),
             ("stream", "throughput", STREAMS * rounds),
         ):
-            limits: Runs = {"bare_vxlan": partial(by_bare, kind), **runs(generator, kind, {"tuned_vxlan": tuned})}
-            limit = {} if kind == "stream" else limits
+            limit: Runs = {} if kind == "stream" else {"bare_vxlan": partial(by_bare, kind)}
             samples = turns.take(f"{name} over VXLAN", runs(generator, kind, ways) | limit, count)
             yield from throughput(samples) if kind == "stream" else transactions(kind, samples)
             for each in ("vxlan", *limit):

@@ -19,8 +19,6 @@ from typing import Final
 
 from bench.traffic import Way
 from cilia.abi import defaults
-from cilia.netns import inside
-from cilia.offloads import Offload, set_offload
 from laboratory.layout import Layout, netns_path, node_addresses, node_names
 from laboratory.namespaces import create_namespace, delete_namespace, namespaces_of
 from laboratory.state import UnderlayNode
@@ -106,8 +104,8 @@ def plain_routing(layout: Layout, name: str) -> Iterator[tuple[PlainNode, Way]]:
 
 
 @contextmanager
-def plain_vxlan(layout: Layout, *, has_gro: bool = True) -> Iterator[Way]:
-    """Two nodes with a pod each for the block; ``has_gro``: of the tunnel, as the kernel has it."""
+def plain_vxlan(layout: Layout) -> Iterator[Way]:
+    """Two nodes with a pod each for the block."""
     records = [UnderlayNode(name, *map(str, node_addresses(index))) for index, name in enumerate(node_names(2))]
     nodes = [PlainNode(layout, record.name) for record in records]
     with removed_after(layout, ""):
@@ -115,8 +113,6 @@ def plain_vxlan(layout: Layout, *, has_gro: bool = True) -> Iterator[Way]:
         for node, number, peer in zip(nodes, (CLIENT, SERVER), (SERVER, CLIENT), strict=True):
             node.add_pod(number)
             node.add_vxlan(number, records[number - 1].ipv4, peer, records[peer - 1].ipv4)
-            with inside(netns_path(node.namespace)):
-                set_offload("vxlan", Offload.GRO, is_on=has_gro)
         yield way(*nodes)
 
 

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from cilia.netns import inside
-from cilia.offloads import Offload, set_offload
 from laboratory.layout import UNDERLAY_IPV6_PREFIX, UNDERLAY_PREFIX, Layout, netns_path
 from laboratory.namespaces import NetworkFailed, create_namespace, ip
+from laboratory.offloads import serve_xdp_peer
 from laboratory.state import UnderlayNode
 
 
@@ -76,9 +76,3 @@ def prepare_for_xdp(layout: Layout, nodes: Sequence[UnderlayNode]) -> None:
     with inside(netns_path(layout.hub)):
         for node in nodes:
             serve_xdp_peer(f"to-{node.name}")
-
-
-def serve_xdp_peer(device: str) -> None:
-    """Have a veth take what XDP sends at its other end, and complete checksums that go there."""
-    set_offload(device, Offload.GRO, is_on=True)
-    set_offload(device, Offload.TX_CHECKSUM, is_on=False)

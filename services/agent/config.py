@@ -267,10 +267,6 @@ class Config(Struct, frozen=True, kw_only=True):
     it hears of all.
     """
     vxlan_port: int = 8472
-    vxlan_gro: bool = False
-    """Merging of segments by the tunnel's device. An uplink with GRO has done it already, and to
-    try again costs short connections 4 %; behind one without, streams gain a quarter by it.
-    """
     block: int = 0xC111A
     """Number of the pods' ingress tc block; the next is the egress block."""
     conntrack_sweep_seconds: float = 30.0

@@ -119,7 +119,6 @@ async def open_kernel(config: Config) -> AsyncIterator[Kernel]:
                 underlay_ipv4=config.ipv4,
                 uplinks=config.uplinks,
                 vxlan_port=config.vxlan_port if config.routing is RoutingMode.OVERLAY else None,
-                vxlan_gro=config.vxlan_gro,
                 blocks=blocks,
             )
             programs = Programs(config, devices, blocks)

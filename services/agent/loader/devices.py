@@ -20,7 +20,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from cilia.offloads import Offload, set_offload
 from services.agent.errors import LinkFailed
 from services.agent.netlink.queries import device_of, ifindex, read_links
 from services.agent.netlink.requests import (
@@ -59,7 +58,7 @@ class NodeDevices:
 
 
 def ensure_devices(
-    *, underlay_ipv4: str, uplinks: Sequence[str], vxlan_port: int | None, vxlan_gro: bool, blocks: TcBlocks
+    *, underlay_ipv4: str, uplinks: Sequence[str], vxlan_port: int | None, blocks: TcBlocks
 ) -> NodeDevices:
     """Have the node's devices, up and bound to their blocks; what exists is kept, or removed if it
     isn't wanted.
@@ -67,7 +66,6 @@ def ensure_devices(
     Args:
         uplinks: Their names; empty: the device with the underlay's address.
         vxlan_port: None: no overlay.
-        vxlan_gro: Its device merges the segments that it receives.
 
     Raises:
         LinkFailed: No device holds the underlay's address or is named as an uplink, or the kernel
@@ -75,12 +73,9 @@ def ensure_devices(
     """
     with RtNetlink() as netlink:
         try:
-            devices = _ensure(netlink, underlay_ipv4, uplinks, vxlan_port, blocks)
-            if devices.vxlan:
-                set_offload(VXLAN, Offload.GRO, is_on=vxlan_gro)
+            return _ensure(netlink, underlay_ipv4, uplinks, vxlan_port, blocks)
         except OSError as error:
             raise LinkFailed("creation", "cilia_*", "", str(error)) from error
-    return devices
 
 
 def set_gateways(ifindex: int, gateways: Iterable[str]) -> None:

@@ -15,9 +15,8 @@ from cilia.datapath.descriptor import Descriptor
 from cilia.datapath.features import kernel_version
 from cilia.datapath.links import Link
 from cilia.netns import inside, new_netns
-from cilia.offloads import Offload, set_offload
 from laboratory.namespaces import ip
-from laboratory.underlay import serve_xdp_peer
+from laboratory.offloads import Offload, serve_xdp_peer, set_offload
 from services.agent.config import BalancerConfig, Config
 from services.agent.loader import datapath
 from services.agent.loader.attachments import XDP_LINKS

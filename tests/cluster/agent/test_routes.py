@@ -6,7 +6,6 @@ import pytest
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node as Row
-from cilia.offloads import Offload, has_offload
 from laboratory.wait import wait_until
 from tests.cluster.agent.node import Node, command
 from tests.cluster.agent.test_drift import told
@@ -115,11 +114,3 @@ async def test_another_routing_mode_leaves_nothing_of_the_former(node: Node) -> 
     node.stop()
     await node.start()
     await wait_until(lambda: len(routes()) == 1)
-
-
-async def test_the_overlay_s_device_merges_segments_only_if_it_is_told_to(node: Node) -> None:
-    await node.start()
-    assert not has_offload("cilia_vxlan", Offload.GRO)
-    node.stop()
-    await node.start(vxlan_gro="true")
-    assert has_offload("cilia_vxlan", Offload.GRO)

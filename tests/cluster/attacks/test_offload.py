@@ -11,9 +11,9 @@ from scapy.layers.inet import IP, TCP, UDP
 from scapy.packet import Raw
 
 from cilia.netns import inside
-from cilia.offloads import Offload, set_offload
 from laboratory.cluster import LocalCluster
 from laboratory.layout import netns_path
+from laboratory.offloads import Offload, set_offload
 from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.raw_frames import sending_frames

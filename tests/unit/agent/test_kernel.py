@@ -72,13 +72,7 @@ async def test_devices_and_programs_are_there_for_the_block_and_given_back_after
         assert (kernel.devices, kernel.blocks) == (DEVICES, (7, 8))
         assert cast(Any, kernel.objects) is setting.objects
         assert setting.objects.closed == []
-    assert setting.asked == {
-        "underlay_ipv4": "192.0.2.1",
-        "uplinks": ("eth0",),
-        "vxlan_port": 8472,
-        "vxlan_gro": False,
-        "blocks": (7, 8),
-    }
+    assert setting.asked == {"underlay_ipv4": "192.0.2.1", "uplinks": ("eth0",), "vxlan_port": 8472, "blocks": (7, 8)}
     assert len(setting.objects.closed) == 2
 
 

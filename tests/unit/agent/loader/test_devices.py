@@ -100,14 +100,11 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Kernel:
     monkeypatch.setattr(module, "ifindex", made.index)
     monkeypatch.setattr(module, "device_of", made.device_of)
     monkeypatch.setattr(module, "read_links", made.read_links)
-    monkeypatch.setattr(module, "set_offload", lambda device, *_, **__: made.links[device])
     return made
 
 
 def ensure(*uplinks: str, vxlan_port: int | None = 8472) -> NodeDevices:
-    return ensure_devices(
-        underlay_ipv4=UNDERLAY, uplinks=uplinks, vxlan_port=vxlan_port, vxlan_gro=False, blocks=BLOCKS
-    )
+    return ensure_devices(underlay_ipv4=UNDERLAY, uplinks=uplinks, vxlan_port=vxlan_port, blocks=BLOCKS)
 
 
 def test_a_new_node_gets_its_pair_and_its_overlay(kernel: Kernel) -> None:
