@@ -13,11 +13,9 @@ from cilia.datapath.descriptor import Descriptor
 from cilia.datapath.map_info import map_info, memory_bytes
 from cilia.datapath.objects import LoadedObject
 
-ALL: Final[Mapping[str, MapLayout[Any, Any] | RingLayout]] = {
-    layout.name: layout for layout in vars(maps).values() if isinstance(layout, MapLayout | RingLayout)
-}
+NAMES: Final = sorted(each.name for each in vars(maps).values() if isinstance(each, MapLayout | RingLayout))
 LAYOUTS: Final[Mapping[str, MapLayout[Any, Any]]] = {
-    name: layout for name, layout in ALL.items() if isinstance(layout, MapLayout) and not name.endswith(INDEX)
+    each.name: each for each in vars(maps).values() if isinstance(each, MapLayout) and not each.name.endswith(INDEX)
 }
 """Maps that have entries to show. The index of a table has none, but the secret of its hash."""
 PLAIN: Final = frozenset({MapKind.ARRAY, MapKind.PERCPU_ARRAY})
@@ -30,7 +28,7 @@ Fields = dict[str, int | str]
 
 def summarise(objects: LoadedObject) -> tuple[MapSummary, ...]:
     """Return every map of the data plane."""
-    return tuple(_summary(objects, name) for name in sorted(ALL))
+    return tuple(_summary(objects, name) for name in NAMES)
 
 
 def contents(objects: LoadedObject, name: str, limit: int) -> MapContents:
