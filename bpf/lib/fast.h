@@ -3,9 +3,9 @@
  *
  * Such a packet fares as in pass(), but no more of it is read than that needs: if its flow is
  * established and leads to a pod, or it begins one that has a precedent. Whatever else there is to
- * decide, to follow or to report is left to pass(), with the packet untouched: RST; handshake and
- * ending while they are reported; flows that are denied or reset, are due to be traced, or weren't
- * looked at since something changed.
+ * decide, to follow or to report is left to pass(), with the packet untouched: RST; handshake,
+ * ending and traces while they are reported; flows that are denied or reset, or weren't looked at
+ * since something changed.
  */
 #pragma once
 
@@ -94,19 +94,21 @@ static __always_inline int begins(struct plain *plain, __u32 family, __u32 hook)
 	return BEGINS;
 }
 
-/* Follow a segment of a connection that begins or ends, as pass_current() would; false if that has
- * more to do: to report it, to believe a RST, to tell a service's twin, or to forget the flow. */
+/* Follow a packet with which a connection begins or ends, or that is due to be traced (as the first
+ * answer is), as pass_current() would; false if that has more to do: to report it, to believe a
+ * RST, to tell a service's twin, or to forget the flow. */
 static __noinline bool follow_turn(struct __sk_buff *ctx, const struct plain *plain,
 				   struct ct_entry *entry, __u32 family, __u32 hook)
 {
 	struct ct_side *side = side_of(entry, plain->from);
 	__u32 flags = plain->tcp_flags, now = coarse_now();
+	bool is_due = is_trace_due(side, now);
 
-	if (!(flags & RARE_TCP_FLAGS) && !(entry->state & CT_CARE) && !is_closed(entry))
+	if (!is_due && !(flags & RARE_TCP_FLAGS) && !(entry->state & CT_CARE) && !is_closed(entry))
 		return true;
 	if (entry->role || entry->state & (CT_DENIED | CT_RESET) || flags & TCP_RST)
 		return false;
-	if (trace_ticks && flags & ~side->tcp_flags & RARE_TCP_FLAGS) {
+	if (is_due || (trace_ticks && flags & ~side->tcp_flags & RARE_TCP_FLAGS)) {
 		if (!is_spent(paying_link(ctx, hook, side->ifindex), hook, now))
 			return false;
 		count(LIMITED_EVENT, hook, sizeof(struct event));
@@ -141,9 +143,10 @@ static __always_inline int pass_plain_of(struct __sk_buff *ctx, struct plain *pl
 	now = coarse_now();
 	side = side_of(entry, plain->from);
 	barrier_var(side);
-	if (!is_plain_from(ctx, plain, entry, side, hook) || is_trace_due(side, now))
+	if (!is_plain_from(ctx, plain, entry, side, hook))
 		return NOT_PLAIN;
-	if (unlikely(entry->state | (plain->tcp_flags & RARE_TCP_FLAGS)) &&
+	if (unlikely(entry->state | (plain->tcp_flags & RARE_TCP_FLAGS) ||
+		     is_trace_due(side, now)) &&
 	    (entry->stamp != stamp || !follow_turn(ctx, plain, entry, family, hook)))
 		return NOT_PLAIN;
 	role = entry->role;
