@@ -128,12 +128,13 @@ int from_overlay(struct __sk_buff *ctx)
  * it from the machine's id, which clones share, and would take the packet for its own. */
 static __always_inline int send_from_host(struct __sk_buff *ctx, const struct packet *packet)
 {
-	struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
+	__u8 mac[ETH_ALEN] __attribute__((aligned(4)));
 	struct location destination = {};
 
-	if (!ethernet)
+	/* by a call: a program that writes by itself makes a call for each clone that it sees */
+	write_gateway_mac(mac);
+	if (bpf_skb_store_bytes(ctx, offsetof(struct ethhdr, h_source), mac, sizeof(mac), 0))
 		return -DROP_INVALID_PACKET;
-	write_gateway_mac(ethernet->h_source);
 	if (!is_own_address(&packet->source))
 		return -DROP_INVALID_SOURCE;
 	locate(&packet->destination, &destination);
@@ -150,8 +151,10 @@ int to_overlay(struct __sk_buff *ctx)
 	struct packet packet;
 	int verdict;
 
-	if (likely(read_tunnel(ctx).identity))
+	if (likely(ctx->tc_index == KEYED_INDEX) || read_tunnel(ctx).identity) {
+		ctx->tc_index = 0; /* queues of the underlay may sort by it */
 		return TC_ACT_OK;
+	}
 	packet = (struct packet){.hook = HOOK_TO_OVERLAY};
 	verdict = parse(ctx, &packet);
 	if (!verdict)

@@ -16,8 +16,8 @@ const volatile struct address node_ipv6 = {};
 /* Cookie of this node's network namespace, for sockets.c. */
 const volatile __u64 node_netns = 0;
 
-/* MAC address that pods see as their neighbour's: 02:"cilia". */
-const volatile __u8 gateway_mac[6] __attribute__((aligned(4))) = {0x02, 'c', 'i', 'l', 'i', 'a'};
+/* MAC address that pods see as their neighbour's: 02:"cilia". Not for the loader to set. */
+const __u8 gateway_mac[6] __attribute__((aligned(4))) = {0x02, 'c', 'i', 'l', 'i', 'a'};
 
 /* The collect-metadata VXLAN device, 0: none; what pods must not send to, since nodes trust it; and
  * the longest packet in bytes that fits into the tunnel, 0: not checked. */
@@ -68,6 +68,6 @@ const volatile bool has_front_path = true;
 
 static __always_inline void write_gateway_mac(__u8 *mac)
 {
-	*(__u32 *)mac = *(const volatile __u32 *)gateway_mac;
-	*(__u16 *)(mac + 4) = *(const volatile __u16 *)(gateway_mac + 4);
+	*(__u32 *)mac = *(const __u32 *)gateway_mac;
+	*(__u16 *)(mac + 4) = *(const __u16 *)(gateway_mac + 4);
 }

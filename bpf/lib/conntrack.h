@@ -288,17 +288,18 @@ static __always_inline bool is_trace_due(const struct ct_side *side, __u32 now)
 static __always_inline __u8 ct_add(struct ct_entry *entry, struct ct_side *side, __u8 tcp_flags,
 				   __be32 acknowledged, __u32 bytes, __u32 now)
 {
-	__u8 fresh = tcp_flags & ~side->tcp_flags;
+	__u32 known = side->tcp_flags, all = known | tcp_flags;
 
+	barrier_var(all); /* else it is compared the longer way, by the bits that are new */
 	side->packets++;
 	side->bytes += bytes;
-	if (unlikely(fresh))
-		side->tcp_flags |= tcp_flags;
+	if (unlikely(all != known))
+		side->tcp_flags = all;
 	if (tcp_flags & TCP_ACK)
 		side->acknowledged = bpf_ntohl(acknowledged);
 	if (unlikely(entry->last_seen != now))
 		entry->last_seen = now;
-	return fresh;
+	return all ^ known;
 }
 
 /* Account for a packet; tells whether it is time to trace the flow: its side shows one of

@@ -21,6 +21,10 @@
 
 #define TUNNEL_TTL 64
 
+/* Index of tc by which a packet tells the VXLAN device's egress that it has its key: to ask for
+ * that costs a call. One that says so falsely is dropped by the device. */
+#define KEYED_INDEX 0xc11a
+
 /* Keys go whole, as Linux 6.1 has them: of any other size the kernel makes a copy. */
 _Static_assert(sizeof(struct bpf_tunnel_key) == 44, "bpf_tunnel_key");
 
@@ -74,6 +78,7 @@ static __always_inline int send_by_tunnel(struct __sk_buff *ctx, __u32 identity,
 {
 	if (!overlay_ifindex || set_tunnel(ctx, identity, node))
 		return -DROP_NO_OVERLAY;
+	ctx->tc_index = KEYED_INDEX;
 	return bpf_redirect(overlay_ifindex, 0);
 }
 
