@@ -20,14 +20,13 @@ Figures, by name:
   end; ``local.N.*``: of N ports.
 - ``plain.*``, ``plain_vxlan.*``: the same links, addresses and MTU without programs.
 - ``bare_vxlan.*``: our tunnel and hooks, with programs that only forward (bench/bare.py).
-- ``minimal.*``, ``tcx.*``: the minimal program in place of ours; ours by TCX links instead of the
-  pods' shared blocks.
+- ``minimal.*``: the minimal program in place of ours.
 - ``nft.N.*``: plain routing under N rules, established packets accepted first, as firewalls do;
   ``nft_rules_first.N.*``: the rules before that.
 - ``*.rr.*``, ``*.crr.*``, ``*.stream.*``: request and response; with a connection each; throughput.
 - ``*.ratio``: rate of ours to that of plain routing or plain VXLAN (``local``, ``vxlan``), of
   nftables (``nft*``), of ours with 10 ports (``flat``): above 1, ours (with more ports) is faster;
-  of ``minimal`` and ``tcx`` to ours as it is.
+  of ``minimal`` to ours as it is.
 """
 
 import argparse
@@ -40,7 +39,7 @@ from itertools import chain
 from typing import Final
 
 from bench.bare import bare_programs
-from bench.live import from_pod, in_front, measure_live, minimal_program
+from bench.live import in_front, measure_live, minimal_program
 from bench.nftables import Order, nftables
 from bench.ours import ENTRIES, Ours, our_cluster
 from bench.plain import plain_routing, plain_vxlan
@@ -97,13 +96,11 @@ def measure_one_node(ours: Ours, generator: Generator, turns: Turns, rounds: int
             for count in ENTRIES:
                 ways[f"{prefix}.{count}"] = stack.enter_context(nftables(layout, count, order))
         minimal = stack.enter_context(minimal_program(ours))
-        own = stack.enter_context(from_pod(ours))
-        rivals = {"minimal": minimal, "tcx": own}
-        instead = {name: lambda one=program: replaced(generator, ours, one) for name, program in rivals.items()}
+        instead: Runs = {"minimal": partial(replaced, generator, ours, minimal)}
         rr = turns.take("requests on one node", runs(generator, "rr", ways) | instead, rounds)
         yield from transactions("rr", rr)
         yield from ratios_on_one_node("rr", rr)
-        yield from (ratio(f"{name}.rr.ratio", rr[name], rr["local"]) for name in rivals)
+        yield ratio("minimal.rr.ratio", rr["minimal"], rr["local"])
         crr = turns.take("connections on one node", runs(generator, "crr", ways), rounds)
         yield from transactions("crr", crr)
         yield from ratios_on_one_node("crr", crr)
@@ -148,9 +145,7 @@ def measure_two_nodes(ours: Ours, generator: Generator, turns: Turns, rounds: in
 
 
 def replaced(generator: Generator, ours: Ours, program: Program) -> Sample:
-    """Run requests and responses over a program at TCX links, in front of what the agent has at the
-    pods' blocks.
-    """
+    """Run requests and responses over a program in front of what the agent has at the pods."""
     with in_front(program, ours):
         return generator.run("rr", ours.way(ours.local[ENTRIES[0]]), SECONDS)
 

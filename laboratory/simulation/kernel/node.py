@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, cast
 
 from cilia.datapath.clock import TICKS_PER_SECOND
+from cilia.lifecycle import Loop
 from laboratory.simulation.kernel.devices import MemoryDevices, MemoryWorker, no_pause
 from laboratory.simulation.kernel.maps import MemoryObjects
 from services.agent.change import settle_changes
@@ -52,6 +53,10 @@ class _MemoryKernel(Kernel):
     def __init__(self, devices: MemoryDevices, objects: MemoryObjects, worker: MemoryWorker) -> None:
         programs = cast(Programs, _Programs())
         super().__init__(devices.own, TcBlocks(1, 2), programs, objects.loaded, worker, worker)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return nothing: no pod sends."""
+        return {}
 
     def notices(self, subject: Subject, kind: int = 0) -> Notices:
         """Return notices that never come: the looks for drift find what changed."""
