@@ -5,6 +5,7 @@ restart is the normal path, and state returns from etcd, the bus, pinned maps an
 """
 
 import asyncio
+import gc
 import logging
 import signal
 import sys
@@ -129,6 +130,7 @@ def run_service(
     try:
         config = load(config_type, sys.argv[1:] if argv is None else argv, program=f"cilia-{service}")
         open_logs(config.log, service)
+        gc.freeze()  # modules stay: to look through them holds the loop for tens of milliseconds
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(_await(run(config)))
     except Failure as failure:

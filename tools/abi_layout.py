@@ -123,7 +123,7 @@ def flatten(kind: Type, offset: int, access: str, flat: Flat) -> str:
             return f"({', '.join(parts)}{',' if length == 1 else ''})"
         case Struct():
             parts = flatten_members(kind, offset, access, flat)
-            return f"{class_name(kind.name)}({', '.join(parts)})"
+            return f"tuple.__new__({class_name(kind.name)}, [{', '.join(parts)}])"  # without a call in Python
 
 
 def flatten_members(struct: Struct, offset: int, access: str, flat: Flat) -> list[str]:

@@ -319,10 +319,14 @@ class CtEntry(NamedTuple):
                 (v[18], v[19]),
                 v[20],
                 (
-                    CtSide(v[21], v[22], v[23], v[24], ntohl(v[25]), v[26], v[27], v[28], v[29], v[30], v[31]),
-                    CtSide(v[32], v[33], v[34], v[35], ntohl(v[36]), v[37], v[38], v[39], v[40], v[41], v[42]),
+                    tuple.__new__(
+                        CtSide, [v[21], v[22], v[23], v[24], ntohl(v[25]), v[26], v[27], v[28], v[29], v[30], v[31]]
+                    ),
+                    tuple.__new__(
+                        CtSide, [v[32], v[33], v[34], v[35], ntohl(v[36]), v[37], v[38], v[39], v[40], v[41], v[42]]
+                    ),
                 ),
-                CtTwin(v[43], ntohs(v[44]), ntohs(v[45])),
+                tuple.__new__(CtTwin, [v[43], ntohs(v[44]), ntohs(v[45])]),
                 v[46],
             ],
         )
@@ -410,31 +414,40 @@ class Ct4Slot(NamedTuple):
         return tuple.__new__(
             cls,
             [
-                Ct4Key((ntohl(v[0]), ntohl(v[1])), (ntohs(v[2]), ntohs(v[3])), v[4]),
-                CtEntry(
-                    v[5],
-                    v[6],
-                    (v[7], v[8]),
-                    (v[9], v[10]),
-                    (v[11], v[12]),
-                    v[13],
-                    v[14],
-                    v[15],
-                    v[16],
-                    v[17],
-                    v[18],
-                    v[19],
-                    v[20],
-                    v[21],
-                    v[22],
-                    (v[23], v[24]),
-                    v[25],
-                    (
-                        CtSide(v[26], v[27], v[28], v[29], ntohl(v[30]), v[31], v[32], v[33], v[34], v[35], v[36]),
-                        CtSide(v[37], v[38], v[39], v[40], ntohl(v[41]), v[42], v[43], v[44], v[45], v[46], v[47]),
-                    ),
-                    CtTwin(v[48], ntohs(v[49]), ntohs(v[50])),
-                    v[51],
+                tuple.__new__(Ct4Key, [(ntohl(v[0]), ntohl(v[1])), (ntohs(v[2]), ntohs(v[3])), v[4]]),
+                tuple.__new__(
+                    CtEntry,
+                    [
+                        v[5],
+                        v[6],
+                        (v[7], v[8]),
+                        (v[9], v[10]),
+                        (v[11], v[12]),
+                        v[13],
+                        v[14],
+                        v[15],
+                        v[16],
+                        v[17],
+                        v[18],
+                        v[19],
+                        v[20],
+                        v[21],
+                        v[22],
+                        (v[23], v[24]),
+                        v[25],
+                        (
+                            tuple.__new__(
+                                CtSide,
+                                [v[26], v[27], v[28], v[29], ntohl(v[30]), v[31], v[32], v[33], v[34], v[35], v[36]],
+                            ),
+                            tuple.__new__(
+                                CtSide,
+                                [v[37], v[38], v[39], v[40], ntohl(v[41]), v[42], v[43], v[44], v[45], v[46], v[47]],
+                            ),
+                        ),
+                        tuple.__new__(CtTwin, [v[48], ntohs(v[49]), ntohs(v[50])]),
+                        v[51],
+                    ],
                 ),
             ],
         )
@@ -558,31 +571,40 @@ class Ct6Slot(NamedTuple):
         return tuple.__new__(
             cls,
             [
-                Ct6Key((v[0], v[1]), (ntohs(v[2]), ntohs(v[3])), v[4]),
-                CtEntry(
-                    v[5],
-                    v[6],
-                    (v[7], v[8]),
-                    (v[9], v[10]),
-                    (v[11], v[12]),
-                    v[13],
-                    v[14],
-                    v[15],
-                    v[16],
-                    v[17],
-                    v[18],
-                    v[19],
-                    v[20],
-                    v[21],
-                    v[22],
-                    (v[23], v[24]),
-                    v[25],
-                    (
-                        CtSide(v[26], v[27], v[28], v[29], ntohl(v[30]), v[31], v[32], v[33], v[34], v[35], v[36]),
-                        CtSide(v[37], v[38], v[39], v[40], ntohl(v[41]), v[42], v[43], v[44], v[45], v[46], v[47]),
-                    ),
-                    CtTwin(v[48], ntohs(v[49]), ntohs(v[50])),
-                    v[51],
+                tuple.__new__(Ct6Key, [(v[0], v[1]), (ntohs(v[2]), ntohs(v[3])), v[4]]),
+                tuple.__new__(
+                    CtEntry,
+                    [
+                        v[5],
+                        v[6],
+                        (v[7], v[8]),
+                        (v[9], v[10]),
+                        (v[11], v[12]),
+                        v[13],
+                        v[14],
+                        v[15],
+                        v[16],
+                        v[17],
+                        v[18],
+                        v[19],
+                        v[20],
+                        v[21],
+                        v[22],
+                        (v[23], v[24]),
+                        v[25],
+                        (
+                            tuple.__new__(
+                                CtSide,
+                                [v[26], v[27], v[28], v[29], ntohl(v[30]), v[31], v[32], v[33], v[34], v[35], v[36]],
+                            ),
+                            tuple.__new__(
+                                CtSide,
+                                [v[37], v[38], v[39], v[40], ntohl(v[41]), v[42], v[43], v[44], v[45], v[46], v[47]],
+                            ),
+                        ),
+                        tuple.__new__(CtTwin, [v[48], ntohs(v[49]), ntohs(v[50])]),
+                        v[51],
+                    ],
                 ),
             ],
         )
@@ -926,10 +948,10 @@ class ExternalFlow(NamedTuple):
         return tuple.__new__(
             cls,
             [
-                NatKey(v[0], v[1], ntohs(v[2]), ntohs(v[3]), v[4], v[5]),
-                NatKey(v[6], v[7], ntohs(v[8]), ntohs(v[9]), v[10], v[11]),
-                Hop(v[12], v[13], v[14], v[15], v[16]),
-                Hop(v[17], v[18], v[19], v[20], v[21]),
+                tuple.__new__(NatKey, [v[0], v[1], ntohs(v[2]), ntohs(v[3]), v[4], v[5]]),
+                tuple.__new__(NatKey, [v[6], v[7], ntohs(v[8]), ntohs(v[9]), v[10], v[11]]),
+                tuple.__new__(Hop, [v[12], v[13], v[14], v[15], v[16]]),
+                tuple.__new__(Hop, [v[17], v[18], v[19], v[20], v[21]]),
                 v[22],
                 v[23],
                 v[24],
@@ -1658,11 +1680,13 @@ class PolicySlot(NamedTuple):
         return tuple.__new__(
             cls,
             [
-                PolicyVersion(
-                    v[0], v[1] & 0x1, v[1] >> 1 & 0x1, v[1] >> 2 & 0x3, v[1] >> 4 & 0x3, v[1] >> 14 & 0x3FFFF
+                tuple.__new__(
+                    PolicyVersion,
+                    [v[0], v[1] & 0x1, v[1] >> 1 & 0x1, v[1] >> 2 & 0x3, v[1] >> 4 & 0x3, v[1] >> 14 & 0x3FFFF],
                 ),
-                PolicyVersion(
-                    v[2], v[3] & 0x1, v[3] >> 1 & 0x1, v[3] >> 2 & 0x3, v[3] >> 4 & 0x3, v[3] >> 14 & 0x3FFFF
+                tuple.__new__(
+                    PolicyVersion,
+                    [v[2], v[3] & 0x1, v[3] >> 1 & 0x1, v[3] >> 2 & 0x3, v[3] >> 4 & 0x3, v[3] >> 14 & 0x3FFFF],
                 ),
                 v[4],
                 v[5],

@@ -76,11 +76,9 @@ def is_query(key: Ct4Key | Ct6Key) -> bool:
     return key.protocol == UDP and DNS_PORT in key.port
 
 
-def remote_pods(addresses: Iterable[int], entry: CtEntry) -> Iterator[int]:
-    """Yield the ends of a flow that are pods of other nodes."""
-    for address, identity, slot in zip(addresses, entry.identity, entry.policy_slot, strict=True):
-        if not slot and is_pod(Identity(identity)):
-            yield address
+def remote_pods(entry: CtEntry) -> list[int]:
+    """Return the sides of a flow that are pods of other nodes."""
+    return [side for side in (0, 1) if not entry.policy_slot[side] and is_pod(Identity(entry.identity[side]))]
 
 
 def lifetime_seconds(
@@ -138,7 +136,8 @@ class FlowTable(Generic[K]):
 
     map: Map[K, CtEntry]
     keys: Callable[[Buffer], Iterable[K]]
-    addresses: Callable[[K], Iterable[int]]
+    address: Callable[[Any], int]
+    """Number of an address as a key has it."""
     family: int
     """0: IPv4, 1: IPv6."""
 
@@ -172,8 +171,8 @@ class Conntrack:
         clock_ticks: Callable[[], int],
     ) -> None:
         self._tables = (
-            FlowTable(objects.map(maps.CT4), Ct4Key.unpack_each, lambda key: map(MAPPED.__or__, key.address), 0),
-            FlowTable(objects.map(maps.CT6), Ct6Key.unpack_each, lambda key: map(unpacked, key.address), 1),
+            FlowTable(objects.map(maps.CT4), Ct4Key.unpack_each, MAPPED.__or__, 0),
+            FlowTable(objects.map(maps.CT6), Ct6Key.unpack_each, unpacked, 1),
         )
         self._gateways = objects.map(maps.GATEWAYS)
         self._twins = [Twins(table.map, partial(self._gateways.lookup, table.family)) for table in self._tables]
@@ -220,7 +219,7 @@ class Conntrack:
         tables: Iterable[FlowTable[Any]] = self._tables
         for table in tables:
             for keys, _ in table.map.batches(STEP):
-                found.update(*map(table.addresses, table.keys(keys)))
+                found.update(table.address(each) for key in table.keys(keys) for each in key.address)
                 await asyncio.sleep(REST_SECONDS)
         return found
 
@@ -282,7 +281,7 @@ class Conntrack:
         usual = Space.AMPLE if is_ample else Space.SCARCE
 
         def is_over(key: Ct4Key | Ct6Key, entry: CtEntry, space: Space, now: int) -> bool:
-            is_gone = bool(sweep.gone and not sweep.gone.isdisjoint(table.addresses(key)))
+            is_gone = bool(sweep.gone and not sweep.gone.isdisjoint(map(table.address, key.address)))
             return is_gone or is_expired(key.protocol, entry, now, self.timeouts, space, is_brief=is_query(key))
 
         for keys, values in table.map.batches(STEP):
@@ -303,7 +302,8 @@ class Conntrack:
                 if is_dead:
                     dead[key] = entry
                 elif not entry.role & FRONT:
-                    sweep.peers.update(remote_pods(table.addresses(key), entry))
+                    for side in remote_pods(entry):
+                        sweep.peers.add(table.address(key.address[side]))
                     if entry.role and entry.role & CtRole.LOADED and not is_closed(entry.state):
                         sweep.loads[backend_of(key, entry)] += 1
             found += len(keys) // table.map.layout.key.size

@@ -8,6 +8,7 @@ import os
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from itertools import compress, count
 from typing import Any, Final
 
 from cilia.abi import maps
@@ -156,11 +157,11 @@ class FlowQuota:
         a flood would fill the tables through this gap.
         """
         totals = self._load(FlowAccountOffset.CREATED), self._load(FlowAccountOffset.CREATED, 1)
-        words = memoryview(self._shares.copy()).cast("I")
+        shares = memoryview(self._shares.copy())
         number = (self._load(FlowAccountOffset.SWEEP) + 1) % WRAP
         self._store(FlowAccountOffset.SWEEP, number)
-        counts = enumerate(zip(words[::2].tolist(), words[1::2].tolist(), strict=True))
-        created = {share: created for share, (created, removed) in counts if created or removed}
+        words, used = shares.cast("I"), compress(count(), shares.cast("Q"))
+        created = {share: words[2 * share] for share in used}
         return SweepTally(number, created, totals, self._allowances)
 
     def end(self, tally: SweepTally, now_ticks: int) -> None:
@@ -170,7 +171,7 @@ class FlowQuota:
             self._shares.store_u32(share, removed % WRAP, FlowShareOffset.REMOVED)
         for family, created in enumerate(tally.totals):
             found, removed = (
-                sum(count for share, count in counts.items() if share % 2 == family)
+                sum(flows for share, flows in counts.items() if share % 2 == family)
                 for counts in (tally.found, tally.removed)
             )
             self._store(FlowAccountOffset.REMOVED, (created - found + removed) % WRAP, family)

@@ -63,7 +63,7 @@ def test_a_connection_that_took_the_ports_of_a_dead_one_is_not_removed_for_it(tc
     tcp.close(tcp.local)
     dead = dict(tcp.flows.items())
     tcp.connect(tcp.local)
-    assert FlowTable(tcp.flows, list, list, 0).remove(dead) == 0
+    assert FlowTable(tcp.flows, list, int, 0).remove(dead) == 0
 
 
 @pytest.mark.parametrize("last", ["client", "backend"])

@@ -57,16 +57,23 @@ def test_a_plain_value_is_one_letter(kind: Type, form: str, value: str, built: s
 def test_arrays_and_structs_are_flattened_in_order() -> None:
     assert laid_out(Array(U16, 2)) == ("=HH", ["x[0]", "x[1]"], "(v[0], v[1])")
     assert laid_out(Array(U16, 1)) == ("=H", ["x[0]"], "(v[0],)")
-    assert laid_out(PAIR) == ("=HH", ["htons(x.source)", "htons(x.target)"], "PortPair(ntohs(v[0]), ntohs(v[1]))")
+    assert laid_out(PAIR) == (
+        "=HH",
+        ["htons(x.source)", "htons(x.target)"],
+        "tuple.__new__(PortPair, [ntohs(v[0]), ntohs(v[1])])",
+    )
     form, values, built = laid_out(Array(PAIR, 2))
     assert (form, values[2]) == ("=HHHH", "htons(x[1].source)")
-    assert built == "(PortPair(ntohs(v[0]), ntohs(v[1])), PortPair(ntohs(v[2]), ntohs(v[3])))"
+    assert (
+        built
+        == "(tuple.__new__(PortPair, [ntohs(v[0]), ntohs(v[1])]), tuple.__new__(PortPair, [ntohs(v[2]), ntohs(v[3])]))"
+    )
 
 
 def test_gaps_and_named_padding_are_skipped() -> None:
     kind = Struct("gaps", 16, (Member("a", U8, 0, 0), Member("pad", U8, 8, 0), Member("b", U32, 32, 0)))
     form, values, built = laid_out(kind)
-    assert (form, values, built) == ("=B3xI8x", ["x.a", "x.b"], "Gaps(v[0], v[1])")
+    assert (form, values, built) == ("=B3xI8x", ["x.a", "x.b"], "tuple.__new__(Gaps, [v[0], v[1]])")
     assert formats.calcsize(form) == kind.size
 
 
@@ -74,7 +81,7 @@ def test_neighbouring_bitfields_are_one_integer_with_the_first_lowest() -> None:
     members = (Member("low", U32, 0, 3), Member("unused", U32, 3, 5), Member("high", U32, 8, 24))
     form, values, built = laid_out(Struct("bits", 4, members))
     assert (form, values) == ("=I", ["fit(x.low, 3) | fit(x.high, 24) << 8"])
-    assert built == "Bits(v[0] & 0x7, v[0] >> 8 & 0xffffff)"
+    assert built == "tuple.__new__(Bits, [v[0] & 0x7, v[0] >> 8 & 0xffffff])"
 
 
 def test_bitfields_are_cut_where_the_unit_of_their_type_ends() -> None:
@@ -85,7 +92,7 @@ def test_bitfields_are_cut_where_the_unit_of_their_type_ends() -> None:
 
 def test_bitfields_that_are_padding_alone_are_packed_as_zero() -> None:
     form, values, built = laid_out(Struct("bits", 1, (Member("unused", U8, 0, 8),)))
-    assert (form, values, built) == ("=B", ["0"], "Bits()")
+    assert (form, values, built) == ("=B", ["0"], "tuple.__new__(Bits, [])")
 
 
 def test_members_that_overlap_are_refused_with_their_byte() -> None:
