@@ -3,11 +3,13 @@ and how long a change of policy takes.
 
 ``python -m bench.noisy_neighbour [--quick] [--rounds N] [--json]``. Quiet moments and floods take
 turns within a round. Where requests are counted, the flood and both ends of them are pinned to one
-CPU and have the same priority, so that half of the quiet rate is what a fair share of it gives.
+CPU, and the scheduler weighs the three alike, as it does three pods. Only one end runs at a time,
+so that a fair share gives them little more than half of the CPU.
 
 Floods: ``flows``, datagrams that each begin a flow; ``drops``, datagrams that policy denies;
 ``dns``, queries from fresh ports to the resolver that the neighbour asks, through the node's
-address.
+address. ``loopback`` is the control: as ``flows``, but to the pod's own loopback device, where no
+program of ours sees it. It shows what the scheduler and the caches take, and is no worst flood.
 
 Figures, by name:
 
@@ -50,10 +52,10 @@ from laboratory.streams import steady_udp
 from laboratory.turns import Turns, ratios
 
 S = TypeVar("S")
-QUIET: Final = "quiet"
+QUIET, CONTROL = "quiet", "loopback"
 ROUNDS: Final = 8
 QUICK_ROUNDS: Final = 2
-SECONDS: Final = 1.0
+SECONDS: Final = 0.5
 LOSS_SECONDS: Final = 20.0
 """Time of a flood in which loss is counted: ``dns`` asks for more ports than a node has."""
 QUICK_LOSS_SECONDS: Final = 4.0
@@ -104,6 +106,7 @@ class Neighbours:
         """
         return {
             QUIET: nullcontext,
+            CONTROL: partial(flooding, self.noisy, "127.0.0.1", *OPEN, fresh=True, cpu=cpu),
             "flows": partial(flooding, self.noisy, self.sink.ipv4, *OPEN, fresh=True, cpu=cpu),
             "drops": partial(flooding, self.noisy, self.sink.ipv4, CLOSED, cpu=cpu),
             "dns": partial(
@@ -161,10 +164,10 @@ def measure_requests(here: Neighbours, generator: Generator, turns: Turns, round
     way = Way(netns_path(here.user.network), netns_path(here.server.network), here.server.ipv4, PORT)
 
     def rate() -> float:
-        sample = generator.run("rr", way, SECONDS, shares_cpu=True)
+        sample = generator.run("apart", way, SECONDS, shares_cpu=True)
         return sample.count / sample.seconds
 
-    rates = turns.take("requests", during(here.floods(CPU), rate), rounds)
+    rates = turns.take("requests", during(here.floods(CPU), rate), 2 * rounds)
     yield from (summarize(f"neighbour.{name}.rr.per_s", "/s", each) for name, each in rates.items())
     yield from beside_quiet("rr", rates, is_rate=True)
 
@@ -189,7 +192,9 @@ def measure_loss(here: Neighbours, turns: Turns, seconds: float) -> Iterator[Fig
     """Count what the user misses while the other pod floods."""
     lost = turns.take("loss", during(here.floods(), lambda: asyncio.run(count_lost(here, seconds))), 1)
     yield from (summarize(f"neighbour.{name}.loss", "packets", each) for name, each in lost.items())
-    yield summarize("neighbour.loss", "packets", [sum(each[0] for name, each in lost.items() if name != QUIET)])
+    yield summarize(
+        "neighbour.loss", "packets", [sum(each[0] for name, each in lost.items() if name not in (QUIET, CONTROL))]
+    )
 
 
 async def count_lost(here: Neighbours, seconds: float) -> float:
@@ -220,12 +225,14 @@ def during(floods: Mapping[str, Flood], measurement: Callable[[], S]) -> dict[st
 
 def beside_quiet(what: str, samples: Mapping[str, list[float]], *, is_rate: bool) -> Iterator[Figure]:
     """Return each flood's figures beside the quiet ones, and the worst of them."""
-    found = []
-    for name, each in samples.items():
-        if name != QUIET:
-            found.append(summarize(f"neighbour.{name}.{what}.ratio", "ratio", ratios(each, samples[QUIET])))
-    yield from found
-    worst = (min if is_rate else max)(found, key=lambda figure: figure.value)
+    found = {
+        name: summarize(f"neighbour.{name}.{what}.ratio", "ratio", ratios(each, samples[QUIET]))
+        for name, each in samples.items()
+        if name != QUIET
+    }
+    yield from found.values()
+    del found[CONTROL]
+    worst = (min if is_rate else max)(found.values(), key=lambda figure: figure.value)
     yield replace(worst, name=f"neighbour.{what}.ratio")
 
 

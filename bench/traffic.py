@@ -79,7 +79,7 @@ class Generator:
         """Run traffic one way.
 
         Args:
-            mode: ``rr``, ``crr``, ``stream`` or ``flows``; see the program.
+            mode: ``rr``, ``apart``, ``crr``, ``stream`` or ``flows``; see the program.
             flows: For ``flows``, how many.
             at_start: Called once the measured time has begun, of each try.
             shares_cpu: Others are meant to have a part of the CPU.

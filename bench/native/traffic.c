@@ -5,7 +5,9 @@
  *	traffic MODE CLIENT_NETNS SERVER_NETNS ADDRESS PORT SECONDS CPU KSOFTIRQD [FLOWS]
  *
  *	rr      one TCP connection, a byte there, a byte back, and again (netperf's TCP_RR)
- *	crr     the same with a new connection for each, which the server closes first (TCP_CRR)
+ *	apart   the same with each end in a session of its own, which the scheduler weighs as a
+ *	        whole (autogroups), as it does a pod's cgroup
+ *	crr     as rr with a new connection for each, which the server closes first (TCP_CRR)
  *	stream  one TCP connection, as much as it takes in writes of 128 KiB (TCP_STREAM)
  *	flows   UDP, a byte there and back on one of FLOWS flows, drawn anew; to PORT .. PORT + 99
  *
@@ -44,6 +46,7 @@ struct run {
 	struct sockaddr_in address;
 	uint64_t duration_ns;
 	int flows;
+	int is_apart;
 	clockid_t workers[3];        /* CPU clocks of the client, the server, ksoftirqd */
 	volatile uint64_t *received; /* bytes of a stream; shared by both processes */
 	uint32_t *latency_ns;        /* MOST_SAMPLES */
@@ -397,6 +400,8 @@ static pid_t start_server(const char *mode, const struct run *run, const char *n
 	child = checked(fork(), "fork");
 	if (!child) {
 		prctl(PR_SET_PDEATHSIG, SIGKILL);
+		if (run->is_apart)
+			checked(setsid(), "setsid");
 		enter(netns, cpu);
 		serve(mode, run, pipes[1]);
 		exit(0);
@@ -416,10 +421,15 @@ int main(int count, char **argument)
 	pid_t server;
 	int cpu;
 
+	run.is_apart = !strcmp(mode, "apart");
+	if (run.is_apart) {
+		checked(setsid(), "setsid");
+		mode = "rr";
+	}
 	if (count < 9 ||
 	    (strcmp(mode, "rr") && strcmp(mode, "crr") && strcmp(mode, "stream") && strcmp(mode, "flows"))) {
-		fprintf(stderr, "usage: traffic rr|crr|stream|flows CLIENT_NETNS SERVER_NETNS ADDRESS PORT SECONDS "
-				"CPU KSOFTIRQD [FLOWS]\n");
+		fprintf(stderr, "usage: traffic rr|apart|crr|stream|flows CLIENT_NETNS SERVER_NETNS ADDRESS PORT "
+				"SECONDS CPU KSOFTIRQD [FLOWS]\n");
 		return 2;
 	}
 	seconds = atof(argument[6]);

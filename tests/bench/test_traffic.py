@@ -30,7 +30,7 @@ def layout() -> Iterator[Layout]:
 
 def works(generator: Generator, way: Way) -> None:
     """Check that all kinds of traffic arrive, and that figures cover the time asked for."""
-    for mode in ("rr", "crr", "flows"):
+    for mode in ("rr", "apart", "crr", "flows"):
         sample = generator.run(mode, way, SECONDS)
         assert sample.count > 100
         assert SECONDS <= sample.seconds < 2 * SECONDS
