@@ -7,8 +7,8 @@ from pathlib import Path
 
 from tools.figures.copies import Copy, copies
 from tools.figures.layers import Contracts, contracts, cycles, imports, rooms
-from tools.figures.passages import Kind, Passage, passages
-from tools.figures.prose import lacks_noun, wide_lines
+from tools.figures.passages import Kind, passages
+from tools.figures.prose import wide_lines
 from tools.figures.ratio import Area, Lines, count
 from tools.figures.sizes import Function, broad_handlers, functions
 from tools.figures.walks import PAGE, Walk, walks, wrong_steps
@@ -36,8 +36,6 @@ class Figures:
     rooms: Counter[str] = field(default_factory=Counter)
     cycles: Sequence[tuple[str, ...]] = ()
     passages: Counter[Kind] = field(default_factory=Counter)
-    openings: Sequence[tuple[Kind, Place]] = ()
-    """Passages that lack their noun."""
     wide: Sequence[Place] = ()
     """Lines of prose that are too wide."""
     lines: dict[Area, Lines] = field(default_factory=dict)
@@ -64,7 +62,6 @@ def measure_sources(sources: Sequence[Source], kept: Contracts | None = None, pa
     """Measure files, and the page with the walks; pure."""
     paths, ways = {each.path for each in sources}, walks(page)
     prose = {source: list(passages(source)) for source in sources}
-    found = [(passage.kind, _place(passage)) for each in prose.values() for passage in each if lacks_noun(passage)]
     wide = [
         Place(source.path, number, source.lines[number - 1].strip())
         for source, each in prose.items()
@@ -78,7 +75,6 @@ def measure_sources(sources: Sequence[Source], kept: Contracts | None = None, pa
         rooms=rooms(sources),
         cycles=cycles(imports(sources)),
         passages=Counter(passage.kind for each in prose.values() for passage in each),
-        openings=found,
         wide=wide,
         lines=count(sources),
         copies=list(copies(sources)),
@@ -86,7 +82,3 @@ def measure_sources(sources: Sequence[Source], kept: Contracts | None = None, pa
         walks=ways,
         wrong_steps=[Place(PAGE, *wrong) for way in ways for wrong in wrong_steps(way, paths.__contains__)],
     )
-
-
-def _place(passage: Passage) -> Place:
-    return Place(passage.path, passage.line, passage.text)

@@ -7,7 +7,6 @@ import msgspec
 
 from tools.figures import limits
 from tools.figures.figures import Figures
-from tools.figures.passages import Kind
 from tools.figures.prose import COLUMNS
 from tools.figures.sizes import percentile
 
@@ -35,21 +34,18 @@ def _rows(figures: Figures) -> Iterator[tuple[str, str, str]]:
     yield "import cycles", f"{len(figures.cycles)}", "0"
     yield "rooms", f"{len(figures.rooms)}", ""
     yield "modules in the fullest room", f"{max(figures.rooms.values(), default=0)}", ""
-    for kind in Kind:
-        found = sum(each is kind for each, _ in figures.openings)
-        yield f"{kind}s that lack their noun", f"{found}", "0"
     yield f"lines of prose beyond column {COLUMNS}", f"{len(figures.wide)}", "0"
     total = figures.total
     yield "source lines", f"{total.source:,}", ""
     yield "test lines", f"{total.tests:,}", ""
-    yield "test : source, blanks left out", f"{total.ratio:.2f}", f"{limits.LEAST_RATIO:g}"
+    yield "test : source, blanks left out", f"{total.ratio:.2f}", ""
     for area, lines in figures.lines.items():
         if lines.source:
             yield f"  {area}", f"{lines.tests_filled:,} : {lines.source_filled:,} = {lines.ratio:.2f}", ""
         else:
             yield f"  {area}", f"{lines.tests_filled:,}", ""
     for walk in figures.walks:
-        yield f"files: {walk.name.lower()}", f"{walk.length}", f"{limits.LONGEST_WALK}"
+        yield f"files: {walk.name.lower()}", f"{walk.length}", ""
     yield "pairs of copies", f"{len(figures.copies)}", "0"
     broad = 1000 * figures.broad_handlers / total.source if total.source else 0
     yield "broad excepts per 1,000 lines", f"{broad:.2f}", ""

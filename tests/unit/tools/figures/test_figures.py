@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.tools.figures.trees import c, numbered, python
 from tools.figures.__main__ import narrowed
-from tools.figures.figures import Place, measure, measure_sources
+from tools.figures.figures import measure, measure_sources
 from tools.figures.passages import Kind
 from tools.figures.ratio import Area
 from tools.tree import Source
@@ -30,13 +30,9 @@ def test_empty_files_have_no_size_and_tests_stand_apart() -> None:
     assert figures.test_files == {"tests/unit/test_bus.py": 2, "tests/unit/test_calls.py": 4}
 
 
-def test_passages_are_counted_by_kind_and_those_without_noun_have_their_place() -> None:
+def test_passages_are_counted_by_kind() -> None:
     figures = measure_sources(TREE)
     assert dict(figures.passages) == {Kind.DOCSTRING: 3, Kind.COMMENT: 1}
-    assert figures.openings == [
-        (Kind.DOCSTRING, Place("cilia/calls.py", 1, "What calls are.")),
-        (Kind.COMMENT, Place("bpf/lib/one.h", 1, "Of nobody.")),
-    ]
 
 
 def test_broad_handlers_count_in_the_source_only() -> None:

@@ -21,14 +21,9 @@ def function(lines: int) -> str:
 
 
 def test_a_function_may_be_as_long_as_the_limit() -> None:
-    (fault,) = found(python(function(LONGEST_FUNCTION + 1)), beside())
+    (fault,) = found(python(function(LONGEST_FUNCTION + 1)))
     assert fault == f"cilia/one.py:1: long has {LONGEST_FUNCTION + 1} lines, more than {LONGEST_FUNCTION}"
-    assert found(python(function(LONGEST_FUNCTION)), beside()) == []
-
-
-def beside() -> Source:
-    """Return tests enough for a small source, which break no limit themselves."""
-    return Source("tests/unit/test_one.py", numbered(MEDIAN_FILE, "check"))
+    assert found(python(function(LONGEST_FUNCTION))) == []
 
 
 def test_half_of_the_files_may_be_longer_than_the_median_and_one_in_twenty_large() -> None:
@@ -45,11 +40,8 @@ def test_the_file_in_the_middle_is_judged_of_tests_and_of_the_rest(path: str) ->
     assert f"files have up to {MEDIAN_FILE + 1} lines" in fault
 
 
-def test_fewer_test_lines_than_source_lines_are_told() -> None:
-    assert found(Source("cilia/a.py", "x()\n" * 4), Source("tests/a.py", "y()\n" * 3)) == [
-        "test : source lines are 0.75, less than 1"
-    ]
-    assert found(Source("cilia/a.py", "x()\n" * 4), Source("tests/a.py", "y()\n" * 4)) == []
+def test_source_may_be_longer_than_its_tests() -> None:
+    assert found(Source("cilia/a.py", "x()\n" * 4), Source("tests/a.py", "y()\n" * 3)) == []
 
 
 def test_copies_are_named_at_both_places() -> None:
@@ -57,14 +49,8 @@ def test_copies_are_named_at_both_places() -> None:
     assert fault == "bench/a.py:1: and tests/a.py:2 share 11 lines of code, more than 10"
 
 
-def test_openings_of_docstrings_notes_and_comments_are_told() -> None:
-    source = python('"""What it is."""\nSIZE = 1\n"""Of one."""\n# Of nobody.\n', "bench/a.py")
-    assert found(source) == [
-        "bench/a.py:1: this docstring opens without its noun: What it is.",
-        "bench/a.py:3: this note opens without its noun: Of one.",
-        "bench/a.py:4: this comment opens without its noun: Of nobody.",
-    ]
-    assert len(measure_sources([source]).openings) == 3
+def test_a_docstring_may_open_with_any_word() -> None:
+    assert found(python('"""Whether it is on."""\nSIZE = 1\n"""In bytes."""\n', "bench/a.py")) == []
 
 
 def test_wide_prose_is_told_with_its_line() -> None:
@@ -72,5 +58,5 @@ def test_wide_prose_is_told_with_its_line() -> None:
 
 
 def test_modules_that_import_each_other_are_told() -> None:
-    sources = Source("cilia/a.py", "import cilia.b\n"), Source("cilia/b.py", "import cilia.a\n"), beside()
+    sources = Source("cilia/a.py", "import cilia.b\n"), Source("cilia/b.py", "import cilia.a\n")
     assert found(*sources) == ["modules import each other: cilia.a, cilia.b"]

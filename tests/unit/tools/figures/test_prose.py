@@ -1,54 +1,9 @@
-"""Openings without a noun, and lines that are too wide."""
-
-import pytest
+"""Lines of comments and docstrings that are too wide."""
 
 from tests.unit.tools.figures.trees import c, python
-from tools.figures.passages import Kind, Passage, passages
-from tools.figures.prose import COLUMNS, lacks_noun, wide_lines
+from tools.figures.passages import passages
+from tools.figures.prose import COLUMNS, wide_lines
 from tools.tree import Source
-
-
-def passage(text: str, kind: Kind = Kind.DOCSTRING, lines: int = 1) -> Passage:
-    return Passage("cilia/a.py", 1, kind, text, lines)
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        "What a pod sends.",
-        "Who asked.",
-        "Of one step.",
-        "Whether it is on.",
-        "How many came.",
-        "Where it is.",
-        "Which one.",
-        "When it came.",
-        "Why it failed.",
-        "Whose it is.",
-        "From where it came.",
-        "By which name.",
-    ],
-)
-@pytest.mark.parametrize("kind", list(Kind))
-def test_an_opening_that_announces_its_noun_lacks_it(text: str, kind: Kind) -> None:
-    assert lacks_noun(passage(text, kind))
-    assert lacks_noun(passage(text, kind, lines=3))
-
-
-@pytest.mark.parametrize(
-    "text", ["Packet of a pod.", "Official name.", "Whatever is left.", "From 1 to 7 bits, by a map's type.", ""]
-)
-def test_an_opening_with_a_noun_is_none_of_these(text: str) -> None:
-    assert not lacks_noun(passage(text))
-
-
-@pytest.mark.parametrize(
-    "text", ["By name.", "In bytes.", "For the overlay.", "At most 7.", "On this node.", "To whom."]
-)
-def test_a_note_of_one_line_lacks_its_subject_behind_a_preposition(text: str) -> None:
-    assert lacks_noun(passage(text, Kind.NOTE))
-    assert not lacks_noun(passage(text, Kind.NOTE, lines=2))
-    assert not lacks_noun(passage(text, Kind.COMMENT))
 
 
 def wide(source: Source) -> list[int]:

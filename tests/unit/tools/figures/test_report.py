@@ -16,7 +16,7 @@ def test_every_figure_has_a_value_of_an_empty_tree() -> None:
     found = rows(Figures())
     assert found["files: median lines"] == ("0", "120")
     assert found["contracts kept"] == ("?", "")
-    assert found["test : source, blanks left out"] == ("0.00", "1")
+    assert found["test : source, blanks left out"] == ("0.00", "")
 
 
 def test_values_are_those_of_the_tree() -> None:
@@ -38,9 +38,8 @@ def test_the_table_is_aligned_and_shows_a_base_before_today() -> None:
 
 def test_json_names_the_places_that_figures_are_made_of() -> None:
     long = python("def long():\n" + numbered(70, "    call"), "cilia/long.py")
-    figures = measure_sources([long, python('"""Of it."""\n', "cilia/noun.py")])
+    figures = measure_sources([long])
     found = json.loads(as_json(figures, SMALL))
     assert [each["name"] for each in found["now"]["functions"]] == ["long"]
-    assert found["now"]["openings"] == [["docstring", {"path": "cilia/noun.py", "line": 1, "text": "Of it."}]]
     assert found["base"]["contracts"] == {"kept": 3, "broken": 1}
     assert found["base"]["rows"]["functions: longest"] == "2"

@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.tools.figures.trees import numbered, python
 from tools.figures.figures import measure_sources
-from tools.figures.limits import LONGEST_WALK, faults
+from tools.figures.limits import faults
 from tools.figures.walks import PAGE, Step, Walk, walks, wrong_steps
 
 FIRST = """# Page
@@ -58,13 +58,8 @@ def test_files_that_are_not_there_or_passed_twice_are_told(before: str, after: s
     assert wrong(FIRST.replace(before, after, 1)) == [(line, said)]
 
 
-def test_a_walk_through_too_many_files_breaks_a_limit() -> None:
-    rows = "".join(f"| {number} | `cilia/f{number}.py` | |\n" for number in range(1, LONGEST_WALK + 2))
-    sources = [python(numbered(1), f"cilia/f{number}.py") for number in range(1, LONGEST_WALK + 2)]
-    tests = python(numbered(LONGEST_WALK + 1, "check"), "tests/one.py")
-    figures = measure_sources([*sources, tests], page=f"### A pod\n{rows}| 99 | `cilia/f1.py` | |\n")
-    assert list(faults(figures)) == [
-        f"{PAGE}: 'A pod' passes {LONGEST_WALK + 2} files, more than {LONGEST_WALK}",
-        f"{PAGE}:{LONGEST_WALK + 3}: step 99 should be {LONGEST_WALK + 2}",
-        f"{PAGE}:{LONGEST_WALK + 3}: cilia/f1.py is passed twice",
-    ]
+def test_a_walk_may_have_any_length_but_its_steps_are_checked() -> None:
+    rows = "".join(f"| {number} | `cilia/f{number}.py` | |\n" for number in range(1, 31))
+    sources = [python(numbered(1), f"cilia/f{number}.py") for number in range(1, 31)]
+    figures = measure_sources(sources, page=f"### A pod\n{rows}| 99 | `cilia/f1.py` | |\n")
+    assert list(faults(figures)) == [f"{PAGE}:32: step 99 should be 31", f"{PAGE}:32: cilia/f1.py is passed twice"]
