@@ -63,11 +63,13 @@ class Witnesses:
             Restored: It doesn't.
             Unavailable: It doesn't answer.
         """
-        outcome = await etcd.txn(Txn((), [get(key) for key in self._events]))
+        # A copy: while the request is in flight, the watch may add events newer than the reply.
+        events = tuple(self._events.values())
+        outcome = await etcd.txn(Txn((), [get(event.key) for event in events]))
         if outcome.revision < revision:
             raise Restored(revision, f"it is at {outcome.revision}")
         found = {record.key: record for record in outcome.records}
-        for event in reversed(self._events.values()):
+        for event in reversed(events):
             record = found.get(event.key)
             if record is not None and record.mod_revision < event.revision:
                 raise Restored(event.revision, f"{event.key} is of {record.mod_revision}")

@@ -1,0 +1,25 @@
+"""The check that detects a restored etcd, while the watch keeps delivering events."""
+
+from cilia.kvstore import Etcd, Event, Witnesses
+
+
+async def write(etcd: Etcd, key: str) -> Event:
+    await etcd.put(key, b"")
+    record = await etcd.get(key)
+    assert record is not None
+    return Event(record, removed=False)
+
+
+async def test_an_event_that_arrives_during_the_check_is_not_taken_for_a_restore(etcd: Etcd, monkeypatch) -> None:
+    """A key that is written often, such as a mesh's pulse, overtakes the reply to the check."""
+    witnesses, txn = Witnesses(), etcd.txn
+    witnesses.add([await write(etcd, "pulse")])
+
+    async def overtaken(request):
+        monkeypatch.undo()
+        reply = await txn(request)
+        witnesses.add([await write(etcd, "pulse")])
+        return reply
+
+    monkeypatch.setattr(type(etcd), "txn", lambda _, request: overtaken(request))
+    assert await witnesses.check(etcd) > 0
