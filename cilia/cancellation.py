@@ -2,7 +2,8 @@
 
 ``asyncio.wait_for`` of Python 3.11 returns its result, and forgets the cancellation, where both
 come at once (https://github.com/python/cpython/issues/86296). nats-py waits with it, so that a
-loop that was told to end went on, or tried to connect for ever.
+cancelled loop would keep running. nats-py also swallows a cancellation that arrives while it waits
+for space in its send buffer.
 """
 
 import asyncio

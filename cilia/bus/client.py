@@ -82,7 +82,7 @@ class Bus:
         carried = with_trace(headers)
         try:
             self.check_size("the message", payload, carried)
-            await self._client.publish(subject, payload, reply=reply, headers=carried)
+            await heed(self._client.publish(subject, payload, reply=reply, headers=carried))
         except TooLarge as error:
             raise Unavailable("bus", f"can't publish on {subject}: {error.problem.message}") from error
         except _BROKEN as error:
@@ -103,12 +103,12 @@ class Bus:
         arrive faster than ``deliver`` returns are dropped beyond the library's limits: a gap.
         """
         await self._opened.wait()
-        return await self._client.subscribe(subject, queue=queue, cb=deliver)
+        return await heed(self._client.subscribe(subject, queue=queue, cb=deliver))
 
     async def unsubscribe(self, subscription: Subscription) -> None:
         """End a subscription; harmless after the connection has closed."""
         try:
-            await subscription.unsubscribe()
+            await heed(subscription.unsubscribe())
         except _BROKEN as error:
             log.debug("unsubscribed too late: %s", error)
 

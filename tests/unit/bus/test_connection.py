@@ -199,3 +199,31 @@ async def test_a_connection_that_is_back_is_logged_without_its_password(caplog: 
             await wait_until(lambda: bus.counters.reconnects)
     (told,) = (vars(each) for each in caplog.records if each.message == "connected to the bus again")
     assert told["url"] == server.url.removeprefix("nats://")
+
+
+async def test_a_publisher_that_waits_for_a_frozen_server_ends_when_it_is_cancelled() -> None:
+    """nats-py swallows a cancellation that arrives while it waits for space in its send buffer."""
+    with start_nats() as server:
+        async with connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="tests") as bus:
+            sent, is_over = 0, False
+
+            async def keep_publishing() -> None:
+                nonlocal sent
+                while not is_over:
+                    await bus.publish("subject", bytes(500_000))
+                    sent += 1
+
+            async def is_blocked() -> bool:
+                before = sent
+                await asyncio.sleep(0.1)
+                return sent == before
+
+            server.freeze()
+            publisher = asyncio.create_task(keep_publishing())
+            await wait_until(is_blocked)
+            publisher.cancel()
+            await asyncio.wait([publisher], timeout=3)
+            was_cancelled, is_over = publisher.cancelled(), True
+            server.thaw()
+            await asyncio.wait([publisher])
+    assert was_cancelled
