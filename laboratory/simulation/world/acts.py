@@ -68,12 +68,13 @@ class Acts:
         pod = self._model.pods.get(name)
         if pod is None:
             return
-        pod.is_going = True
+        pod.is_going, was_created = True, bool(pod.address)
         try:
             await self._ask_node(pod.node, "endpoint-delete", EndpointReference(namespace="default", name=name), Empty)
         except (Refused, Unavailable):
             return
-        self._model.pods.pop(name, None)
+        if was_created:  # otherwise the deletion may have overtaken the creation
+            self._model.pods.pop(name, None)
 
     async def relabel(self, name: str, app: str) -> None:
         """Give a pod another app."""

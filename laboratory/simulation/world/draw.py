@@ -66,6 +66,7 @@ FAULTS: Final[dict[str, Fault]] = {
     "jump": _jump,
     "backup": lambda _chance, _processes: (("backup",), ("restore",)),
     "remove": _removal,
+    "empty": lambda _chance, _processes: (("empty",), ("compact",)),
 }
 
 

@@ -90,6 +90,10 @@ class Pod:
     """Its node was removed since it began: whoever waits for a policy doesn't wait for that."""
     is_going: bool = False
     """Somebody asked for its end."""
+    is_lost: bool = False
+    """Its address has been in another node's block, or was its own node's gateway. The agent
+    disconnects such a pod.
+    """
 
 
 @dataclass(slots=True)

@@ -106,7 +106,7 @@ def _pods(rows: list[Endpoint], model: Model, blocks: Mapping[IPv4Network, str])
         row = stored.pop(name, None)
         if not pod.address or pod.is_going:
             continue
-        is_lost = any(node != pod.node and IPv4Address(pod.address) in block for block, node in blocks.items())
-        if (row is None and not is_lost) or (row and (row.node, row.ipv4) != (pod.node, pod.address)):
+        is_taken = any(node != pod.node and IPv4Address(pod.address) in block for block, node in blocks.items())
+        if (row is None and not (is_taken or pod.is_lost)) or (row and (row.node, row.ipv4) != (pod.node, pod.address)):
             yield f"pod {name} of {pod.node} has no row with {pod.address}"
     yield from (f"pod {name} has a row, though it is gone" for name in stored)

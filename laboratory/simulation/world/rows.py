@@ -1,6 +1,7 @@
 """Invariants of what services write in etcd, looked at with each write."""
 
 from collections.abc import Callable, Iterator, Mapping
+from ipaddress import IPv4Address, IPv4Network
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -11,6 +12,7 @@ from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Endpoint, Finding, Node, Pool
 from cilia.kvstore.operations import prefix_end
 from laboratory.simulation.cluster import CLUSTER, Cluster
+from laboratory.simulation.world.model import Model, Pod
 from services.ipam.cache import IpamCache
 from services.ipam.usage import usages
 from services.operator.findings import of_pools
@@ -29,8 +31,9 @@ class Rows:
         broken: Told in words what doesn't hold.
     """
 
-    def __init__(self, cluster: Cluster, broken: Callable[[str], None]) -> None:
+    def __init__(self, cluster: Cluster, model: Model, broken: Callable[[str], None]) -> None:
         self._cluster = cluster
+        self._model = model
         self._broken = broken
         cluster.etcd.written = self.look
 
@@ -43,8 +46,19 @@ class Rows:
             self._broken(f"{writer} writes findings, though {self._cluster.leader('operator')} is elected")
         if any(key.startswith(BLOCKS) for key in keys):
             values = self._cluster.keys()
-            for wrong in check_blocks(_rows(values, KEYS.pools, Pool), _rows(values, KEYS.nodes, Node).values()):
+            nodes = _rows(values, KEYS.nodes, Node).values()
+            for wrong in check_blocks(_rows(values, KEYS.pools, Pool), nodes):
                 self._broken(f"{wrong.subject}: {wrong.text}, after a write of {writer}")
+            for pod in self._model.pods.values():
+                pod.is_lost |= bool(pod.address) and any(_takes_address(node, pod) for node in nodes)
+
+
+def _takes_address(node: Node, pod: Pod) -> bool:
+    """Return True if a node's blocks leave a pod no right to its address."""
+    address, blocks = IPv4Address(pod.address), [IPv4Network(cidr) for cidr in node.pod_cidrs]
+    if node.name == pod.node:
+        return bool(blocks) and address == blocks[0][1]  # the node's gateway
+    return any(address in block for block in blocks)
 
 
 def contradictions(cluster: Cluster) -> Iterator[str]:

@@ -85,7 +85,7 @@ class Simulation:
         }
         self.model = Model()
         self.invariants = Invariants(self.model, self._break)
-        self.rows = Rows(self.cluster, self._break)
+        self.rows = Rows(self.cluster, self.model, self._break)
         self.trace = Trace()
         self._broken: asyncio.Future[None] = self.cluster.loop.create_future()
 

@@ -210,7 +210,8 @@ class EndpointLifecycle:
             return
         async with self._turns.of(pod.key):
             addresses = ", ".join(filter(None, pod.addresses))
-            log.error("endpoint %s is disconnected: %s is another node's now", pod.full_name, addresses)
+            reason = "belongs to another node now, or has become this node's gateway"
+            log.error("endpoint %s is disconnected: %s %s", pod.full_name, addresses, reason)
             await self.disconnect(pod)
 
     def keep(self, pod: Pod) -> None:

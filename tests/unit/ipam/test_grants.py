@@ -96,6 +96,16 @@ async def test_a_node_that_registers_has_a_row_and_a_block_in_one_transaction() 
 
 
 @in_fake_time
+async def test_a_replica_with_an_outdated_cache_grants_no_block_of_a_deleted_pool() -> None:
+    etcd = cluster()
+    replica = Replica(etcd)
+    etcd.apply(Txn((), [delete(KEYS.pool("default"))]))
+    with pytest.raises(TooContended):
+        await replica.grants.register(request())
+    assert not etcd.records
+
+
+@in_fake_time
 async def test_registering_again_keeps_all_and_writes_only_what_changed() -> None:
     etcd = cluster()
     replica = Replica(etcd)
