@@ -10,7 +10,7 @@ class Condition(StrEnum):
     """Reason why a policy doesn't do all that it says; one that has none is in force."""
 
     UNREADABLE = "unreadable"
-    """Another version stored it, and this one can't read it."""
+    """This version cannot read the stored object. It fails closed."""
     SHADOW = "in shadow"
     OFF = "off"
     """The enforcement mode is ``never``."""

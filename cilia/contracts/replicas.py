@@ -30,3 +30,5 @@ class ReplicaStatus(Message, frozen=True):
     """Reason why it can't do its work; empty: it can."""
     expected_replicas: int = 1
     kvstore: tuple[KvstoreMember, ...] = ()
+    unreadable: tuple[str, ...] = ()
+    """First keys in etcd whose values the replica cannot read."""

@@ -25,6 +25,8 @@ class ServicePart(Message, frozen=True, omit_defaults=True):
     """Listed backends that do."""
     is_imported: bool = False
     is_global: bool = False
+    is_unreadable: bool = False
+    """The stored object cannot be read. For a slice, ``service`` then ends after the slash."""
 
 
 class ListServiceParts(Message, frozen=True):
@@ -37,6 +39,14 @@ class ServiceParts(Message, frozen=True):
     """Answer to ``policy.services``, by the keys of objects; empty behind the last."""
 
     parts: dict[str, ServicePart]
+
+
+def unreadable_part(key: str) -> ServicePart | None:
+    """Return what ``<kind>/<namespace>/<name>`` says of an unreadable object; None for a pool."""
+    kind, namespace, name = (*key.split("/", 2), "", "")[:3]
+    if kind == SliceSpec.kind:
+        return ServicePart(f"{namespace}/", is_slice=True, is_unreadable=True)
+    return ServicePart(f"{namespace}/{name}", is_unreadable=True) if kind == ServiceSpec.kind else None
 
 
 def read_part(value: bytes) -> ServicePart | None:

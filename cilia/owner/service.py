@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from cilia.calls import Calls, serve, serve_alone
@@ -15,6 +15,7 @@ from cilia.metrics import Metrics, measure_process
 from cilia.owner.config import OWN_SETTINGS
 from cilia.owner.leadership import publish_while_elected
 from cilia.owner.resources import Resources
+from cilia.owner.unreadable import Unreadable
 from cilia.reports import report_calls
 from cilia.settings import RunningSettings
 from cilia.table.publisher import TablePublisher
@@ -33,6 +34,7 @@ class Owner:
         calls: Calls that it answers once it is ``ready``: its cache holds the whole state.
         loops: Its own, beside those that every owner has; one of them is the informer.
         ailment: Returns what it lacks beside etcd and the bus, or an empty text.
+        unreadable: Keys in etcd whose values it cannot read.
     """
 
     resources: Resources
@@ -42,6 +44,7 @@ class Owner:
     ready: asyncio.Event
     metrics: Metrics
     ailment: Callable[[], str] = fit
+    unreadable: Unreadable = field(default_factory=Unreadable)
 
     async def run(self) -> None:
         """Run all loops until the replica is told to stop."""
@@ -88,7 +91,14 @@ class Owner:
     async def _status(self, _: Empty) -> ReplicaStatus:
         config, election = self.resources.config, self.resources.election
         members = await self.resources.etcd.members(config.etcd)
-        return ReplicaStatus(config.replica, election.leading, self._ailment(), config.expected_replicas, members)
+        return ReplicaStatus(
+            config.replica,
+            election.leading,
+            self._ailment(),
+            config.expected_replicas,
+            members,
+            self.unreadable.sample(),
+        )
 
     async def _heed_subscribers(self) -> None:
         """Have the mirror look for what subscribers know and this replica doesn't."""

@@ -5,7 +5,7 @@ named once in the log; the table goes on without it.
 import logging
 import zlib
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -13,6 +13,7 @@ from cilia.errors import Refused
 from cilia.metrics import Metrics
 
 T = TypeVar("T")
+MAX_REPORTED_KEYS: Final = 20
 
 log = logging.getLogger(__name__)
 
@@ -25,6 +26,13 @@ class Unreadable:
 
     def __len__(self) -> int:
         return len(self._keys)
+
+    def __contains__(self, key: str) -> bool:
+        return key in self._keys
+
+    def sample(self) -> tuple[str, ...]:
+        """Return the first keys in alphabetical order, for ``cilia status``."""
+        return tuple(sorted(self._keys)[:MAX_REPORTED_KEYS])
 
     def clear(self) -> None:
         """Forget them; the whole state follows."""

@@ -65,6 +65,7 @@ async def run(config: Config) -> None:
         measure_unreadable(metrics, informer.unreadable)
         owner = Owner(
             resources=resources,
+            unreadable=informer.unreadable,
             publishers=tables,
             calls=requests.calls,
             loops={"informer": informer.run, "gc": gc.run, "backfill": backfill.run, "renumbering": renumbering.run},

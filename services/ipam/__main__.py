@@ -59,6 +59,7 @@ async def run(config: Config) -> None:
         measure_unreadable(metrics, informer.unreadable)
         owner = Owner(
             resources=resources,
+            unreadable=informer.unreadable,
             publishers=tables,
             calls=requests.calls,
             loops={

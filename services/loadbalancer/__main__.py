@@ -35,6 +35,7 @@ async def run(config: Config) -> None:
         history = History(resources.etcd, keys.service_revisions)
         owner = Owner(
             resources=resources,
+            unreadable=informer.cache.unreadable,
             publishers=informer.publishers,
             calls={
                 **Requests(config, informer, store).calls,

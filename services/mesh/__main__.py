@@ -59,6 +59,7 @@ async def run(config: Config) -> None:
 
         owner = Owner(
             resources=resources,
+            unreadable=informer.unreadable,
             publishers=tables,
             calls=Connections(etcd, keys, cache, shares.cluster_ips).calls,
             loops={

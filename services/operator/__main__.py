@@ -53,6 +53,7 @@ async def run(config: Config) -> None:
         measure_unreadable(metrics, informer.unreadable)
         owner = Owner(
             resources=resources,
+            unreadable=informer.unreadable,
             publishers=(publisher,),
             calls={},
             loops={"informer": informer.run, "rounds": lambda: run_while_elected(resources.election, rounds.run)},

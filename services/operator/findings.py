@@ -12,8 +12,7 @@ from functools import lru_cache
 from cilia.consistency import check_blocks
 from cilia.contracts.ipam import PoolUsage
 from cilia.contracts.tables import Finding, Node, PolicyObject, Pool
-from cilia.policy.errors import PolicyError
-from cilia.policy.language.parse import decode_object
+from cilia.policy.stored.recovery import load_policy
 
 DAY_SECONDS = 86_400
 
@@ -55,18 +54,15 @@ def of_blocks(pools: Mapping[str, Pool], nodes: Iterable[Node]) -> Found:
 
 
 def of_policies(policies: Mapping[str, PolicyObject]) -> Found:
-    """Return the stored policies that this version can't read, and that are in force nowhere."""
+    """Return the stored policies that this version cannot read, each with the cause."""
     problems = {key: _problem(row) for key, row in policies.items()}
-    return {key: f"is not in force: {problem}" for key, problem in problems.items() if problem}
+    advice = "apply a corrected version or delete it"
+    return {key: f"is unreadable and fails closed: {problem}; {advice}" for key, problem in problems.items() if problem}
 
 
 @lru_cache(maxsize=65_536)
 def _problem(row: PolicyObject) -> str:
-    try:
-        decode_object(row)
-    except PolicyError as error:
-        return str(error)
-    return ""
+    return load_policy(row).problem
 
 
 def of_certificates(ends: Mapping[str, datetime], now: datetime, days: float) -> Found:

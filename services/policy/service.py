@@ -67,6 +67,7 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
         requests = Requests(store, parse, history, waiter, informer.explain, informer.stored.keys())
         owner = Owner(
             resources=resources,
+            unreadable=informer.unreadable,
             publishers=(informer.policies, informer.resolved),
             calls={
                 **requests.calls,

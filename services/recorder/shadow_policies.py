@@ -1,22 +1,19 @@
 """Policies in shadow, as the table of policies has them now, and etcd their services."""
 
-import logging
 from collections.abc import Sequence
 from functools import partial
 
 from cilia.contracts.flows import RecordedFlow, ShadowVerdict
-from cilia.contracts.service_parts import read_part
+from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import Changes, Reset
 from cilia.owner.unreadable import Unreadable
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.service_index import ServiceIndex
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.parse import ParsedPolicy, decode_object, enforcement_among
+from cilia.policy.language.parse import ParsedPolicy, enforcement_among
 from cilia.policy.observed.shadow import Shadows
+from cilia.policy.stored.recovery import load_policy
 from cilia.table.subscriber import TableSubscriber
-
-log = logging.getLogger(__name__)
 
 
 class ShadowPolicies:
@@ -67,7 +64,8 @@ class ShadowPolicies:
             values = {each.key: None if each.removed else each.record.value for each in step.events}
         for key, value in values.items():
             if key.startswith(prefix):
-                part = None if value is None else self._unreadable.guard(key, partial(read_part, value), None)
+                fallback = unreadable_part(key.removeprefix(prefix))
+                part = None if value is None else self._unreadable.guard(key, partial(read_part, value), fallback)
                 if self._services.concerned_by(key, part):
                     self._shadows = None
                 self._services.put(key, part)
@@ -76,13 +74,10 @@ class ShadowPolicies:
         policies = {key: each.policy for key, each in self._policies.items()}
         options = enforcement_among(self._policies.values()).unaudited(self._options)
         named = self._services.find(each for policy in policies.values() for each in policy.services)
-        services = {key: part for key, part in self._services.parts.items() if part.service in named}
+        parts = self._services.parts.items()
+        services = {key: part for key, part in parts if part.service in named or part.is_unreadable}
         return Shadows(policies, options, remember=self._remember, services=services)
 
     def _take(self, key: str, row: PolicyObject) -> None:
-        try:
-            self._policies[key] = decode_object(row)
-            self._services.refer(key, self._policies[key].policy.services)
-        except BadPolicy as error:  # another version accepted it
-            log.error("policy %s can't be judged: %s", key, error)
-            self._policies.pop(key, None)
+        self._policies[key] = load_policy(row)
+        self._services.refer(key, self._policies[key].policy.services)

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from difflib import unified_diff
 from types import MappingProxyType
 
-import msgspec
 from msgspec.structs import replace
 
 from cilia.commands.arguments import add_dry_run, add_output, add_seconds
@@ -23,6 +22,7 @@ from cilia.contracts.tables import PolicyObject, Staleness, policy_name
 from cilia.errors import Unavailable
 from cilia.metrics import percentile
 from cilia.policy.language.documents import describe_enforced_part
+from cilia.policy.stored.recovery import decode_document
 
 SHOWN_NODES = 5
 SHOWN_IDLE = 10
@@ -252,4 +252,4 @@ def diff(key: str, before: str, after: str) -> Iterator[str]:
 
 def as_yaml(document: str) -> str:
     """Return a policy's document as YAML; nothing for none."""
-    return dump_yaml(msgspec.json.decode(document)) if document else ""
+    return dump_yaml(decode_document(document)) if document else ""

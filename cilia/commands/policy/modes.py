@@ -14,7 +14,7 @@ from cilia.contracts.tables import POLICIES, PolicyObject
 from cilia.errors import BadInput
 from cilia.policy.engine.options import Mode
 from cilia.policy.language.enforcement import AUDIT, KEY, Enforcement
-from cilia.policy.language.parse import decode_object
+from cilia.policy.stored.recovery import decode_document, lenient_mapping, load_policy
 
 
 class EnforcementView(Struct, frozen=True):
@@ -79,11 +79,11 @@ async def set_audit(arguments: argparse.Namespace, session: Session) -> int:
 def enforcement_in(known: dict[str, PolicyObject]) -> Enforcement:
     """Return the enforcement that is set in the cluster; the default if nobody has set it."""
     row = known.get(KEY)
-    return (decode_object(row).enforcement if row is not None else None) or Enforcement()
+    return (load_policy(row).enforcement if row is not None else None) or Enforcement()
 
 
 def annotated(document: str, *, audit: bool) -> str:
     """Return a policy's document with its audit on or off."""
-    body = json.loads(document)
-    body["metadata"].setdefault("annotations", {})[AUDIT] = "true" if audit else "false"
-    return json.dumps(body)
+    body = lenient_mapping(decode_document(document))
+    annotations = lenient_mapping(body, "metadata", "annotations") | {AUDIT: "true" if audit else "false"}
+    return json.dumps(body | {"metadata": lenient_mapping(body, "metadata") | {"annotations": annotations}})

@@ -3,11 +3,10 @@
 import argparse
 from collections.abc import Collection, Mapping
 
-import msgspec
-
 from cilia.commands.grammar import KINDS
 from cilia.contracts.tables import PolicyObject, is_policy_called, policy_name
 from cilia.errors import BadInput, Unknown
+from cilia.policy.stored.recovery import decode_document, lenient_mapping
 
 NAME = "[kind/]namespace/name, or a name in the namespace"
 
@@ -47,5 +46,5 @@ def select_keys(arguments: argparse.Namespace, known: Mapping[str, PolicyObject]
 
 
 def _labels(row: PolicyObject) -> list[str]:
-    labels = msgspec.json.decode(row.document).get("metadata", {}).get("labels", {})
+    labels = lenient_mapping(decode_document(row.document), "metadata", "labels")
     return [f"{key}={value}" for key, value in labels.items()]

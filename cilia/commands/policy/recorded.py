@@ -8,7 +8,7 @@ from functools import cache
 
 from cilia.commands.arguments import add_since
 from cilia.commands.observe.record import add_addresses, fetch_flows
-from cilia.commands.output import count, note, note_if_slow
+from cilia.commands.output import count, note, note_if_slow, warn
 from cilia.commands.policy.files import read_file, read_manifests
 from cilia.commands.session import open_session
 from cilia.contracts.flows import ListFlows, RecordedFlow
@@ -17,10 +17,11 @@ from cilia.contracts.tables import POLICIES
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
 from cilia.policy.language.manifests import PolicyManifests
-from cilia.policy.language.parse import decode_object, enforcement_among
+from cilia.policy.language.parse import enforcement_among
 from cilia.policy.observed.flows import ObservedFlow, gather
 from cilia.policy.observed.judge import FlowJudge
 from cilia.policy.observed.record import read_flows
+from cilia.policy.stored.recovery import load_policy
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +113,10 @@ async def _from_cluster(arguments: argparse.Namespace) -> Recorded:
     async with open_session(arguments) as session:
         rows = await session.read(POLICIES)
         flows = await add_addresses(session, await fetch_flows(session, ListFlows(since_ns=arguments.since)))
-        parsed = {key: decode_object(row) for key, row in rows.items()}
+        parsed = {key: load_policy(row) for key, row in rows.items()}
+        for key, each in parsed.items():
+            if each.problem:
+                warn(f"{key} is unreadable and is evaluated as it is enforced, failing closed: {each.problem}")
         options = enforcement_among(parsed.values()).unaudited(Options(cluster=session.cluster))
         services = cache(lambda: asyncio.run(_fetch_services(arguments)))
         return Recorded(flows, {key: each.policy for key, each in parsed.items()}, options, services)

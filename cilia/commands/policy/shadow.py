@@ -24,6 +24,7 @@ from cilia.errors import BadInput
 from cilia.policy.language.parse import decode_object, put_in_shadow
 from cilia.policy.observed.comparison import FlowChange, PolicyDiff, change_policies, compare
 from cilia.policy.observed.flows import name_of
+from cilia.policy.stored.recovery import load_policy
 
 
 class ShadowView(Struct, frozen=True):
@@ -72,7 +73,7 @@ def add_verbs(verbs: Nouns) -> None:
 async def _find_in_shadow(arguments: argparse.Namespace, session: Session) -> tuple[str, PolicyObject]:
     known = await session.read(POLICIES)
     key = find_named(arguments, known, arguments.name)
-    if not decode_object(known[key]).policy.shadow:
+    if not load_policy(known[key]).policy.shadow:
         raise NotInShadow(key)
     return key, known[key]
 

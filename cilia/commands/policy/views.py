@@ -27,6 +27,7 @@ from cilia.contracts.tables import (
     policy_name,
 )
 from cilia.errors import BadInput, Refused, Unavailable
+from cilia.policy.stored.recovery import decode_document
 
 R = TypeVar("R")
 AT_ONCE = {"states": 2000, "selectors": 100}
@@ -138,7 +139,7 @@ async def show_one(arguments: argparse.Namespace, session: Session) -> None:
         known = await session.read(POLICIES)
         document = known[find_named(arguments, known, arguments.names[0])].document
         if arguments.output.is_data:
-            arguments.output.data(msgspec.json.decode(document))
+            arguments.output.data(decode_document(document))
         else:
             print(as_yaml(document), end="")
 

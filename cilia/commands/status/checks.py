@@ -32,6 +32,7 @@ def check_control_plane(survey: Survey) -> Iterator[Check]:
         yield Check(
             "hubble", Level.WARNING if ailments else Level.OK, "; ".join((*ailments, count(len(relays), "replica")))
         )
+    yield from check_stored_values(each for some in survey.replicas.values() for each in some)
     yield from check_policies(survey.policies)
     if survey.findings is None and survey.replicas["operator"]:
         yield Check("operator", Level.WARNING, "its findings are not known")
@@ -74,6 +75,12 @@ def check_service(service: str, replicas: Sequence[ReplicaStatus]) -> Check:
     state = f"{len(replicas)} of {count(expected, 'replica')}, {name_some(leaders) or 'none'} leads"
     is_well = leaders and not ailments and len(replicas) == expected
     return Check(service, Level.OK if is_well else Level.ERROR, "; ".join((*ailments, state)))
+
+
+def check_stored_values(replicas: Iterable[ReplicaStatus]) -> Iterator[Check]:
+    """Yield an error if a replica has found values in etcd that it cannot read."""
+    if keys := sorted({key for each in replicas for key in each.unreadable}):
+        yield Check("stored values", Level.ERROR, f"cannot read {name_some(keys)} in etcd; see docs/operations.md")
 
 
 def check_policies(summary: PolicySummary | None) -> Iterator[Check]:

@@ -11,8 +11,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-import msgspec
-
 from cilia.commands.local_clusters import cluster_names, state_directory
 from cilia.commands.screen.data import as_data
 from cilia.commands.session import Session
@@ -28,6 +26,7 @@ from cilia.contracts.principals import OPTIONAL, SERVICES
 from cilia.contracts.reports import Report
 from cilia.contracts.tables import ENDPOINTS, FINDINGS, IDENTITIES, NODES, POLICIES, POOLS, PREFIXES, STALE_NODES, Table
 from cilia.errors import Refused, Unavailable
+from cilia.policy.stored.recovery import decode_document, lenient_mapping
 
 R = TypeVar("R")
 SHOWN: Final = (NODES, STALE_NODES, FINDINGS, POOLS, IDENTITIES, PREFIXES, ENDPOINTS)
@@ -64,7 +63,7 @@ async def _policies(session: Session) -> list[dict[str, Any]]:
     """Return policies as Cilia reads them: annotations hold copies of anything."""
     found = []
     for key, policy in (await session.read(POLICIES)).items():
-        document = msgspec.json.decode(policy.document)
+        document = lenient_mapping(decode_document(policy.document))
         rules = {name: document[name] for name in ("spec", "specs") if name in document}
         found.append({"key": key, "author": policy.author, "applied_ns": policy.applied_ns, **rules})
     return found

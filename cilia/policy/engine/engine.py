@@ -37,6 +37,7 @@ from cilia.policy.engine.rules import CIDR, CIDR_GROUP, RESERVED, LabelView, Pol
 from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Peer, Seen, Selection, SelectorIndex, view_peer
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import with_peers
+from cilia.policy.engine.unreadable_groups import with_fallbacks
 
 INIT: Final = Identity(Reserved.INIT)
 NO_PORTS: Final = frozenset[ContainerPort]()
@@ -63,6 +64,7 @@ class Engine:
         self._using: defaultdict[Selection, set[PeerClasses]] = defaultdict(set)
         self._group_of: dict[Identity, Group] = {}
         self._prefix_groups: dict[str, PrefixGroup] = {}
+        self._unreadable_groups: list[PrefixGroup] = []
         self._named: dict[Prefix, LabelView] = {}
         self._prefixes: set[Prefix] | None = None
         self.services = ServiceIndex()
@@ -244,9 +246,13 @@ class Engine:
             del self._prefix_groups[key]
         else:
             self._prefix_groups[key] = group
+        unreadable = [each for _, each in sorted(self._prefix_groups.items()) if each.is_unreadable]
+        if unreadable != self._unreadable_groups:
+            self._unreadable_groups = unreadable
+            self._stale_policies.update(self._specs)
         self._named = {}
         for each in self._prefix_groups.values():
-            for prefix in each.prefixes:
+            for prefix in () if each.is_unreadable else each.prefixes:
                 view = self._named.setdefault(prefix, {})
                 view.update({(CIDR_GROUP, name): value for name, value in each.labels})
         for identity, labels in self._labels.items():
@@ -257,7 +263,8 @@ class Engine:
         self._prefixes = None
         self._put_group(policy.key, policy.group)
         self.services.refer(policy.key, frozenset() if policy.shadow else policy.services)
-        self._stale_subjects |= self._specs.put(with_peers(policy, self.services))
+        policy = with_fallbacks(with_peers(policy, self.services), self._unreadable_groups)
+        self._stale_subjects |= self._specs.put(policy)
 
     def _put_identity(self, identity: Identity, labels: Labels) -> None:
         self._labels[identity] = labels

@@ -155,6 +155,7 @@ class Rule:
         ports: Any of these; None is every protocol and port.
         path: Field of the policy that it comes from, such as ``spec.ingress[0]``.
         services: Services whose backends are its peers; the engine fills those in.
+        is_fallback: The engine added the rule for an unreadable CIDR group.
     """
 
     egress: bool
@@ -163,6 +164,7 @@ class Rule:
     ports: Ports | None
     path: str = ""
     services: tuple[ServiceReference, ...] = ()
+    is_fallback: bool = False
 
     @property
     def prefixes(self) -> frozenset[Prefix]:
@@ -219,6 +221,8 @@ class PrefixGroup:
     prefixes: frozenset[Prefix]
     labels: tuple[tuple[str, str], ...]
     """Labels that its prefixes bear under the source :data:`CIDR_GROUP`."""
+    is_unreadable: bool = False
+    """Its stored object cannot be read. Only deny rules select its prefixes."""
 
 
 GROUP_NAME: Final = "io.cilium.policy.cidrgroupname/"

@@ -25,6 +25,7 @@ class ServiceIndex:
         self._parts: dict[str, ServicePart] = {}
         self._services: dict[str, ServicePart] = {}
         self._slices: dict[str, dict[str, ServicePart]] = {}
+        self._unreadable: dict[str, ServicePart] = {}
         self._references: dict[str, Set[ServiceReference]] = {}
         self._uses: dict[tuple[str, str], dict[ServiceReference, _Use]] = {}
 
@@ -46,10 +47,20 @@ class ServiceIndex:
         """Tell whether a service is there, and some policy names it."""
         return any(self._uses_of(self._services.get(service)))
 
+    def may_be_unreadable(self, reference: ServiceReference) -> bool:
+        """Return True if a reference may mean a service whose object or slice cannot be read."""
+        places = (each.service.partition("/") for each in self._unreadable.values())
+        return any(
+            reference.namespace in ("", namespace) and (not name or reference.name in ("", name))
+            for namespace, _, name in places
+        )
+
     def concerned_by(self, key: str, part: ServicePart | None) -> set[str]:
         """Return the policies whose peers may be others after :meth:`put`."""
         before = self._parts.get(key)
-        changed = () if before == part else filter(None, (before, part))
+        changed = () if before == part else tuple(filter(None, (before, part)))
+        if any(each.is_unreadable for each in changed):
+            return set(self._references)
         services = (self._services.get(each.service) if each.is_slice else each for each in changed)
         return {policy for each in services for use in self._uses_of(each) for policy in use.policies}
 
@@ -80,6 +91,9 @@ class ServiceIndex:
 
     def _add(self, key: str, part: ServicePart) -> None:
         self._parts[key] = part
+        if part.is_unreadable:
+            self._unreadable[key] = part
+            return
         if part.is_slice:
             self._slices.setdefault(part.service, {})[key] = part
             return
@@ -88,6 +102,8 @@ class ServiceIndex:
             use.services.add(part.service)
 
     def _remove(self, key: str, part: ServicePart) -> None:
+        if self._unreadable.pop(key, None) is not None:
+            return
         if part.is_slice:
             del self._slices[part.service][key]
             if not self._slices[part.service]:

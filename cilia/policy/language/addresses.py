@@ -90,7 +90,7 @@ def _group_key(_: Field, key: str) -> tuple[str, str]:
 def read_prefix_group(spec: Field, name: str, labels: Field | None) -> PrefixGroup:
     """Read the prefixes of a CiliumCIDRGroup."""
     items = spec.mapping().only("externalCIDRs").require("externalCIDRs").items()
-    own = tuple((key, item.text()) for key, item in labels.mapping()) if labels is not None else ()
+    own = tuple((key, item.text()) for key, item in labels.mapping().labels()) if labels is not None else ()
     return PrefixGroup(frozenset(map(read_prefix, items)), ((GROUP, ""), (GROUP_NAME + name, ""), *own))
 
 

@@ -28,10 +28,11 @@ def read_specs(body: Mapping, namespace: str) -> tuple[Spec, ...]:
     found += specs.items() if specs is not None else []
     if not found:
         body.at.refuse("the object has neither spec nor specs")
-    return tuple(spec for some in read_each(found, lambda at: _spec(at, namespace)) for spec in some)
+    return tuple(spec for some in read_each(found, lambda at: read_spec(at, namespace)) for spec in some)
 
 
-def _spec(at: Field, namespace: str) -> tuple[Spec, ...]:
+def read_spec(at: Field, namespace: str) -> tuple[Spec, ...]:
+    """Read one spec. The result is empty for a spec that selects nodes."""
     body = at.mapping().only(
         "endpointSelector", "nodeSelector", *SECTIONS, "enableDefaultDeny", "labels", "description", "log"
     )
@@ -55,7 +56,9 @@ def _spec(at: Field, namespace: str) -> tuple[Spec, ...]:
 
 def _rules(sections: dict[str, list[Field]], namespace: str) -> tuple[Rule, ...]:
     listed = ((item, name) for name, items in sections.items() for item in items)
-    return tuple(part for rule in read_each(listed, lambda each: _rule(*each, namespace)) for part in split_names(rule))
+    return tuple(
+        part for rule in read_each(listed, lambda each: read_rule(*each, namespace)) for part in split_names(rule)
+    )
 
 
 def _section(body: Mapping, name: str) -> list[Field]:
@@ -97,7 +100,8 @@ def _isolation(body: Mapping) -> tuple[bool, bool]:
     return ingress is None or ingress.boolean(), egress is None or egress.boolean()
 
 
-def _rule(at: Field, section: str, namespace: str) -> Rule:
+def read_rule(at: Field, section: str, namespace: str) -> Rule:
+    """Read one rule of a section, such as ``ingressDeny``."""
     egress, deny = section.startswith("egress"), section.endswith("Deny")
     prefix = "to" if egress else "from"
     kinds = [kind for kind in _PEER_KINDS if egress or kind not in _EGRESS_ONLY]

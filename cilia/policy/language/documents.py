@@ -36,6 +36,8 @@ class Document:
     allow_unenforced: bool = False
     is_imported: bool = False
     """An API server of Kubernetes has accepted it."""
+    is_stored: bool = False
+    """Some version has accepted it already, so admission limits do not apply."""
     unenforced: list[str] = field(default_factory=list)
     """Paths of accepted fields that have no effect yet."""
 
@@ -179,6 +181,17 @@ class Mapping:
         if unknown := [key for key, item in self._values.items() if key not in known and item is not None]:
             read_each(unknown, lambda key: self.require(key).refuse(f"unknown field{suggest(key, known)}"))
         return self
+
+    def labels(self) -> Iterator[tuple[str, Field]]:
+        """Yield the fields of a mapping of labels, and refuse a label whose value is null.
+
+        An unset template variable leaves such a label. Skipping it would widen a selector.
+        """
+        for key, item in self._values.items():
+            found = self._field(key, item)
+            if item is None:
+                found.refuse('the label has no value (null); give it one, or write "" for an empty value')
+            yield key, found
 
     def get(self, key: str) -> Field | None:
         """Return a field that may be absent."""

@@ -22,9 +22,9 @@ def read_spec(at: Field, namespace: str) -> Spec:
     listed = ((item, name == "egress") for name in ("ingress", "egress") for item in _items(body, name))
     subject, rules = read_both(
         lambda: _subject(body, namespace),
-        lambda: read_each(listed, lambda each: _rule(each[0], namespace, egress=each[1])),
+        lambda: read_each(listed, lambda each: read_rule(each[0], namespace, egress=each[1])),
     )
-    ingress, egress = _types(body)
+    ingress, egress = read_types(body)
     return Spec(
         subject,
         tuple(part for rule in rules if (egress if rule.egress else ingress) for part in split_names(rule)),
@@ -43,7 +43,7 @@ def _items(body: Mapping, name: str) -> list[Field]:
     return at.items() if at is not None else []
 
 
-def _types(body: Mapping) -> tuple[bool, bool]:
+def read_types(body: Mapping) -> tuple[bool, bool]:
     """Return whether the policy is for ingress and for egress; without ``policyTypes`` always for
     ingress.
     """
@@ -53,7 +53,8 @@ def _types(body: Mapping) -> tuple[bool, bool]:
     return "Ingress" in names, "Egress" in names
 
 
-def _rule(at: Field, namespace: str, *, egress: bool) -> Rule:
+def read_rule(at: Field, namespace: str, *, egress: bool) -> Rule:
+    """Read one element of ``ingress`` or ``egress``."""
     peers_name = "to" if egress else "from"
     body = at.mapping().only(peers_name, "ports")
     listed, peers = read_both(

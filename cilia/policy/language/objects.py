@@ -66,7 +66,7 @@ def read_name(body: Mapping, default_namespace: str) -> tuple[str, str]:
     """
     fields = body.require("metadata").mapping().only(*_METADATA)
     name, namespace = fields.require("name"), default_namespace
-    if not is_subdomain(name.text()):
+    if not is_subdomain(name.text()) and not name.document.is_stored:
         name.refuse(f"is no name: {SUBDOMAIN_IN_WORDS}")
     for texts in (fields.get("labels"), fields.get("annotations")):
         for _, item in texts.mapping() if texts is not None else ():
@@ -75,7 +75,7 @@ def read_name(body: Mapping, default_namespace: str) -> tuple[str, str]:
         namespace = given.text()
         if not default_namespace:
             given.refuse(f"a {body.require('kind').text()} has no namespace")
-        if not is_label(namespace):
+        if not is_label(namespace) and not given.document.is_stored:
             given.refuse(f"is no namespace: {LABEL_IN_WORDS}")
     body.at.document.name = f"{namespace}/{name.text()}" if namespace else name.text()
     return name.text(), namespace
@@ -97,6 +97,8 @@ def write_object(at: Field, namespace: str, *, keeps_status: bool = False) -> st
     if namespace:
         kept["namespace"] = namespace
     text = write_json(body | {"metadata": kept})
+    if at.document.is_stored:
+        return text
     if len(text) > MOST_CHARACTERS:
         name_field(at).refuse(f"the object has {len(text):,} characters; at most {MOST_CHARACTERS:,} are stored")
     if not text.isascii() and _SURROGATE.search(text):

@@ -7,6 +7,7 @@ from typing import Final
 
 from cilia.contracts.tables import PolicyObject, policy_object_key
 from cilia.policy.engine.rules import Policy, PrefixGroup, Spec
+from cilia.policy.errors import BadPolicy
 from cilia.policy.language import cilium, kubernetes
 from cilia.policy.language.addresses import read_prefix_group
 from cilia.policy.language.documents import Field, Mapping
@@ -40,6 +41,7 @@ class ParsedPolicy:
         document: The object as canonical JSON: the same object gives the same text.
         unenforced: Paths of its fields that have no effect yet; empty unless that was allowed.
         enforcement: What the object of the enforcement mode says; its policy is empty.
+        problem: Why a stored object is unreadable; its policy then fails closed. Empty otherwise.
     """
 
     kind: str
@@ -49,6 +51,7 @@ class ParsedPolicy:
     policy: Policy
     unenforced: tuple[str, ...] = ()
     enforcement: Enforcement | None = None
+    problem: str = ""
 
     @property
     def key(self) -> str:
@@ -87,14 +90,23 @@ def parse_policies(
 
 
 def decode_object(row: PolicyObject) -> ParsedPolicy:
-    """Read a stored object, which was accepted before.
+    """Read a stored object. It was accepted before, so admission limits do not apply.
+
+    Code that must also handle unreadable objects calls
+    :func:`cilia.policy.stored.recovery.load_policy`.
 
     Raises:
-        BadPolicy: The stored text is not what this version accepts.
+        BadPolicy: This version cannot read the stored text.
     """
     key = policy_object_key(row.kind, row.namespace, row.name)
-    namespace = row.namespace or "default"
-    (parsed,) = parse_policies(row.document, source=key, namespace=namespace, allow_unenforced=True)
+    documents = read_documents(row.document, key, is_stored=True)
+    if len(documents) != 1:
+        raise BadPolicy(source=key, path="", value=None, reason="the stored value is damaged: it has no document")
+    (at,) = documents
+    at.document.allow_unenforced = at.document.is_stored = True
+    parsed = parse_object(at, row.namespace or "default")
+    if parsed.key != key:
+        name_field(at).refuse(f"the document is {parsed.key}, but it is stored as {key}")
     return parsed
 
 
@@ -123,18 +135,15 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
     """
     at.document.name = ""
     body = at.mapping()
-    kind = body.require("kind").one_of(tuple(KINDS))
-    body.require("apiVersion").one_of(KINDS[kind])
-    body.only("apiVersion", "kind", "metadata", "spec", "status", *(("specs",) if kind in (CNP, CCNP) else ()))
-    name, namespace = read_name(body, "" if kind in CLUSTERWIDE else default_namespace)
-    shadow = _is_shadow(body.require("metadata").mapping().get("annotations"))
+    kind, namespace, name = read_header(body, default_namespace)
+    shadow = is_shadow(body)
     marked = len(at.document.unenforced)
     specs = _specs(body, kind, namespace)
     if is_audited(body):
         specs = tuple(replace(spec, audit=True) for spec in specs)
     key = policy_object_key(kind, namespace, name)
     text, rules = write_object(at, namespace), sum(len(spec.rules) for spec in specs)
-    if rules > MOST_RULES:
+    if rules > MOST_RULES and not at.document.is_stored:
         name_field(at).refuse(f"the object has {rules:,} rules; at most {MOST_RULES:,} are stored")
     return ParsedPolicy(
         kind,
@@ -147,7 +156,23 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
     )
 
 
-def _is_shadow(annotations: Field | None) -> bool:
+def read_header(body: Mapping, default_namespace: str) -> tuple[str, str, str]:
+    """Check all fields of an object outside of its specs. Return its kind, namespace and name."""
+    kind = body.require("kind").one_of(tuple(KINDS))
+    body.require("apiVersion").one_of(KINDS[kind])
+    body.only("apiVersion", "kind", "metadata", "spec", "status", *(("specs",) if kind in (CNP, CCNP) else ()))
+    name, namespace = read_name(body, "" if kind in CLUSTERWIDE else default_namespace)
+    is_shadow(body)
+    return kind, namespace, name
+
+
+def is_shadow(body: Mapping) -> bool:
+    """Return True if an object's annotation puts it in shadow.
+
+    Raises:
+        BadPolicy: The annotation is neither "true" nor "false".
+    """
+    annotations = body.require("metadata").mapping().get("annotations")
     value = annotations.mapping().get(SHADOW) if annotations is not None else None
     return value is not None and value.one_of(("true", "false")) == "true"
 

@@ -67,7 +67,7 @@ ICMPV6_TYPES: Final = {
 def cilium_ports(at: Field) -> Ports:
     """Read ``toPorts[].ports``."""
     items = at.items()
-    if len(items) > MAX_PORTS:
+    if len(items) > MAX_PORTS and not at.document.is_stored:
         at.refuse(f"has {len(items)} ports; at most {MAX_PORTS} are allowed")
     return tuple(port for some in read_each(items, _cilium_port) for port in some)
 
@@ -157,7 +157,7 @@ def _kubernetes_name(port: Field, end: Field | None, protocol: int) -> Ports:
 def icmp_types(at: Field) -> Ports:
     """Read ``icmps[].fields``; a type takes the place of the port."""
     items = at.items()
-    if len(items) > MAX_PORTS:
+    if len(items) > MAX_PORTS and not at.document.is_stored:
         at.refuse(f"has {len(items)} types; at most {MAX_PORTS} are allowed")
     return tuple(_icmp_type(item) for item in items)
 

@@ -50,7 +50,7 @@ def read_selector(at: Field, read_key: KeyReader, *, without: tuple[str, str] | 
     body = at.mapping().only("matchLabels", "matchExpressions")
     found: list[Requirement] = []
     if (labels := body.get("matchLabels")) is not None:
-        for text, item in labels.mapping():
+        for text, item in labels.mapping().labels():
             source, key = read_key(item, text)
             value = read_label_value(item)
             if (source, key) != without:

@@ -28,15 +28,18 @@ _NESTING: Final = (dict, list)
 _TRUE: Final = frozenset({"true", "yes", "on"})
 
 
-def read_documents(text: str, source: str) -> list[Field]:
+def read_documents(text: str, source: str, *, is_stored: bool = False) -> list[Field]:
     """Return the documents of a YAML or JSON text; empty ones are left out.
+
+    Args:
+        is_stored: The text was accepted before, so the depth of JSON is not limited.
 
     Raises:
         BadPolicy: The text is neither, a key is given twice, or a limit is exceeded.
     """
     if text.lstrip()[:1] in ("{", "["):
         try:
-            return [_read_json(text, source)]
+            return [_read_json(text, source, is_stored=is_stored)]
         except json.JSONDecodeError:
             pass  # flow style of YAML begins in the same way
     return list(_read_yaml(text, source))
@@ -54,7 +57,7 @@ def _place(mark: Any) -> tuple[int, int]:
     return (mark.line + 1, mark.column + 1) if mark else (0, 0)
 
 
-def _read_json(text: str, source: str) -> Field:
+def _read_json(text: str, source: str, *, is_stored: bool) -> Field:
     document = Document(source, find_places=lambda: _places_in_json(text))
 
     def pairs(items: list[tuple[str, Value]]) -> dict[str, Value]:
@@ -72,7 +75,7 @@ def _read_json(text: str, source: str) -> Field:
     except RecursionError:
         _refuse_depth(document, "")
     level, depth = [value], 0
-    while level:
+    while level and not is_stored:
         depth += 1
         if depth > MOST_DEPTH + 1:
             _refuse_depth(document, "")

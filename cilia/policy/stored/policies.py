@@ -5,23 +5,27 @@ from collections.abc import Callable
 
 from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.events import ModeSet, PolicyPut
-from cilia.policy.engine.rules import Policy, ServiceReference
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.parse import ParsedPolicy, decode_object
+from cilia.policy.engine.rules import ServiceReference
+from cilia.policy.language.parse import ParsedPolicy
+from cilia.policy.stored.recovery import load_policy
 
 log = logging.getLogger(__name__)
 
 
 def put_policy(key: str, row: PolicyObject, read: Callable[[PolicyObject], ParsedPolicy]) -> PolicyPut | ModeSet:
     """Return the event that puts a row in force."""
-    try:
-        parsed = read(row)
-    except BadPolicy as error:  # another version accepted it: no rule of ours, so nothing opens
-        log.error("policy %s can't be enforced: %s", key, error)
-        return PolicyPut(Policy(key, ()))
+    parsed = load_policy(row, read)
+    if parsed.problem:
+        log.error("failed to read stored policy %s, so it fails closed: %s", key, parsed.problem)
     if parsed.enforcement is not None:
         return parsed.enforcement.event
     return PolicyPut(parsed.policy)
+
+
+def unreadable_row(key: str) -> PolicyObject:
+    """Return the row for a value that cannot be decoded: it has a key, but no document."""
+    kind, namespace, name = (*key.split("/", 2), "", "")[:3]
+    return PolicyObject(kind, namespace, name, "")
 
 
 def may_name_services(row: PolicyObject | None) -> bool:
@@ -33,7 +37,4 @@ def services_of(row: PolicyObject | None) -> frozenset[ServiceReference]:
     """Return the references to services of a row; only one that may have some is parsed."""
     if row is None or not may_name_services(row):
         return frozenset()
-    try:
-        return decode_object(row).policy.services
-    except BadPolicy:  # it is not in force
-        return frozenset()
+    return load_policy(row).policy.services

@@ -4,8 +4,6 @@ import time
 from collections.abc import Collection
 from typing import Final
 
-import msgspec
-
 from cilia.commands.policy.explain import describe_mismatch, describe_reason
 from cilia.commands.screen.data import dump_yaml
 from cilia.commands.session import Session
@@ -16,6 +14,7 @@ from cilia.contracts.messages import Empty
 from cilia.contracts.tables import POLICIES, policy_name, policy_object_key
 from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastPolicy
 from cilia.errors import Refused, Unavailable
+from cilia.policy.stored.recovery import decode_document
 from services.hubble.web.messages import Change, Citation, Explanation, Question, Ruling, Timeline
 
 MOST_DOCUMENTS: Final = 16
@@ -38,9 +37,7 @@ async def explain(session: Session, question: Question, time_ns: int) -> Explana
     sides = [ruling_of(explained.egress), ruling_of(explained.ingress)]
     cited = [*dict.fromkeys(each.policy for side in sides for each in (*side.deciding, *side.nearest))]
     documents = await _read_documents(session, cited[:MOST_DOCUMENTS], time_ns) if cited else {}
-    texts = {
-        key: dump_yaml(msgspec.json.decode(each)) for key, each in documents.items() if len(each) <= LONGEST_DOCUMENT
-    }
+    texts = {key: dump_yaml(decode_document(each)) for key, each in documents.items() if len(each) <= LONGEST_DOCUMENT}
     return Explanation(explained.allowed, sides, texts)
 
 

@@ -24,7 +24,7 @@ Wanted = Mapping[str, Condition | None]
 
 _REASONS: Final = {ProblemCode.CONFLICT: "Conflict", ProblemCode.EXHAUSTED: "NoRoom"}
 _WITHOUT_EFFECT: Final = {
-    inspection.Condition.UNREADABLE: ("Unreadable", "this version of the policy service can't read it"),
+    inspection.Condition.UNREADABLE: ("Unreadable", "this version cannot read it, so it fails closed"),
     inspection.Condition.SHADOW: ("Shadow", "it is in shadow, and only tells what it would do"),
     inspection.Condition.OFF: ("EnforcementOff", "the enforcement mode is never"),
     inspection.Condition.AUDITED: ("Audited", "it is audited: what it would deny is reported, and let through"),

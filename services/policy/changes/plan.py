@@ -12,8 +12,7 @@ from cilia.contracts.policies import ChangeAction, PolicyChange, SyncPolicies
 from cilia.contracts.tables import PolicyObject, policy_object_key
 from cilia.owner.origins import OtherOrigin
 from cilia.policy.engine.rules import Policy
-from cilia.policy.errors import BadPolicy
-from cilia.policy.language.parse import decode_object
+from cilia.policy.stored.recovery import load_policy
 from cilia.telemetry import traceparent
 from services.policy.changes.errors import ChangedMeanwhile, NoSuchPolicies, OwnedByOthers
 from services.policy.resolution.stored import StoredPolicy
@@ -197,11 +196,7 @@ def restore(documents: Mapping[str, str], cause: ChangeCause) -> DesiredPolicies
 def _restore(key: str, document: str, cause: ChangeCause) -> PolicyObject:
     kind, namespace, name = key.split("/")
     row = PolicyObject(kind, namespace, name, document, cause.author, cause.time_ns, traceparent())
-    try:
-        policy = decode_object(row).policy
-    except BadPolicy:  # another version accepted it: it has no rule of ours, and so no peer
-        return row
-    return replace(row, prefixes=prefixes_of(policy))
+    return replace(row, prefixes=prefixes_of(load_policy(row).policy))
 
 
 def prefixes_of(policy: Policy) -> tuple[str, ...]:

@@ -13,6 +13,7 @@ from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import Compare, Op, Record, Txn, absent, delete, put, unchanged
 from cilia.owner.history import record_change
 from cilia.owner.origins import fence_conditions
+from cilia.policy.stored.policies import unreadable_row
 from cilia.telemetry import traceparent
 from services.policy.changes.plan import ChangeCause, ChangePlan
 from services.policy.resolution.stored import StoredPolicy
@@ -67,6 +68,5 @@ def _read(key: str, value: bytes) -> PolicyObject:
     """Return a policy; one that can't be read has no document, and can be replaced and deleted."""
     try:
         return _OBJECT.decode(value)
-    except msgspec.DecodeError:
-        kind, namespace, name = (*key.split("/", 2), "", "")[:3]
-        return PolicyObject(kind, namespace, name, "")
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return unreadable_row(key)

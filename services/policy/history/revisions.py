@@ -1,12 +1,12 @@
 """Revisions of policies: the state at one of them, and the one that a rule comes from. Pure."""
 
-import json
 import re
 from collections.abc import Sequence
 from typing import Any, Final
 
 from cilia.contracts.history import HistoryRow
 from cilia.contracts.ids import Revision
+from cilia.policy.stored.recovery import decode_document
 
 _STEP: Final = re.compile(r"([^.\[\]]+)|\[([^\]]*)\]")
 
@@ -41,7 +41,7 @@ def find_origin(rows: Sequence[HistoryRow], key: str, path: str) -> HistoryRow |
 
 def _look_up(document: str, path: str) -> Any:
     """Return what stands at a path of a JSON document; None where nothing does."""
-    value = json.loads(document) if document else None
+    value = decode_document(document) if document else None
     for name, index in _STEP.findall(path):
         if isinstance(value, dict):
             value = value.get(name or index)

@@ -39,7 +39,7 @@ from cilia.policy.explain.mismatch import describe_selector, describe_service
 from cilia.policy.explain.subjects import find_isolation, guess_label
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.language.enforcement import Enforcement
-from cilia.policy.language.parse import decode_object
+from cilia.policy.stored.recovery import load_policy
 from services.policy.changes.plan import object_key
 from services.policy.inspection.traits import Traits, find_conditions, read_traits
 from services.policy.realisation.waiter import RevisionWaiter
@@ -83,7 +83,9 @@ class Inspector:
 
     async def summary(self, _: Empty) -> PolicySummary:
         """Tell the state of all policies together."""
-        policies = await self._read(InspectPolicies(tuple(self._informer.stored.keys() - {ENFORCEMENT_KEY})))
+        policies = await self._read(InspectPolicies(tuple(self._informer.stored)))
+        if ENFORCEMENT_KEY in policies and Condition.UNREADABLE not in policies[ENFORCEMENT_KEY].conditions:
+            del policies[ENFORCEMENT_KEY]
         late, cluster = await self._stragglers(), self._enforcement()
         states = await self._states(policies, late=())
         return PolicySummary(
@@ -217,7 +219,7 @@ def _describe(named: Selector | ServiceReference) -> str:
 def _selectors_of(row: PolicyObject) -> Iterable[tuple[str, str, Selector | ServiceReference]]:
     """Return key, field and selector of each selector of a policy, once."""
     key, found = object_key(row), list[tuple[str, str, Selector | ServiceReference]]()
-    for spec in decode_object(row).policy.specs:
+    for spec in load_policy(row).policy.specs:
         found.append((key, "subject", replace(spec.subject, clusters=Clusters.LOCAL)))
         found += [(key, rule.path, peer) for rule in spec.rules for peer in rule.peers or ()]
         found += [(key, rule.path, service) for rule in spec.rules for service in rule.services]

@@ -6,9 +6,8 @@ from cilia.contracts.inspection import Condition
 from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.rules import Selector
-from cilia.policy.errors import BadPolicy
 from cilia.policy.language.enforcement import Enforcement
-from cilia.policy.language.parse import decode_object
+from cilia.policy.stored.recovery import load_policy
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,12 +25,10 @@ class Traits:
 
 def read_traits(row: PolicyObject) -> Traits:
     """Read a stored policy."""
-    try:
-        parsed = decode_object(row)
-    except BadPolicy:
-        return Traits(row, frozenset({Condition.UNREADABLE}))
+    parsed = load_policy(row)
     policy = parsed.policy
     holding = {
+        Condition.UNREADABLE: bool(parsed.problem),
         Condition.SHADOW: policy.shadow and parsed.enforcement is None,
         Condition.AUDITED: any(spec.audit for spec in policy.specs),
         Condition.PARTIAL: bool(parsed.unenforced),

@@ -10,11 +10,12 @@ from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.keys import Cause, Keys
 from cilia.contracts.labels import Labels, from_canonical
-from cilia.contracts.service_parts import read_part
+from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
 from cilia.policy.engine.clusters import of_cluster
 from cilia.policy.engine.events import ServiceChanged
 from cilia.policy.stored.identity_endpoints import EndpointEvent
+from cilia.policy.stored.policies import unreadable_row
 
 _ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
 _POLICY: Final = msgspec.json.Decoder(PolicyObject)
@@ -64,6 +65,17 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
         node, _, number = key.removeprefix(keys.endpoints).rpartition("/")
         endpoint = EndpointKey(NodeName(node), EndpointId(int(number)))
         return EndpointEvent(endpoint, None if value is None else _ENDPOINT.decode(value))
+    return None
+
+
+def unreadable_event(keys: Keys, key: str) -> Event | None:
+    """Return the event for a value that cannot be decoded, if skipping it would open traffic."""
+    if key.startswith(keys.policies):
+        name = key.removeprefix(keys.policies)
+        return PolicyEvent(name, unreadable_row(name))
+    if key.startswith(keys.services):
+        name = key.removeprefix(keys.services)
+        return ServiceChanged(name, unreadable_part(name))
     return None
 
 

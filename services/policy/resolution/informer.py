@@ -36,7 +36,15 @@ from cilia.policy.stored.directory import RemoteRows
 from cilia.policy.stored.identity_endpoints import EndpointEvent
 from cilia.table.publisher import TablePublisher
 from services.policy.realisation.ledger import RealisationLedger
-from services.policy.resolution.events import CauseEvent, Event, IdentityEvent, PolicyEvent, identities_of, read_event
+from services.policy.resolution.events import (
+    CauseEvent,
+    Event,
+    IdentityEvent,
+    PolicyEvent,
+    identities_of,
+    read_event,
+    unreadable_event,
+)
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.remotes import RemoteReader
 from services.policy.resolution.stored import StoredPolicy
@@ -226,7 +234,8 @@ class PolicyInformer:
         self.progressed.notify()
 
     def _read(self, key: str, value: bytes | None) -> Event | None:
-        return self.unreadable.guard(key, partial(read_event, self.keys, key, value), None)
+        event = self.unreadable.guard(key, partial(read_event, self.keys, key, value), None)
+        return unreadable_event(self.keys, key) if event is None and key in self.unreadable else event
 
     def _resolve(self, batch: Sequence[Sequence[Event]]) -> list[ResolvedChanges]:
         return [self.resolver.take(events) for events in batch]
