@@ -7,6 +7,7 @@ restart is the normal path, and state returns from etcd, the bus, pinned maps an
 import asyncio
 import gc
 import logging
+import os
 import signal
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
@@ -16,9 +17,10 @@ from typing import NoReturn, Protocol, TypeVar
 import uvloop
 
 from cilia.cancellation import CLEANUP_SECONDS, end
-from cilia.config import load
+from cilia.config import load, settings_of
 from cilia.errors import Failure
 from cilia.logs import LogConfig, open_logs
+from cilia.variables import SETTINGS, describe_unknown_variables
 
 log = logging.getLogger(__name__)
 
@@ -130,6 +132,9 @@ def run_service(
     try:
         config = load(config_type, sys.argv[1:] if argv is None else argv, program=f"cilia-{service}")
         open_logs(config.log, service)
+        for text in describe_unknown_variables(os.environ):
+            log.warning("%s", text)
+        _log_foreign_variables(service, config_type)
         gc.freeze()  # modules stay: to look through them holds the loop for tens of milliseconds
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(_await(run(config)))
@@ -139,6 +144,15 @@ def run_service(
         print(f"cilia-{service}: {failure}", file=sys.stderr, flush=True)
         sys.exit(failure.exit_code)
     sys.exit(0)
+
+
+def _log_foreign_variables(service: str, config_type: object) -> None:
+    """Log the variables of other services. They are no mistake in a shared environment."""
+    own = {setting.variable for setting in settings_of(config_type)}
+    if foreign := sorted(SETTINGS.intersection(os.environ) - own):
+        log.info(
+            "these variables are settings of other services, and cilia-%s ignores them: %s", service, ", ".join(foreign)
+        )
 
 
 async def _await(awaitable: Awaitable[None]) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from cilia.contracts.messages import OwnCertificate
-from cilia.errors import Unavailable
+from cilia.errors import BadConfig, Unavailable
 
 log = logging.getLogger(__name__)
 
@@ -23,6 +23,48 @@ AUTHORITIES: Final = "ca.crt"
 """PEM of all authorities that are trusted."""
 CERTIFICATE: Final = "tls.crt"
 KEY: Final = "tls.key"
+
+
+class TlsFiles(NamedTuple):
+    """Paths of PEM files. A client without certificate and key only verifies the server."""
+
+    authorities: Path
+    certificate: Path | None = None
+    key: Path | None = None
+
+    @classmethod
+    def of(cls, source: "Path | TlsFiles") -> "TlsFiles":
+        """Return the files of a directory of credentials; single files are returned unchanged."""
+        return cls(source / AUTHORITIES, source / CERTIFICATE, source / KEY) if isinstance(source, Path) else source
+
+    def __str__(self) -> str:
+        return ", ".join(str(path) for path in self if path)
+
+
+def choose_credentials(
+    group: str, directory: Path | None, files: Mapping[str, Path | str | None]
+) -> Path | TlsFiles | None:
+    """Return the credentials that a group of settings names; None if it turns TLS off.
+
+    Args:
+        group: ``nats`` or ``etcd``.
+        directory: Value of the group's setting ``tls``.
+        files: Names and values of the settings for authority, certificate and key, in this order.
+
+    Raises:
+        BadConfig: The files are incomplete, or are given together with a directory.
+    """
+    given = {name: Path(path) for name, path in files.items() if path}
+    if not given:
+        return directory
+    authority, *_ = files
+    missing = [name for name in files if name not in given]
+    if directory is None and (not missing or [*given] == [authority]):
+        return TlsFiles(*given.values())
+    name, path = next(iter(given.items()))
+    needed = " and ".join(f"{group}.{each}" for each in missing)
+    reason = f"cannot be combined with {group}.tls; set only one of them" if directory else f"also needs {needed}"
+    raise BadConfig(f"{group}.{name}", str(path), source="configuration", reason=reason)
 
 
 class Pair(NamedTuple):
@@ -42,15 +84,16 @@ class Pair(NamedTuple):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if serves else ssl.PROTOCOL_TLS_CLIENT)
         context.verify_mode = ssl.CERT_OPTIONAL if serves else ssl.CERT_REQUIRED
         context.load_verify_locations(cadata=self.authorities.decode())
-        with _in_memory(self.certificate + b"\n" + self.key) as path:
-            context.load_cert_chain(path, password=_refuse_password)
+        if self.certificate or self.key or serves:
+            with _in_memory(self.certificate + b"\n" + self.key) as path:
+                context.load_cert_chain(path, password=_refuse_password)
         return context
 
 
 class Credentials:
     """Credentials of this process."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path | TlsFiles) -> None:
         self._directory = directory
         self._pair: Pair | None = None
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -92,7 +135,7 @@ class Credentials:
             Unavailable: There is none, and has not been any.
         """
         try:
-            found = Pair(*((self._directory / name).read_bytes() for name in (AUTHORITIES, CERTIFICATE, KEY)))
+            found = Pair(*(path.read_bytes() if path else b"" for path in TlsFiles.of(self._directory)))
             if found not in (self._pair, self._refused):
                 self._take(found)
         except OSError as error:
@@ -103,6 +146,8 @@ class Credentials:
 
     def _take(self, found: Pair) -> None:
         try:
+            if TlsFiles.of(self._directory).certificate and not found.certificate:
+                raise ValueError("the certificate file is empty")
             self._context = found.context()
             self._pair, self._refused = found, None
         except (OSError, ValueError) as error:
@@ -119,10 +164,11 @@ def common_name(certificate: Mapping[str, Any] | None) -> str:
     return str(dict(part[0] for part in (certificate or {}).get("subject", ())).get("commonName", ""))
 
 
-def own_certificate(directory: Path | None) -> OwnCertificate:
+def own_certificate(directory: Path | TlsFiles | None) -> OwnCertificate:
     """Return the certificate of credentials, for whoever asks; none where there is none."""
+    path = TlsFiles.of(directory).certificate if directory else None
     try:
-        return OwnCertificate((directory / CERTIFICATE).read_text() if directory else "")
+        return OwnCertificate(path.read_text() if path else "")
     except (OSError, UnicodeDecodeError):
         return OwnCertificate()
 

@@ -4,6 +4,8 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from cilia.tls import TlsFiles, choose_credentials
+
 
 class BusConfig(Struct, frozen=True, kw_only=True):
     """Servers of the bus, and the credentials to show them."""
@@ -14,6 +16,11 @@ class BusConfig(Struct, frozen=True, kw_only=True):
 
     The server must have ``handshake_first``: nothing is said before TLS stands.
     """
+    ca_file: str = ""
+    """PEM file of the authority that signed the server. It turns TLS on, in place of ``tls``."""
+    certificate_file: str = ""
+    key_file: str = ""
+    """PEM files of this client's certificate and key, for mutual TLS with ``ca_file``."""
     nkey_seed_file: str = ""
     credentials_file: str = ""
     """A NATS ``.creds`` file (JWT and seed)."""
@@ -25,11 +32,20 @@ class BusConfig(Struct, frozen=True, kw_only=True):
     The server's own ``ping_interval`` should be as short: a replica that hangs is asked until then.
     """
 
+    def __post_init__(self) -> None:
+        _ = self.credentials  # refuses contradictory settings
+
+    @property
+    def credentials(self) -> Path | TlsFiles | None:
+        """Directory or files of the TLS credentials; None without TLS."""
+        files = {"ca_file": self.ca_file, "certificate_file": self.certificate_file, "key_file": self.key_file}
+        return choose_credentials("nats", self.tls, files)
+
 
 def authentication(config: BusConfig) -> dict[str, object]:
     """Return the options of nats-py that show who connects."""
     options: dict[str, object] = {}
-    if config.tls:
+    if config.credentials:
         options["tls_handshake_first"] = True
     if config.nkey_seed_file:
         options["nkeys_seed"] = config.nkey_seed_file

@@ -35,7 +35,7 @@ async def connect_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIte
         BadConfig: No cluster can be called so.
         Unavailable: No server accepted the client within ``config.connect_seconds``.
     """
-    client = Link(config.tls)
+    client = Link(config.credentials)
     bus = Bus(client, _subjects(cluster))
     try:
         await _connect_in_time(client, bus, config, name)
@@ -55,7 +55,7 @@ async def open_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIterat
 
     Until it stands, requests and publications raise Unavailable, and subscriptions wait.
     """
-    client = Link(config.tls)
+    client = Link(config.credentials)
     bus = Bus(client, _subjects(cluster))
     connecting = asyncio.create_task(_connect_in_the_end(client, bus, config, name), name="first connection")
     try:

@@ -12,7 +12,7 @@ from nats.js.api import Header
 from nats.protocol.parser import PERMISSIONS_ERR
 
 from cilia.errors import Unavailable
-from cilia.tls import Credentials
+from cilia.tls import Credentials, TlsFiles
 
 FAREWELL_SECONDS: Final = 1.0
 
@@ -21,14 +21,16 @@ class Link(Client):  # type: ignore[misc]
     """Client that takes new credentials at its next handshake, and that no refusal ends.
 
     Args:
-        tls: Directory of credentials, for mutual TLS.
+        tls: Directory of credentials for mutual TLS, or single files. With single files the server
+            may also send its INFO line before the TLS handshake, which is the default of NATS.
     """
 
     _transport: Any
 
-    def __init__(self, tls: Path | None) -> None:
+    def __init__(self, tls: Path | TlsFiles | None) -> None:
         super().__init__()
         self._credentials = Credentials(tls) if tls else None
+        self._tries_both_orders = isinstance(tls, TlsFiles)
 
     @property
     def ssl_context(self) -> ssl.SSLContext:
@@ -108,11 +110,20 @@ class Link(Client):  # type: ignore[misc]
         try:
             await super()._process_connect_init()
         except BaseException:
+            if self._tries_both_orders:
+                self.options["tls_handshake_first"] = not self.options["tls_handshake_first"]
             transport, self._transport = self._transport, None
             if transport is not None:
                 transport.close()
                 transport._bare_io_writer.close()  # below TLS, which would end it later
             raise
+
+    def _connect_command(self) -> bytes:
+        """Refuse to go on in plain text if TLS is configured: nats-py leaves that to the server."""
+        if self._tries_both_orders and self._transport._io_writer.get_extra_info("ssl_object") is None:
+            raise nats.errors.Error("TLS is configured, but the server does not require it")
+        command: bytes = super()._connect_command()
+        return command
 
     async def _process_err(self, err_msg: str) -> None:
         """Connect again after a refusal of the server: nats-py closes for good, as when a user is

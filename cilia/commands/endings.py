@@ -6,10 +6,11 @@ import os
 import sys
 from typing import Final
 
-from cilia.commands.output import note
+from cilia.commands.output import note, warn
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Failure, Refused
 from cilia.policy.errors import PolicyError
+from cilia.variables import describe_unknown_variables
 
 EXIT_CODES: Final = {ProblemCode.INVALID: 2, ProblemCode.NOT_FOUND: 2, ProblemCode.BUSY: 3, ProblemCode.UNAVAILABLE: 3}
 """Exit codes of the refusals that are no plain "no"."""
@@ -18,6 +19,8 @@ EXIT_CODES: Final = {ProblemCode.INVALID: 2, ProblemCode.NOT_FOUND: 2, ProblemCo
 def run_to_end(arguments: argparse.Namespace) -> int:
     """Run a command; return its exit code. Only a bug keeps its traceback."""
     logging.basicConfig(level=logging.ERROR, format="%(message)s")
+    for text in describe_unknown_variables(os.environ):
+        warn(text)
     try:
         code = int(arguments.run(arguments) or 0)
         sys.stdout.flush()

@@ -284,6 +284,13 @@ def from_environment(arguments: argparse.Namespace, variable: str) -> str | None
     return None if getattr(arguments, "is_other", False) else os.environ.get(variable)
 
 
+def _with_tls_files(arguments: argparse.Namespace, config: BusConfig) -> BusConfig:
+    """Add the TLS files that ``CILIA_NATS_CA_FILE`` and its siblings name."""
+    names = ("ca_file", "certificate_file", "key_file")
+    files = {name: from_environment(arguments, f"CILIA_NATS_{name.upper()}") or "" for name in names}
+    return msgspec.structs.replace(config, **files)
+
+
 @asynccontextmanager
 async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
     """Connect to the cluster that the arguments mean: ``--nats URL`` anywhere, ``--cluster k8s``
@@ -304,7 +311,9 @@ async def open_session(arguments: argparse.Namespace) -> AsyncIterator[Session]:
             cluster, urls, credentials = local.name, (local.nats,), credentials or local.credentials
         patience = getattr(arguments, "connect_seconds", CONNECT_SECONDS)
         config = BusConfig(urls=urls, tls=Path(credentials) if credentials else None, connect_seconds=patience)
-        principal = identify(config.tls)
+        if config.tls is None:
+            config = _with_tls_files(arguments, config)
+        principal = identify(config.credentials)
         with note_if_slow(f"connecting to {', '.join(urls)}"):
             bus = await stack.enter_async_context(connect_bus(config, cluster=cluster, name=str(principal)))
         yield Session(bus, cluster, principal.name, config.tls)

@@ -76,7 +76,7 @@ class Channel:
         """Size of one answer."""
         self._options = (*_OPTIONS, ("grpc.max_receive_message_length", stranger.most_bytes if stranger else -1))
         self._config = config
-        self._credentials = Credentials(config.tls) if config.tls else None
+        self._credentials = Credentials(config.credentials) if config.credentials else None
         self._pair = self._credentials.pair() if self._credentials else stranger.pair if stranger else None
         self._channels = self._open_all()
         self._next_look = 0.0
@@ -302,7 +302,7 @@ class Channel:
         if any(words in details for words in _TOO_LARGE):
             return LimitsDiffer(details)
         if any(words in details for words in ("auth", "permission denied", "user name is empty")):
-            return NotAuthorised(self._config.user or str(self._config.tls or ""), details)
+            return NotAuthorised(self._config.user or str(self._config.credentials or ""), details)
         return KvstoreRefused(call, status, details)
 
     def _metadata(self, method: str) -> tuple[tuple[str, str], ...]:
@@ -314,7 +314,7 @@ class Channel:
 def _open(endpoint: str, pair: Pair | None, server_name: str, options: tuple[tuple[str, int], ...]) -> Any:
     if pair is None:
         return grpc.aio.insecure_channel(endpoint, options=options)
-    credentials = grpc.ssl_channel_credentials(pair.authorities, pair.key, pair.certificate)
+    credentials = grpc.ssl_channel_credentials(pair.authorities, pair.key or None, pair.certificate or None)
     named = (("grpc.ssl_target_name_override", server_name),) if server_name else ()
     return grpc.aio.secure_channel(endpoint, credentials, options=(*options, *named))
 

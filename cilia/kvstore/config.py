@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from cilia.config import Secret
 from cilia.errors import BadConfig
+from cilia.tls import TlsFiles, choose_credentials
 
 
 class EtcdConfig(Struct, frozen=True, kw_only=True):
@@ -17,6 +18,11 @@ class EtcdConfig(Struct, frozen=True, kw_only=True):
     password: Secret = Secret("")
     tls: Path | None = None
     """Directory of credentials for mutual TLS (:mod:`cilia.tls`)."""
+    ca: Path | None = None
+    """PEM file of the authority that signed the server. It turns TLS on, in place of ``tls``."""
+    certificate: Path | None = None
+    key: Path | None = None
+    """PEM files of this client's certificate and key, for mutual TLS with ``ca``."""
     server_name: str = ""
     """Name that the server's certificate must have; empty: the endpoint's host."""
     timeout_seconds: float = 3.0
@@ -29,12 +35,18 @@ class EtcdConfig(Struct, frozen=True, kw_only=True):
     """Size at which etcd is full: its --quota-backend-bytes, which it tells from 3.6 on."""
 
     def __post_init__(self) -> None:
+        _ = self.credentials  # refuses contradictory settings
         for name, value, least in (
             ("etcd.max_txn_ops", self.max_txn_ops, 16),
             ("etcd.max_request_bytes", self.max_request_bytes, 65_536),
         ):
             if value < least:
                 raise BadConfig(name, value, source="configuration", reason=f"must be at least {least}")
+
+    @property
+    def credentials(self) -> Path | TlsFiles | None:
+        """Directory or files of the TLS credentials; None without TLS."""
+        return choose_credentials("etcd", self.tls, {"ca": self.ca, "certificate": self.certificate, "key": self.key})
 
     @property
     def timeout(self) -> timedelta:

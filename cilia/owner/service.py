@@ -79,7 +79,7 @@ class Owner:
         await serve(resources.bus, resources.service, calls, concurrency=concurrency, pauses=pauses)
 
     async def _certificate(self, _: Empty) -> OwnCertificate:
-        return own_certificate(self.resources.config.nats.tls)
+        return own_certificate(self.resources.config.nats.credentials)
 
     async def _answer_for_itself(self) -> None:
         resources, replica = self.resources, self.resources.config.replica

@@ -37,6 +37,7 @@ OWN_SETTINGS: Final = frozenset(
     {
         *("node", "ipv4", "ipv6", "labels", "uplinks", "state_directory", "socket", "pin_directory"),
         *("nats.tls", "nats.nkey_seed_file", "nats.credentials_file", "telemetry.listen"),
+        *("nats.ca_file", "nats.certificate_file", "nats.key_file"),
     }
 )
 """Settings that are each node's own; the others are the same on all nodes, as a rule."""

@@ -51,7 +51,7 @@ async def run(config: Config) -> None:
                 return "the bus is away"
             return "" if nodes.complete or relay.agents.nodes() else "the nodes are not known yet"
 
-        api = hubble_api(relay, config.cluster, ailment, is_secure=bool(config.nats.tls))
+        api = hubble_api(relay, config.cluster, ailment, is_secure=bool(config.nats.credentials))
         loops: dict[str, Loop] = {
             **api_loops(config.api, api, metrics),
             "nodes": nodes.run,
@@ -74,7 +74,7 @@ def _own_calls(config: Config, metrics: Metrics, ailment: Callable[[], str]) -> 
         return ReplicaStatus(config.replica, leading=True, ailment=ailment())
 
     async def certificate(_: Empty) -> OwnCertificate:
-        return own_certificate(config.nats.tls)
+        return own_certificate(config.nats.credentials)
 
     settings = RunningSettings(config.replica, config, own=("replica", "telemetry.listen"))
     reports = report_calls(config.replica, settings, metrics)

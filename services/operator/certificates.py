@@ -56,7 +56,7 @@ class Certificates:
 
     async def ends(self, nodes: Iterable[str]) -> Mapping[str, datetime]:
         """Return the end of each; without TLS there are none."""
-        if self._config.nats.tls is None:
+        if self._config.nats.credentials is None:
             return {}
         ways = self._ways(nodes)
         self._ends = {name: end for name, end in self._ends.items() if name in ways}
@@ -95,8 +95,8 @@ class Certificates:
 
     async def _shake_hands(self, url: str) -> str:
         """Return the certificate that a server shows."""
-        assert self._config.nats.tls is not None
-        server, context = urlsplit(url), Credentials(self._config.nats.tls).context()
+        assert self._config.nats.credentials is not None
+        server, context = urlsplit(url), Credentials(self._config.nats.credentials).context()
         async with asyncio.timeout(ANSWER_SECONDS):
             _, writer = await asyncio.open_connection(server.hostname, server.port, ssl=context)
             writer.close()

@@ -61,7 +61,7 @@ class Status:
 
     def certificate(self) -> OwnCertificate:
         """Return the certificate by which the agent connects to the bus."""
-        return own_certificate(self._config.nats.tls)
+        return own_certificate(self._config.nats.credentials)
 
     def degraded(self) -> str:
         """Return why the agent can't do all of its work, or an empty text."""

@@ -29,7 +29,9 @@ def diff_command(cluster: str, nats: BusConfig) -> tuple[str, ...]:
     """Return the command that judges its input, with hubble's own permissions."""
     bus = ("--cluster", cluster, "--nats", ",".join(nats.urls), *(("--tls", str(nats.tls)) if nats.tls else ()))
     diff = ("policy", "diff", "--file=-", "--fail-on=never", "--output=json")
-    return (sys.executable, "-m", "cilia.commands.cli", *diff, *bus)
+    files = {"CA_FILE": nats.ca_file, "CERTIFICATE_FILE": nats.certificate_file, "KEY_FILE": nats.key_file}
+    variables = ("env", *(f"CILIA_NATS_{name}={path}" for name, path in files.items())) if nats.ca_file else ()
+    return (*variables, sys.executable, "-m", "cilia.commands.cli", *diff, *bus)
 
 
 async def judge(command: Sequence[str], text: bytes) -> Trial:
