@@ -64,7 +64,7 @@ async def _policies(session: Session) -> list[dict[str, Any]]:
     found = []
     for key, policy in (await session.read(POLICIES)).items():
         document = lenient_mapping(decode_document(policy.document))
-        rules = {name: document[name] for name in ("spec", "specs") if name in document}
+        rules: dict[str, Any] = {name: document[name] for name in ("spec", "specs") if name in document}
         found.append({"key": key, "author": policy.author, "applied_ns": policy.applied_ns, **rules})
     return found
 

@@ -204,11 +204,11 @@ def _without_nulls(value: Value, depth: int = 8) -> Value:
 def _widen_subject(selector: Value, read_key: KeyReader, namespace: str) -> Selector:
     """Keep the readable requirements of a selector. The result selects at least the same pods."""
     labels, expressions = lenient_mapping(selector, "matchLabels"), lenient_mapping(selector).get("matchExpressions")
-    parts: list[Value] = [{}, *({"matchLabels": {key: value}} for key, value in labels.items())]
+    parts: list[Value] = [{"matchLabels": {key: value}} for key, value in labels.items()]
     if isinstance(expressions, list):
         parts += [{"matchExpressions": [each]} for each in expressions]
     requirements: list[Requirement] = []
-    for part in parts:
-        if found := _attempt(read_subject, _field("", part), read_key, namespace):
+    for part in (None, *parts):  # the empty selector still requires the namespace
+        if found := _attempt(read_subject, _field("", part or {}), read_key, namespace):
             requirements += found.requirements
     return Selector(tuple(dict.fromkeys(requirements)))

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cilia.commands.status.checks import check_kvstore, check_policies, check_service
+from cilia.commands.status.checks import check_kvstore, check_policies, check_service, check_stored_values
 from cilia.contracts.agent import AgentState, LoopName, LoopStatus
 from cilia.contracts.identities import Numbering
 from cilia.contracts.ids import NodeName, Revision
@@ -152,3 +152,9 @@ def test_the_mesh_is_shown_where_there_is_one_and_another_clusters_fault_is_a_wa
     silent = replace(west, standing=Standing(Reach.SILENT, "no route"), age_seconds=70)
     well.answers["request.mesh.survey"] = MeshReport(ours, (), Counts(), (silent,))
     assert well.run("status", "--brief").out == "WARNING: shop <- west: silent, last heard 70s ago\n"
+
+
+def test_values_that_a_replica_cannot_read_are_an_error_that_names_them() -> None:
+    (check,) = check_stored_values([LEADER, replace(LEADER, unreadable=("cilia/v1/a/nodes/n1",))])
+    assert (check.level, "cilia/v1/a/nodes/n1" in check.detail) == ("error", True)
+    assert not [*check_stored_values([LEADER])]

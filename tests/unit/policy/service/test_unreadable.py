@@ -198,3 +198,12 @@ async def test_a_deny_rule_that_may_name_an_unreadable_service_denies_its_ports_
     values = for_db(egressDeny=[rule], enableDefaultDeny={"egress": False})
     values |= {KEYS.services + web.spec.key: msgspec.json.encode(web)} | {KEYS.services + key: b"{"}
     assert await verdicts(values, (DB, WEB), (DB, WEB, 81)) == [is_open, True]
+
+
+@in_fake_time
+async def test_an_unreadable_identity_gets_no_allow_entries_and_is_reported():
+    etcd = small_cluster()
+    etcd.set(KEYS.identity(301), b"\xff")
+    async with replica(etcd) as one:
+        assert {key.subject for key in one.rows()}.isdisjoint({301})
+        assert one.informer.unreadable.sample() == (KEYS.identity(301),)
