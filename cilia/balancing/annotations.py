@@ -1,6 +1,7 @@
 """Annotations: Cilium's where it has one, ours for the rest. All their values are texts."""
 
 import re
+from collections import abc
 from collections.abc import Sequence
 from difflib import get_close_matches
 from typing import Final
@@ -33,9 +34,15 @@ FORMER_NAMES: Final = {
 OF_MESH: Final = (*FORMER_NAMES, *FORMER_NAMES.values(), CLUSTERS)
 OF_CHECKS: Final = tuple(f"{CHECK}-{each}" for each in ("path", "port", "interval", "timeout", "rise", "fall"))
 OF_IPAM: Final = (IPS, SHARING_KEY, SHARING_NAMESPACES, POOL)
+FORMER_IPAM_NAMES: Final = {
+    IPS: "io.cilium/lb-ipam-ips",
+    SHARING_KEY: "io.cilium/lb-ipam-sharing-key",
+    SHARING_NAMESPACES: "io.cilium/lb-ipam-sharing-cross-namespace",
+}
+"""Older spellings that Cilium still honours. The current spelling wins if a service has both."""
 OF_SERVICES: Final = (
     *(ALGORITHM, FORWARDING, RANGES_POLICY, MAGLEV_SIZE, NO_BACKEND, CHECK),
-    *(*OF_CHECKS, *OF_IPAM, *OF_MESH),
+    *(*OF_CHECKS, *OF_IPAM, *FORMER_IPAM_NAMES.values(), *OF_MESH),
 )
 _DOMAINS: Final = ("service.cilium.io", "lbipam.cilium.io", "service.cilia.io", "cilia.io")
 _DURATION: Final = re.compile(r"([0-9]{1,7}(?:\.[0-9]{1,3})?)(ms|s|m)")
@@ -52,6 +59,29 @@ def read_annotations(body: Mapping, known: Sequence[str]) -> Mapping:
             hint = (suggest(name, known) or suggest(key, known)) if is_near else ""
             item.refuse(f"unknown annotation for the kind {body.require('kind').text()}{hint}")
     return annotations
+
+
+def spelling_of(annotations: Mapping, key: str) -> str:
+    """Return the older spelling of an LB-IPAM annotation if only that has a value, else ``key``."""
+    former = FORMER_IPAM_NAMES[key]
+    return former if key not in annotations and annotations.read(former, Field.text, "").strip() else key
+
+
+def used_by_service(annotations: abc.Mapping[str, str], *, uses_pools: bool) -> set[str]:
+    """Return the keys of a service's annotations that have an effect.
+
+    Args:
+        uses_pools: The service is a LoadBalancer that gets its addresses from Cilia's pools.
+    """
+    used = {key for key in OF_SERVICES if annotations.get(key, "").strip()}
+    for key, former in (FORMER_NAMES | FORMER_IPAM_NAMES).items():
+        if key in annotations and annotations[key] != annotations.get(former):
+            used.discard(former)
+    if not uses_pools:
+        used -= {*OF_IPAM, *FORMER_IPAM_NAMES.values()}
+    if used.isdisjoint((SHARING_KEY, FORMER_IPAM_NAMES[SHARING_KEY])):
+        used -= {SHARING_NAMESPACES, FORMER_IPAM_NAMES[SHARING_NAMESPACES]}
+    return used
 
 
 def as_number(at: Field) -> Field:

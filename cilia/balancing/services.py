@@ -5,7 +5,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.balancing import annotations as names
-from cilia.balancing.annotations import as_list, read_annotations
+from cilia.balancing.annotations import as_list, read_annotations, spelling_of
 from cilia.balancing.backends import read_listed
 from cilia.balancing.choices import read_balancing
 from cilia.balancing.families import Stack, read_stack
@@ -88,12 +88,15 @@ def _with_balancer(service: ServiceSpec, body: Mapping, annotations: Mapping, st
         given = _in_status(body)
     else:
         given = [spec.require("loadBalancerIP")] if spec.read("loadBalancerIP", Field.text, "") else []
-        given += annotations.read(names.IPS, as_list, list[Field]())
+        given += annotations.read(spelling_of(annotations, names.IPS), as_list, list[Field]())
     if len(given) > MOST_ADDRESSES:
         given[MOST_ADDRESSES].refuse(f"at most {MOST_ADDRESSES} addresses are allowed")
-    if names.SHARING_KEY not in annotations:
+    sharing_key = spelling_of(annotations, names.SHARING_KEY)
+    if sharing_key not in annotations:
         forbid(annotations, (names.SHARING_NAMESPACES,), f"needs {names.SHARING_KEY}")
-    shared = annotations.read(names.SHARING_NAMESPACES, as_list, list[Field]())
+    is_shared = not foreign and sharing_key in annotations
+    namespaces = spelling_of(annotations, names.SHARING_NAMESPACES)
+    shared = annotations.read(namespaces, as_list, list[Field]()) if is_shared else []
     former = _in_status(body) if body.at.document.is_imported and not foreign else []
     return replace(
         service,
@@ -101,7 +104,7 @@ def _with_balancer(service: ServiceSpec, body: Mapping, annotations: Mapping, st
         balancer_ips=tuple(dict.fromkeys(read_each(given, stack.read_frontend))),
         former_ips=tuple(read_each(former, stack.read_frontend)),
         pool=annotations.read(names.POOL, read_subdomain, ""),
-        sharing_key=annotations.read(names.SHARING_KEY, read_label_value, ""),
+        sharing_key=annotations.read(sharing_key, read_label_value, "") if is_shared else "",
         sharing_namespaces=tuple("*" if each.value == "*" else read_label(each) for each in shared if each.value),
         allocates_node_ports=spec.read("allocateLoadBalancerNodePorts", Field.boolean, True),
     )

@@ -95,6 +95,8 @@ class PolicyChange(Message, frozen=True):
     """Paths of its fields that were accepted and have no effect yet."""
     owner: str = ""
     """Owner, if the change is not its own: it will make the policy what its files say again."""
+    warnings: tuple[str, ...] = ()
+    """Null fields and annotations of the policy that have no effect, in words."""
 
 
 class NamePolicies(Message, frozen=True):

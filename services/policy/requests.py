@@ -1,7 +1,7 @@
 """Calls of the policy service: policies applied and removed, explained, and waited for."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 
 from msgspec import structs
@@ -22,7 +22,9 @@ from cilia.contracts.realisation import WaitKnown, WaitRealised
 from cilia.contracts.tables import PolicyObject, policy_cookie
 from cilia.errors import Refused
 from cilia.owner.history import History, check_text
+from cilia.pace import Pace
 from cilia.policy.language.parse import decode_object
+from cilia.policy.language.warnings import policy_warnings
 from services.policy.changes.plan import object_key
 from services.policy.changes.store import Store
 from services.policy.history.blame import blame
@@ -69,7 +71,7 @@ class Requests:
     async def apply(self, request: ApplyPolicies) -> PoliciesChanged:
         """Store policies: all of the text or none of it; they are in etcd before the answer."""
         objects = await self._read(request)
-        changed = await self.store.apply(objects, request)
+        changed = await with_warnings(await self.store.apply(objects, request), objects)
         return with_unenforced(changed, objects) if request.allow_unenforced else changed
 
     async def sync(self, request: SyncPolicies) -> PoliciesChanged:
@@ -93,7 +95,7 @@ class Requests:
                     reason = f"{file.name}: {key} is in {rows[key].file}, too"
                     raise Refused(Problem(ProblemCode.INVALID, reason, "metadata.name", row.name))
                 rows[key] = structs.replace(row, owner=request.owner, file=file.name)
-        return await self.store.sync(request, rows)
+        return await with_warnings(await self.store.sync(request, rows), rows.values())
 
     async def _read(self, request: ApplyPolicies) -> Sequence[PolicyObject]:
         """Read policies beside the loop: a megabyte of YAML takes seconds."""
@@ -112,6 +114,16 @@ class Requests:
     async def blame(self, request: ExplainFlow) -> Blamed:
         """Explain a flow, and say who is behind the rules that decide it."""
         return await blame(self.history, self.explain, request)
+
+
+async def with_warnings(changed: PoliciesChanged, objects: Iterable[PolicyObject]) -> PoliciesChanged:
+    """Add to each change the warnings about its policy's null fields and annotations."""
+    found, pace = {}, Pace()
+    for row in objects:
+        found[object_key(row)] = policy_warnings(row.kind, row.document)
+        await pace.keep()
+    changes = tuple(structs.replace(change, warnings=found.get(change.key, ())) for change in changed.changes)
+    return structs.replace(changed, changes=changes)
 
 
 def with_unenforced(changed: PoliciesChanged, objects: Sequence[PolicyObject]) -> PoliciesChanged:

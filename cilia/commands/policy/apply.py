@@ -35,9 +35,10 @@ from cilia.commands.session import Session, with_session
 from cilia.contracts.ids import Revision
 from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction, DeletePolicies, PoliciesChanged, PolicyChange
-from cilia.contracts.tables import POLICIES, PolicyObject
+from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
 from cilia.errors import BadInput, Unknown
 from cilia.policy.language.parse import put_in_shadow
+from cilia.policy.language.warnings import policy_warnings
 from cilia.telemetry import TelemetryConfig, open_telemetry, span
 
 
@@ -88,6 +89,9 @@ def add_verbs(verbs: Nouns) -> None:
 def validate(arguments: argparse.Namespace) -> int:
     """Print the policies of files, if all are right."""
     policies = read_given(arguments, allow_unenforced=arguments.allow_unenforced).values()
+    for each in policies:
+        for text in policy_warnings(each.kind, each.document):
+            warn(f"{policy_name(each.key)}: {text}")
     return print_valid(arguments, [ValidObject(each.key, each.document, each.unenforced) for each in policies])
 
 

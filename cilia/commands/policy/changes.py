@@ -142,6 +142,7 @@ async def find_warnings(session: Session, changed: PoliciesChanged, *, dry: bool
 def _warnings(changes: Iterable[PolicyChange]) -> Iterator[str]:
     for change in changes:
         yield from describe_unenforced(change.key, change.unenforced)
+        yield from (f"{policy_name(change.key)}: {text}" for text in change.warnings)
         if change.owner and change.action is not ChangeAction.UNCHANGED:
             yield f"{policy_name(change.key)} belongs to the watcher of {change.owner}, which will undo this; change its file"
 

@@ -22,7 +22,7 @@ from cilia.commands.arguments import (
     command,
 )
 from cilia.commands.endings import describe_problem
-from cilia.commands.output import note
+from cilia.commands.output import note, warn
 from cilia.commands.policy.files import SUFFIXES, read_file
 from cilia.commands.session import Session, with_session
 from cilia.contracts.messages import Message
@@ -193,6 +193,8 @@ class Watcher:
         else:
             for change in changes:
                 print(f"{change.action:10}{change.key}", flush=True)
+                for text in change.warnings:
+                    warn(f"{change.key}: {text}")
             if changes and synced.changed is not None:
                 note(f"revision {synced.changed.revision}")
             for name, reason in synced.broken.items():

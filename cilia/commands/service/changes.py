@@ -5,6 +5,7 @@ from functools import partial
 
 from cilia.balancing.fields import MOST_WEIGHT
 from cilia.balancing.manifests import ServiceManifests
+from cilia.balancing.warnings import object_warnings
 from cilia.commands.arguments import Nouns, add_namespace, command, parse_number, qualify
 from cilia.commands.output import count, warn
 from cilia.commands.policy.apply import ValidObject, print_valid
@@ -70,6 +71,9 @@ def apply_objects(arguments: argparse.Namespace) -> int:
     """Store objects; they are read before the cluster is asked."""
     objects = _read_given(arguments)
     if arguments.dry_run == "client":
+        for each in objects.values():
+            for text in object_warnings(each):
+                warn(text)
         return print_valid(arguments, [ValidObject(key, each.document, ()) for key, each in objects.items()])
 
     async def store(arguments: argparse.Namespace, session: Session) -> int:

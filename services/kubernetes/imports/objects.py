@@ -15,6 +15,7 @@ from msgspec import Raw, Struct
 
 from cilia.contracts.service_objects import PoolSpec
 from cilia.policy.language.objects import write_json
+from cilia.policy.language.warnings import describe_unused_annotations, policy_annotations
 from services.kubernetes.api.objects import Metadata, Part
 from services.kubernetes.api.resources import Resource
 
@@ -128,4 +129,5 @@ def read_specified(resource: Resource, text: Raw | bytes | str) -> Imported:
     annotations = {} if is_pool else {key: value for key, value in about.annotations.items() if key.startswith(OURS)}
     fields = {name: json.loads(bytes(raw)) for name, raw in _FIELDS.decode(text).items() if name not in _FRAME}
     document = write_document(resource, about, about.labels, annotations, **fields)
-    return Imported(about.brief, document, found.status, Rank.POOL if is_pool else Rank.USUAL)
+    unused = tuple(describe_unused_annotations(about.annotations, policy_annotations(resource.kind)))
+    return Imported(about.brief, document, found.status, Rank.POOL if is_pool else Rank.USUAL, unused)

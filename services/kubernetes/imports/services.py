@@ -17,6 +17,7 @@ from cilia.balancing.addresses import FAMILIES, family_of
 from cilia.balancing.services import OUR_CLASSES
 from cilia.contracts.services import ServiceType
 from cilia.policy.language.objects import write_json
+from cilia.policy.language.warnings import describe_unused_annotations
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import SERVICES
 from services.kubernetes.imports.objects import Balancer, FullMetadata, Imported, Rank, Status, write_document
@@ -32,7 +33,6 @@ DEFAULT_CLASS: Final = "kubernetes.io/default"
 WITHHELD_CLASS: Final = "cilia.io/withheld"
 """Class of a reduced service: nobody gives it an address."""
 BALANCED: Final = ("TCP", "UDP")
-_DOMAINS: Final = ("service.cilium.io/", "lbipam.cilium.io/", "service.cilia.io/", "io.cilium/")
 
 
 class _Port(Part, frozen=True, omit_defaults=True):
@@ -85,7 +85,7 @@ def read_service(text: Raw | bytes | str) -> Imported:
     is_headless, is_balancer = spec.cluster_ip == "None", spec.type == ServiceType.LOAD_BALANCER
     if spec.type == "ExternalName" or OTHER_PROXY in about.labels or (HEADLESS in about.labels and not is_headless):
         return Imported(about.brief, "", found.status)
-    omissions = () if is_headless else tuple(_omissions(found))
+    omissions = tuple(_omissions(found))
     spec = replace(spec, ports=tuple(each for each in spec.ports if each.protocol in BALANCED))
     if not spec.ports and not is_headless:
         return Imported(about.brief, "", found.status, omissions=omissions)
@@ -138,13 +138,15 @@ def _foreign_class(found: _Service) -> str | None:
 def _heeded(*, is_balancer: bool, is_foreign: bool) -> Collection[str]:
     """Return the annotations that have an effect; charts put them on services of any type."""
     known = {*names.OF_SERVICES, *([names.RANGES] if is_balancer else [])}
-    return known if is_balancer and not is_foreign else known.difference(names.OF_IPAM)
+    return (
+        known if is_balancer and not is_foreign else known.difference(names.OF_IPAM, names.FORMER_IPAM_NAMES.values())
+    )
 
 
 def _omissions(found: _Service) -> Iterator[str]:
     for port in found.spec.ports:
-        if port.protocol not in BALANCED:
+        if port.protocol not in BALANCED and found.spec.cluster_ip != "None":
             yield f"port {port.port}/{port.protocol} is not balanced; TCP and UDP are"
-    for key in found.metadata.annotations:
-        if key.startswith(_DOMAINS) and key not in names.OF_SERVICES:
-            yield f"the annotation {key} has no effect"
+    given = found.metadata.annotations
+    uses_pools = found.spec.type == ServiceType.LOAD_BALANCER and not _foreign_class(found)
+    yield from describe_unused_annotations(given, names.used_by_service(given, uses_pools=uses_pools))

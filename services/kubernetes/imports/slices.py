@@ -13,6 +13,7 @@ from cilia.balancing.addresses import FAMILIES
 from cilia.balancing.annotations import WEIGHT
 from cilia.balancing.backends import SERVICE_NAME
 from cilia.contracts.names import is_label, is_subdomain, node_name
+from cilia.policy.language.warnings import describe_unused_annotations
 from services.kubernetes.api.objects import Part
 from services.kubernetes.api.resources import ENDPOINT_SLICES
 from services.kubernetes.imports.objects import FullMetadata, Imported, Rank, write_document
@@ -81,7 +82,8 @@ def read_slice(text: Raw | bytes | str) -> Imported:
         endpoints=sorted(map(_trimmed, found.endpoints or ()), key=lambda each: each.addresses),
         ports=[each for each in found.ports or () if each.port and each.protocol in BALANCED],
     )
-    return Imported(about.brief, document, rank=Rank.SLICE)
+    unused = tuple(describe_unused_annotations(about.annotations, (WEIGHT,)))
+    return Imported(about.brief, document, rank=Rank.SLICE, omissions=unused)
 
 
 def _trimmed(endpoint: _Endpoint) -> _Endpoint:

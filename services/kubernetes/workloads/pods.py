@@ -4,6 +4,7 @@ A pod is some 5 kB of JSON that changes with each of its containers' states; wha
 changes with its labels, and shares them with the other pods of its workload.
 """
 
+import logging
 import sys
 from functools import lru_cache
 from typing import Final, TypeVar
@@ -15,11 +16,14 @@ from cilia.contracts.ids import NamedPort, NodeName
 from cilia.contracts.labels import is_platform_key
 from cilia.contracts.names import node_name
 from cilia.contracts.workloads import Pairs
+from cilia.policy.language.warnings import is_cilium_annotation
 from services.kubernetes.api.objects import Part
 
 T = TypeVar("T")
 
 ENDED: Final = ("Succeeded", "Failed")
+
+log = logging.getLogger(__name__)
 
 
 class Pod(Struct, frozen=True, gc=False):
@@ -34,14 +38,10 @@ class Pod(Struct, frozen=True, gc=False):
     named_ports: tuple[NamedPort, ...]
 
 
-class _Annotations(Part, frozen=True, rename={"mirror": "kubernetes.io/config.mirror"}):
-    mirror: str = ""
-
-
 class _Metadata(Part, frozen=True):
     uid: str = ""
     labels: dict[str, str] | None = None
-    annotations: _Annotations | None = None
+    annotations: dict[str, str] | None = None
 
 
 class _Port(Part, frozen=True):
@@ -77,6 +77,7 @@ class _Namespace(Part, frozen=True):
     metadata: _Metadata
 
 
+_MIRROR: Final = "kubernetes.io/config.mirror"
 _POD: Final = msgspec.json.Decoder(_Object)
 _NAMESPACE: Final = msgspec.json.Decoder(_Namespace)
 
@@ -90,11 +91,12 @@ def read_pod(text: Raw) -> Pod | None:
     metadata, spec = found.metadata, found.spec
     if not spec.node_name or spec.host_network or found.status.phase in ENDED:
         return None
+    _warn_of_annotations("Pod", metadata)
     labels = sorted(pair for pair in (metadata.labels or {}).items() if not is_platform_key(pair[0]))
     return Pod(
         node=NodeName(sys.intern(node_name(spec.node_name))),
         uid=metadata.uid,
-        sandbox_uid=(metadata.annotations and metadata.annotations.mirror) or metadata.uid,
+        sandbox_uid=(metadata.annotations or {}).get(_MIRROR) or metadata.uid,
         labels=_shared(tuple(map(_shared, labels))),
         service_account=sys.intern(spec.service_account_name),
         named_ports=_shared(_named_ports(spec)),
@@ -103,7 +105,19 @@ def read_pod(text: Raw) -> Pod | None:
 
 def read_namespace(text: Raw) -> Pairs:
     """Return a namespace's labels."""
-    return tuple(sorted((_NAMESPACE.decode(text).metadata.labels or {}).items()))
+    metadata = _NAMESPACE.decode(text).metadata
+    _warn_of_annotations("Namespace", metadata)
+    return tuple(sorted((metadata.labels or {}).items()))
+
+
+def _warn_of_annotations(kind: str, metadata: _Metadata) -> None:
+    for key in filter(is_cilium_annotation, metadata.annotations or ()):
+        _warn_once(kind, key)
+
+
+@lru_cache(maxsize=1024)
+def _warn_once(kind: str, key: str) -> None:
+    log.warning("a %s has the annotation %s, which has no effect in Cilia", kind, key)
 
 
 def _named_ports(spec: _Spec) -> tuple[NamedPort, ...]:

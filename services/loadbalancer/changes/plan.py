@@ -65,7 +65,7 @@ def plan_objects(
     draft = Draft(catalog, Networks(config, cache.pod_pools, cache.topology), cache.head.cursors)
     yield from allocate(draft, specs, room=min(config.etcd.max_txn_ops - OVERHEAD - 2 * len(changed), MOST_SERVED))
     forecast = yield from admit(cache, draft, specs)
-    warnings = yield from warnings_of(cache, draft, [each.spec for each in desired.values() if each])
+    warnings = yield from warnings_of(cache, draft, [each for each in desired.values() if each])
     writes: dict[str, Struct | None] = {keys.services + key: new for key, new in changed.items()}
     writes |= {keys.allocations + name: new for name, new in draft.allocations.items()}
     return Plan(writes, draft.cursors, changes, forecast, warnings)

@@ -4,8 +4,9 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from cilia.balancing.annotations import GLOBAL
+from cilia.balancing.warnings import object_warnings
 from cilia.contracts.labels import DEFAULT_SOURCE, Label
-from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec, SliceSpec
+from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.services import Affinity
 from cilia.label_filter import read_label_filter
 from cilia.pace import Steps
@@ -20,11 +21,14 @@ MOST_WARNINGS: Final = 20
 _FILTER: Final = read_label_filter(())
 
 
-def warnings_of(cache: Cache, draft: Draft, specs: Iterable[AnySpec]) -> Steps[tuple[str, ...]]:
+def warnings_of(cache: Cache, draft: Draft, objects: Iterable[ServiceObject]) -> Steps[tuple[str, ...]]:
     """Return the first warnings about objects as they will be."""
     frozen = sorted(cache.tables.frozen.difference(draft.allocations))
     found = [f"{key_of(name)}: {FROZEN.pending}" for name in frozen[:MOST_WARNINGS]]
-    for spec in specs:
+    for each in objects:
+        spec = each.spec
+        if not spec.is_imported:  # the importer reports these as Kubernetes Events
+            found += object_warnings(each)
         if not isinstance(spec, PoolSpec):
             found += (f"{spec.key}: {text}" for text in _of_object(cache, draft, spec))
         if len(found) > MOST_WARNINGS:

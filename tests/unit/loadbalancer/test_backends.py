@@ -175,3 +175,8 @@ def test_a_pod_with_a_number_beyond_64_bits_is_left_out(world: World) -> None:
     world.apply(service())
     world.pod(2, ports=(("http", "TCP", 1 << 64),))
     assert (world.backends(), len(world.restarted().unreadable)) == ({}, 1)
+
+
+def test_apply_warns_of_an_annotation_that_has_no_effect(world: World) -> None:
+    plan = world.apply(service(annotations={"io.cilium/later": "x"}))
+    assert plan.warnings[0] == "Service/shop/web: the annotation io.cilium/later has no effect"
