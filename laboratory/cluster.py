@@ -82,6 +82,8 @@ class LocalCluster:
         self.state = state
         self.layout = state.layout
         self.pods: list[Pod] = []
+        self.reconfigured: set[str] = set()
+        """Processes that were last started with a prefix or with other settings."""
         self._forks = forks
 
     @classmethod
@@ -259,6 +261,7 @@ class LocalCluster:
         command = prefix + old.command + flags
         new = processes.start(self.layout, name, old.namespace, command, forks=self._forks)
         self._remember({name: replace(new, command=old.command)})
+        self.reconfigured = self.reconfigured - {name} if command == old.command else self.reconfigured | {name}
         if wait:
             wait_until_healthy(self.layout, {name: new}, timeout_seconds=STARTUP_SECONDS)
 

@@ -2,9 +2,13 @@
 
 import json
 import subprocess
+from typing import Final
 
 from laboratory.cluster import LocalCluster
 from laboratory.command_line import cilia
+from laboratory.wait import block_until
+
+NOT_FOUND: Final = "nothing was deleted"
 
 
 class Policies:
@@ -28,9 +32,19 @@ class Policies:
         assert run.returncode == 0, run.stderr
 
     def delete_all(self) -> None:
-        """Remove whatever a test applied."""
+        """Remove whatever a test applied.
+
+        Any replica may answer the listing, and for a moment after a restore of etcd one may still
+        list a policy that is gone. The deletion is then refused as a whole, so list again.
+        """
+        block_until(self._delete_listed)
+
+    def _delete_listed(self) -> bool:
         run = self.cilia("policy", "list", "-o", "json")
         assert run.returncode == 0, run.stderr
         names = [f"{policy['kind']}/{policy['namespace']}/{policy['name']}" for policy in json.loads(run.stdout)]
-        if names:
-            self.delete(*names)
+        if not names:
+            return True
+        run = self.cilia("policy", "delete", "--wait", *names)
+        assert run.returncode == 0 or NOT_FOUND in run.stderr, run.stderr
+        return run.returncode == 0

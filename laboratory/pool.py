@@ -1,13 +1,15 @@
-"""Pool of local clusters that test modules lend one after the other: starting one takes seconds."""
+"""Keeps a local cluster running between test modules, because starting one takes seconds."""
 
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count
 
-from laboratory.cluster import LocalCluster
+from laboratory.cluster import STARTUP_SECONDS, LocalCluster
+from laboratory.health import NotHealthy, wait_until_acquainted, wait_until_healthy
 from laboratory.policies import Policies
+from laboratory.procfs import is_running
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +30,11 @@ class Configuration:
     """Further flags of the agents, without their dashes, and values."""
 
 
+def in_both_modes(configuration: Configuration) -> dict[str, Configuration]:
+    """Return a configuration once for each routing mode, by the mode's name."""
+    return {routing: replace(configuration, routing=routing) for routing in ("overlay", "native")}
+
+
 class ClusterPool:
     """The cluster that was lent last. A second would cost more by idling than a start does."""
 
@@ -41,14 +48,14 @@ class ClusterPool:
         """Have a cluster without pods and policies for the block.
 
         Args:
-            alters_cluster: More than pods and policies will not be as it was, so nobody gets the
-                cluster afterwards.
+            alters_cluster: The block changes more than :func:`reset` undoes, so the cluster is
+                destroyed afterwards.
         """
         cluster = self._running.pop(configuration, None) or self._start(configuration)
         self._running[configuration] = cluster
         try:
             yield cluster
-            fit = not alters_cluster and clear(cluster)
+            fit = not alters_cluster and reset(cluster)
         except BaseException:
             fit = False
             raise
@@ -85,11 +92,25 @@ def start_cluster(name: str, configuration: Configuration) -> LocalCluster:
     )
 
 
-def clear(cluster: LocalCluster) -> bool:
-    """Remove a cluster's pods and policies; tell whether it is as it was when it was new."""
+def clear(cluster: LocalCluster) -> None:
+    """Remove a cluster's pods and policies."""
     while cluster.pods:
         cluster.pods.pop().delete()
-    policies = Policies(cluster)
-    policies.delete_all()
-    endpoints = policies.cilia("endpoint", "list", "-o", "json")
-    return endpoints.stdout.strip() == "[]" and not any(cluster.problems().values())
+    Policies(cluster).delete_all()
+
+
+def reset(cluster: LocalCluster) -> bool:
+    """Restore a cluster's original processes and clear it; return True if it can be used again."""
+    for name, process in cluster.state.processes.items():
+        cluster.thaw(name)
+        if name in cluster.reconfigured or not is_running(process):
+            cluster.kill(name)
+            cluster.start(name, wait=False)
+    nodes = [node.name for node in cluster.state.nodes]
+    try:
+        wait_until_healthy(cluster.layout, cluster.state.processes, timeout_seconds=STARTUP_SECONDS)
+        wait_until_acquainted(cluster.layout, nodes, timeout_seconds=STARTUP_SECONDS)
+    except NotHealthy:
+        return False
+    clear(cluster)
+    return Policies(cluster).cilia("endpoint", "list", "-o", "json").stdout.strip() == "[]"

@@ -61,6 +61,7 @@ class Machine:
 @contextmanager
 def boot(name: str, network: str, log: Path) -> Iterator[Machine]:
     """Run a machine in a network namespace; all of its processes end with the block."""
+    assert SYSTEMD.exists(), f"{SYSTEMD} is not installed; run 'tools/bootstrap systemd'"
     group = Path("/sys/fs/cgroup")
     group = (group / "unified" if (group / "unified").is_dir() else group) / name
     packages = Path(sys.prefix, "lib", f"python3.{sys.version_info.minor}", "site-packages").relative_to(ROOT)

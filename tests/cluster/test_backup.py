@@ -16,11 +16,7 @@ from tests.cluster.test_faults import OTHER
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 ALTERS_CLUSTER = True
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=1, secure=True)
+CLUSTER_CONFIG = Configuration(nodes=1, secure=True)
 
 
 def test_a_secured_cluster_is_backed_up_and_restored(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:

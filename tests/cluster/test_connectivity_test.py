@@ -38,11 +38,7 @@ spec:
   - fromEntities: [all]
     toPorts: [{ports: [{port: "53", protocol: UDP}]}]
 """
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2, external_host=True, secure=True)
+CLUSTER_CONFIG = Configuration(nodes=2, external_host=True, secure=True)
 
 
 def is_clean(policies: Policies) -> bool:

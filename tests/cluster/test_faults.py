@@ -23,7 +23,6 @@ from laboratory.wait import wait_until
 from tests.cluster.convergence import converge
 
 pytestmark = [pytest.mark.cluster, pytest.mark.chaos, pytest.mark.timeout(600)]
-ALTERS_CLUSTER = True
 
 PORT = 80
 WEB = """

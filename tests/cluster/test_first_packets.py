@@ -10,7 +10,7 @@ import pytest
 from laboratory.cluster import LocalCluster
 from laboratory.pod import Pod
 from laboratory.policies import Policies
-from laboratory.pool import Configuration
+from laboratory.pool import Configuration, in_both_modes
 
 pytestmark = pytest.mark.cluster
 
@@ -48,9 +48,7 @@ async def arrived(server: Pod, expected: set[bytes]) -> set[bytes]:
     return got
 
 
-@pytest.fixture(scope="module", params=["overlay", "native"])
-def configuration(request: pytest.FixtureRequest) -> Configuration:
-    return Configuration(nodes=3, routing=request.param)
+CLUSTER_CONFIGS = in_both_modes(Configuration(nodes=3))
 
 
 async def test_the_first_packet_of_a_new_identity_reaches_every_node(cluster: LocalCluster, policies: Policies) -> None:

@@ -11,12 +11,11 @@ from cilia.commands.cli import build_parser
 from laboratory.cluster import LocalCluster
 from laboratory.layout import HUB_ADDRESS
 from laboratory.pool import Configuration
-from laboratory.systemd import ROOT, SYSTEMD, Machine, boot
+from laboratory.systemd import ROOT, Machine, boot
 
 pytestmark = [
     pytest.mark.cluster,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(not SYSTEMD.exists(), reason="systemd is not installed"),
 ]
 ALTERS_CLUSTER = True
 
@@ -29,11 +28,7 @@ ETCD = """
 Type=notify
 ExecStart=/usr/bin/etcd --data-dir /var/lib/etcd/default
 """
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=1)
+CLUSTER_CONFIG = Configuration(nodes=1)
 
 
 def follow(machine: Machine, kind: str, text: str) -> None:

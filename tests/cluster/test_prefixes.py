@@ -25,11 +25,7 @@ NEAR, INNER, FAR = "198.51.100.10", "198.51.100.130", "198.51.100.250"
 """Addresses of the world: in 198.51.100.0/25, in 198.51.100.128/26, and in neither."""
 ALL = {NEAR, INNER, FAR}
 SECONDS = 0.6
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2, external_host=True)
+CLUSTER_CONFIG = Configuration(nodes=2, external_host=True)
 
 
 @pytest.fixture(scope="module")

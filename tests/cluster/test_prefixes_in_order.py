@@ -31,9 +31,8 @@ def addresses(*last: int) -> set[str]:
     return {f"198.51.100.{each}" for each in last} | {f"2001:db8:100::{each}" for each in last}
 
 
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2, replicas=2, external_host=True)
+ALTERS_CLUSTER = True
+CLUSTER_CONFIG = Configuration(nodes=2, replicas=2, external_host=True)
 
 
 @pytest.fixture(scope="module")

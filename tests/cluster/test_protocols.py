@@ -41,11 +41,7 @@ MESSAGES = {
 }
 """Ports as explanations name them -> protocol and payload of a packet that begins such a flow."""
 ALLOWED = {"3868/SCTP", "GRE", "13/ICMP"}
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2)
+CLUSTER_CONFIG = Configuration(nodes=2)
 
 
 @pytest.fixture

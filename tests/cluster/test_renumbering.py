@@ -17,11 +17,7 @@ from tests.cluster.test_faults import assert_nothing_lost, watched_traffic
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 ALTERS_CLUSTER = True
 NEW = Numbering(1000, 10)
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2)
+CLUSTER_CONFIG = Configuration(nodes=2)
 
 
 async def has_only_new_identities(policies: Policies) -> bool:

@@ -24,12 +24,7 @@ spec:
 """
 
 
-ALTERS_CLUSTER = True
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2, replicas=2, external_host=True)
+CLUSTER_CONFIG = Configuration(nodes=2, replicas=2, external_host=True)
 
 
 async def test_a_replica_that_hangs_costs_no_pod(shared_cluster: LocalCluster) -> None:

@@ -30,9 +30,7 @@ WAYS = pytest.mark.parametrize(
 )
 
 
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2, replicas=2, external_host=True)
+CLUSTER_CONFIG = Configuration(nodes=2, replicas=2, external_host=True)
 
 
 @asynccontextmanager

@@ -41,11 +41,7 @@ spec:
   - fromEndpoints: [{matchLabels: {app: client}}]
     toPorts: [{ports: [{port: "80"}, {port: "%d"}]}]
 """
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2, secure=True)
+CLUSTER_CONFIG = Configuration(nodes=2, secure=True)
 
 
 def violations(cluster: LocalCluster) -> list[str]:

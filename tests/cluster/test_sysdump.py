@@ -25,11 +25,7 @@ kind: CiliumNetworkPolicy
 metadata: {{name: web, namespace: shop, annotations: {{copy: "{CANARY}-annotation"}}}}
 spec: {{endpointSelector: {{matchLabels: {{app: web}}}}, ingress: [{{}}]}}
 """
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2, secure=True)
+CLUSTER_CONFIG = Configuration(nodes=2, secure=True)
 
 
 def dump(policies: Policies, path: Path, *options: str) -> dict[str, str]:

@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import re
-import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,19 +19,16 @@ from laboratory.policies import Policies
 from laboratory.pool import Configuration
 from laboratory.runtimes.plugin import cilia_cni
 from laboratory.streams import steady_connections, steady_udp
-from laboratory.systemd import SYSTEMD, UNITS, Machine, boot, write_toml
+from laboratory.systemd import UNITS, Machine, boot, write_toml
 from laboratory.wait import block_until
 from services.agent.config import Config as AgentConfig
 from services.agent.endpoint.veth import GATEWAY_MAC
 from services.policy.config import Config as PolicyConfig
 from tests.cluster.test_faults import OTHER
 
-NETWORKD_PROGRAM = Path("/lib/systemd/systemd-networkd")
-UDEVD_PROGRAM = Path("/lib/systemd/systemd-udevd")
 pytestmark = [
     pytest.mark.cluster,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(not SYSTEMD.exists(), reason="systemd is not installed"),
 ]
 ALTERS_CLUSTER = True
 
@@ -50,11 +46,7 @@ ExecStart=%s --data-dir /var/lib/etcd --listen-client-urls https://127.0.0.1:237
  --advertise-client-urls https://127.0.0.1:2379 --client-cert-auth --trusted-ca-file {PKI}/etcd/ca.crt \\
  --cert-file {PKI}/etcd/tls.crt --key-file {PKI}/etcd/tls.key --client-crl-file {PKI}/etcd/revoked.crl
 """
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2, routing="native")
+CLUSTER_CONFIG = Configuration(nodes=2, routing="native")
 
 
 def settings_of(cluster: LocalCluster, process: str, kind: type[msgspec.Struct]) -> str:
@@ -179,7 +171,6 @@ def test_nats_and_etcd_take_new_credentials_by_themselves(cluster: LocalCluster,
     pki("status")
 
 
-@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
 def test_the_units_are_whole_and_exposed_little(machine: Machine) -> None:
     units = ("/etc/systemd/system/cilia-agent.service", "/etc/systemd/system/cilia@ipam.service")
     verified = machine.run("systemd-analyze", "verify", "--man=no", *units)
@@ -216,7 +207,6 @@ def settled_states(machine: Machine) -> tuple[str, ...]:
     return tuple(states) if set(states) <= {"configured", "unmanaged"} else ()
 
 
-@pytest.mark.skipif(not NETWORKD_PROGRAM.exists(), reason="systemd-networkd is not installed")
 async def test_pods_notice_no_restart_of_networkd_which_keeps_its_hands_off_with_the_files_for_it(
     cluster: LocalCluster, machine: Machine
 ) -> None:
@@ -260,7 +250,6 @@ def macs(machine: Machine) -> dict[str, str]:
     return {line.split()[0].partition("@")[0]: line.split()[2] for line in shown}
 
 
-@pytest.mark.skipif(not UDEVD_PROGRAM.exists(), reason="udev is not installed")
 async def test_udev_leaves_pods_their_mac_addresses_and_may_change_the_nodes(
     cluster: LocalCluster, machine: Machine
 ) -> None:

@@ -19,7 +19,7 @@ from laboratory.wait import block_until
 from services.agent.config import CONTEXT_LABELS
 from tests.cluster.prometheus import PLACES, ask, run_prometheus, scrape, total
 from tests.fakes.collector import Collector, Span, attributes
-from tests.unit.deploy.monitoring import QUERIES, RULES, documented, needs_prometheus
+from tests.unit.deploy.monitoring import QUERIES, RULES, documented
 
 pytestmark = pytest.mark.cluster
 
@@ -171,7 +171,6 @@ def test_the_collector_gets_the_flows_that_were_chosen(traced: tuple[LocalCluste
     assert {attributes(each.attributes)["cilia.flow.verdict"] for each in collector.logs} == {"dropped"}
 
 
-@needs_prometheus
 def test_prometheus_has_data_for_every_panel_and_alert_and_keeps_exemplars(
     traced: tuple[LocalCluster, Collector],
 ) -> None:

@@ -32,11 +32,7 @@ spec:
   ingressDeny: [{}]
 """
 LIMITED = "above the limit of their pod or node"
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=1)
+CLUSTER_CONFIG = Configuration(nodes=1)
 
 
 @contextmanager

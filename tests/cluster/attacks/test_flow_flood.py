@@ -33,11 +33,7 @@ spec:
   ingress: [{fromEndpoints: [{matchLabels: {app: client}}], toPorts: [{ports: [{port: "80", protocol: TCP}]}]}]
   egress: [{toEndpoints: [{matchLabels: {app: nobody}}]}]
 """
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=1, flows=8192, sweep_seconds=2)
+CLUSTER_CONFIG = Configuration(nodes=1, flows=8192, sweep_seconds=2)
 
 
 async def connect(client: Machine, address: str) -> socket:

@@ -14,11 +14,7 @@ from laboratory.stranger import Stranger, stranger_on
 from tests.cluster.attacks.datagrams import HONEST, HOST_ONLY, ONE_CLIENT, PORT, datagram, heard, only_honest
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2)
+CLUSTER_CONFIG = Configuration(nodes=2)
 
 
 @pytest.fixture

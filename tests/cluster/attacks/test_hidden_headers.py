@@ -31,11 +31,7 @@ spec:
   - fromEndpoints: [{matchLabels: {app: attacker}}]
     toPorts: [{ports: [{port: "80", protocol: UDP}]}]
 """
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2)
+CLUSTER_CONFIG = Configuration(nodes=2)
 
 
 @pytest.fixture

@@ -39,11 +39,7 @@ QUOTA = 8
 ANSWER_SECONDS = 10.0
 ICMP_ECHO, ICMP_ECHO_REPLY = 8, 0
 FAMILIES = pytest.mark.parametrize("family", ["ipv4", "ipv6"])
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=1, external_host=True)
+CLUSTER_CONFIG = Configuration(nodes=1, external_host=True)
 
 
 @pytest.fixture

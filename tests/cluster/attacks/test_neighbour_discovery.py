@@ -25,11 +25,7 @@ spec:
   endpointSelector: {matchLabels: {app: server}}
   ingress: [{toPorts: [{ports: [{port: "53", protocol: UDP}]}]}]
 """
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=1)
+CLUSTER_CONFIG = Configuration(nodes=1)
 
 
 async def test_advertisements_carry_nothing_to_another_pod(cluster: LocalCluster, policies: Policies) -> None:

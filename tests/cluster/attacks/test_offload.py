@@ -36,11 +36,7 @@ spec:
   endpointSelector: {matchLabels: {app: attacker}}
   egress: [{toPorts: [{ports: [{port: "443", protocol: UDP}]}]}]
 """
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2)
+CLUSTER_CONFIG = Configuration(nodes=2)
 
 
 @contextmanager

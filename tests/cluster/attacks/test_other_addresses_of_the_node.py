@@ -47,11 +47,7 @@ spec:
   egress: [{toEntities: [host]}]
 """
 SECONDS = 0.5
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2)
+CLUSTER_CONFIG = Configuration(nodes=2)
 
 
 @contextmanager

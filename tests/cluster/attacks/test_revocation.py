@@ -15,7 +15,7 @@ from laboratory.cluster import LocalCluster
 from laboratory.machine import Machine
 from laboratory.pod import Pod
 from laboratory.policies import Policies
-from laboratory.pool import Configuration
+from laboratory.pool import Configuration, in_both_modes
 from laboratory.wait import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
@@ -136,9 +136,7 @@ class Flow:
                 self.heard += len(data)
 
 
-@pytest.fixture(scope="module", params=["overlay", "native"])
-def configuration(request: pytest.FixtureRequest) -> Configuration:
-    return Configuration(nodes=2, routing=request.param)
+CLUSTER_CONFIGS = in_both_modes(Configuration(nodes=2))
 
 
 @pytest.fixture

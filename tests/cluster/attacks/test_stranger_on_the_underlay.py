@@ -6,16 +6,12 @@ import pytest
 
 from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
-from laboratory.pool import Configuration
+from laboratory.pool import Configuration, in_both_modes
 from laboratory.stranger import stranger_on
 from tests.cluster.attacks.datagrams import HOST_ONLY, PORT, datagram, only_honest
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
-
-
-@pytest.fixture(scope="module", params=["overlay", "native"])
-def configuration(request: pytest.FixtureRequest) -> Configuration:
-    return Configuration(nodes=2, routing=request.param)
+CLUSTER_CONFIGS = in_both_modes(Configuration(nodes=2))
 
 
 async def test_a_nodes_own_address_lets_nobody_into_its_pods(cluster: LocalCluster, policies: Policies) -> None:

@@ -11,7 +11,7 @@ import pytest
 from laboratory.balancing.site import Site
 from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
-from laboratory.pool import Configuration, clear
+from laboratory.pool import clear
 
 
 class SharedSite:
@@ -30,11 +30,6 @@ class SharedSite:
 
     def close(self) -> None:
         self._site.close()
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(external_host=True)
 
 
 @pytest.fixture(scope="module")

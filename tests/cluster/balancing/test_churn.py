@@ -13,13 +13,12 @@ from laboratory.balancing.site import Site
 from laboratory.cluster import LocalCluster
 from laboratory.wait import block_until
 from tests.cluster.balancing.churn import MODES, Churn
-from tests.cluster.balancing.extent import is_whole
 from tests.cluster.balancing.flows import expect
 
 pytestmark = pytest.mark.cluster
 
-CONNECTIONS = 100_000 if is_whole() else 1500
-FLOWS_OF_AN_OUTAGE = 600 if is_whole() else 200
+CONNECTIONS = 100_000
+FLOWS_OF_AN_OUTAGE = 600
 VICTIMS = {
     "loadbalancer": ("service/loadbalancer-1",),
     "entry agent": ("agent/node1",),
@@ -28,8 +27,7 @@ VICTIMS = {
     "etcd": ("etcd",),
     "all": ("etcd", "nats", "service/loadbalancer-1", "agent/node1"),
 }
-EVERY_FAULT = [(victim, fault) for fault in ("frozen", "killed") for victim in VICTIMS]
-FAULTS = EVERY_FAULT if is_whole() else [("entry agent", "frozen"), ("all", "killed")]
+FAULTS = [(victim, fault) for fault in ("frozen", "killed") for victim in VICTIMS]
 
 
 @pytest.fixture

@@ -28,24 +28,20 @@ from laboratory.machine import Machine
 from laboratory.namespaces import ip
 from laboratory.pool import Configuration
 from services.agent.balancer.frontends import Kind
-from tests.cluster.balancing.extent import is_whole
 from tests.cluster.balancing.flows import frames_of, ways_of
 
 pytestmark = pytest.mark.cluster
 
 HOOKS = {"tc": (), "xdp": (("balancer-xdp", "true"),), "sockets": (("balancer-sockets", "pods"),)}
-EVERY_MODE = [*product(("overlay", "native"), ("tc", "xdp")), ("overlay", "sockets")]
-MODES = EVERY_MODE if is_whole() else [("overlay", "tc"), ("native", "xdp")]
+MODES = [*product(("overlay", "native"), ("tc", "xdp")), ("overlay", "sockets")]
 PUBLIC = (Kind.NODE_PORT, Kind.LOAD_BALANCER, Kind.EXTERNAL_IP)
 SIZES = {"tcp": (1, 100_000), "udp": (1, 1200, 4000)}
 """Bytes of the questions of a flow: the last take many segments, or fragments."""
 every_service = pytest.mark.parametrize(("forwarding", "backend"), list(product(("snat", "dsr"), ("web1", "web2"))))
-
-
-@pytest.fixture(scope="module", params=MODES, ids="-".join)
-def configuration(request: pytest.FixtureRequest) -> Configuration:
-    routing, hook = request.param
-    return Configuration(external_host=True, routing=routing, agent_settings=HOOKS[hook])
+CLUSTER_CONFIGS = {
+    f"{routing}-{hook}": Configuration(external_host=True, routing=routing, agent_settings=HOOKS[hook])
+    for routing, hook in MODES
+}
 
 
 @pytest.fixture

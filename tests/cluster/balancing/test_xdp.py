@@ -20,13 +20,9 @@ from tests.cluster.balancing.test_matrix import forwarded_by_xdp
 
 ALTERS_CLUSTER = True
 PORT, TAG = "to-node1", bytes.fromhex("81000007")
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(
-        nodes=2, external_host=True, agent_settings=(("balancer-xdp", "true"), ("drift-seconds", "0.2"))
-    )
+CLUSTER_CONFIG = Configuration(
+    nodes=2, external_host=True, agent_settings=(("balancer-xdp", "true"), ("drift-seconds", "0.2"))
+)
 
 
 @pytest.fixture

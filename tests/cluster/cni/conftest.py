@@ -6,17 +6,11 @@ import pytest
 
 from laboratory.cluster import LocalCluster
 from laboratory.namespaces import create_namespace, delete_namespace
-from laboratory.pool import Configuration
 from laboratory.runtimes.plugin import Plugin, cilia_cni
 from laboratory.wait import block_until
 from tests.cluster.cni.node import endpoints
 
 NODE = "node1"
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2)
 
 
 @pytest.fixture

@@ -11,8 +11,6 @@ from tests.cluster.cni.conftest import NODE
 
 pytestmark = pytest.mark.cluster
 
-ALTERS_CLUSTER = True
-
 
 async def test_an_agent_without_ipam_installs_nothing_and_says_so(
     cluster: LocalCluster, plugin: Plugin, tmp_path: Path

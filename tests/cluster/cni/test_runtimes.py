@@ -4,7 +4,6 @@ it.
 
 import asyncio
 import json
-import os
 import re
 import shutil
 import subprocess
@@ -40,7 +39,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 ALTERS_CLUSTER = True
 PORT = 8080
-PODS_VARIABLE = "CILIA_TEST_PODS"
 """Variable with the number of pods that come and go."""
 ROOT = Path(__file__).parents[3]
 POLICY = """
@@ -68,17 +66,17 @@ class Installed(NamedTuple):
 
 
 def needs(*programs: str) -> None:
-    """Skip a test whose programs can't be had here."""
+    """Fail a test whose programs are not installed."""
     missing = [program for program in programs if shutil.which(program) is None]
     if missing:
-        pytest.skip(f"not installed: {', '.join(missing)}; docs/containers.md names the packages")
+        pytest.fail(f"not installed: {', '.join(missing)}; run 'tools/bootstrap runtimes'")
 
 
 @pytest.fixture(scope="module")
 def installed(shared_cluster: LocalCluster, tmp_path_factory: pytest.TempPathFactory) -> Installed:
     """Have the agent install the plugin as documented, but for the directories."""
     if not (DEBIANS / "loopback").exists():
-        pytest.skip("not installed: containernetworking-plugins; docs/containers.md names the packages")
+        pytest.fail("not installed: containernetworking-plugins; run 'tools/bootstrap runtimes'")
     directory = tmp_path_factory.mktemp("cni")
     found = Installed(directory / "bin", directory / "net.d", directory / "hooks.d")
     found.programs.mkdir()
@@ -267,7 +265,7 @@ async def test_pods_of_containerd_have_the_bandwidth_of_their_annotations(
 
 
 async def test_pods_of_containerd_eight_at_a_time_leave_nothing(cluster: LocalCluster, containerd: Containerd) -> None:
-    before, count = holdings(cluster, NODE), int(os.environ.get(PODS_VARIABLE, "16"))
+    before, count = holdings(cluster, NODE), 200
 
     def live(number: int) -> str:
         sandbox = containerd.run_pod("shop", f"p{number}", {"cilia.io/labels": f"app=a{number % 5}"})

@@ -6,13 +6,7 @@ import pytest
 
 from laboratory.cluster import LocalCluster
 from laboratory.pod import Pod
-from laboratory.pool import Configuration
 from tests.cluster.commands.shell import Shell
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(secure=True)
 
 
 @pytest.fixture

@@ -13,12 +13,7 @@ from laboratory.pool import Configuration
 from tests.cluster.commands.shell import Shell, isolate
 
 pytestmark = pytest.mark.cluster
-ALTERS_CLUSTER = True
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2, replicas=2, secure=True)
+CLUSTER_CONFIG = Configuration(nodes=2, replicas=2, secure=True)
 
 
 @pytest.fixture(autouse=True)

@@ -6,18 +6,16 @@ attacks, in both routing modes; exit code 1 if a test fails.
     python -m tests.cluster.mesh [OPTIONS OF PYTEST]
 """
 
-import os
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.mesh.extent import COUNTS, VARIABLE
+from tests.cluster.mesh.extent import COUNTS
 
 
 def main() -> int:
     """Run them, and say how much traffic they saw."""
-    os.environ[VARIABLE] = "1"
     code = pytest.main([str(Path(__file__).parent), *sys.argv[1:]])
     for kind, number in sorted(COUNTS.items()):
         print(f"{number:>10,} {kind}")

@@ -5,10 +5,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.cluster.mesh.extent import is_whole
 from tests.cluster.mesh.stage import Stage
 
-collect_ignore_glob = [] if is_whole() else ["test_[!c]*.py", "test_connections.py"]
 FAILED = pytest.StashKey[bool]()
 
 
@@ -36,7 +34,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     return report
 
 
-@pytest.fixture(scope="package", params=("overlay", "native") if is_whole() else ("overlay",))
+@pytest.fixture(scope="package", params=("overlay", "native"))
 def shared_stage(request: pytest.FixtureRequest) -> Iterator[SharedStage]:
     with closing(SharedStage(request.param)) as shared:
         yield shared

@@ -1,4 +1,4 @@
-"""The core of what a mesh does, for ``make test``."""
+"""The basics of a mesh: policy between clusters, and a global service."""
 
 import pytest
 

@@ -1,0 +1,5 @@
+"""Routing and masquerading, in both routing modes."""
+
+from laboratory.pool import Configuration, in_both_modes
+
+CLUSTER_CONFIGS = in_both_modes(Configuration(nodes=2, external_host=True))

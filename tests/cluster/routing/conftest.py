@@ -6,13 +6,7 @@ import pytest
 
 from laboratory.cluster import LocalCluster
 from laboratory.policies import Policies
-from laboratory.pool import Configuration
 from tests.cluster.routing.peers import Peers, make_peers
-
-
-@pytest.fixture(scope="module", params=["overlay", "native"])
-def configuration(request: pytest.FixtureRequest) -> Configuration:
-    return Configuration(nodes=2, external_host=True, routing=request.param)
 
 
 @pytest.fixture(scope="module")

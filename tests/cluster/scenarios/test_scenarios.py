@@ -10,11 +10,7 @@ from tests.cluster.scenarios.table import SCENARIOS, Scenario
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 EVERY = 5
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2, external_host=True)
+CLUSTER_CONFIG = Configuration(nodes=2, external_host=True)
 
 
 @pytest.fixture(scope="module")

@@ -70,11 +70,7 @@ spec:
 """
 WEB = Workload("web", (("app", "web"),), named_ports=(("http", "TCP", PORT),))
 CLIENT = Workload("client", (("app", "client"),), (("team", "a"),), "buyer")
-
-
-@pytest.fixture(scope="module")
-def configuration() -> Configuration:
-    return Configuration(nodes=2, external_host=True)
+CLUSTER_CONFIG = Configuration(nodes=2, external_host=True)
 
 
 @pytest.fixture(scope="module")
