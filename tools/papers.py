@@ -5,6 +5,7 @@ import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatch
+from functools import cached_property
 from os.path import normpath
 from pathlib import Path
 from typing import Final
@@ -16,11 +17,11 @@ _CODE: Final = re.compile(r"```.*?```|`([^`\n]+)`", re.S)
 _LINK: Final = re.compile(r"\]\(([^)#\s]+)")
 _FILE: Final = re.compile(r"[\w./*-]+\.(?:py|c|h|md|txt|toml|svg|jsonl)")
 _MODULE: Final = re.compile(r"-m ([\w.]+)")
-_TARGET: Final = re.compile(r"\bmake ([a-z]+)")
+_TARGET: Final = re.compile(r"\bmake ([a-z][a-z-]*)")
 _BRACES: Final = re.compile(r"\{([^{}]*,[^{}]*)\}")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Tree:
     """Names that exist."""
 
@@ -29,12 +30,12 @@ class Tree:
     targets: frozenset[str]
     """Targets of the Makefile."""
 
-    @property
+    @cached_property
     def directories(self) -> frozenset[str]:
         """Return the paths of all directories that hold a file."""
         return frozenset(str(parent) for path in self.files for parent in Path(path).parents)
 
-    @property
+    @cached_property
     def roots(self) -> frozenset[str]:
         """Return the names of the directories at the root."""
         return frozenset(path.split("/")[0] for path in self.files if "/" in path)
@@ -44,7 +45,7 @@ def read_names(root: Path) -> Tree:
     """Return the names of a checkout, new files included."""
     command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "-z"]
     listed = subprocess.run(command, cwd=root, check=True, capture_output=True, text=True).stdout.split("\0")
-    targets = re.findall(r"^([a-z]+):", (root / "Makefile").read_text(), re.M)
+    targets = re.findall(r"^([a-z-]+):", (root / "Makefile").read_text(), re.M)
     return Tree(frozenset(path for path in listed if path and (root / path).exists()), frozenset(targets))
 
 

@@ -1,4 +1,4 @@
-"""A loaded data plane for all tests of a module, and one that is as good as new for each."""
+"""The data plane, loaded once per worker and emptied before each test."""
 
 from collections.abc import Iterator
 
@@ -7,7 +7,7 @@ import pytest
 from tests.bpf.datapath.rig import Node, node, populate, reset
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def loaded() -> Iterator[Node]:
     with node() as made:
         yield made

@@ -8,7 +8,7 @@ from tests.bpf.external.edge import Edge, wired
 from tests.bpf.external.talk import TCPS, UDPS, Talk
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="session")
 def edges() -> Iterator[dict[str, Edge]]:
     with wired(has_overlay=True) as overlay, wired(has_overlay=False) as native:
         yield {"overlay": overlay, "native": native}

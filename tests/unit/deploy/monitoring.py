@@ -2,11 +2,9 @@
 
 import json
 import re
-import shutil
 from pathlib import Path
 
 import promql_parser as promql
-import pytest
 import yaml
 
 from services.agent.config import CONTEXT_LABELS
@@ -22,8 +20,6 @@ QUERIES = [
     for target in panel.get("targets", ())
 ]
 """Expression and legend of each line of each panel."""
-
-needs_prometheus = pytest.mark.skipif(not shutil.which("promtool"), reason="Debian's prometheus is not installed")
 
 
 def documented(*places: str) -> dict[str, tuple[str, set[str]]]:

@@ -13,7 +13,7 @@ import yaml
 from promql_parser import parse
 
 from services.agent.metrics.reasons import WORDINGS
-from tests.unit.deploy.monitoring import ALERTS, DASHBOARDS, QUERIES, RULES, labels_of, needs_prometheus
+from tests.unit.deploy.monitoring import ALERTS, DASHBOARDS, QUERIES, RULES, labels_of
 from tools.dashboards import TARGET, render
 
 
@@ -64,12 +64,10 @@ def test_an_expression_that_would_show_nothing_is_found(query: str, fault: str) 
         labels_of(parse(query))
 
 
-@needs_prometheus
 def test_prometheus_takes_the_configuration_with_its_rules() -> None:
     promtool("check", "config", "--lint-fatal", ALERTS.with_name("prometheus.yaml"))
 
 
-@needs_prometheus
 def test_each_alert_is_quiet_in_one_case_and_fires_once_in_another(tmp_path: Path) -> None:
     cases = yaml.safe_load(Path(__file__).with_name("alert_cases.yaml").read_text())
     assert cases.keys() == RULES.keys()

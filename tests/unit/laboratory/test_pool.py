@@ -24,7 +24,7 @@ class FakeCluster(LocalCluster):
 
 @pytest.fixture
 def started(monkeypatch: pytest.MonkeyPatch) -> list[FakeCluster]:
-    monkeypatch.setattr(pool, "clear", lambda cluster: cluster.fit)
+    monkeypatch.setattr(pool, "reset", lambda cluster: cluster.fit)
     return []
 
 

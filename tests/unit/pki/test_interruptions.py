@@ -7,6 +7,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
@@ -66,6 +67,13 @@ def require_whole(pki: PkiDirectory) -> None:
         context.load_cert_chain(place / CERTIFICATE, place / KEY)
 
 
+@pytest.fixture
+def tmp_path():
+    """A directory in memory: each test writes and syncs thousands of files."""
+    with TemporaryDirectory(dir="/dev/shm") as directory:
+        yield Path(directory)
+
+
 @pytest.mark.parametrize("name", STEPS)
 def test_a_command_that_is_interrupted_anywhere_is_completed_by_the_same_again(tmp_path: Path, name: str) -> None:
     (tmp_path / "before").mkdir()
@@ -77,4 +85,5 @@ def test_a_command_that_is_interrupted_anywhere_is_completed_by_the_same_again(t
             break
         STEPS[name](pki)
         require_whole(pki)
+        shutil.rmtree(pki.path)
     assert after > 20
