@@ -11,7 +11,7 @@ from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.runtimes.image import IMAGE
 from tests.kubernetes.upstream.build import find_suite
 from tests.kubernetes.upstream.runner import Outcome, Runner, Verdict
-from tests.kubernetes.upstream.specs import ALONE, GROUPS, find_excuse, find_group
+from tests.kubernetes.upstream.specs import ALONE, GROUPS, ON_ONE_NODE, find_excuse, find_group
 
 ADDITIONS: Final = Path(__file__).with_name("additions.yaml")
 PAUSE: Final = "k8s.gcr.io/pause:3.2"
@@ -27,7 +27,7 @@ def check_conformance(cluster: KubernetesCluster, *, focus: str = "", at_once: i
     runner = Runner(suite / "e2e.test", cluster, LOGS)
     names = [name for name in runner.list_specs() if find_group(name) and re.search(focus, name)]
     outcomes = []
-    for outcome in _run_specs(runner, names, at_once):
+    for outcome in _run_specs(cluster, runner, names, at_once):
         print(f"{outcome.verdict:8}{outcome.name.removeprefix('[sig-network] ')} ({outcome.remark})", flush=True)
         outcomes.append(outcome)
     print(summarize(outcomes), flush=True)
@@ -56,12 +56,15 @@ def _prepare(cluster: KubernetesCluster, suite: Path) -> None:
     cluster.kubectl("-n", "kube-system", "rollout", "status", "deployment/coredns", "--timeout=5m")
 
 
-def _run_specs(runner: Runner, names: Sequence[str], at_once: int) -> Iterator[Outcome]:
+def _run_specs(cluster: KubernetesCluster, runner: Runner, names: Sequence[str], at_once: int) -> Iterator[Outcome]:
     together: list[str] = []
     alone: list[str] = []
+    on_one_node: list[str] = []
     for name in names:
         if excuse := find_excuse(name):
             yield Outcome(name, Verdict.SKIPPED, excuse)
+        elif any(part in name for part in ON_ONE_NODE):
+            on_one_node.append(name)
         else:
             (alone if any(part in name for part in ALONE) else together).append(name)
     pool = ThreadPoolExecutor(at_once)
@@ -71,3 +74,9 @@ def _run_specs(runner: Runner, names: Sequence[str], at_once: int) -> Iterator[O
     finally:
         pool.shutdown(cancel_futures=True)
     yield from map(runner.run_spec, alone)
+    others = [node.name for node in cluster.nodes[1:]]
+    cluster.kubectl("cordon", *others)
+    try:
+        yield from map(runner.run_spec, on_one_node)
+    finally:
+        cluster.kubectl("uncordon", *others)

@@ -36,6 +36,14 @@ INAPPLICABLE: Final = {
 ALONE: Final = ("Service endpoints latency",)
 """Parts of the names of specs that run after all others: they measure time."""
 
+ON_ONE_NODE: Final = ("switch session affinity for LoadBalancer service with ESIPP on",)
+"""Parts of the names of specs that run last, with all nodes but one cordoned.
+
+This spec turns affinity off and waits for replies from a second backend, as behind a cloud's load
+balancer, which spreads clients over the nodes. Here one node announces the address, and
+``externalTrafficPolicy: Local`` keeps the traffic on it. So that node needs several backends.
+"""
+
 
 def find_group(name: str) -> str | None:
     """Return the group of a spec; None: it is about something else than Cilia."""

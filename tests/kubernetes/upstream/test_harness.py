@@ -9,7 +9,7 @@ from tests.kubernetes.upstream.build import find_suite
 from tests.kubernetes.upstream.debian import NotBuilt
 from tests.kubernetes.upstream.edits import Edit
 from tests.kubernetes.upstream.runner import Runner, Verdict
-from tests.kubernetes.upstream.specs import ALONE, INAPPLICABLE, find_excuse, find_group
+from tests.kubernetes.upstream.specs import ALONE, INAPPLICABLE, ON_ONE_NODE, find_excuse, find_group
 
 pytestmark = pytest.mark.timeout(3600)  # the first one may have to build the specs
 
@@ -26,7 +26,7 @@ def runner(tmp_path: Path) -> Runner:
 
 def test_every_excuse_names_a_spec(runner: Runner) -> None:
     names = [name for name in runner.list_specs() if find_group(name)]
-    parts = [*ALONE, *(part for parts in INAPPLICABLE.values() for part in parts)]
+    parts = [*ALONE, *ON_ONE_NODE, *(part for parts in INAPPLICABLE.values() for part in parts)]
     assert [part for part in parts if not any(part in name for name in names)] == []
 
 
