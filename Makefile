@@ -9,7 +9,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Tests mostly wait, for processes and for the kernel: more of them at a time than processors.
 PARALLEL := -n 4 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help setup build demo test test-cluster test-page pictures compose kubernetes scan simulation screens abi complexity kernels format figures check bench proofs clean
+.PHONY: help setup build demo test test-all suites test-cluster test-page pictures compose kubernetes scan simulation screens abi complexity kernels format figures check bench proofs clean
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  \1\t/'
@@ -22,11 +22,17 @@ build: setup ## compile the data plane and its binding
 demo: setup ## three nodes, a dozen pods, real policy on real traffic (KEEP=1 leaves the cluster up)
 	@$(PYTHON) -m laboratory.demo $(if $(KEEP),--keep)
 
-test: setup ## all tests, on real kernels, brokers and kvstores
+test: setup ## the fast tests: unit, property, BPF, component, simulation and two smoke clusters
 	@$(PYTHON) -m pytest $(PARALLEL)
 
-test-cluster: setup ## only the tests that start clusters or agents
-	@$(PYTHON) -m pytest $(PARALLEL) tests/cluster
+test-all: setup ## every suite, or only SUITES="mesh cni"; ends with a table of results
+	@$(PYTHON) -m tools.suites $(SUITES)
+
+suites: setup ## list the suites, their durations and when CI runs them
+	@$(PYTHON) -m tools.suites --list
+
+test-cluster: setup ## the suites cluster, services, cni and mesh
+	@$(PYTHON) -m tools.suites cluster services cni mesh
 
 test-page: ## the web page in Chromium, on a cluster with traffic
 	@tools/bootstrap browser
@@ -59,7 +65,8 @@ abi: setup ## generate cilia/abi from the C objects' BTF
 complexity: setup ## record what the programs cost the verifier, after a change of bpf/ that is worth it
 	@$(PYTHON) -m tools.complexity --record
 
-kernels: setup ## the data plane on Debian's kernels 6.1 and 6.12, in QEMU; side by side, nearly an hour
+kernels: ## the data plane on Debian's kernels 6.1 and 6.12, in QEMU
+	@tools/bootstrap qemu
 	@$(PYTHON) -m tools.kernels
 
 format: setup ## format Python, C and the page
@@ -82,6 +89,7 @@ check: setup ## lint, types, layers, generated files, what the programs cost the
 	$(PYTHON) -m tools.abi --check
 	$(PYTHON) -m tools.complexity --check
 	$(PYTHON) -m tools.figures --check
+	$(PYTHON) -m tools.suites --check
 
 bench: setup ## every benchmark, as tables
 	@for name in kvstore table identity datapath noisy_neighbour endpoint policy scale cli flows kubernetes mesh; do $(PYTHON) -m bench.$$name || exit 1; done

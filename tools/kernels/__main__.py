@@ -54,6 +54,7 @@ def main() -> int:
     parser.add_argument("kernels", nargs="*", metavar="KERNEL", help=f"of {', '.join(PACKAGES)}; all by default")
     parser.add_argument("--steps", default=",".join(STEPS), help="separated by commas; all by default")
     parser.add_argument("--record", action="store_true", help="write what the programs cost to bpf/complexity.txt")
+    parser.add_argument("--allow-skip", action="store_true", help="succeed where QEMU cannot run, and say why")
     options = parser.parse_args()
     unknown = set(options.kernels) - PACKAGES.keys()
     if unknown:
@@ -68,8 +69,8 @@ def main() -> int:
         with ThreadPoolExecutor() as guests:
             reports = list(guests.map(lambda one: boot(one, tree, steps, LIMIT_SECONDS, accept=options.record), images))
     except CannotPrepare as problem:
-        print(f"kernels: {problem}", file=sys.stderr)
-        return 1
+        print(f"{'skipped' if options.allow_skip else 'kernels'}: {problem}", file=sys.stderr)
+        return 0 if options.allow_skip else 1
     print(render(reports, ["boot", *steps]))
     if options.record:
         complexity.write(replace_records(complexity.parse(complexity.RECORDS.read_text()), reports))

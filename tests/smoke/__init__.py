@@ -1,0 +1,1 @@
+"""One small cluster for each routing mode: the main job from end to end, in seconds."""

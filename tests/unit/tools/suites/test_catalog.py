@@ -1,0 +1,55 @@
+"""Which suite a test belongs to, and which suites CI runs for a commit."""
+
+import pytest
+
+from tests.kubernetes.__main__ import PARTS, SCENARIOS
+from tools.suites.catalog import SUITES, InCi, Suite
+from tools.suites.membership import problems
+from tools.suites.schedule import CI_MINUTES, rotation, scheduled
+from tools.tree import ROOT
+
+UNIT = Suite("unit", "", "pytest", 30, InCi.ALWAYS, tests=("tests/unit",))
+
+
+def test_every_test_of_this_repository_is_in_exactly_one_suite():
+    assert list(problems(ROOT, SUITES)) == []
+
+
+def test_the_kubernetes_suites_run_every_part_and_every_module_of_scenarios():
+    commands = " ".join(suite.command for suite in SUITES if "tests.kubernetes" in suite.command)
+    assert [part for part in PARTS if part not in commands] == []
+    named = [name for part in PARTS.values() for names in getattr(part, "args", ()) for name in names.split()]
+    assert sorted(f"test_{name}.py" for name in named) == sorted(path.name for path in SCENARIOS.glob("test_*.py"))
+
+
+@pytest.mark.parametrize(
+    ("path", "other", "problem"),
+    [
+        ("tests/unit_new/test_a.py", None, "must be in exactly one suite, but is in none"),
+        ("tests/unit/a/test_a.py", "tests/unit/a", "must be in exactly one suite, but is in unit and other"),
+        ("tests/unit/a/__main__.py", None, "is run by no suite"),
+        ("tests/unit/conftest.py", None, "hides tests from pytest; give them a suite of their own instead"),
+    ],
+)
+def test_a_test_that_is_left_out_repeated_or_hidden_is_named(tmp_path, path, other, problem):
+    (tmp_path / path).parent.mkdir(parents=True)
+    (tmp_path / path).write_text("collect_ignore_glob = ['*']\n")
+    suites = [UNIT, Suite("other", "", "pytest", 1, tests=(other,) if other else ())]
+    assert list(problems(tmp_path, suites)) == [f"{path} {problem}"]
+
+
+def test_only_a_suite_that_is_too_long_stays_out_of_ci(tmp_path):
+    suites = [UNIT, Suite("short", "", "", 10, InCi.NEVER), Suite("long", "", "", 11)]
+    assert list(problems(tmp_path, suites)) == [
+        "suite short (10 min) fits into a CI run, so it must rotate",
+        "suite long (11 min) is too long for a CI run; split it",
+    ]
+
+
+def test_every_ci_run_fits_its_time_and_together_they_run_every_rotating_suite_once():
+    runs = [scheduled(SUITES, f"{number:040x}") for number in range(len(rotation(SUITES)))]
+    assert max(sum(suite.minutes for suite in run) for run in runs) <= CI_MINUTES
+    assert {tuple(suite.command for suite in run[:2]) for run in runs} == {("make test", "make check")}
+    for suite in SUITES:
+        expected = {InCi.ALWAYS: len(runs), InCi.ROTATING: 1, InCi.NEVER: 0}[suite.in_ci]
+        assert sum(suite in run for run in runs) == expected, suite.name

@@ -1,0 +1,115 @@
+"""``python -m tools.suites`` on small suites in a scratch repository."""
+
+import shutil
+import subprocess
+from dataclasses import replace
+
+import pytest
+
+from laboratory.procfs import start_time
+from laboratory.wait import block_until
+from tools.suites import __main__ as command
+from tools.suites.catalog import InCi, Suite
+from tools.tree import ROOT
+
+LEFTOVERS = """#!/bin/sh
+[ $# = 0 ] && { ls left 2>/dev/null; exit; }
+[ "$(ls left 2>/dev/null)" = "$(cat "$1")" ]
+"""
+FAST = Suite("fast", "", "echo '=== 7 passed, 2 skipped in 1.50s ==='", 20, InCi.ALWAYS)
+HUGE = Suite("huge", "", "true", 60, InCi.NEVER)
+
+
+@pytest.fixture
+def root(tmp_path):
+    (tmp_path / "tools").mkdir()
+    for name, text in (("leftovers", LEFTOVERS), ("bootstrap", '#!/bin/sh\necho "$@" >installed\n')):
+        (tmp_path / "tools" / name).write_text(text)
+        (tmp_path / "tools" / name).chmod(0o755)
+    git = "git init -q && git -c user.name=test -c user.email=test@example.org commit -qm one --allow-empty"
+    subprocess.run(git, shell=True, cwd=tmp_path, check=True)
+    return tmp_path
+
+
+@pytest.fixture
+def run(root, capfd):
+    def run(arguments, *suites):
+        """Return the exit code, and the final table with single spaces and without durations."""
+        code = command.main(arguments.split(), suites, root)
+        table = capfd.readouterr().out.splitlines()[-len(suites) - 1 :]
+        return code, [" ".join(line.split()).replace(" 0.0 min", "") for line in table]
+
+    return run
+
+
+def long(script, **fields):
+    return replace(Suite("long", "", script, 15), **fields)
+
+
+def test_the_last_lines_of_ci_name_every_suite_and_show_skipped_tests(run):
+    assert run("--ci", FAST, long("true"), HUGE) == (
+        0,
+        [
+            "fast passed 7 passed, 2 skipped",
+            "long passed",
+            "huge not scheduled too long for CI",
+            "suites: 2 passed, 0 failed",
+        ],
+    )
+
+
+def test_a_suite_that_fails_once_is_not_run_again_and_fails_ci(run, root):
+    code, table = run("--ci", FAST, long("echo run >>runs; [ $(wc -l <runs) = 2 ]"))
+    assert (code, table[1]) == (1, "long failed exit code 1; see build/suites/long.log")
+    assert (root / "runs").read_text() == "run\n"
+
+
+def test_later_suites_run_after_a_failure(run):
+    code, table = run("", replace(FAST, command="false"), long("true"))
+    assert (code, table[1:]) == (1, ["long passed", "suites: 1 passed, 1 failed"])
+
+
+def test_a_suite_that_cannot_run_says_why_and_fails_only_in_ci(run):
+    suite = long("echo skipped: no QEMU")
+    assert run("", suite) == (0, ["long cannot run here no QEMU", "suites: 0 passed, 0 failed, 1 skipped"])
+    assert run("--ci", suite) == (1, ["long failed cannot run here: no QEMU", "suites: 0 passed, 1 failed"])
+
+
+def test_a_suite_out_of_time_fails_even_if_it_exits_with_0_and_its_children_end(run, root, monkeypatch):
+    monkeypatch.setattr(command, "SPARE_MINUTES", 2 / 60)
+    code, table = run("", long("trap 'exit 0' INT; sh -c 'echo $$ >pid; exec sleep 600'", minutes=0))
+    assert code == 1
+    assert "ran out of time" in table[0]
+    block_until(lambda: not start_time(int((root / "pid").read_text())))
+
+
+def test_suites_that_ci_has_no_time_for_fail(run, monkeypatch):
+    monkeypatch.setattr(command, "CI_LIMIT_MINUTES", 0)
+    assert run("--ci", FAST) == (1, ["fast failed no time was left to start it", "suites: 0 passed, 1 failed"])
+
+
+def test_leftovers_fail_the_suite_that_left_them_and_not_the_next(run):
+    code, table = run("", replace(FAST, command="touch left"), long("true"))
+    assert (code, table[:2]) == (1, ["fast failed left processes, namespaces or files behind", "long passed"])
+
+
+def test_a_named_suite_runs_alone_after_its_packages_are_installed(run, root):
+    code, table = run("long", FAST, long("grep -q qemu installed", packages=("qemu",)))
+    assert (code, table[:2]) == (0, ["fast not scheduled CI: every commit", "long passed"])
+
+
+def test_an_unknown_name_is_refused_with_the_choices(run, capfd):
+    with pytest.raises(SystemExit, match="2"):
+        run("fats", FAST)
+    assert "unknown suite 'fats'; choose from fast" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(("setup", "suites", "code"), [(0, 0, 0), (0, 1, 1), (2, 0, 2)])
+def test_the_ci_script_fails_if_the_setup_or_a_suite_does(root, monkeypatch, setup, suites, code):
+    shutil.copytree(ROOT / ".ci", root / ".ci")
+    (root / ".venv/bin").mkdir(parents=True)
+    for name, wanted, status in (("make", "setup", setup), ("python", "-m tools.suites --ci", suites)):
+        (root / ".venv/bin" / name).write_text(f'#!/bin/sh\n[ "$*" = "{wanted}" ] || exit 99\nexit {status}\n')
+        (root / ".venv/bin" / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(root / ".venv/bin"), prepend=":")
+    assert subprocess.run([root / ".ci/run"], check=False).returncode == code

@@ -1,0 +1,132 @@
+"""All test suites. Every test belongs to exactly one (:mod:`tools.suites.membership`)."""
+
+import tomllib
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from tools.tree import ROOT
+
+
+class InCi(StrEnum):
+    """When CI runs a suite."""
+
+    ALWAYS = "always"
+    ROTATING = "rotating"
+    NEVER = "never"
+    """Only for a suite that is longer than the time that CI has for rotating suites."""
+
+
+@dataclass(frozen=True, slots=True)
+class Suite:
+    """A command that tests one part of Cilia.
+
+    The command fails with a non-zero exit code. If it cannot run on this machine, it exits with 0
+    and its last line is ``skipped: REASON``.
+
+    Attributes:
+        command: Shell command, run in the repository's root with the virtual environment on PATH.
+        minutes: Duration on two quiet cores, including first-time downloads and builds.
+        tests: Directories whose test files the command runs.
+        excluded: Directories below ``tests`` that belong to other suites.
+        packages: Arguments of ``tools/bootstrap`` that install what the suite needs.
+    """
+
+    name: str
+    summary: str
+    command: str
+    minutes: float
+    in_ci: InCi = InCi.ROTATING
+    tests: tuple[str, ...] = ()
+    excluded: tuple[str, ...] = ()
+    packages: tuple[str, ...] = ()
+
+
+_PYTEST: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
+_BY_CLUSTER: Final = "--dist loadgroup --no-loadscope-reorder"
+"""Options of pytest-xdist that keep the tests of one cluster on one worker."""
+_OWN_SUITES: Final = ("tests/cluster/balancing", "tests/cluster/cni", "tests/cluster/mesh")
+
+SUITES: Final = (
+    Suite(
+        "test",
+        "unit, property, BPF, component and simulation tests; a smoke cluster per routing mode",
+        "make test",
+        minutes=6,
+        in_ci=InCi.ALWAYS,
+        tests=tuple(_PYTEST["testpaths"]),
+    ),
+    Suite("check", "lint, format, types, layers, generated files, verifier cost", "make check", 3, InCi.ALWAYS),
+    Suite(
+        "cluster",
+        "policy, routing, attacks, faults, commands and Hubble on clusters in network namespaces",
+        f"pytest -n 4 {_BY_CLUSTER} tests/cluster " + " ".join(f"--ignore={each}" for each in _OWN_SUITES),
+        minutes=12,
+        in_ci=InCi.ALWAYS,
+        tests=("tests/cluster",),
+        excluded=_OWN_SUITES,
+        packages=("systemd",),
+    ),
+    Suite(
+        "services",
+        "Services in every mode, 100,000 connections under churn, and faults",
+        f"python -m tests.cluster.balancing -n 2 {_BY_CLUSTER}",
+        minutes=4,
+        tests=("tests/cluster/balancing",),
+    ),
+    Suite(
+        "cni",
+        "the CNI plugin, alone and under podman and containerd",
+        "python -m tests.cluster.cni",
+        minutes=4,
+        tests=("tests/cluster/cni",),
+        packages=("runtimes",),
+    ),
+    Suite(
+        "mesh",
+        "three connected clusters: policy, global services, faults, a compromised cluster",
+        "python -m tests.cluster.mesh",
+        minutes=12,
+        tests=("tests/cluster/mesh",),
+    ),
+    Suite("page", "the web page in Chromium", "pytest tests/page", 3, tests=("tests/page",), packages=("browser",)),
+    Suite("screens", "docs/screens against a real cluster", "python -m tools.screens --check", 2),
+    Suite("scan", "the vulnerability scanner; needs PyPI", "pytest tests/scan", 1, tests=("tests/scan",)),
+    Suite("scenarios", "each feature of the policy language on real traffic", "python -m tests.cluster.scenarios", 2),
+    Suite("netpol", "the corpus of NetworkPolicy cases on real traffic", "python -m tests.cluster.kubernetes", 2),
+    Suite("connections", "short connections to every kind of peer", "python -m tests.cluster.routing", 4),
+    Suite("chaos", "random faults under traffic", "python -m tests.chaos --minutes 1.5 --seed 1", 2.5),
+    Suite("upgrade", "upgrade and downgrade under traffic", "python -m tests.cluster.upgrade --rounds 2", 3),
+    Suite("simulation", "200 random histories with faults, in memory", "python -m bench.simulation --quick", 6),
+    Suite("fuzz", "random packets against a model of the data plane", "python -m tests.bpf.fuzz --services", 2),
+    Suite("agreement", "policy explain against the data plane", "python -m tests.bpf.agreement --flows 20000", 2),
+    Suite("swaps", "10,000 policy changes under traffic", "python -m tests.bpf.swaps", 2),
+    Suite("histories", "incremental policy against recomputation", "python -m tests.property.histories", 2),
+    Suite("busy", "make test beside one busy loop per core", "tools/busy make test", 12),
+    Suite("compose", "compose.yaml on a Docker engine of its own", "python -m tests.compose --allow-skip", 10),
+    Suite(
+        "kubernetes-api",
+        "the chart, RBAC and the watcher against a real API server",
+        "python -m tests.kubernetes --allow-skip --api-only",
+        minutes=5,
+        tests=("tests/kubernetes",),
+        excluded=("tests/kubernetes/scenarios",),
+    ),
+    Suite(
+        "kubernetes",
+        "two real Kubernetes nodes: workloads, upstream's specs, faults, an upgrade",
+        "python -m tests.kubernetes --allow-skip --only workloads rates upstream faults release",
+        minutes=60,
+        in_ci=InCi.NEVER,
+        tests=("tests/kubernetes/scenarios",),
+        packages=("runtimes",),
+    ),
+    Suite(
+        "kernels",
+        "the data plane on Linux 6.1 and 6.12, in QEMU",
+        "python -m tools.kernels --allow-skip",
+        minutes=55,
+        in_ci=InCi.NEVER,
+        packages=("qemu",),
+    ),
+)

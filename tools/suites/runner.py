@@ -1,0 +1,96 @@
+"""Runs one suite with a time limit, and checks that it left nothing on the machine."""
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import Final
+
+from tools.suites.catalog import Suite
+
+CLEANUP_SECONDS: Final = 60
+"""Time between the SIGINT at a suite's limit and the SIGKILL."""
+SKIPPED: Final = "skipped: "
+_PYTEST_TOTALS: Final = re.compile(r"=+ (\d+ [a-z]+(?:, \d+ [a-z]+)*) in [\d.]+s")
+
+
+class Verdict(StrEnum):
+    """How a suite ended."""
+
+    PASSED = "passed"
+    FAILED = "failed"
+    CANNOT_RUN = "cannot run here"
+    NOT_SCHEDULED = "not scheduled"
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """One row of the final table. ``detail`` is a reason, or pytest's totals."""
+
+    verdict: Verdict
+    detail: str = ""
+    seconds: float | None = None
+
+
+def run_suite(suite: Suite, root: Path, limit_seconds: float) -> Result:
+    """Run a suite once in the checkout ``root``. Its output goes to stdout and to a log file."""
+    if limit_seconds <= 0:
+        return Result(Verdict.FAILED, "no time was left to start it")
+    log = root / "build/suites" / f"{suite.name}.log"
+    log.parent.mkdir(parents=True, exist_ok=True)
+    script = f"tools/bootstrap {shlex.join(suite.packages)} && {suite.command}" if suite.packages else suite.command
+    with tempfile.NamedTemporaryFile("w") as before:
+        subprocess.run(["tools/leftovers"], cwd=root, stdout=before, check=False)
+        began = time.monotonic()
+        code = _execute(script, root, log, limit_seconds)
+        seconds = time.monotonic() - began
+        is_clean = not subprocess.run(["tools/leftovers", before.name], cwd=root, check=False).returncode
+    lines = log.read_text(errors="replace").splitlines()
+    totals = _totals(lines)
+    if seconds >= limit_seconds:
+        return Result(Verdict.FAILED, f"ran out of time after {limit_seconds / 60:.0f} min", seconds)
+    if code:
+        return Result(Verdict.FAILED, f"{totals or f'exit code {code}'}; see {log.relative_to(root)}", seconds)
+    if not is_clean:
+        return Result(Verdict.FAILED, "left processes, namespaces or files behind", seconds)
+    if lines and lines[-1].startswith(SKIPPED):
+        return Result(Verdict.CANNOT_RUN, lines[-1].removeprefix(SKIPPED), seconds)
+    return Result(Verdict.PASSED, totals, seconds)
+
+
+def _execute(script: str, root: Path, log: Path, limit_seconds: float) -> int:
+    """Run a script under timeout(1), which signals all of its process group; return the exit code.
+
+    The output goes through a file, because a leaked process would keep a pipe open.
+    """
+    environment = os.environ | {"PATH": f"{root}/.venv/bin:{os.environ['PATH']}", "PYTHONUNBUFFERED": "1"}
+    environment.pop("PYTHONDONTWRITEBYTECODE", None)  # or every process of a cluster compiles its modules
+    script += "\nexit"  # keeps bash as the parent: timeout signals its direct child twice
+    command = ["timeout", "--signal=INT", f"--kill-after={CLEANUP_SECONDS}", f"{limit_seconds}", "bash", "-c", script]
+    with (
+        log.open("w") as output,
+        subprocess.Popen(
+            command, cwd=root, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+        ) as process,
+        subprocess.Popen(["tail", "-n", "+1", "-f", "-s", "0.2", f"--pid={process.pid}", log]),
+    ):
+        try:
+            return process.wait()
+        except KeyboardInterrupt:
+            print("interrupted; waiting for the suite to clean up", file=sys.stderr)
+            process.send_signal(signal.SIGINT)
+            process.wait()
+            raise
+
+
+def _totals(lines: Sequence[str]) -> str:
+    """Return the totals of all pytest runs in a log, so that skipped tests show in the table."""
+    return "; ".join(found[1] for line in lines if (found := _PYTEST_TOTALS.match(line)))
