@@ -30,7 +30,7 @@ async def has_only_new_identities(policies: Policies) -> bool:
 
 
 async def test_pods_are_renumbered_under_traffic_and_policy(cluster: LocalCluster, policies: Policies) -> None:
-    """Traps S24, S25: maps and the tunnel hold the greatest ids whole, and nothing stays mixed."""
+    """Maps and the tunnel carry large cluster IDs intact, and no old identity remains in use."""
     settings = {"cluster-id": "1000", "cluster-id-bits": "10", "renumber-seconds": "0.5"}
     async with watched_traffic(cluster, policies) as watched:
         assert not await has_only_new_identities(policies)

@@ -52,8 +52,10 @@ async def offer(api: Writer, found: Json) -> Json | str:
 
 @pytest.mark.parametrize("objects", [corpus.damaged, corpus.of_the_parser, corpus.from_the_wild])
 async def test_the_server_and_the_parser_agree(api: Writer, objects: Callable[[], list[Json]]) -> None:
-    """Trap 29: what the parser accepts is stored as written; what it refuses is refused by the
-    server, or stored so that the parser still refuses it.
+    """Objects that the parser accepts are stored unchanged.
+
+    An object that the parser rejects is either rejected by the API server too, or stored in a form
+    that the parser still rejects.
     """
     counts = Counter[str]()
     for found in objects():
@@ -88,7 +90,7 @@ async def test_the_server_and_the_parser_agree(api: Writer, objects: Callable[[]
     ],
 )
 async def test_a_slip_is_refused_with_its_place(api: Writer, fields: Json, words: str) -> None:
-    """Trap 29, for a client without strict validation."""
+    """The API server rejects a misspelt or misplaced field, even without strict validation."""
     assert re.search(words, str(await offer(api, POLICY | fields)))
 
 
@@ -127,7 +129,7 @@ def former_definition(labels: dict[str, str]) -> Json:
 async def test_a_former_definition_is_taken_over_with_its_objects(
     api: Writer, apiserver: ApiServer, labels: dict[str, str]
 ) -> None:
-    """Trap 33: objects stay, also one that we refuse, and get a status; a new field survives."""
+    """A CRD upgrade keeps all objects, even an invalid one; status and new fields then work."""
     name, logged = DEFINITIONS[0].name, POLICY | {"spec": SOUND | {"log": {"value": "new"}}}
     apiserver.kubectl("delete", "crd", name)
     apiserver.apply(former_definition(labels))

@@ -78,7 +78,6 @@ async def running(apiserver: ApiServer, stage: Stage) -> AsyncIterator[Stage]:  
 
 
 async def test_what_kubectl_applies_is_stored_and_gets_its_status_once(apiserver: ApiServer, running: Stage) -> None:
-    """Traps 28 and 29."""
     kubectl, keys = partial(asyncio.to_thread, apiserver.kubectl, "-n", "shop"), Keys(running.cluster)
     wait = partial(kubectl, "wait", "--timeout=60s")
     objects = [

@@ -28,7 +28,6 @@ async def shown(apiserver: ApiServer, *arguments: str) -> list[list[str]]:
 
 
 async def test_taint_and_condition_follow_the_agent(apiserver: ApiServer, stage: Stage) -> None:  # noqa: F811
-    """Trap 31."""
     other = {"key": "example.org/other", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z"}
     ready = {"type": "Ready", "status": "True"}
     marks = {"spec": {"taints": [{"key": TAINT, "effect": "NoExecute"}, other]}, "status": {"conditions": [ready]}}
@@ -60,7 +59,7 @@ async def test_kubectl_shows_what_is_exported_and_it_is_written_once(
     stage: Stage,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Trap 28: the server stores our objects as we wrote them, so a successor finds them right."""
+    """The API server stores our objects unchanged, so a new leader has nothing to rewrite."""
     monkeypatch.setattr(flow_events, "ROUND_SECONDS", 0.5)
     apiserver.apply(namespace("shop"), node("node1"), pod("shop/web", app="web"), pod("shop/db"))
     settings = {"api_kubeconfig": str(apiserver.kubeconfig), "flow_events": "true", **ON}

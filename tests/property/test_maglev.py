@@ -37,7 +37,7 @@ def test_no_backend_has_a_fiftieth_more_than_its_share(seed: int, weights: list[
 @given(st.integers(), st.integers(2, 1000), st.sampled_from([16_381, 32_749]))
 @settings(max_examples=50, deadline=None)
 def test_a_backend_that_goes_moves_a_hundredth_of_the_others_flows_at_most(seed: int, count: int, size: int) -> None:
-    """Trap 8."""
+    """Removing a backend moves at most 1% of the other backends' flows."""
     backends = names(seed, count)
     before = owners(backends, size)
     gone = backends.pop(seed % count)

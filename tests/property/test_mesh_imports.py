@@ -1,7 +1,7 @@
-"""Random histories of a remote cluster against a model that judges all rows from nothing.
+"""Random histories of a remote cluster, compared with a model that evaluates all rows again.
 
-Its rows come and go, some forged; its etcd is cut off, compacted, restored and replaced; our leader
-changes, and our nodes take addresses. Traps S17, S18, S19, S23 and S26, mixed.
+Remote rows are added, removed and sometimes forged. The remote etcd is partitioned, compacted,
+restored and replaced. Meanwhile the local leader changes and local nodes claim addresses.
 """
 
 import asyncio

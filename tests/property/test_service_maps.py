@@ -1,5 +1,6 @@
-"""Random histories of services, heard in any order: no store leaves half a service, and at rest the
-maps equal a full recomputation (traps 7, 8 and 10).
+"""Random histories of services, received in any order.
+
+No map write leaves a service half updated, and the final maps equal a full recomputation.
 """
 
 import asyncio

@@ -13,7 +13,6 @@ from tests.unit.loadbalancer.world import balancer, pool, text_of
 
 
 async def test_replicas_that_race_give_nothing_twice(stage: Stage) -> None:
-    """Trap 22."""
 
     async def apply(document: Manifest) -> int:
         request = ApplyServices(text_of(document))

@@ -69,7 +69,7 @@ def test_the_program_outlives_its_agent_is_replaced_by_the_next_and_goes_when_tu
 
 
 def test_it_follows_what_the_uplink_can_do(config: Config) -> None:
-    """Trap 21: the other end without NAPI, and jumbo frames."""
+    """XDP falls back to tc while the veth peer lacks NAPI or the MTU rules out native mode."""
     with started(config, UPLINK) as hooks:
 
         def look() -> str:
@@ -99,7 +99,7 @@ def test_a_former_program_goes_if_ours_cant_be_loaded(
 
 @pytest.mark.usefixtures("config")
 def test_an_uplink_that_carries_vlans_is_left_to_tc() -> None:
-    """Trap 21; not every kernel can make such a device."""
+    """The VLAN devices are faked, because not every kernel can create one."""
     drivers = read_drivers()
     assert drivers[UPLINK] == Driver("eth0", "veth", socket.if_nametoindex("port"))
     assert obstacle_at(UPLINK, drivers | {99: Driver("br0.7", "vlan", BRIDGE)}) == ""

@@ -112,7 +112,7 @@ def test_the_trace_names_the_backend_that_maglev_gives(node: Chooser, client: st
 
 
 def test_under_maglev_affinity_needs_no_memory(node: Chooser) -> None:
-    """Trap 6: so all nodes agree."""
+    """The hash alone keeps a client on one backend, so all nodes choose the same one."""
     node.set(service_view(PODS, balancing=Balancing(Algorithm.MAGLEV, affinity_seconds=60)))
     got = set()
     with node.objects.map(maps.AFFINITY) as affinities:
@@ -123,7 +123,7 @@ def test_under_maglev_affinity_needs_no_memory(node: Chooser) -> None:
 
 
 def test_a_client_stays_with_its_backend_while_that_takes_new_flows(node: Chooser) -> None:
-    """Trap 7: whichever slot it has."""
+    """Session affinity follows the backend, even if the backend moves to another slot."""
     sticky = Balancing(affinity_seconds=600)
     node.set(service_view(PODS, balancing=sticky))
     first = str(node.choose())
@@ -152,7 +152,7 @@ def test_affinity_ends_after_its_time_without_a_new_flow(node: Chooser, idle_sec
 
 @pytest.mark.parametrize("denies", [False, True])
 def test_source_ranges_hold_for_clients_outside_at_public_addresses(node: Chooser, denies: bool) -> None:
-    """Trap 16: and a range of one family says nothing of the other."""
+    """A source range of one address family does not match clients of the other family."""
     for cidr, listed in (("198.51.100.0/29", {CLIENT}), ("::/0", {"2001:db8::7"})):
         balancing = Balancing(source_ranges=(cidr,), denies_ranges=denies)
         node.set(service_view([PODS[0], "fd01::1"], balancing=balancing, external_ips=("203.0.113.9",)))
@@ -184,7 +184,7 @@ def test_who_finds_which_frontend(node: Chooser) -> None:
 
 @pytest.mark.parametrize("is_internal", [False, True])
 def test_a_traffic_policy_limits_its_own_traffic_alone(node: Chooser, is_internal: bool) -> None:
-    """Trap 11."""
+    """The internal and the external traffic policy each apply only to their own kind of traffic."""
     balancing = Balancing(internal_local=is_internal, external_local=not is_internal)
     node.set(service_view({PODS[0]: Backend(1, node="there")}, balancing=balancing))
     ways = [(VIP, 80, False), (PUBLIC, 80, False), (OWN, 30080, False), (PUBLIC, 80, True), (OWN, 30080, True)]
@@ -194,7 +194,8 @@ def test_a_traffic_policy_limits_its_own_traffic_alone(node: Chooser, is_interna
 
 @pytest.mark.parametrize("algorithm", [Algorithm.RANDOM, Algorithm.MAGLEV])
 def test_no_choice_fails_or_strays_while_services_are_switched(node: Chooser, algorithm: Algorithm) -> None:
-    """Trap 7: the other service's entries take the memory of this one's."""
+    """Lookups stay correct while a second service reuses the map memory that the first one frees.
+    """
     balancing = Balancing(algorithm, 251)
     other = {"id": 2, "cluster_ips": ("10.96.0.11",), "balancer_ips": (), "ports": (ServicePort("", 6, 80),)}
     node.set(service_view(PODS, balancing=balancing))

@@ -107,7 +107,7 @@ SENDERS = {
 
 @pytest.mark.parametrize("sender", SENDERS.values(), ids=SENDERS)
 def test_a_node_sends_only_its_own_clusters_numbers_from_its_own_blocks(tunnel: Tunnel, sender: Sender) -> None:
-    """Trap S23, in the data path."""
+    """The datapath drops tunnel packets whose identity or source belongs to another cluster."""
     event = tunnel.event(sender.outer, sender.key, sender.source, sender.target)
     assert event.reason == sender.reason
     assert sender.reason or event.identity[0] == sender.identity
@@ -121,7 +121,7 @@ def test_a_flow_that_stands_cannot_go_on_under_another_clusters_number(tunnel: T
 
 @pytest.mark.parametrize("bits", CLUSTER_ID_BITS)
 def test_numbers_are_whole_and_their_clusters_alone_under_every_split(tunnel: Tunnel, bits: int) -> None:
-    """Trap S24: the first, the last and any number of a cluster, from the tunnel to the event."""
+    """A cluster's first, last and a random identity arrive intact from the tunnel in the event."""
     pick, last = Random(bits), (1 << bits) - 1
     for ids in ((1, last, last - 1), (last, 1, 2), tuple(pick.sample(range(1, last + 1), 3))):
         join(tunnel.here, ids, bits)
@@ -138,7 +138,7 @@ def test_numbers_are_whole_and_their_clusters_alone_under_every_split(tunnel: Tu
 
 
 def test_the_greatest_number_leaves_whole_in_the_tunnels_header(tunnel: Tunnel) -> None:
-    """Trap S24, on the wire."""
+    """The highest identity is not truncated in the VXLAN header."""
     here, greatest = tunnel.here, A._replace(identity=Numbering(255).numbers[-1])
     netlink = here.namespace.netlink
     here.add_pod(greatest)

@@ -21,7 +21,7 @@ def verdict_on(here: Node, ours: Numbering, identity: int) -> int:
 
 @pytest.mark.parametrize("bits", [2, 8, 12])
 def test_every_pod_of_ours_is_no_remote_pod(here: Node, bits: int) -> None:
-    """Trap S24: at the ends of the ranges, under each split."""
+    """A rule for all local pods matches no remote identity, for any width of the cluster ID."""
     ours, last = Numbering(1, bits), Numbering((1 << bits) - 1, bits)
     write(here, Rule(PeerSet.EVERY_POD, 6, 80))
     numbers = (255, ours.numbers[0], ours.numbers[-1], ours.numbers[-1] + 1, last.unknown_pod, last.numbers[-1])

@@ -91,7 +91,7 @@ def test_fragments_follow_the_first_both_ways(edge: Edge, talk: Talk) -> None:
 
 
 def test_an_error_reaches_the_backend_of_its_flow_and_no_other(native: Edge, talk: Talk) -> None:
-    """Trap 20."""
+    """An ICMP error about a service flow is delivered only to the backend of that flow."""
     native.serve(talk.local)
     answer, sent = talk.packet(talk.frontend, talk.client), talk.packet(talk.local, talk.client)
     assert native.from_world(talk.error(answer)) is DropReason.CT_INVALID
@@ -101,7 +101,6 @@ def test_an_error_reaches_the_backend_of_its_flow_and_no_other(native: Edge, tal
 
 
 def test_without_a_backend_a_client_is_refused_or_ignored_until_there_is_one(native: Edge, talk: Talk) -> None:
-    """Trap 15."""
     first = talk.packet(talk.client, talk.frontend)
     native.serve()
     assert native.from_world(first) is DropReason.NO_BACKEND
@@ -167,7 +166,7 @@ def test_only_neighbours_ask_for_a_public_address_at_that_address(native: Edge, 
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
 def test_no_client_is_loopback_the_node_or_one_of_its_pods(native: Edge, talk: Talk) -> None:
-    """Trap 13."""
+    """External packets with a loopback, node or local pod source address do not reach a backend."""
     native.serve(talk.remote)
     loopback, many = (
         End(each, 30_080) for each in (("::1", "ff02::1") if talk.is_ipv6 else ("127.0.0.1", "224.0.0.1"))

@@ -65,7 +65,7 @@ def test_fragments_lose_their_notes(edge: Edge, talk: Talk, way: Way) -> None:
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
 def test_policy_tells_clients_apart_that_come_by_one_port_of_one_node(edge: Edge, talk: Talk, way: Way) -> None:
-    """Trap 17."""
+    """Policy sees each client's own address, even after SNAT at the ingress node."""
     edge.serve(talk.local)
     empty(edge.here.policy)
     edge.here.locate(talk.client.address, PREFIX)
@@ -140,7 +140,8 @@ def test_the_tunnel_carries_the_world_from_nodes_and_for_known_flows_alone(edge:
 
 @pytest.mark.parametrize("talk", TCPS, ids=str)
 def test_a_guest_that_is_forgotten_does_not_become_its_node(native: Edge, talk: Talk) -> None:
-    """Trap 17."""
+    """If the state of a SNATed client is lost, its packets do not get the ingress node's identity.
+    """
     assert got(native.from_peer(first(talk, Way.SNAT)), POD)
     empty(native.keys)
     empty(native.here.policy)
@@ -152,7 +153,10 @@ def test_a_guest_that_is_forgotten_does_not_become_its_node(native: Edge, talk: 
 
 
 def test_who_comes_to_a_frontend_with_a_nodes_address_is_the_world(edge: Edge, talk: Talk) -> None:
-    """Trap 17: so comes a masqueraded pod to a HostPort. Its denial isn't the node's."""
+    """A masqueraded pod reaches a HostPort with a node's address, and is treated as the world.
+
+    Denying that pod does not deny the node's own traffic.
+    """
     edge.serve(talk.local)
     empty(edge.here.policy)
     edge.here.allow(A, INGRESS, REMOTE_NODE)

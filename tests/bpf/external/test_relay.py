@@ -84,7 +84,7 @@ def test_a_flow_keeps_its_backend_until_that_goes(edge: Edge, talk: Talk) -> Non
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
 def test_who_sends_too_much_is_told_what_fits(edge: Edge, talk: Talk, way: Way) -> None:
-    """Trap 19: a datagram, and a SYN with data."""
+    """A datagram, or a SYN with data, that has no space for the LB option gets an ICMP error."""
     edge.serve(talk.remote, forwarding=Forwarding[way.name])
     fits = edge.mtu - talk.note_bytes
     assert edge.from_world(talk.packet(talk.client, talk.frontend, size=fits)) == (PEER, talk.relayed(way, size=fits))
@@ -97,7 +97,8 @@ def test_who_sends_too_much_is_told_what_fits(edge: Edge, talk: Talk, way: Way) 
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
 def test_what_may_be_cut_is_and_each_part_has_the_note(native: Edge, way: Way) -> None:
-    """Trap 19."""
+    """An oversized packet that may be fragmented is relayed, with the LB option in each fragment.
+    """
     talk = UDPS[0]
     native.serve(talk.remote, forwarding=Forwarding[way.name])
     long = IP(talk.packet(talk.client, talk.frontend, size=1500))
@@ -120,7 +121,7 @@ def test_fragments_follow_the_first_both_ways(edge: Edge, talk: Talk) -> None:
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
 def test_errors_quote_what_their_receiver_sent(edge: Edge, talk: Talk, way: Way) -> None:
-    """Trap 20."""
+    """The packet quoted in an ICMP error is translated back to the form in which it was sent."""
     edge.serve(talk.remote, forwarding=Forwarding[way.name])
     edge.connect(talk)
     sent = talk.packet(talk.remote, talk.node if way is Way.SNAT else talk.client)

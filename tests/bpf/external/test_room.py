@@ -62,7 +62,7 @@ def test_a_full_table_takes_a_flow_once_another_closes_or_has_idled(native: Edge
 
 
 def test_a_port_in_use_is_nobody_elses_until_it_has_idled(native: Edge, talk: Talk) -> None:
-    """Trap 14."""
+    """A SNAT port is not given to another flow until its flow has timed out."""
     native.serve(talk.remote)
     native.connect(talk)
     assert native.from_world(talk.packet(talk.stranger, talk.frontend)) is DropReason.NAT_NO_PORT
@@ -75,7 +75,7 @@ def test_a_port_in_use_is_nobody_elses_until_it_has_idled(native: Edge, talk: Ta
 
 @pytest.mark.parametrize("talk", UDPS, ids=str)
 def test_clients_and_pods_share_no_port_and_half_are_left_to_pods(native: Edge, talk: Talk) -> None:
-    """Trap 14."""
+    """SNAT of external clients and masquerading of pods never choose the same port."""
     backend = talk.stranger.at(8080)
     native.serve(backend)
     native.here.allow(A, EGRESS)

@@ -31,7 +31,7 @@ def test_a_connection_whose_backend_is_gone_is_reset(tcp: Scene, gone: str) -> N
 
 
 def test_datagrams_of_one_socket_follow_the_service_through_none_to_another_backend(udp: Scene) -> None:
-    """Trap 1."""
+    """A UDP flow with a fixed source port recovers after the service scales to zero and back."""
     for backends, reached in (([udp.local], udp.local), ([], udp.client), ([udp.world], udp.world)):
         udp.serve(*backends)
         assert udp.reach() == udp.reach() == reached.address
@@ -42,7 +42,8 @@ def test_datagrams_of_one_socket_follow_the_service_through_none_to_another_back
 
 @pytest.mark.parametrize("first", ["client", "router", "responder"])
 def test_a_flow_that_began_before_its_frontend_finds_it(scene: Scene, first: str) -> None:
-    """Trap 1, also if another is the first to speak after the change."""
+    """An old conntrack entry does not hide a new service, even if a reply or ICMP error is first.
+    """
     assert scene.reach("S") == scene.vip.address
     scene.serve(scene.local)
     if first == "responder":
@@ -77,7 +78,7 @@ def test_a_client_with_affinity_stays_with_its_backend_until_that_goes(tcp: Scen
 
 
 def test_no_flow_leaves_a_backend_that_stays_and_none_reaches_one_that_is_none(scene: Scene) -> None:
-    """Trap 7, over a random history of backends and algorithms."""
+    """Flows keep their backend through random changes of the backends and the algorithm."""
     pick, pods, flows = Random(7), scene.many(10), dict[int, str]()
     for count in (10, 3) * 5:
         backends = pick.sample(pods, count)

@@ -19,7 +19,6 @@ def reset(scene: Scene, flags: str, **numbers: int) -> bytes:
 
 
 def test_without_a_backend_segments_are_reset_as_a_closed_port_does(tcp: Scene) -> None:
-    """Trap 15."""
     tcp.serve()
     tcp.deny_all()
     frame = tcp.forth(tcp.vip, "S", seq=100)
@@ -34,7 +33,6 @@ def test_without_a_backend_segments_are_reset_as_a_closed_port_does(tcp: Scene) 
 
 @pytest.mark.parametrize("size", [0, 1, 500])
 def test_without_a_backend_a_datagram_finds_its_port_unreachable(udp: Scene, size: int) -> None:
-    """Trap 15."""
     udp.serve()
     udp.deny_all()
     frame = udp.forth(udp.vip, payload=b"x" * size)
@@ -51,7 +49,7 @@ def test_a_service_may_keep_silent_and_recovers_with_its_first_backend(scene: Sc
 
 
 def test_the_internal_policy_limits_the_cluster_ip_alone(tcp: Scene) -> None:
-    """Trap 11; and source ranges keep no pod out (trap 16)."""
+    """internalTrafficPolicy affects only the ClusterIP, and source ranges do not apply to pods."""
     balancing = Balancing(internal_local=True, external_local=True, source_ranges=("192.0.2.0/24",))
     set_services(tcp.node.objects, service_view({tcp.remote.address: Backend(1, node="far")}, balancing=balancing))
     assert tcp.reach("S") == tcp.client.address

@@ -105,7 +105,7 @@ def quote(scene: Scene, frame: bytes) -> bytes:
 
 
 def test_errors_of_either_end_and_of_a_router_quote_what_their_receiver_sent(scene: Scene) -> None:
-    """Trap 20, within the cluster."""
+    """Within the cluster, ICMP errors about a service flow have their quoted packet translated."""
     client, vip, backend = scene.client, scene.vip, scene.world
     scene.serve(backend)
     scene.connect(backend)
@@ -128,7 +128,7 @@ def test_the_answer_to_what_is_too_big_for_the_tunnel_quotes_the_frontend(scene:
 
 
 def test_a_pod_reaches_itself_as_its_gateway_whatever_its_policy(scene: Scene) -> None:
-    """Trap 18: also with one port again and again, and across changes."""
+    """Hairpin flows pass a deny-all policy, also with a reused source port and across changes."""
     pod = scene.client
     scene.serve(pod)
     scene.deny_all()
@@ -153,7 +153,7 @@ def test_a_hairpin_opens_no_way_between_pod_and_host(tcp: Scene) -> None:
 
 
 def test_an_answer_of_a_forgotten_hairpin_stays_on_the_node(udp: Scene) -> None:
-    """Trap 18."""
+    """A hairpin reply whose conntrack entry is gone must not leave the node."""
     udp.serve(udp.client)
     port = udp.source_port(udp.send(udp.forth(udp.vip)))
     empty(udp.flows)

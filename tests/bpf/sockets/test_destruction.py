@@ -29,7 +29,7 @@ def connected(node: Node) -> dict[Backend, int]:
 
 @pytest.mark.parametrize("others", [0, MOST_FILTERED - 2, 3000])
 def test_only_the_sockets_of_backends_that_went_end(node: Node, others: int) -> None:
-    """Trap 2."""
+    """Removing a backend destroys the sockets connected to it, and no others."""
     pod = node.add_pod()
     ways = list(product((node, pod), KINDS))
     node.serve(ONE)

@@ -110,7 +110,7 @@ def test_a_teardown_leaves_neither_hooks_nor_pins(node: Node) -> None:
 
 
 def test_the_status_goes_by_a_probe_and_not_by_the_links(node: Node) -> None:
-    """Trap 4."""
+    """An attached hook may have no effect, so the status comes from a test of the translation."""
     node.serve(ONE)
     with inside(node.add_pod().path):
         node.hooks.repair()
@@ -129,7 +129,8 @@ def test_without_cgroup2_the_status_says_so_until_there_is_one(node: Node, monke
 def test_a_private_cgroup_namespace_is_told_unless_the_root_is_mounted_or_held(
     node: Node, cgroups: list[Path], tmp_path: Path
 ) -> None:
-    """Trap 4."""
+    """In a private cgroup namespace the hooks would miss other processes; the status reports that.
+    """
 
     def start_agent(mounts: str) -> str:
         script = f'{mounts} umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$@"'

@@ -25,7 +25,6 @@ def backends_of(where: Namespace, vip: str = VIP4) -> set[str]:
 
 
 def test_a_connected_socket_reaches_a_backend_and_sees_the_frontend(node: Node) -> None:
-    """Trap 3."""
     node.serve(ONE)
     for where, kind, vip in product((node, node.add_pod()), KINDS, VIPS):
         client = where.connect(kind, vip)
@@ -37,7 +36,7 @@ def test_a_connected_socket_reaches_a_backend_and_sees_the_frontend(node: Node) 
 
 
 def test_answers_to_datagrams_come_from_whom_each_socket_has_asked(node: Node) -> None:
-    """Trap 3."""
+    """A UDP reply appears to come from the address that the socket sent to: service or backend."""
     node.serve(ONE)
     for vip, backend in zip(VIPS, (*ONE, f"::ffff:{ONE[0]}"), strict=True):
         client, other = node.open(SOCK_DGRAM, vip), node.open(SOCK_DGRAM, vip)
@@ -51,7 +50,7 @@ def test_answers_to_datagrams_come_from_whom_each_socket_has_asked(node: Node) -
 
 
 def test_datagrams_keep_their_backend_while_it_terminates_and_not_beyond(node: Node) -> None:
-    """Trap 1: the same socket through 1 -> 0 -> 1 backends."""
+    """One UDP socket keeps working while the service goes from one backend to none and back."""
     clients = {vip: node.open(SOCK_DGRAM, vip) for vip in VIPS}
 
     def reached() -> set[str]:
@@ -81,7 +80,6 @@ def test_datagrams_after_a_long_pause_are_a_new_flow(node: Node) -> None:
 
 
 def test_without_a_backend_connect_fails_at_once(node: Node) -> None:
-    """Trap 15."""
     pod = node.add_pod()
     for rejects, errors in ((True, [errno.ECONNREFUSED] * 2), (False, [errno.EPERM, UNTOUCHED])):
         node.serve([], rejects=rejects)
@@ -90,7 +88,7 @@ def test_without_a_backend_connect_fails_at_once(node: Node) -> None:
 
 
 def test_sockets_of_other_namespaces_and_other_nodes_are_not_ours(node: Node, stack: ExitStack) -> None:
-    """Trap 4."""
+    """The cgroup hooks translate only sockets of their own node, even if nodes share a kernel."""
     stranger, neighbour = Namespace(stack), Node(stack, node.pins / "neighbour")
     node.serve(ONE)
     neighbour.serve(TWO)
@@ -102,7 +100,7 @@ def test_sockets_of_other_namespaces_and_other_nodes_are_not_ours(node: Node, st
 
 
 def test_a_port_of_nodes_is_one_of_the_nodes_address_and_not_of_loopback(node: Node) -> None:
-    """Trap 13."""
+    """A NodePort is served on the node's address, but not on the loopback address."""
     node.serve(ONE)
     with node.objects.map(maps.HOST_ADDRESSES) as own:
         own.update_many(

@@ -25,7 +25,10 @@ def ranking(site: Site, address: str) -> list[str]:
 
 
 def test_one_node_answers_through_faults_and_the_router_is_told_of_each_gain(site: Site) -> None:
-    """Trap 23; a minute without the bus is in tests/unit/agent/announcer/test_election.py."""
+    """Exactly one node answers for the address, and each new holder announces it.
+
+    tests/unit/agent/announcer/test_election.py covers a minute without the bus.
+    """
     segment = Segment(site)
     ipv4, ipv6 = "203.0.113.7", "2001:db8:80::7"  # one group, so one holder
     segment.announce(annotations={"lbipam.cilium.io/ips": f"{ipv4},{ipv6}"}, externalTrafficPolicy="Local")
@@ -52,7 +55,7 @@ def test_one_node_answers_through_faults_and_the_router_is_told_of_each_gain(sit
 
 
 def test_the_address_follows_the_only_backend_is_announced_on_link_up_and_goes_with_its_service(site: Site) -> None:
-    """Trap 23: there is no rival here who could provoke the announcement."""
+    """The holder announces the address again on link-up, without a competing node to trigger it."""
     segment = Segment(site)
     ipv4, ipv6 = segment.announce(externalTrafficPolicy="Local", selector={"name": "web2"}).announced_ips
     block_until(lambda: segment.arping(ipv4) == ["node2"])

@@ -67,7 +67,7 @@ def test_a_dead_backend_is_quarantined_until_the_next_agent_finds_it_well(site: 
 
 
 def test_the_health_port_follows_the_local_backend_and_the_service(site: Site) -> None:
-    """Trap 12."""
+    """healthCheckNodePort reports only local backends, and closes when the service is deleted."""
 
     def expose(pod: str, port: int = PORT) -> None:
         site.expose(selector={"name": pod}, externalTrafficPolicy="Local", healthCheckNodePort=port)

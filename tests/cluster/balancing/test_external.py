@@ -50,7 +50,7 @@ def unlearned(site: Site) -> Iterator[None]:
 
 
 def test_the_backends_policy_knows_the_client_by_its_address(site: Site, policies: Policies) -> None:
-    """Trap 17."""
+    """A CIDR rule on the backend matches the external client, even through another node."""
     targets = [*remote_targets(site, "snat"), *remote_targets(site, "dsr")]
     policies.apply(POLICY % site.world.addresses)
     assert {outcome(site.world, target) for target in targets} == {"shop/web2"}
@@ -66,7 +66,7 @@ def test_the_backends_policy_knows_the_client_by_its_address(site: Site, policie
 @both_ways
 @pytest.mark.usefixtures("unlearned")
 def test_full_packets_pass_or_their_sender_learns_what_fits(site: Site, way: str) -> None:
-    """Trap 19."""
+    """A full-size packet is delivered despite the forwarding overhead, or causes an ICMP error."""
     tcp, udp, tcp6, udp6 = remote_targets(site, way)
     assert {ask(site.world, target, size=20_000).backend for target in (tcp, tcp6)} == {"shop/web2"}
     with closing(Flow(site.world, udp)) as flow:
@@ -86,7 +86,7 @@ def test_full_packets_pass_or_their_sender_learns_what_fits(site: Site, way: str
 @both_ways
 @pytest.mark.usefixtures("unlearned")
 def test_a_download_gets_through_a_narrow_router(site: Site, way: str) -> None:
-    """Trap 20."""
+    """Path MTU discovery works for service flows, because ICMP errors reach the backend."""
     hub = f"-n {site.cluster.layout.hub}"
     ip(hub, [f"route add {address} dev {external_host.PORT} mtu lock 1300" for address in site.world.addresses])
     try:
@@ -106,7 +106,7 @@ def test_a_packet_for_another_port_of_a_balancer_address_crosses_the_link_once(s
 
 
 def test_connections_from_the_number_of_a_node_port_get_their_answers(site: Site) -> None:
-    """Trap 14."""
+    """Replies to a source port that equals a NodePort are not mistaken for service traffic."""
     site.backends.serve(site.world)
     try:
         for frontend in site.targets(site.expose(), Kind.NODE_PORT):

@@ -28,7 +28,8 @@ spec: {podSelector: {}, policyTypes: [Ingress, Egress]}
 
 
 def test_a_socket_of_udp_outlives_all_backends_and_one_of_tcp_learns_of_it(site: Site) -> None:
-    """Trap 1."""
+    """After all backends are replaced, a UDP socket reaches a new one and a TCP connection fails.
+    """
     targets = site.targets(site.expose(selector={"name": "web1"}), Kind.CLUSTER_IP)
     with open_flows(ways_of([site.client], targets)) as flows:
         assert {flow.ask().backend for flow in flows} == {"shop/web1"}
@@ -41,7 +42,6 @@ def test_a_socket_of_udp_outlives_all_backends_and_one_of_tcp_learns_of_it(site:
 
 
 def test_flows_stay_with_their_backends_while_others_come_and_go(site: Site) -> None:
-    """Trap 7."""
     targets = site.targets(site.expose(selector=None), Kind.CLUSTER_IP)
     staying = [address for pod in site.web for address in pod.addresses]
     others = [f"{prefix}{number}" for prefix in ("9.0.0.", "2001:db8:9::") for number in range(1, 8)]
@@ -55,7 +55,6 @@ def test_flows_stay_with_their_backends_while_others_come_and_go(site: Site) -> 
 
 
 def test_a_pod_behind_deny_all_reaches_itself_again_and_again_from_few_ports(site: Site, policies: Policies) -> None:
-    """Trap 18."""
     pod, sources = site.web[0], set[str]()
     targets = site.targets(site.expose(selector={"name": "web1"}), Kind.CLUSTER_IP)
     policies.apply(DENY_ALL)

@@ -39,7 +39,8 @@ def errors_of(flows: Iterable[Flow]) -> set[int]:
 
 
 def test_the_nodes_sockets_have_ended_when_their_backends_removal_is_acknowledged(site: Site, stack: ExitStack) -> None:
-    """Trap 2, and trap 15."""
+    """Sockets connected to a removed backend are destroyed, and new connections fail immediately.
+    """
     targets = site.targets(site.expose(selector={"name": "web2"}), Kind.CLUSTER_IP)
     own = [each._replace(address=site.web[1].addresses[each.is_ipv6], port=TARGET_PORT) for each in targets]
     doomed, direct = ([stack.enter_context(closing(Flow(site.node, each))) for each in to] for to in (targets, own))
@@ -51,7 +52,7 @@ def test_the_nodes_sockets_have_ended_when_their_backends_removal_is_acknowledge
 
 
 def test_a_cache_on_the_node_serves_it_asks_upstream_and_is_replaced_when_it_dies(site: Site) -> None:
-    """Trap 5, by the two services of docs/services/sockets.md."""
+    """A node-local DNS cache works with the two services described in docs/services/sockets.md."""
     upstream = site.targets(site.expose("upstream", selector={"name": "web2"}), Kind.CLUSTER_IP)
     check = {"": "tcp", "-interval": "1s", "-timeout": "1s", "-fall": "1"}
     annotations = {f"service.cilia.io/health-check{name}": value for name, value in check.items()}
@@ -71,7 +72,7 @@ def test_a_cache_on_the_node_serves_it_asks_upstream_and_is_replaced_when_it_die
 def test_pods_sockets_through_a_migration_an_absence_and_to_themselves(
     site: Site, policies: Policies, stack: ExitStack
 ) -> None:
-    """Trap 2 for a backend that went while the agent was away, and trap 18."""
+    """Sockets to a backend removed while the agent was down are destroyed, and hairpin works."""
     targets = site.targets(site.expose(selector={"name": "web2"}), Kind.CLUSTER_IP)
     itself = site.targets(site.expose("itself", selector={"name": "web1"}), Kind.CLUSTER_IP)
     flows = [stack.enter_context(closing(Flow(site.node, target))) for target in targets]

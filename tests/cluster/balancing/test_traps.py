@@ -1,4 +1,4 @@
-"""Traps that comparable systems fell into, on real traffic."""
+"""Service edge cases that have caused bugs in other load balancers, tested with real traffic."""
 
 from ipaddress import ip_address
 from itertools import product
@@ -28,14 +28,14 @@ spec: {podSelector: {matchLabels: {app: client}}, policyTypes: [Ingress]}
 
 @pytest.mark.parametrize(("affinity", "backends"), [("ClientIP", 1), ("None", 3)])
 def test_a_client_with_affinity_gets_one_backend_by_whichever_node(site: Site, affinity: str, backends: int) -> None:
-    """Trap 6."""
     row = site.expose("web", {"lb-algorithm": "maglev"}, sessionAffinity=affinity)
     for by_each_node in zip(*(site.targets(row, Kind.NODE_PORT, node=pod.node) for pod in site.web), strict=True):
         assert len({ask(site.world, target).backend for target in by_each_node * 17}) == backends
 
 
 def test_new_flows_go_to_ready_backends_else_to_serving_ones_and_open_flows_stay(site: Site) -> None:
-    """Trap 9."""
+    """A terminating backend keeps its connections, and gets new ones only if no backend is ready.
+    """
     ways = site.ways(site.expose(selector=None))
     other, old, _ = site.web
     ended, unready = TERMINATING | {"serving": False}, {"ready": False, "serving": False}
@@ -60,7 +60,7 @@ def test_new_flows_go_to_ready_backends_else_to_serving_ones_and_open_flows_stay
 
 
 def test_an_agent_that_starts_keeps_every_flow_and_prunes_only_once_it_knows_all(site: Site) -> None:
-    """Trap 10."""
+    """A restarted agent removes stale services only after it has received the complete tables."""
     cluster, row, stale = site.cluster, site.expose(selector=None), site.expose("stale", selector={"name": "web1"})
     for number, pod in enumerate(site.web):
         site.services.apply(*endpoint_slices("web", {address: {} for address in pod.addresses}, str(number)))
@@ -84,7 +84,7 @@ def test_an_agent_that_starts_keeps_every_flow_and_prunes_only_once_it_knows_all
 
 
 def test_the_external_traffic_policy_limits_outsiders_alone(site: Site) -> None:
-    """Trap 11."""
+    """externalTrafficPolicy: Local does not restrict clients inside the cluster."""
     row = site.expose(selector={"name": "web2"}, externalTrafficPolicy="Local")
     expect(ways_of([site.client, site.node], site.targets(row, Kind.CLUSTER_IP, *PUBLIC)), "shop/web2")
     expect(ways_of([site.world], site.targets(row, *PUBLIC)), REFUSED)
@@ -94,7 +94,6 @@ def test_the_external_traffic_policy_limits_outsiders_alone(site: Site) -> None:
 
 
 def test_the_internal_traffic_policy_limits_the_cluster_ip_alone(site: Site) -> None:
-    """Trap 11."""
     row = site.expose(selector={"name": "web2"}, internalTrafficPolicy="Local")
     expect(ways_of([site.client, site.node], site.targets(row, Kind.CLUSTER_IP)), REFUSED)
     expect(ways_of([site.web[1], site.cluster.host("node2")], site.targets(row, Kind.CLUSTER_IP)), "shop/web2")
@@ -102,7 +101,6 @@ def test_the_internal_traffic_policy_limits_the_cluster_ip_alone(site: Site) -> 
 
 
 def test_a_service_without_backends_refuses_on_the_node_until_it_has_one(site: Site, policies: Policies) -> None:
-    """Trap 15."""
     policies.apply(DENY_INGRESS)
     row = site.expose(selector={"app": "late"})
     frontends = [ip_address(each).packed for each in row.cluster_ips + row.balancer_ips]
@@ -118,7 +116,7 @@ def test_a_service_without_backends_refuses_on_the_node_until_it_has_one(site: S
 
 @pytest.mark.parametrize("policy", ["allow", "deny"])
 def test_source_ranges_hold_for_outsiders_at_balancer_and_external_addresses(site: Site, policy: str) -> None:
-    """Trap 16."""
+    """Source ranges restrict external clients at both LoadBalancer addresses and external IPs."""
     for ranges, has_world in (
         (["198.51.100.0/24", "2001:db8:100::/64"], (True, True)),
         (["192.0.2.0/24", "2001:db8:200::/64"], (False, False)),

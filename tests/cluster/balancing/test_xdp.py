@@ -38,7 +38,7 @@ def flow(site: Site) -> Iterator[Flow]:
 
 
 def test_tagged_frames_pass_as_they_came(site: Site, flow: Flow) -> None:
-    """Trap 21."""
+    """The XDP program leaves VLAN-tagged frames unchanged."""
     hub = site.cluster.layout.hub
     with frames_of(hub, PORT) as frames:
         flow.ask(100)
@@ -62,7 +62,7 @@ def test_tagged_frames_pass_as_they_came(site: Site, flow: Flow) -> None:
 def test_no_packet_is_lost_and_the_flow_goes_on_by_tc_when_the_other_end_stops_taking_frames(
     site: Site, flow: Flow
 ) -> None:
-    """Trap 21."""
+    """A veth peer without NAPI silently drops XDP frames, so the agent must fall back to tc."""
     enough = forwarded_by_xdp(site) + 10_000
 
     def forwarded_after_questions() -> int:

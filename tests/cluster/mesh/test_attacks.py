@@ -1,5 +1,6 @@
-"""Cluster c is compromised and wants into a's pod ``secret``, which lets in a's and b's webs and
-the host; a and b go on talking all the while. Trap S23.
+"""A compromised cluster c tries to reach the pod ``secret`` in cluster a.
+
+That pod admits only the host and the web pods of a and b. Traffic between a and b must continue.
 """
 
 import asyncio

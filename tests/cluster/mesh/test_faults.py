@@ -79,7 +79,7 @@ def test_each_process_of_a_cluster_is_killed_and_frozen(stage: Stage, allowed: l
 def test_what_was_known_stays_in_a_partition_and_changes_arrive_after(
     stage: Stage, allowed: list[Way], plane: Plane
 ) -> None:
-    """Trap S17: what was deleted meanwhile goes, and nothing valid is ever missing."""
+    """Rows deleted during a partition are removed afterwards, and no valid row is ever missing."""
     a, b, c = stage
     doomed = [b.add("node1", f"doomed{number}", {"app": "client", "number": str(number)}) for number in range(3)]
     backend = b.add("node2", "spare", {"app": "spare"})
@@ -101,7 +101,7 @@ def test_what_was_known_stays_in_a_partition_and_changes_arrive_after(
 
 
 def test_a_whole_cluster_starts_anew_while_the_others_are_out_of_reach(stage: Stage, allowed: list[Way]) -> None:
-    """Trap S20: who restarts prunes no remote backend, node or identity for not hearing of it."""
+    """Restarted components keep remote backends, nodes and identities that they cannot refresh."""
     a, b, c = stage
     with steady(stage, allowed) as traffic, no_flap(a, b):
         with cut(a.cluster, b.cluster, Plane.CONTROL), cut(a.cluster, c.cluster, Plane.CONTROL):
@@ -119,7 +119,7 @@ def test_a_whole_cluster_starts_anew_while_the_others_are_out_of_reach(stage: St
 
 @pytest.mark.parametrize("plane", [Plane.CONTROL, Plane.ALL])
 def test_a_partition_outlasts_all_timers(stage: Stage, plane: Plane) -> None:
-    """Trap S21: the silent cluster's backends are drained, and its pods never become the world."""
+    """The silent cluster's backends are drained, and its pods never get the world identity."""
     a, b, c = stage
     connect(a.cluster, b.cluster, *TIMERS)
     stage.everywhere(lambda site: site.services.apply(global_service()))
@@ -158,7 +158,7 @@ def test_a_cut_of_data_one_way_concerns_nobody_else_and_heals_by_itself(stage: S
 def test_an_etcd_is_restored_without_a_flap(
     stage: Stage, allowed: list[Way], tmp_path: Path, back_up: Act, restore: Act
 ) -> None:
-    """Trap S19: for a the restored etcd is a remote one, and for b its own, with a's rows."""
+    """The etcd of cluster b is restored: a reads its export, and b keeps a's rows in it."""
     a, b, _ = stage
     for site in (a, b):
         change(site, "old")

@@ -201,7 +201,7 @@ async def test_pods_on_the_hosts_network_are_backends(site: Site) -> None:
 
 
 async def test_an_agent_is_ready_only_once_a_pod_would_be_connected(site: Site, tmp_path: Path) -> None:
-    """Trap 31: the taint goes on this word, so a pod that comes with it has a working network."""
+    """Readiness removes the node's taint, so a pod scheduled right then must get a network."""
     file, others = tmp_path / "05-cilia.conflist", ("10.244.203.0/26", "fd00:244:0:203::/64")
     for process in ("agent/node2", "service/policy-1"):
         site.cluster.kill(process)

@@ -101,7 +101,7 @@ async def a_node_is_untainted_and_leaves_with_its_object(trial: Trial) -> None:
 
 
 async def definitions_are_made_and_upgraded(trial: Trial) -> None:
-    """Trap 33, under the chart's own account."""
+    """Check that the chart's service account can create and upgrade the CRDs."""
     missing, old = "ciliumnodes.cilium.io", "ciliumidentities.cilium.io"
     await trial.delete(kinds.DEFINITIONS, missing)
     await trial.until(kinds.DEFINITIONS, missing, lambda found: not found)

@@ -44,7 +44,7 @@ AGENTS = ["BPF", "NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "PERFMON", "SYS_ADM
 
 @pytest.mark.parametrize("given", VARIANTS.values(), ids=VARIANTS)
 def test_helm_and_the_api_server_find_nothing_wrong(apiserver: ApiServer, given: Json) -> None:
-    """Trap 33: rendering passes a strict check; an unknown or doubled field fails it."""
+    """The rendered chart passes strict validation, which rejects unknown and duplicate fields."""
     assert "WARN" not in helm(apiserver, given, "lint", "--strict")
     text = helm(apiserver, given, "template", "cilia")
     check = ("kubectl", "create", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "--filename=-")
@@ -65,7 +65,7 @@ def test_each_program_knows_and_takes_all_of_its_settings(apiserver: ApiServer, 
 
 
 def test_nothing_needs_a_network_that_cilia_makes(apiserver: ApiServer) -> None:
-    """Trap 32: no Service, no name, no pod's address; and everybody knows all servers."""
+    """Components start without Services, DNS or pod addresses, and each knows all servers."""
     objects = render(apiserver, values(3, apiServers=["https://192.0.2.8:6443", "https://192.0.2.9:6443"]))
     assert not [name for name in objects if name.startswith("Service/")]
     assert all(pod["hostNetwork"] for _, pod, _ in containers(objects))

@@ -58,7 +58,7 @@ def test_an_api_server_that_is_restored_is_followed_back(
 
 
 def test_what_was_compacted_away_is_caught_up(installation: Installation, shop: Shop) -> None:
-    """Trap 25: the watcher wakes up with versions that the server has forgotten."""
+    """The watcher resumes with resource versions that the API server has already compacted."""
     namespace, control_plane = shop.namespace, installation.cluster.control_plane
     namespace.apply(admit("client", of_app("nobody")))
     block_until(lambda: is_kept_from(shop.stranger, shop.client))
@@ -82,7 +82,7 @@ def test_what_was_compacted_away_is_caught_up(installation: Installation, shop: 
 def test_the_watcher_starts_with_maps_and_a_list_that_name_a_dead_api_server(
     installation: Installation, shop: Shop
 ) -> None:
-    """Trap 32: the first of its servers is gone, and so is the backend of the service."""
+    """The first configured API server is down, and so is the backend of the API's Service."""
     cluster, control_plane = installation.cluster, installation.cluster.control_plane
     hub, spare = f"-n {cluster.layout.hub}", f"{SPARE_ADDRESS}/{UNDERLAY_PREFIX} dev br0"
 

@@ -47,7 +47,7 @@ def test_a_node_that_lost_its_power_returns_with_its_pods(cluster: KubernetesClu
 
 
 def test_all_nodes_start_at_once_with_empty_maps(cluster: KubernetesCluster, shop: Shop) -> None:
-    """Trap 32: nothing that Cilia needs for its start lies behind a service."""
+    """Cilia needs no Service in order to start."""
     for node in cluster.nodes:
         cluster.power_off(node)
     for node in cluster.nodes:
@@ -60,7 +60,7 @@ def test_all_nodes_start_at_once_with_empty_maps(cluster: KubernetesCluster, sho
 
 
 def test_pods_that_wait_for_a_new_nodes_taint_have_a_network(installation: Installation, namespace: Namespace) -> None:
-    """Trap 31: the taint goes no sooner than pods can be connected."""
+    """The taint is removed only when the node can connect pods."""
     cluster, node = installation.cluster, installation.cluster.node("node2")
     (client,) = namespace.start(pod("client", "node1"))
     cluster.power_off(node)
@@ -77,7 +77,7 @@ def test_pods_that_wait_for_a_new_nodes_taint_have_a_network(installation: Insta
 
 
 def test_the_taint_follows_the_agent_and_leaves_others_alone(installation: Installation) -> None:
-    """Trap 31: it goes when somebody adds it again, and comes back while the agent is away."""
+    """The taint is removed when it is added again, and returns while the agent is down."""
     other = "example.com/other"
     installation.kubectl("taint", "node", "node2", f"{TAINT}:NoSchedule", f"{other}:PreferNoSchedule")
     try:

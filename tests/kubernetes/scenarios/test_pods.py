@@ -150,7 +150,7 @@ def test_labels_of_a_pod_take_effect_while_it_runs(namespace: Namespace) -> None
 
 
 def test_labels_of_a_namespace_take_effect_and_a_pod_cannot_forge_them(new_namespace: Callable[[], Namespace]) -> None:
-    """Trap 30: the labels of a pod's namespace are not its own to set."""
+    """A pod cannot set the labels that describe its namespace."""
     ours, theirs = new_namespace(), new_namespace()
     ours.apply(admit("web", {"namespaceSelector": {"matchLabels": {"team": "red"}}}, of_app("forger")))
     forger = pod("forger", "node2")

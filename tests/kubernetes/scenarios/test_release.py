@@ -27,7 +27,7 @@ def test_an_upgrade_takes_one_node_at_a_time_and_loses_no_request(installation: 
 
 
 def test_uninstalling_leaves_only_the_users_objects(cluster: KubernetesCluster, shop: Shop) -> None:
-    """Traps 31 and 33: no taint and no condition stay; definitions and policies do."""
+    """The taint and the node condition are removed; CRDs and policies stay."""
     installation = Installation(cluster)
     shop.namespace.apply(manifest("CiliumNetworkPolicy", "kept", {"endpointSelector": {}, "ingress": [{}]}))
     installation.signal("STOP", "kubernetes")

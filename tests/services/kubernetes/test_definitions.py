@@ -9,7 +9,7 @@ KIND, PLURAL = "CustomResourceDefinition", "customresourcedefinitions"
 
 
 async def test_what_is_missing_or_older_is_written_and_nothing_else(stage: Stage, api: Double) -> None:
-    """Trap 33: definitions are upgraded, and an older replica takes nothing back."""
+    """Older CRDs are upgraded, and an older replica does not downgrade a newer CRD."""
     older, same, newer, *missing = DEFINITIONS
     for definition, edition in ((older, EDITION - 1), (same, EDITION), (newer, EDITION + 1)):
         api.apply(

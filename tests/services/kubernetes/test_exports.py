@@ -88,7 +88,7 @@ async def test_objects_follow_their_rows_and_are_mended(stage: Stage, api: Doubl
 
 
 async def test_a_successor_writes_only_what_differs_and_leaves_others_objects(stage: Stage, api: Double) -> None:
-    """Trap 28: no write when idle, and none for one's own."""
+    """The exporter writes nothing when idle, and does not react to its own writes."""
     api.apply(node("one"), pod("shop/web", "one"), pod("shop/db", "one"))
     async with stage.inside("ipam"), stage.inside("identity"):
         one = await register(stage.bus, "one")

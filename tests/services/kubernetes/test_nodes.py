@@ -37,7 +37,7 @@ def patches(api: Double) -> list[tuple[str, str]]:
 
 
 async def test_the_marks_go_once_the_agent_is_ready_and_again_when_they_return(stage: Stage, api: Double) -> None:
-    """Trap 31: not before pods can be connected; and a taint that is added later goes too."""
+    """The taint stays until pods can be connected; if it is added again, it is removed again."""
     unavailable = {"conditions": [READY, {"type": "NetworkUnavailable", "status": "True"}]}
     api.apply(tainted("one.example.org", OTHERS, OURS) | {"status": unavailable}, tainted("alone", OURS))
     async with (
@@ -59,7 +59,7 @@ async def test_the_marks_go_once_the_agent_is_ready_and_again_when_they_return(s
 
 
 async def test_a_taint_that_another_adds_meanwhile_survives(stage: Stage, api: Double) -> None:
-    """Trap 31: other controllers' taints survive concurrent edits."""
+    """Taints of other controllers survive concurrent edits."""
 
     async def come_first(call: Call, _: web.BaseRequest) -> None:
         if (call.verb, call.plural, call.of) == ("patch", "nodes", ""):
@@ -93,7 +93,7 @@ async def test_the_agent_of_a_node_without_marks_is_not_asked(stage: Stage, api:
 
 
 async def test_a_silent_agent_has_its_node_tainted_until_it_returns(stage: Stage, api: Double) -> None:
-    """Trap 31: the taint comes back if so configured."""
+    """With ``retaint`` set, the taint returns while the agent is down."""
     api.apply(tainted("one", OTHERS, OURS))
     async with (
         stage.inside("ipam", **STALE),

@@ -64,7 +64,7 @@ async def test_an_agent_hears_of_its_own_node_and_pods_as_they_change(stage: Sta
 
 
 async def test_a_frozen_leader_is_succeeded_without_a_list_and_undoes_nothing(stage: Stage, api: Double) -> None:
-    """Trap 27, for the tables."""
+    """A deposed leader that resumes cannot overwrite the tables of its successor."""
     api.apply(namespace("shop"), pod("shop/web", v="1"))
     async with AsyncExitStack() as stack:
         workloads = await stack.enter_async_context(subscribed(stage, WORKLOADS))

@@ -103,8 +103,9 @@ async def pair(stage: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
 
 
 async def test_changes_during_a_cut_arrive_without_a_list_and_after_a_compaction_with_one(pair: Pair) -> None:
-    """Traps S17 and S26: what was deleted meanwhile goes, also at the revision of the compaction
-    itself; only once a pulse has come, and no valid row with it.
+    """Rows deleted during a partition are removed, even at the revision of the compaction.
+
+    They are removed only after the exporter's next pulse, and no valid row is removed with them.
     """
     home, export = pair.home, pair.export
     await pair.cut()
@@ -128,7 +129,7 @@ async def test_changes_during_a_cut_arrive_without_a_list_and_after_a_compaction
 
 @pytest.mark.parametrize("is_ahead", [False, True], ids=["behind", "ahead"])
 async def test_another_etcd_at_the_address_is_read_anew(pair: Pair, is_ahead: bool) -> None:
-    """Trap S18: even with the same cluster id, and while its exporter still fills it."""
+    """A replaced etcd is detected even if it has the same cluster ID and is still being filled."""
     await pair.stop_pulse()
     revision = await pair.advance(30)
     await pair.export.write(endpoint(6))
@@ -147,8 +148,9 @@ async def test_another_etcd_at_the_address_is_read_anew(pair: Pair, is_ahead: bo
 
 @pytest.mark.parametrize("way", ["plain", "overtaken", "bumped"])
 async def test_a_restored_etcd_is_read_anew_and_its_old_rows_override_nothing(pair: Pair, way: str) -> None:
-    """Trap S19: revisions go back, or have overtaken ours again, or are bumped and compacted. The
-    latter two keep the cluster id.
+    """A restore is detected whether revisions went back, overtook ours, or were bumped.
+
+    Bumped revisions are also compacted. In the last two cases etcd keeps its cluster ID.
     """
     home, backup = pair.home, pair.directory / "backup"
     await pair.stop_pulse()
@@ -185,7 +187,7 @@ def _back_up(server: Server, data: Path) -> None:
 
 
 async def test_a_transaction_stays_one_and_a_larger_one_keeps_its_order(pair: Pair) -> None:
-    """Trap S27: also when the stream breaks in its midst."""
+    """A remote transaction is not applied in part, even if the watch breaks in the middle of it."""
     home = pair.home
     few = [*(endpoint(number, on=2, of=1) for number in range(2, 100)), identity(1), node(2)]
     await pair.export.write(*few)
@@ -208,7 +210,7 @@ async def test_a_transaction_stays_one_and_a_larger_one_keeps_its_order(pair: Pa
 
 
 async def test_huge_values_are_refused_in_a_watch_and_in_a_list(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Trap S23: 10 MB each, and more of them than one answer may have."""
+    """Each value has 10 MB, and together they exceed the size limit of one response."""
     home = pair.home
     await pair.stop_pulse()
     for number in (7, 8):
@@ -224,7 +226,7 @@ async def test_huge_values_are_refused_in_a_watch_and_in_a_list(pair: Pair, monk
 
 
 async def test_a_frozen_remote_holds_up_no_other(pair: Pair, stage: Stage) -> None:
-    """Trap S22: more of them than may list at once."""
+    """More remote clusters hang than the limit on concurrent lists allows."""
     home = pair.home
     await pair.stop_pulse()
     pair.server.freeze()

@@ -58,7 +58,7 @@ async def test_the_export_follows_etcd_and_the_loadbalancer_and_outlasts_both_se
 
 
 async def test_of_clusters_that_claim_the_same_at_two_replicas_one_is_connected(stage: Stage) -> None:
-    """Trap S23: connecting with a taken id is refused, with a reason."""
+    """Connecting a cluster whose ID is taken is refused, with the reason."""
     await stage.kvstore.put_many(home(Keys(stage.cluster)).items())
     table = TableSubscriber(stage.bus, CLUSTERS, [ONE_SHARD])
 

@@ -170,7 +170,7 @@ def test_what_kubectl_prints_is_read_and_a_new_resource_version_is_no_change() -
 
 
 def test_absent_conditions_are_ready_and_serving_and_not_terminating() -> None:
-    """Trap 9: all 27 combinations."""
+    """Covers all 27 combinations of true, false and absent."""
     draining = {(False, True, True), (False, None, True)}
     for values in product((True, False, None), repeat=3):
         given = {

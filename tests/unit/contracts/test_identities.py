@@ -29,7 +29,7 @@ VXLAN_BITS = 24
 
 @pytest.mark.parametrize("bits", CLUSTER_ID_BITS)
 def test_under_every_split_no_number_has_two_meanings(bits: int) -> None:
-    """Trap S24: all clusters, their unknown pods, and the reserved, prefix and node scopes."""
+    """The ranges of all clusters, their unknown pods, and the other scopes do not overlap."""
     clusters = [Numbering(cluster, bits) for cluster in range(1 << bits)]
     unknown = [range(each.unknown_pod, each.unknown_pod + 1) for each in clusters[1:]]
     ranges = [range(FIRST_ALLOCATED), *(each.numbers for each in clusters), *unknown, prefix_range(), node_range()]
@@ -39,7 +39,7 @@ def test_under_every_split_no_number_has_two_meanings(bits: int) -> None:
 
 @given(bits=st.sampled_from(CLUSTER_ID_BITS), data=st.data())
 def test_a_number_tells_its_cluster_and_travels_in_24_bits(bits: int, data: st.DataObject) -> None:
-    """Trap S24: the extremes of every split included."""
+    """Includes the lowest and the highest identity for each width of the cluster ID."""
     numbering = Numbering(data.draw(st.integers(0, (1 << bits) - 1)), bits)
     numbers = numbering.numbers
     for identity in (numbers[0], numbers[-1], data.draw(st.integers(numbers[0], numbers[-1])), numbering.unknown_pod):

@@ -82,7 +82,7 @@ async def test_agents_are_told_who_has_a_remote_address() -> None:
 
 @given(st.lists(st.tuples(st.sampled_from((LOCAL, REMOTE)), st.booleans()), max_size=8))
 def test_a_pod_of_ours_wins_its_address_in_every_order(history: list[tuple[Endpoint, bool]]) -> None:
-    """Trap S23: no local row is overridden, also for an agent that hears only the remote's."""
+    """A remote row never overrides a local one, even for an agent that receives only the remote."""
     tables, present = Tables(), dict[Endpoint, int]()
     for revision, (row, is_written) in enumerate(history, 1):
         tables.write(key_of(row), msgspec.json.encode(row) if is_written else None, revision)
@@ -113,7 +113,7 @@ def test_a_cluster_that_has_left_takes_nothing_of_the_one_that_has_its_id_now() 
 
 @pytest.mark.parametrize("path", ["b/n1/1", "n1/1"])
 def test_a_remote_row_can_neither_replace_nor_remove_an_endpoint_of_ours(path: str) -> None:
-    """Trap S23: its key differs from its value, or names no cluster."""
+    """The remote row's key contradicts its value, or names no cluster."""
     tables = Tables()
     tables.pod(LOCAL)
     with pytest.raises(ValueError, match="n1/1"):

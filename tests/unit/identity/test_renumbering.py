@@ -51,7 +51,7 @@ async def test_a_cluster_without_an_id_stores_nothing_and_may_get_one_unasked() 
 )
 @in_fake_time
 async def test_another_numbering_needs_consent_and_no_remotes(wanted: Numbering, said: str) -> None:
-    """Traps S24, S25: a replica that disagrees is refused, and so is a change under a mesh."""
+    """A replica with different numbering is refused, and so is renumbering within a mesh."""
     etcd = FakeEtcd()
     await settle_numbering(etcd, KEYS, THREE, NONE)
     with pytest.raises(BadConfig, match=f"{said}.*former_cluster_id=3"):
@@ -120,7 +120,7 @@ async def renumbered() -> AsyncIterator[tuple[Cluster, Identity]]:
 
 @in_fake_time
 async def test_pods_move_to_the_new_range_and_nothing_is_left_of_the_former() -> None:
-    """Trap S25: fully renumbered, never mixed; the replica's own settings are the former ones."""
+    """All pods are renumbered, even by a replica that still has the previous settings."""
     async with renumbered() as (cluster, stray):
         assert cluster.cache.strays == {stray}
         await asyncio.sleep(ROUNDS)

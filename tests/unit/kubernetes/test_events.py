@@ -16,7 +16,6 @@ WEB = Metadata("w" * 253, "shop", "uid")
 
 
 async def test_a_successor_repeats_no_event_and_one_that_is_refused_holds_up_no_other(api: Double) -> None:
-    """Trap 28."""
     api.refuse("create", "events", 403)
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
         for occasions, sent in (((0, 1, 1), 2), ((1, 2), 4)):

@@ -52,7 +52,7 @@ def test_only_a_global_service_of_the_same_namespace_and_name_merges(mesh: Mesh)
 
 
 def test_a_cluster_serves_no_service_that_lists_others(mesh: Mesh) -> None:
-    """Trap S23."""
+    """A remote cluster cannot add backends to a service that lists only other clusters."""
     mesh.apply(service("web", GLOBAL | {"service.cilia.io/clusters": "b, d"}, selector=None))
     mesh.share("b", IN_B)
     assert mesh.share("c", IN_C) == ({}, {})
@@ -69,7 +69,7 @@ def test_ports_go_by_name_and_protocol_and_addresses_by_family(mesh: Mesh) -> No
 
 
 def test_our_backend_wins_an_address_whatever_the_ports(mesh: Mesh) -> None:
-    """Trap S23."""
+    """A remote backend cannot override a local backend with the same address."""
     assert mesh.share("c", OWN) == mesh.share("b", OWN, state=BackendState.UNREADY) == ({}, {})
     mesh.remove_pod(2)
     assert [row.cluster for row in mesh.backends().values()] == ["b"]
@@ -90,13 +90,11 @@ def test_our_backend_wins_an_address_whatever_the_ports(mesh: Mesh) -> None:
     ],
 )
 def test_a_row_that_would_harm_agents_is_counted_and_left_out(mesh: Mesh, address: str, value: object) -> None:
-    """Trap S23."""
     assert mesh.write({key_of("b", address): value}) == ({}, {})
     assert len(mesh.cache.unreadable) == 1
 
 
 def test_silence_changes_nothing_and_a_draining_cluster_keeps_its_backends_as_a_last_resort(mesh: Mesh) -> None:
-    """Trap S21."""
     mesh.share("b", IN_B)
     mesh.share("b", "10.2.0.2", state=BackendState.QUARANTINED)
     mesh.share("c", IN_C)
@@ -109,7 +107,7 @@ def test_silence_changes_nothing_and_a_draining_cluster_keeps_its_backends_as_a_
 
 
 def test_a_replica_that_starts_without_the_mesh_has_the_remote_backends_at_once(mesh: Mesh) -> None:
-    """Trap S20: they are in our etcd, and so in the first snapshot that an agent gets."""
+    """Remote backends are stored in the local etcd, so an agent's first snapshot includes them."""
     mesh.share("b", IN_B)
     assert {key.address for key in mesh.restarted().tables.backends} == {OWN, IN_B}
 

@@ -32,7 +32,7 @@ def test_a_service_says_why_it_waits_and_is_served_with_the_pool(
 
 
 def test_an_address_stays_with_its_holder_through_restarts(world: World) -> None:
-    """Trap 22: who waits is first by name and by age."""
+    """The pending service is older and sorts first, but must not take the address."""
     world.apply(pool(1, 1), service("a"), balancer("b"))
     world.apply(balancer("a"))
     for port in range(1, 21):

@@ -32,7 +32,7 @@ class SlowEtcd(FakeEtcd):
 
 @in_fake_time
 async def test_of_two_replicas_that_plan_at_once_one_gives_the_address() -> None:
-    """Trap 22: uniqueness is the transaction's."""
+    """The etcd transaction, not a replica's memory, keeps addresses unique."""
     async with running(SlowEtcd()) as one, running(one.etcd) as other:
         await one.apply(pool(1, 1))
         await asyncio.gather(one.apply(balancer("a")), other.apply(balancer("b")))

@@ -46,7 +46,7 @@ def test_claims_follow_from_pools_and_nodes() -> None:
     ],
 )
 def test_an_unfit_cluster_is_told_what_helps(key: str, value: bytes | None, reason: str) -> None:
-    """Trap S24: numbers beyond the limit are refused, not truncated."""
+    """Identities outside the cluster's range are refused, not truncated."""
     cache = cache_of(home(KEYS) | {KEYS.identities + str(NODE_SCOPE + 1): b"node:zone=a;"})
     assert cache.unfit() == ""
     told(cache, key, value)
@@ -80,7 +80,7 @@ def test_a_clusters_row_changes_only_when_its_nodes_pass_a_power_of_two() -> Non
 
 @in_fake_time
 async def test_imported_rows_survive_a_restore_of_our_etcd() -> None:
-    """Trap S19: no remote needs to answer for that."""
+    """The rows are restored from memory, so no remote cluster has to be reachable."""
     etcd, old, new = populated(), KEYS.remote_endpoints + "b/n1/1", KEYS.remote_endpoints + "b/n1/2"
     etcd.set(KEYS.remotes + "b", encode(remote("b", 2)))
     etcd.set(old, b"old")

@@ -30,7 +30,7 @@ OURS, OTHER, NEW = claims("a", 1), claims("b", 2, "10.2.0.0/16", "fd00:2::/48", 
     ],
 )
 def test_a_claim_that_is_anothers_is_refused_with_his_name(changes: dict[str, Any], field: str, other: str) -> None:
-    """Traps S23, S24 and S25: taken ids and names, another split, and an id that changed."""
+    """Covers IDs and names that are taken, a different ID width, and an ID that changed."""
     found = conflict(replace(NEW, **changes), OURS, [OTHER])
     assert found is not None
     assert (found.field, found.other) == (field, other)

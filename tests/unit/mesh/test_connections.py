@@ -45,7 +45,7 @@ def stored(etcd: FakeEtcd) -> dict[str, Remote]:
 def test_a_connection_is_written_when_it_differs_and_its_secret_is_outside_of_the_root(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Trap S25: the same content is no reason to connect again."""
+    """Connecting again with the same content writes nothing, and so causes no reconnection."""
 
     @in_fake_time
     async def run() -> None:

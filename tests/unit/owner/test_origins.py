@@ -90,7 +90,7 @@ async def test_neither_origin_changes_what_the_other_has_stored(name: str) -> No
 @OWNERS
 @in_fake_time
 async def test_the_watchers_name_changes_nothing_without_its_newest_fence(name: str) -> None:
-    """Trap 27."""
+    """A deposed Kubernetes watcher, or a delayed request of the current one, cannot write."""
     async with started(name) as owner:
         with pytest.raises(Refused, match="forbidden"):
             await owner.apply(1, WATCHER, Fence(Revision(0), Revision(0)))

@@ -42,7 +42,7 @@ async def deliver(stage: Stage, heard: Json) -> ProblemCode | None:
 
 
 async def test_not_one_write_of_a_frozen_leader_lands(rig: Rig) -> None:
-    """Trap 27: it wakes with old changes to send, and what it sent before comes late."""
+    """A deposed leader resumes with old changes to send, and its earlier requests arrive late."""
     api, stage = rig.api, rig.stage
     api.apply(cnp(port=1), service(node_port=30_001))
     async with (
@@ -75,7 +75,7 @@ async def test_not_one_write_of_a_frozen_leader_lands(rig: Rig) -> None:
 async def test_a_request_without_an_answer_never_lands_after_the_next(
     stage: Stage, api: Double, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Trap 27, within a term: late, it would bring back a policy that was deleted since."""
+    """Within one leader's term, a delayed request must not recreate a policy deleted after it."""
     monkeypatch.setattr(owners, "ANSWER_SECONDS", 0.3)
     held, bus = asyncio.Queue[Msg](), stage.bus
     hanging = await bus.subscribe(f"{bus.subjects.request('policy', 'apply')}.*", held.put)

@@ -39,7 +39,7 @@ async def test_each_kind_comes_changes_and_goes(rig: Rig) -> None:
 
 
 async def test_a_refused_generation_says_why_leaves_the_former_and_holds_up_no_other(rig: Rig) -> None:
-    """Trap 29."""
+    """An invalid update reports why, keeps the previous version and blocks no other policy."""
     rule = cnp()["spec"]["ingress"][0]
     mistakes = {
         "spec.egres: unknown field; did you mean egress?": cnp(egres=[{}]),
@@ -75,7 +75,7 @@ async def test_what_is_not_enforced_stays_closed_and_is_said(rig: Rig) -> None:
 
 
 async def test_no_selector_takes_a_policy_out_of_its_namespace(rig: Rig) -> None:
-    """Trap 30 (CVE-2023-41333): each would shut a pod of bank off, if it selected that."""
+    """Each of these selectors would block a pod in bank if it escaped (CVE-2023-41333)."""
     namespace = "io.kubernetes.pod.namespace"
     terms = [
         {"key": key, "operator": operator, **({"values": values} if values else {})}
@@ -114,7 +114,7 @@ async def test_a_policy_of_the_command_line_stays_until_it_is_deleted_there(rig:
 
 
 async def test_in_force_counts_the_nodes_that_have_acknowledged(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Trap 28: a hundred nodes cause no more writes than one."""
+    """A hundred nodes cause no more status writes than one node."""
     monkeypatch.setattr(survey, "PATIENCE_SECONDS", 0.0)
     monkeypatch.setattr(survey, "SWEEP_SECONDS", 0.1)
     nodes = [f"n{number:02}" for number in range(100)]
@@ -144,7 +144,7 @@ async def test_the_enforcement_mode_shows_in_every_policy(rig: Rig) -> None:
 
 
 async def test_status_is_written_once_and_nothing_is_sent_again(rig: Rig) -> None:
-    """Trap 28: not for our own write, nor for others' annotations, nor by the next leader."""
+    """Our own writes, third-party annotations and a leader change cause no further writes."""
     names = [f"p{number}" for number in range(200)]
     rig.api.apply(*map(cnp, names), cnp("wrong", "99999"))
     async with rig.overheard() as requests:
@@ -165,7 +165,7 @@ async def test_status_is_written_once_and_nothing_is_sent_again(rig: Rig) -> Non
 
 
 async def test_a_status_that_is_refused_is_judged_anew_and_keeps_others_conditions(rig: Rig) -> None:
-    """Trap 28: 409, 429 and 500."""
+    """The API server rejects status writes with 409, 429 and 500."""
     theirs = {
         "type": "Reviewed",
         "status": "True",

@@ -79,7 +79,7 @@ async def test_a_deleted_pool_stays_until_its_last_address_is_free(rig: Rig) -> 
 
 
 async def test_after_an_installation_services_have_the_addresses_of_their_status(rig: Rig) -> None:
-    """Trap 22: those who wait are first in the list, and the pools come last."""
+    """A service keeps its address even if pending services are listed first and pools load last."""
     waiting = [balancer(f"a{number}", number) for number in range(1, 80)]
     rig.api.apply(*waiting, with_ingress(balancer("z", 99), "203.0.113.1"), pool(1, 2), service("inner", "10.111.1.1"))
     rig.api.refuse("list", "ciliumloadbalancerippools", 500, times=1000)

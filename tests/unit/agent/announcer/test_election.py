@@ -95,7 +95,7 @@ def test_the_winner_has_the_last_word_whoever_hears_the_other_first_after_a_part
 
 @pytest.mark.parametrize(("away", "holders"), [("a", "bc"), ("abc", "abc")])
 def test_addresses_leave_who_alone_lacks_the_bus_and_stay_if_all_do(link: Link, away: str, holders: str) -> None:
-    """Trap 23: a minute without the control plane, which nodes notice five seconds apart."""
+    """The bus is down for a minute, and the nodes notice it five seconds apart."""
     contacts, before, moves = {name: Contact() for name in away}, link.holders(), 0
     for second in range(75 + int(DOUBT_SECONDS)):
         for index, (name, contact) in enumerate(contacts.items()):

@@ -33,7 +33,6 @@ def eligible(
 
 
 def test_terminating_backends_serve_only_where_nothing_else_is_left() -> None:
-    """Trap 9."""
     assert eligible("far terminating unready maintenance quarantined weightless") == "far"
     assert eligible("terminating unready maintenance quarantined weightless") == "terminating"
     assert eligible("unready maintenance quarantined weightless") == ""
@@ -94,7 +93,7 @@ def test_who_is_left_out_is_told_why(name: str, is_local: bool, why: str) -> Non
     ],
 )
 def test_a_clusters_backends_are_preferred_while_they_are_fit(names: str, affinity: str, wanted: str) -> None:
-    """Trap S21: those of a cluster that drains are the last resort."""
+    """Backends of a draining cluster are used only as a last resort."""
     assert eligible(names, affinity=affinity) == wanted
 
 

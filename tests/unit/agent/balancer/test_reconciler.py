@@ -25,7 +25,7 @@ SHARD = [shard_of("default/web")]
 
 
 def test_all_nodes_have_the_same_table_in_whichever_order_they_heard() -> None:
-    """Trap 8."""
+    """The Maglev table does not depend on the order in which a node received the backends."""
     one, other = (service_view(pods, balancing=Balancing(Algorithm.MAGLEV)) for pods in (PODS, PODS[::-1]))
     assert entries_of(one, HERE) == entries_of(other, Place("there"))
 
@@ -48,7 +48,7 @@ async def test_a_change_is_in_force_and_acknowledged_only_once_both_tables_have_
 
 @in_fake_time
 async def test_a_restart_writes_nothing_however_late_the_backends_come() -> None:
-    """Trap 10."""
+    """A restarted agent does not replace programmed services with incomplete tables."""
     former, view, written = Rig(), service_view(PODS), list[str]()
     await former.apply(view)
     rig = Rig(former.objects)
@@ -66,7 +66,7 @@ async def test_a_restart_writes_nothing_however_late_the_backends_come() -> None
 
 @in_fake_time
 async def test_what_was_deleted_meanwhile_goes_once_all_is_known_and_before_it_is_acknowledged() -> None:
-    """Trap 10."""
+    """A service deleted while the agent was down is pruned once the tables are complete."""
     former = Rig()
     await former.apply(service_view(PODS))
     rig = Rig(former.objects)
@@ -82,7 +82,7 @@ async def test_what_was_deleted_meanwhile_goes_once_all_is_known_and_before_it_i
 
 @in_fake_time
 async def test_a_service_without_room_stays_as_it_was_and_says_so() -> None:
-    """Trap 7."""
+    """An update that does not fit into the maps leaves the service unchanged and is reported."""
     rig = Rig(MemoryObjects(cilia_slots=6))
     await rig.apply(service_view(PODS[:3]))
     await rig.apply(service_view(PODS[:2]))

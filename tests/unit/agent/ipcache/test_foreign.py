@@ -45,7 +45,7 @@ def test_a_pod_lives_where_its_block_does_and_goes_with_it(ipcache: Ipcache) -> 
 def test_a_pod_with_another_clusters_number_neither_counts_nor_hides_the_true_one(
     ipcache: Ipcache, identity: Identity
 ) -> None:
-    """Trap S23: a row with an address that is another cluster's."""
+    """A row of one remote cluster claims an address that belongs to another."""
     ipcache.feed_pods({PodKey(identity, NodeName("c/node1"), WEB.id): PodAddresses("10.2.1.9", "", Revision(9))}, ())
     assert POD not in ipcache.desired
     ipcache.feed_pods({WEB: PodAddresses("10.2.1.9")}, ())

@@ -58,7 +58,7 @@ THEFTS: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("fields", THEFTS.values(), ids=THEFTS)
 def test_a_node_gets_nothing_of_what_is_anothers(fields: dict[str, Any]) -> None:
-    """Trap S23: a remote row overrides none of ours, and none of a third cluster."""
+    """A remote node cannot claim the addresses of the local cluster or of a third cluster."""
     modest = replace(C1, pod_cidrs=())
     expected = claims_of(ME, A2, B1, modest).holding
     holding = claims_of(ME, A2, B1, replace(modest, **fields)).holding

@@ -121,7 +121,7 @@ async def test_a_cluster_that_flows_use_stays_when_the_mesh_grows_and_when_the_a
     "row", [replace(B, cluster_id=1), replace(B, cluster_id=0), replace(B, cluster_id_bits=9)], ids=str
 )
 def test_a_cluster_whose_numbers_could_be_taken_for_others_is_left_out(row: Cluster) -> None:
-    """Trap S24: another split, or our own id."""
+    """The remote cluster has a different cluster ID width, or the local cluster's ID."""
     hearing = Hearing(2048)
     hearing.set_clusters({"a": OURS, "b": row, "c": C})
     assert (hearing.heard, hearing.remotes) == ({"c"}, {"c": C})

@@ -103,7 +103,7 @@ async def test_no_route_leads_to_a_cluster_that_has_left_when_its_pods_become_th
 
 @in_fake_time
 async def test_without_a_mesh_service_an_agent_asks_once_and_says_nothing(caplog: pytest.LogCaptureFixture) -> None:
-    """Trap S22: thousands of agents poll for nothing."""
+    """Otherwise thousands of agents would keep polling for a component that does not exist."""
     machine = Machine()
     with caplog.at_level(logging.WARNING):
         async with agent(machine) as ours:
@@ -117,7 +117,7 @@ async def test_without_a_mesh_service_an_agent_asks_once_and_says_nothing(caplog
 @each_routing
 @in_fake_time
 async def test_a_restarted_agent_keeps_other_clusters_until_their_tables_are_complete(routing: RoutingMode) -> None:
-    """Trap S20: the mesh service is away, then slow; what is ours is pruned meanwhile."""
+    """The mesh component is down, then slow. Local entries are pruned in the meantime."""
     machine = Machine(routing)
     async with mesh_service(machine, (B, C), B1, B2, C1), agent(machine) as former:
         await former.ipcache.put_pods(WEB)

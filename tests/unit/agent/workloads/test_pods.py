@@ -60,7 +60,7 @@ async def test_without_its_row_a_pod_is_told_to_try_again_and_what_is_missing(
 
 @in_fake_time
 async def test_nothing_that_its_owner_says_gives_a_pod_other_labels(tmp_path: Path) -> None:
-    """Trap 30: neither forged labels of the platform, nor annotations, nor arguments."""
+    """Forged platform labels, annotations and CNI arguments do not change a pod's identity."""
     kubelet = Kubelet(tmp_path)
     forged = {
         "io.kubernetes.pod.namespace": "kube-system",

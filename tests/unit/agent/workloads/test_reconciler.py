@@ -39,7 +39,7 @@ async def test_every_sandbox_of_a_pod_follows_its_labels_and_its_namespaces(tmp_
 
 @in_fake_time
 async def test_a_row_that_goes_returns_or_gains_forged_labels_costs_no_request(tmp_path: Path) -> None:
-    """Trap 30, by update."""
+    """Platform labels forged in an update of a running pod are ignored."""
     kubelet = await with_web(tmp_path)
     kubelet.node.kernel.journal.clear()
     async with running(kubelet.labels.run):

@@ -18,7 +18,7 @@ def control_plane(kubernetes: Kubernetes) -> str:
 
 
 def test_install_gives_the_chart_the_addresses_that_need_no_network(cilia: Cilia, kubernetes: Kubernetes) -> None:
-    """Trap 32: the Service's comes last."""
+    """The API's Service address comes last, because it works only once Cilia runs."""
     assert cilia("install", "--set", "cluster=one").code == 0
     assert kubernetes.values == {
         "controlPlane": [{"name": "a", "address": "192.0.2.1"}, {"name": "b", "address": "192.0.2.2"}],
@@ -99,7 +99,7 @@ def test_an_upgrade_keeps_values_and_nodes_and_finishes_an_install(cilia: Cilia,
 
 
 def test_uninstall_leaves_nothing_of_ours_and_all_of_others(cilia: Cilia, kubernetes: Kubernetes) -> None:
-    """Trap 31: another controller adds a taint between our look and our patch."""
+    """Another controller adds a taint between our read and our patch."""
     cilia("install")
     first = kubernetes.nodes[0]
     first["spec"]["taints"] = [{"key": TAINT}, {"key": "theirs"}, {"key": TAINT}]

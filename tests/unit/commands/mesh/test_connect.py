@@ -69,7 +69,7 @@ def test_a_rotation_renews_certificates_and_accepts_nothing_else(mesh: Mesh) -> 
 
 
 def test_nothing_is_stored_or_issued_by_a_dry_run_or_if_either_refuses(mesh: Mesh) -> None:
-    """Trap S23: an id that is taken is refused by name."""
+    """A cluster ID that is taken is refused, and the error names the cluster that has it."""
     assert mesh.east.run("mesh", "connect", "west", "--dry-run").code == 0
     mesh.west.cluster.answers["request.mesh.connect"] = Refused(Problem(ProblemCode.CONFLICT, "id 1 is north's"))
     run = mesh.east.run("mesh", "connect", "west")

@@ -83,7 +83,7 @@ def test_a_cluster_that_leaves_the_whole_mesh_is_no_fault(full: Mesh) -> None:
 
 
 def test_claims_and_addresses_that_have_changed_are_named_and_so_are_their_conflicts(full: Mesh) -> None:
-    """Trap S25: a later change of what a cluster claims."""
+    """A cluster changes its networks or endpoints after it was connected."""
     full.north.membership = replace(full.north.membership, pod_networks=("10.2.0.0/17",))
     full.west.endpoints = ("moved:1",)
     found = {part: detail for part, _, detail in faults(full)}

@@ -1,4 +1,4 @@
-"""Archive on real disks that are full, small or hang, and files that suffer (traps S15, S16)."""
+"""The flow archive on real disks that are full, small or hung, and with damaged files."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Limits of the archive (trap S15): age, size, floods, wild clocks."""
+"""Retention of the flow archive: age and size limits, floods of flows, and clock jumps."""
 
 import asyncio
 from pathlib import Path

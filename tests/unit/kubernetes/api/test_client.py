@@ -50,7 +50,7 @@ async def test_an_exec_plugin_is_run_again_when_its_token_has_ended(api: Double,
 
 
 async def test_servers_that_are_down_are_passed_over_once(api: Double) -> None:
-    """Trap 32."""
+    """The client fails over to the next API server and does not keep trying the dead ones."""
     servers = (f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}", api.url)
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig), servers=servers)) as client:
         await client.call(LIST, Page)
@@ -80,7 +80,7 @@ async def test_a_write_that_may_have_arrived_is_not_sent_again(api: Double) -> N
 
 
 async def test_a_write_is_not_sent_once_the_term_is_over_also_if_it_waited(api: Double) -> None:
-    """Trap 27."""
+    """A replica that has lost leadership sends no write, even one that was already queued."""
     api.refuse("create", "namespaces", 429)
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
         with pytest.raises(Deposed):

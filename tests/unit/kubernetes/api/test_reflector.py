@@ -38,7 +38,6 @@ def answer_once(api: Double, is_meant: Callable[[Call], bool], body: bytes, stat
 
 
 async def test_a_watch_begins_at_the_version_of_the_list_and_resumes_at_a_bookmark(api: Double) -> None:
-    """Trap 24."""
     api.apply(namespace("c"), namespace("b"), namespace("a"), {"kind": "Node", "metadata": {"name": "other"}})
     async with follow(api.kubeconfig, page_objects=2) as follower:
         assert watches(api)[0].query["resourceVersion"] == str(api.storage.version)
@@ -73,7 +72,8 @@ ANSWERS = {
 
 @pytest.mark.parametrize(("body", "status"), ANSWERS.values(), ids=ANSWERS)
 async def test_what_was_missed_comes_as_a_difference(api: Double, body: bytes, status: int) -> None:
-    """Trap 25."""
+    """After a watch expires, the new list is compared with the cache and only changes are emitted.
+    """
     api.apply(namespace("same"), namespace("goes"), namespace("changes"))
     async with follow(api.kubeconfig, page_objects=2) as follower:
         answer_once(api, lambda call: call.verb == "watch", body, status)
@@ -113,7 +113,7 @@ async def test_what_a_list_left_out_is_not_gone_and_is_listed_again(api: Double)
 
 
 async def test_a_watch_that_went_quiet_is_replaced(api: Double) -> None:
-    """Trap 26: the connection stays, and carries nothing."""
+    """The connection stays open but delivers no data."""
     async with follow(api.kubeconfig, watch_seconds=1, request_seconds=0.5) as follower:
         api.is_silent = True
         api.apply(namespace("missed"))
@@ -128,7 +128,7 @@ async def test_a_watch_that_went_quiet_is_replaced(api: Double) -> None:
 
 
 async def test_a_bug_in_a_reader_ends_the_loop_and_so_the_process(api: Double) -> None:
-    """Trap 26: no replica goes on without one of its kinds."""
+    """A replica must not keep running after the watch of one resource kind has died."""
     api.apply({"kind": "Pod", "metadata": {"namespace": "a", "name": "b"}})
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
         with pytest.raises(ZeroDivisionError):

@@ -45,7 +45,7 @@ def _parts(schema: Schema) -> Iterator[Schema]:
 
 
 def test_schemas_refuse_what_the_parsers_refuse_and_nothing_else() -> None:
-    """Trap 29: one corpus of accepted and refused objects."""
+    """The schemas and the parsers are checked against one corpus of valid and invalid objects."""
     validators = {
         each.kind: Draft4Validator(_as_json_schema(each.schema), format_checker=FORMATS) for each in DEFINITIONS
     }
@@ -64,7 +64,7 @@ def test_samples_are_sound() -> None:
 
 
 def test_no_mapping_has_its_unknown_fields_pruned() -> None:
-    """Trap 29: what the server doesn't refuse reaches the parser as it was written."""
+    """A field that the API server does not reject must reach the parser unchanged."""
     mappings = [part for each in DEFINITIONS for part in _parts(each.schema) if "properties" in part]
     assert len(mappings) > 100
     assert all(part[PRESERVE] for part in mappings)
@@ -76,6 +76,6 @@ def test_the_heads_of_what_users_write_are_counted_by_cel() -> None:
 
 
 def test_a_changed_definition_has_a_new_edition() -> None:
-    """Trap 33: without one, clusters would keep the former. Raise EDITION, and note the digest."""
+    """Clusters upgrade a CRD only for a new edition. Raise EDITION and update the digest here."""
     manifests = json.dumps([each.manifest() for each in DEFINITIONS], sort_keys=True)
     assert (EDITION, hashlib.sha256(manifests.encode()).hexdigest()[:12]) == (1, "c65358948791")

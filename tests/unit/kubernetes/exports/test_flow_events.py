@@ -52,7 +52,7 @@ async def leading(site: Site) -> AsyncIterator[None]:
 
 @in_fake_time
 async def test_a_pod_has_one_event_in_a_period_whoever_leads() -> None:
-    """Trap 28: Events are aggregated."""
+    """Denied flows are aggregated into one Event per pod and period, even across leaders."""
     site = Site()
     for rounds in (1, int(PERIOD_SECONDS / ROUND_SECONDS) + 2):
         async with leading(site):

@@ -1,4 +1,4 @@
-"""Conditions, and when they are written. Trap 28."""
+"""Status conditions, which are written only when they change."""
 
 import json
 

@@ -24,7 +24,7 @@ def test_a_pod_that_needs_no_network_is_not_kept(patch: dict[str, Any]) -> None:
 
 
 def test_neither_a_state_nor_forged_labels_nor_a_deletion_under_way_change_a_pod() -> None:
-    """Trap 30."""
+    """Status updates, forged platform labels and a pending deletion do not change a pod's row."""
     forged = {
         "io.kubernetes.pod.namespace": "other",
         "io.cilium.k8s.policy.serviceaccount": "admin",

@@ -47,7 +47,7 @@ def test_pods_are_chosen_by_namespace_and_labels(chosen: dict[str, Any], identit
 
 
 def test_only_identities_of_our_range_are_exported_and_their_pods() -> None:
-    """Trap S24: a number of before the cluster had its id is not cut to fit."""
+    """An identity allocated before the cluster had its ID is left out, not truncated."""
     rows = {KEYS.identities + str(number): labels("shop", "web") for number in (300, PREFIX_SCOPE + 1)}
     rows |= {KEYS.endpoints + "n1/3": endpoint(3, 300), KEYS.endpoints + "n1/4": endpoint(4, Reserved.INIT)}
     assert cache_of(home(KEYS) | rows).choice.backlog.wanted == cache_of(home(KEYS)).choice.backlog.wanted

@@ -33,7 +33,7 @@ async def test_a_pod_is_exported_without_a_pause_and_an_idle_export_costs_only_i
 
 @in_fake_time
 async def test_a_large_export_goes_in_batches_and_its_first_pulse_after_the_last() -> None:
-    """Trap S17: a reader takes away what an export lacks at its pulse."""
+    """At each pulse, readers delete the rows that the export lacks, so it must be complete."""
     etcd = populated()
     for number in range(1, 501):
         etcd.set(f"{KEYS.endpoints}n1/{number}", endpoint(number, WEB))
@@ -64,7 +64,7 @@ async def test_a_successor_writes_only_the_difference_and_counts_on() -> None:
 
 @in_fake_time
 async def test_a_replica_that_only_believes_to_lead_writes_nothing() -> None:
-    """Trap S28: a lease may end early."""
+    """The leader's lease can end earlier than the leader expects."""
     etcd = populated()
     async with replica(etcd):
         etcd.set(KEYS.leader("mesh"), b"another")
@@ -128,7 +128,7 @@ async def test_a_cluster_without_an_id_writes_nothing_until_it_has_one() -> None
 
 @in_fake_time
 async def test_after_a_restore_there_is_no_pulse_until_agents_have_had_their_time() -> None:
-    """Trap S19: a pod that is younger than the backup would vanish elsewhere, and return."""
+    """Otherwise a pod created after the backup would briefly vanish from other clusters."""
     etcd = populated()
     async with replica(etcd, restore_seconds=15.0):
         backup, backed_up = etcd.back_up(), pulse(etcd)
@@ -144,7 +144,7 @@ async def test_after_a_restore_there_is_no_pulse_until_agents_have_had_their_tim
 
 @in_fake_time
 async def test_no_pulse_lands_on_a_restored_etcd_of_which_nobody_knows_yet() -> None:
-    """Trap S19: the backup has the same leader and the same pulse, and lacks a row."""
+    """The backup has the same leader and the same pulse, but lacks a row."""
     etcd = populated()
     async with replica(etcd):
         backup, backed_up = etcd.back_up(), pulse(etcd)
@@ -158,7 +158,7 @@ async def test_no_pulse_lands_on_a_restored_etcd_of_which_nobody_knows_yet() -> 
 
 @in_fake_time
 async def test_nor_does_one_if_the_last_write_removed_a_pod_that_the_backup_never_had() -> None:
-    """Trap S19: that a key is absent is as true of any time before it was written."""
+    """A missing key does not prove that etcd is current: it is also missing in an older backup."""
     etcd = populated()
     async with replica(etcd):
         backup, backed_up = etcd.back_up(), pulse(etcd)

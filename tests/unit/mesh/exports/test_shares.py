@@ -65,7 +65,7 @@ def test_while_one_table_is_ahead_of_the_other_the_share_stays() -> None:
 
 
 def test_a_successor_shares_what_is_stored_until_it_knows_better() -> None:
-    """Trap S20: what nobody has told yet is not obsolete."""
+    """A stored backend is not obsolete just because the new leader has not received it yet."""
     rig = Rig()
     rig.shares.inherit({"shop/web/10.1.1.9": b"1", "shop/gone/fd00::1": b"2"})
     assert wanted(rig.cache, EXPORT.backends) == {"shop/web/10.1.1.9", "shop/gone/fd00::1"}

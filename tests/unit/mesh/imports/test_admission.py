@@ -63,7 +63,7 @@ def test_a_block_stays_with_the_node_that_had_it_until_that_goes() -> None:
 
 
 def test_our_node_takes_its_address_also_when_it_comes_later() -> None:
-    """Trap S23: no local row is overridden."""
+    """A remote row never overrides the address of a local node."""
     mesh, rows = Mesh(), (*SMALL, backend("192.168.2.1"))
     take(mesh.b, *rows)
     mesh.addresses.set_ours({canonical_number_of("192.168.2.1")})

@@ -73,7 +73,7 @@ async def test_a_deposed_leader_writes_nothing() -> None:
 
 @in_fake_time
 async def test_a_long_silence_forgets_pods_and_backends_and_they_return() -> None:
-    """Trap S21: nodes and identities stay, so that its pods never become the world."""
+    """Nodes and identities stay, so that the cluster's pods never get the world identity."""
     async with open_home() as home:
         export = await home.join(*SMALL, drain_seconds=20, forget_seconds=40)
         home.remotes["b"].is_cut, began = True, now()
@@ -126,7 +126,7 @@ async def test_rows_without_a_connection_are_removed() -> None:
 
 @in_fake_time
 async def test_another_id_is_refused_and_nothing_of_it_is_mixed_in() -> None:
-    """Trap S25."""
+    """A connected cluster that changes its ID is refused, and its new rows are not imported."""
     async with open_home() as home:
         export = await home.join(*SMALL)
         await export.claim(numbering=Numbering(1))
@@ -143,7 +143,7 @@ async def test_another_id_is_refused_and_nothing_of_it_is_mixed_in() -> None:
 
 @in_fake_time
 async def test_an_export_that_is_wiped_takes_no_row_away() -> None:
-    """Trap S17: until its exporter says that it is whole again."""
+    """Imported rows stay until the exporter marks the export as complete again."""
     async with open_home() as home:
         export = await home.join(*SMALL)
         home.pulsing.clear()
@@ -198,7 +198,6 @@ async def test_a_new_leader_gives_no_address_to_whoever_answers_first() -> None:
 
 @in_fake_time
 async def test_new_credentials_are_used_without_an_outage_and_nothing_else_reconnects() -> None:
-    """Trap S25."""
     async with open_home() as home:
         export = await home.join(*SMALL)
         await home.join(name="c")
@@ -263,7 +262,7 @@ async def test_a_write_that_arrives_late_brings_no_row_back() -> None:
 
 @in_fake_time
 async def test_changes_that_pile_up_go_together_and_no_transaction_is_divided() -> None:
-    """Trap S27."""
+    """Queued changes are written in batches, and a batch never splits a remote transaction."""
     etcd = FakeEtcd()
     async with open_home(etcd) as home:
         export, etcd.away = await home.join(*SMALL), True
@@ -280,7 +279,8 @@ async def test_changes_that_pile_up_go_together_and_no_transaction_is_divided() 
 
 @in_fake_time
 async def test_short_successes_do_not_reset_the_pauses() -> None:
-    """Trap S22: a remote that takes every connection, and ends it at once."""
+    """The remote accepts every connection and closes it immediately; the backoff must still grow.
+    """
     async with open_home() as home:
         await home.join(*SMALL)
         remote = home.remotes["b"]
@@ -293,7 +293,7 @@ async def test_short_successes_do_not_reset_the_pauses() -> None:
 
 @in_fake_time
 async def test_many_remotes_return_spread_out_and_list_in_turns() -> None:
-    """Trap S22."""
+    """Reconnections are jittered, and the number of concurrent lists is limited."""
     async with open_home() as home:
         for name in "bcdefghijklmnopqrstu":
             remote = home.remotes[name] = FakeRemote()

@@ -103,7 +103,7 @@ FORGED: dict[str, tuple[Row, str]] = {
 
 @pytest.mark.parametrize(("row", "words"), FORGED.values(), ids=FORGED)
 def test_a_forged_row_is_refused_in_few_printable_words(row: Row, words: str) -> None:
-    """Trap S23: rows of somebody else, keys that differ from values, and what is no row at all."""
+    """Covers rows of other clusters, keys that contradict their values, and malformed rows."""
     found = read_row(BOUNDS, *row)
     assert isinstance(found, Refusal)
     assert words in found.reason
@@ -123,7 +123,7 @@ ANYTHING = ATOMS | st.lists(TEXTS | st.tuples(ATOMS, ATOMS, ATOMS), max_size=2)
 @settings(max_examples=200)
 @given(st.sampled_from([node(), endpoint(), backend()]), st.data(), ANYTHING)
 def test_whatever_a_field_holds_no_address_leaves_the_bounds(row: Row, data: st.DataObject, other: Any) -> None:
-    """Trap S23: fuzz of the keyspace."""
+    """Fuzzes each field of the exported rows."""
     fields = json.loads(row[1])
     fields[data.draw(st.sampled_from(list(fields) if isinstance(fields, dict) else range(len(fields))))] = other
     found = read_row(BOUNDS, row[0], json.dumps(fields).encode())
@@ -160,5 +160,5 @@ def test_only_blocks_that_our_nodes_have_are_taken_from_a_remote() -> None:
     ],
 )
 def test_a_membership_contradicts_the_pinned_one_by_name(changes: dict[str, Any], words: str) -> None:
-    """Traps S24 and S25: another id or split is never mixed with the former."""
+    """A changed cluster ID or ID width is refused, so old and new identities never mix."""
     assert BOUNDS.contradiction(msgspec.json.encode(membership(**changes))).partition(";")[0] == words

@@ -14,7 +14,7 @@ def tick(timers: Timers, seconds: float = 1.0, *, has_pulsed: bool = False, now_
 
 
 def test_silence_drains_and_forgets_each_in_its_time_and_a_pulse_ends_it() -> None:
-    """Trap S21: a short cut changes nothing, a long one isn't borne for ever."""
+    """A short partition changes nothing; a long one drains backends and then removes them."""
     timers = Timers(REMOTE, READY, 10)
     states = [(tick(timers).reach, timers.standing.is_draining, timers.is_forgotten) for _ in range(300)]
     firsts = {state: states.index(state) + 1 for state in states}

@@ -99,7 +99,7 @@ def test_whom_a_rule_means(text: str, by_default: set[Identity], everywhere: set
 
 @pytest.mark.parametrize("ports", [(), (80,), (80, 81)])
 def test_a_denial_of_a_cluster_holds_for_every_number_of_it(ports: tuple[int, ...]) -> None:
-    """Trap S21: pods that are forgotten, or were never exported, have no more than the known."""
+    """Remote pods that are forgotten or were never exported get no more access than known pods."""
     allows = [{"fromEntities": ["all"]}, rule(app("web", "b"), 80, 90)]
     assert passing(meshed(document(ingress=allows, ingressDeny=[rule(all_of("b"), *ports)]))) == OF_A | OF_C
 
@@ -152,7 +152,7 @@ def test_remote_pods_are_no_subjects() -> None:
     ],
 )
 def test_no_label_makes_a_remote_pod_somebody_else(claim: str) -> None:
-    """Trap S23: labels of entities, of prefixes, and with another cluster's name."""
+    """The remote pod claims labels of entities or CIDRs, or the name of another cluster."""
     allows = [{"fromEntities": ["world", "cluster"]}, {"fromCIDR": ["10.0.0.0/8"]}, rule(all_of("a", "c"))]
     assert passing(meshed(document(ingress=allows), pod(B_WEB, "web", "b", claim))) == OF_A | OF_C
 

@@ -48,7 +48,7 @@ async def test_the_default_changes_with_a_revision_on_every_replica_and_no_remot
 
 @in_fake_time
 async def test_a_row_is_its_keys_clusters_whatever_it_says() -> None:
-    """Trap S23: no label of a cluster, ours, and numbers that no pod has."""
+    """The rows have no cluster label, the local cluster's label, or identities that no pod has."""
     etcd = small_cluster()
     async with replica(etcd) as one:
         await one.informer.reach((await one.store.apply([policy("db", "db", 80)])).revision)
