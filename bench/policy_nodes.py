@@ -84,7 +84,7 @@ async def measure_realised(
     """Change the one rule of pods with a label: until the last kernel holds it, and until the
     caller is told so.
 
-    Counted from when the kvstore has the change, as the peer's figures begin with the policy's
+    Counted from when the kvstore has the change, as Cilium's figures begin with the policy's
     import; and as well from the request's acceptance, which includes storing it.
     """
     realised, accepted, told = [], [], []

@@ -1,6 +1,6 @@
 """Filter of the labels that count for an identity, so that pods share identities.
 
-The rules and the defaults, but for the last two, are the peer's (pkg/labelsfilter): a rule is
+The rules and the defaults, but for the last two, are Cilium's (pkg/labelsfilter): a rule is
 ``[source:][!]regex`` or ``[!][source:]regex``, matched from the beginning of the key; ``!`` leaves
 a label out. Of the rules that match, the longest that takes it in stands against the shortest that
 leaves it out.

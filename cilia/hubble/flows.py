@@ -16,7 +16,7 @@ from cilia.selection import End, ends_of
 
 Response: Final = message_class("observer.GetFlowsResponse")
 DROP, TRACE, POLICY_VERDICT = 1, 4, 5
-"""Types of events (the peer's pkg/monitor/api)."""
+"""Types of events (Cilium's pkg/monitor/api)."""
 TRACE_POINTS: Final = {"to-overlay": 4, "from-pod": 5, "from-overlay": 9, "from-uplink": 10, "to-uplink": 11}
 """Hook -> sub-type of a trace; 0 is a packet that goes to a local pod."""
 WITH_PORTS: Final = frozenset({"tcp", "udp", "sctp"})

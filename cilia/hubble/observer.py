@@ -84,7 +84,7 @@ class Observer:
                 yield [encode_event(event, self._cluster) for event in item] if isinstance(item, list) else []
 
     async def _debug_events(self, request: Proto) -> Replies:
-        """Yield nothing, as the peer does unless its data plane is compiled to be debugged."""
+        """Yield nothing, as Cilium does unless its data plane is compiled to be debugged."""
         follows = read_span(request).follow
         yield []
         if follows:

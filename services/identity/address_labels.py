@@ -1,4 +1,4 @@
-"""The label sets of what has an identity by its address, as the peer's.
+"""The label sets of what has an identity by its address, as in Cilium.
 
 A prefix outside of the cluster: itself, and the world of its family. A node: its labels, and that
 it is one.

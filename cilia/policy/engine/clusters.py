@@ -55,7 +55,7 @@ def asks_cluster(requirement: Requirement) -> bool:
 def clusters_of(selector: Selector) -> Clusters | None:
     """Return the clusters among whose pods a selector selects; None: it leaves that to the default.
 
-    Addresses mean no pods but ours, as in the peer: else each ``0.0.0.0/0`` would have every node
+    Addresses mean no pods but ours, as in Cilium: else each ``0.0.0.0/0`` would have every node
     know every pod of the mesh.
     """
     if selector.is_by_address:

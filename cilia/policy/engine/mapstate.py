@@ -4,7 +4,7 @@ An entry says allow or deny for a :class:`Match`. Matches nest: two of them are 
 *broader*. The data plane takes the longest match of the peer's own entries and the longest of those
 for any peer, and of the two the one of higher precedence. For that to mean "deny wins" an entry
 must not stand below a broader one of higher precedence; and below one of equal precedence it is
-redundant (the peer's pkg/policy/mapstate.go).
+redundant (Cilium's pkg/policy/mapstate.go).
 
 What only an audited policy denies is let through and reported. Its denials stand above allows and
 below those of the other policies, and only where something is allowed (``limit_audited_denials``).
@@ -27,7 +27,7 @@ AUDITED_DENY: Final = PolicyPrecedence.AUDITED_DENY.value
 ALLOW: Final = PolicyPrecedence.ALLOW.value
 AUDITED_DEFAULT: Final = PolicyPrecedence.AUDITED_DEFAULT.value
 """Precedence words: level 0 in bits 31..8; in the low byte 255 is deny, 254 an audited one, 1 a
-plain allow, 0 an audited default deny, between them room for redirections (the peer's
+plain allow, 0 an audited default deny, between them room for redirections (Cilium's
 pkg/policy/types/entry.go).
 """
 _AUDITED: Final = (AUDITED_DENY, AUDITED_DEFAULT)

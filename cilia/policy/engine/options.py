@@ -21,12 +21,12 @@ class Mode(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """Options of the engine; the defaults are the peer's.
+    """Options of the engine; the defaults are Cilium's.
 
     Attributes:
         mode: Enforcement mode at the start.
         dual_stack: Outside addresses are world-ipv4 and world-ipv6, as agents have them; otherwise
-            all are IPv4, and world, as in the peer's clusters of one family.
+            all are IPv4, and world, as in single-stack Cilium clusters.
         admit_host: A node reaches its own pods unless a rule denies it.
         probes_pass: It reaches them whatever a rule denies, as Kubernetes' probes need it.
         reserved_subjects: Reserved identities that can have endpoints.

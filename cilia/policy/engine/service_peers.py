@@ -1,7 +1,7 @@
-"""Peers that services stand for in ``toServices`` (the peer's pkg/policy/k8s/service.go).
+"""Peers that services stand for in ``toServices`` (Cilium's pkg/policy/k8s/service.go).
 
 A selector stands for itself in the service's namespace, a listed backend for its address. Unlike
-the peer's, a listed address means a pod that has it, too: a denial would miss it otherwise.
+in Cilium, a listed address means a pod that has it, too: a denial would miss it otherwise.
 
 A global service's selector means all clusters, where its backends are; any other's means ours.
 """

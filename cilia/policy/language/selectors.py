@@ -160,7 +160,7 @@ def read_subject(at: Field, read_key: KeyReader, namespace: str) -> Selector:
 
 
 def scope_peer(selector: Selector, *, namespace: str) -> Selector:
-    """Limit a peer selector as the peer does (pkg/k8s/apis/cilium.io/utils).
+    """Limit a peer selector as Cilium does (pkg/k8s/apis/cilium.io/utils).
 
     A selector that names reserved labels has no limit. Otherwise one without a namespace is
     limited to the policy's, and each to workloads: the world is in no namespace that ``NotIn``

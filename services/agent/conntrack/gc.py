@@ -1,7 +1,7 @@
 """Garbage collection of conntrack: flows that idled too long, and flows of pods that are gone.
 
 The programs create and refresh entries; this loop sweeps the tables in small steps, so that neither
-the event loop nor a CPU is held for long. Lifetimes are the peer's (pkg/maps/ctmap).
+the event loop nor a CPU is held for long. Lifetimes are Cilium's (pkg/maps/ctmap).
 """
 
 import asyncio

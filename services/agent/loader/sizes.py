@@ -1,7 +1,7 @@
 """Sizes of the maps: as configured, or for those that take their memory at once, a share of the
 node's.
 
-The peer divides 0.25 % of the memory in the same way and gives each table at least 131,072 entries
+Cilium divides 0.25 % of the memory in the same way and gives each table at least 131,072 entries
 (its Documentation/network/ebpf/maps.rst). The other maps take memory only for the entries that they
 hold.
 """

@@ -1,1 +1,1 @@
-"""Custom resources of the peer's group: their schemas, and their registration."""
+"""Custom resources of Cilium's API group: their schemas, and their registration."""

@@ -1,4 +1,4 @@
-"""The custom resource definitions, with the peer's names and versions."""
+"""The custom resource definitions, with Cilium's names and versions."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -23,7 +23,7 @@ _CONDITION: Final = lenient(
         "lastTransitionTime": TEXT | {"format": "date-time"},
         "observedGeneration": {"type": "integer", "format": "int64", "minimum": 0},
     },
-    required=("type", "status"),  # the peer's have no reason
+    required=("type", "status"),  # Cilium's conditions have no reason
 )
 _STATUS: Final = lenient(
     {"conditions": items(_CONDITION) | {"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["type"]}}
@@ -101,7 +101,7 @@ class Definition:
 
 
 _EXPORTED: Final = lenient(_HEAD)
-"""Schema of objects that only Cilia writes; those of the peer stay whole."""
+"""Schema of objects that only Cilia writes; Cilium's objects keep all their fields."""
 DEFINITIONS: Final = (
     Definition(
         "CiliumNetworkPolicy",

@@ -1,4 +1,4 @@
-"""Upgrade of a registered definition: ours of an earlier edition, or the peer's. Pure."""
+"""Upgrade of a registered definition: ours of an earlier edition, or Cilium's. Pure."""
 
 from typing import Any, Final
 
@@ -7,7 +7,7 @@ from services.kubernetes.definitions.resources import EDITION, EDITION_LABEL, De
 Manifest = dict[str, Any]
 
 PEER_LABEL: Final = "io.cilium.k8s.crd.schema.version"
-"""Label of the peer's edition. Without it, its operator takes the definition back if it returns."""
+"""Label of Cilium's edition. Without it, its operator takes the definition back if it returns."""
 
 
 def is_current(labels: dict[str, str]) -> bool:

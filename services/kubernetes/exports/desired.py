@@ -1,4 +1,4 @@
-"""Objects that stand for our rows, in the shapes that the peer's tools read. Pure."""
+"""Objects that stand for our rows, in the shapes that Cilium's tools read. Pure."""
 
 from collections.abc import Mapping
 from hashlib import blake2b
@@ -18,7 +18,7 @@ Body = dict[str, Any]
 """An object without kind, name and version."""
 
 MANAGER: Final = "cilia.io/exported"
-"""Label of the objects that are ours; others, such as the peer's, are never touched."""
+"""Label of the objects that are ours; others, such as Cilium's, are never touched."""
 _CONTENT: Final = ("spec", "status", "security-labels")
 
 

@@ -39,7 +39,7 @@ class Rank(IntEnum):
 
 
 class Condition(Part, frozen=True):
-    """``metav1.Condition``; the peer leaves fields out."""
+    """``metav1.Condition``; Cilium leaves fields out."""
 
     type: str
     status: str

@@ -1,4 +1,4 @@
-"""Sharing of a LoadBalancer address among services, by the rules of the peer's LB-IPAM."""
+"""Sharing of a LoadBalancer address among services, by the rules of Cilium's LB-IPAM."""
 
 from collections.abc import Iterator
 

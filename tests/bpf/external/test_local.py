@@ -132,7 +132,7 @@ def test_what_is_for_no_external_frontend_of_this_node_is_left_alone(native: Edg
 
 
 def test_what_is_for_a_public_address_and_no_frontend_is_not_routed_back(edge: Edge, talk: Talk) -> None:
-    """As users of the peer report it: cilium/cilium#14118, #14176, #20436, #32195."""
+    """As users of Cilium report it: cilium/cilium#14118, #14176, #20436, #32195."""
     edge.serve(talk.local)
     elsewhere, ip = talk.frontend.at(81), talk.ip(talk.client.address, talk.frontend.address)
     for packet in (

@@ -92,7 +92,7 @@ def of_the_parser() -> list[Json]:
 
 
 def from_the_wild() -> list[Json]:
-    """Return the peer's examples and test cases; skips the test where they aren't."""
+    """Return Cilium's examples and test cases; skips the test where they aren't."""
     found = [case["policy"] for case in load("cilium-validation.json")["cases"]]
     for name in ("cilium-networkpolicy.json", "cilium-networkpolicy-edge.json"):
         found += [policy for cluster in load(name)["clusters"] for policy in cluster["policies"]]

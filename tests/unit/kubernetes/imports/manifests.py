@@ -58,7 +58,7 @@ def balancer(name: str = "web", number: int = 1, **spec: Any) -> Json:
 
 
 def with_ingress(body: Json, *addresses: str, is_ours: bool = True) -> Json:
-    """Return a service with addresses in its status, as we, the peer or a cloud write it."""
+    """Return a service with addresses in its status, as Cilia, Cilium or a cloud write it."""
     satisfied = {"type": "cilium.io/IPAMRequestSatisfied", "status": "True", "reason": "satisfied", "message": ""}
     conditions = [satisfied | {"lastTransitionTime": "2026-01-01T00:00:00Z"}] * is_ours
     ingress = [{"ip": each, "ipMode": "VIP"} for each in addresses]

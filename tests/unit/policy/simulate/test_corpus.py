@@ -25,7 +25,7 @@ from cilia.policy.language.parse import parse_policies
 from tests.unit.policy.corpus import PROTOCOLS, Json, directory, identities_of, load, unknown_pods_of
 
 EVERY_TYPE = 254
-"""Stands in for ICMP type 0, which the peer takes as every type and we refuse."""
+"""Stands in for ICMP type 0, which Cilium takes as every type and we refuse."""
 
 REFUSED_CLUSTERS = ("port/hex", "port/octal", "port/range-reversed", "port/range-from-0", "port/named-with-end")
 
@@ -51,7 +51,7 @@ SCHEMA_ONLY = {
     "cidr/from/2001:DB8::1": "its agent takes capital digits, only its schema doesn't",
     "l7/none": "its agent takes rules that say nothing, only its schema doesn't",
 }
-"""The peer's agent takes them, only its schema doesn't; they are harmless and clear."""
+"""Cilium's agent takes them, only its schema doesn't; they are harmless and clear."""
 NUMBERS = {"port/number": 'a port may be 80 or "80", as in a NetworkPolicy'}
 BEHIND_FLAGS = {
     "unit:TestL7RulesWithNodeSelector#2": "node selectors aren't enforced at all yet",
