@@ -194,8 +194,7 @@ def test_a_traffic_policy_limits_its_own_traffic_alone(node: Chooser, is_interna
 
 @pytest.mark.parametrize("algorithm", [Algorithm.RANDOM, Algorithm.MAGLEV])
 def test_no_choice_fails_or_strays_while_services_are_switched(node: Chooser, algorithm: Algorithm) -> None:
-    """Lookups stay correct while a second service reuses the map memory that the first one frees.
-    """
+    """Lookups stay correct while another service reuses the map memory that this one frees."""
     balancing = Balancing(algorithm, 251)
     other = {"id": 2, "cluster_ips": ("10.96.0.11",), "balancer_ips": (), "ports": (ServicePort("", 6, 80),)}
     node.set(service_view(PODS, balancing=balancing))

@@ -140,8 +140,7 @@ def test_the_tunnel_carries_the_world_from_nodes_and_for_known_flows_alone(edge:
 
 @pytest.mark.parametrize("talk", TCPS, ids=str)
 def test_a_guest_that_is_forgotten_does_not_become_its_node(native: Edge, talk: Talk) -> None:
-    """If the state of a SNATed client is lost, its packets do not get the ingress node's identity.
-    """
+    """If a SNATed client's state is lost, its packets do not get the ingress node's identity."""
     assert got(native.from_peer(first(talk, Way.SNAT)), POD)
     empty(native.keys)
     empty(native.here.policy)

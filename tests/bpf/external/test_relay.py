@@ -97,8 +97,7 @@ def test_who_sends_too_much_is_told_what_fits(edge: Edge, talk: Talk, way: Way) 
 
 @pytest.mark.parametrize("way", [Way.SNAT, Way.DSR], ids=["SNAT", "DSR"])
 def test_what_may_be_cut_is_and_each_part_has_the_note(native: Edge, way: Way) -> None:
-    """An oversized packet that may be fragmented is relayed, with the LB option in each fragment.
-    """
+    """An oversized packet without DF is fragmented, with the LB option in each fragment."""
     talk = UDPS[0]
     native.serve(talk.remote, forwarding=Forwarding[way.name])
     long = IP(talk.packet(talk.client, talk.frontend, size=1500))

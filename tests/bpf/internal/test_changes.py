@@ -42,8 +42,7 @@ def test_datagrams_of_one_socket_follow_the_service_through_none_to_another_back
 
 @pytest.mark.parametrize("first", ["client", "router", "responder"])
 def test_a_flow_that_began_before_its_frontend_finds_it(scene: Scene, first: str) -> None:
-    """An old conntrack entry does not hide a new service, even if a reply or ICMP error is first.
-    """
+    """An old conntrack entry does not hide a new service, even after a reply or ICMP error."""
     assert scene.reach("S") == scene.vip.address
     scene.serve(scene.local)
     if first == "responder":

@@ -129,8 +129,7 @@ def test_without_cgroup2_the_status_says_so_until_there_is_one(node: Node, monke
 def test_a_private_cgroup_namespace_is_told_unless_the_root_is_mounted_or_held(
     node: Node, cgroups: list[Path], tmp_path: Path
 ) -> None:
-    """In a private cgroup namespace the hooks would miss other processes; the status reports that.
-    """
+    """The status reports if a private cgroup namespace makes the hooks miss other processes."""
 
     def start_agent(mounts: str) -> str:
         script = f'{mounts} umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$@"'

@@ -28,8 +28,7 @@ spec: {podSelector: {}, policyTypes: [Ingress, Egress]}
 
 
 def test_a_socket_of_udp_outlives_all_backends_and_one_of_tcp_learns_of_it(site: Site) -> None:
-    """After all backends are replaced, a UDP socket reaches a new one and a TCP connection fails.
-    """
+    """Without a usable backend, TCP and UDP both fail; the UDP socket recovers afterwards."""
     targets = site.targets(site.expose(selector={"name": "web1"}), Kind.CLUSTER_IP)
     with open_flows(ways_of([site.client], targets)) as flows:
         assert {flow.ask().backend for flow in flows} == {"shop/web1"}

@@ -39,8 +39,7 @@ def errors_of(flows: Iterable[Flow]) -> set[int]:
 
 
 def test_the_nodes_sockets_have_ended_when_their_backends_removal_is_acknowledged(site: Site, stack: ExitStack) -> None:
-    """Sockets connected to a removed backend are destroyed, and new connections fail immediately.
-    """
+    """Sockets connected to a removed backend are destroyed, and new connections are refused."""
     targets = site.targets(site.expose(selector={"name": "web2"}), Kind.CLUSTER_IP)
     own = [each._replace(address=site.web[1].addresses[each.is_ipv6], port=TARGET_PORT) for each in targets]
     doomed, direct = ([stack.enter_context(closing(Flow(site.node, each))) for each in to] for to in (targets, own))

@@ -34,8 +34,7 @@ def test_a_client_with_affinity_gets_one_backend_by_whichever_node(site: Site, a
 
 
 def test_new_flows_go_to_ready_backends_else_to_serving_ones_and_open_flows_stay(site: Site) -> None:
-    """A terminating backend keeps its connections, and gets new ones only if no backend is ready.
-    """
+    """A terminating backend keeps its connections, and gets new ones only if none is ready."""
     ways = site.ways(site.expose(selector=None))
     other, old, _ = site.web
     ended, unready = TERMINATING | {"serving": False}, {"ready": False, "serving": False}

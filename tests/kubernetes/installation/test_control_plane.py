@@ -128,8 +128,7 @@ def test_no_node_passes_for_a_peer_of_nats_or_etcd(hosts: list[Host], tmp_path: 
 
 
 async def test_bus_etcd_and_enrolment_go_on_without_one_of_three_nodes(hosts: list[Host], tmp_path: Path) -> None:
-    """The node that fails is the first in every server list. This test must be last in the module.
-    """
+    """The failing node is first in every server list. This test must be last in the module."""
     policy, keys = hosts[0].mount_secret("cilia-policy", "policy"), Keys("local")
     etcd = EtcdConfig(endpoints=tuple(f"{address}:{PORTS['etcd']}" for address in ADDRESSES), tls=policy)
     heard: list[bytes] = []

@@ -72,8 +72,7 @@ ANSWERS = {
 
 @pytest.mark.parametrize(("body", "status"), ANSWERS.values(), ids=ANSWERS)
 async def test_what_was_missed_comes_as_a_difference(api: Double, body: bytes, status: int) -> None:
-    """After a watch expires, the new list is compared with the cache and only changes are emitted.
-    """
+    """After a watch expires, only the differences between the new list and the cache are sent."""
     api.apply(namespace("same"), namespace("goes"), namespace("changes"))
     async with follow(api.kubeconfig, page_objects=2) as follower:
         answer_once(api, lambda call: call.verb == "watch", body, status)

@@ -279,8 +279,7 @@ async def test_changes_that_pile_up_go_together_and_no_transaction_is_divided() 
 
 @in_fake_time
 async def test_short_successes_do_not_reset_the_pauses() -> None:
-    """The remote accepts every connection and closes it immediately; the backoff must still grow.
-    """
+    """The remote closes every connection right after accepting it; the backoff must still grow."""
     async with open_home() as home:
         await home.join(*SMALL)
         remote = home.remotes["b"]
