@@ -1,7 +1,9 @@
-"""The only words that services share: ids, rows of tables, requests, subjects and keys.
+"""The definitions that components share: IDs, table rows, requests, NATS subjects and etcd keys.
 
-Evolution: a field is only ever added, with a default, and at the end where a struct is
-``array_like``; a meaning never changes under the same name. What breaks that gets a new version
-token in :mod:`cilia.contracts.subjects`. A closed choice is an enum; its values are wire text, and
-one that a reader doesn't know is refused by the name of its field.
+Compatibility rules: fields are only ever added, always with a default, and at the end if the struct
+is ``array_like``. A name never changes its meaning. A change that breaks these rules needs a new
+version token in :mod:`cilia.contracts.subjects`.
+
+A fixed set of choices is an enum, whose values are the text on the wire. A reader rejects an
+unknown value with an error that names the field.
 """

@@ -1,11 +1,12 @@
 """The agent's API: newline-delimited JSON on its unix socket, and the same calls on the bus.
 
-On the socket a request is one line ``{"call": "endpoint-create", "arguments": {...}}`` and the
-answer one line :class:`~.messages.Reply`. On the bus a call is a request to
-``cilia.v1.<cluster>.node.<node>.<call>``; flows are on ``cilia.v1.<cluster>.flow.<node>``.
+On the socket, a request is one line, ``{"call": "endpoint-create", "arguments": {...}}``, and the
+response is one line that holds a :class:`~.messages.Reply`. On the bus, a call is a request to
+``cilia.v1.<cluster>.node.<node>.<call>``. Flows are published on
+``cilia.v1.<cluster>.flow.<node>.<stream>``.
 
 ====================  ===========================  =================================================
-call                  arguments                    answer
+call                  arguments                    response
 ====================  ===========================  =================================================
 ``status``            :class:`~.messages.Empty`    :class:`AgentStatus`
 ``certificate``       :class:`~.messages.Empty`    :class:`~.messages.OwnCertificate`
@@ -23,8 +24,9 @@ call                  arguments                    answer
 ``policy-get``        :class:`EndpointReference`   :class:`EndpointPolicy`
 ``prefixes-wait``     :class:`AwaitPrefixes`       :class:`~.messages.Empty`, once the ipcache has
                                                    them
-``addresses-wait``    :class:`AwaitAddresses`      :class:`~.messages.Empty`, likewise
-``policy-wait``       :class:`AwaitPolicy`         :class:`~.messages.Empty`, likewise
+``addresses-wait``    :class:`AwaitAddresses`      :class:`~.messages.Empty`, once the ipcache has
+                                                   them
+``policy-wait``       :class:`AwaitPolicy`         :class:`~.messages.Empty`, once it is enforced
 ``map-list``          :class:`~.messages.Empty`    :class:`MapList`
 ``map-get``           :class:`MapQuery`            :class:`MapContents`
 ``flows``             :class:`~.flow_events.       :class:`~.flow_events.RecalledFlows`
@@ -57,19 +59,21 @@ class Call(Message, frozen=True):
 
 
 class HostPort(Message, frozen=True):
-    """Port of a node that leads to one of its pods."""
+    """A port on the node that is forwarded to one of its pods."""
 
     port: int
     target: int
     """The pod's port."""
     protocol: str = "TCP"
     address: str = ""
-    """The node's address that has the port; empty: all of them."""
+    """Node address on which the port is served; empty means all addresses."""
 
 
 class CreateEndpoint(Message, frozen=True):
-    """Connection of a pod; idempotent for the same network namespace and the same namespace and
-    name, or attachment.
+    """Request to connect a pod to the network.
+
+    Idempotent if the network namespace is the same, and so is either the pod's namespace and name
+    or its attachment.
     """
 
     namespace: str
@@ -77,32 +81,33 @@ class CreateEndpoint(Message, frozen=True):
     netns: str
     """Path of the pod's network namespace, such as ``/run/netns/web``."""
     labels: dict[str, str] = {}
-    """Labels of the pod; those of its namespace are added."""
+    """Labels of the pod. The labels of its namespace are added to them."""
     namespace_labels: dict[str, str] = {}
     interface: str = "eth0"
     """Name of the device in the pod."""
     named_ports: tuple[NamedPort, ...] = ()
     timeout_seconds: float = 10.0
     attachment: str = ""
-    """Attachment of a container runtime, ``network/container/interface``.
+    """The container runtime's attachment, as ``network/container/interface``.
 
-    Several may have one name: a pod's new container comes before the old one goes.
+    Several attachments can have the same pod name, because a pod's new container is created before
+    the old one is deleted.
     """
     addresses: tuple[str, ...] = ()
-    """Addresses that it must have, one of each family at most; the others are chosen."""
+    """Addresses that the pod must get, at most one per family. The agent chooses the rest."""
     ingress_rate: int = 0
-    """Most that it gets in the long run, in bits per second; 0: no limit."""
+    """Limit on the average rate that the pod receives, in bits per second; 0 means no limit."""
     egress_rate: int = 0
-    """Most that it sends, likewise."""
+    """Limit on the average rate that the pod sends, in bits per second; 0 means no limit."""
     uid: str = ""
-    """UID of its pod in Kubernetes, whose labels it follows from then on; empty: it is none's."""
+    """UID of the Kubernetes pod whose labels the endpoint follows; empty if there is none."""
     service_account: str = ""
     host_ports: tuple[HostPort, ...] = ()
-    """Ports that a node of Kubernetes serves for it."""
+    """Host ports that a Kubernetes node serves for the pod."""
 
 
 class EndpointReference(Message, frozen=True):
-    """An endpoint of this node: by ``id``, by ``attachment``, or by ``namespace`` and ``name``."""
+    """Names a local endpoint by ``id``, by ``attachment``, or by ``namespace`` and ``name``."""
 
     id: EndpointId = EndpointId(0)
     namespace: str = ""
@@ -111,7 +116,7 @@ class EndpointReference(Message, frozen=True):
 
 
 class RelabelEndpoint(Message, frozen=True):
-    """Change of an endpoint's labels, and so, as a rule, of its identity."""
+    """Request to replace an endpoint's labels, which usually changes its identity."""
 
     endpoint: EndpointReference
     labels: dict[str, str]
@@ -119,27 +124,28 @@ class RelabelEndpoint(Message, frozen=True):
 
 
 class LabelEndpoint(Message, frozen=True):
-    """Change of some labels of an endpoint, as a merge patch (RFC 7386): None removes one, and
-    those that aren't named stay.
+    """Request to change some of an endpoint's labels, as a merge patch (RFC 7386).
+
+    A value of None removes the label. Labels that are not listed stay.
     """
 
     endpoint: EndpointReference
     labels: dict[str, str | None]
     namespace_labels: dict[str, str | None] = {}
     replace: bool = False
-    """Its own labels that aren't named go; those of its namespace stay all the same."""
+    """Remove the pod's own labels that are not listed. Namespace labels are not affected."""
 
 
 class AuditEndpoint(Message, frozen=True):
-    """Begin or end of an endpoint's audit, which outlives restarts."""
+    """Request to turn an endpoint's audit mode on or off. The mode survives restarts."""
 
     endpoint: EndpointReference
     audit: bool
-    """Let the packets through that policy would drop, and report them."""
+    """Forward and report the packets that policy would drop."""
 
 
 class AwaitPrefixes(Message, frozen=True):
-    """Request to answer once the node's ipcache has prefixes outside of the cluster."""
+    """Request to wait until the node's ipcache contains the given external prefixes."""
 
     prefixes: tuple[str, ...]
     """Prefixes such as ``10.0.0.0/8``."""
@@ -147,7 +153,7 @@ class AwaitPrefixes(Message, frozen=True):
 
 
 class AwaitAddresses(Message, frozen=True):
-    """Request to answer once the node's ipcache has a pod's addresses under its identity."""
+    """Request to wait until the node's ipcache maps a pod's addresses to its identity."""
 
     addresses: tuple[str, ...]
     identity: Identity
@@ -155,8 +161,9 @@ class AwaitAddresses(Message, frozen=True):
 
 
 class AwaitPolicy(Message, frozen=True):
-    """Request to answer once the node's pods have policy of a revision, or later, in force. Refused
-    if some of it doesn't fit.
+    """Request to wait until the node enforces a policy revision, or a later one, for its pods.
+
+    The request fails if part of the policy does not fit into the policy map.
     """
 
     revision: Revision
@@ -164,29 +171,29 @@ class AwaitPolicy(Message, frozen=True):
 
 
 class EndpointState(StrEnum):
-    """Stages of a local endpoint's life."""
+    """Lifecycle state of a local endpoint."""
 
     WAITING_FOR_IDENTITY = "waiting-for-identity"
-    """The identity service has not given it an identity yet."""
+    """The identity component has not assigned an identity yet."""
     WAITING_FOR_POLICY = "waiting-for-policy"
-    """No policy of its identity is in force yet: all of its packets are dropped."""
+    """The policy for its identity is not programmed yet, so all its packets are dropped."""
     READY = "ready"
     DISCONNECTING = "disconnecting"
-    """The kernel is clean of it, or about to be; its row and record go next."""
+    """Its kernel state is removed, or about to be. Its row and its record are deleted next."""
 
 
 class AgentState(StrEnum):
-    """Fitness of an agent for its work."""
+    """Overall health of an agent."""
 
     STARTING = "starting"
-    """Young, and something is still missing."""
+    """The agent started recently and is not ready yet."""
     READY = "ready"
     DEGRADED = "degraded"
-    """Something has failed; its loops and ``last_error`` say what."""
+    """Something has failed. See the loops and their ``last_error`` for details."""
 
 
 class LocalEndpoint(Message, frozen=True):
-    """An endpoint with all that its node knows of it."""
+    """Everything that a node knows about one of its endpoints."""
 
     id: EndpointId
     namespace: str
@@ -197,7 +204,7 @@ class LocalEndpoint(Message, frozen=True):
     labels: tuple[str, ...]
     """Security labels, sorted."""
     ipv4: str
-    """Its IPv4 address; empty if it has none, as ``ipv6`` is."""
+    """IPv4 address. Like ``ipv6``, it is empty if the pod has no address of that family."""
     gateway: str
     mac: str
     interface: str
@@ -206,36 +213,36 @@ class LocalEndpoint(Message, frozen=True):
     ifindex: int
     netns: str
     policy_revision: int = 0
-    """Sequence of RESOLVED in force for it; 0: none, and all of its packets are dropped."""
+    """Sequence of RESOLVED that is enforced. If it is 0, all the pod's packets are dropped."""
     ipv6: str = ""
     gateway_ipv6: str = ""
     audit: bool = False
-    """Packets that policy would drop are let through and reported."""
+    """Packets that policy would drop are forwarded and reported."""
     known_everywhere: bool = True
-    """Every node whose policy names its identity had that in force when the pod got it."""
+    """Every node whose policy selects the pod's identity had applied it when the pod got it."""
     unaware_nodes: tuple[NodeName, ...] = ()
-    """Nodes that had not: they may drop what it sends there first. None are named if nobody could
-    tell.
+    """Nodes that had not applied the identity, and so may drop the pod's first packets. Empty if
+    these nodes could not be determined.
     """
     attachment: str = ""
-    """Attachment by which a container runtime knows it, ``network/container/interface``."""
+    """The container runtime's attachment, as ``network/container/interface``."""
 
 
 class LocalEndpoints(Message, frozen=True):
-    """All endpoints of a node, by id."""
+    """All endpoints of a node, sorted by ID."""
 
     endpoints: tuple[LocalEndpoint, ...]
 
 
 class PolicyRule(Message, frozen=True):
-    """One entry of an endpoint's policy map, as the kernel holds it."""
+    """One entry of an endpoint's policy map, as stored in the kernel."""
 
     key: PolicyKey
     entry: PolicyEntry
 
 
 class EndpointPolicy(Message, frozen=True):
-    """The policy in force for an endpoint."""
+    """The policy that is enforced for an endpoint."""
 
     endpoint: EndpointId
     identity: Identity
@@ -251,7 +258,7 @@ class MapSummary(Message, frozen=True):
     key_bytes: int
     value_bytes: int
     entries: int
-    """Number of entries, in an array of those that aren't zero; -1: a ring, which keeps none."""
+    """Number of entries. An array counts its non-zero entries; a ring buffer reports -1."""
     max_entries: int
     memory_bytes: int
 
@@ -270,7 +277,7 @@ class MapQuery(Message, frozen=True):
 
 
 class MapContents(Message, frozen=True):
-    """Entries of a map as fields of its key and value, addresses as text."""
+    """Entries of a map, as the fields of each key and value. Addresses are given as text."""
 
     name: str
     entries: tuple[tuple[dict[str, int | str], dict[str, int | str]], ...]
@@ -286,11 +293,11 @@ class TableStatus(Message, frozen=True):
     rows: int
     sequence: int
     resyncs: int
-    """Number of snapshots asked for after a gap."""
+    """Number of snapshots requested because of a gap in the sequence."""
 
 
 class LoopName(StrEnum):
-    """Names of what an agent keeps going."""
+    """Names of the agent's reconcilers and background loops."""
 
     REGISTRATION = "registration"
     ROWS = "rows"
@@ -316,9 +323,9 @@ class LoopStatus(Message, frozen=True):
 
     name: LoopName
     desired: int
-    """Number of objects that it keeps."""
+    """Number of objects in the desired state."""
     pending: int
-    """Number of objects that are not yet what they should be."""
+    """Number of objects that do not match the desired state yet."""
     failures: int
     last_error: str = ""
 
@@ -340,16 +347,16 @@ class AgentStatus(Message, frozen=True):
     tables: tuple[TableStatus, ...] = ()
     loops: tuple[LoopStatus, ...] = ()
     missing_features: tuple[str, ...] = ()
-    """Kernel features that are missing, and that it does without."""
+    """Kernel features that are missing and that the agent works without."""
     defences_off: tuple[str, ...] = ()
-    """Defences against pods that the kernel has no means for, a sentence each."""
+    """Protections against pods that this kernel cannot provide, one sentence each."""
     ipv6: str = ""
     settings: str = ""
-    """Digest of the settings that nodes share, as a rule; empty: an agent that knows none."""
+    """Digest of the settings that are normally equal on all nodes; empty if not reported."""
     unprotected_containers: tuple[str, ...] = ()
-    """Containers of the machine on networks of others, and so under no policy, with their links."""
+    """Containers on this machine, with their links, that use other networks and have no policy."""
     ailment: str = ""
-    """Reason why it can't do all of its work; empty: it can."""
+    """Why the agent is degraded; empty if it is healthy."""
     endpoints_audited: int = 0
     health: NodeHealth | None = None
-    """Its row of the matrix of connectivity; None: it probes nobody."""
+    """The node's row of the connectivity matrix; None if it probes no other nodes."""

@@ -1,4 +1,4 @@
-"""Agent events: what has changed on a node, as its agent tells it."""
+"""Agent events: the changes on a node that its agent reports."""
 
 from enum import StrEnum
 from typing import Annotated
@@ -10,7 +10,7 @@ from cilia.contracts.messages import Message, Natural
 
 
 class AgentEventKind(StrEnum):
-    """Kind of a change."""
+    """Type of an agent event."""
 
     STARTED = "started"
     ENDPOINT_CREATED = "endpoint-created"
@@ -28,32 +28,32 @@ class AgentEventKind(StrEnum):
 
 
 class AgentEvent(Message, frozen=True, omit_defaults=True):
-    """One change."""
+    """One change on a node."""
 
     time_ns: Natural
     """Unix time in ns."""
     node: NodeName
     kind: AgentEventKind
     subject: str = ""
-    """Pod or service as ``namespace/name``, other node, address, or part of the kernel."""
+    """What changed: a pod or service (``namespace/name``), a node, an address or kernel state."""
     number: Natural = 0
-    """Id of the endpoint, or revision of the policy."""
+    """Endpoint ID or policy revision."""
     labels: tuple[str, ...] = ()
     detail: str = ""
 
 
 class AgentEvents(Message, frozen=True):
-    """Events of one node, the oldest first: the answer to ``events``, and a message of new ones."""
+    """Events of one node, oldest first. Used in the response to ``events`` and for new events."""
 
     node: NodeName
     events: tuple[AgentEvent, ...]
     lost: int = 0
-    """Events since the former message that the agent had forgotten before it could send them."""
+    """Number of events since the previous message that the agent discarded before sending them."""
 
 
 class RecallEvents(Message, frozen=True):
-    """``events``: ask an agent for the events that it remembers; without fields, for all."""
+    """``events``: request the events that an agent has in memory; by default, all of them."""
 
     last: Annotated[int, Meta(ge=0)] = 0
-    """Number of the latest that are wanted; 0: all."""
+    """Return only this many of the latest events; 0 means all."""
     since_ns: int = 0

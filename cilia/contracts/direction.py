@@ -1,4 +1,4 @@
-"""The two directions of policy, as seen from the endpoint that it is enforced for."""
+"""The two directions of policy, seen from the endpoint for which it is enforced."""
 
 from enum import StrEnum
 
@@ -11,5 +11,5 @@ class Direction(StrEnum):
 
     @classmethod
     def of(cls, egress: bool) -> "Direction":
-        """Return the direction that a flag tells."""
+        """Return EGRESS if ``egress`` is true, otherwise INGRESS."""
         return cls.EGRESS if egress else cls.INGRESS

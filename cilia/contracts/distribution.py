@@ -1,7 +1,8 @@
 """Messages that distribute tables (:mod:`cilia.contracts.tables`): deltas, beacons and snapshots.
 
-``cilia.table`` distributes every table in the same way: subscribe, buffer, ask any replica for a
-snapshot, apply what is newer. All of these are msgpack arrays, as rows are.
+``cilia.table`` distributes every table in the same way. A subscriber subscribes to deltas, buffers
+them, requests a snapshot from any replica, and then applies the deltas that are newer than the
+snapshot. Like rows, these messages are msgpack arrays.
 """
 
 from typing import Generic, TypeVar
@@ -15,14 +16,15 @@ V = TypeVar("V")
 class Delta(Row, Generic[K, V], frozen=True):
     """The changes of one shard in (``previous``, ``sequence``].
 
-    Apply it if ``epoch`` is yours and ``previous <= yours < sequence``; ignore it if ``sequence <=
-    yours``; otherwise something is missing: ask for a snapshot. Rows carry the newest state, so
-    applying an overlap twice does no harm.
+    A subscriber at sequence ``own`` applies the delta if the epoch matches and
+    ``previous <= own < sequence``. It ignores the delta if ``sequence <= own``. Otherwise it has
+    missed a change and requests a snapshot. Rows carry their latest state, so applying an overlap
+    twice is harmless.
     """
 
     epoch: int
-    """Name of one history. A restored kvstore starts another, with a greater number; of two the
-    greater is the truth.
+    """Identifies one history of the kvstore. A restore starts a new history with a higher number,
+    and the higher epoch always wins.
     """
     previous: int
     sequence: int
@@ -30,73 +32,74 @@ class Delta(Row, Generic[K, V], frozen=True):
     removes: tuple[K, ...] = ()
     part: int = 0
     parts: int = 1
-    """Number of parts: a delta too big for one message comes in parts 0..parts-1, in order, that
-    are applied together.
+    """Number of parts. A delta that is too large for one message is sent as parts 0..parts-1, in
+    order, and the parts are applied together.
     """
     batch: int = 0
-    """Number that tells the parts of one delta from those of another leader's."""
+    """Distinguishes the parts of this delta from parts sent by another leader."""
     together: bool = False
-    """Other shards changed in the same act, as policies do: gather them until the beacon that
-    follows at once.
+    """The same operation changed other shards too, as a policy change does. The subscriber collects
+    the deltas until the beacon that immediately follows them.
     """
 
 
 class DeltaBatch(Row, Generic[K, V], frozen=True):
-    """Deltas of all changed shards that one subscriber is known to hold; each stands by itself."""
+    """Independent deltas for all changed shards that one subscriber is known to have."""
 
     deltas: tuple[tuple[str, Delta[K, V]], ...]
-    """(shard, delta)."""
+    """Pairs of shard and delta."""
 
 
 class Beacon(Row, frozen=True):
-    """Head of a table, sent each second and after changes, so that a lost last delta is noticed.
+    """Heartbeat of a table, which lets a subscriber notice that it lost the last delta.
 
-    A shard changed in (``since``, ``sequence``] exactly if ``heads`` names it. So whoever holds a
-    shard at or after ``since``, and after its head, holds it at ``sequence``; everyone else has
-    something to ask for.
+    A beacon is sent every second and after changes. ``heads`` lists exactly the shards that changed
+    in (``since``, ``sequence``]. A subscriber whose copy of a shard has reached both ``since`` and
+    the shard's head is current as of ``sequence``. Any other subscriber must request the changes.
 
-    Where too many changed to tell everybody, ``heads`` is None: their deltas have all been sent
-    before, so who has heard all beacons, and lost no connection, has them. He asks now and then
-    whether that is so.
+    If too many shards changed to list them, ``heads`` is None. Their deltas were all sent before
+    the beacon, so a subscriber that missed no beacon and stayed connected has them. It verifies
+    this with a request from time to time.
     """
 
     epoch: int
     since: int
     sequence: int
-    """Position up to which the publisher has seen the history."""
+    """Sequence up to which the publisher has seen all changes."""
     heads: dict[str, int] | None = {}
-    """Shard -> sequence of its newest change."""
+    """Shard -> sequence of its latest change."""
 
 
 class SnapshotRequest(Row, frozen=True):
-    """Request for the rows of a shard, of some, or of all.
+    """Request for the rows of one, several or all shards.
 
-    With ``epoch`` and ``since``, for the changes after ``since`` if still at hand.
+    With ``epoch`` and ``since``, it requests only the changes after ``since``, if the replica still
+    has them.
     """
 
     epoch: int = 0
     since: int = 0
     at_least: int = 0
-    """Sequence that the replica must have seen first; it waits for it, bounded."""
+    """Sequence that the replica must reach before it responds. It waits for a limited time."""
     shards: tuple[str, ...] = ()
-    """Shards that are wanted, if the subject names all; none: all that there are."""
+    """Shards to return if the subject addresses all shards; empty means every shard."""
 
 
 class SnapshotChunk(Row, Generic[K, V], frozen=True):
-    """Part of the answer to a :class:`SnapshotRequest`; all parts are of the same ``sequence``, and
-    arrive in order.
+    """One part of the response to a :class:`SnapshotRequest`.
 
-    An answer for all shards mixes their rows: the key tells the shard.
+    All parts have the same ``sequence`` and arrive in order. A response for all shards mixes their
+    rows; the shard of a row follows from its key.
     """
 
     epoch: int
     sequence: int
     since: int
-    """Start of the changes in (``since``, ``sequence``]; 0: the parts together are the whole."""
+    """The parts hold the changes in (``since``, ``sequence``]; 0 means a full snapshot."""
     part: int
-    """Number of this part from 0; a missing one voids the answer."""
+    """Index of this part, from 0. If a part is missing, the whole response is invalid."""
     last: bool
     upserts: tuple[tuple[K, V], ...] = ()
     removes: tuple[K, ...] = ()
     packed: bytes = b""
-    """Instead of ``upserts``: the same array, compressed by zlib."""
+    """Alternative to ``upserts``: the same array, compressed with zlib."""

@@ -1,20 +1,20 @@
-"""Drift of a node's kernel from what its agent keeps there."""
+"""Drift: differences between a node's kernel state and what its agent programmed."""
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Message
 
 
 class ForeignChange(Message, frozen=True):
-    """Event: somebody else changed what an agent keeps in its kernel; the agent has repaired it."""
+    """Event: another process changed kernel state that the agent owns, and it was repaired."""
 
     node: NodeName
     time_ns: int
-    """Unix time in ns at which it was found."""
+    """Unix time in ns at which the drift was detected."""
     part: str
-    """Part of the kernel's state: ``ipcache``, ``endpoints``, ``programs``, or a policy, such
-    as ``policy of slot 3``.
+    """Affected kernel state: ``ipcache``, ``endpoints``, ``programs``, or a policy, such as
+    ``policy of slot 3``.
     """
     found: tuple[str, ...]
-    """Differences for people: what there was, and what there ought to be; at most 20."""
+    """Up to 20 differences as readable text, each with the actual and the expected state."""
     count: int
-    """Number of differences, those beyond ``found`` included."""
+    """Total number of differences, including those not listed in ``found``."""

@@ -1,4 +1,4 @@
-"""Explanation of a flow's verdict: request and answer of ``policy.explain``."""
+"""Request and response of ``policy.explain``, which explains the verdict on a flow."""
 
 from enum import StrEnum
 
@@ -8,13 +8,13 @@ from cilia.contracts.messages import Message
 
 
 class PeerSelector(Message, frozen=True):
-    """Source or destination of a flow: by ``name``, or a pod that would have ``labels`` in
-    ``namespace``.
+    """Source or destination of a flow. It is given either by ``name``, or as a hypothetical pod
+    with ``labels`` in ``namespace``.
     """
 
     name: str = ""
-    """``namespace/name`` of a pod, ``cluster/namespace/name`` of a remote cluster's, the number of
-    an identity, an entity such as ``host``, or an address.
+    """A pod as ``namespace/name``, a remote cluster's pod as ``cluster/namespace/name``, a numeric
+    identity, an entity such as ``host``, or an address.
     """
     labels: tuple[str, ...] = ()
     """``key=value`` or ``source:key=value``."""
@@ -22,18 +22,18 @@ class PeerSelector(Message, frozen=True):
 
 
 class ExplainFlow(Message, frozen=True):
-    """``policy.explain``: judge a flow, and name what decides."""
+    """``policy.explain``: evaluate a flow and report what decides its verdict."""
 
     source: PeerSelector
     destination: PeerSelector
     port: str
-    """``80/TCP``, ``http/TCP`` (as the destination names it) or ``8/ICMP`` (a type)."""
+    """``80/TCP``, ``http/TCP`` (a named port of the destination) or ``8/ICMP`` (an ICMP type)."""
     at_least: Revision = Revision(0)
-    """Earliest revision of the state to judge; the replica waits for it, bounded."""
+    """Minimum revision to evaluate against. The replica waits for it for a limited time."""
 
 
 class RulePath(Message, frozen=True):
-    """Path of a rule: the key of its policy, and the field that holds it."""
+    """Location of a rule: the key of its policy and the field that contains it."""
 
     policy: str
     rule: str
@@ -63,11 +63,11 @@ class MismatchKind(StrEnum):
     PROTOCOL = "protocol"
     PORT_NAME = "port-name"
     NOBODY = "nobody"
-    """The rule names no peer at all."""
+    """The rule lists no peers."""
 
 
 class Mismatch(Message, frozen=True):
-    """One difference between a flow and what a rule wants."""
+    """One difference between a flow and what a rule requires."""
 
     criterion: Criterion
     kind: MismatchKind
@@ -76,7 +76,7 @@ class Mismatch(Message, frozen=True):
 
 
 class NearRule(Message, frozen=True):
-    """A rule that would allow a flow, but for a few differences."""
+    """A rule that would allow a flow except for a few mismatches."""
 
     policy: str
     rule: str
@@ -84,34 +84,32 @@ class NearRule(Message, frozen=True):
 
 
 class VerdictReason(StrEnum):
-    """Reason for the verdict of one side's policies."""
+    """Reason for the policy verdict on one side of a flow."""
 
     RULE = "rule"
-    """Rules match, of which any alone decides."""
+    """One or more rules match, and each of them alone would give this verdict."""
     DEFAULT_DENY = "default-deny"
-    """Nothing matches, and policies isolate the subject: they deny what nothing allows."""
+    """No rule matches, and policies put the subject into default deny."""
     CLOSED = "closed"
-    """Nothing matches, and the enforcement mode, or a subject without labels yet, denies it."""
+    """No rule matches. The enforcement mode denies the flow, or the subject has no labels yet."""
     OPEN = "open"
     """No rule denies, and no policy isolates the subject."""
     HOST = "host"
-    """Its own node always reaches a pod that no rule closes to it."""
+    """A node can always reach its own pods, unless a rule denies it."""
     HAIRPIN = "hairpin"
-    """A pod always reaches itself by its service."""
+    """A pod can always reach itself through a service."""
     MODE = "mode"
     """Enforcement is off."""
     PROHIBITED = "prohibited"
-    """No pod sends this there, or gets it from there, whatever policies say."""
+    """Pods may never send this traffic to that peer, or receive it, regardless of policy."""
     NOT_ENFORCED = "not-enforced"
-    """The subject is no endpoint in the cluster, and so has no policy."""
+    """The subject is not an endpoint of the cluster, so it has no policy."""
     REMOTE = "remote"
     """The subject is a pod of another cluster, whose policies are not known here."""
 
 
 class Side(Message, frozen=True):
-    """Verdict of the policies on one side of a flow: the source's for egress, the destination's for
-    ingress.
-    """
+    """Policy verdict on one side of a flow: egress at the source or ingress at the destination."""
 
     direction: Direction
     subject: str
@@ -121,17 +119,17 @@ class Side(Message, frozen=True):
     isolated_by: tuple[str, ...] = ()
     nearest: tuple[NearRule, ...] = ()
     suggestion: str = ""
-    """Smallest policy that allows the flow on this side, as YAML; empty where none can (a rule
-    denies it).
+    """The smallest policy that allows the flow on this side, as YAML. Empty if a rule denies the
+    flow, because no policy can then allow it.
     """
     audited: bool = False
-    """Denied, for the reason given, but let through and reported by an audit."""
+    """The flow is denied for the given reason, but audit mode forwards and reports it."""
     services: tuple[str, ...] = ()
-    """Services that the rules name and of which the peer is a backend."""
+    """Services that the rules refer to and that have the peer as a backend."""
 
 
 class BackendVerdict(Message, frozen=True):
-    """Verdict on a flow if it goes to one backend of a service."""
+    """Verdict on a flow to one particular backend of a service."""
 
     address: str
     port: int
@@ -140,7 +138,7 @@ class BackendVerdict(Message, frozen=True):
 
 
 class Explained(Message, frozen=True):
-    """Answer to ``policy.explain``; a flow passes if both sides allow it."""
+    """Response to ``policy.explain``. A flow is allowed if both sides allow it."""
 
     source: str
     destination: str
@@ -150,9 +148,9 @@ class Explained(Message, frozen=True):
     egress: Side
     ingress: Side
     revision: Revision = Revision(0)
-    """Revision of the state that was judged."""
+    """Revision of the state that was evaluated."""
     service: str = ""
-    """Service that the command line was asked about; the destination is then one of its backends,
-    a denied one if there is any.
+    """The service that was given on the command line, if any. ``destination`` is then one of its
+    backends, a denied one if there is one.
     """
     backends: tuple[BackendVerdict, ...] = ()

@@ -1,6 +1,7 @@
-"""Flow events: single observations of the data plane, as ``monitor`` shows them.
+"""Flow events: individual observations of the data plane, as ``monitor`` shows them.
 
-Agents send them only while somebody has announced interest, and only those that he wants.
+Agents send flow events only while an observer has announced interest, and only those that match the
+observer's filters.
 """
 
 from collections.abc import Iterable
@@ -16,17 +17,20 @@ from cilia.contracts.labels import CLUSTER, NAMESPACE
 from cilia.contracts.messages import Count, Message, Natural
 
 UNASSIGNED: Final = "reserved:unassigned"
-"""Label, in flows alone, of an address that is for pods and that none has."""
+"""Label of a pod address that is not assigned to any pod. It appears only in flows."""
 TCP_FLAGS: Final = ("FIN", "SYN", "RST", "PSH", "ACK", "URG", "ECE", "CWR")
 """Flags from the lowest bit on (RFC 9293, 3.1)."""
 LABEL_CHARACTERS: Final = 1500
-"""Characters of the labels of a flow's end: no pod's may fill the messages that tell of others."""
+"""Maximum total length of the labels of a flow's source or destination, so that one pod's labels
+cannot fill a message that also carries other flows.
+"""
 _ALWAYS_KEPT: Final = (f"k8s:{NAMESPACE}=", f"k8s:{CLUSTER}=")
 
 
 def labels_in_flows(labels: Iterable[str]) -> tuple[str, ...]:
-    """Return the labels of an end as flows carry them: of too many its namespace, its cluster,
-    and short ones.
+    """Return the labels of a source or destination as flows carry them.
+
+    If they exceed LABEL_CHARACTERS, keep the namespace, the cluster and the shortest other labels.
     """
     kept, room = [], LABEL_CHARACTERS
     for label in sorted(labels, key=lambda label: (not label.startswith(_ALWAYS_KEPT), len(label))):
@@ -37,28 +41,28 @@ def labels_in_flows(labels: Iterable[str]) -> tuple[str, ...]:
 
 
 class FlowKind(StrEnum):
-    """Kind of an observation."""
+    """Type of a flow event."""
 
     VERDICT = "verdict"
     """First packet of a flow."""
     DROP = "drop"
     TRACE = "trace"
-    """An established flow goes on, begins or ends."""
+    """An established flow continues, opens or closes."""
     RECORD = "record"
-    """Account of a connection from conntrack, for those alone who ask for records."""
+    """Counters of a connection from conntrack. Sent only to observers that request records."""
 
 
 class FlowVerdict(StrEnum):
-    """Fate of the observed packet."""
+    """What happened to the observed packet."""
 
     FORWARDED = "forwarded"
     DROPPED = "dropped"
     AUDIT = "audit"
-    """Forwarded by an audit; policy would have dropped it."""
+    """Forwarded in audit mode; policy would have dropped it."""
 
 
 class Totals(Message, frozen=True, gc=False):
-    """Traffic of a connection since it began; bytes count from the Ethernet header on."""
+    """Traffic of a connection from its start. Byte counts include the Ethernet header."""
 
     packets: int
     bytes: int
@@ -85,58 +89,58 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     source_identity: int = 0
     destination_identity: int = 0
     source_endpoint: str = ""
-    """Sender as ``namespace/name`` where the node knows it."""
+    """The sender as ``namespace/name``, if the node knows it."""
     destination_endpoint: str = ""
     direction: Direction | None = None
-    """Side whose policy decided; None: no policy was asked about this packet. Of a record: ingress
-    if the node has the end that didn't begin.
+    """Direction of the policy that decided; None if no policy was evaluated for this packet. In a
+    record, it is ingress if the responding end is on this node.
     """
     reason: str = ""
     """Drop reason: its name in bpf/lib/drop_reasons.h, in lower case with dashes."""
     policy: str = ""
     """Key of the policy object that decided; empty for default deny."""
     bytes: Count = 0
-    """Length of the packet; of a record, what both ends have sent since the record before it."""
+    """Length of the packet. In a record, the bytes that both ends sent since the last record."""
     is_reply: bool = False
-    """Sent by the end that did not begin the flow."""
+    """The packet was sent by the responder, not by the initiator of the flow."""
     source_labels: tuple[str, ...] = ()
-    """Security labels of a pod, ``reserved:...`` of others. Those of a remote cluster's pod name
-    its cluster (:func:`~.labels.cluster_in`), also if nothing else is known of it.
+    """Security labels of a pod, or ``reserved:...`` for any other source. The labels of a remote
+    pod always include its cluster (:func:`~.labels.cluster_in`), even if nothing else is known.
     """
     destination_labels: tuple[str, ...] = ()
     isolated_by: tuple[str, ...] = ()
-    """Keys of the policies behind a default deny, as the node heard within the last half minute."""
+    """Keys of the policies that cause a default deny, as the node learned in the last 30 s."""
     tcp_flags: int = 0
     icmp_error: int = 0
-    """Type of an ICMP error, perhaps a router's, that is told as a packet of the flow which it is
-    about; 0: the packet is none.
+    """ICMP type if the packet is an ICMP error, otherwise 0. The error, which may come from a
+    router, is reported as a packet of the flow that it refers to.
     """
     sequence: int = 0
-    """Place among the flows of its agent's life, from 1: their order, whatever the clock does."""
+    """Sequence number since the agent started, from 1. It orders flows even if the clock jumps."""
     interface: int = 0
-    """Index of the node's device at which it was seen."""
+    """Index of the node's device on which the packet was seen."""
     interface_name: str = ""
     source_id: int = 0
-    """Id of the sender among the node's endpoints; 0: it is none of them."""
+    """Endpoint ID of the sender on this node; 0 if it is not a local endpoint."""
     destination_id: int = 0
     hook: str = ""
-    """Program that saw it, such as ``from-pod``."""
+    """BPF program that saw the packet, such as ``from-pod``."""
     totals: Totals | None = None
-    """Account of a record, whose source is the end that began."""
+    """Counters of a record. The source of a record is the initiator of the connection."""
     service: str = ""
-    """Service by which the flow was begun, as ``namespace/name``; its responder is the backend."""
+    """Service that the flow was addressed to, as ``namespace/name``. Its backend responds."""
     frontend: str = ""
-    """Address at which the service was asked, also if no service has it any more."""
+    """Service address that the client used, even if no service has it any more."""
     frontend_port: int = 0
 
     @property
     def family(self) -> int:
-        """Version of IP."""
+        """IP version, 4 or 6."""
         return 6 if ":" in self.source or ":" in self.destination or self.protocol == "icmpv6" else 4
 
     @property
     def header(self) -> str:
-        """Protocol of the packet itself, which for an ICMP error isn't that of its flow."""
+        """Protocol of the packet itself. For an ICMP error, it differs from that of the flow."""
         return f"icmpv{self.family}" if self.icmp_error or self.protocol.startswith("icmp") else self.protocol
 
     @property
@@ -151,92 +155,93 @@ class FlowBatch(Message, frozen=True):
     node: NodeName
     flows: tuple[Flow, ...]
     lost: Count = 0
-    """Events that the ring buffer, or the agent, had no room for since the last batch."""
+    """Events dropped since the last batch because the ring buffer or the agent was full."""
     limited: Count = 0
-    """Events above the limit of their pod, or of the node, since the last batch."""
+    """Events dropped since the last batch by the rate limit of their pod or of the node."""
     skipped: Count = 0
-    """Flows above the rate that the observers asked for, since the last batch."""
+    """Flows skipped since the last batch because they exceeded the observers' requested rate."""
     offset: Count = 0
-    """Flows of the stream's batches before it: a gap shows what the bus has lost."""
+    """Number of flows in the stream's earlier batches. A gap shows that the bus lost some."""
     is_refused: bool = False
-    """The agent serves as many streams as it will, and this is none of them."""
+    """The agent does not serve this stream, because it has reached its limit of streams."""
 
 
 class PeerFilter(Message, frozen=True, omit_defaults=True):
-    """Choice of an end of a flow. Each field that is set must match, with one of its values."""
+    """Filter on one end of a flow. Fields are ANDed; the values of one field are ORed."""
 
     pods: tuple[str, ...] = ()
-    """``namespace/name``; with a ``*`` behind it, what begins so. ``/name``: of any namespace."""
+    """``namespace/name``. A trailing ``*`` matches a prefix; ``/name`` matches any namespace."""
     identities: tuple[int, ...] = ()
     prefixes: tuple[str, ...] = ()
     """Networks such as ``10.0.0.0/8``, or addresses."""
     ports: tuple[int, ...] = ()
     workloads: tuple[str, ...] = ()
-    """``namespace/name``, without the ending that each copy has."""
+    """``namespace/name``, without the suffix that a controller adds to each pod's name."""
     labels: tuple[str, ...] = ()
-    """Selectors as kubectl's ``-l`` takes them."""
+    """Label selectors in the syntax of ``kubectl -l``."""
     services: tuple[str, ...] = ()
-    """Services for which it answers, written like ``pods``."""
+    """Services for which this end is the backend, in the same syntax as ``pods``."""
 
 
 ANY_PEER = PeerFilter()
 
 
 class FlowFilter(Message, frozen=True, omit_defaults=True):
-    """Choice of flows. Each field that is set must match, with one of its values."""
+    """Filter on flows. Fields are ANDed; the values of one field are ORed."""
 
     source: PeerFilter = ANY_PEER
     destination: PeerFilter = ANY_PEER
     either: PeerFilter = ANY_PEER
-    """One end or the other."""
+    """Matches the source or the destination."""
     verdicts: tuple[FlowVerdict, ...] = ()
     kinds: tuple[FlowKind, ...] = ()
     protocols: tuple[int, ...] = ()
-    """Numbers of IP protocols."""
+    """IP protocol numbers."""
     direction: Direction | None = None
     is_reply: bool | None = None
     nodes: tuple[str, ...] = ()
     reasons: tuple[str, ...] = ()
     families: tuple[int, ...] = ()
     headers: tuple[str, ...] = ()
-    """Protocols as :attr:`Flow.header` has them."""
+    """Protocols as :attr:`Flow.header` returns them."""
     tcp_flags: tuple[int, ...] = ()
-    """Sets of flags, as bits; a packet may have further ones."""
+    """Bit masks of TCP flags. A packet matches if it has at least the flags of one mask."""
 
 
 class ObserveFlows(Message, frozen=True, omit_defaults=True):
-    """Announcement of interest in flows, repeated while it lasts.
+    """An observer's announcement of the flows that it wants.
 
-    Agents that begin later so hear of it too, and forget an observer that died.
+    The observer repeats it periodically, so that agents that start later receive it, and so that
+    agents can forget an observer that has died.
     """
 
     filters: tuple[FlowFilter, ...] = (FlowFilter(),)
-    """Flows that one of them matches are sent."""
+    """A flow is sent if it matches any of these filters."""
     nodes: tuple[NodeName, ...] = ()
-    """Nodes whose flows are wanted; none: all."""
+    """Nodes whose flows are wanted; empty means all."""
     seconds: float = 5.0
-    """Time for which it holds."""
+    """How long the announcement is valid."""
     rate: Count = 1000
-    """Most flows a second that each node sends."""
+    """Maximum number of flows per second that each node sends."""
     required: tuple[tuple[FlowFilter, ...], ...] = ()
-    """Further groups like ``filters``: one of each must match."""
+    """Further groups like ``filters``. A flow must match one filter of each group."""
     excluded: tuple[FlowFilter, ...] = ()
-    """Flows that one of them matches are not sent."""
+    """A flow is not sent if it matches any of these filters."""
     records_seconds: float = 0.0
-    """Time between two records of a connection that goes on; 0: no records are wanted."""
+    """Interval between records of an open connection; 0 means no records."""
     age_seconds: float = 0.0
-    """Time for which the observer has listened: an agent that didn't hear it makes up for it."""
+    """How long the observer has been listening. An agent that missed the start catches up."""
 
     @property
     def stream(self) -> str:
-        """Name of what is sent for it; observers of the same flows share it."""
+        """Name of the stream that carries these flows. Observers of the same flows share it."""
         rest = (self.required, self.excluded, self.records_seconds)
         further = rest if any(rest) else ()
         return blake2s(msgspec.json.encode((self.filters, self.nodes, *further)), digest_size=8).hexdigest()
 
 
 class RecallFlows(Message, frozen=True, omit_defaults=True):
-    """``flows`` of an agent, or of hubble's history: tell wanted flows that it remembers."""
+    """``flows``: request matching past flows from an agent or from hubble's history."""
 
     wanted: ObserveFlows
     last: int
@@ -244,16 +249,16 @@ class RecallFlows(Message, frozen=True, omit_defaults=True):
     until_ns: int = 0
     """Unix times in ns; 0: no limit."""
     before: int = 0
-    """``next`` of the former answer."""
+    """``next`` of the previous response."""
     oldest_first: bool = False
-    """Begin with the oldest, not with the latest; ``last`` is the most in either case."""
+    """Start with the oldest flow instead of the latest. ``last`` is the limit in both cases."""
 
 
 class RingState(Message, frozen=True):
-    """State of an agent's ring of recent flows; times are Unix times in ns, by its own clock."""
+    """State of an agent's ring of recent flows. Times are Unix time in ns by the agent's clock."""
 
     seen: Count = 0
-    """Flows since it started, and so the ``sequence`` of the latest."""
+    """Number of flows since the agent started, which is also the latest flow's ``sequence``."""
     kept: Count = 0
     capacity: Count = 0
     oldest_ns: Natural = 0
@@ -261,30 +266,30 @@ class RingState(Message, frozen=True):
 
     @property
     def overwritten(self) -> int:
-        """Flows that have made room."""
+        """Number of flows that newer flows have overwritten."""
         return self.seen - self.kept
 
 
 class FlowStatus(Message, frozen=True):
-    """Answer to ``flow-status`` of an agent."""
+    """An agent's response to ``flow-status``."""
 
     ring: RingState
     version: str
     uptime_ns: Natural
     per_second: float
-    """Flows of the last minute."""
+    """Flows per second over the last minute."""
     namespaces: tuple[str, ...]
-    """Namespaces of the last hour's flows."""
+    """Namespaces seen in flows during the last hour."""
 
 
 class RecalledFlows(Message, frozen=True):
-    """Answer to ``flows``, in the order that was asked for."""
+    """Response to ``flows``, in the requested order."""
 
     flows: tuple[Flow, ...]
     next: int = 0
-    """Place of further ones that are wanted too; 0: there are none."""
+    """Cursor for the next page of matching flows; 0 if there are no more."""
     since_ns: int = 0
-    """Unix time in ns before which it has forgotten flows; 0: none since it started."""
+    """Unix time in ns before which flows were discarded; 0 if none were since the start."""
     ring: RingState = RingState()
     caveat: str = ""
-    """Reason, in words, why the history may lack flows of the time that was asked for."""
+    """Explains why the history may lack flows of the requested period."""

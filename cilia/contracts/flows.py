@@ -1,8 +1,8 @@
-"""Distinct flows: what agents tell the recorder, and what it tells others.
+"""Distinct flows: what agents report to the recorder, and what the recorder serves.
 
-A distinct flow is a source, a destination, a protocol and port, and a verdict, however often it was
-seen. Agents count locally and send what is new or has grown; the recorder (services/recorder) adds
-it up.
+A distinct flow is one combination of source, destination, protocol, port and verdict, however often
+it was seen. Agents count locally and send new flows and increased counts. The recorder
+(services/recorder) adds them up.
 """
 
 from enum import StrEnum
@@ -17,7 +17,7 @@ class PolicyVerdict(StrEnum):
     ALLOWED = "allowed"
     DENIED = "denied"
     AUDITED = "audited"
-    """Let through by an audit; the policy would have denied it."""
+    """Forwarded in audit mode; the policy would have denied it."""
 
 
 class FlowPeer(Message, frozen=True, omit_defaults=True):
@@ -25,25 +25,25 @@ class FlowPeer(Message, frozen=True, omit_defaults=True):
 
     identity: int
     workload: str = ""
-    """``namespace/name`` of a pod, without the ending that its controller gives each copy."""
+    """``namespace/name`` of a pod, without the suffix that its controller adds."""
     address: str = ""
-    """Address of a peer that is no pod."""
+    """Address of a peer that is not a pod."""
     cluster: str = ""
-    """Remote cluster of a pod without a name, whose identity may be one that isn't exported."""
+    """Remote cluster of a pod whose name is unknown. Its identity may not be exported."""
 
 
 class DistinctFlow(Message, frozen=True, omit_defaults=True):
-    """A distinct flow that one node has seen since it reported it last.
+    """A distinct flow that one node has seen since it last reported that flow.
 
     Attributes:
         protocol: IP protocol number.
         port: Destination port, or ICMP type.
-        egress: The side that decided, as seen from its endpoint.
-        policy: Key of the policy object that decided; empty for a default.
-        ports: Those that the destination names.
-        count: Verdicts: each new flow, each flow decided anew, and each denied packet.
+        egress: The verdict came from egress policy, not from ingress policy.
+        policy: Key of the policy object that decided; empty for a default verdict.
+        ports: Named ports of the destination.
+        count: Number of verdicts: one per new flow, re-evaluated flow and denied packet.
         first_ns, last_ns: Unix time in ns.
-        isolated_by: Keys of the policies behind a default deny, when it was seen last.
+        isolated_by: Keys of the policies that caused a default deny when the flow was last seen.
     """
 
     source: FlowPeer
@@ -63,40 +63,39 @@ class DistinctFlow(Message, frozen=True, omit_defaults=True):
 class RecordFlows(NodeMessage, frozen=True):
     """``recorder.record``: report the distinct flows that a node has seen.
 
-    Answered once what is new in it survives a crash of the recorder.
+    The recorder responds once the new flows are stored durably.
     """
 
     node: str
     flows: tuple[DistinctFlow, ...]
     batch: str = ""
-    """Name of the report; the same one sent again counts once."""
+    """Unique name of the report, so that a report that is sent again counts only once."""
     lost: int = 0
-    """Distinct flows that the agent had no room for."""
+    """Number of distinct flows that the agent dropped for lack of capacity."""
 
 
 class RecordedPeer(Message, frozen=True, omit_defaults=True):
-    """Source or destination of a recorded flow; the same labels, workload and address are the same
-    peer.
-    """
+    """Source or destination of a recorded flow, identified by labels, workload and address."""
 
     labels: tuple[str, ...] = ()
-    """Security labels of a pod, sorted; ``reserved:...`` of others."""
+    """Sorted security labels of a pod, or ``reserved:...`` for any other peer."""
     workload: str = ""
     address: str = ""
     identity: int = 0
-    """Number of the labels when the flow was seen last; what counts are the labels."""
+    """Numeric identity when the flow was last seen. Only the labels identify the peer."""
     ports: tuple[NamedPort, ...] = ()
-    """Ports that a destination names."""
+    """Named ports of a destination."""
     prefixes: tuple[str, ...] = ()
-    """Addresses of all pods with these labels, for an ``ipBlock``; found when flows are listed, not
-    recorded.
+    """Addresses of all pods with these labels, for matching an ``ipBlock``. They are looked up when
+    flows are listed, and are not recorded.
     """
 
 
 class RecordedFlow(Message, frozen=True, omit_defaults=True):
     """A distinct flow of the cluster.
 
-    Fields as in :class:`DistinctFlow`; the protocol by its name where it has one.
+    The fields are those of :class:`DistinctFlow`, except that the protocol is given by name if it
+    has one.
     """
 
     source: RecordedPeer
@@ -113,10 +112,10 @@ class RecordedFlow(Message, frozen=True, omit_defaults=True):
 
 
 class ListFlows(Message, frozen=True, omit_defaults=True):
-    """``recorder.flows``: list recorded flows in the order of their keys, those after ``after``.
+    """``recorder.flows``: list recorded flows in key order, starting after the key ``after``.
 
-    Empty fields match all. ``namespace`` and ``workload`` are of the source or the destination;
-    a remote cluster's workload is ``cluster/namespace/name``.
+    An empty field matches every flow. ``namespace`` and ``workload`` match the source or the
+    destination. A remote cluster's workload is written ``cluster/namespace/name``.
     """
 
     after: str = ""
@@ -125,39 +124,39 @@ class ListFlows(Message, frozen=True, omit_defaults=True):
     workload: str = ""
     verdict: PolicyVerdict | None = None
     since_ns: int = 0
-    """Unix time in ns; only flows seen since."""
+    """List only flows seen since this Unix time in ns."""
 
 
 class FlowPage(Message, frozen=True):
-    """Answer to ``recorder.flows``."""
+    """Response to ``recorder.flows``."""
 
     flows: tuple[RecordedFlow, ...]
     next: str = ""
-    """Value of ``after`` for the next page; empty: that was all."""
+    """Value of ``after`` for the next page; empty on the last page."""
     since_ns: int = 0
-    """Unix time in ns since which flows are recorded."""
+    """Unix time in ns at which recording started."""
     evicted: int = 0
-    """Number of distinct flows that had to make room; the record misses them."""
+    """Number of distinct flows that were evicted, and so are missing from the record."""
 
 
 class ShadowVerdict(Message, frozen=True):
-    """The verdict that a flow would have had, had the policies in shadow been in force.
+    """The verdict that a flow would have had if the shadow policies had been enforced.
 
-    Sent for what agents report of each distinct flow that a policy in shadow has a say in.
+    One is sent whenever an agent reports a distinct flow that a shadow policy affects.
     """
 
     flow: RecordedFlow
     """The flow, with the count since the last report."""
     allowed: bool
-    """Verdict of the policies in force."""
+    """Verdict of the enforced policies."""
     would_be: bool
-    """Verdict with those in shadow beside them."""
+    """Verdict of the enforced policies and the shadow policies together."""
     policies: tuple[str, ...]
-    """Keys of the shadow policies that decide: their rules match, or they isolate."""
+    """Keys of the shadow policies that decide, by a matching rule or by default deny."""
 
 
 class ShadowVerdicts(Message, frozen=True):
-    """The shadow verdicts on one node's report."""
+    """The shadow verdicts for one node's report."""
 
     node: str
     verdicts: tuple[ShadowVerdict, ...]

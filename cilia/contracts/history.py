@@ -1,4 +1,4 @@
-"""History of policies: its revisions, and the calls of the policy service about them."""
+"""Policy history: its revisions, and the policy component's calls that use them."""
 
 from cilia.contracts.explanations import Explained
 from cilia.contracts.ids import Revision
@@ -7,26 +7,26 @@ from cilia.contracts.policies import ChangeOfPolicies
 
 
 class PolicyStep(Message, frozen=True):
-    """Change of one policy by a revision."""
+    """The change that a revision made to one policy."""
 
     key: str
     before: str
-    """Document (JSON) before the change; empty where there was none."""
+    """JSON document before the change; empty if the policy was created."""
     after: str
-    """Document (JSON) after the change; empty where there is none."""
+    """JSON document after the change; empty if the policy was deleted."""
 
 
 class PolicyRevision(Message, frozen=True):
-    """One change of policies, kept in etcd; its revision is the one that wrote it."""
+    """One change of policies, stored in etcd. Its number is the etcd revision that wrote it."""
 
     author: str
     applied_ns: int
     """Unix time in ns."""
     cause: str
-    """Cause for people: ``apply``, ``promote``, ``mode never``, ``rollback to <revision>``, ..."""
+    """The operation, such as ``apply``, ``promote``, ``mode never``, ``rollback to <revision>``."""
     steps: tuple[PolicyStep, ...]
     message: str = ""
-    """Reason in the author's words."""
+    """The author's description of the change."""
 
 
 class HistoryRow(Message, frozen=True):
@@ -37,27 +37,27 @@ class HistoryRow(Message, frozen=True):
 
 
 class HistoryQuery(Message, frozen=True):
-    """``policy.history``: list revisions, the newest first."""
+    """``policy.history``: list revisions, newest first."""
 
     key: str = ""
-    """Policy that they changed, as ``[kind/]namespace/name``; empty: any."""
+    """List only revisions that changed this policy, ``[kind/]namespace/name``; empty means all."""
     revision: Revision = Revision(0)
-    """Number of the only one to list; 0: any."""
+    """List only this revision; 0 means all."""
     limit: int = 20
     brief: bool = False
-    """Leave the documents out: many revisions of a large directory are more than the bus takes."""
+    """Omit the documents. Many revisions of a large directory exceed the bus's message size."""
 
 
 class PolicyHistory(Message, frozen=True):
-    """Answer to ``policy.history``."""
+    """Response to ``policy.history``."""
 
     rows: tuple[HistoryRow, ...]
     oldest: Revision
-    """First revision that is kept; 0: none is."""
+    """Oldest revision that is still stored; 0 if there is none."""
 
 
 class RollbackPolicies(ChangeOfPolicies, frozen=True):
-    """``policy.rollback``: make all policies what they were at a revision, in one transaction."""
+    """``policy.rollback``: restore all policies to their state at a revision, atomically."""
 
     revision: Revision
     author: str = ""
@@ -65,8 +65,9 @@ class RollbackPolicies(ChangeOfPolicies, frozen=True):
 
 
 class RevertPolicies(ChangeOfPolicies, frozen=True):
-    """``policy.revert``: take back one revision, in one transaction; conflict if one of its
-    policies is no longer as it left it.
+    """``policy.revert``: undo one revision, atomically.
+
+    Fails with ``conflict`` if one of its policies has changed again since that revision.
     """
 
     revision: Revision
@@ -74,17 +75,17 @@ class RevertPolicies(ChangeOfPolicies, frozen=True):
 
 
 class Origin(Message, frozen=True):
-    """Revision that gave a rule, or a policy as a whole, its present text."""
+    """The revision that gave a rule, or a whole policy, its current text."""
 
     policy: str
     rule: str
-    """Path of the rule; empty: the policy as a whole."""
+    """Path of the rule; empty for the whole policy."""
     row: HistoryRow | None
-    """The revision; None: older than the history that is kept."""
+    """The revision; None if it is older than the stored history."""
 
 
 class Blamed(Message, frozen=True):
-    """Answer to ``policy.blame``: a flow's explanation, and the origins of its rules."""
+    """Response to ``policy.blame``: a flow's explanation, and the origins of its rules."""
 
     explained: Explained
     origins: tuple[Origin, ...]

@@ -9,7 +9,7 @@ from cilia.contracts.ids import Identity
 
 
 class Reserved(IntEnum):
-    """Identities that exist without being allocated; the label of each is ``reserved:<name>``."""
+    """Identities that need no allocation. Each has the label ``reserved:<name>``."""
 
     UNKNOWN = 0
     HOST = 1
@@ -23,7 +23,7 @@ class Reserved(IntEnum):
     WORLD_IPV4 = 9
     WORLD_IPV6 = 10
     POD = 255
-    """Pod of the cluster that no policy of its peer's node tells from others; a number of ours."""
+    """Any pod of the cluster that no policy on the peer's node distinguishes. Not in Cilium."""
 
     @property
     def label(self) -> str:
@@ -35,60 +35,59 @@ FIRST_ALLOCATED: Final = 256
 _RESERVED_PODS: Final = frozenset(map(int, (Reserved.INIT, Reserved.HEALTH, Reserved.POD)))
 
 PREFIX_SCOPE: Final = 1 << 24
-"""Bit in the identities of prefixes outside of the cluster; VXLAN carries 24 bits, so they never
-travel.
+"""Scope bit of the identities of external prefixes. These identities are never sent in the tunnel,
+because VXLAN carries only 24 bits.
 """
 
 
 def prefix_range() -> range:
-    """Return the identities that prefixes may be given."""
+    """Return the range from which identities of prefixes are allocated."""
     return range(PREFIX_SCOPE + 1, 2 * PREFIX_SCOPE)
 
 
 NODE_SCOPE: Final = 2 << 24
-"""Bit in the identities of nodes with labels; in tunnels each is just a remote node."""
+"""Scope bit of the identities of labelled nodes. The tunnel carries them as ``remote-node``."""
 
 
 def node_range() -> range:
-    """Return the identities that label sets of nodes may be given."""
+    """Return the range from which identities of node label sets are allocated."""
     return range(NODE_SCOPE + 1, NODE_SCOPE + PREFIX_SCOPE)
 
 
 PROVISIONAL_SCOPE: Final = 3 << 24
-"""First of the identities that stand for prefixes while a policy is only tried; no node sees one.
-"""
+"""First of the temporary identities that prefixes get during a dry run. Nodes never see them."""
 
 
 TUNNEL_BITS: Final = 24
-"""Bits of the identity of a pod: those of VXLAN's key."""
+"""Width of a pod's identity, which is the width of the VXLAN VNI."""
 CLUSTER_ID_BITS: Final = range(2, 13)
 
 
 class Numbering(Struct, frozen=True):
-    """A cluster's part of the identities of pods: its id stands in the upper bits of the 24."""
+    """A cluster's share of the pod identities: the upper bits of the 24 hold its cluster ID."""
 
     cluster_id: int = 0
-    """0: it is part of no mesh."""
+    """0 if the cluster is not part of a mesh."""
     cluster_id_bits: int = 8
-    """One of CLUSTER_ID_BITS, the same in all clusters of a mesh."""
+    """Width of the cluster ID: one of CLUSTER_ID_BITS, and equal in all clusters of a mesh."""
 
     @property
     def shift(self) -> int:
-        """Bits of the local number."""
+        """Width of the cluster-local part of an identity, in bits."""
         return TUNNEL_BITS - self.cluster_id_bits
 
     @property
     def numbers(self) -> range:
-        """Identities that it may allocate."""
+        """The identities that this cluster may allocate."""
         return range((self.cluster_id << self.shift) + FIRST_ALLOCATED, self.cluster_id + 1 << self.shift)
 
     @property
     def unknown_pod(self) -> Identity:
-        """Identity, in other clusters, of those of its pods that are not known or told apart."""
+        """Identity in other clusters of this cluster's pods that are unknown or not selected."""
         return Identity(self.cluster_id << self.shift | Reserved.POD)
 
     def unknown_pod_of(self, identity: Identity) -> Identity | None:
-        """Return the unknown pod of the remote cluster whose number an identity is, if it is."""
+        """Return the ``unknown_pod`` of an identity's remote cluster; None if it is not remote."""
         cluster_id = identity >> self.shift
         if not self.cluster_id or cluster_id in (0, self.cluster_id) or identity >= PREFIX_SCOPE:
             return None
@@ -96,23 +95,25 @@ class Numbering(Struct, frozen=True):
 
 
 def is_remote_node(identity: Identity) -> bool:
-    """Tell whether an identity is another node's: of its labels, or the one of all nodes."""
+    """Return True for ``remote-node`` and for the identity of another node's labels."""
     # as plain numbers: a range looks for a member of an enum by walking
     return int(identity) == Reserved.REMOTE_NODE or int(identity) in node_range()
 
 
 def is_pod(identity: Identity) -> bool:
-    """Tell whether only pods have an identity."""
+    """Return True if only pods can have this identity."""
     return FIRST_ALLOCATED <= identity < PREFIX_SCOPE or int(identity) in _RESERVED_PODS
 
 
 def is_any_pod(identity: Identity) -> bool:
-    """Tell whether what policy says of every pod holds for an identity: for those of pods that have
-    a namespace, known or not. The data plane asks the same (bpf/lib/policy.h).
+    """Return True if policy entries for every pod apply to this identity.
+
+    They apply to known and unknown pods that have a namespace. The data plane makes the same check
+    (bpf/lib/policy.h).
     """
     return FIRST_ALLOCATED <= identity < PREFIX_SCOPE or int(identity) == Reserved.POD
 
 
 def is_reserved(identity: Identity) -> bool:
-    """Tell whether the identity exists without allocation."""
+    """Return True if the identity is reserved, and so needs no allocation."""
     return identity < FIRST_ALLOCATED

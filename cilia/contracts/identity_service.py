@@ -1,4 +1,4 @@
-"""Calls of the identity service: numbers for label sets and prefixes, and endpoints' rows."""
+"""Calls of the identity component: identities for label sets and prefixes, and endpoint rows."""
 
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
 from cilia.contracts.messages import Message, NodeMessage
@@ -6,8 +6,8 @@ from cilia.contracts.tables import Endpoint
 
 
 class AllocateIdentity(Message, frozen=True):
-    """``identity.allocate``: get the identity of a label set, and a reference to it that stays
-    until ``identity.release``.
+    """``identity.allocate``: get the identity of a label set and take a reference to it. The
+    reference lasts until ``identity.release``.
     """
 
     labels: tuple[str, ...]
@@ -15,7 +15,7 @@ class AllocateIdentity(Message, frozen=True):
 
 
 class Allocated(Message, frozen=True):
-    """Answer to ``identity.allocate``."""
+    """Response to ``identity.allocate``."""
 
     identity: Identity
     revision: Revision
@@ -23,27 +23,28 @@ class Allocated(Message, frozen=True):
 
 
 class AllocatePrefixes(Message, frozen=True):
-    """``identity.prefixes``: have identities for prefixes that a policy is about to name.
+    """``identity.prefixes``: allocate identities for prefixes that a policy is about to use.
 
-    Idempotent. Answered by :class:`~.messages.Revised`: the revision at which all of them exist.
-    One that no policy comes to name is collected as any unused identity is.
+    Idempotent. The response is :class:`~.messages.Revised`, with the revision at which all the
+    identities exist. If no policy uses a prefix after all, its identity is garbage-collected like
+    any other unused identity.
     """
 
     prefixes: tuple[str, ...]
 
 
 class ReleaseIdentity(Message, frozen=True):
-    """``identity.release``: give one holder's reference up."""
+    """``identity.release``: release one holder's reference to an identity."""
 
     identity: Identity
     holder: str
 
 
 class PublishEndpoint(NodeMessage, frozen=True):
-    """``identity.publish``: write an endpoint's row, and allocate the identity that it gets.
+    """``identity.publish``: allocate an endpoint's identity and write its row.
 
-    The identity in the request's row is ignored. Answered by not_found unless the node's membership
-    is still ``incarnation``: a node that was removed owns none of the addresses that it had.
+    The identity in the request's row is ignored. Fails with ``not_found`` unless ``incarnation`` is
+    the node's current registration, because a removed node has lost its addresses.
     """
 
     endpoint: Endpoint
@@ -57,20 +58,20 @@ class PublishEndpoint(NodeMessage, frozen=True):
 
 
 class Published(Message, frozen=True):
-    """Answer to ``identity.publish``: the row as written."""
+    """Response to ``identity.publish``: the row as written."""
 
     endpoint: Endpoint
     revision: Revision
 
 
 class LocatePods(Message, frozen=True):
-    """``identity.locate``: tell which pods have addresses now."""
+    """``identity.locate``: look up the pods that currently have the given addresses."""
 
     addresses: tuple[str, ...]
 
 
 class PodsLocated(Message, frozen=True):
-    """Answer to ``identity.locate``: a row for each pod that has one of the addresses."""
+    """Response to ``identity.locate``: a row for each pod that has one of the addresses."""
 
     endpoints: tuple[Endpoint, ...]
     labels: dict[Identity, tuple[str, ...]] = {}
@@ -78,16 +79,16 @@ class PodsLocated(Message, frozen=True):
 
 
 class CheckOwners(Message, frozen=True):
-    """``identity.owners``: tell which addresses have another owner than the caller believes."""
+    """``identity.owners``: find the addresses whose owner is not the one that the caller has."""
 
     owners: tuple[tuple[str, int], ...]
-    """Address -> number of its owner (:func:`~.tables.owner_number`); 0: the caller knows none."""
+    """Pairs of address and owner number (:func:`~.tables.owner_number`); 0 if unknown."""
     at_least: Revision
-    """Revision that the answer must have heard of."""
+    """Minimum revision that the response must reflect."""
 
 
 class OwnersChanged(Message, frozen=True):
-    """Answer to ``identity.owners``: address -> number, where another has it now, or nobody."""
+    """Response to ``identity.owners``: each address with a new owner, or none, and that number."""
 
     owners: tuple[tuple[str, int], ...]
 

@@ -1,4 +1,4 @@
-"""Inspection of policies: what each does now, and whom it means. Calls of the policy service."""
+"""Calls of the policy component that report each policy's current state and what it selects."""
 
 from enum import StrEnum
 
@@ -7,7 +7,7 @@ from cilia.contracts.messages import Message
 
 
 class Condition(StrEnum):
-    """Reason why a policy doesn't do all that it says; one that has none is in force."""
+    """Reason why a policy is not fully enforced. A policy without conditions is enforced."""
 
     UNREADABLE = "unreadable"
     """This version cannot read the stored object. It fails closed."""
@@ -15,24 +15,27 @@ class Condition(StrEnum):
     OFF = "off"
     """The enforcement mode is ``never``."""
     PENDING = "pending"
-    """Some nodes don't have it yet."""
+    """Some nodes have not applied the policy yet."""
     IDLE = "selects nobody"
     AUDITED = "audited"
-    """Its denials are let through, by its own audit or the cluster's."""
+    """Traffic that it denies is forwarded, because the policy or the cluster is in audit mode."""
     PARTIAL = "partly enforced"
     """It has fields that are not enforced yet."""
 
 
 class InspectPolicies(Message, frozen=True):
-    """``policy.states``, ``policy.selectors`` and ``policy.idle``; unknown keys are left out."""
+    """Request of ``policy.states``, ``policy.selectors`` and ``policy.idle``.
+
+    Unknown keys are ignored.
+    """
 
     keys: tuple[str, ...]
     at_least: Revision = Revision(0)
-    """Earliest revision to look at; the replica waits for it, bounded."""
+    """Minimum revision to inspect. The replica waits for it for a limited time."""
     proposed: dict[str, str] = {}
-    """Key -> document to look at in place of what is stored."""
+    """Key -> document to inspect instead of the stored one."""
     counts_nodes: bool = False
-    """``policy.states`` shall tell each one's :class:`Spread`, which takes longer."""
+    """Make ``policy.states`` return each policy's :class:`Spread` too, which takes longer."""
 
 
 class PolicyState(Message, frozen=True):
@@ -40,54 +43,54 @@ class PolicyState(Message, frozen=True):
 
     conditions: tuple[Condition, ...] = ()
     selects: int | None = None
-    """Number of endpoints that it is for; None: objects of its kind have no subjects."""
+    """Number of endpoints that the policy selects; None for kinds that select no endpoints."""
     stragglers: tuple[NodeName, ...] = ()
-    """First few of the nodes that don't have it yet."""
+    """The first few nodes that have not applied the policy yet."""
     unenforced: tuple[str, ...] = ()
 
 
 class Spread(Message, frozen=True):
-    """Numbers of the nodes that have endpoints which a policy is for, and of those that lack it."""
+    """How many nodes have endpoints that a policy selects, and how many of them lack the policy."""
 
     nodes: int = 0
     late: int = 0
 
 
 class PolicyStates(Message, frozen=True):
-    """Answer to ``policy.states``, by key."""
+    """Response to ``policy.states``, by key."""
 
     states: dict[str, PolicyState]
     spreads: dict[str, Spread] = {}
 
 
 class IdlePolicies(Message, frozen=True):
-    """Answer to ``policy.idle``: those that select no endpoint."""
+    """Response to ``policy.idle``: the policies that select no endpoint."""
 
     hints: dict[str, str]
-    """Key -> label, such as ``app=web``, with which it would select some; empty: none is near."""
+    """Key -> a similar label, such as ``app=web``, that would select endpoints; empty if none."""
     conditions: tuple[Condition, ...] = ()
-    """Conditions that some of all have, whichever nodes are late."""
+    """Conditions that any of the inspected policies has, without considering late nodes."""
 
 
 class SelectorUse(Message, frozen=True):
-    """Selector of a policy, and how many it selects."""
+    """A selector of a policy, with the numbers of identities and endpoints that it selects."""
 
     policy: str
     field: str
-    """``subject``, or the path of the rule whose peer it is."""
+    """``subject``, or the path of the rule in which the selector is a peer."""
     selector: str
     identities: int
     endpoints: int
 
 
 class SelectorUses(Message, frozen=True):
-    """Answer to ``policy.selectors``."""
+    """Response to ``policy.selectors``."""
 
     selectors: tuple[SelectorUse, ...]
 
 
 class PolicySummary(Message, frozen=True):
-    """Answer to ``policy.summary``."""
+    """Response to ``policy.summary``."""
 
     mode: str
     audit: bool
@@ -95,29 +98,29 @@ class PolicySummary(Message, frozen=True):
     """Newest revision of policies."""
     policies: int
     conditions: dict[str, int] = {}
-    """Numbers of the policies that have each :class:`Condition`."""
+    """:class:`Condition` -> number of policies that have it."""
     stragglers: tuple[NodeName, ...] = ()
     nodes: tuple[NodeName, ...] = ()
     """Nodes that have endpoints."""
 
 
 class FindIsolation(Message, frozen=True):
-    """``policy.isolation``: tell which policies have subjects denied by default."""
+    """``policy.isolation``: find the policies that put the given subjects into default deny."""
 
     identities: tuple[Identity, ...]
 
 
 class Isolation(Message, frozen=True, omit_defaults=True):
-    """Isolation of a subject in one direction."""
+    """Default deny of a subject in one direction."""
 
     policies: tuple[str, ...] = ()
-    """Keys of the first few that isolate it; none: the enforcement mode does."""
+    """Keys of the first few policies that cause it; empty if the enforcement mode causes it."""
     audited: bool = False
-    """Packets that nothing allows are let through all the same."""
+    """Audit mode forwards the packets that no rule allows."""
 
 
 class Isolations(Message, frozen=True):
-    """Answer to ``policy.isolation``: subjects that aren't isolated are left out."""
+    """Response to ``policy.isolation``. Subjects that are not in default deny are omitted."""
 
     ingress: dict[Identity, Isolation] = {}
     egress: dict[Identity, Isolation] = {}

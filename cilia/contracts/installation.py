@@ -1,11 +1,11 @@
-"""Names in an installation in Kubernetes that its issuer, its nodes and the command line share."""
+"""Names that the certificate issuer, the nodes and the CLI share in a Kubernetes installation."""
 
 from typing import Final
 
 ADMIN_SECRET: Final = "cilia-admin"
-"""Secret with an admin's credentials, and under the next two keys where they are good."""
+"""Secret with an admin's credentials. URLS_KEY and CLUSTER_KEY in it say where they are valid."""
 URLS_KEY: Final = "nats"
 CLUSTER_KEY: Final = "cluster"
 SECRET_LABELS: Final = {"app.kubernetes.io/name": "cilia", "app.kubernetes.io/managed-by": "cilia-issuer"}
 ENROLMENT_PATH: Final = "/v1/certificate"
-"""Path to which a node posts the certificate that it has, with its token."""
+"""HTTP path to which a node posts its current certificate, together with its token."""

@@ -1,7 +1,7 @@
-"""Calls of the ipam service: nodes register, get blocks of pod addresses, and show that they live.
+"""Calls of the ipam component: node registration, blocks of pod addresses, and heartbeats.
 
-A node, its blocks and its endpoints stay until the node leaves, somebody removes it, or it is
-declared dead. Its heartbeats only tell whether it is ``stale`` (:class:`~.tables.Staleness`).
+A node, its blocks and its endpoints exist until the node leaves, is deleted, or is declared dead.
+Heartbeats only determine whether the node is ``stale`` (:class:`~.tables.Staleness`).
 """
 
 from typing import Final
@@ -12,9 +12,10 @@ from cilia.contracts.tables import Node, Pool
 
 
 class RegisterNode(NodeMessage, frozen=True):
-    """``ipam.register``: enter the cluster, or come back. Idempotent.
+    """``ipam.register``: join or rejoin the cluster. Idempotent.
 
-    Incarnation and blocks of a node that is registered stay, unless others are ``assigned``.
+    A node that is already registered keeps its incarnation and blocks, unless ``assigned`` lists
+    different blocks.
     """
 
     name: NodeName
@@ -22,23 +23,23 @@ class RegisterNode(NodeMessage, frozen=True):
     ipv6: str = ""
     labels: tuple[str, ...] = ()
     pool: str = "default"
-    """Pool of its pods' IPv4 addresses; empty: they have none."""
+    """Pool for the IPv4 addresses of the node's pods; empty if pods get no IPv4 address."""
     pool6: str = ""
-    """Pool of its pods' IPv6 addresses; empty: they have none."""
+    """Pool for the IPv6 addresses of the node's pods; empty if pods get no IPv6 address."""
     incarnation: Incarnation = Incarnation(0)
-    """Incarnation that it had, if it knows; shows that it is the same node, though its address
-    changed.
+    """The node's previous incarnation, if known. It shows that this is the same node even if its
+    address has changed.
     """
     blocks: tuple[str, ...] = ()
-    """Blocks that its pods have addresses of; it gets them again unless they are others' now."""
+    """Blocks that the node's pods use. The node gets them back unless another node has them."""
     assigned: tuple[str, ...] = ()
-    """Blocks that Kubernetes gave it, one of each of its pools: it gets these and loses all others.
-    None: ipam chooses.
+    """Blocks that Kubernetes assigned to the node, one per pool. The node gets these and loses all
+    others. If empty, ipam chooses the blocks.
     """
     in_kubernetes: str = ""
-    """Name of its Node; empty: it is no node of Kubernetes."""
+    """Name of the Kubernetes Node; empty if the node is not part of Kubernetes."""
     routing: str = ""
-    """Way to its pods, as :attr:`~.tables.Node.routing` has it."""
+    """Routing mode, in the format of :attr:`~.tables.Node.routing`."""
 
     @property
     def signer(self) -> NodeName:
@@ -47,23 +48,25 @@ class RegisterNode(NodeMessage, frozen=True):
 
 
 class Registered(Message, frozen=True):
-    """Answer to ``ipam.register``."""
+    """Response to ``ipam.register``."""
 
     incarnation: Incarnation
-    """Another one than before: the node had been removed, and all that it had published with it."""
+    """ID of this registration. If it differs from the previous one, the node was removed in the
+    meantime, together with everything that it had published.
+    """
     stale_seconds: float
-    """Time without a heartbeat after which the node is stale; several fit into it."""
+    """Time without a heartbeat after which the node is stale. It spans several heartbeats."""
     node: Node
-    """The node's row; blocks that are missing in it are others' now, or free."""
+    """The node's row. A block that is missing from it is free or belongs to another node."""
     revision: Revision
-    """Revision of etcd at which this was so."""
+    """The etcd revision at which this response was true."""
 
 
 class Heartbeat(NodeMessage, frozen=True):
-    """``ipam.heartbeat``: show that the node's agent lives; to the elected replica, which writes
-    nothing for it.
+    """``ipam.heartbeat``: report that the node's agent is alive.
 
-    Answered by not_found once the node has been removed: register again.
+    The leader handles it and writes nothing to etcd. Fails with ``not_found`` if the node has been
+    removed; the agent must then register again.
     """
 
     node: NodeName
@@ -71,41 +74,43 @@ class Heartbeat(NodeMessage, frozen=True):
 
 
 class GrowBlocks(NodeMessage, frozen=True):
-    """``ipam.grow``: grant the node one more block; exhausted if the pool is used up."""
+    """``ipam.grow``: grant the node another block. Fails with ``exhausted`` if the pool is full."""
 
     node: NodeName
     incarnation: Incarnation
     pool: str = "default"
     blocks: tuple[str, ...] | None = None
-    """Blocks that the node knows it has; another one that it has is the answer, since that to its
-    grant was lost. None: nothing is said.
+    """Blocks that the node knows it has; None if not reported. If the node owns a block that is not
+    listed, the response to that grant was lost, and ipam returns that block again.
     """
     address: str = ""
-    """Address that the block must have; conflict if that is another node's. ``pool`` is ignored."""
+    """Address that the block must contain; ``pool`` is then ignored. Fails with ``conflict`` if
+    another node has that block.
+    """
 
 
 class Granted(Message, frozen=True):
-    """Answer to ``ipam.grow``."""
+    """Response to ``ipam.grow``."""
 
     cidr: str
     revision: Revision
 
 
 MOST_NODE_ADDRESSES: Final = 64
-"""Addresses of a node that others are told; who has more has them for services, not as a host."""
+"""Maximum number of addresses published for a node. A node with more has them for services."""
 
 
 class TellAddresses(NodeMessage, frozen=True):
-    """``ipam.addresses``: say by which addresses other nodes may meet the node. Idempotent."""
+    """``ipam.addresses``: publish a node's host addresses to the other nodes. Idempotent."""
 
     node: NodeName
     incarnation: Incarnation
     addresses: tuple[str, ...]
-    """All of them, MOST_NODE_ADDRESSES at most, in place of those before."""
+    """The complete list, at most MOST_NODE_ADDRESSES. It replaces the previous list."""
 
 
 class ShrinkBlocks(NodeMessage, frozen=True):
-    """``ipam.shrink``: give a block back; conflict if a pod's row has an address of it."""
+    """``ipam.shrink``: release a block. Fails with ``conflict`` if an endpoint row uses it."""
 
     node: NodeName
     cidr: str
@@ -116,31 +121,31 @@ class UnregisterNode(NodeMessage, frozen=True):
 
     node: NodeName
     incarnation: Incarnation = Incarnation(0)
-    """Incarnation that leaves, so that a late request harms no successor; 0: whichever there is."""
+    """Incarnation to remove, so that a late request cannot remove a newer one; 0 means any."""
     only_stale: bool = False
-    """Refuse (conflict) unless its agent has been silent for so long that the node is stale."""
+    """Fail with ``conflict`` unless the node is stale."""
 
 
 class DrainNode(NodeMessage, frozen=True):
-    """``ipam.drain``: have a node take no new pods, or take them again. Idempotent."""
+    """``ipam.drain``: stop or resume accepting new pods on a node. Idempotent."""
 
     node: NodeName
     draining: bool = True
 
 
 class PoolUsage(Message, frozen=True):
-    """Use of a pool's blocks."""
+    """Usage of a pool's blocks."""
 
     name: str
     pool: Pool
     blocks: int
-    """Blocks that nodes can have."""
+    """Total number of blocks that can be granted to nodes."""
     granted: int
     full_in_seconds: float = 0.0
-    """Time until all are granted, at the pace of the last day; 0: none was granted in it."""
+    """Time until the pool is full at the last day's rate; 0 if no block was granted that day."""
 
 
 class PoolUsages(Message, frozen=True):
-    """Answer to ``ipam.usage``: all pools, by name."""
+    """Response to ``ipam.usage``: all pools, by name."""
 
     pools: tuple[PoolUsage, ...]

@@ -1,35 +1,35 @@
-"""Drops anywhere in a kernel, as ``cilia trace`` shows them, and what it asks an agent for that."""
+"""Packet drops anywhere in the kernel, as ``cilia trace`` shows them, and its agent call."""
 
 from cilia.contracts.messages import Message
 
 
 class EndpointPlace(Message, frozen=True):
-    """Answer to ``endpoint-place``: the numbers by which its kernel knows a pod."""
+    """Response to ``endpoint-place``: the IDs that identify a pod in its node's kernel."""
 
     boot_id: str
-    """Boot of the machine, in which alone they hold."""
+    """Boot ID of the machine. The other IDs are valid only during this boot."""
     netns_cookie: int
     node_netns_cookie: int
     ifindex: int
-    """Index of the node's end of its link."""
+    """Interface index of the host end of the pod's link."""
     ipv4: str
     ipv6: str
 
 
 class KernelDrop(Message, frozen=True):
-    """Packets that were dropped alike within half a second."""
+    """Packets that were dropped in the same way within half a second."""
 
     time_ns: int
-    """Unix time in ns at which they were told."""
+    """Unix time in ns at which the drops were reported."""
     packets: int
     reason: str
     """Name in the kernel's ``enum skb_drop_reason``, such as ``NO_SOCKET``."""
     function: str
-    """Function of the kernel that dropped them."""
+    """Kernel function that dropped the packets."""
     is_in_pod: bool
-    """Dropped in the pod's network namespace, not in its node's."""
+    """The drop happened in the pod's network namespace, not in the node's."""
     protocol: str = ""
-    """Empty, as the ends, for what is no IP, and for packets of a flood that are only counted."""
+    """Empty, like source and destination, for non-IP packets and floods that are only counted."""
     source: str = ""
     destination: str = ""
     source_port: int = 0

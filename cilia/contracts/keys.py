@@ -1,7 +1,8 @@
-"""Keys in etcd, one prefix per owning service; values are JSON unless said otherwise.
+"""The etcd keys. Each prefix has one writing component; values are JSON unless noted.
 
-``<root>`` is ``cilia/v1/<cluster>``. A key stays until its writer removes it; only a leader's goes
-with its lease. Who removes a node (ipam) removes its blocks and endpoints in the same transaction.
+``<root>`` is ``cilia/v1/<cluster>``. A key exists until its writer deletes it; only leader keys
+expire with a lease. When ipam removes a node, it deletes the node's blocks and endpoints in the
+same transaction.
 
 =============================================  =========================  =========  ==============
 key                                            value                      lease      writer
@@ -30,25 +31,25 @@ key                                            value                      lease 
 ``<root>/services/<kind>/<namespace>/<name>``  :class:`~.service_objects. none       loadbalancer
                                                ServiceObject`
 ``<root>/loadbalancer/...``                    allocations, marks and     none       loadbalancer
-                                               health; only Kubernetes'
-                                               watcher reads, allocations
+                                               health; the Kubernetes
+                                               watcher reads allocations
 ``<root>/fences/<owner>``                      empty: its revision is     none       kubernetes
                                                a :class:`~.origins.
                                                Fence`'s token
-``<root>/progress/<service>``                  empty: written to go on     none       each service
+``<root>/progress/<service>``                  empty: forces a revision   none       each service
 ``<root>/leaders/<service>``                   replica's name             replica    each service
 ``cilia/history/v1/<cluster>/policies/         zlib of a                  none       policy
 <time>-<random>``                              :class:`~.history.
                                                PolicyRevision`
-``cilia/history/v1/<cluster>/services/...``    likewise                   none       loadbalancer
+``cilia/history/v1/<cluster>/services/...``    zlib of a revision         none       loadbalancer
 ``cilia/flows/v1/<cluster>/<time>-<random>``   zlib of a list of          none       recorder
                                                :class:`~.flows.
                                                RecordedFlow`
 ``cilia/flows/v1/<cluster>/summary``           :class:`RecordSummary`     none       recorder
 =============================================  =========================  =========  ==============
 
-The service mesh writes these (:mod:`cilia.contracts.mesh`); ``<export>`` is
-``cilia/export/v1/<cluster>``, and all that remote clusters may read.
+The mesh component writes the following keys (:mod:`cilia.contracts.mesh`). ``<export>`` is
+``cilia/export/v1/<cluster>``, the only prefix that remote clusters may read.
 
 ==========================================================  =====================================
 key                                                         value
@@ -60,11 +61,11 @@ key                                                         value
 ``<export>/backends/<namespace>/<name>/<address>``          ``SharedBackend``
 ``<root>/mesh/remotes/<remote>``                            ``Remote``
 ``<root>/mesh/standings/<remote>``                          ``Standing``
-``<root>/mesh/nodes/<remote>/<node>``                       as in its export, but that nodes have
-``<root>/mesh/identities/<remote>/<number>``                our names, and identities the label
-``<root>/mesh/endpoints/<remote>/<node>/<id>``              of their cluster; one more identity,
-``<root>/mesh/backends/<remote>/<namespace>/<name>/<address>``  of its unknown pods, has no other
-``cilia/secrets/v1/<cluster>/<remote>``                     ``PeerCredentials``; mesh alone reads
+``<root>/mesh/nodes/<remote>/<node>``                       as in the export, but nodes have their
+``<root>/mesh/identities/<remote>/<number>``                local names and identities have their
+``<root>/mesh/endpoints/<remote>/<node>/<id>``              cluster's label; the identity for
+``<root>/mesh/backends/<remote>/<namespace>/<name>/<address>``  unknown pods has only that label
+``cilia/secrets/v1/<cluster>/<remote>``                     ``PeerCredentials``; read only by mesh
 ==========================================================  =====================================
 """
 
@@ -80,12 +81,12 @@ class Block(Struct, frozen=True):
     node: NodeName
     pool: str
     granted_ns: int = 0
-    """Unix time in ns of its grant."""
+    """Unix time in ns at which the block was granted."""
 
 
 class Cause(Struct, frozen=True):
-    """Cause of a change of policies, written in its transaction, so that mirrors know it even for
-    deletions.
+    """Origin of a policy change. It is written in the same transaction as the change, so that
+    replicas that watch etcd have it even for deletions.
     """
 
     traceparent: str
@@ -95,20 +96,20 @@ class Cause(Struct, frozen=True):
 
 
 class FormerGrant(Struct, frozen=True):
-    """Blocks that a node was granted last; they outlive its row, for a node that returns."""
+    """The blocks last granted to a node. They outlive its row, in case the node returns."""
 
     cidrs: tuple[str, ...]
     removed_ns: int = 0
-    """Unix time in ns at which the node was removed; 0: it is a member."""
+    """Unix time in ns at which the node was removed; 0 while it is registered."""
 
 
 class RecordSummary(Struct, frozen=True):
-    """Extent of the recorder's record as a whole."""
+    """Summary of all flows that the recorder has stored."""
 
     since_ns: int
-    """Unix time in ns since which flows are recorded."""
+    """Unix time in ns at which recording started."""
     evicted: int = 0
-    """Number of distinct flows that had to make room."""
+    """Number of distinct flows that were evicted."""
 
 
 class ExportKeys:
@@ -137,7 +138,7 @@ class Keys:
         self.former_grants = self.ipam + "held/"
         self.stale = self.ipam + "stale/"
         self.all_identities = self.root + "identities/"
-        """Prefix of all that is kept of identities."""
+        """Prefix of all keys about identities."""
         self.identities = self.all_identities + "id/"
         self.identity_values = self.all_identities + "value/"
         self.identity_refs = self.all_identities + "ref/"
@@ -148,17 +149,17 @@ class Keys:
         self.policies = self.root + "policies/"
         self.policy_cause = self.root + "policy-cause"
         self.policy_revisions = f"cilia/history/v1/{cluster}/policies/"
-        """Prefix outside of the root, so that those who mirror the root are spared the history."""
+        """This prefix is outside the root, so that watchers of the root do not get the history."""
         self.services = self.root + "services/"
         self.loadbalancer = self.root + "loadbalancer/"
         self.allocations = self.loadbalancer + "allocations/"
-        """Prefix before ``<namespace>/<name>``; the field ``service`` is a service's row."""
+        """Prefix followed by ``<namespace>/<name>``. The value's ``service`` is a service row."""
         self.service_revisions = f"cilia/history/v1/{cluster}/services/"
         self.flows = f"cilia/flows/v1/{cluster}/"
-        """Prefix outside of the root, so that those who mirror the root are spared the flows."""
+        """This prefix is outside the root, so that watchers of the root do not get the flows."""
         self.flow_summary = self.flows + "summary"
         self.mesh = self.root + "mesh/"
-        """Prefix of what is kept of remote clusters; in those below, the remote's name follows."""
+        """Prefix of all keys about remote clusters. A cluster name follows each prefix below."""
         self.remotes = self.mesh + "remotes/"
         self.standings = self.mesh + "standings/"
         self.remote_nodes = self.mesh + "nodes/"
@@ -184,11 +185,11 @@ class Keys:
         return f"{self.blocks}{pool}/{cidr.replace('/', '-')}"
 
     def former_grant(self, node: NodeName) -> str:
-        """Key of the blocks that a node was granted last."""
+        """Key of the blocks last granted to a node."""
         return self.former_grants + node
 
     def stale_node(self, node: NodeName) -> str:
-        """Key of the mark of a node whose agent is silent."""
+        """Key that marks a node as stale."""
         return self.stale + node
 
     def endpoints_of(self, node: NodeName) -> str:
@@ -200,7 +201,7 @@ class Keys:
         return f"{self.identities}{identity}"
 
     def identity_value(self, canonical_labels: str) -> str:
-        """Key under which a label set's number is found."""
+        """Key that maps a label set to its identity."""
         return self.identity_values + canonical_labels
 
     def identity_ref(self, identity: Identity, holder: str) -> str:
@@ -208,7 +209,7 @@ class Keys:
         return f"{self.identity_refs}{identity}/{holder}"
 
     def identity_unused(self, identity: Identity) -> str:
-        """Key of the mark of an identity that awaits its deletion; its next user removes it."""
+        """Key that marks an unused identity for deletion. Using the identity removes the mark."""
         return f"{self.identities_unused}{identity}"
 
     def endpoint(self, node: NodeName, endpoint: EndpointId) -> str:
@@ -224,17 +225,17 @@ class Keys:
         return self.policies + object_key
 
     def history(self, service: str) -> str:
-        """Key of the newest history of etcd in which a service has all of its rows."""
+        """Key of the latest etcd history for which a component has written all its rows."""
         return self.histories + service
 
     def progress(self, service: str) -> str:
-        """Key that a service writes to have a newer revision below the root."""
+        """Key that a component writes in order to create a newer revision under the root."""
         return self._progress + service
 
     def fence(self, owner: str) -> str:
-        """Key by which Kubernetes' watcher voids its former requests to an owner."""
+        """Key with which the Kubernetes watcher cancels its earlier requests to a component."""
         return self.fences + owner
 
     def leader(self, service: str) -> str:
-        """Key whose holder publishes a service's tables."""
+        """Key of a component's leader, which is the replica that publishes its tables."""
         return self.leaders + service

@@ -1,7 +1,7 @@
-"""Label selectors as kubectl's ``-l`` takes them: ``app=web,tier!=db,env in (a,b),canary,!old``.
+"""Label selectors in ``kubectl -l`` syntax: ``app=web,tier!=db,env in (a,b),canary,!old``.
 
+A key may include a source, as in ``reserved:world``. A key without a source matches any source. See
 https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#label-selectors
-A key may name its source, as in ``reserved:world``; without one, any will do.
 """
 
 import re
@@ -19,26 +19,26 @@ class Term(NamedTuple):
 
     key: str
     values: frozenset[str] | None
-    """None: any value."""
+    """Accepted values; None means any value."""
     is_negated: bool
 
     def names(self, label: str) -> bool:
-        """Tell whether a label, ``source:key=value``, has the key and one of the values."""
+        """Return True if a ``source:key=value`` label has this key and one of the values."""
         head, _, value = label.partition("=")
         return self.key in (head, head.partition(":")[2]) and (self.values is None or value in self.values)
 
 
 class LabelSelector(NamedTuple):
-    """Terms that all must hold."""
+    """A list of terms that must all match."""
 
     terms: tuple[Term, ...] = ()
 
     @classmethod
     def parse(cls, text: str) -> "LabelSelector":
-        """Read a selector.
+        """Parse a selector.
 
         Raises:
-            ValueError: The text is none.
+            ValueError: The text is not a valid selector.
         """
         terms, at = list[Term](), 0
         while at < len(text) or not terms:
@@ -53,6 +53,6 @@ class LabelSelector(NamedTuple):
         return cls(tuple(terms))
 
     def selects(self, labels: Iterable[str]) -> bool:
-        """Tell whether it selects who has some labels."""
+        """Return True if the selector matches the given labels."""
         given = tuple(labels)
         return all(any(map(term.names, given)) is not term.is_negated for term in self.terms)

@@ -1,7 +1,8 @@
-"""Security labels: ``source:key=value``, in one canonical text form.
+"""Security labels, written ``source:key=value``, and their canonical text form.
 
-A label set is what an identity stands for. Its canonical form (sorted, each label closed by ``;``)
-is the key under which the identity is found in the kvstore, as in Cilium (pkg/labels, SortedList).
+Each identity represents one label set. The set's canonical form (sorted, with ``;`` after each
+label) is the key under which the identity is stored in the kvstore, as in Cilium (pkg/labels,
+SortedList).
 """
 
 import re
@@ -20,28 +21,28 @@ SERVICE_ACCOUNT: Final = "io.cilium.k8s.policy.serviceaccount"
 NAME_OF_NAMESPACE: Final = "kubernetes.io/metadata.name"
 """Key of the label that every namespace has, with its name as the value."""
 PLATFORM_PREFIX: Final = "io.cilium.k8s."
-"""Prefix of the keys by which the platform vouches for a workload: its namespace's labels, its
-cluster, its service account. A workload's owner can't set them.
+"""Prefix of the label keys that only the platform sets: a workload's namespace labels, cluster and
+service account. The workload's owner cannot set them.
 """
 POOLS: Final = {4: "cilia.io/pool", 6: "cilia.io/pool6"}
-"""Family -> key of the label by which a pod, or else its namespace, chooses a pool of addresses."""
+"""IP family -> key of the label that selects an address pool, on a pod or else its namespace."""
 NAMED_PORT: Final = "named-port"
-"""Source of the labels that tell which numbers the pods of an identity give to the names of their
-ports, so that pods that name them otherwise have an identity of their own.
+"""Source of the labels that record a pod's named ports. Pods that map a port name to different
+numbers therefore get different identities.
 """
 
 
 MOST_LABELS: Final = 256
-"""Labels of a set: each set is a key of etcd, and travels to whoever hears of identities."""
+"""Maximum labels per set, because each set is an etcd key and is sent to identity subscribers."""
 MOST_LABEL: Final = 1024
-"""Characters of a label; Kubernetes' longest, with a source and our prefixes, has 420."""
+"""Maximum length of a label. The longest Kubernetes label has 420 characters with our prefixes."""
 
 _OF_CLUSTER: Final = f"{DEFAULT_SOURCE}:{CLUSTER}="
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
 
 class BadLabel(ValueError):
-    """Error of a text that is no label."""
+    """The text is not a valid label."""
 
     def __init__(self, text: str, reason: str) -> None:
         super().__init__(f"label {text!r}: {reason}")
@@ -49,22 +50,22 @@ class BadLabel(ValueError):
 
 
 def is_platform_key(key: str) -> bool:
-    """Tell whether only the platform may set a label of the source ``k8s``."""
+    """Return True if only the platform may set a ``k8s`` label with this key."""
     return key == NAMESPACE or key.startswith(PLATFORM_PREFIX)
 
 
 def cluster_label(cluster: str) -> str:
-    """Return the label that the identities of a remote cluster have here."""
+    """Return the label that a remote cluster's identities get in the local cluster."""
     return _OF_CLUSTER + cluster
 
 
 def cluster_in(labels: Iterable[str]) -> str:
-    """Return the remote cluster that some labels are of; empty: they are of ours, or of no pod."""
+    """Return the remote cluster named in the labels; empty for local pods and for non-pods."""
     return next((label.removeprefix(_OF_CLUSTER) for label in labels if label.startswith(_OF_CLUSTER)), "")
 
 
 class Label(NamedTuple):
-    """One security label; ``source`` tells who vouches for it: k8s, reserved, cidr, node, ..."""
+    """One security label. ``source`` is where it comes from: k8s, reserved, cidr, node, ..."""
 
     source: str
     key: str
@@ -72,10 +73,10 @@ class Label(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> "Label":
-        """Read ``[source:]key[=value]``; the source defaults to ``k8s``.
+        """Parse ``[source:]key[=value]``. The source defaults to ``k8s``.
 
         Raises:
-            BadLabel: The key is empty, or the text holds a ``;``.
+            BadLabel: The key or the source is empty, or the text contains a ``;``.
         """
         if ";" in text:
             raise BadLabel(text, "';' separates labels and can't be part of one")
@@ -95,10 +96,10 @@ Labels = frozenset[Label]
 
 
 def parse_labels(texts: Iterable[str]) -> Labels:
-    """Read labels; two values for one source and key are an error.
+    """Parse a label set. Each combination of source and key may have only one value.
 
     Raises:
-        BadLabel: A text is no label or too long, a key has two values, or there are too many.
+        BadLabel: A label is invalid or too long, a key has two values, or there are too many.
     """
     given = tuple(texts)
     for text in given:
@@ -116,31 +117,31 @@ def parse_labels(texts: Iterable[str]) -> Labels:
 
 
 def canonical(labels: Iterable[Label]) -> str:
-    """Return the one text of a label set: sorted, ``source:key=value;`` each."""
+    """Return the canonical text of a label set: ``source:key=value;`` for each, sorted."""
     return "".join(f"{label.source}:{label.key}={label.value};" for label in sorted(labels))
 
 
 def from_canonical(text: str) -> Labels:
-    """Read the text that :func:`canonical` wrote."""
+    """Parse text written by :func:`canonical`."""
     return frozenset(Label.parse(part) for part in text.split(";") if part)
 
 
 def node(labels: Iterable[str]) -> Labels:
-    """Return the label set of another node with labels such as ``zone=a``; none for one without.
+    """Return the label set of a remote node with labels such as ``zone=a``; empty if it has none.
 
     Raises:
-        BadLabel: A text is no label, or a key has two values.
+        BadLabel: A label is invalid, or a key has two values.
     """
     own = parse_labels(f"{NODE}:{text}" for text in labels)
     return own | {Label("reserved", "remote-node", "")} if own else own
 
 
 def workload(namespace: str, labels: Mapping[str, str], namespace_labels: Mapping[str, str] | None = None) -> Labels:
-    """Return the label set of a workload, as Cilium does: its own labels, its namespace's labels,
-    and the namespace.
+    """Return a workload's label set as Cilium builds it: its own labels, its namespace's labels,
+    and the name of the namespace.
 
     Raises:
-        BadLabel: One of its own labels has a key by which the platform vouches for it.
+        BadLabel: One of the workload's own labels has a key that only the platform may set.
     """
     for key, value in labels.items():
         if is_platform_key(key):
@@ -154,7 +155,7 @@ def workload(namespace: str, labels: Mapping[str, str], namespace_labels: Mappin
 
 
 def split_workload(labels: Iterable[str]) -> tuple[dict[str, str], dict[str, str]]:
-    """Return a workload's own labels and its namespace's, as :func:`workload` was given them."""
+    """Return a workload's own labels and its namespace's labels; reverses :func:`workload`."""
     own, of_namespace = {}, {}
     for source, key, value in map(Label.parse, labels):
         if source == DEFAULT_SOURCE and key.startswith(NAMESPACE_LABELS):
@@ -166,9 +167,9 @@ def split_workload(labels: Iterable[str]) -> tuple[dict[str, str], dict[str, str
 
 
 def named_port_labels(ports: Iterable[NamedPort]) -> Labels:
-    """Return the labels of a pod's named ports, ``named-port:http/TCP/8080`` each.
+    """Return a label such as ``named-port:http/TCP/8080`` for each named port of a pod.
 
-    A policy that names a port means the number that each pod gives to it. Map state is one for all
-    pods of an identity; with these labels all of them mean the same.
+    A named port in a policy means the number that each pod assigns to that name. All pods of an
+    identity share one policy map state, so these labels ensure that they agree on the number.
     """
     return frozenset(Label(NAMED_PORT, f"{name}/{protocol.upper()}/{port}", "") for name, protocol, port in ports)

@@ -1,7 +1,7 @@
-"""Calls about services: of the loadbalancer, and of agents.
+"""Calls about services, handled by the loadbalancer component and by agents.
 
-``loadbalancer.wait`` and ``loadbalancer.history`` take and give what the policy service's do
-(:mod:`~.realisation`, :mod:`~.history`).
+``loadbalancer.wait`` and ``loadbalancer.history`` use the same messages as the corresponding calls
+of the policy component (:mod:`~.realisation`, :mod:`~.history`).
 """
 
 from cilia.contracts.ids import NodeName, Revision
@@ -13,46 +13,46 @@ from cilia.contracts.services import BackendKey, BackendState
 
 
 class ApplyServices(AuthoredMessage, frozen=True):
-    """``loadbalancer.apply``: store the services, slices and pools of ``text``, all or none."""
+    """``loadbalancer.apply``: store the services, slices and pools in ``text``, atomically."""
 
     text: str
     """YAML or JSON, one or many documents."""
     source: str = ""
-    """Origin of the text, for messages."""
+    """Where the text came from, for use in messages."""
     namespace: str = "default"
     author: str = ""
     message: str = ""
     dry_run: bool = False
     fence: Fence | None = None
-    """Fence of Kubernetes' watcher; people have none."""
+    """Set only by the Kubernetes watcher, never by users."""
 
 
 class DeleteServices(AuthoredMessage, frozen=True):
-    """``loadbalancer.delete``: remove objects by ``<kind>/<namespace>/<name>``, all or none."""
+    """``loadbalancer.delete``: delete objects by ``<kind>/<namespace>/<name>``, atomically."""
 
     keys: tuple[str, ...]
     author: str = ""
     message: str = ""
     dry_run: bool = False
     fence: Fence | None = None
-    """Fence of Kubernetes' watcher; people have none."""
+    """Set only by the Kubernetes watcher, never by users."""
 
 
 class MarkBackend(AuthoredMessage, frozen=True):
-    """``loadbalancer.mark``: set a backend's state or weight, for as long as it is one."""
+    """``loadbalancer.mark``: override a backend's state or weight until the backend is removed."""
 
     service: str
     """``namespace/name``."""
     backend: str
-    """Its address, or the name of its pod; of a remote cluster's, ``<cluster>/<pod>``."""
+    """The backend's address or pod name; ``<cluster>/<pod>`` for a remote backend."""
     state: BackendState | None = None
-    """None: as it is; active takes a mark back."""
+    """None leaves the state unchanged; ``active`` removes the override."""
     weight: int | None = None
     author: str = ""
 
 
 class MapForecast(Message, frozen=True):
-    """Entries that one map of a node needs at most, after a change."""
+    """Maximum number of entries that one map of a node needs after a change."""
 
     map: str
     entries: int
@@ -60,32 +60,32 @@ class MapForecast(Message, frozen=True):
 
 
 class ServicesChanged(Message, frozen=True):
-    """Answer to ``loadbalancer.apply``, ``delete`` and ``mark``."""
+    """Response to ``loadbalancer.apply``, ``delete`` and ``mark``."""
 
     revision: Revision
     changes: tuple[PolicyChange, ...]
     forecast: tuple[MapForecast, ...] = ()
     warnings: tuple[str, ...] = ()
-    """Things that were accepted and may not be meant, such as a selector of no pod."""
+    """Accepted input that may be a mistake, such as a selector that matches no pod."""
 
 
 class GetObjects(Message, frozen=True):
-    """``loadbalancer.get``: give a service with its slices, or all pools."""
+    """``loadbalancer.get``: return a service with its slices, or all pools."""
 
     service: str = ""
-    """``namespace/name``; empty: the pools."""
+    """``namespace/name``; empty to get the pools."""
 
 
 class ObjectsGot(Message, frozen=True):
-    """Answer to ``loadbalancer.get``."""
+    """Response to ``loadbalancer.get``."""
 
     objects: tuple[ServiceObject, ...]
     used: dict[str, int] = {}
-    """Name of a pool -> its addresses that services have."""
+    """Pool name -> number of its addresses that are allocated to services."""
 
 
 class ReportHealth(NodeMessage, frozen=True):
-    """``loadbalancer.health``: a checker finds backends otherwise than the table has them."""
+    """``loadbalancer.health``: report backends whose checked health differs from the table."""
 
     node: NodeName
     failing: tuple[BackendKey, ...] = ()
@@ -93,38 +93,38 @@ class ReportHealth(NodeMessage, frozen=True):
 
 
 class AwaitServices(Message, frozen=True):
-    """``services-await`` of an agent: answer once both tables are in force, or the time is up."""
+    """``services-await``: wait until an agent has programmed both tables, or until the timeout."""
 
     services: dict[str, Revision] = {}
-    """Shard of the table -> sequence."""
+    """Shard -> sequence to wait for."""
     backends: dict[str, Revision] = {}
     timeout_seconds: float = 1.0
 
 
 class ServicesInForce(Message, frozen=True):
-    """Answer to ``services-await``."""
+    """Response to ``services-await``."""
 
     complete: bool
     realised_ns: Natural = 0
-    """Unix time in ns at which the node last changed its maps of services."""
+    """Unix time in ns at which the node last changed its service maps."""
     endpoints: Count = 0
 
 
 class TraceService(Message, frozen=True):
-    """``services-trace`` of an agent: tell what a new flow would meet on this node."""
+    """``services-trace``: report how an agent's node would load-balance a new flow."""
 
     source: str
     address: str
     port: int
     protocol: int = 6
     source_port: int = 0
-    """0: not known."""
+    """0 if unknown."""
     is_external: bool = False
-    """It comes by an uplink, and not from a pod or the node."""
+    """The flow arrives on an uplink, not from a pod or the node itself."""
 
 
 class TracedBackend(Message, frozen=True):
-    """Backend of a frontend, and its prospects."""
+    """A backend of the traced frontend, and its chance of being selected."""
 
     address: str
     port: int
@@ -133,21 +133,21 @@ class TracedBackend(Message, frozen=True):
     node: str
     pod: str
     chance: float
-    """Probability that the flow goes there."""
+    """Probability that the flow goes to this backend."""
     why_not: str = ""
-    """Reason why it gets no new flow here."""
+    """Why the backend gets no new flows on this node."""
     flows: int | None = None
-    """Live flows of this node, where they are counted."""
+    """Number of this node's live flows to the backend; None if they are not counted."""
     cluster: str = ""
-    """Remote cluster that shares it; empty: it is ours."""
+    """Remote cluster that shares the backend; empty for a local backend."""
 
 
 class ServiceTraced(Message, frozen=True):
-    """Answer to ``services-trace``; without a frontend the problem is ``not_found``."""
+    """Response to ``services-trace``. The call fails with ``not_found`` if no frontend matches."""
 
     service: str
     frontend: str
-    """Its kind, such as ``NodePort``."""
+    """Type of the frontend, such as ``NodePort``."""
     backends: tuple[TracedBackend, ...]
     why: str
     """One sentence: how the backend is chosen, or why there is none."""

@@ -1,12 +1,12 @@
-"""Mesh of clusters: what one exports, what it keeps of the others, and the tables of both.
+"""Cluster mesh: what a cluster exports, what it stores about other clusters, and the tables.
 
-Each cluster's service ``mesh`` writes an *export* into its own etcd, which is all that others may
-read there. It follows the exports of the *remote* clusters, and stores the rows that it admits
-below its own root, where identity, policy and loadbalancer find them beside their own
-(:mod:`cilia.contracts.keys`). Nobody hands on what he has of a third.
+Each cluster's ``mesh`` component writes an *export* into its own etcd. Other clusters may read only
+this export. The component also watches the exports of the *remote* clusters and stores the rows
+that it accepts under its own root. There, identity, policy and loadbalancer read them next to the
+local rows (:mod:`cilia.contracts.keys`). A cluster never re-exports rows of a third cluster.
 
-In what is stored here a remote node is called ``<cluster>/<node>``, and a remote identity has the
-label of its cluster. An export has neither: whose it is, the connection says.
+In the stored rows, a remote node is named ``<cluster>/<node>`` and a remote identity has its
+cluster's label. An export contains neither, because the connection identifies the cluster.
 """
 
 from enum import StrEnum
@@ -20,46 +20,50 @@ from cilia.contracts.services import DEFAULT_WEIGHT, BackendState
 from cilia.contracts.tables import ONE_SHARD, Endpoint, Node, Row, Table
 
 VERSION: Final = 1
-"""Version of exports; it changes when former readers would misread them."""
+"""Version of the export format. It changes when older readers would misread an export."""
 
 
 class Membership(Message, frozen=True):
-    """Claims of a cluster. Those that a connection was made with bound all of its rows."""
+    """The name, ID and networks that a cluster claims. All its rows must stay within the claims
+    that were recorded when it was connected.
+    """
 
     name: str
     numbering: Numbering
     pod_networks: tuple[str, ...]
-    """Networks of its pools; no other cluster's pods or nodes are in them."""
+    """Networks of its address pools. No other cluster has pods or nodes in them."""
     node_networks: tuple[str, ...]
-    """Networks of its nodes' addresses; clusters may share them."""
+    """Networks of its node addresses. Clusters may share these networks."""
     routing: str
-    """:attr:`~.tables.Node.routing` of its nodes; empty: it has none yet."""
+    """:attr:`~.tables.Node.routing` of its nodes; empty if it has no nodes yet."""
     version: int = VERSION
 
 
 class Pulse(Message, frozen=True):
-    """Mark that an export is whole as of the revision that wrote the mark. It is written again and
-    again while that is so, and tells that the exporter lives; it has no time, since clocks differ.
+    """Sync marker: the export is complete as of the revision that wrote this marker.
+
+    The exporter rewrites it periodically while the export is complete, so it is also a heartbeat.
+    It has no timestamp, because the clocks of clusters differ.
     """
 
     epoch: int
-    """History of the exporter's etcd, plus one."""
+    """History number of the exporter's etcd, plus one."""
     count: int
-    """Number that grows with each."""
+    """Counter that increases with each pulse."""
     writer: str = ""
-    """Random name of the exporter's run; within one, no pulse is lost or written twice."""
+    """Random ID of the exporter's run. Within one run, no pulse is lost or written twice."""
 
 
 class SharedBackend(Message, frozen=True, omit_defaults=True):
-    """Backend of a global service, as its cluster shares it: all that it has at one address."""
+    """An exported backend of a global service, with all its ports at one address."""
 
     service: str
     """``namespace/name``."""
     address: str
     ports: tuple[tuple[str, int, int], ...]
-    """Name and IP protocol of a port of the service, and the backend's port for it."""
+    """For each service port: its name, its IP protocol, and the backend's port."""
     state: BackendState = BackendState.ACTIVE
-    """State at home, with what the checks there found."""
+    """State in the backend's own cluster, including the result of health checks there."""
     weight: int = DEFAULT_WEIGHT
     node: str = ""
     zone: str = ""
@@ -67,52 +71,57 @@ class SharedBackend(Message, frozen=True, omit_defaults=True):
 
 
 class Remote(Message, frozen=True):
-    """Connection to a remote cluster, as somebody made it."""
+    """A configured connection to a remote cluster."""
 
     membership: Membership
     endpoints: tuple[str, ...]
     """``host:port`` of the members of its etcd."""
     drain_seconds: float = 0.0
-    """Silence after which its backends get new flows only if there are no others; 0: never."""
+    """After this long without a pulse, its backends are used only as a last resort; 0: never."""
     forget_seconds: float = 0.0
-    """Silence after which its pods' addresses and its backends are forgotten; 0: never. Networks,
-    nodes and identities stay, so that its pods are unknown ones of it, and never the world.
+    """After this long without a pulse, its pod addresses and backends are removed; 0: never.
+
+    Its networks, nodes and identities stay, so that its pods are treated as unknown pods of that
+    cluster and never as the world.
     """
     leave_seconds: float = 0.0
-    """Time after its disconnection for which it is still known, while flows end; 0: it stays."""
+    """How long a disconnected cluster is kept so that flows can end; 0 if it is not leaving."""
 
 
 class Reach(StrEnum):
-    """State of the following of a remote cluster."""
+    """State of the connection to a remote cluster."""
 
     CONNECTING = "connecting"
-    """Its export has never been read whole."""
+    """Its export has never been read completely."""
     READY = "ready"
     SILENT = "silent"
-    """Its etcd can't be reached, or its exporter has no pulse; what was known is in force."""
+    """Its etcd is unreachable or its exporter sends no pulse. The last known state is used."""
     REFUSED = "refused"
-    """Its claims have become others than it was connected with; what was known is in force."""
+    """Its claims differ from those recorded at connection. The last known state is used."""
 
 
 class Standing(Message, frozen=True):
-    """State of a remote cluster; written when it changes, and now and then while a timer runs."""
+    """Status of a remote cluster. Written when it changes, and periodically while a timer runs."""
 
     reach: Reach = Reach.CONNECTING
     reason: str = ""
-    """One sentence: why it isn't ready, and what helps."""
+    """One sentence: why the cluster is not ready, and what to do."""
     since_ns: int = 0
-    """Unix time in ns, by our clock, since which it is so; of a silent one, of its last pulse."""
+    """Local Unix time in ns at which this state began; for a silent cluster, its last pulse."""
     is_draining: bool = False
-    """It is leaving, or has been silent for ``drain_seconds``."""
+    """The cluster is being disconnected, or has been silent for ``drain_seconds``."""
     has_been_ready: bool = False
     silent_seconds: float = 0.0
-    """Silence that was counted when this was written: the next leader counts on from there."""
+    """Duration of the silence when this was written. A new leader continues counting from it."""
     left_seconds: float = 0.0
-    """Time since its disconnection, likewise."""
+    """Time since the disconnection when this was written. A new leader continues from it."""
 
 
 class Cluster(Row, frozen=True):
-    """A cluster of the mesh, ours included once it has a remote. Writer: mesh. Key: its name."""
+    """A cluster of the mesh. The local cluster has a row too, once a remote one is connected.
+
+    Writer: mesh. Key: the cluster's name.
+    """
 
     name: str
     cluster_id: int
@@ -120,31 +129,31 @@ class Cluster(Row, frozen=True):
     pod_networks: tuple[str, ...] = ()
     is_local: bool = False
     scale: int = 0
-    """Number of its nodes, rounded up to a power of two: every agent hears this row."""
+    """Number of nodes, rounded up to a power of two because every agent receives each change."""
     node_networks: tuple[str, ...] = ()
-    """Networks of its nodes' addresses: an agent that meets a stranger there asks for its nodes."""
+    """Networks of its nodes. An agent that sees an unknown address in them requests its nodes."""
 
     @property
     def numbering(self) -> Numbering:
-        """Its part of the identities."""
+        """The cluster's share of the identities."""
         return Numbering(self.cluster_id, self.cluster_id_bits)
 
 
 def remote_node(cluster: str, node: str) -> NodeName:
-    """Return our name of a remote cluster's node."""
+    """Return the local name of a remote cluster's node."""
     return NodeName(f"{cluster}/{node}")
 
 
 def cluster_of(node: str) -> str:
-    """Return the remote cluster that a node is of; empty: it is ours."""
+    """Return the remote cluster of a node; empty for a local node."""
     return node.rpartition("/")[0]
 
 
 def endpoint_name(row: Endpoint) -> str:
-    """Return ``namespace/name`` of a pod of ours, ``cluster/namespace/name`` of a remote one."""
+    """Return ``namespace/name`` for a local pod, ``cluster/namespace/name`` for a remote one."""
     return in_cluster(cluster_of(row.node), f"{row.namespace}/{row.name}")
 
 
 CLUSTERS: Final = Table[str, Cluster]("clusters", "mesh", str, Cluster, lambda _: ONE_SHARD)
 REMOTE_NODES: Final = Table[NodeName, Node]("remote-nodes", "mesh", str, Node, cluster_of)  # type: ignore[arg-type]
-"""Nodes of remote clusters, one shard per cluster: an agent hears those that it has a use for."""
+"""Nodes of remote clusters, one shard per cluster. An agent subscribes to the shards it needs."""

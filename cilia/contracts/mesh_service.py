@@ -1,11 +1,11 @@
-"""Calls of the mesh service: connections to remote clusters are made, ended and looked at."""
+"""Calls of the mesh component: connect, disconnect and inspect remote clusters."""
 
 from cilia.contracts.mesh import Membership, Remote, Standing
 from cilia.contracts.messages import Message
 
 
 class PeerCredentials(Message, frozen=True):
-    """Credentials that a remote cluster issued to ours, as ``peer.<our name>``; all PEM."""
+    """PEM credentials that a remote cluster issued to this one, as ``peer.<local name>``."""
 
     authorities: str
     certificate: str
@@ -16,26 +16,28 @@ class PeerCredentials(Message, frozen=True):
 
 
 class Connect(Message, frozen=True):
-    """``mesh.connect``: follow a remote cluster, or do so by other credentials, claims or timers.
-    Idempotent; conflict, with the other's name, if a claim is ours or another remote's.
+    """``mesh.connect``: connect a remote cluster, or update its credentials, claims or timers.
+
+    Idempotent. Fails with ``conflict`` if the local cluster or another remote cluster has one of
+    the claims; the error names that cluster.
     """
 
     remote: Remote
     credentials: PeerCredentials | None = None
-    """None: its etcd has no TLS."""
+    """None if the remote etcd does not use TLS."""
     dry_run: bool = False
 
 
 class Disconnect(Message, frozen=True):
-    """``mesh.disconnect``: drain a remote cluster's backends, and forget it after a while."""
+    """``mesh.disconnect``: drain a remote cluster's backends, then remove the cluster."""
 
     name: str
     grace_seconds: float = 300.0
-    """0: at once."""
+    """Time until the cluster is removed; 0 removes it immediately."""
 
 
 class Counts(Message, frozen=True):
-    """Numbers of a cluster's rows."""
+    """Number of a cluster's rows, by kind."""
 
     nodes: int = 0
     identities: int = 0
@@ -44,29 +46,29 @@ class Counts(Message, frozen=True):
 
 
 class RemoteReport(Message, frozen=True):
-    """A remote cluster, as the elected replica sees it."""
+    """Status of a remote cluster, as the leader sees it."""
 
     remote: Remote
     standing: Standing
     counts: Counts
     age_seconds: float | None = None
-    """Time since what is known of it was last proven current; None: it never was."""
+    """Time since the imported rows were last confirmed to be current; None if they never were."""
     refused: int = 0
-    """Rows of its export that aren't admitted now."""
+    """Number of rows in its export that are currently rejected."""
     refusals: tuple[str, ...] = ()
-    """Some of them, each as its key and the reason."""
+    """Some of the rejected rows, each with its key and the reason."""
     expires_ns: int = 0
-    """Unix time in ns at which our certificate for it ends; 0: there is none."""
+    """Unix time in ns at which our certificate for this cluster expires; 0 if there is none."""
 
 
 class MeshReport(Message, frozen=True):
-    """Answer to ``mesh.survey``."""
+    """Response to ``mesh.survey``."""
 
     membership: Membership
     """Claims of this cluster."""
     endpoints: tuple[str, ...]
-    """``host:port`` at which others reach its etcd."""
+    """``host:port`` addresses at which other clusters reach this cluster's etcd."""
     exported: Counts
     remotes: tuple[RemoteReport, ...]
     unfit: str = ""
-    """Reason why it can't be part of a mesh, and what helps; empty: it can."""
+    """Why this cluster cannot join a mesh, and what to do; empty if it can."""

@@ -1,6 +1,6 @@
-"""The base of requests, replies and events on the bus, and what all services answer with.
+"""Base classes of the requests, replies and events on the bus, and the common responses.
 
-Messages are JSON: unknown fields are ignored, missing ones take their default.
+Messages are JSON. Unknown fields are ignored, and missing fields take their default.
 """
 
 from enum import StrEnum
@@ -14,9 +14,9 @@ from cilia.contracts.principals import ANONYMOUS
 T = TypeVar("T")
 
 Natural = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
-"""Number from somebody who isn't trusted: JSON's may have any size."""
+"""A bounded number from an untrusted sender. JSON itself allows numbers of any size."""
 Count = Annotated[int, Meta(ge=0, le=1 << 48)]
-"""Likewise, and that of all nodes may be added up."""
+"""A number from an untrusted sender, small enough to be summed over all nodes."""
 
 
 class Message(Struct, frozen=True):
@@ -24,31 +24,32 @@ class Message(Struct, frozen=True):
 
 
 class SignedMessage(Message, frozen=True):
-    """A request in somebody's name: the last token of its subject, so that the bus lets nobody ask
-    in another's.
+    """A request made in the name of a node or a user.
+
+    The name is the last token of the subject, so that NATS permissions prevent impersonation.
     """
 
     @property
     def signer(self) -> str:
-        """Name of whoever asks."""
+        """Name of the caller."""
         raise NotImplementedError
 
 
 class NodeMessage(SignedMessage, frozen=True):
-    """A request that a node makes about itself, or an admin in its stead."""
+    """A request that a node makes about itself, or that an admin makes on its behalf."""
 
     @property
     def signer(self) -> NodeName:
-        """The node: its field ``node``, unless it says otherwise."""
+        """The node's name: the field ``node``, unless a subclass overrides this."""
         return self.node  # type: ignore[attr-defined, no-any-return]
 
 
 class AuthoredMessage(SignedMessage, frozen=True):
-    """A change that a person makes, and that bears his name from then on."""
+    """A change that a user makes. The user is recorded as its author."""
 
     @property
     def signer(self) -> str:
-        """The person: its field ``author``."""
+        """The user's name: the field ``author``."""
         return self.author or ANONYMOUS  # type: ignore[attr-defined]
 
 
@@ -56,24 +57,24 @@ class ProblemCode(StrEnum):
     """Reason for which a request was refused."""
 
     INVALID = "invalid"
-    """The request makes no sense; the same will be refused again."""
+    """The request is invalid, so retrying it will fail again."""
     NOT_FOUND = "not_found"
     CONFLICT = "conflict"
-    """Somebody else has it, or holds another state of it."""
+    """The object belongs to another owner, or its state is not the expected one."""
     EXHAUSTED = "exhausted"
-    """A limit is reached; room must be made first."""
+    """A limit is reached. Capacity must be freed first."""
     BUSY = "busy"
-    """Too much is under way; the same may succeed later."""
+    """Too many requests are in progress. A retry may succeed."""
     FORBIDDEN = "forbidden"
-    """Whoever asks may not ask this."""
+    """The caller is not permitted to make this request."""
     UNAVAILABLE = "unavailable"
-    """Something that the service needs doesn't answer."""
+    """A dependency of the component does not respond."""
     INTERNAL = "internal"
-    """A bug; the service's log has the traceback."""
+    """A bug. The component's log has the traceback."""
 
 
 class Problem(Message, frozen=True):
-    """Refusal of a request: its reason, and the field and value that are to blame, if one is."""
+    """Error response: the reason, and the offending field and value if there is one."""
 
     code: ProblemCode
     message: str
@@ -82,7 +83,7 @@ class Problem(Message, frozen=True):
 
 
 class Reply(Message, Generic[T], frozen=True, omit_defaults=True):
-    """Answer to a request: ``ok`` or ``problem``, never both."""
+    """Response to a request: ``ok`` or ``problem``, never both."""
 
     ok: T | None = None
     problem: Problem | None = None
@@ -93,13 +94,13 @@ class Empty(Message, frozen=True):
 
 
 class OwnCertificate(Message, frozen=True):
-    """Answer to ``certificate``, which all services and agents are asked."""
+    """Response to ``certificate``, a call that every component and agent serves."""
 
     pem: str = ""
-    """Certificate by which it connects to the bus; empty: it has none."""
+    """Certificate with which the process connects to the bus; empty if it has none."""
 
 
 class Revised(Message, frozen=True):
-    """Answer to a change: it holds from this revision on."""
+    """Response to a change: the revision at which it takes effect."""
 
     revision: Revision

@@ -1,7 +1,8 @@
-"""Names that become parts of keys and subjects, and texts that people see: what each may be.
+"""Validation of the names used in keys and subjects, and of text that is shown to users.
 
-They are checked where they enter. A key ends its parts with ``/``, a subject with ``.``, and ``*``
-and ``>`` mean others' subjects, so no name holds one of them unless it stands last.
+Names are validated on input. ``/`` separates the parts of a key, ``.`` separates the tokens of a
+subject, and ``*`` and ``>`` are subject wildcards. A name may therefore contain none of these
+characters, unless it is the last part.
 """
 
 import re
@@ -15,34 +16,34 @@ from cilia.contracts.ids import NodeName
 LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 """RFC 1123 label: nodes, pools, namespaces, clusters."""
 SUBDOMAIN: Final = re.compile(r"(?=.{1,253}\Z)[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
-"""RFC 1123 subdomain: policies, pods. It stands last in keys, and in no subject."""
+"""RFC 1123 subdomain: policies, pods. Such a name is last in a key, and never in a subject."""
 LABEL_IN_WORDS: Final = "small letters, digits and '-', at most 63 characters"
 SUBDOMAIN_IN_WORDS: Final = "small letters, digits, '-' and '.', at most 253 characters"
 
 _RANDOM: Final = "bcdfghjklmnpqrstvwxz2456789"
 _COPY: Final = re.compile(rf"(-[{_RANDOM}]{{8,10}})?-[{_RANDOM}]{{5}}$|-\d+$")
-"""Endings that Kubernetes' controllers give to the names of pods."""
+"""Suffixes that Kubernetes controllers add to pod names."""
 
 LONGEST_NODE: Final = 58
-"""Characters of a node's name that, after ``agent.``, fit into a certificate's common name."""
+"""Maximum length of a node name, so that ``agent.<name>`` fits a certificate's common name."""
 MOST_TEXT: Final = 1024
 TEXT_IN_WORDS: Final = f"one line of at most {MOST_TEXT:,} printable characters"
 POD_OF: Final = "pod of "
-"""Beginning of the name of a remote cluster's pods of which nothing more is known."""
+"""Prefix of the display name of a remote pod of which only the cluster is known."""
 
 
 def is_label(text: str) -> bool:
-    """Tell whether a text may be the name of a node, a pool, a namespace or a cluster."""
+    """Return True if the text is a valid name for a node, pool, namespace or cluster."""
     return LABEL.fullmatch(text) is not None
 
 
 def is_subdomain(text: str) -> bool:
-    """Tell whether a text may be the name of a policy or a pod."""
+    """Return True if the text is a valid name for a policy or a pod."""
     return SUBDOMAIN.fullmatch(text) is not None
 
 
 def node_name(in_kubernetes: str) -> NodeName:
-    """Return our name of a node of Kubernetes, whose names may have dots and 253 characters."""
+    """Return Cilia's name for a Kubernetes node, whose name may have dots and 253 characters."""
     name = in_kubernetes.replace(".", "-")
     if len(name) > LONGEST_NODE:
         name = f"{name[: LONGEST_NODE - 9]}-{zlib.crc32(in_kubernetes.encode()):08x}"
@@ -50,23 +51,23 @@ def node_name(in_kubernetes: str) -> NodeName:
 
 
 def is_text(text: str) -> bool:
-    """Tell whether a text may name a person, an owner or a file: it is shown to people."""
+    """Return True if the text is safe to display as the name of a user, an owner or a file."""
     return len(text) <= MOST_TEXT and text.isprintable()
 
 
 def in_cluster(cluster: str, name: str) -> str:
-    """Return a name as people read it: with its cluster in front, if that is a remote one."""
+    """Return a name for display, prefixed with its cluster if that is a remote one."""
     return f"{cluster}/{name}" if cluster and name else name
 
 
 def workload_name(pod: str) -> str:
-    """Return ``namespace/name`` of a pod without the ending that its controller gives each copy."""
+    """Return a pod's ``namespace/name`` without the suffix that its controller adds."""
     return _COPY.sub("", pod)
 
 
 def suggest(wrong: str, known: Iterable[str]) -> str:
-    """Return ``; did you mean NAME?`` for the known name that is most like a wrong one; an empty
-    text if none is like it.
+    """Return ``; did you mean NAME?`` with the known name that is closest to ``wrong``, or an empty
+    string if none is close.
     """
     by_lower = {name.lower(): name for name in known}
     wrong = wrong[:MOST_TEXT].lower()

@@ -1,7 +1,8 @@
-"""Health of the paths between nodes, as each agent finds it by probing the others.
+"""Health of the paths between nodes, which each agent measures by probing the other nodes.
 
-An agent's row of the matrix is the field ``health`` of its answer to the call ``status``
-(:class:`~.agent.AgentStatus`); None where probes are off. docs/health.md says what is probed.
+An agent returns its row of the connectivity matrix in the field ``health`` of its ``status``
+response (:class:`~.agent.AgentStatus`). The field is None if probes are off. docs/health.md
+describes the probes.
 """
 
 from enum import StrEnum
@@ -11,43 +12,43 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Count, Message
 
 WHOLE_ROW: Final = 32
-"""Most peers of which an agent lists all."""
+"""An agent lists all its peers if it has at most this many."""
 MOST_AILING: Final = 8
-"""Peers that it lists in a bigger cluster: only ailing ones, the unreachable first."""
+"""Maximum number of peers listed in a larger cluster: only unhealthy ones, unreachable first."""
 
 
 class Reachability(StrEnum):
-    """Verdict of one node on another."""
+    """Result of one node's probes of another node."""
 
     PENDING = "pending"
-    """It was not probed yet."""
+    """The node has not been probed yet."""
     REACHABLE = "reachable"
     IMPAIRED = "impaired"
-    """Some probes fail, but the pods' path answers in each family."""
+    """Some probes fail, but the pod network path responds in every IP family."""
     UNREACHABLE = "unreachable"
-    """Nothing answers on the pods' path, in one family at least."""
+    """No probe gets a reply on the pod network path in at least one IP family."""
 
 
 class PeerHealth(Message, frozen=True):
-    """Cell of the matrix."""
+    """One cell of the connectivity matrix."""
 
     node: NodeName
     state: Reachability = Reachability.PENDING
     failing: tuple[str, ...] = ()
-    """Probes without an answer, as ``pods|node/icmp|tcp/ipv4|ipv6``: ``pods/tcp/ipv6``."""
+    """Probes without a reply, as ``pods|node/icmp|tcp/ipv4|ipv6``, such as ``pods/tcp/ipv6``."""
     detail: str = ""
-    """The same for people: ``no answer on the pods' path``."""
+    """The failing probes as readable text, such as ``no answer on the pods' path``."""
     round_trip_ms: float = 0.0
-    """Time of the fastest answer, on the pods' path if there was one; 0: none."""
+    """Fastest round trip, on the pod network path if that replied; 0 if there was no reply."""
     probed_ns: int = 0
     """Unix time in ns of the latest probes."""
 
 
 class NodeHealth(Message, frozen=True):
-    """Row of the matrix: what one node finds of the others."""
+    """One row of the connectivity matrix: one node's view of the other nodes."""
 
     period_seconds: float
-    """Time in which it probes each of them once."""
+    """Time that the node takes to probe every other node once."""
     counts: dict[str, Count]
-    """Numbers of all its peers, listed or not, by :class:`Reachability`."""
+    """:class:`Reachability` -> number of peers, including those that are not listed."""
     peers: tuple[PeerHealth, ...]

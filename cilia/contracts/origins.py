@@ -1,6 +1,6 @@
-"""Origins of stored objects: people, or the API server of Kubernetes by way of its watcher.
+"""Origin of a stored object: a user, or the Kubernetes API server through the watcher.
 
-An object's origin is its author. Neither origin changes what the other has stored.
+The object's author determines its origin. Neither origin can change the other's objects.
 """
 
 from cilia.contracts.ids import Revision
@@ -9,16 +9,16 @@ from cilia.contracts.principals import Role
 
 
 class Fence(Message, frozen=True):
-    """Conditions of a change by Kubernetes' watcher, which etcd checks in its transaction."""
+    """Preconditions of a change by the Kubernetes watcher, which etcd checks in the transaction."""
 
     term: Revision
-    """Revision that wrote the key of the watcher's leader: a deposed one changes nothing."""
+    """Revision that wrote the watcher's leader key, so that a deposed leader cannot write."""
     token: Revision
-    """Revision that wrote :meth:`~.keys.Keys.fence`. The leader writes that anew when a request
-    got no answer, which so can't land after a later one.
+    """Revision that wrote :meth:`~.keys.Keys.fence`. The leader rewrites that key when a request
+    gets no response, so that the request cannot take effect after a later one.
     """
 
 
 def is_imported(author: str) -> bool:
-    """Tell whether an author is Kubernetes' watcher."""
+    """Return True if the author is the Kubernetes watcher."""
     return author == Role.KUBERNETES

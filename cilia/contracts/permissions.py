@@ -1,10 +1,12 @@
-"""Permissions by principal: what each may do on the bus, for NATS to enforce, and in etcd.
+"""Permissions of each principal on the bus, which NATS enforces, and in etcd.
 
-An agent speaks for its own node alone: requests about a node end with its name, and so do
-acknowledgements, flows and drift. It publishes no table, answers only where whoever asked it wants
-its answers, and hears of tables what it needs. Services are trusted with what they own; admins with
-all calls, under their own names; observers with those that change nothing. Everybody hears the
-answers to his own requests alone.
+An agent acts only for its own node: the subjects of its node requests, acknowledgements, flows and
+drift events contain the node's name. It publishes no table, replies only to the caller's inbox, and
+subscribes only to the tables that it needs.
+
+A component is trusted with the data that it owns. An admin may make every call, under the admin's
+own name. An observer may make read-only calls. Every principal receives only the replies to its own
+requests.
 """
 
 from collections.abc import Mapping
@@ -41,7 +43,7 @@ TABLES: Final[Mapping[str, tuple[Table[Any, Any], ...]]] = {
     "kubernetes": (WORKLOADS, MACHINES),
     "mesh": (CLUSTERS, REMOTE_NODES),
 }
-"""Service -> the tables that it publishes."""
+"""Component -> the tables that it publishes."""
 INBOXES: Final = "_INBOX.>"
 TIMELINE_CALLS: Final = ("timeline", "policies-at", "identities-at", "endpoints-at", "verdict-at")
 _READ_BY_AGENTS: Final = (
@@ -53,47 +55,49 @@ _BY_NODE: Final = (ENDPOINTS, WORKLOADS, MACHINES)
 
 
 def inbox(client: str) -> str:
-    """Return the prefix of the subjects on which a client gets its answers: its role and one token
-    more. The client's name begins with its principal's.
+    """Return the prefix of a client's reply subjects: its role and one more token.
+
+    The client's name starts with the name of its principal.
     """
     role, _, name = client.partition(".")
     return f"_INBOX.{role}.{name.replace('.', '-') or '-'}"
 
 
 def answers_of(node: str) -> str:
-    """Return the subjects on which a node's agent may answer, whoever asked it.
+    """Return the subject pattern on which a node's agent may reply to any caller.
 
-    ``allow_responses`` of NATS would permit it what any request names that it hears, also one from
-    itself or from an accomplice: a table's subject, or a change of policy.
+    NATS's ``allow_responses`` is not used, because it permits any reply subject that a request
+    names. An agent, or an accomplice, could send it a request whose reply subject publishes a table
+    or changes policy.
     """
     return f"_INBOX.*.*.{node}.*"
 
 
 def is_inbox(subject: str) -> bool:
-    """Tell whether a subject is one for answers, where whoever asks may want them."""
+    """Return True if the subject is an inbox, which a caller may name as its reply subject."""
     return subject.startswith("_INBOX.")
 
 
 class Permissions(NamedTuple):
-    """Subjects that a principal may use; what isn't named is refused."""
+    """Subjects that a principal may use. All other subjects are denied."""
 
     publish: tuple[str, ...]
     subscribe: tuple[str, ...]
 
     def settings(self) -> Mapping[str, object]:
-        """Return them as nats-server's configuration has the ``permissions`` of a user."""
+        """Return the ``permissions`` block of a user in the nats-server configuration."""
         return {"publish": {"allow": self.publish}, "subscribe": {"allow": self.subscribe}}
 
 
 class KeyPermissions(NamedTuple):
-    """Prefixes of etcd's keys that a principal may use; it reads what it writes."""
+    """The etcd key prefixes that a principal may use. Write access includes read access."""
 
     read: tuple[str, ...]
     write: tuple[str, ...]
 
 
 def on_the_bus(subjects: Subjects, principal: Principal) -> Permissions | None:
-    """Return what a principal may on the bus; None: it isn't let in."""
+    """Return a principal's permissions on the bus; None if it may not connect."""
     match principal.role:
         case Role.AGENT:
             return of_agent(subjects, NodeName(principal.name))
@@ -112,8 +116,8 @@ def on_the_bus(subjects: Subjects, principal: Principal) -> Permissions | None:
 
 
 def in_etcd(keys: Keys, service: Role) -> KeyPermissions:
-    """Return what the replicas of a service may in etcd: write what they own (see
-    :mod:`cilia.contracts.keys`), and read the state of the others.
+    """Return a component's permissions in etcd. It may write the keys that it owns (see
+    :mod:`cilia.contracts.keys`) and read the state of the other components.
     """
     owned = {
         Role.IPAM: (keys.nodes, keys.ipam, keys.endpoints),
@@ -130,7 +134,7 @@ def in_etcd(keys: Keys, service: Role) -> KeyPermissions:
 
 
 def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
-    """Return what the agent of a node may."""
+    """Return the bus permissions of a node's agent."""
     return Permissions(
         publish=(
             *(f"{subjects.request(service)}.{node}" for service in ("ipam", "identity", "recorder")),
@@ -162,7 +166,7 @@ def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
 
 
 def of_service(subjects: Subjects, service: str) -> Permissions:
-    """Return what the replicas of a service may."""
+    """Return the bus permissions of a component's replicas."""
     tables = TABLES[service]
     own = [
         subject
@@ -194,8 +198,8 @@ def of_service(subjects: Subjects, service: str) -> Permissions:
 
 
 def of_kubernetes(subjects: Subjects) -> Permissions:
-    """Return what the watcher of an API server may: what a service may, and the calls by which
-    objects become ours, in its own name.
+    """Return the bus permissions of the Kubernetes watcher: those of any component, plus the calls
+    that import objects under its own name.
     """
     service = of_service(subjects, Role.KUBERNETES)
     owners = ("policy", "loadbalancer")
@@ -213,7 +217,7 @@ def of_kubernetes(subjects: Subjects) -> Permissions:
 
 
 def of_admin(subjects: Subjects, name: str) -> Permissions:
-    """Return what a person may who runs the cluster: changes of policies bear his name."""
+    """Return the bus permissions of an admin, whose policy changes carry the admin's name."""
     return Permissions(
         publish=(
             *(subjects.request(service) for service in (*TABLES, "hubble")),
@@ -230,7 +234,7 @@ def of_admin(subjects: Subjects, name: str) -> Permissions:
 
 
 def of_observer(subjects: Subjects, name: str) -> Permissions:
-    """Return what a person may who looks."""
+    """Return the bus permissions of a read-only user."""
     asked = [subjects.request("policy", call) for call in ("explain", "blame", "history", "wait", "known")]
     asked += [subjects.request("policy", call) for call in ("states", "summary", "selectors", "isolation", "services")]
     asked += [subjects.request("hubble", call) for call in TIMELINE_CALLS]
@@ -255,7 +259,9 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
 
 
 def of_hubble(subjects: Subjects) -> Permissions:
-    """Return what the replicas of hubble may: look, ask each other, and answer who may ask them."""
+    """Return the bus permissions of hubble's replicas. They may observe, call each other, and reply
+    to the roles that may call them.
+    """
     askers = (Role.ADMIN, Role.OBSERVER, Role.HUBBLE, Role.OPERATOR)
     mutual = subjects.request("history")
     return Permissions(

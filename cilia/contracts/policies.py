@@ -1,4 +1,4 @@
-"""Calls of the policy service that change policies."""
+"""Calls of the policy component that change policies."""
 
 from enum import StrEnum
 
@@ -8,57 +8,57 @@ from cilia.contracts.origins import Fence
 
 
 class ChangeOfPolicies(AuthoredMessage, frozen=True, kw_only=True):
-    """Base of the requests that change policies: what the history says of one."""
+    """Base class of the requests that change policies, with the fields for the history."""
 
     cause: str = ""
-    """Act that is behind it, such as ``promote``; empty: the call itself."""
+    """Operation that caused the request, such as ``promote``; empty means the call itself."""
     message: str = ""
-    """Reason in the author's words, one line."""
+    """The author's description of the change, in one line."""
     fence: Fence | None = None
-    """Fence of Kubernetes' watcher; people have none."""
+    """Set only by the Kubernetes watcher, never by users."""
 
 
 class ApplyPolicies(ChangeOfPolicies, frozen=True):
-    """``policy.apply``: store the policies of ``text``, all or none of them."""
+    """``policy.apply``: store the policies in ``text``, atomically."""
 
     text: str
     """YAML or JSON, one or many documents."""
     source: str = ""
-    """Origin of the text, for messages: a file's name, ``-`` for standard input."""
+    """Where the text came from, for use in messages: a file name, or ``-`` for standard input."""
     namespace: str = "default"
-    """Namespace of the objects that name none."""
+    """Namespace for objects that do not specify one."""
     author: str = ""
     dry_run: bool = False
     allow_unenforced: bool = False
     shadow: bool = False
-    """Put all of them in shadow: they change nothing, and tell what they would do."""
+    """Store them as shadow policies, which are not enforced and only report their verdicts."""
     based_on: dict[str, int] = {}
-    """Key -> ``applied_ns`` of a policy that the text is an edit of, 0 where there was none; if it
-    is another by now, the request is refused as a conflict.
+    """Key -> ``applied_ns`` of the version that was edited, or 0 for a new policy. The request
+    fails with ``conflict`` if the stored version is a different one.
     """
 
 
 class PolicyFile(Message, frozen=True):
-    """A source of policies by name, such as a file of a directory."""
+    """A named source of policies, such as a file in a directory."""
 
     name: str
     text: str
 
 
 class SyncPolicies(ChangeOfPolicies, frozen=True):
-    """``policy.sync``: make the policies of one owner what its files say, in one revision.
+    """``policy.sync``: make one owner's policies match its files, in a single revision.
 
-    A policy of the owner that is in none of ``files`` is deleted, unless it came from a file in
-    ``keep``. Policies of others are never touched: one of ``files`` that somebody else applied is
-    refused as a conflict.
+    A policy of this owner that is not in ``files`` is deleted, unless it came from a file in
+    ``keep``. Policies of other owners are never changed: if ``files`` contains a policy that was
+    applied by someone else, the request fails with ``conflict``.
     """
 
     owner: str
     files: tuple[PolicyFile, ...]
     keep: tuple[str, ...] = ()
-    """Names of files that can't be read now."""
+    """Names of files that are currently unreadable, and whose policies are kept."""
     adopt: bool = False
-    """Take over policies of the same name that nobody owns."""
+    """Take over existing policies that have the same name and no owner."""
     namespace: str = "default"
     author: str = ""
     dry_run: bool = False
@@ -66,7 +66,7 @@ class SyncPolicies(ChangeOfPolicies, frozen=True):
 
 
 class DeletePolicies(ChangeOfPolicies, frozen=True):
-    """``policy.delete``: remove policies by key, all or none."""
+    """``policy.delete``: delete policies by key, atomically."""
 
     keys: tuple[str, ...]
     author: str = ""
@@ -82,50 +82,49 @@ class ChangeAction(StrEnum):
 
 
 class PolicyChange(Message, frozen=True):
-    """Effect of a change on one policy, with its documents where a plan is shown."""
+    """Effect of a change on one policy. In a dry run, it includes the documents."""
 
     key: str
     action: ChangeAction
     before: str = ""
-    """Document (JSON) before the change, only in answers to a dry run; empty where there is none.
-    """
+    """JSON document before the change. Set only in a dry run, and only if the policy existed."""
     after: str = ""
-    """Document (JSON) after the change, on the same terms."""
+    """JSON document after the change. Set only in a dry run, and only if the policy remains."""
     unenforced: tuple[str, ...] = ()
-    """Paths of its fields that were accepted and have no effect yet."""
+    """Paths of fields that were accepted but are not enforced yet."""
     owner: str = ""
-    """Owner, if the change is not its own: it will make the policy what its files say again."""
+    """The policy's owner, if it did not make this change. Its next sync will undo the change."""
     warnings: tuple[str, ...] = ()
-    """Null fields and annotations of the policy that have no effect, in words."""
+    """Warnings about null fields and annotations of the policy that have no effect."""
 
 
 class NamePolicies(Message, frozen=True):
-    """``policy.names``: tell which policies are behind cookies (:func:`~.tables.policy_cookie`)."""
+    """``policy.names``: look up policies by cookie (:func:`~.tables.policy_cookie`)."""
 
     cookies: tuple[int, ...]
 
 
 class PoliciesNamed(Message, frozen=True):
-    """Answer to ``policy.names``: cookie -> key of the policy, for those that there are."""
+    """Response to ``policy.names``: pairs of cookie and policy key, for the known cookies."""
 
     names: tuple[tuple[int, str], ...]
 
 
 class NodeForecast(Message, frozen=True):
-    """Forecast of the entries in the policy map of a node that a change concerns."""
+    """Predicted usage of the policy map on a node that a change affects."""
 
     node: NodeName
     entries: int
     """Entries after the change."""
     peak: int
-    """Entries during the change: the node's, and those of the changed subjects, side by side."""
+    """Entries during the change, when the changed subjects' old and new entries coexist."""
     capacity: int
 
 
 class PoliciesChanged(Message, frozen=True):
-    """Answer to ``policy.apply``, ``sync``, ``delete`` and ``rollback``."""
+    """Response to ``policy.apply``, ``sync``, ``delete`` and ``rollback``."""
 
     revision: Revision
     changes: tuple[PolicyChange, ...]
     forecast: tuple[NodeForecast, ...] = ()
-    """Forecast of a dry run for the nodes that it concerns, the fullest first."""
+    """In a dry run, the forecast for each affected node, fullest first."""

@@ -1,8 +1,8 @@
-"""Principals: those who have credentials in a cluster, and the one name that each has everywhere.
+"""Principals: the processes and users that have credentials in a cluster, and their names.
 
-A certificate's common name, a user of NATS and of etcd, and the prefix of a client's inboxes are
-the same: the role, and where several have it, whose it is: ``policy``, ``agent.node1``,
-``admin.ann``.
+A principal has the same name as a certificate's common name, as a NATS and etcd user, and in the
+prefix of its inboxes. The name is the role, followed by an individual name if several principals
+have that role: ``policy``, ``agent.node1``, ``admin.ann``.
 """
 
 from enum import StrEnum
@@ -21,46 +21,46 @@ class Role(StrEnum):
     OPERATOR = "operator"
     LOADBALANCER = "loadbalancer"
     KUBERNETES = "kubernetes"
-    """Watcher of an API server: a service that only clusters of Kubernetes have."""
+    """Component that watches the API server. Only Kubernetes clusters have it."""
     MESH = "mesh"
-    """Exporter, and follower of remote clusters: a service that only clusters of a mesh have."""
+    """Component that exports this cluster and imports others. Only meshed clusters have it."""
     PEER = "peer"
-    """Remote cluster of that name, which reads our export at mesh's gateway, and nothing else."""
+    """The named remote cluster. It may only read our export, through the mesh gateway."""
     HUBBLE = "hubble"
-    """Relay of flows: an observer to the bus, and a server to people."""
+    """Flow relay. It is an observer on the bus and a server to users."""
     AGENT = "agent"
-    """Agent of the node that its name says."""
+    """Agent of the named node."""
     ADMIN = "admin"
-    """Person who changes policies and nodes."""
+    """User who may change policies and nodes."""
     OBSERVER = "observer"
-    """Person who looks."""
+    """User with read-only access."""
     KEEPER = "keeper"
-    """Whoever tells etcd its users: the one principal that may do everything there."""
+    """The etcd admin, which manages etcd's users. No other principal has full access to etcd."""
     NATS = "nats"
     ETCD = "etcd"
 
 
 SERVICES: Final = (Role.IPAM, Role.IDENTITY, Role.POLICY, Role.RECORDER, Role.OPERATOR, Role.LOADBALANCER)
-"""Services that every cluster has."""
+"""Components that every cluster has."""
 OPTIONAL: Final = (Role.KUBERNETES, Role.MESH, Role.HUBBLE)
-"""Services that a cluster may lack."""
+"""Components that are optional."""
 ELECTED: Final = (*SERVICES, Role.KUBERNETES, Role.MESH)
-"""Services whose replicas elect one of them, and so are users of etcd."""
+"""Components whose replicas elect a leader, and which therefore are etcd users."""
 SERVERS: Final = (Role.NATS, Role.ETCD)
 PEOPLE: Final = (Role.ADMIN, Role.OBSERVER)
 _NAMED: Final = (Role.AGENT, Role.PEER, *PEOPLE)
 HUBBLE_HOST: Final = "hubble.localhost"
-"""Name in hubble's certificate; browsers find it on the loopback (RFC 6761)."""
+"""Host name in hubble's certificate. Browsers resolve it to the loopback address (RFC 6761)."""
 MESH_HOST: Final = "mesh.cilia"
-"""Name in the certificate of mesh's gateway, wherever remote clusters reach it."""
+"""Host name in the mesh gateway's certificate, whichever address remote clusters use."""
 LONGEST_NAME: Final = 64
-"""Characters that a certificate's common name may have (RFC 5280)."""
+"""Maximum length of a certificate's common name (RFC 5280)."""
 ANONYMOUS: Final = "nobody"
-"""Author of a change that names none."""
+"""Author recorded for a change that specifies none."""
 
 
 class Principal(NamedTuple):
-    """Role, and whose it is; empty where only one has it."""
+    """A role and an individual name. The name is empty for a role with only one principal."""
 
     role: Role
     name: str = ""
@@ -70,10 +70,10 @@ class Principal(NamedTuple):
 
 
 def read_principal(text: str) -> Principal:
-    """Return the principal of a name such as ``agent.node1``.
+    """Parse a principal's name, such as ``agent.node1``.
 
     Raises:
-        ValueError: Nobody can be called so; says why.
+        ValueError: The name is not valid; the message gives the reason.
     """
     role, dot, name = text.partition(".")
     if role not in list(Role):

@@ -1,15 +1,15 @@
-"""Probes: pods of an agent's own, from which it tries to reach addresses.
+"""Probes: test pods that an agent creates in order to check connectivity from them.
 
 ====================  ======================  ======================================================
-call                  arguments               answer
+call                  arguments               response
 ====================  ======================  ======================================================
-``probe-open``        :class:`OpenProbe`      :class:`Probe`, once its policy is in force
+``probe-open``        :class:`OpenProbe`      :class:`Probe`, once its policy is enforced
 ``probe-attempt``     :class:`Attempt`        :class:`Attempted`
 ``probe-close``       :class:`CloseProbes`    :class:`~.messages.Empty`; idempotent
 ====================  ======================  ======================================================
 
-They answer on TCP 80 and 8080 and UDP 53, and to echo requests. An agent closes those that nobody
-has asked for anything for two minutes.
+A probe responds on TCP ports 80 and 8080, on UDP port 53, and to ICMP echo requests. The agent
+removes probes that have not been used for two minutes.
 """
 
 from enum import StrEnum
@@ -23,7 +23,7 @@ UDP_PORTS: Final = (53,)
 
 
 class OpenProbe(Message, frozen=True):
-    """Request for a pod in a network namespace that the agent makes."""
+    """Request to create a probe pod, in a network namespace that the agent creates."""
 
     namespace: str
     name: str
@@ -31,7 +31,7 @@ class OpenProbe(Message, frozen=True):
 
 
 class Probe(Message, frozen=True):
-    """A probe as others reach it; an address is empty where it has none of that family."""
+    """Addresses and identity of a probe. An address is empty if the probe lacks that family."""
 
     ipv4: str
     ipv6: str
@@ -39,7 +39,7 @@ class Probe(Message, frozen=True):
 
 
 class ProbeProtocol(StrEnum):
-    """Protocols by which an attempt is made."""
+    """Protocol of a connection attempt."""
 
     TCP = "tcp"
     UDP = "udp"
@@ -47,13 +47,13 @@ class ProbeProtocol(StrEnum):
 
 
 class Attempt(Message, frozen=True):
-    """An attempt to reach an address: what is sent must come back."""
+    """An attempt to reach an address. It succeeds if the data that is sent is echoed back."""
 
     protocol: ProbeProtocol
     address: str
     port: int = 0
     source: str = ""
-    """Probe that makes it, as ``namespace/name``; empty: the node itself."""
+    """Probe to send from, as ``namespace/name``; empty means the node itself."""
     seconds: float = 1.0
 
 
@@ -62,12 +62,12 @@ class Attempted(Message, frozen=True):
 
     reached: bool
     reason: str = ""
-    """Reason why not, as the sender's socket knows it."""
+    """Why the attempt failed, as reported by the sender's socket."""
     source_port: int = 0
-    """Port that it was sent from; 0 for ICMP."""
+    """Source port of the attempt; 0 for ICMP."""
 
 
 class CloseProbes(Message, frozen=True):
-    """Removal of all probes of a namespace."""
+    """Request to remove all probes of a namespace."""
 
     namespace: str

@@ -1,4 +1,4 @@
-"""IP protocols by number and name, as policies, flows and endpoints share them."""
+"""IP protocol numbers and names, shared by policies, flows and endpoints."""
 
 from collections.abc import Mapping
 from enum import IntEnum
@@ -28,26 +28,26 @@ ICMP_ANSWERS: Final[Mapping[int, Mapping[int, int]]] = {
     IpProtocol.ICMP: {0: 8, 14: 13, 43: 42},
     IpProtocol.ICMPV6: {129: 128, 161: 160},
 }
-"""Protocol -> type of each answer -> type of its question, which is what begins a flow
+"""Protocol -> ICMP reply type -> type of the matching request. Only a request starts a flow
 (bpf/lib/icmp.h).
 """
 PORTLESS: Final = {each.name: each for each in IpProtocol if each.name not in TRANSPORTS and each not in ICMP_ANSWERS}
 """Protocols whose packets have neither ports nor types, by name."""
 EXTENSIONS: Final = frozenset({0, 43, 44, 60})
-"""Numbers that are no protocol but an extension header of IPv6, which another one follows."""
+"""Numbers of IPv6 extension headers. They are not protocols: another header follows them."""
 _NAMES: Final = {int(each): each.name for each in IpProtocol}
 
 
 def protocol_name(number: int) -> str:
-    """Return a protocol's name in capitals, or its number as text where it has none here."""
+    """Return a protocol's name in upper case, or its number as text if it has no name here."""
     return _NAMES.get(number, str(number))
 
 
 def protocol_number(name: str) -> int:
-    """Return the number of a protocol that goes by its name or number.
+    """Return the number of a protocol that is given by name or by number.
 
     Raises:
-        ValueError: It is neither.
+        ValueError: The text is neither a known name nor a number below 256.
     """
     if name.isdigit() and int(name) < 256:
         return int(name)

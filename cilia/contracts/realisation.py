@@ -1,21 +1,24 @@
-"""Realisation of policies: agents acknowledge, and callers of the policy service wait for it."""
+"""Policy realisation: agents acknowledge revisions, and callers wait for the acknowledgements.
+
+A revision is *realised* on a node once the agent has programmed it into the kernel.
+"""
 
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.messages import Message
 
 
 class WaitRealised(Message, frozen=True):
-    """``policy.wait``: answer once every concerned agent has realised ``revision`` (0: newest)."""
+    """``policy.wait``: wait until every affected agent has realised ``revision`` (0: latest)."""
 
     revision: Revision
     timeout_seconds: float = 10.0
 
 
 class WaitKnown(Message, frozen=True):
-    """``policy.known``: answer once every agent whose policy names an identity has it in force as
-    the identity is at ``revision``: its labels, addresses and named ports.
+    """``policy.known``: wait until every agent whose policy selects an identity has applied it.
 
-    Answered by :class:`Realised`.
+    This covers the identity's labels, addresses and named ports as of ``revision``. The response is
+    :class:`Realised`.
     """
 
     identity: Identity
@@ -33,16 +36,16 @@ class NodeRealised(Message, frozen=True):
 
 
 class Realised(Message, frozen=True):
-    """Answer to ``policy.wait``."""
+    """Response to ``policy.wait``."""
 
     revision: Revision
     complete: bool
     nodes: tuple[NodeRealised, ...] = ()
     stragglers: tuple[NodeName, ...] = ()
-    """Concerned nodes that have not acknowledged yet."""
+    """Affected nodes that have not acknowledged the revision yet."""
     storing_milliseconds: float = 0.0
-    """Time from the acceptance of the change until the kvstore had it, which each node's time
-    includes; 0: not known.
+    """Time from accepting the change until it was stored in the kvstore; 0 if unknown. Each node's
+    time includes it.
     """
 
 
@@ -51,10 +54,10 @@ class Acknowledgement(Message, frozen=True):
 
     node: NodeName
     subjects: dict[Identity, Revision]
-    """Subject identity -> sequence of its shard of RESOLVED that is now in force."""
+    """Subject identity -> sequence of its shard of RESOLVED that is now enforced."""
     endpoints: int
-    """Number of local endpoints that it concerns."""
+    """Number of affected local endpoints."""
     realised_ns: int
     """Unix time in ns."""
     capacity: int = 0
-    """Entries that the node's policy map holds at most; 0: not told."""
+    """Maximum number of entries in the node's policy map; 0 if not reported."""

@@ -1,34 +1,34 @@
-"""Status of replicas: ``status`` is a call that each replica of a service answers for itself.
+"""Replica status. Each replica of a component responds to the ``status`` call for itself.
 
-People have no access to etcd, so replicas say how they find it.
+Users have no access to etcd, so the replicas also report etcd's health.
 """
 
 from cilia.contracts.messages import Message
 
 
 class KvstoreMember(Message, frozen=True):
-    """Member of etcd, as a replica finds it."""
+    """Status of an etcd member, as a replica sees it."""
 
     endpoint: str
     problem: str = ""
-    """Reason why it doesn't answer; then nothing else is known."""
+    """Why the member does not respond. If this is set, the other status fields are unknown."""
     version: str = ""
     has_leader: bool = False
-    """It is part of a quorum."""
+    """The member is part of a quorum."""
     size_bytes: int = 0
     quota_bytes: int = 0
     alarms: tuple[str, ...] = ()
-    """Alarms that are raised: ``NOSPACE``, ``CORRUPT``."""
+    """Active alarms: ``NOSPACE``, ``CORRUPT``."""
 
 
 class ReplicaStatus(Message, frozen=True):
-    """Answer to ``status``."""
+    """Response to ``status``."""
 
     replica: str
     leading: bool
     ailment: str = ""
-    """Reason why it can't do its work; empty: it can."""
+    """Why the replica is unhealthy; empty if it is healthy."""
     expected_replicas: int = 1
     kvstore: tuple[KvstoreMember, ...] = ()
     unreadable: tuple[str, ...] = ()
-    """First keys in etcd whose values the replica cannot read."""
+    """The first few etcd keys whose values the replica cannot decode."""

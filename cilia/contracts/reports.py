@@ -1,13 +1,13 @@
-"""Reports: what a process tells of itself for ``cilia sysdump``; nothing in them is secret.
+"""Diagnostics that a process provides for ``cilia sysdump``. They contain no secrets.
 
-``report`` is a call of every agent, and of every replica of a service: all of them answer.
+Every agent and every replica of a component responds to the ``report`` call.
 """
 
 from cilia.contracts.messages import Message
 
 
 class Report(Message, frozen=True):
-    """Report of an agent or a replica."""
+    """Diagnostics of an agent or a replica."""
 
     name: str
     """Name of the node, or of the replica."""
@@ -15,8 +15,8 @@ class Report(Message, frozen=True):
     python: str
     kernel: str
     settings: dict[str, str]
-    """Settings in force, such as ``nats.urls``, without what is secret in them."""
+    """Current settings, such as ``nats.urls``, with secrets redacted."""
     metrics: str
-    """Metrics, as Prometheus reads them."""
+    """Metrics in the Prometheus text format."""
     log: tuple[str, ...]
-    """Latest lines of its log."""
+    """The latest lines of the process's log."""

@@ -1,7 +1,7 @@
-"""Objects of load balancing as users apply them: read, checked, and with nothing allocated yet.
+"""Load-balancing objects as users apply them: parsed and validated, with nothing allocated yet.
 
-Addresses and networks are in their canonical text. A selector is a text that
-:class:`~.label_selectors.LabelSelector` reads.
+Addresses and networks are in canonical text form. A selector is a string that
+:class:`~.label_selectors.LabelSelector` can parse.
 """
 
 from typing import ClassVar
@@ -11,14 +11,14 @@ from cilia.contracts.services import DEFAULT_WEIGHT, BackendState, Balancing, Se
 
 
 class Spec(Message, frozen=True, kw_only=True, tag=True, tag_field="spec", omit_defaults=True):
-    """Base of the objects."""
+    """Base class of services, slices and pools."""
 
     kind: ClassVar[str]
     name: str
     namespace: str = ""
     is_imported: bool = False
-    """It comes from Kubernetes, which allocates ClusterIPs and node ports, and lists all backends
-    in slices.
+    """The object comes from Kubernetes, which allocates ClusterIPs and NodePorts and lists all
+    backends in EndpointSlices.
     """
 
     @property
@@ -28,15 +28,15 @@ class Spec(Message, frozen=True, kw_only=True, tag=True, tag_field="spec", omit_
 
 
 class ListedBackend(Message, frozen=True, omit_defaults=True):
-    """Backend that is named by its address."""
+    """A backend that is listed explicitly by its address."""
 
     address: str
     port: int = 0
-    """Its port for all of the service's; 0: as the slice, or the service's targets, say."""
+    """Backend port for all service ports; 0 uses the slice's ports or the service's targets."""
     state: BackendState = BackendState.ACTIVE
     weight: int = DEFAULT_WEIGHT
     node: str = ""
-    """Empty: the node that has the address or its block, if one has."""
+    """If empty, the node that owns the address or its block is used, if there is one."""
     zone: str = ""
     pod: str = ""
     for_zones: tuple[str, ...] = ()
@@ -44,45 +44,45 @@ class ListedBackend(Message, frozen=True, omit_defaults=True):
 
 
 class ServiceSpec(Spec, frozen=True, kw_only=True):
-    """``v1 Service``. Addresses and node ports are those asked for; the rest is allocated."""
+    """``v1 Service``. It holds the requested addresses and NodePorts; the rest are allocated."""
 
     kind: ClassVar[str] = "Service"
     ports: tuple[ServicePort, ...]
     type: ServiceType = ServiceType.CLUSTER_IP
     labels: dict[str, str] = {}
     selector: dict[str, str] = {}
-    """Labels of the pods of its namespace that are its backends; empty: none are."""
+    """Labels that select the backend pods in the service's namespace; empty selects no pods."""
     backends: tuple[ListedBackend, ...] = ()
-    """Backends listed by hand (``spec.backends``, which Kubernetes hasn't)."""
+    """Explicitly listed backends (``spec.backends``, an extension that Kubernetes lacks)."""
     families: tuple[int, ...] = ()
-    """4 and 6, the primary first; empty: the cluster's first."""
+    """IP families, 4 and 6, with the primary first; empty means the cluster's first family."""
     prefers_dual_stack: bool = False
-    """It gets the other family too, if the cluster has it."""
+    """The service also gets the other IP family if the cluster has it."""
     is_headless: bool = False
     cluster_ips: tuple[str, ...] = ()
     external_ips: tuple[str, ...] = ()
     balancer_ips: tuple[str, ...] = ()
     former_ips: tuple[str, ...] = ()
-    """Addresses that its status in Kubernetes names: it gets them again, if they are free."""
+    """Addresses in the service's Kubernetes status. It gets them back if they are free."""
     balancer_class: str = ""
-    """Another balancer than ours, which gives it its address."""
+    """Class of a third-party load balancer that assigns the service's address."""
     pool: str = ""
     sharing_key: str = ""
     sharing_namespaces: tuple[str, ...] = ()
-    """Other namespaces with whose services it shares an address; ``*``: all."""
+    """Other namespaces whose services may share this service's address; ``*`` means all."""
     allocates_node_ports: bool = True
     health_port: int = 0
     balancing: Balancing = Balancing()
 
 
 class SliceSpec(Spec, frozen=True, kw_only=True):
-    """``discovery.k8s.io/v1 EndpointSlice``: backends of a service of its namespace."""
+    """``discovery.k8s.io/v1 EndpointSlice``: backends of a service in the same namespace."""
 
     kind: ClassVar[str] = "EndpointSlice"
     service: str
-    """Name of the service, which needn't be there yet."""
+    """Name of the service, which does not have to exist yet."""
     ports: dict[str, int] = {}
-    """Name of a port of the service -> the backends' port."""
+    """Name of a service port -> port on the backends."""
     backends: tuple[ListedBackend, ...] = ()
 
 
@@ -93,10 +93,10 @@ class PoolSpec(Spec, frozen=True, kw_only=True):
     ranges: tuple[tuple[str, str], ...]
     """First and last address of each block."""
     selector: str = ""
-    """Its services, by labels and ``io.kubernetes.service.{name,namespace}``; empty: all."""
+    """Selects services by label and ``io.kubernetes.service.{name,namespace}``; empty means all."""
     is_disabled: bool = False
     announces: bool = False
-    """A node answers ARP and neighbour discovery for its addresses (``spec.announce``)."""
+    """A node replies to ARP and neighbour discovery for pool addresses (``spec.announce``)."""
 
 
 AnySpec = ServiceSpec | SliceSpec | PoolSpec

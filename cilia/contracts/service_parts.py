@@ -1,4 +1,4 @@
-"""Services as policy sees them: the little of each object that ``toServices`` depends on."""
+"""Services as policy sees them: only the fields of each object that ``toServices`` needs."""
 
 from ipaddress import ip_address
 from typing import Final
@@ -20,9 +20,9 @@ class ServicePart(Message, frozen=True, omit_defaults=True):
     labels: dict[str, str] = {}
     selector: dict[str, str] = {}
     addresses: tuple[str, ...] = ()
-    """Listed backends in whatever state, but for those that name their pod."""
+    """Addresses of the listed backends that name no pod, in any state."""
     pod_addresses: tuple[str, ...] = ()
-    """Listed backends that do."""
+    """Addresses of the listed backends that name a pod, in any state."""
     is_imported: bool = False
     is_global: bool = False
     is_unreadable: bool = False
@@ -30,19 +30,22 @@ class ServicePart(Message, frozen=True, omit_defaults=True):
 
 
 class ListServiceParts(Message, frozen=True):
-    """``policy.services``: give the parts whose objects' keys follow one, as many as fit."""
+    """``policy.services``: return as many parts as fit, starting after the object key ``after``."""
 
     after: str = ""
 
 
 class ServiceParts(Message, frozen=True):
-    """Answer to ``policy.services``, by the keys of objects; empty behind the last."""
+    """Response to ``policy.services``: object key -> part. It is empty after the last page."""
 
     parts: dict[str, ServicePart]
 
 
 def unreadable_part(key: str) -> ServicePart | None:
-    """Return what ``<kind>/<namespace>/<name>`` says of an unreadable object; None for a pool."""
+    """Return the part for an unreadable object, from its key alone; None for a pool.
+
+    The key is ``<kind>/<namespace>/<name>``.
+    """
     kind, namespace, name = (*key.split("/", 2), "", "")[:3]
     if kind == SliceSpec.kind:
         return ServicePart(f"{namespace}/", is_slice=True, is_unreadable=True)
@@ -50,10 +53,10 @@ def unreadable_part(key: str) -> ServicePart | None:
 
 
 def read_part(value: bytes) -> ServicePart | None:
-    """Read a stored :class:`~.service_objects.ServiceObject`; None if it is part of no service.
+    """Decode a stored :class:`~.service_objects.ServiceObject`; None if it is part of no service.
 
     Raises:
-        msgspec.MsgspecError, ValueError: It is none.
+        msgspec.MsgspecError, ValueError: The value is not a valid object.
     """
     spec = _OBJECT.decode(value).spec
     if not isinstance(spec, ServiceSpec | SliceSpec):

@@ -1,7 +1,8 @@
-"""Tables of load balancing: services and their backends, as every node hears them.
+"""The load-balancing tables, services and backends, which every node receives.
 
-The two travel apart. A service's backends are in one shard and change at once; they go with the
-service's row if :func:`is_whole` says so, and until then a node keeps what it has.
+The two tables are distributed separately. All backends of a service are in one shard and change
+atomically. A node keeps its previous state until :func:`is_whole` confirms that the backends match
+the service's row.
 """
 
 import zlib
@@ -16,14 +17,14 @@ NODE_PORTS: Final = range(30_000, 32_768)
 MAGLEV_SIZES: Final = (251, 509, 1021, 2039, 4093, 8191, 16_381, 32_749, 65_521, 131_071)
 DEFAULT_WEIGHT: Final = 100
 MOST_BACKENDS: Final = 0xFFFF
-"""Backends of one service in one family; Maglev's tables number them in 16 bits."""
+"""Maximum backends per service and IP family, because Maglev tables index them in 16 bits."""
 HOST_PORT_IDS: Final = 0xFFFF_0000
-"""First id that no service gets: nodes add an endpoint's to it, for that pod's host ports."""
+"""First ID that no service gets. A pod's host ports use this value plus its endpoint ID."""
 ZONE_LABEL: Final = "topology.kubernetes.io/zone"
 
 
 class ServiceType(StrEnum):
-    """Reach of a service; each has the frontends of those before it, too."""
+    """Type of a service. Each type also has the frontends of the types before it."""
 
     CLUSTER_IP = "ClusterIP"
     NODE_PORT = "NodePort"
@@ -31,7 +32,7 @@ class ServiceType(StrEnum):
 
 
 class Algorithm(StrEnum):
-    """Way in which a new flow gets its backend; all of them respect weights."""
+    """Algorithm that selects the backend for a new flow. All algorithms respect weights."""
 
     RANDOM = "random"
     MAGLEV = "maglev"
@@ -39,7 +40,7 @@ class Algorithm(StrEnum):
 
 
 class Forwarding(StrEnum):
-    """Way from the node at which a client arrives to a backend on another."""
+    """How the node at which a client arrives forwards to a backend on another node."""
 
     SNAT = "snat"
     DSR = "dsr"
@@ -48,7 +49,7 @@ class Forwarding(StrEnum):
 
 
 class Preference(StrEnum):
-    """Backends that a node prefers while there are such (``trafficDistribution``)."""
+    """Backends that a node prefers if there are any (``trafficDistribution``)."""
 
     NONE = ""
     SAME_ZONE = "PreferSameZone"
@@ -56,7 +57,7 @@ class Preference(StrEnum):
 
 
 class Affinity(StrEnum):
-    """Clusters whose backends a global service prefers while there are such."""
+    """Clusters whose backends a global service prefers if there are any."""
 
     NONE = "none"
     LOCAL = "local"
@@ -64,25 +65,25 @@ class Affinity(StrEnum):
 
 
 class BackendState(StrEnum):
-    """Fitness of a backend for new flows; connections go on in each state."""
+    """Whether a backend accepts new flows. Existing connections continue in every state."""
 
     ACTIVE = "active"
     TERMINATING = "terminating"
-    """New flows come only if no backend is active."""
+    """The backend gets new flows only if no backend is active."""
     UNREADY = "unready"
-    """Its endpoint says that it doesn't serve."""
+    """The backend's endpoint reports that it is not serving."""
     MAINTENANCE = "maintenance"
     QUARANTINED = "quarantined"
-    """It fails its checks; flows of UDP, which would never notice, move on."""
+    """The backend fails its health checks. UDP flows move away, because they would not notice."""
 
 
 class HealthCheck(Row, frozen=True):
-    """Active check of each backend of a service."""
+    """Active health check for each backend of a service."""
 
     path: str = ""
-    """Path of an HTTP GET that must be answered 2xx or 3xx; empty: a TCP connection will do."""
+    """Path for an HTTP GET that must return 2xx or 3xx; if empty, a TCP connect is enough."""
     port: int = 0
-    """0: the backend's own for the service's first port of TCP."""
+    """Port to check; 0 means the backend's port for the service's first TCP port."""
     interval_seconds: float = 2.0
     timeout_seconds: float = 1.0
     rise: int = 2
@@ -90,71 +91,71 @@ class HealthCheck(Row, frozen=True):
 
 
 class Balancing(Row, frozen=True):
-    """Choices of a service that hold for all its ports."""
+    """Load-balancing options that apply to all ports of a service."""
 
     algorithm: Algorithm = Algorithm.RANDOM
     maglev_size: int = 16_381
     affinity_seconds: int = 0
-    """Time after a client's latest new flow in which its next gets the same backend; 0: none."""
+    """Session affinity timeout, counted from the client's latest new flow; 0 turns affinity off."""
     source_ranges: tuple[str, ...] = ()
-    """Networks outside that may use its LoadBalancer and external addresses; empty: all."""
+    """External networks that may use the LoadBalancer and external addresses; empty means all."""
     denies_ranges: bool = False
-    """The source ranges are those that may not."""
+    """The source ranges are a deny list instead of an allow list."""
     internal_local: bool = False
     """``internalTrafficPolicy: Local``."""
     external_local: bool = False
     """``externalTrafficPolicy: Local``."""
     preference: Preference = Preference.NONE
     rejects: bool = True
-    """Clients get a reset or an ICMP error if there is no backend; false: no answer."""
+    """Without a backend, reply with a TCP reset or an ICMP error. If false, drop silently."""
     forwarding: Forwarding = Forwarding.SNAT
     check: HealthCheck | None = None
     is_global: bool = False
-    """It also has the backends that remote clusters share under its namespace and name."""
+    """The service also uses backends that remote clusters share under its namespace and name."""
     is_shared: bool = True
-    """Remote clusters get its backends, if it is global."""
+    """If the service is global, its backends are exported to remote clusters."""
     cluster_affinity: Affinity = Affinity.NONE
     clusters: tuple[str, ...] = ()
-    """Remote clusters whose backends it takes, if it is global; empty: all."""
+    """If the service is global, the remote clusters whose backends it uses; empty means all."""
 
 
 class ServicePort(Row, frozen=True):
-    """Port of a service; numbers are in host order, and 0 is none."""
+    """A port of a service. Port numbers are in host byte order, and 0 means none."""
 
     name: str
     protocol: int
     """IP protocol number: 6 or 17."""
     port: int
     target: int | str = 0
-    """Port of selected pods, by number or name; 0: the same as ``port``."""
+    """Port on the selected pods, by number or name; 0 means the same as ``port``."""
     node_port: int = 0
     host_port: int = 0
-    """Port of those nodes that have a backend, which leads to their own alone."""
+    """Port served on each node that has a backend. It leads only to that node's own backends."""
 
 
 class Service(Row, frozen=True):
-    """A service with what was allocated to it. Writer: loadbalancer. Key: ``namespace/name``."""
+    """A service with its allocations. Writer: loadbalancer. Key: ``namespace/name``."""
 
     id: int
-    """Number in the maps: 32 bits, not 0, no other service's, and the same for all its life."""
+    """ID in the BPF maps: 32 bits, non-zero, unique, and constant for the service's lifetime."""
     generation: int
-    """Number that changes at least when its ports or families do."""
+    """Changes whenever the service's ports or IP families change, and possibly more often."""
     type: ServiceType
     ports: tuple[ServicePort, ...]
     cluster_ips: tuple[str, ...]
-    """One address for each of its families; none: it is headless, and has no frontend."""
+    """One address per IP family; empty for a headless service, which has no frontend."""
     has_backends: bool = False
     balancing: Balancing = Balancing()
     external_ips: tuple[str, ...] = ()
     balancer_ips: tuple[str, ...] = ()
     announced_ips: tuple[str, ...] = ()
-    """Those of its addresses for which one node answers ARP and neighbour discovery."""
+    """The service's addresses for which one node replies to ARP and neighbour discovery."""
     health_port: int = 0
     """``healthCheckNodePort``."""
     pending: str = ""
-    """Reason why it lacks a LoadBalancer address."""
+    """Why the service has no LoadBalancer address yet."""
     is_imported: bool = False
-    """It comes from Kubernetes."""
+    """The service comes from Kubernetes."""
 
 
 class BackendKey(Row, frozen=True):
@@ -163,33 +164,33 @@ class BackendKey(Row, frozen=True):
     service: str
     address: str
     ports: tuple[int, ...]
-    """Its port for each of the service's, in their order; 0: it doesn't serve that one."""
+    """The backend's port for each service port, in order; 0 if it does not serve that port."""
 
 
 class Backend(Row, frozen=True):
     """One address that serves a service. Writer: loadbalancer."""
 
     generation: int
-    """Generation of the service that its ports go with."""
+    """Generation of the service to which the backend's ports correspond."""
     state: BackendState = BackendState.ACTIVE
     weight: int = DEFAULT_WEIGHT
-    """Share of new flows, up to 65535; 0: none."""
+    """Relative share of new flows, up to 65535; 0 means no new flows."""
     node: str = ""
-    """Empty: it is outside of the cluster."""
+    """Empty if the backend is outside the cluster."""
     zone: str = ""
     pod: str = ""
-    """Name of its pod, for people."""
+    """Name of the backend's pod, for display."""
     for_zones: tuple[str, ...] = ()
-    """Topology hints, which count where all active backends have some."""
+    """Topology hints. They apply only if all active backends have hints."""
     for_nodes: tuple[str, ...] = ()
     checker: str = ""
-    """Node that checks its health; empty: none does."""
+    """Node that checks the backend's health; empty if no node does."""
     cluster: str = ""
-    """Remote cluster that shares it; empty: it is ours."""
+    """Remote cluster that shares the backend; empty for a local backend."""
 
 
 def is_whole(service: Service, backends: Collection[Backend]) -> bool:
-    """Tell whether backends are those that go with a service's row."""
+    """Return True if the backends are consistent with the service's row."""
     return service.has_backends == bool(backends) and all(each.generation == service.generation for each in backends)
 
 

@@ -1,25 +1,25 @@
 """Settings of running processes: the calls ``settings-get`` and ``settings-set``.
 
-An agent answers on its node's subjects and on its socket. Of a service every replica answers
-``request.<service>.<call>``, each for itself.
+An agent serves them on its node's subjects and on its socket. For other components, every replica
+responds to ``request.<service>.<call>`` for itself.
 """
 
 from cilia.contracts.messages import Message
 
 
 class Setting(Message, frozen=True):
-    """A setting as a process has it."""
+    """The current value of one setting in a process."""
 
     name: str
     """Name, such as ``log.level``."""
     value: str
-    """Value as a flag would have it; ``(secret)`` for one that is shown to nobody."""
+    """Value in the syntax of a flag; ``(secret)`` for a value that is never shown."""
     source: str = ""
-    """Source, such as ``environment CILIA_LOG_LEVEL``; empty: it has its default."""
+    """Where the value came from, such as ``environment CILIA_LOG_LEVEL``; empty for the default."""
     is_live: bool = False
-    """It can be changed while the process runs."""
+    """The setting can be changed while the process runs."""
     is_own: bool = False
-    """It may differ between processes of the same kind."""
+    """The setting may differ between processes of the same kind."""
 
 
 class Settings(Message, frozen=True):
@@ -31,6 +31,6 @@ class Settings(Message, frozen=True):
 
 
 class ChangeSettings(Message, frozen=True):
-    """Change of settings until the process ends: all of them, or none."""
+    """Request to change settings atomically. The change lasts until the process exits."""
 
     changes: dict[str, str]

@@ -1,7 +1,7 @@
-"""Subjects on the bus: ``cilia.v1.<cluster>.<kind>...``; lower-case tokens, names without dots.
+"""NATS subjects: ``cilia.v1.<cluster>.<kind>...``. Tokens are lower case; names have no dots.
 
-``<root>`` is ``cilia.v1.<cluster>``; ``<sub>`` names a subscriber. Who may use which is in
-:mod:`cilia.contracts.permissions`.
+``<root>`` is ``cilia.v1.<cluster>``, and ``<sub>`` is the name of a subscriber.
+:mod:`cilia.contracts.permissions` defines which principal may use which subject.
 
 ====================================  ===========================================  ================
 subject                               payload                                      publisher
@@ -9,9 +9,9 @@ subject                               payload                                   
 ``<root>.delta.<table>.<shard>``      msgpack :class:`~.distribution.Delta`        table's owner
 ``<root>.delta-batch.<table>.<sub>``  msgpack :class:`~.distribution.DeltaBatch`   table's owner
 ``<root>.beacon.<table>``             msgpack :class:`~.distribution.Beacon`       table's owner
-``<root>.snapshot.<table>.<shard>``   request; msgpack chunks to the reply inbox   any asks
-``<root>.request.<service>.<call>``   JSON request and reply                       any asks
-``<root>.request.<service>.<call>.    likewise, in somebody's name                 node, person
+``<root>.snapshot.<table>.<shard>``   request; msgpack chunks to the reply inbox   any client
+``<root>.request.<service>.<call>``   JSON request and reply                       any client
+``<root>.request.<service>.<call>.    JSON request and reply, in a caller's name   node, user
 <signer>``                            (:class:`~.messages.SignedMessage`)
 ``<root>.node.<node>.<call>``         JSON request and reply, to one agent         CLI, operator
 ``<root>.ack.<node>``                 JSON :class:`~.realisation.Acknowledgement`  agents
@@ -43,11 +43,11 @@ class Subjects:
         return f"{self._prefix}.{kind}.>"
 
     def delta(self, table: Table, shard: str = "*") -> str:  # type: ignore[type-arg]
-        """Subject of a shard's deltas; ``*`` hears all shards."""
+        """Subject of a shard's deltas; ``*`` matches all shards."""
         return f"{self._prefix}.delta.{table.name}.{shard}"
 
     def delta_batch(self, table: Table, subscriber: str) -> str:  # type: ignore[type-arg]
-        """Subject of deltas of many shards for one subscriber that holds them."""
+        """Subject on which one subscriber gets the deltas of several of its shards together."""
         return f"{self._prefix}.delta-batch.{table.name}.{subscriber}"
 
     def beacon(self, table: Table) -> str:  # type: ignore[type-arg]
@@ -55,7 +55,7 @@ class Subjects:
         return f"{self._prefix}.beacon.{table.name}"
 
     def snapshot(self, table: Table, shard: str = "*") -> str:  # type: ignore[type-arg]
-        """Subject of requests for a shard, or :data:`EVERY_SHARD`; a queue group of replicas."""
+        """Subject of requests for a shard or :data:`EVERY_SHARD`. Replicas form a queue group."""
         return f"{self._prefix}.snapshot.{table.name}.{shard}"
 
     def request(self, service: str, call: str = "*") -> str:
@@ -67,7 +67,7 @@ class Subjects:
         return f"{self._prefix}.node.{node}.{call}"
 
     def asked_node(self, subject: str) -> str:
-        """Return the node whose agent a call is to; empty: it is to a service."""
+        """Return the node that a call's subject addresses; empty for calls to other components."""
         prefix = f"{self._prefix}.node."
         return subject.removeprefix(prefix).partition(".")[0] if subject.startswith(prefix) else ""
 
@@ -76,7 +76,7 @@ class Subjects:
         return f"{self._prefix}.ack.{node}"
 
     def drift(self, node: str = "*") -> str:
-        """Subject of the changes by others that a node's agent finds in its kernel."""
+        """Subject of the drift events of a node's agent."""
         return f"{self._prefix}.drift.{node}"
 
     def events(self, node: str = "*") -> str:
@@ -92,5 +92,5 @@ class Subjects:
         return f"{self._prefix}.flow.{node}.{stream}"
 
     def shadow(self) -> str:
-        """Subject of verdicts that policies in shadow would give."""
+        """Subject of the verdicts that shadow policies would give."""
         return f"{self._prefix}.shadow"

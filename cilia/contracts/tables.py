@@ -1,8 +1,8 @@
-"""The tables that services share: their rows, keys and shards.
+"""The tables that components share: their rows, keys and shards.
 
-A table has one writing service, a key, a row and a sequence; where it lives in etcd, etcd's
-revision is the sequence. Rows travel as msgpack arrays (:mod:`cilia.contracts.distribution`):
-fields are only ever appended, with a default.
+A table has one writing component, a key type, a row type and a sequence. For a table stored in
+etcd, the sequence is the etcd revision. Rows are sent as msgpack arrays
+(:mod:`cilia.contracts.distribution`), so fields are only ever appended, with a default.
 """
 
 import zlib
@@ -20,9 +20,9 @@ V = TypeVar("V")
 
 
 class Row(Struct, frozen=True, array_like=True, gc=False):
-    """A row of a table, or a key of one: immutable, its fields appended to and never reordered.
+    """A row or a key of a table. It is immutable; fields may be appended but never reordered.
 
-    The collector of cycles passes it by, since it can be part of none: a service holds millions.
+    The garbage collector skips rows, because they form no cycles and a component holds millions.
     """
 
 
@@ -35,21 +35,21 @@ class Node(Row, frozen=True):
     ipv6: str = ""
     labels: tuple[str, ...] = ()
     pod_cidrs: tuple[str, ...] = ()
-    """Blocks that its agent allocates from, in the order in which they were granted."""
+    """Blocks from which the node's agent allocates pod addresses, in the order of granting."""
     addresses: tuple[str, ...] = ()
-    """Addresses of its devices by which other nodes may meet it; ``ipv4`` and ``ipv6`` may be
-    among them.
+    """Addresses of the node's devices, under which other nodes may see it. They may include
+    ``ipv4`` and ``ipv6``.
     """
     draining: bool = False
-    """The node takes no new pods."""
+    """The node accepts no new pods."""
     in_kubernetes: str = ""
-    """Name of its Node, which may have dots; empty: it is no node of Kubernetes."""
+    """Name of the Kubernetes Node, which may contain dots; empty outside Kubernetes."""
     routing: str = ""
-    """Way to its pods: ``native``, or ``vxlan:<port>``; empty: its agent doesn't say."""
+    """Routing mode: ``native`` or ``vxlan:<port>``; empty if the agent does not report it."""
 
     @property
     def gateways(self) -> tuple[str, ...]:
-        """Gateway of its pods for each family: the first usable address of the first block."""
+        """The pods' gateway for each IP family: the first usable address of the first block."""
         first: dict[int, str] = {}
         for block in map(ip_network, self.pod_cidrs):
             first.setdefault(block.version, str(block[1]))
@@ -57,17 +57,17 @@ class Node(Row, frozen=True):
 
 
 class Staleness(Row, frozen=True):
-    """Silence of a node's agent. Writer: ipam's elected replica. Key: the node's name.
+    """Marks a node whose agent sends no heartbeats. Writer: ipam's leader. Key: the node's name.
 
-    It changes nothing of what the node has: pods, routes and verdicts stay.
+    The mark has no effect on the node's pods, routes or verdicts.
     """
 
     since_ns: int
-    """Unix time in ns of its last heartbeat, or of the moment since which one is awaited."""
+    """Unix time in ns of the last heartbeat, or of the moment when ipam began to wait for one."""
     dead_after_seconds: float = 0.0
-    """Seconds of silence after which it is declared dead, and removed; 0: never.
+    """Seconds without a heartbeat after which the node is declared dead and removed; 0: never.
 
-    Only time in which ipam hears at least half of the nodes counts.
+    Time counts only while ipam receives heartbeats from at least half of the nodes.
     """
 
 
@@ -79,12 +79,11 @@ class IdentityRow(Row, frozen=True):
 
 
 class PrefixRow(Row, frozen=True):
-    """A prefix outside of the cluster that policies name, or the address of a node that has labels.
+    """An external prefix that policies refer to, or the address of a node that has labels.
 
     Writer: identity. Key: the prefix, such as ``10.0.0.0/8``.
 
-    It goes before the identity does, so that no packet is classified as what no policy knows any
-    more.
+    The row is deleted before its identity, so that no packet gets an identity unknown to policy.
     """
 
     identity: Identity
@@ -122,18 +121,18 @@ class PodKey(Row, frozen=True):
 
 
 NOBODY: Final = 0xFFFF
-"""Number in place of an owner's for an address that nobody has."""
+"""Owner number of an address that no pod has."""
 
 
 def owner_number(node: NodeName, endpoint: EndpointId) -> int:
-    """Return the number, 1 to NOBODY - 1, by which an address's owner is told from the one before:
-    a node uses an endpoint's id again after all others only.
+    """Return a number, 1 to NOBODY - 1, that distinguishes an address's owner from the previous
+    one. This works because a node reuses an endpoint ID only after it has used all others.
     """
     return zlib.crc32(f"{node}/{endpoint}".encode()) % (NOBODY - 1) + 1
 
 
 class PodAddresses(Row, frozen=True):
-    """Addresses of a pod, for the nodes whose policy tells its identity from others.
+    """Addresses of a pod, for the nodes whose policy selects its identity.
 
     Writer: identity. Key: :class:`PodKey`.
     """
@@ -141,7 +140,7 @@ class PodAddresses(Row, frozen=True):
     ipv4: str
     ipv6: str = ""
     since: Revision = Revision(0)
-    """Revision that wrote them: of two pods that claim an address, the later one has it."""
+    """Revision that wrote the addresses. If two pods claim an address, the later one wins."""
 
 
 class Pool(Row, frozen=True):
@@ -151,57 +150,56 @@ class Pool(Row, frozen=True):
     block_prefix: int
     """Prefix length of a node's block, such as 26."""
     reserved: tuple[str, ...] = ()
-    """Networks in it of which pods get only the addresses that they ask for."""
+    """Subnets whose addresses a pod gets only if it requests them explicitly."""
     excluded: tuple[str, ...] = ()
-    """Networks in it of which no pod gets an address."""
+    """Subnets whose addresses no pod gets."""
     further: tuple[str, ...] = ()
-    """Networks that it grows into: nodes get blocks of one once all before it are full."""
+    """Additional networks. Each is used only after all earlier networks are full."""
 
     @property
     def cidrs(self) -> tuple[str, ...]:
-        """All its networks, in the order in which they are used."""
+        """All networks of the pool, in the order in which they are used."""
         return self.cidr, *self.further
 
 
 class Finding(Row, frozen=True):
-    """Something about the cluster that somebody should know. Writer: operator. Key:
-    ``kind/subject``, such as ``pool/default``.
+    """A warning about the cluster. The row is deleted when the problem is gone.
 
-    It goes when it isn't so any more.
+    Writer: operator. Key: ``kind/subject``, such as ``pool/default``.
     """
 
     text: str
-    """One sentence: what is so, and what helps."""
+    """One sentence: what is wrong, and what to do."""
     since_ns: int = 0
     """Unix time in ns at which it was found."""
 
 
 FIRST_PEER_SET: Final = 1 << 31
-"""First number that is no identity but names, in a subject's entries, a set of peers that share
-entries.
+"""In a subject's policy entries, numbers from this one up are not identities. Each names a set of
+peers that share entries.
 """
 
 
 EVERY_POD: Final = 254
-"""Number, like those of sets, of the entries that hold for every pod of our cluster that has no
-entry of its own for everything in that direction.
+"""Pseudo-identity, like a set's number, of the entries that apply to every local-cluster pod that
+has no catch-all entry of its own in that direction.
 """
 
 
 REMOTE_POD: Final = 1
-"""``precedence`` of a member of a set that is an identity of a remote cluster's pods."""
+"""``precedence`` of a set member that is an identity of a remote cluster's pods."""
 UNKNOWN_PODS: Final = 2
-"""``precedence`` of a member that is a remote cluster's unknown pod. As it, in that direction, fare
-all pods of its cluster that are members of no set themselves.
+"""``precedence`` of a set member that is a remote cluster's unknown-pod identity. In that
+direction, all pods of that cluster that are in no set themselves are treated like this member.
 """
 
 
 class PolicyKey(Row, frozen=True, cache_hash=True):
-    """The packets of one subject identity that an entry is for; key within the subject's shard.
+    """The packets that a policy entry matches; the key within one subject identity's shard.
 
-    The longest match of protocol and port wins for one ``identity``; 0 as identity means any peer,
-    a number from FIRST_PEER_SET on the members of a set (:class:`PolicyEntry`), and EVERY_POD the
-    pods without entries of their own. See bpf/maps/policy.h.
+    For one ``identity``, the longest match of protocol and port wins. Identity 0 means any peer. A
+    number from FIRST_PEER_SET up means the members of a set (:class:`PolicyEntry`). EVERY_POD means
+    the pods that have no entries of their own. See bpf/maps/policy.h.
     """
 
     egress: bool
@@ -211,7 +209,7 @@ class PolicyKey(Row, frozen=True, cache_hash=True):
     port: int
     """Destination port, or ICMP type; host byte order, masked to its leading ``port_bits``."""
     port_bits: int
-    """Leading bits of the port that must match: 0 (any port) to 16 (this one)."""
+    """Number of leading port bits that must match: 0 (any port) to 16 (exactly this port)."""
 
 
 class PolicyEntry(Row, frozen=True):
@@ -219,18 +217,20 @@ class PolicyEntry(Row, frozen=True):
 
     deny: bool
     precedence: int
-    """Rank of the entry of the peer's identity against the one of any, 32 bits; the higher wins."""
+    """Decides between the entry for the peer's identity and that for any peer; 32 bits, higher
+    wins.
+    """
     cookie: int = 0
-    """Number of the policy object behind the entry (:func:`policy_cookie`); 0 means the default of
-    the enforcement mode.
+    """Cookie of the policy object that produced the entry (:func:`policy_cookie`); 0 means the
+    default of the enforcement mode.
     """
     audit: bool = False
     peer_set: int = 0
-    """Set that the peer is a member of; 0: none.
+    """Set that the peer is a member of; 0 means none.
 
-    A member's entries are those under the set's number, as an identity; this entry, which gives no
-    verdict itself, is then the only one of the peer in its direction. Pods of remote clusters have
-    no other entries than these, which say so (REMOTE_POD, UNKNOWN_PODS).
+    A member uses the entries that have the set's number as their identity. This entry then gives no
+    verdict, and is the peer's only entry in its direction. Pods of remote clusters have only such
+    membership entries, marked with REMOTE_POD or UNKNOWN_PODS.
     """
 
 
@@ -248,11 +248,11 @@ class PolicyObject(Row, frozen=True):
     traceparent: str = ""
     """W3C trace context of the request that applied it."""
     owner: str = ""
-    """Owner that keeps it as its files say (``policy.sync``); empty: it was applied by itself."""
+    """Owner that syncs the policy from its files (``policy.sync``); empty if applied directly."""
     file: str = ""
-    """File of its owner that it is from."""
+    """The owner's file that contains the policy."""
     prefixes: tuple[str, ...] = ()
-    """Prefixes that it names and that need an identity, such as ``10.0.0.0/8``."""
+    """Prefixes in the policy that need an identity, such as ``10.0.0.0/8``."""
 
 
 def policy_object_key(kind: str, namespace: str, name: str) -> str:
@@ -261,18 +261,18 @@ def policy_object_key(kind: str, namespace: str, name: str) -> str:
 
 
 def policy_name(object_key: str) -> str:
-    """Return a policy as people call it: ``namespace/name``, of a clusterwide one the name."""
+    """Return a policy's display name: ``namespace/name``, or just the name if clusterwide."""
     return object_key.partition("/")[2].removeprefix("/") or object_key
 
 
 def is_policy_called(object_key: str, name: str) -> bool:
-    """Tell whether a name is a policy's key, or that without kind, or without ``default/``."""
+    """Return True if ``name`` is the policy's key, optionally without kind and ``default/``."""
     short = policy_name(object_key)
     return name in (object_key, short, short.removeprefix("default/"), object_key.partition("/")[2])
 
 
 def policy_cookie(object_key: str) -> int:
-    """Return the 32-bit name of a policy object in map entries and events; never 0."""
+    """Return the non-zero 32-bit cookie that identifies a policy in map entries and events."""
     return zlib.crc32(object_key.encode()) or 1
 
 
@@ -284,10 +284,10 @@ class Table(Generic[K, V]):
     """Description of a shared table.
 
     Attributes:
-        name: Its token in subjects.
-        owner: The service that writes it.
-        key, row: Types of its keys and rows, for typed decoding.
-        shard: Gives the shard of a row; a NATS token. Agents hear only the shards they ask for.
+        name: The table's token in subjects.
+        owner: The component that writes the table.
+        key, row: Types of the keys and rows, for typed decoding.
+        shard: Returns a key's shard, a NATS token. Agents receive only shards they subscribe to.
     """
 
     name: str
@@ -305,7 +305,7 @@ STALE_NODES: Final = Table[NodeName, Staleness](
     Staleness,
     lambda _: ONE_SHARD,
 )
-"""Nodes that are silent; a table of its own, since agents must not depend on it."""
+"""Stale nodes. This is a separate table, because agents must not depend on it."""
 POOLS: Final = Table[str, Pool]("pools", "ipam", str, Pool, lambda _: ONE_SHARD)
 FINDINGS: Final = Table[str, Finding]("findings", "operator", str, Finding, lambda _: ONE_SHARD)
 IDENTITIES: Final = Table[Identity, IdentityRow](
@@ -317,11 +317,11 @@ IDENTITIES: Final = Table[Identity, IdentityRow](
 )
 PREFIXES: Final = Table[str, PrefixRow]("prefixes", "identity", str, PrefixRow, lambda _: ONE_SHARD)
 ENDPOINTS: Final = Table[EndpointKey, Endpoint]("endpoints", "identity", EndpointKey, Endpoint, lambda key: key.node)
-"""Endpoints, one shard per node: an agent hears its own, to compare them with its pods."""
+"""Endpoints, one shard per node. An agent subscribes to its shard to compare it with its pods."""
 ADDRESSES: Final = Table[PodKey, PodAddresses](
     "addresses", "identity", PodKey, PodAddresses, lambda key: str(key.identity)
 )
-"""Addresses of pods, one shard per identity: an agent hears those that its policy tells apart."""
+"""Pod addresses, one shard per identity. An agent subscribes to those that its policy selects."""
 POLICIES: Final = Table[str, PolicyObject]("policies", "policy", str, PolicyObject, lambda _: ONE_SHARD)
 
 
@@ -335,6 +335,6 @@ class SubjectKey(Row, frozen=True, cache_hash=True):
 RESOLVED: Final = Table[SubjectKey, PolicyEntry](
     "resolved", "policy", SubjectKey, PolicyEntry, lambda key: str(key.subject)
 )
-"""Resolved policy, one shard per subject identity: an agent hears the identities that live on its
-node.
+"""Resolved policy, one shard per subject identity. An agent subscribes to the identities of its
+local pods.
 """

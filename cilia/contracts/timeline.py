@@ -1,7 +1,7 @@
-"""Timeline: policies, identities and endpoints as they were, and the calls of hubble about them.
+"""Timeline: hubble's calls that return past policies, identities and endpoints.
 
-Times are Unix time in ns by hubble's clock. One that no span covers is refused with ``not_found``
-and a sentence that says why; a hubble that keeps no history serves none of these calls.
+Times are Unix time in ns by hubble's clock. A request for a time outside every recorded span fails
+with ``not_found`` and an explanation. A hubble without history serves none of these calls.
 """
 
 from typing import Generic, TypeVar
@@ -14,24 +14,24 @@ T = TypeVar("T")
 
 
 class Span(Message, frozen=True):
-    """Time throughout which changes were recorded, both ends included."""
+    """A period, including both ends, during which all changes were recorded."""
 
     since_ns: int
     until_ns: int
 
 
 class Coverage(Message, frozen=True):
-    """``history.coverage``, which replicas of hubble tell each other: the times that one has."""
+    """``history.coverage``: the periods that a hubble replica has, for the other replicas."""
 
     replica: str
-    """Name under which it serves ``history.<replica>-<call>``."""
+    """Name under which the replica serves ``history.<replica>-<call>``."""
     spans: tuple[Span, ...]
-    """Spans of its timeline; one that goes on ends at the greatest time."""
+    """Spans of the replica's timeline. A span that is still open ends at the maximum time."""
     flows_since_ns: int
 
 
 class PolicyMoment(Message, frozen=True):
-    """Change of a policy; one that was made in a gap has the time of the gap's end."""
+    """A change of a policy. A change made during a gap is dated at the end of the gap."""
 
     time_ns: int
     key: str
@@ -42,8 +42,8 @@ class PolicyMoment(Message, frozen=True):
 
 
 class Timeline(Message, frozen=True):
-    """Answer to ``hubble.timeline``, whose request is empty: the latest thousand of each, the
-    oldest first.
+    """Response to ``hubble.timeline``, whose request is empty. It has the latest thousand spans and
+    the latest thousand changes, oldest first.
     """
 
     spans: tuple[Span, ...]
@@ -51,19 +51,19 @@ class Timeline(Message, frozen=True):
 
 
 class ListAt(Message, frozen=True):
-    """``hubble.policies-at``, ``identities-at`` and ``endpoints-at``: list what there was."""
+    """``hubble.policies-at``, ``identities-at`` and ``endpoints-at``: list objects at a time."""
 
     time_ns: int
     after: str = ""
-    """``next`` of the former answer."""
+    """``next`` of the previous response."""
 
 
 class Page(Message, Generic[T], frozen=True):
-    """Answer to :class:`ListAt`."""
+    """Response to :class:`ListAt`."""
 
     items: tuple[T, ...]
     next: str = ""
-    """Place of further items; empty: there are none."""
+    """Cursor for the next page; empty on the last page."""
 
 
 class PastPolicy(Message, frozen=True):
@@ -98,7 +98,7 @@ class PastEndpoint(Message, frozen=True):
 
 
 class ExplainAt(Message, frozen=True):
-    """``hubble.verdict-at``: answer as ``policy.explain`` would have, with its ``Explained``."""
+    """``hubble.verdict-at``: return the ``Explained`` that ``policy.explain`` would have given."""
 
     time_ns: int
     flow: ExplainFlow

@@ -1,6 +1,6 @@
-"""Times as text for programs: RFC 3339 in UTC, to the nanosecond.
+"""Timestamps in machine-readable output: RFC 3339 in UTC, with nanoseconds.
 
-As numbers they would lose their last digits in jq and JavaScript, which keep 53 bits.
+They are strings, because jq and JavaScript keep only 53 bits of a number and would lose digits.
 """
 
 import re
@@ -11,16 +11,16 @@ _FRACTION: Final = re.compile(r"\.(\d+)")
 
 
 def format_rfc3339(unix_ns: int) -> str:
-    """Return a time such as ``2026-01-31T12:00:00.000000001Z``; such texts sort as times do."""
+    """Return a time such as ``2026-01-31T12:00:00.000000001Z``. These sort chronologically."""
     seconds, nanoseconds = divmod(unix_ns, 10**9)
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{nanoseconds:09}Z"
 
 
 def parse_rfc3339(text: str) -> int:
-    """Return Unix time in ns; a time without a zone is local.
+    """Parse a timestamp into Unix time in ns. A timestamp without a zone is local time.
 
     Raises:
-        ValueError: The text is no time.
+        ValueError: The text is not a valid timestamp.
     """
     fraction = _FRACTION.search(text)
     seconds = int(datetime.fromisoformat(_FRACTION.sub("", text, count=1)).timestamp())

@@ -1,8 +1,8 @@
-"""Tables by which agents hear what Kubernetes says of their node and its pods.
+"""Tables that give each agent the Kubernetes data about its node and its pods.
 
-Their truth is the API server's, not etcd's, so only the elected replica of ``kubernetes`` has them:
-its term is their epoch, and it counts their sequence. A row that is missing means that nothing is
-known, and changes nothing of a pod or a node.
+The source of truth is the API server, not etcd, so only the leader of the ``kubernetes`` component
+serves these tables. Its term is their epoch, and it counts their sequence itself. A missing row
+means that nothing is known; it causes no change to a pod or a node.
 """
 
 from typing import Final
@@ -15,7 +15,7 @@ Pairs = tuple[tuple[str, str], ...]
 
 
 class WorkloadKey(Row, frozen=True):
-    """Key of a pod of Kubernetes."""
+    """Key of a Kubernetes pod."""
 
     node: NodeName
     namespace: str
@@ -23,27 +23,27 @@ class WorkloadKey(Row, frozen=True):
 
 
 class Workload(Row, frozen=True):
-    """A pod of Kubernetes that is bound to a node and needs a network. Writer: kubernetes."""
+    """A Kubernetes pod that is bound to a node and needs a network. Writer: kubernetes."""
 
     uid: str
-    """Its ``K8S_POD_UID``, as the runtime is told; that of a static pod is not its mirror's."""
+    """The ``K8S_POD_UID`` that the runtime gets. A static pod's differs from its mirror pod's."""
     labels: Pairs = ()
-    """Its own labels, without those that only the platform may set."""
+    """The pod's own labels, without those that only the platform may set."""
     namespace_labels: Pairs = ()
     service_account: str = ""
     named_ports: tuple[NamedPort, ...] = ()
 
 
 class Machine(Row, frozen=True):
-    """A node as Kubernetes has it. Writer: kubernetes. Key: :func:`~.names.node_name` of it."""
+    """A Kubernetes Node. Writer: kubernetes. Key: its :func:`~.names.node_name`."""
 
     labels: Pairs = ()
     pod_cidrs: tuple[str, ...] = ()
-    """Its ``spec.podCIDRs``; none where Kubernetes gives nodes no networks."""
+    """The Node's ``spec.podCIDRs``; empty if Kubernetes assigns no pod CIDRs."""
     name: str = ""
-    """Its name in Kubernetes."""
+    """The Node's name in Kubernetes."""
 
 
 WORKLOADS: Final = Table[WorkloadKey, Workload]("workloads", "kubernetes", WorkloadKey, Workload, lambda key: key.node)
 MACHINES: Final = Table[NodeName, Machine]("machines", "kubernetes", str, Machine, lambda name: name)  # type: ignore[arg-type]
-"""One shard per node, in both: an agent hears its own."""
+"""Both tables have one shard per node, and an agent subscribes to its own."""
