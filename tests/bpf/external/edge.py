@@ -1,6 +1,7 @@
 """A node with its programs attached, and sockets at the far ends of its uplink and of A's link."""
 
 import os
+import secrets
 import select
 import shutil
 import socket
@@ -199,7 +200,7 @@ def _wire_up(here: Node) -> None:
 def wired(*, has_overlay: bool) -> Iterator[Edge]:
     """Make a node with an overlay, or a native one, which masquerades."""
     ensure_bpffs()
-    pins = BPFFS / f"cilia-test-{os.getpid()}-edge{has_overlay:d}"
+    pins = BPFFS / f"cilia-test-{os.getpid()}-{secrets.token_hex(4)}"
     variables = {"overlay_mtu": 1450} if has_overlay else {"is_native": 1, "masquerades": 1}
     variables |= {"external_flows": FLOWS, "ticks_per_second": TICKS}
     with ExitStack() as stack:
