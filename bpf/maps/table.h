@@ -58,7 +58,10 @@ _Static_assert(sizeof(struct table_header) == 64, "table_header");
 
 /* Hash of a key of so many words, the last of which begins with its ports. That of its row is NH
  * (RFC 4418, 5.2.2), under which two collide once in 2^32 secrets, and a multiplication that
- * spreads what is alike. Which end has which port doesn't count. */
+ * spreads what is alike. Which end has which port doesn't count.
+ *
+ * Limit: the mixing is weak for keys that differ by a constant stride. Roughly one secret in a
+ * hundred spreads such keys unevenly, so some sets fill up before the table does. */
 static inline __attribute__((always_inline)) __u64
 table_hash(const volatile struct table_header *header, const __u64 *key, int words)
 {
