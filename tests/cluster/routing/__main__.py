@@ -13,6 +13,7 @@ import sys
 from laboratory.cluster import LocalCluster
 from tests.cluster.routing.peers import make_peers
 from tests.cluster.routing.test_traffic import connect, serving_load
+from tests.cluster.test_faults import count_drops
 
 
 def main() -> int:
@@ -42,6 +43,8 @@ def burst(routing: str, connections: int, only: str | None) -> int:
                     report = connect(peers.client, address, connections)
                     failed += int(str(report["failed"]))
                     print(f"{routing}, {name}, {address}: {report}", flush=True)
+        if failed:
+            print(f"{routing}, dropped packets: {dict(count_drops(cluster))}", flush=True)
     finally:
         cluster.down()
     return failed
