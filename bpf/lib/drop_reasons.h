@@ -8,7 +8,7 @@
  */
 #pragma once
 
-/* Numbers are those of the peer (bpf/lib/drop_reasons.h there), so that its tools name them. */
+/* The numbers are Cilium's (its bpf/lib/drop_reasons.h), so that its tools can name them. */
 enum drop_reason {
 	DROP_INVALID_MAC = 130,    /* not the MAC address of the pod that sent it */
 	DROP_INVALID_SOURCE = 132, /* not the address of the pod that sent it */

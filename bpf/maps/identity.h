@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Security identities that the programs know by number, and the ranges of the others.
  *
- * Numbers are those of the peer (pkg/identity/numericidentity.go).
+ * The numbers are Cilium's (its pkg/identity/numericidentity.go).
  */
 #pragma once
 

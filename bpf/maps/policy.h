@@ -41,7 +41,7 @@ enum policy_limit {
 };
 
 /* Precedence of an entry: level 0 in bits 31 to 8; between the values of the low byte there is room
- * for redirections (the peer's pkg/policy/types/entry.go). */
+ * for redirections (Cilium's pkg/policy/types/entry.go). */
 enum policy_precedence {
 	PRECEDENCE_AUDITED_DEFAULT = 0xffffff00, /* default deny of a policy under audit */
 	PRECEDENCE_ALLOW = 0xffffff01,

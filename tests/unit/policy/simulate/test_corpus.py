@@ -56,7 +56,7 @@ NUMBERS = {"port/number": 'a port may be 80 or "80", as in a NetworkPolicy'}
 BEHIND_FLAGS = {
     "unit:TestL7RulesWithNodeSelector#2": "node selectors aren't enforced at all yet",
     "peers/ingress/fromNodes": "nodes with labels always have identities by which they are selected",
-    "port/proto-igmp": "the peer takes it with extended protocols on",
+    "port/proto-igmp": "Cilium accepts it if extended protocols are enabled",
 }
 
 
