@@ -57,6 +57,16 @@ static __always_inline __u8 judge_reset(__u8 state, __u8 flags, __u32 sequence,
 	return state;
 }
 
+/* Tell whether a closed connection has sent its last segment: it was reset, or each end has
+ * acknowledged the other's FIN. After a simultaneous close, both ends still owe an ACK. */
+static __always_inline bool is_finished(const struct ct_entry *entry)
+{
+	const struct ct_side *side = entry->side;
+
+	return entry->state & CT_RESET || ((__s32)(side[0].acknowledged - side[1].fin) > 0 &&
+					   (__s32)(side[1].acknowledged - side[0].fin) > 0);
+}
+
 /* Follow what a segment from side `from` says of its connection's end. */
 static __always_inline void note_ending(struct ct_entry *entry, __u32 from, __u8 flags,
 					__u32 sequence, __u32 acknowledged)

@@ -127,8 +127,8 @@ static __always_inline void close_flow(const struct packet *packet, const union 
 {
 	if (entry->role & CT_LOADED)
 		release_load(packet, entry);
-	if (!(packet->tcp_flags & (TCP_SYN | TCP_FIN)) && forget_closed(packet, key, entry) &&
-	    packet->translation & CT_BACK)
+	if (!(packet->tcp_flags & (TCP_SYN | TCP_FIN)) && is_finished(entry) &&
+	    forget_closed(packet, key, entry) && packet->translation & CT_BACK)
 		settle_front(packet, NULL);
 }
 

@@ -192,28 +192,33 @@ async def test_nothing_is_limited_while_the_agent_is_away(agent: Agent) -> None:
     assert open_flows(agent.here, A, B, ENTRIES // 2) == ENTRIES // 2
 
 
-def connect_and_close(here: Node, port: int) -> int:
-    """Have A connect to B, which closes first; return how many of the packets passed."""
-    there, back = ("lxc1", A, B, port, 80), ("lxc2", B, A, 80, port)
-    packets = [
-        (there, "S", 1, 0),
-        (back, "SA", 1, 2),
-        (there, "A", 2, 2),
-        (back, "FA", 2, 2),
-        (there, "FA", 2, 3),
-        (back, "A", 3, 3),
-    ]
+HANDSHAKE = [("client", "S", 1, 0), ("server", "SA", 1, 2), ("client", "A", 2, 2)]
+CLOSINGS = {
+    "server first": [("server", "FA", 2, 2), ("client", "FA", 2, 3), ("server", "A", 3, 3)],
+    "four segments": [("client", "FA", 2, 2), ("server", "A", 2, 3), ("server", "FA", 2, 3), ("client", "A", 3, 3)],
+    "simultaneous": [("client", "FA", 2, 2), ("server", "FA", 2, 2), ("server", "A", 3, 3), ("client", "A", 3, 3)],
+    "late ack": [("server", "FA", 2, 2), ("client", "FA", 2, 2), ("client", "A", 3, 3), ("server", "A", 3, 3)],
+    "reset": [("server", "R", 2, 0)],
+}
+
+
+def connect_and_close(here: Node, port: int, closing: str = "server first") -> int:
+    """Have A connect to B and close; return how many of the packets passed."""
+    ends = {"client": ("lxc1", A, B, port, 80), "server": ("lxc2", B, A, 80, port)}
     passed = 0
-    for (device, source, destination, sport, dport), flags, seq, ack in packets:
+    for sender, flags, seq, ack in HANDSHAKE + CLOSINGS[closing]:
+        device, source, destination, sport, dport = ends[sender]
         frame = tcp(source, destination, sport, dport, flags, seq=seq, ack=ack)
         passed += here.run("from_pod", frame, device).retval == TC_ACT_REDIRECT
     here.events()
     return passed
 
 
-async def test_who_opens_and_closes_many_connections_waits_for_no_sweep(agent: Agent) -> None:
+@pytest.mark.parametrize("closing", CLOSINGS)
+async def test_closed_connections_free_their_entries_without_a_sweep(agent: Agent, closing: str) -> None:
     await agent.gc.sweep()
-    assert {connect_and_close(agent.here, 2000 + number) for number in range(FAIR + 40)} == {6}
+    passed = {connect_and_close(agent.here, 2000 + number, closing) for number in range(FAIR + 40)}
+    assert passed == {len(HANDSHAKE + CLOSINGS[closing])}
     assert agent.held(A) == len(agent.here.flows.items()) == HALF
     await agent.gc.sweep()
     assert agent.held(A) == len(agent.here.flows.items())
