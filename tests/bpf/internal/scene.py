@@ -76,9 +76,9 @@ class Scene:
         ran = self.node.run("from_pod" if device else "to_pod", frame, device or self.client.device)
         return b"" if ran.retval == TC_ACT_SHOT else ran.packet
 
-    def reach(self, flags: str = "A", port: int = PORT) -> str:
+    def reach(self, flags: str = "A", port: int = PORT, **numbers: int) -> str:
         """Send to the service; return to whom the frame goes, a refusal to the client."""
-        frame = self.send(self.forth(self.vip, flags, port))
+        frame = self.send(self.forth(self.vip, flags, port, **numbers))
         return str(ip_address(frame[self.l4 - (16 if self.is_ipv6 else 4) : self.l4])) if frame else ""
 
     def connect(self, backend: Pod, port: int = PORT) -> None:
@@ -87,9 +87,10 @@ class Scene:
         assert self.reach("A", port) == backend.address
 
     def close(self, backend: Pod, port: int = PORT) -> None:
+        past_fin = len(PAYLOAD) + 1
         assert self.reach("FA", port) == backend.address
-        assert self.send(self.back(backend, "FA", port), backend)
-        assert self.reach("A", port) == backend.address
+        assert self.send(self.back(backend, "FA", port, ack=past_fin), backend)
+        assert self.reach("A", port, seq=past_fin, ack=past_fin) == backend.address
 
     def source_port(self, frame: bytes) -> int:
         return int.from_bytes(frame[self.l4 : self.l4 + 2], "big")

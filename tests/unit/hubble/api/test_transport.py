@@ -55,7 +55,14 @@ def follow_by_hand(count: int, timeout: str = "1H") -> H2Connection:
     return connection
 
 
+def live_backlogs():
+    """Count the Backlog objects of the whole process, which other tests share."""
+    gc.collect()
+    return sum(type(each) is Backlog for each in gc.get_objects())
+
+
 async def test_two_thousand_streams_that_are_cut_leave_nothing(nodes: Nodes, api: Services) -> None:
+    backlogs = live_backlogs()
     async with listening(api) as config:
         tasks, listeners = len(asyncio.all_tasks()), len(nodes.broker.subscriptions)
         for way in ("cancelled", "killed", "deadline", "unread") * 5:
@@ -75,8 +82,7 @@ async def test_two_thousand_streams_that_are_cut_leave_nothing(nodes: Nodes, api
             await wait_until(lambda: not nodes.relay.queries)
             writer.close()
         await wait_until(lambda: len(asyncio.all_tasks()) <= tasks and len(nodes.broker.subscriptions) == listeners)
-        gc.collect()
-        assert not [each for each in gc.get_objects() if type(each) is Backlog]
+        await wait_until(lambda: live_backlogs() <= backlogs)
 
 
 async def test_a_quiet_stream_may_ping_at_will_and_ends_when_ours_go_unanswered(nodes: Nodes, api: Services) -> None:
