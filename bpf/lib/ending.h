@@ -57,8 +57,8 @@ static __always_inline __u8 judge_reset(__u8 state, __u8 flags, __u32 sequence,
 	return state;
 }
 
-/* Tell whether a closed connection has sent its last segment: it was reset, or each end has
- * acknowledged the other's FIN. After a simultaneous close, both ends still owe an ACK. */
+/* Return true if a closed connection expects no more segments: it was reset, or both FINs are
+ * acknowledged. is_closed() can be true earlier: two ACKs follow a simultaneous close. */
 static __always_inline bool is_finished(const struct ct_entry *entry)
 {
 	const struct ct_side *side = entry->side;
