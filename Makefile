@@ -84,6 +84,7 @@ check: setup ## lint, types, layers, generated files, what the programs cost the
 	.venv/bin/lint-imports
 	$(PYTHON) tools/build.py --npm check
 	$(PYTHON) -m tools.bpf_access
+	$(PYTHON) -m tools.bpf_layers
 	$(PYTHON) -m tools.bpf_stack
 	clang-format --dry-run -Werror $(BPF_SOURCES)
 	$(PYTHON) -m tools.abi --check

@@ -11,14 +11,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from bench.beside import Subjects, former_ratios, paired
 from bench.report import Figure, summarize
-from cilia.abi import defaults, maps
+from cilia.abi import maps
 from cilia.abi.enums import PolicyShape
 from cilia.abi.structs import NatEntry, NatKey
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.features import reads_kernel_context
-from cilia.datapath.objects import LoadedObject, load
-from cilia.datapath.programs import Program
+from cilia.datapath.objects import load, read_variables
 from laboratory.turns import Turns, ratios
 from tests.bpf.datapath.rig import EGRESS, INGRESS, A, B, Node, Pod, W, mapped, node, populate
 from tools.build import ROOT, compile_bpf
@@ -41,7 +41,6 @@ SHIPPED: Final = {
     "ticks_per_second": TICKS_PER_SECOND,
     "trace_ticks": 5 * TICKS_PER_SECOND,
     "masquerades": 1,
-    "precedent_ticks": defaults.PRECEDENT_TICKS,
     "reads_offload": reads_kernel_context(),
     "event_rate": UNLIMITED,
     "event_burst": 4 * UNLIMITED,
@@ -73,11 +72,11 @@ def tcp(source: Pod, destination: Pod, source_port: int, destination_port: int, 
 
 
 @contextmanager
-def compiled(name: str) -> Iterator[Path]:
-    """Compile a program of bpf/tests."""
+def compiled(name: str, tree: Path = ROOT) -> Iterator[Path]:
+    """Compile a program of bpf/tests, from this source tree or another."""
     with TemporaryDirectory() as scratch:
         target = Path(scratch) / f"{name}.o"
-        compile_bpf(ROOT / f"bpf/tests/{name}.c", target)
+        compile_bpf(tree / f"bpf/tests/{name}.c", target, tree)
         yield target
 
 
@@ -104,33 +103,28 @@ def map_to_itself(here: Node) -> bytes:
     return tcp(A, W, CLIENT_PORT, PORTS[0])
 
 
-def subjects(
-    here: Node, limited: Node, forgetful: Node, scattered: Node, empty: Program, minimal: LoadedObject
-) -> dict[str, Callable[[], float]]:
-    """Return what is measured: name -> mean of one round, in ns.
-
-    Args:
-        limited: A node where most reports of a flood are above their limit.
-        forgetful: A node where no flow is admitted by a precedent.
-        scattered: A node for the flows whose ports don't ascend.
-    """
+def subjects(tree: Path, stack: ExitStack) -> tuple[Node, Subjects]:
+    """Load the programs of a source tree. Return a node with one flow, and the measurements."""
+    file = stack.enter_context(compiled("flows", tree))
+    # Releases up to format version 2 cached allowed verdicts.
+    no_cache = dict.fromkeys(read_variables(file).keys() & {"precedent_ticks"}, 0)
+    here = stack.enter_context(node(file, max_entries={}, variables=SHIPPED))
+    limited = stack.enter_context(node(file, variables=SHIPPED | LIMITS))
+    uncached = stack.enter_context(node(file, max_entries={}, variables=SHIPPED | no_cache))
+    scattered = stack.enter_context(node(file, max_entries={}, variables=SHIPPED))
+    for each in (here, limited, uncached, scattered):
+        prepare(each)
     forward, reply = tcp(A, B, CLIENT_PORT, PORTS[0]), tcp(B, A, PORTS[0], CLIENT_PORT)
     first, denied = (tcp(A, B, CLIENT_PORT, port, SYN) for port in (PORTS[0], DENIED))
     here.run("from_pod", first, "lxc1")
     here.run("from_pod", tcp(B, A, PORTS[0], CLIENT_PORT, SYN | ACK), "lxc2")
-    with minimal.map(maps.CT4) as flows:
-        flows.update(*here.flow())
-    floor = minimal.program("minimal")
-    floor.test_run(forward)  # it learns the flow
     limited.run("from_pod", denied, "lxc1", 2 * LIMITS["event_burst"])
-    return {
-        "empty": lambda: empty.test_run(forward, repeat=REPEAT).duration_ns,
-        "minimal": lambda: floor.test_run(forward, repeat=REPEAT).duration_ns,
+    return here, {
         "forward": runs(here, "from_pod", "lxc1", forward),
         "reply": runs(here, "from_pod", "lxc2", reply),
         "new": runs(here, "first_from_pod", "lxc1", first),
         "new_scattered": runs(scattered, "scattered_from_pod", "lxc1", first),
-        "new_alone": runs(forgetful, "scattered_from_pod", "lxc1", first),
+        "new_alone": runs(uncached, "scattered_from_pod", "lxc1", first),
         "drop": runs(here, "from_pod", "lxc1", denied),
         "drop_new": runs(here, "scattered_from_pod", "lxc1", denied),
         "drop_flood": runs(limited, "from_pod", "lxc1", denied),
@@ -138,7 +132,20 @@ def subjects(
     }
 
 
-def among_many(here: Node) -> dict[str, Callable[[], float]]:
+def floors(here: Node, stack: ExitStack) -> Subjects:
+    """Return the measurements of the empty program, and of the minimal one on the node's flow."""
+    empty, minimal = (stack.enter_context(load(stack.enter_context(compiled(n)))) for n in ("empty", "minimal"))
+    forward, nothing, floor = tcp(A, B, CLIENT_PORT, PORTS[0]), empty.program("empty"), minimal.program("minimal")
+    with minimal.map(maps.CT4) as flows:
+        flows.update(*here.flow())
+    floor.test_run(forward)  # it learns the flow
+    return {
+        "empty": lambda: nothing.test_run(forward, repeat=REPEAT).duration_ns,
+        "minimal": lambda: floor.test_run(forward, repeat=REPEAT).duration_ns,
+    }
+
+
+def among_many(here: Node) -> Subjects:
     """Make FLOWS flows, and return what is measured among them in random order."""
     packet = tcp(A, B, CLIENT_PORT, PORTS[0])
     here.run("scattered_from_pod", tcp(A, B, CLIENT_PORT, PORTS[0], SYN), "lxc1", FLOWS)
@@ -161,23 +168,17 @@ def runs(here: Node, program: str, device: str, packet: bytes, repeat: int = REP
     return measure
 
 
-def measure_programs(rounds: int, turns: Turns | None = None) -> Iterator[Figure]:
-    """Measure every program, in turns."""
+def measure_programs(rounds: int, turns: Turns | None = None, former: Path | None = None) -> Iterator[Figure]:
+    """Measure every program in interleaved rounds, beside those of a ``former`` source tree."""
     turns = turns or Turns()
     with ExitStack() as stack:
-        file = stack.enter_context(compiled("flows"))
-        here = stack.enter_context(node(file, max_entries={}, variables=SHIPPED))
-        limited = stack.enter_context(node(file, variables=SHIPPED | LIMITS))
-        forgetful = stack.enter_context(node(file, max_entries={}, variables=SHIPPED | {"precedent_ticks": 0}))
-        scattered = stack.enter_context(node(file, max_entries={}, variables=SHIPPED))
-        for each in (here, limited, forgetful, scattered):
-            prepare(each)
-        empty, minimal = (stack.enter_context(load(stack.enter_context(compiled(n)))) for n in ("empty", "minimal"))
-        measured = subjects(here, limited, forgetful, scattered, empty.program("empty"), minimal)
-        samples = turns.take("programs", measured, rounds)
+        here, measured = subjects(ROOT, stack)
+        beside = subjects(former, stack)[1] if former else {}
+        samples = turns.take("programs", floors(here, stack) | paired(measured, beside), rounds)
         yield from means(samples)
         for name in BESIDE_MINIMAL:
             yield summarize(f"datapath.{name}.ratio", "ratio", ratios(samples[name], samples["minimal"]))
+        yield from former_ratios("datapath", samples)
         cold = turns.take("programs among many flows", among_many(here), rounds)
         yield from means(cold)
         yield summarize("datapath.cold.ratio", "ratio", ratios(cold["forward_cold"], cold["minimal_cold"]))

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* Entry points at the hooks of a cgroup, over the maps of cilia.c; see lib/socket.h. Sockets of
- * IPv6 name peers of IPv4 as the maps do. */
+/* Entry points at the hooks of a cgroup, over the maps of cilia.c; see lib/socket/translate.h.
+ * Sockets of IPv6 name peers of IPv4 as the maps do. */
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
-#include "lib/socket.h"
+#include "lib/socket/translate.h"
 
 #define REFUSE  0
 #define PROCEED 1
@@ -55,7 +55,8 @@ static __always_inline int verdict_of(int result)
 SEC("cgroup/connect4")
 int connect4(struct bpf_sock_addr *ctx)
 {
-	if (ctx->user_ip4 == bpf_htonl(SOCKET_PROBE_ADDRESS) && !ctx->user_port && is_of_node(ctx))
+	if (ctx->user_ip4 == bpf_htonl(SOCKET_PROBE_ADDRESS) && !ctx->user_port &&
+	    is_node_socket(ctx))
 		return verdict_of(-EALREADY);
 	return verdict_of(rewrite4(ctx, translate_connect));
 }
@@ -81,28 +82,28 @@ int sendmsg6(struct bpf_sock_addr *ctx)
 SEC("cgroup/recvmsg4")
 int recvmsg4(struct bpf_sock_addr *ctx)
 {
-	rewrite4(ctx, translate_back);
+	rewrite4(ctx, reverse_translate);
 	return PROCEED;
 }
 
 SEC("cgroup/recvmsg6")
 int recvmsg6(struct bpf_sock_addr *ctx)
 {
-	rewrite6(ctx, translate_back);
+	rewrite6(ctx, reverse_translate);
 	return PROCEED;
 }
 
 SEC("cgroup/getpeername4")
 int getpeername4(struct bpf_sock_addr *ctx)
 {
-	rewrite4(ctx, translate_back);
+	rewrite4(ctx, reverse_translate);
 	return PROCEED;
 }
 
 SEC("cgroup/getpeername6")
 int getpeername6(struct bpf_sock_addr *ctx)
 {
-	rewrite6(ctx, translate_back);
+	rewrite6(ctx, reverse_translate);
 	return PROCEED;
 }
 
@@ -110,6 +111,6 @@ SEC("cgroup/sock_release")
 int release(struct bpf_sock *ctx)
 {
 	if (ctx->protocol == IPPROTO_UDP && bpf_sk_storage_get(&socket_connections, ctx, NULL, 0))
-		forget_udp_backend(bpf_get_socket_cookie(ctx));
+		delete_udp_backend(bpf_get_socket_cookie(ctx));
 	return PROCEED;
 }

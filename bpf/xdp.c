@@ -8,8 +8,8 @@
 #pragma clang diagnostic ignored "-Wunused-function" /* those for TC, in headers that both share   \
 						      */
 
-#include "lib/count.h"
-#include "lib/external/express.h"
+#include "lib/base/count.h"
+#include "lib/nodeport/xdp.h"
 
 char _license[] SEC("license") = "Dual BSD/GPL";
 
@@ -23,9 +23,9 @@ int balance_xdp(struct xdp_md *ctx)
 	if (!ethernet || !has_external_flows())
 		return XDP_PASS;
 	if (ethernet->h_proto == bpf_htons(ETH_P_IP))
-		action = express(ctx, 4);
+		action = xdp_relay(ctx, 4);
 	else if (ethernet->h_proto == bpf_htons(ETH_P_IPV6))
-		action = express(ctx, 6);
+		action = xdp_relay(ctx, 6);
 	if (action == XDP_TX)
 		count(FORWARDED, HOOK_XDP, xdp_length(ctx));
 	return action;

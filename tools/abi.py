@@ -38,7 +38,7 @@ def anchor_source(headers: Sequence[Path], root: Path) -> str:
 
 def read_btf(root: Path) -> ObjectBtf:
     """Compile the headers of bpf/maps, and the SHARED ones of bpf/lib, and give their types."""
-    libraries = [header for header in sorted(root.glob("bpf/lib/*.h")) if SHARED.search(header.read_text())]
+    libraries = [header for header in sorted(root.glob("bpf/lib/base/*.h")) if SHARED.search(header.read_text())]
     with tempfile.TemporaryDirectory() as scratch:
         source, target = Path(scratch) / "anchor.c", Path(scratch) / "anchor.o"
         source.write_text(anchor_source([*sorted(root.glob("bpf/maps/*.h")), *libraries], root))

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from itertools import groupby
 
 from cilia.datapath.layout import Array, Integer, Member, Struct, Type
+from tools.abi_released import FIELD_ORDER
 
 LETTERS = {1: "B", 2: "H", 4: "I", 8: "Q"}
 TAKEN = frozenset({"count", "index", "of", "pack", "unpack", "unpack_each", "bool", "bytes", "int", "tuple"})
@@ -66,6 +67,18 @@ def field_name(name: str) -> str:
 
 def is_padding(member: Member) -> bool:
     return member.name.startswith(PADDING)
+
+
+def is_added(struct: Struct, member: Member) -> bool:
+    """Return true if a member is newer than the released Python class of its struct."""
+    return struct.name in FIELD_ORDER and member.name not in FIELD_ORDER[struct.name]
+
+
+def python_members(struct: Struct) -> list[Member]:
+    """Return the members without padding, in the order of the fields of the Python class."""
+    released = FIELD_ORDER.get(struct.name, ())
+    members = [member for member in struct.members if not is_padding(member)]
+    return sorted(members, key=lambda member: released.index(member.name) if member.name in released else len(released))
 
 
 def is_bytes(kind: Type) -> bool:
@@ -127,7 +140,7 @@ def flatten(kind: Type, offset: int, access: str, flat: Flat) -> str:
 
 
 def flatten_members(struct: Struct, offset: int, access: str, flat: Flat) -> list[str]:
-    """Place the members of a struct; give an expression each, without those that are padding."""
+    """Place the members of a struct; return an expression for each field of its Python class."""
     expressions: list[str] = []
     for is_bitfield, run in groupby(struct.members, key=lambda member: member.bit_width > 0):
         if is_bitfield:
@@ -138,7 +151,8 @@ def flatten_members(struct: Struct, offset: int, access: str, flat: Flat) -> lis
                 at = offset + member.bit_offset // 8
                 expressions.append(flatten(member.type, at, f"{access}.{field_name(member.name)}", flat))
     flat.skip_to(offset + struct.size)
-    return expressions
+    by_member = dict(zip((member for member in struct.members if not is_padding(member)), expressions, strict=True))
+    return [by_member[member] for member in python_members(struct)]
 
 
 def _flatten_integer(kind: Integer, offset: int, access: str, flat: Flat) -> str:

@@ -13,9 +13,12 @@ from tools.abi_layout import (
     class_name,
     field_name,
     flatten_members,
+    is_added,
     is_bytes,
     is_padding,
+    python_members,
 )
+from tools.abi_released import RETIRED_DEFAULTS
 from tools.btf import MapDefinition, Variable
 
 REMARK = "Generated from BTF by tools/abi.py (make abi); don't edit."
@@ -67,10 +70,10 @@ def _render_struct(struct: Struct) -> str:
     flat = Flat()
     unpacked = flatten_members(struct, 0, "self", flat)
     fields = "\n".join(
-        f"    {field_name(member.name)}: {annotation(member.type)}  # {c_name(member.type)}"
+        f"    {field_name(member.name)}: {annotation(member.type)}{' = 0' * is_added(struct, member)}"
+        + f"  # {c_name(member.type)}"
         + (f" : {member.bit_width}" if member.bit_width else "")
-        for member in struct.members
-        if not is_padding(member)
+        for member in python_members(struct)
     )
     return f'''{constant}_FORMAT = Struct("{flat.format}")
 
@@ -190,7 +193,8 @@ def render_offsets(structs: Iterable[Struct]) -> str:
 def render_defaults(variables: Iterable[Variable]) -> str:
     """Give the source of defaults.py."""
     lines = [f"{one.name.upper()}: Final = {_default(one)}" for one in variables]
-    head = f'"""Configuration of the data plane as long as nobody sets it (bpf/lib/config.h).\n\n{REMARK}\n"""\n'
+    lines += [f"{name}: Final = {value}" for name, value in RETIRED_DEFAULTS.items()]
+    head = f'"""Configuration of the data plane as long as nobody sets it (bpf/lib/base/config.h).\n\n{REMARK}\n"""\n'
     return f"{head}\nfrom typing import Final\n\n" + "\n".join(lines) + "\n"
 
 

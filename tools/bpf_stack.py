@@ -1,11 +1,12 @@
-"""Lint of the programs' stack, as the oldest kernel counts it, which no newer one would tell.
+"""Check the stack use of the BPF programs as Linux 6.1 counts it, because newer kernels allow more.
 
-A chain of calls may have 512 bytes and 8 frames in all. Linux 6.1 rounds each function's frame up
-to 32 bytes (``check_max_stack_depth`` in kernel/bpf/verifier.c), later kernels to 16 where they
-compile, and the latest allow more frames, so what loads here may not load there. ``python -m
-tools.bpf_stack`` prints each program's deepest chain, and exits 1 if one is too deep or too long.
-It reads machine code, and so also counts what the verifier would prune; ``make kernels`` has the
-last word.
+The verifier allows a call chain 512 bytes and 8 frames. Linux 6.1 rounds each frame up to 32 bytes
+(``check_max_stack_depth`` in kernel/bpf/verifier.c). Cilia's own limit is lower, so that another
+compiler or a new feature still fits. A feature that needs more becomes a stage of its own
+(bpf/lib/pipeline/stage.h).
+
+``python -m tools.bpf_stack`` prints each program's deepest chain, and exits 1 if a chain is over
+the limit. It reads the object files, so it also counts code that the verifier would prune.
 """
 
 import re
@@ -18,9 +19,9 @@ from typing import Final
 
 from cilia.datapath.objects import OBJECTS
 
-LIMIT: Final = 512
+LIMIT: Final = 384
 ALIGNMENT: Final = 32
-FRAMES: Final = 8
+FRAMES: Final = 6
 SUBPROGRAMS: Final = ".text"
 """Section of the functions that are no programs."""
 INSTRUCTION_BYTES: Final = 8
@@ -100,10 +101,10 @@ def main() -> int:
     chains = [chain for file in files for chain in deepest_chains(file)]
     for chain in chains:
         calls = " > ".join(f"{each.name} {each.stack_bytes}" for each in chain)
-        print(f"{depth(chain):3} of {LIMIT} bytes{', too deep for Linux 6.1' * (depth(chain) > LIMIT)}: {calls}")
+        print(f"{depth(chain):3} of {LIMIT} bytes{', too deep' * (depth(chain) > LIMIT)}: {calls}")
     long = [chain for file in files for chain in deepest_chains(file, len) if len(chain) > FRAMES]
     for chain in long:
-        print(f"{len(chain)} of {FRAMES} frames, too many for Linux 6.1: {' > '.join(each.name for each in chain)}")
+        print(f"{len(chain)} of {FRAMES} frames, too many: {' > '.join(each.name for each in chain)}")
     return int(bool(long) or any(depth(chain) > LIMIT for chain in chains))
 
 

@@ -21,7 +21,7 @@ struct affinity_key {
 
 struct affinity {
 	struct address address;
-	__u32 used; /* time of the client's latest new flow; see lib/clock.h */
+	__u32 used; /* time of the client's latest new flow; see lib/base/clock.h */
 	__be16 port;
 	__u8 pad[2];
 };

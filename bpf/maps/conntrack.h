@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Conntrack: what was decided about each flow, and where its packets go.
  *
- * One entry a flow (and a front, if it is a pod's to a service: lib/twin.h), under a key that both
- * directions share: the end that is lower in memory order of {address, port} is end 0. A packet of
- * an established flow costs one lookup here, the check that `generation` still is the sum that it
- * was, and a redirect. Counters are plain adds: two CPUs that carry one direction of one flow at
- * the same time may lose a count, never a verdict.
+ * One entry a flow (and a front, if it is a pod's to a service: lib/lb/pair.h), under a key that
+ * both directions share: the end that is lower in memory order of {address, port} is end 0. A
+ * packet of an established flow costs one lookup here, the check that `generation` still is the sum
+ * that it was, and a redirect. Counters are plain adds: two CPUs that carry one direction of one
+ * flow at the same time may lose a count, never a verdict.
  *
  * Each family has a table (maps/table.h).
  *
@@ -17,6 +17,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "maps/address.h"
+#include "maps/next_hop.h"
 #include "maps/table.h"
 
 enum tcp_flag {
@@ -41,19 +42,16 @@ struct ct6_key {
 	__u8 pad[3];
 };
 
-/* Packets that one end sends. */
+/* Counters, next hop and TCP state of one direction of a flow. */
 struct ct_side {
 	__u64 packets;
 	__u64 bytes;
-	__u32 source_ifindex; /* device they must come from; 0: this host's stack or an uplink */
-	__u32 ifindex;        /* device they leave by; 0: to this host's stack */
-	__be32 tunnel;        /* node to which they are sent by VXLAN; 0: delivered here */
-	__u32 traced;         /* time of their latest report, as last_seen counts */
-	__u8 mac[6];          /* destination's, where it is a local pod */
-	__u8 tcp_flags;       /* that were seen, ored */
-	__u8 is_queued;       /* delivered by way of a queue, see ENDPOINT_QUEUED */
-	__u32 acknowledged;   /* TCP: latest number by which they acknowledged the other end's */
-	__u32 fin;            /* TCP: sequence number of the latest with FIN */
+	__u32 source_ifindex; /* device on which packets must arrive; 0: host stack or an uplink */
+	__u32 traced;         /* time of the latest trace event; see lib/base/clock.h */
+	NEXT_HOP_MEMBERS;     /* a struct next_hop; use the accessors in lib/ct/next_hop.h */
+	__u8 tcp_flags;       /* all flags seen so far, ORed */
+	__u32 acknowledged;   /* TCP: latest acknowledgement number */
+	__u32 fin;            /* TCP: sequence number of the latest FIN */
 };
 
 /* State of a flow; bits. */
@@ -68,15 +66,19 @@ enum ct_state {
 	CT_CARE = CT_DENIED | CT_RESET | CT_ENDING, /* its packets are looked at more closely */
 };
 
-/* Role of an entry in a pod's flow to a service, which has two (lib/twin.h); bits. */
+/* Role of an entry in a flow from a pod to a service, which has two entries (lib/lb/pair.h). */
 enum ct_role {
-	CT_FRONT = 0x01,   /* between client and frontend */
-	CT_BACK = 0x02,    /* between client and backend: the flow itself */
-	CT_MOVED = 0x04,   /* the backend sees another port than the client's own */
-	CT_HAIRPIN = 0x08, /* the backend is the client, and sees the gateway in its place */
-	CT_LOADED = 0x10,  /* counted in cilia_loads */
-	CT_ASIDE = 0x80,   /* to no service, but one's flow had its key; also in the protocol of the
-			      front's key */
+	CT_SERVICE = 0x01,   /* service entry: client and frontend, before DNAT */
+	CT_BACKEND = 0x02,   /* backend entry: client and backend, after DNAT */
+	CT_MOVED = 0x04,     /* the client's port is translated too */
+	CT_HAIRPIN = 0x08,   /* the backend is the client, and sees the gateway as the source */
+	CT_LOADED = 0x10,    /* the flow is counted in cilia_loads */
+	CT_DISPLACED = 0x80, /* a direct flow whose key a backend entry had taken; the bit is also
+				set in the protocol of its service entry's key */
+	/* Aliases that cilia.abi exports. */
+	CT_FRONT = CT_SERVICE,
+	CT_BACK = CT_BACKEND,
+	CT_ASIDE = CT_DISPLACED,
 };
 
 /* Key of the other entry of a flow to a service, as far as it differs. */
@@ -92,7 +94,7 @@ struct ct_entry {
 	__u16 policy_slot[2]; /* slot of each end; 0 where it isn't local */
 	__u32 bucket[2];      /* each end's address's in cilia_addresses */
 	__u32 identity[2];    /* each end's */
-	__u32 last_seen;      /* time of its latest packet; see lib/clock.h */
+	__u32 last_seen;      /* time of its latest packet; see lib/base/clock.h */
 	__u32 cookie;         /* denied: of the policy that decided; 0: none */
 	__u16 endpoint;       /* id of the endpoint that it is charged to, see maps/quota.h */
 	__u8 initiator;       /* end that sent the first packet */

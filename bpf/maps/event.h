@@ -56,9 +56,9 @@ struct {
 #define EVENT_LINKS            4096
 #define EVENT_BUDGETS_OF_LINKS (EVENT_LINKS * HOOKS)
 
-/* Budget of reports, see lib/budget.h. */
+/* Budget of reports, see lib/trace/budget.h. */
 struct event_budget {
-	__u32 refilled; /* time of the latest refill, as lib/clock.h counts */
+	__u32 refilled; /* time of the latest refill, as lib/base/clock.h counts */
 	__u32 credit;   /* each report costs `ticks_per_second` of it */
 };
 

@@ -23,10 +23,11 @@
 #include "maps/nat.h"
 
 enum way {
-	WAY_LOCAL = 1, /* the backend is here, and answers leave for the client */
-	WAY_SNAT = 2,  /* it is elsewhere, and answers come back here */
-	WAY_DSR = 3,   /* it is elsewhere, and there the flow is LOCAL */
-	WAY_GUEST = 4, /* it is here, and elsewhere the flow is SNAT */
+	WAY_LOCAL = 1,               /* the backend is here, and answers leave for the client */
+	WAY_SNAT = 2,                /* it is elsewhere, and answers come back here */
+	WAY_DSR = 3,                 /* it is elsewhere, and there the flow is LOCAL */
+	WAY_REMOTE_SNAT = 4,         /* it is here, and elsewhere the flow is SNAT */
+	WAY_GUEST = WAY_REMOTE_SNAT, /* alias that cilia.abi exports */
 };
 
 /* State of an external flow; bits. */
@@ -42,7 +43,7 @@ enum external_state {
 
 /* Next hop, as the kernel's routes and neighbours had it. */
 struct hop {
-	__u32 checked; /* see lib/clock.h */
+	__u32 checked; /* see lib/base/clock.h */
 	__u32 ifindex; /* 0: there is no route */
 	__u8 macs[12]; /* as a frame begins */
 	__u16 mtu;
@@ -72,7 +73,7 @@ _Static_assert(sizeof(struct external_flow) == 160, "external_flow");
 
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, 65536); /* external_flows of lib/config.h */
+	__uint(max_entries, 65536); /* external_flows of lib/base/config.h */
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__type(key, __u32);
 	__type(value, struct external_flow);

@@ -24,7 +24,7 @@ struct nat_key {
 	__u8 protocol;
 	__u8 is_reply; /* comes back */
 	__u8 pad[2];
-};
+} __attribute__((aligned(8)));
 
 /* Address and port that the local ones become. */
 struct nat_entry {

@@ -22,9 +22,9 @@
  * written once, and holds for identities that the node never heard of. Only allows are written so:
  * who is unknown, never has more than its due.
  *
- * Pods of remote clusters (lib/cluster.h) have no entries but as members. One that is no member is
- * taken for its cluster's unknown pod, be that allowed or denied: whichever number of its range a
- * cluster sends, what policy says of all its pods holds.
+ * Pods of remote clusters (lib/lookup/cluster.h) have no entries but as members. One that is no
+ * member is taken for its cluster's unknown pod, be that allowed or denied: whichever number of its
+ * range a cluster sends, what policy says of all its pods holds.
  *
  * Writer: the agent, from the resolved policy. Readers: every program, for the first packet of a
  * flow and for the next packet of a flow after a change. Lifetime: pinned; outlives the agent.

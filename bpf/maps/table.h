@@ -10,11 +10,6 @@
  * the number of a slot. The cells alone say what the table holds. A slot is written whole before a
  * cell names it; who takes that cell away, by compare-and-swap, gives the slot back.
  *
- * Linux gives the connections to one destination ascending ports, 2 to 16 apart. So keys that
- * differ only in TABLE_ROW_BITS of their higher port are a *row*: they have sets one behind
- * another, each its own, from where the row's hash says. The processor sees that coming, and waits
- * 150 ns for a line anywhere else.
- *
  * There is a set for every four slots, so that of a full table one in 200,000 has no cell left.
  */
 #pragma once
@@ -25,11 +20,10 @@ enum table_limit {
 	TABLE_CELLS = 16,
 	TABLE_SLOTS_PER_SET = 4,
 	TABLE_MOST_SLOTS = 1 << 24,
-	TABLE_ROW_BITS = 0x7fe, /* bits of a port in which the keys of a row differ */
-	TABLE_HELD_BACK = 64,   /* free slots that a CPU takes at once: a word of bits */
+	TABLE_ROW_BITS = 0,   /* unused; cilia.abi exports the name */
+	TABLE_HELD_BACK = 64, /* free slots that a CPU takes at once: a word of bits */
 };
 
-/* With another hash its member needs another name: the loader makes a table anew by its types. */
 struct table_line {
 	__u32 cell[TABLE_CELLS];
 };
@@ -42,7 +36,7 @@ struct table_header {
 	__u32 stride;     /* in words, by which a search for free slots comes by all of them */
 	__u32 first_bits; /* line at which the bits begin */
 	__u32 first_hand; /* likewise */
-	__u32 step;       /* half the way from one set to the next, in the upper half of a hash */
+	__u32 step;       /* read only by programs of format version 2 */
 };
 
 /* Free slots that a CPU has taken, and gives to flows one behind another: the processor sees that
@@ -56,26 +50,22 @@ struct table_hand {
 _Static_assert(sizeof(struct table_line) == 64, "table_line");
 _Static_assert(sizeof(struct table_header) == 64, "table_header");
 
-/* Hash of a key of so many words, the last of which begins with its ports. That of its row is NH
- * (RFC 4418, 5.2.2), under which two collide once in 2^32 secrets, and a multiplication that
- * spreads what is alike. Which end has which port doesn't count.
+/* Hash a key of `words` 64-bit words. The sum is NH (RFC 4418, 5.2.2), so two keys collide for one
+ * secret in 2^32. NH is linear in each half word. The two multiplications that follow spread keys
+ * with a constant stride as evenly as random keys.
  *
- * Limit: the mixing is weak for keys that differ by a constant stride. Roughly one secret in a
- * hundred spreads such keys unevenly, so some sets fill up before the table does. */
+ * The loader rebuilds a pinned table only if its size or the type of its slots differs. A release
+ * that changes this function must therefore change struct ct_entry as well. */
 static inline __attribute__((always_inline)) __u64
 table_hash(const volatile struct table_header *header, const __u64 *key, int words)
 {
-	__u32 ports = __builtin_bswap32(key[words - 1]), turned = ports << 16 | ports >> 16, within;
 	__u64 sum = 0;
 
-	if (turned < ports)
-		ports = turned; /* the higher one is the lower half */
-	within = ports & TABLE_ROW_BITS;
 	for (int i = 0; i < words; i++)
-		sum += (__u64)((i < words - 1 ? (__u32)key[i] : ports ^ within) +
-			       header->secret[2 * i]) *
+		sum += (__u64)((__u32)key[i] + header->secret[2 * i]) *
 		       ((__u32)(key[i] >> 32) + header->secret[2 * i + 1]);
-	return (sum ^ sum >> 32) * 0x9e3779b97f4a7c15ULL + ((__u64)(within * header->step) << 32);
+	sum *= 0x9e3779b97f4a7c15ULL;
+	return (sum ^ sum >> 32) * 0xc2b2ae3d27d4eb4fULL;
 }
 
 /* Line of a hash's set. */

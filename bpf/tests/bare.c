@@ -7,9 +7,9 @@
 
 #pragma clang diagnostic ignored "-Wunused-function" /* headers have more than it needs */
 
-#include "lib/address.h"
-#include "lib/config.h"
-#include "lib/encap.h"
+#include "lib/base/address.h"
+#include "lib/base/config.h"
+#include "lib/emit/encap.h"
 
 char _license[] SEC("license") = "Dual BSD/GPL";
 

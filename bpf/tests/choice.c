@@ -4,7 +4,7 @@
 #include <linux/if_ether.h>
 #include <bpf/bpf_helpers.h>
 
-#include "lib/balance.h"
+#include "lib/lb/backend.h"
 
 #define NO_FRONTEND 1
 
@@ -17,19 +17,20 @@ int read_clock(struct __sk_buff *ctx)
 	return coarse_now();
 }
 
-/* Choose for the struct choice behind the Ethernet header, and count the flow; returns 0,
+/* Choose for the struct lb_selection behind the Ethernet header, and count the flow; returns 0,
  * NO_FRONTEND or a drop reason. */
 SEC("tc")
 int choose(struct __sk_buff *ctx)
 {
-	struct choice choice;
+	struct lb_selection selection;
 	int verdict;
 
-	if (bpf_skb_load_bytes(ctx, ETH_HLEN, &choice, sizeof(choice)) || !find_frontend(&choice))
+	if (bpf_skb_load_bytes(ctx, ETH_HLEN, &selection, sizeof(selection)) ||
+	    !find_frontend(&selection))
 		return NO_FRONTEND;
-	verdict = choose_backend(&choice);
+	verdict = choose_backend(&selection);
 	if (verdict)
 		return -verdict;
-	add_load(&choice.backend, 1);
-	return bpf_skb_store_bytes(ctx, ETH_HLEN, &choice.backend, sizeof(choice.backend), 0);
+	add_load(&selection.backend, 1);
+	return bpf_skb_store_bytes(ctx, ETH_HLEN, &selection.backend, sizeof(selection.backend), 0);
 }

@@ -35,8 +35,8 @@ static __always_inline __be16 scattered_port(__u32 flow)
  * values: they go to two ports of the server, the next one after 65,536. */
 static __always_inline void take_for(struct __sk_buff *ctx, __u32 flow, __be16 own_port)
 {
-	struct ethhdr *ethernet = frame_bytes(ctx, plain_offset(4) + L4_PORTS_BYTES);
-	__be16 *port = (void *)ethernet + plain_offset(4);
+	struct ethhdr *ethernet = frame_bytes(ctx, min_l4_offset(4) + L4_PORTS_BYTES);
+	__be16 *port = (void *)ethernet + min_l4_offset(4);
 
 	if (!ethernet)
 		return;

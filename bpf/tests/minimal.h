@@ -23,9 +23,11 @@ struct {
 
 static __noinline int learn_flow(const struct ct4_key *ipv4)
 {
-	union ct_key key = {.ipv4 = *ipv4};
-	const struct ct_entry *entry = entry_at(4, find_slot(4, &key));
+	const struct ct_entry *entry;
+	struct ct_key key = {};
 
+	*(struct ct4_key *)&key = *ipv4;
+	entry = entry_at(4, find_slot(4, &key));
 	if (entry)
 		bpf_map_update_elem(&minimal_flows, &key, entry, BPF_ANY);
 	return TC_ACT_UNSPEC;

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* The data plane where another CPU gives the flow's entry to another flow while a program that
- * looked it up was interrupted, for tests: from the third packet on that is delivered to a pod. */
+/* The data plane with a simulated race, for tests: while the third packet of the flow `reused` is
+ * accounted, another CPU gives the flow's slot to another flow. Accounting reads the clock. */
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
@@ -8,17 +8,28 @@
 
 const volatile struct ct4_key reused = {};
 
-__u32 deliveries = 0;
-
-static __always_inline long redirect_after_reuse(__u32 ifindex, __u64 flags)
+__noinline int reuse_slot(void)
 {
-	union ct_key key = {.ipv4 = reused};
-	struct ct_entry *entry = entry_at(4, find_slot(4, &key));
+	struct ct_key key = {};
+	struct ct_entry *entry;
 
-	if (entry && ++deliveries > 2)
+	*(struct ct4_key *)&key = reused;
+	entry = entry_at(4, find_slot(4, &key));
+	if (entry && entry->side[0].packets == 2)
 		entry->generation ^= 1, entry->stamp ^= 1;
-	return bpf_redirect_peer(ifindex, flags);
+	return 0;
 }
 
-#define bpf_redirect_peer redirect_after_reuse
+static __always_inline __u64 jiffies_after_reuse(void)
+{
+	reuse_slot();
+	return bpf_jiffies64();
+}
+
+#include "lib/table/store.h"
+
+#define coarse_now() ((__u32)jiffies_after_reuse())
+#include "lib/ct/entry.h"
+#undef coarse_now
+
 #include "cilia.c"

@@ -14,7 +14,7 @@ struct order {
 	__u32 flags;
 	__u32 idle;   /* ticks since the entry was last seen */
 	__u32 cookie; /* the entry's; not 0 */
-	union ct_key key;
+	struct ct_key key;
 };
 
 static __always_inline struct order order_of(struct __sk_buff *ctx)
@@ -82,7 +82,7 @@ static __always_inline int note(__u32 fault)
 }
 
 /* Check an entry as programs believe one: its end counts if its beginning still is the key's. */
-static __always_inline int check(const union ct_key *key, __u32 number)
+static __always_inline int check(const struct ct_key *key, __u32 number)
 {
 	const volatile struct ct_entry *entry = lookup_in(4, key);
 	__u32 end;
@@ -99,7 +99,7 @@ int churn(struct __sk_buff *ctx)
 {
 	__u32 random = bpf_get_prandom_u32(), number = 1 + (random >> 8) % KEYS;
 	struct ct_entry entry = {.stamp = number, .service = number};
-	union ct_key key = {.word = {number}};
+	struct ct_key key = {.word = {number}};
 
 	(void)ctx;
 	switch (random % 4) {

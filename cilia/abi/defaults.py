@@ -1,4 +1,4 @@
-"""Configuration of the data plane as long as nobody sets it (bpf/lib/config.h).
+"""Configuration of the data plane as long as nobody sets it (bpf/lib/base/config.h).
 
 Generated from BTF by tools/abi.py (make abi); don't edit.
 """
@@ -25,5 +25,6 @@ NODE_EVENT_RATE: Final = 0
 NODE_EVENT_BURST: Final = 0
 TICKS_PER_SECOND: Final = 250
 TRACE_TICKS: Final = 0
-PRECEDENT_TICKS: Final = 2
-HAS_FRONT_PATH: Final = True
+HAS_FAST_PATH: Final = True
+HAS_FRONT_PATH: Final = HAS_FAST_PATH
+PRECEDENT_TICKS: Final = 0

@@ -22,11 +22,14 @@ class ChangePart(IntEnum):
 class CtRole(IntEnum):
     """``enum ct_role``."""
 
-    FRONT = 1
-    BACK = 2
+    SERVICE = 1
+    BACKEND = 2
     MOVED = 4
     HAIRPIN = 8
     LOADED = 16
+    DISPLACED = 128
+    FRONT = 1
+    BACK = 2
     ASIDE = 128
 
 
@@ -52,6 +55,7 @@ class DropReason(IntEnum):
     INVALID_PACKET = 134
     CT_INVALID = 135
     UNKNOWN_L3 = 139
+    MISSING_STAGE = 140
     UNKNOWN_L4 = 142
     UNKNOWN_ICMP_TYPE = 144
     NO_TUNNEL_KEY = 147
@@ -86,6 +90,7 @@ class DropReason(IntEnum):
     NAT_QUOTA = 250
     NAT_NO_ROOM = 251
     NO_REMOTE_NODE = 252
+    UNKNOWN_NEXT_HOP = 253
 
 
 class EndpointFlag(IntEnum):
@@ -215,6 +220,16 @@ class IpcacheFlag(IntEnum):
     UNPLACED = 8
 
 
+class NextHopKind(IntEnum):
+    """``enum next_hop_kind``."""
+
+    UNKNOWN = 0
+    HOST = 1
+    POD = 2
+    TUNNEL = 3
+    KINDS = 4
+
+
 class Outcome(IntEnum):
     """``enum outcome``."""
 
@@ -276,7 +291,7 @@ class TableLimit(IntEnum):
     CELLS = 16
     SLOTS_PER_SET = 4
     MOST_SLOTS = 16777216
-    ROW_BITS = 2046
+    ROW_BITS = 0
     HELD_BACK = 64
 
 
@@ -295,4 +310,5 @@ class Way(IntEnum):
     LOCAL = 1
     SNAT = 2
     DSR = 3
+    REMOTE_SNAT = 4
     GUEST = 4

@@ -93,12 +93,11 @@ class CtSideOffset(IntEnum):
     PACKETS = 0
     BYTES = 8
     SOURCE_IFINDEX = 16
-    IFINDEX = 20
-    TUNNEL = 24
-    TRACED = 28
+    TRACED = 20
+    IFINDEX = 24
+    TUNNEL = 28
     MAC = 32
-    TCP_FLAGS = 38
-    IS_QUEUED = 39
+    TCP_FLAGS = 39
     ACKNOWLEDGED = 40
     FIN = 44
 
@@ -320,6 +319,14 @@ class NatUsageOffset(IntEnum):
     TAIL = 4
 
 
+class NextHopOffset(IntEnum):
+    """Members of ``struct next_hop``."""
+
+    IFINDEX = 0
+    TUNNEL = 4
+    MAC = 8
+
+
 class NumberingOffset(IntEnum):
     """Members of ``struct numbering``."""
 
@@ -347,11 +354,12 @@ class PacketOffset(IntEnum):
     FRAGMENT_ID = 48
     IDENTITY = 52
     TUNNEL = 56
-    ACKNOWLEDGED = 60
-    FRONTEND = 64
-    FRONTEND_PORT = 80
-    CLIENT_PORT = 82
-    TRANSLATION = 84
+    SEQUENCE = 60
+    ACKNOWLEDGED = 64
+    FRONTEND = 72
+    FRONTEND_PORT = 88
+    CLIENT_PORT = 90
+    TRANSLATION = 92
 
 
 class PolicyEntryOffset(IntEnum):

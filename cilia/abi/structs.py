@@ -151,21 +151,22 @@ class CtSide(NamedTuple):
     traced: int  # __u32
     mac: bytes  # __u8[6]
     tcp_flags: int  # __u8
-    is_queued: int  # __u8
+    is_queued: int  # __u8 : 1
     acknowledged: int  # __u32
     fin: int  # __u32
+    kind: int = 0  # __u8 : 7
 
     def pack(self) -> bytes:
         return CT_SIDE_FORMAT.pack(
             self.packets,
             self.bytes_,
             self.source_ifindex,
+            self.traced,
             self.ifindex,
             htonl(self.tunnel),
-            self.traced,
             exact(self.mac, 6),
+            fit(self.kind, 7) | fit(self.is_queued, 1) << 7,
             self.tcp_flags,
-            self.is_queued,
             self.acknowledged,
             self.fin,
         )
@@ -173,7 +174,9 @@ class CtSide(NamedTuple):
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], ntohl(v[4]), v[5], v[6], v[7], v[8], v[9], v[10]])
+        return tuple.__new__(
+            cls, [v[0], v[1], v[2], v[4], ntohl(v[5]), v[3], v[6], v[8], v[7] >> 7 & 0x1, v[9], v[10], v[7] & 0x7F]
+        )
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
@@ -270,23 +273,23 @@ class CtEntry(NamedTuple):
             self.side[0].packets,
             self.side[0].bytes_,
             self.side[0].source_ifindex,
+            self.side[0].traced,
             self.side[0].ifindex,
             htonl(self.side[0].tunnel),
-            self.side[0].traced,
             exact(self.side[0].mac, 6),
+            fit(self.side[0].kind, 7) | fit(self.side[0].is_queued, 1) << 7,
             self.side[0].tcp_flags,
-            self.side[0].is_queued,
             self.side[0].acknowledged,
             self.side[0].fin,
             self.side[1].packets,
             self.side[1].bytes_,
             self.side[1].source_ifindex,
+            self.side[1].traced,
             self.side[1].ifindex,
             htonl(self.side[1].tunnel),
-            self.side[1].traced,
             exact(self.side[1].mac, 6),
+            fit(self.side[1].kind, 7) | fit(self.side[1].is_queued, 1) << 7,
             self.side[1].tcp_flags,
-            self.side[1].is_queued,
             self.side[1].acknowledged,
             self.side[1].fin,
             exact(self.twin.address, 16),
@@ -320,10 +323,38 @@ class CtEntry(NamedTuple):
                 v[20],
                 (
                     tuple.__new__(
-                        CtSide, [v[21], v[22], v[23], v[24], ntohl(v[25]), v[26], v[27], v[28], v[29], v[30], v[31]]
+                        CtSide,
+                        [
+                            v[21],
+                            v[22],
+                            v[23],
+                            v[25],
+                            ntohl(v[26]),
+                            v[24],
+                            v[27],
+                            v[29],
+                            v[28] >> 7 & 0x1,
+                            v[30],
+                            v[31],
+                            v[28] & 0x7F,
+                        ],
                     ),
                     tuple.__new__(
-                        CtSide, [v[32], v[33], v[34], v[35], ntohl(v[36]), v[37], v[38], v[39], v[40], v[41], v[42]]
+                        CtSide,
+                        [
+                            v[32],
+                            v[33],
+                            v[34],
+                            v[36],
+                            ntohl(v[37]),
+                            v[35],
+                            v[38],
+                            v[40],
+                            v[39] >> 7 & 0x1,
+                            v[41],
+                            v[42],
+                            v[39] & 0x7F,
+                        ],
                     ),
                 ),
                 tuple.__new__(CtTwin, [v[43], ntohs(v[44]), ntohs(v[45])]),
@@ -383,23 +414,23 @@ class Ct4Slot(NamedTuple):
             self.entry.side[0].packets,
             self.entry.side[0].bytes_,
             self.entry.side[0].source_ifindex,
+            self.entry.side[0].traced,
             self.entry.side[0].ifindex,
             htonl(self.entry.side[0].tunnel),
-            self.entry.side[0].traced,
             exact(self.entry.side[0].mac, 6),
+            fit(self.entry.side[0].kind, 7) | fit(self.entry.side[0].is_queued, 1) << 7,
             self.entry.side[0].tcp_flags,
-            self.entry.side[0].is_queued,
             self.entry.side[0].acknowledged,
             self.entry.side[0].fin,
             self.entry.side[1].packets,
             self.entry.side[1].bytes_,
             self.entry.side[1].source_ifindex,
+            self.entry.side[1].traced,
             self.entry.side[1].ifindex,
             htonl(self.entry.side[1].tunnel),
-            self.entry.side[1].traced,
             exact(self.entry.side[1].mac, 6),
+            fit(self.entry.side[1].kind, 7) | fit(self.entry.side[1].is_queued, 1) << 7,
             self.entry.side[1].tcp_flags,
-            self.entry.side[1].is_queued,
             self.entry.side[1].acknowledged,
             self.entry.side[1].fin,
             exact(self.entry.twin.address, 16),
@@ -438,11 +469,37 @@ class Ct4Slot(NamedTuple):
                         (
                             tuple.__new__(
                                 CtSide,
-                                [v[26], v[27], v[28], v[29], ntohl(v[30]), v[31], v[32], v[33], v[34], v[35], v[36]],
+                                [
+                                    v[26],
+                                    v[27],
+                                    v[28],
+                                    v[30],
+                                    ntohl(v[31]),
+                                    v[29],
+                                    v[32],
+                                    v[34],
+                                    v[33] >> 7 & 0x1,
+                                    v[35],
+                                    v[36],
+                                    v[33] & 0x7F,
+                                ],
                             ),
                             tuple.__new__(
                                 CtSide,
-                                [v[37], v[38], v[39], v[40], ntohl(v[41]), v[42], v[43], v[44], v[45], v[46], v[47]],
+                                [
+                                    v[37],
+                                    v[38],
+                                    v[39],
+                                    v[41],
+                                    ntohl(v[42]),
+                                    v[40],
+                                    v[43],
+                                    v[45],
+                                    v[44] >> 7 & 0x1,
+                                    v[46],
+                                    v[47],
+                                    v[44] & 0x7F,
+                                ],
                             ),
                         ),
                         tuple.__new__(CtTwin, [v[48], ntohs(v[49]), ntohs(v[50])]),
@@ -540,23 +597,23 @@ class Ct6Slot(NamedTuple):
             self.entry.side[0].packets,
             self.entry.side[0].bytes_,
             self.entry.side[0].source_ifindex,
+            self.entry.side[0].traced,
             self.entry.side[0].ifindex,
             htonl(self.entry.side[0].tunnel),
-            self.entry.side[0].traced,
             exact(self.entry.side[0].mac, 6),
+            fit(self.entry.side[0].kind, 7) | fit(self.entry.side[0].is_queued, 1) << 7,
             self.entry.side[0].tcp_flags,
-            self.entry.side[0].is_queued,
             self.entry.side[0].acknowledged,
             self.entry.side[0].fin,
             self.entry.side[1].packets,
             self.entry.side[1].bytes_,
             self.entry.side[1].source_ifindex,
+            self.entry.side[1].traced,
             self.entry.side[1].ifindex,
             htonl(self.entry.side[1].tunnel),
-            self.entry.side[1].traced,
             exact(self.entry.side[1].mac, 6),
+            fit(self.entry.side[1].kind, 7) | fit(self.entry.side[1].is_queued, 1) << 7,
             self.entry.side[1].tcp_flags,
-            self.entry.side[1].is_queued,
             self.entry.side[1].acknowledged,
             self.entry.side[1].fin,
             exact(self.entry.twin.address, 16),
@@ -595,11 +652,37 @@ class Ct6Slot(NamedTuple):
                         (
                             tuple.__new__(
                                 CtSide,
-                                [v[26], v[27], v[28], v[29], ntohl(v[30]), v[31], v[32], v[33], v[34], v[35], v[36]],
+                                [
+                                    v[26],
+                                    v[27],
+                                    v[28],
+                                    v[30],
+                                    ntohl(v[31]),
+                                    v[29],
+                                    v[32],
+                                    v[34],
+                                    v[33] >> 7 & 0x1,
+                                    v[35],
+                                    v[36],
+                                    v[33] & 0x7F,
+                                ],
                             ),
                             tuple.__new__(
                                 CtSide,
-                                [v[37], v[38], v[39], v[40], ntohl(v[41]), v[42], v[43], v[44], v[45], v[46], v[47]],
+                                [
+                                    v[37],
+                                    v[38],
+                                    v[39],
+                                    v[41],
+                                    ntohl(v[42]),
+                                    v[40],
+                                    v[43],
+                                    v[45],
+                                    v[44] >> 7 & 0x1,
+                                    v[46],
+                                    v[47],
+                                    v[44] & 0x7F,
+                                ],
                             ),
                         ),
                         tuple.__new__(CtTwin, [v[48], ntohs(v[49]), ntohs(v[50])]),
@@ -1408,6 +1491,40 @@ class NatUsage(NamedTuple):
 NAT_USAGE: Final = Codec("struct nat_usage", 8, NatUsage.pack, NatUsage.unpack)
 
 
+NEXT_HOP_FORMAT = Struct("=II6sB1x")
+
+
+class NextHop(NamedTuple):
+    """``struct next_hop``, 16 bytes."""
+
+    ifindex: int  # __u32
+    tunnel: int  # __be32
+    mac: bytes  # __u8[6]
+    kind: int  # __u8 : 7
+    is_queued: int  # __u8 : 1
+
+    def pack(self) -> bytes:
+        return NEXT_HOP_FORMAT.pack(
+            self.ifindex, htonl(self.tunnel), exact(self.mac, 6), fit(self.kind, 7) | fit(self.is_queued, 1) << 7
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], ntohl(v[1]), v[2], v[3] & 0x7F, v[3] >> 7 & 0x1])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(NEXT_HOP_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, NEXT_HOP_FORMAT.iter_unpack(data))
+
+
+NEXT_HOP: Final = Codec("struct next_hop", 16, NextHop.pack, NextHop.unpack)
+
+
 NUMBERING_FORMAT = Struct("=HH")
 
 
@@ -1437,11 +1554,11 @@ class Numbering(NamedTuple):
 NUMBERING: Final = Codec("struct numbering", 4, Numbering.pack, Numbering.unpack)
 
 
-PACKET_FORMAT = Struct("=16s16sHHHHBBBBBBBBIIII16sHHI")
+PACKET_FORMAT = Struct("=16s16sHHHHBBBBBBBBIIIII4x16sHHI")
 
 
 class Packet(NamedTuple):
-    """``struct packet``, 88 bytes."""
+    """``struct packet``, 96 bytes."""
 
     source: bytes  # struct address
     destination: bytes  # struct address
@@ -1465,6 +1582,7 @@ class Packet(NamedTuple):
     frontend_port: int  # __be16
     client_port: int  # __be16
     translation: int  # __u32
+    sequence: int = 0  # __be32
 
     def pack(self) -> bytes:
         return PACKET_FORMAT.pack(
@@ -1485,6 +1603,7 @@ class Packet(NamedTuple):
             htonl(self.fragment_id),
             self.identity,
             htonl(self.tunnel),
+            htonl(self.sequence),
             htonl(self.acknowledged),
             exact(self.frontend, 16),
             htons(self.frontend_port),
@@ -1515,11 +1634,12 @@ class Packet(NamedTuple):
                 ntohl(v[14]),
                 v[15],
                 ntohl(v[16]),
-                ntohl(v[17]),
-                v[18],
-                ntohs(v[19]),
+                ntohl(v[18]),
+                v[19],
                 ntohs(v[20]),
-                v[21],
+                ntohs(v[21]),
+                v[22],
+                ntohl(v[17]),
             ],
         )
 
@@ -1532,7 +1652,7 @@ class Packet(NamedTuple):
         return map(cls.of, PACKET_FORMAT.iter_unpack(data))
 
 
-PACKET: Final = Codec("struct packet", 88, Packet.pack, Packet.unpack)
+PACKET: Final = Codec("struct packet", 96, Packet.pack, Packet.unpack)
 
 
 POLICY_ENTRY_FORMAT = Struct("=IIBBB1x")

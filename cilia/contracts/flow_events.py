@@ -96,7 +96,7 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     record, it is ingress if the responding end is on this node.
     """
     reason: str = ""
-    """Drop reason: its name in bpf/lib/drop_reasons.h, in lower case with dashes."""
+    """Drop reason: its name in bpf/lib/base/drop_reasons.h, in lower case with dashes."""
     policy: str = ""
     """Key of the policy object that decided; empty for default deny."""
     bytes: Count = 0

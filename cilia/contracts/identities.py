@@ -109,7 +109,7 @@ def is_any_pod(identity: Identity) -> bool:
     """Return True if policy entries for every pod apply to this identity.
 
     They apply to known and unknown pods that have a namespace. The data plane makes the same check
-    (bpf/lib/policy.h).
+    (bpf/lib/lookup/policy.h).
     """
     return FIRST_ALLOCATED <= identity < PREFIX_SCOPE or int(identity) == Reserved.POD
 

@@ -29,7 +29,7 @@ ICMP_ANSWERS: Final[Mapping[int, Mapping[int, int]]] = {
     IpProtocol.ICMPV6: {129: 128, 161: 160},
 }
 """Protocol -> ICMP reply type -> type of the matching request. Only a request starts a flow
-(bpf/lib/icmp.h).
+(bpf/lib/parse/icmp.h).
 """
 PORTLESS: Final = {each.name: each for each in IpProtocol if each.name not in TRANSPORTS and each not in ICMP_ANSWERS}
 """Protocols whose packets have neither ports nor types, by name."""

@@ -11,7 +11,7 @@ from cilia.datapath.programs import Program
 CLOCK_MONOTONIC_COARSE: Final = 6
 """Clock of <time.h> that ``time`` has no name for; it steps once a jiffy."""
 TICKS_PER_SECOND: Final = round(1 / time.clock_getres(CLOCK_MONOTONIC_COARSE))
-"""The kernel's CONFIG_HZ, and so the rate of the coarse clock (bpf/lib/clock.h).
+"""The kernel's CONFIG_HZ, and so the rate of the coarse clock (bpf/lib/base/clock.h).
 
 CLK_TCK, of ``sysconf``, is 100 whatever it is.
 """

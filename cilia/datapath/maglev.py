@@ -49,7 +49,7 @@ def maglev_table(backends: Sequence[tuple[bytes, int]], size: int) -> "array[int
 
 
 def client_hash(address: bytes, port: int) -> int:
-    """Return the hash that gives a client its place, as bpf/lib/balance.h computes it.
+    """Return the hash that gives a client its place, as bpf/lib/lb/backend.h computes it.
 
     Args:
         address: ``struct address``.

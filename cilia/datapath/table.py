@@ -37,6 +37,7 @@ def plan_index(slots: int) -> TableHeader:
     sets, words = -(-slots // TableLimit.SLOTS_PER_SET), -(-slots // WORD_BITS)
     stride = next(each for each in count(int(words * GOLDEN)) if gcd(each, words) == 1)
     secret = tuple(secrets.randbits(32) for _ in range(SECRET_WORDS))
+    # Only programs of format version 2 read `step`; `--beside` of the benchmarks loads them.
     first_bits, step = 1 + sets, -(-HALF_OF_A_HASH // (2 * sets))
     return TableHeader(secret, sets, words, stride, first_bits, first_bits + -(-words // WORDS_OF_A_LINE), step)
 

@@ -13,7 +13,7 @@ from cilia.datapath.features import BPFFS, ensure_bpffs
 
 @pytest.fixture
 def one_cpu() -> Iterator[None]:
-    """Stay on one CPU: each has precedents and free slots of its own."""
+    """Stay on one CPU: each has its own denial cache and free slots."""
     before = os.sched_getaffinity(0)
     os.sched_setaffinity(0, {min(before)})
     yield

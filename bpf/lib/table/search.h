@@ -14,16 +14,14 @@
 #include <stddef.h>
 #include <bpf/bpf_helpers.h>
 
-#include "lib/likely.h"
+#include "lib/base/likely.h"
 #include "maps/conntrack.h"
 #include "maps/table.h"
 
 #define NO_SLOT TABLE_MOST_SLOTS
 
-/* Key of a flow of either family. */
-union ct_key {
-	struct ct4_key ipv4;
-	struct ct6_key ipv6;
+/* A struct ct4_key or struct ct6_key, as the 64-bit words by which it is hashed and compared. */
+struct ct_key {
 	__u64 word[sizeof(struct ct6_key) / 8];
 };
 
@@ -78,7 +76,7 @@ static __always_inline __u32 cell_at(const struct table_line *set, __u32 positio
 	return *(const volatile __u32 *)&set->cell[position % TABLE_CELLS];
 }
 
-static __always_inline bool has_key(__u32 family, const __u64 *slot, const union ct_key *key)
+static __always_inline bool has_key(__u32 family, const __u64 *slot, const struct ct_key *key)
 {
 	for (int i = 0; i < key_words(family); i++)
 		if (unlikely(slot[i] != key->word[i]))
@@ -87,7 +85,7 @@ static __always_inline bool has_key(__u32 family, const __u64 *slot, const union
 }
 
 /* Place of a key in the index. */
-struct place {
+struct table_position {
 	struct table_line *set;
 	__u32 line; /* the set's */
 	__u32 home;
@@ -95,16 +93,17 @@ struct place {
 };
 
 /* Find the place of a key; false can't be. */
-static __always_inline bool find_place(__u32 family, const union ct_key *key, struct place *place)
+static __always_inline bool find_position(__u32 family, const struct ct_key *key,
+					  struct table_position *position)
 {
 	__u64 hash = family == 6 ? table_hash(header_of(6), key->word, key_words(6))
 				 : table_hash(header_of(4), key->word, key_words(4));
 
-	place->line = table_set(header_of(family), hash);
-	place->set = line_at(family, place->line);
-	place->home = table_home(hash);
-	place->mark = table_mark(hash);
-	return place->set;
+	position->line = table_set(header_of(family), hash);
+	position->set = line_at(family, position->line);
+	position->home = table_home(hash);
+	position->mark = table_mark(hash);
+	return position->set;
 }
 
 /* Count the cells of a set that have a mark: two at a time, and without a branch. */
@@ -120,7 +119,7 @@ static __always_inline __u32 count_marked(const struct table_line *set, __u32 ma
 	return TABLE_CELLS - ((__u32)(others + (others >> 32)) >> 8);
 }
 
-static __always_inline bool is_slot_of(__u32 family, __u32 number, const union ct_key *key)
+static __always_inline bool is_slot_of(__u32 family, __u32 number, const struct ct_key *key)
 {
 	const __u64 *slot = slot_at(family, number);
 
@@ -130,7 +129,7 @@ static __always_inline bool is_slot_of(__u32 family, __u32 number, const union c
 /* Slot other than `own` that has a key, by the cells of its set; NO_SLOT: none. A cell is read
  * again after its slot: its entry may have been replaced meanwhile, and the slot be another flow's.
  */
-static __always_inline __u32 search_cells(__u32 family, const union ct_key *key,
+static __always_inline __u32 search_cells(__u32 family, const struct ct_key *key,
 					  const struct table_line *set, __u32 mark, __u32 own)
 {
 #pragma nounroll
@@ -148,7 +147,7 @@ static __always_inline __u32 search_cells(__u32 family, const union ct_key *key,
 	return NO_SLOT;
 }
 
-__noinline __u32 search_set(__u32 family, const union ct_key *key, const struct table_line *set,
+__noinline __u32 search_set(__u32 family, const struct ct_key *key, const struct table_line *set,
 			    __u32 mark, __u32 own)
 {
 	if (!key || !set)
@@ -159,31 +158,45 @@ __noinline __u32 search_set(__u32 family, const union ct_key *key, const struct 
 
 /* Look a key up at its place, with no call if its cell is at home or there is none; `family` is a
  * constant. */
-static __always_inline struct ct_entry *lookup_at(__u32 family, const union ct_key *key,
-						  const struct place *place)
+static __always_inline struct ct_entry *lookup_at(__u32 family, const struct ct_key *key,
+						  const struct table_position *position)
 {
-	__u64 *slot = slot_at(family, table_slot(cell_at(place->set, place->home), place->mark));
+	__u64 *slot =
+	    slot_at(family, table_slot(cell_at(position->set, position->home), position->mark));
 
 	if (likely(slot && has_key(family, slot, key)))
 		return entry_in(family, slot);
-	if (!count_marked(place->set, place->mark))
+	if (!count_marked(position->set, position->mark))
 		return NULL;
-	return entry_at(family, search_set(family, key, place->set, place->mark, NO_SLOT));
+	return entry_at(family, search_set(family, key, position->set, position->mark, NO_SLOT));
 }
 
-static __always_inline struct ct_entry *lookup_in(__u32 family, const union ct_key *key)
+static __always_inline struct ct_entry *lookup_in(__u32 family, const struct ct_key *key)
 {
-	struct place place;
+	struct table_position position;
 
-	return find_place(family, key, &place) ? lookup_at(family, key, &place) : NULL;
+	return find_position(family, key, &position) ? lookup_at(family, key, &position) : NULL;
 }
 
-/* Slot that has a key; NO_SLOT: none. */
-__noinline __u32 find_slot(__u32 family, const union ct_key *key)
+static __always_inline __u32 find_slot_in(__u32 family, const struct ct_key *key)
 {
-	struct place place;
+	struct table_position position;
+	__u32 number;
 
-	if (!key || !find_place(family, key, &place))
+	if (!find_position(family, key, &position))
 		return NO_SLOT;
-	return search_cells(family, key, place.set, place.mark, NO_SLOT);
+	number = table_slot(cell_at(position.set, position.home), position.mark);
+	if (likely(is_slot_of(family, number, key)))
+		return number;
+	if (!count_marked(position.set, position.mark))
+		return NO_SLOT;
+	return search_cells(family, key, position.set, position.mark, NO_SLOT);
+}
+
+/* Return the number of the slot that holds a key, or NO_SLOT. */
+__noinline __u32 find_slot(__u32 family, const struct ct_key *key)
+{
+	if (!key)
+		return NO_SLOT;
+	return family == 6 ? find_slot_in(6, key) : find_slot_in(4, key);
 }

@@ -7,6 +7,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/likely.h"
 #include "lib/table/search.h"
 #include "maps/table.h"
 
@@ -19,7 +20,7 @@ static __always_inline __u64 *bits_at(__u32 family, __u32 word)
 	return line ? line + word % 8 : NULL;
 }
 
-static __always_inline struct table_hand *hand_of(__u32 family)
+static __always_inline struct table_hand *cpu_slots(__u32 family)
 {
 	return line_at(family, header_of(family)->first_hand + bpf_get_smp_processor_id());
 }
@@ -36,27 +37,27 @@ __noinline int release_slot(__u32 family, __u32 slot)
 
 /* Move this CPU's empty hand to the next word of bits, or by a stride, and take the slots that are
  * free there; tells whether there were any. */
-__noinline int move_hand(__u32 family, __u32 strides)
+__noinline int scan_free_word(__u32 family, __u32 strides)
 {
 	const volatile struct table_header *header = header_of(family);
-	struct table_hand *hand = hand_of(family);
+	struct table_hand *slots = cpu_slots(family);
 	__u64 *bits;
 
-	if (!hand)
+	if (!slots)
 		return false;
-	hand->word = (hand->word + (strides ? header->stride : 1)) % header->words;
-	bits = bits_at(family, hand->word);
+	slots->word = (slots->word + (strides ? header->stride : 1)) % header->words;
+	bits = bits_at(family, slots->word);
 	if (bits && ~*bits)
-		hand->spare = ~__sync_lock_test_and_set(bits, ~0ULL);
-	return hand->spare != 0;
+		slots->spare = ~__sync_lock_test_and_set(bits, ~0ULL);
+	return slots->spare != 0;
 }
 
 /* Fill this CPU's empty hand; false if the table is full, or nearly so. */
-__noinline int fill_hand(__u32 family)
+__noinline int refill_cpu_slots(__u32 family)
 {
 #pragma nounroll
 	for (__u32 i = 0; i < FREE_SEARCHES; i++)
-		if (move_hand(family, i))
+		if (scan_free_word(family, i))
 			return true;
 	return false;
 }
@@ -73,31 +74,41 @@ static __always_inline __u32 lowest_bit(__u64 word)
 }
 
 /* Free slot that is next in this CPU's hand. */
-struct vacancy {
-	struct table_hand *hand;
+struct free_slot {
+	struct table_hand *slots;
 	__u64 *slot;
 	__u32 number;
 };
 
 /* Find it, and leave it there; false if there is none. It is read, so that the processor waits for
  * it and for the set of the flow that is looked up next at once. */
-static __always_inline bool find_vacancy(__u32 family, struct vacancy *vacancy)
+static __always_inline bool find_free_slot(__u32 family, struct free_slot *free_slot)
 {
-	struct table_hand *hand = hand_of(family);
+	struct table_hand *slots = cpu_slots(family);
 
-	if (!hand || (unlikely(!hand->spare) && !fill_hand(family)))
+	if (!slots || (unlikely(!slots->spare) && !refill_cpu_slots(family)))
 		return false;
-	vacancy->hand = hand;
-	vacancy->number = hand->word * 64 + lowest_bit(hand->spare);
-	vacancy->slot = slot_at(family, vacancy->number);
-	for (int i = 0; vacancy->slot && i < 3; i++)
-		(void)((volatile __u64 *)vacancy->slot)[i * sizeof(struct table_line) / 8];
-	return vacancy->slot;
+	free_slot->slots = slots;
+	free_slot->number = slots->word * 64 + lowest_bit(slots->spare);
+	free_slot->slot = slot_at(family, free_slot->number);
+	return free_slot->slot;
 }
 
 /* Take it out of the hand; returns its number. */
-static __always_inline __u32 claim_vacancy(const struct vacancy *vacancy)
+static __always_inline __u32 claim_free_slot(const struct free_slot *free_slot)
 {
-	vacancy->hand->spare &= vacancy->hand->spare - 1;
-	return vacancy->number;
+	free_slot->slots->spare &= free_slot->slots->spare - 1;
+	return free_slot->number;
+}
+
+/* Read the slot that this CPU will fill next. Called before the lookup of a flow's first packet, it
+ * lets the CPU wait for both cache misses at once. */
+static __always_inline void prefetch_free_slot(__u32 family)
+{
+	const struct table_hand *slots = cpu_slots(family);
+	const volatile __u64 *slot;
+
+	slot = slots ? slot_at(family, slots->word * 64 + lowest_bit(slots->spare)) : NULL;
+	for (int i = 0; slot && i < 3; i++)
+		(void)slot[i * sizeof(struct table_line) / 8];
 }

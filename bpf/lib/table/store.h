@@ -7,9 +7,12 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
-#include "lib/clock.h"
+#include "lib/base/clock.h"
+#include "lib/base/likely.h"
 #include "lib/table/search.h"
 #include "lib/table/slots.h"
+#include "maps/conntrack.h"
+#include "maps/table.h"
 
 #define EVICTION_SETS 3 /* sets of a sample: a dozen flows in a full table */
 #define STORE_TRIES   3
@@ -20,13 +23,13 @@ enum {
 };
 
 /* Compare and swap; tells whether it did. */
-static __always_inline bool swap_word(__u32 *word, __u32 former, __u32 next)
+static __always_inline bool swap_word(__u32 *word, __u32 old, __u32 next)
 {
-	return __sync_val_compare_and_swap(word, former, next) == former;
+	return __sync_val_compare_and_swap(word, old, next) == old;
 }
 
 /* Put a cell in the place of the first that is `former`, from `home` on; false if none is. */
-__noinline int swap_cell(struct table_line *set, __u32 home, __u32 former, __u32 cell)
+__noinline int swap_cell(struct table_line *set, __u32 home, __u32 old, __u32 cell)
 {
 	if (!set)
 		return false;
@@ -34,7 +37,7 @@ __noinline int swap_cell(struct table_line *set, __u32 home, __u32 former, __u32
 	for (__u32 i = 0; i < TABLE_CELLS; i++) {
 		__u32 *word = &set->cell[(home + i) % TABLE_CELLS];
 
-		if (*(volatile __u32 *)word == former && swap_word(word, former, cell))
+		if (*(volatile __u32 *)word == old && swap_word(word, old, cell))
 			return true;
 	}
 	return false;
@@ -81,33 +84,33 @@ __noinline __u32 evict(__u32 family, __u32 line, __u32 sets)
  *
  * Who has entered a key looks for another cell with it, and withdraws if there is one: of two that
  * do so at once at least one sees the other. If both withdraw, the later sees nobody and stays. */
-__noinline int publish_slot(__u32 family, const union ct_key *key, __u32 slot, __u32 flags)
+__noinline int publish_slot(__u32 family, const struct ct_key *key, __u32 slot, __u32 flags)
 {
 	__u32 other;
-	struct place place;
+	struct table_position position;
 	int error = -ENOSPC;
 
-	if (!key || !find_place(family, key, &place))
+	if (!key || !find_position(family, key, &position))
 		return error;
 #pragma nounroll
 	for (int i = 0; i < STORE_TRIES; i++) {
-		other = search_set(family, key, place.set, place.mark, NO_SLOT);
+		other = search_set(family, key, position.set, position.mark, NO_SLOT);
 		if (other != NO_SLOT && !(flags & STORE_REPLACES)) {
 			error = -EEXIST;
 			break;
 		}
 		if (other != NO_SLOT) {
-			if (!swap_cell(place.set, place.home, place.mark | other,
-				       place.mark | slot))
+			if (!swap_cell(position.set, position.home, position.mark | other,
+				       position.mark | slot))
 				other = slot; /* as if ours had been there just before */
 			return release_slot(family, other);
 		}
-		if (swap_cell(place.set, place.home, 0, place.mark | slot)) {
-			if (search_set(family, key, place.set, place.mark, slot) == NO_SLOT ||
-			    !swap_cell(place.set, place.home, place.mark | slot, 0))
+		if (swap_cell(position.set, position.home, 0, position.mark | slot)) {
+			if (search_set(family, key, position.set, position.mark, slot) == NO_SLOT ||
+			    !swap_cell(position.set, position.home, position.mark | slot, 0))
 				return 0;
 		} else if (flags & STORE_EVICTS) {
-			other = evict(family, place.line, 1);
+			other = evict(family, position.line, 1);
 			if (other != NO_SLOT)
 				release_slot(family, other);
 		}
@@ -118,7 +121,7 @@ __noinline int publish_slot(__u32 family, const union ct_key *key, __u32 slot, _
 
 /* Write a slot that no cell names. In this order: who still reads the former entry sees its tag go
  * first. `family` is a constant. */
-static __always_inline void write_slot(__u32 family, __u64 *slot, const union ct_key *key,
+static __always_inline void write_slot(__u32 family, __u64 *slot, const struct ct_key *key,
 				       const struct ct_entry *entry)
 {
 	for (int i = 0; i < key_words(family); i++)
@@ -130,41 +133,42 @@ static __always_inline void write_slot(__u32 family, __u64 *slot, const union ct
 
 /* Do as publish_slot(), at the key's place. Nearly every new key finds its home free and nobody
  * with its mark, and needs no search. */
-static __always_inline int publish_at(__u32 family, const union ct_key *key,
-				      const struct place *place, __u32 slot, __u32 flags)
+static __always_inline int publish_at(__u32 family, const struct ct_key *key,
+				      const struct table_position *position, __u32 slot,
+				      __u32 flags)
 {
-	__u32 *home = &place->set->cell[place->home], cell = place->mark | slot;
+	__u32 *home = &position->set->cell[position->home], cell = position->mark | slot;
 
 	if (!(flags & STORE_REPLACES) && likely(swap_word(home, 0, cell)) &&
-	    (likely(count_marked(place->set, place->mark) == 1) || !swap_word(home, cell, 0)))
+	    (likely(count_marked(position->set, position->mark) == 1) || !swap_word(home, cell, 0)))
 		return 0;
 	return publish_slot(family, key, slot, flags);
 }
 
-static __always_inline int store_in(__u32 family, const union ct_key *key,
+static __always_inline int store_in(__u32 family, const struct ct_key *key,
 				    const struct ct_entry *entry, __u32 flags)
 {
 	__u32 number = NO_SLOT;
-	struct vacancy vacancy;
-	struct place place;
+	struct free_slot free_slot;
+	struct table_position position;
 	__u64 *slot;
 
-	if (!find_place(family, key, &place))
+	if (!find_position(family, key, &position))
 		return -ENOSPC;
-	if (find_vacancy(family, &vacancy))
-		number = claim_vacancy(&vacancy);
+	if (find_free_slot(family, &free_slot))
+		number = claim_free_slot(&free_slot);
 	else if (flags & STORE_EVICTS)
-		number = evict(family, place.line, EVICTION_SETS);
+		number = evict(family, position.line, EVICTION_SETS);
 	slot = slot_at(family, number);
 	if (!slot)
 		return -ENOSPC;
 	write_slot(family, slot, key, entry);
-	return publish_at(family, key, &place, number, flags);
+	return publish_at(family, key, &position, number, flags);
 }
 
 /* Store an entry under a key, whole at once for whoever looks it up; returns 0, -EEXIST or -ENOSPC.
  */
-__noinline int store_entry(__u32 family, const union ct_key *key, const struct ct_entry *entry,
+__noinline int store_entry(__u32 family, const struct ct_key *key, const struct ct_entry *entry,
 			   __u32 flags)
 {
 	if (!key || !entry)
@@ -173,15 +177,15 @@ __noinline int store_entry(__u32 family, const union ct_key *key, const struct c
 }
 
 /* Remove the entry of a key; returns 0 or -ENOENT. One that was replaced meanwhile stays. */
-__noinline int remove_entry(__u32 family, const union ct_key *key)
+__noinline int remove_entry(__u32 family, const struct ct_key *key)
 {
-	struct place place;
+	struct table_position position;
 	__u32 slot;
 
-	if (!key || !find_place(family, key, &place))
+	if (!key || !find_position(family, key, &position))
 		return -ENOENT;
-	slot = search_set(family, key, place.set, place.mark, NO_SLOT);
-	if (slot == NO_SLOT || !swap_cell(place.set, place.home, place.mark | slot, 0))
+	slot = search_set(family, key, position.set, position.mark, NO_SLOT);
+	if (slot == NO_SLOT || !swap_cell(position.set, position.home, position.mark | slot, 0))
 		return -ENOENT;
 	return release_slot(family, slot);
 }

@@ -1,5 +1,5 @@
 """Packets that pods neither send nor get, whatever policies say: the data plane refuses them
-(bpf/lib/decide.h).
+(bpf/lib/pipeline/policy.h).
 """
 
 from typing import Final

@@ -1,7 +1,7 @@
 """Verdicts of a node in memory: its maps, read as the programs read them.
 
 A packet carries its sender's identity to another node; there the policy of the receiver's slot
-decides about it (bpf/lib/policy.h), in the version that is in force.
+decides about it (bpf/lib/lookup/policy.h), in the version that is in force.
 """
 
 from typing import Final

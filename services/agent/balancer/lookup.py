@@ -1,4 +1,4 @@
-"""Lookup of frontends in the kernel, as bpf/lib/frontend.h does it."""
+"""Lookup of frontends in the kernel, as bpf/lib/lb/frontend.h does it."""
 
 from collections.abc import Callable
 from ipaddress import ip_address

@@ -1,4 +1,4 @@
-"""Twins: the two entries of a pod's flow to a service (bpf/lib/twin.h).
+"""Twins: the two entries of a pod's flow to a service (bpf/lib/lb/pair.h).
 
 The back is the flow. Its front lives as long as it does, and may know up to a second more of what
 the client has sent.
@@ -24,7 +24,7 @@ End = tuple[bytes, int]
 
 
 def key_between(one: End, other: End, protocol: int) -> FlowKey:
-    """Return the key of a flow: the lower end first (bpf/lib/conntrack.h)."""
+    """Return the key of a flow: the lower end first (bpf/lib/ct/entry.h)."""
     (low, low_port), (high, high_port) = sorted((one, other))
     if is_ipv4(unpacked(low)):
         return Ct4Key((unpacked(low) ^ MAPPED, unpacked(high) ^ MAPPED), (low_port, high_port), protocol)

@@ -2,7 +2,7 @@
 
 The *node* path joins their own addresses. The *pods* path joins their pods' gateways, which the
 tunnel or the native routes carry as they do pods. No pod is concerned, so the programs keep no flow
-of a probe and report none (bpf/lib/decide.h).
+of a probe and report none (bpf/lib/pipeline/policy.h).
 """
 
 from collections.abc import Collection, Mapping

@@ -109,7 +109,7 @@ def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:
 def variables(
     config: Config, devices: NodeDevices, *, kernel: tuple[int, int], nat_entries: int, reads_offload: bool
 ) -> dict[str, int | bool | bytes]:
-    """Return the values of the programs' read-only variables (bpf/lib/config.h).
+    """Return the values of the programs' read-only variables (bpf/lib/base/config.h).
 
     Args:
         nat_entries: Size of cilia_nat, which holds two entries a mapping.

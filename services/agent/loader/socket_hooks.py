@@ -25,7 +25,7 @@ from services.agent.loader.datapath import load_companion
 
 ROOT_CGROUP: Final = 1
 OWN_MAPS: Final = "socket_"
-"""Prefix of the maps that no other object has (bpf/lib/socket_memory.h)."""
+"""Prefix of the maps that no other object has (bpf/lib/socket/state.h)."""
 HOOKS: Final = {
     "release": AttachType.CGROUP_INET_SOCK_RELEASE,
     "getpeername4": AttachType.CGROUP_INET4_GETPEERNAME,

@@ -2,7 +2,7 @@
 
 The kernel tells nobody when net.ipv4.ip_local_port_range changes, so it is read now and then.
 Between a change and the next look a connection of the node may get the port of a mapping: its first
-packet takes that away from the mapping (bpf/lib/nat.h).
+packet takes that away from the mapping (bpf/lib/nat/masquerade.h).
 """
 
 import asyncio

@@ -17,7 +17,7 @@ from cilia.netns import NoNetworkNamespace, inside, own_netns_cookie
 from services.agent.netlink.sock_diag import Connected, SockDiag
 
 CONNECTIONS, UDP_BACKENDS = "socket_connections", "socket_udp_backends"
-"""Maps in which sockets have their backends (bpf/lib/socket_memory.h)."""
+"""Maps in which sockets have their backends (bpf/lib/socket/state.h)."""
 NODE: Final = "/proc/thread-self/ns/net"
 UNSUPPORTED: Final = frozenset((errno.EOPNOTSUPP, errno.ENOENT, errno.EPROTONOSUPPORT))
 """Answers of a kernel without CONFIG_INET_DIAG_DESTROY, a protocol's module, or sock_diag."""

@@ -71,8 +71,6 @@ SIZES: Final = {
     "cilia_nat": 4096,
     "cilia_nat_turns": 4096,
 }
-FOR_EVER: Final = 1 << 31
-"""Ticks for which precedents hold here: nothing that tests show is owed to their short life."""
 PORTS: Final = (61_000, 65_535)
 """First and last port of mappings."""
 
@@ -347,7 +345,6 @@ def node(
             "node_ipv4": int(IPv4Address(ipv4)),
             "node_ipv6": mapped(NODE6),
             "overlay_ifindex": devices["overlay"] if has_overlay else 0,
-            "precedent_ticks": FOR_EVER,
             **(variables or {}),
         }
         loading = LoadOptions(variables=configured, max_entries=max_entries, pin_directory=pins)

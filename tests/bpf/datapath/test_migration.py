@@ -133,7 +133,7 @@ def test_the_policy_in_force_is_the_same(here: Node, later: Path, pins: Path) ->
 def test_the_new_pins_take_the_place_of_the_old(here: Node, later: Path, pins: Path) -> None:
     ids = {pin.name: open_map_info(pin).id for pin in pins.iterdir()}
     with load_later(here, later, pins) as objects:
-        assert set(objects.remade) == {*TABLES, "cilia_policy", "cilia_precedents", "cilia_scratch"}
+        assert set(objects.remade) == {*TABLES, "cilia_policy", "cilia_scratch"}
         migrate(objects, pins)
         remade = set(objects.remade)
     assert {name for name, number in ids.items() if open_map_info(pins / name).id != number} == remade

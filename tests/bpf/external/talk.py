@@ -59,7 +59,7 @@ class Talk:
         return (IPv6 if self.is_ipv6 else IP)(packet)
 
     def noted(self, packet: bytes, way: int, client: End | None = None, frontend: End | None = None) -> bytes:
-        """Return a packet with a note (bpf/lib/external/note.h)."""
+        """Return a packet with a note (bpf/lib/nodeport/option.h)."""
         client, frontend = client or self.client, frontend or self.frontend
         addresses = ip_address(client.address).packed + ip_address(frontend.address).packed
         if self.is_ipv6:

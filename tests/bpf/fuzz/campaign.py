@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from random import Random
 from typing import Final, NamedTuple
 
-from cilia.abi.enums import CtState, EventKind, Hook
+from cilia.abi.enums import CtState, EventKind, Hook, NextHopKind
 from cilia.abi.structs import Ct4Key, Ct6Key, CtEntry, CtSide, CtTwin, Event
 from tests.bpf.datapath.rig import Node, Pod, node, reset
 from tests.bpf.fuzz import frames
@@ -197,4 +197,5 @@ def side_of(sent: Traffic, near: End, far: End, model: Model) -> CtSide:
         is_queued=0,
         acknowledged=sent.acknowledged,
         fin=sent.fin,
+        kind=NextHopKind.TUNNEL if far.tunnel else NextHopKind.POD if far.ifindex else NextHopKind.HOST,
     )

@@ -48,7 +48,7 @@ def begins(header: Header) -> bool:
 
 
 def spare_ports(client: L4Address, frontend: L4Address, protocol: int) -> Iterator[int]:
-    """Yield the ports that bpf/lib/back.h tries."""
+    """Yield the ports that bpf/lib/lb/backend_entry.h tries."""
     key = key_between((packed(client[0]), client[1]), (packed(frontend[0]), frontend[1]), protocol).pack()
     factors = PRIMES[:2] if len(key) == 16 else (1, PRIMES[0], 1, *PRIMES[1:])
     tag = 0

@@ -74,7 +74,8 @@ class Flows:
             halves = memoryview(self.key(number)).cast("I")
             keyed = [(half + secret) % WORD for half, secret in zip(halves, header.secret, strict=False)]
             total = sum(low * high for low, high in zip(keyed[::2], keyed[1::2], strict=True)) % WORD**2
-            if (total ^ total >> 32) * 0x9E37_79B9_7F4A_7C15 % WORD**2 // WORD * header.sets < WORD:
+            total = total * 0x9E37_79B9_7F4A_7C15 % WORD**2
+            if (total ^ total >> 32) * 0xC2B2_AE3D_27D4_EB4F % WORD**2 // WORD * header.sets < WORD:
                 yield number
 
 

@@ -1,6 +1,6 @@
 """A table is a dictionary that programs and agent share, and loses no slot."""
 
-import struct
+import subprocess
 from errno import EEXIST, ENOENT, ENOSPC
 from itertools import islice
 from pathlib import Path
@@ -9,9 +9,9 @@ from random import Random
 import pytest
 
 from cilia.abi.enums import TableLimit
-from cilia.abi.structs import TABLE_LINE
 from cilia.datapath.errors import MapError, MapFull, MapMismatch
 from tests.bpf.table.rig import EVICTS, REPLACES, WORD, flows
+from tools.build import CC_FLAGS, ROOT
 
 pytestmark = pytest.mark.usefixtures("one_cpu")
 FAMILIES = pytest.mark.parametrize("family", [4, 6])
@@ -105,18 +105,23 @@ def test_a_key_is_not_entered_twice_though_its_home_is_free_by_now(file: Path, f
 
 
 @pytest.mark.parametrize("step", [1, 1 << 8, 1 << 16, WORD, WORD << 8, WORD << 16, WORD + 1])
-def test_keys_in_a_row_spread_as_random_ones_do(file: Path, step: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Random keys leave 1.8 % of the sets of a full table empty.
-
-    The secret is fixed, because a few secrets miss this bound (see table_hash in bpf/maps/table.h).
-    """
-    monkeypatch.setattr("secrets.randbits", Random(1).getrandbits)
+def test_keys_in_a_row_spread_as_random_ones_do(file: Path, step: int) -> None:
+    """Random keys leave 2 % of the sets of a full table empty."""
     with flows(file, 8192) as table:
         for number in range(1, 8000):
             table.run("store", number * step)
         header, lines = table.index()
         assert len(table.held()) > 7990
         assert sum(not any(lines[64 * line : 64 * line + 64]) for line in range(1, 1 + header.sets)) < 0.05 * 2048
+
+
+def test_strided_keys_spread_evenly_under_every_secret(tmp_path: Path) -> None:
+    """The hash alone, compiled for this machine: 500 secrets for each of 64 strides."""
+    program = tmp_path / "spread"
+    source = Path(__file__).with_name("spread.c")
+    subprocess.run(["cc", *CC_FLAGS, f"-I{ROOT / 'bpf'}", "-o", program, source], check=True)
+    most_empty_sets = int(subprocess.run([program], capture_output=True, check=True).stdout)
+    assert 0.02 * 2048 < most_empty_sets < 0.04 * 2048
 
 
 def test_a_flow_that_is_replaced_during_a_read_is_read_once(file: Path) -> None:
@@ -162,17 +167,3 @@ def test_a_table_that_is_closed_says_so(file: Path) -> None:
             table.get(1)
         with pytest.raises(MapError, match="cilia_ct4"):
             table.held()
-
-
-@FAMILIES
-@pytest.mark.parametrize("ports", ["!H2x", "!2xH"], ids=["first", "second"])
-def test_flows_from_ascending_ports_have_sets_in_a_row_each_its_own(file: Path, family: int, ports: str) -> None:
-    row, sets = range(40960, 43008, 2), 4096
-    with flows(file, sets * TableLimit.SLOTS_PER_SET, family) as table:
-        for port in row:
-            packed = struct.pack(ports, port)
-            assert table.run("store", 1 + int.from_bytes(packed, "little") * WORD) == 0
-        cells = table.index()[1][TABLE_LINE.size :].cast("I")[: sets * TableLimit.CELLS]
-        taken = [at // TableLimit.CELLS for at, cell in enumerate(cells) if cell]
-    assert len(set(taken)) == len(row)
-    assert sum((each + 1) % sets not in taken for each in taken) == 1

@@ -1,0 +1,192 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Quotas of flows: an endpoint may hold a part of what is free, and so never takes the last of it;
+ * the tables evict nobody's flow, as long as the agent removes those that have ended.
+ *
+ * While the agent is away nothing is limited: nobody counts what ended, and the tables evict what
+ * has idled long.
+ */
+#pragma once
+
+#include <linux/bpf.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/clock.h"
+#include "lib/base/drop_reasons.h"
+#include "lib/base/likely.h"
+#include "lib/base/packet.h"
+#include "lib/table/search.h"
+#include "lib/table/store.h"
+#include "maps/conntrack.h"
+#include "maps/quota.h"
+
+/* A CPU adds its new flows to the node's total in batches, so that CPUs do not contend for one
+ * cache line. The total is then off by less than one batch per CPU until the agent's next sweep.
+ * The agent reserves more slots than that for each CPU. Small tables are counted exactly. */
+#define MAX_FLOW_BATCH       32
+#define SLOTS_PER_BATCH_FLOW 4096
+
+/* Flows that a CPU has created and not yet added to cilia_flow_account; index: 0 IPv4, 1 IPv6. */
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, 2);
+	__type(key, __u32);
+	__type(value, __s32);
+} cilia_flow_batch SEC(".maps");
+
+static __always_inline struct flow_account *flow_account(void)
+{
+	__u32 zero = 0;
+
+	return bpf_map_lookup_elem(&cilia_flow_account, &zero);
+}
+
+static __always_inline struct flow_share *flow_share_of(const struct ct_entry *entry, __u32 ipv6)
+{
+	__u32 index =
+	    entry->endpoint % FLOW_SHARE_ENDPOINTS * 4 + (entry->is_outgoing & 1) * 2 + ipv6;
+
+	return bpf_map_lookup_elem(&cilia_flow_shares, &index);
+}
+
+static __always_inline bool is_limited(const struct flow_account *account, __u32 ipv6)
+{
+	return account->capacity[ipv6] && coarse_now() - account->last_swept <= account->lease;
+}
+
+/* Parts of its share that an endpoint has to hold. */
+enum {
+	QUOTA_HALF = 4,
+	QUOTA_NEARLY_FULL = 7,
+	QUOTA_FULL = 8,
+};
+
+/* Tell whether an endpoint holds so many eighths of its share, or more. CPUs that ask at the same
+ * time may each give it one flow more. */
+static __always_inline bool uses_quota(const struct flow_account *account,
+				       const struct flow_share *share, __u32 ipv6, __u32 eighths)
+{
+	__s32 total = account->created[ipv6] - account->removed[ipv6];
+	__u32 held = total > 0 ? total : 0; /* batches can leave the total below zero */
+	__u32 capacity = account->capacity[ipv6], own = share->created - share->removed;
+
+	if (!is_limited(account, ipv6))
+		return false;
+	if (held >= capacity)
+		return true;
+	return (__u64)own * 256 * QUOTA_FULL >= (__u64)(capacity - held) * account->share * eighths;
+}
+
+/* Count a new flow (1) for its endpoint and for the node, or take the count back (-1). */
+static __always_inline void count_created(struct flow_account *account, struct flow_share *share,
+					  __u32 ipv6, int flows)
+{
+	__u32 index = ipv6, batch = account->capacity[ipv6] / SLOTS_PER_BATCH_FLOW;
+	__s32 *pending = bpf_map_lookup_elem(&cilia_flow_batch, &index);
+
+	__sync_fetch_and_add(&share->created, flows);
+	if (!pending)
+		return;
+	if (batch > MAX_FLOW_BATCH)
+		batch = MAX_FLOW_BATCH;
+	*pending += flows;
+	if (*pending<(__s32)batch && * pending> - (__s32)batch)
+		return;
+	__sync_fetch_and_add(&account->created[ipv6], *pending);
+	*pending = 0;
+}
+
+/* Name whom a new flow is charged to, by the ids of its initiator and responder, 0 where they live
+ * elsewhere. */
+static __always_inline void set_quota_owner(struct ct_entry *entry, const __u16 *endpoint)
+{
+	entry->is_outgoing = endpoint[0] != 0;
+	entry->endpoint = endpoint[0] ?: endpoint[1];
+}
+
+/* Tell whether an endpoint may have another flow. The agent is told when it has to sweep sooner. */
+static __always_inline bool has_flow_quota(struct flow_account *account,
+					   const struct flow_share *share, __u32 ipv6)
+{
+	if (likely(!uses_quota(account, share, ipv6, QUOTA_NEARLY_FULL)))
+		return true;
+	if (!account->is_pressed)
+		account->is_pressed = 1;
+	return !uses_quota(account, share, ipv6, QUOTA_FULL);
+}
+
+/* Take back the count of a deleted flow. The agent's current sweep ignores flows that were created
+ * after it began (`is_young`). It may already have counted an older flow. */
+static __always_inline void count_deleted(struct flow_account *account, struct flow_share *share,
+					  __u32 ipv6, bool is_young)
+{
+	if (is_young) {
+		count_created(account, share, ipv6, -1);
+	} else {
+		__sync_fetch_and_add(&account->removed[ipv6], 1);
+		__sync_fetch_and_add(&share->removed, 1);
+	}
+}
+
+/* Insert a new entry and count it against the quota of its owner; returns 0 or a verdict. If
+ * another CPU has inserted the same key meanwhile, that entry stays. No flow is evicted while
+ * quotas apply.
+ *
+ * `checks_quota` is false for a service entry, which the quota admits with its backend entry. */
+static __always_inline int insert_flow(const struct packet *packet, const struct ct_key *key,
+				       struct ct_entry *entry, bool checks_quota)
+{
+	__u32 ipv6 = packet->family == 6;
+	struct flow_account *account = flow_account();
+	struct flow_share *share = flow_share_of(entry, ipv6);
+	int error;
+
+	if (!account || !share)
+		return -DROP_CT_CREATE;
+	if (checks_quota && !has_flow_quota(account, share, ipv6))
+		return -DROP_CT_QUOTA;
+	entry->born = account->sweep;
+	error =
+	    store_entry(packet->family, key, entry, is_limited(account, ipv6) ? 0 : STORE_EVICTS);
+	if (error)
+		return error == -EEXIST ? 0 : -DROP_CT_CREATE;
+	count_created(account, share, ipv6, 1);
+	return 0;
+}
+
+/* Let an entry that replaces `known` count against the same quota. */
+static __always_inline void copy_quota_owner(struct ct_entry *entry, const struct ct_entry *known)
+{
+	entry->endpoint = known->endpoint;
+	entry->is_outgoing = known->is_outgoing;
+	entry->born = known->born;
+}
+
+/* Delete an entry and release its quota. */
+__noinline int delete_flow(const struct packet *packet, const struct ct_key *key,
+			   const struct ct_entry *entry)
+{
+	struct flow_account *account = flow_account();
+	struct flow_share *share;
+	__u32 ipv6, born;
+
+	if (!packet || !entry || !account)
+		return 0;
+	ipv6 = packet->family == 6;
+	born = entry->born;
+	share = flow_share_of(entry, ipv6);
+	if (share && !remove_entry(packet->family, key))
+		count_deleted(account, share, ipv6, born == account->sweep);
+	return 0;
+}
+
+/* Tell whether a connection is to be forgotten with its last packet, since its endpoint holds half
+ * of its share: who opens and closes many a second doesn't have to wait for the agent. What comes
+ * late of such a connection belongs to none then. */
+static __always_inline bool deletes_closed_early(__u32 family, const struct ct_entry *entry)
+{
+	const struct flow_account *account = flow_account();
+	const struct flow_share *share = flow_share_of(entry, family == 6);
+
+	return account && share && uses_quota(account, share, family == 6, QUOTA_HALF);
+}

@@ -1,0 +1,60 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Execution of a next hop. Every packet of a conntrack flow leaves through send_to_next_hop(), on
+ * the fast path and on the general path. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <linux/if_packet.h>
+#include <linux/pkt_cls.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/address.h"
+#include "lib/base/config.h"
+#include "lib/base/drop_reasons.h"
+#include "lib/base/likely.h"
+#include "lib/base/mark.h"
+#include "lib/emit/encap.h"
+#include "lib/parse/cursor.h"
+#include "maps/metrics.h"
+#include "maps/next_hop.h"
+
+/* Redirect a packet into a pod, with the gateway's MAC address as the source. The packet skips the
+ * host end of the veth pair, unless that device has the queue of a rate limit. */
+static __always_inline int deliver_to_pod(struct __sk_buff *ctx, const struct next_hop *hop)
+{
+	struct ethhdr *ethernet = (void *)(long)ctx->data;
+
+	if (!is_in_frame(ctx, ethernet + 1))
+		return -DROP_INVALID_PACKET;
+	copy_mac(ethernet->h_dest, hop->mac);
+	write_gateway_mac(ethernet->h_source);
+	if (unlikely(hop->is_queued)) {
+		ctx->mark = MARK_QUEUED;
+		return bpf_redirect(hop->ifindex, 0);
+	}
+	return bpf_redirect_peer(hop->ifindex, 0);
+}
+
+/* Pass a packet to this host's stack, whatever its destination MAC address is. */
+static __always_inline int deliver_to_host(struct __sk_buff *ctx)
+{
+	if (ctx->pkt_type != PACKET_HOST)
+		bpf_skb_change_type(ctx, PACKET_HOST);
+	return TC_ACT_OK;
+}
+
+/* Send a packet to its next hop; returns a verdict. `identity` is the source's, for the tunnel key.
+ * At HOOK_TO_POD the host's stack has already routed the packet to the pod's device. */
+static __always_inline int send_to_next_hop(struct __sk_buff *ctx, const struct next_hop *hop,
+					    __u32 identity, __u32 hook)
+{
+	if (likely(hop->kind == NEXT_HOP_POD))
+		return hook == HOOK_TO_POD ? TC_ACT_OK : deliver_to_pod(ctx, hop);
+	if (hop->kind == NEXT_HOP_TUNNEL)
+		return send_by_tunnel(ctx, identity, hop->tunnel);
+	if (hop->kind == NEXT_HOP_HOST)
+		return deliver_to_host(ctx);
+	return -DROP_UNKNOWN_NEXT_HOP;
+}

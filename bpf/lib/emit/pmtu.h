@@ -1,0 +1,89 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Path MTU discovery: errors to pods whose packets don't fit into the tunnel (RFC 1191, RFC 4443).
+ */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <linux/in.h>
+#include <linux/ip.h>
+#include <linux/ipv6.h>
+#include <linux/pkt_cls.h>
+#include <stdbool.h>
+#include <stddef.h>
+#include <bpf/bpf_endian.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/config.h"
+#include "lib/base/packet.h"
+#include "lib/emit/icmp_error.h"
+#include "lib/lookup/locate.h"
+#include "lib/parse/cursor.h"
+#include "lib/parse/icmp.h"
+#include "lib/parse/l4.h"
+
+#define IP_DONT_FRAGMENT   0x4000
+#define ICMP_FRAGMENTATION 4
+
+/* Bytes from the IP header on of the longest packet that this one becomes on the wire. */
+static __always_inline __u32 wire_bytes(struct __sk_buff *ctx, const struct packet *packet)
+{
+	__u32 header = packet->offset - ETH_HLEN;
+	__u8 tcp_words = 0;
+
+	if (!ctx->gso_size)
+		return ctx->len - ETH_HLEN;
+	if (packet->protocol != IPPROTO_TCP)
+		return header + L4_PORTS_BYTES + ctx->gso_size;
+	bpf_skb_load_bytes(ctx, packet->offset + TCP_LENGTH_OFFSET, &tcp_words, sizeof(tcp_words));
+	return header + (tcp_words >> 4) * 4 + ctx->gso_size;
+}
+
+static __always_inline bool may_fragment(struct __sk_buff *ctx, const struct packet *packet)
+{
+	__be16 flags = 0;
+
+	if (packet->family == 6)
+		return false;
+	bpf_skb_load_bytes(ctx, ETH_HLEN + offsetof(struct iphdr, frag_off), &flags, sizeof(flags));
+	return !(flags & bpf_htons(IP_DONT_FRAGMENT));
+}
+
+/* Tell whether no fragment of a packet fits; IPv4 that may be fragmented is, by the tunnel. */
+static __always_inline bool is_over_mtu(struct __sk_buff *ctx, const struct packet *packet)
+{
+	return wire_bytes(ctx, packet) > overlay_mtu && !may_fragment(ctx, packet);
+}
+
+static __always_inline bool is_too_big(struct __sk_buff *ctx, const struct packet *packet)
+{
+	return overlay_mtu && ctx->len > overlay_mtu + ETH_HLEN && is_over_mtu(ctx, packet);
+}
+
+static __always_inline void swap_to_sender(struct ethhdr *ethernet)
+{
+	__builtin_memcpy(ethernet->h_dest, ethernet->h_source, ETH_ALEN);
+	write_gateway_mac(ethernet->h_source);
+}
+
+static __always_inline struct icmp_error too_big_error(const struct packet *packet, __u32 mtu)
+{
+	if (packet->family == 6)
+		return (struct icmp_error){ICMP6_PACKET_TOO_BIG, 0, 0, bpf_htonl(mtu)};
+	return (struct icmp_error){ICMP_DEST_UNREACH, ICMP_FRAGMENTATION, 0, bpf_htonl(mtu)};
+}
+
+/* Turn a packet of a pod, already dropped, into the error about it, and send that back; returns a
+ * TC action. */
+static __always_inline int send_too_big(struct __sk_buff *ctx, const struct packet *packet)
+{
+	struct icmp_error error = too_big_error(packet, overlay_mtu);
+	struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
+
+	if (!ethernet)
+		return TC_ACT_SHOT;
+	swap_to_sender(ethernet);
+	if (write_error(ctx, packet, gateway_for(packet->family), &error))
+		return TC_ACT_SHOT;
+	return bpf_redirect_peer(ctx->ifindex, 0);
+}

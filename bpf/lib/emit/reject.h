@@ -1,0 +1,155 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Rejection: a packet is turned into what a closed port answers (RFC 9293, 3.10.7.1; RFC
+ * 1122, 4.1.3.1). */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <linux/in.h>
+#include <linux/ip.h>
+#include <linux/ipv6.h>
+#include <stdbool.h>
+#include <bpf/bpf_endian.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/address.h"
+#include "lib/base/checksum.h"
+#include "lib/base/packet.h"
+#include "lib/emit/icmp_error.h"
+#include "lib/emit/pmtu.h"
+#include "lib/parse/cursor.h"
+#include "lib/parse/fragment.h"
+#include "lib/parse/icmp.h"
+#include "lib/parse/l4.h"
+#include "maps/address.h"
+#include "maps/conntrack.h"
+
+#define ICMP_PORT_UNREACH  3
+#define ICMP6_PORT_UNREACH 4
+
+struct tcp_header {
+	__be16 source_port;
+	__be16 destination_port;
+	__be32 sequence;
+	__be32 acknowledged;
+	__u8 length; /* words, in the upper half */
+	__u8 flags;
+	__be16 window;
+	__be16 checksum;
+	__be16 urgent;
+};
+
+/* Make the header of the reset that answers a segment; non-zero on failure. */
+static __always_inline int make_reset(struct __sk_buff *ctx, const struct packet *packet,
+				      struct tcp_header *tcp)
+{
+	__u32 next = payload_bytes(ctx, packet);
+
+	if (bpf_skb_load_bytes(ctx, packet->offset, tcp, sizeof(*tcp)))
+		return -1;
+	next += bpf_ntohl(tcp->sequence) - (tcp->length >> 4) * 4;
+	next += !!(tcp->flags & TCP_SYN) + !!(tcp->flags & TCP_FIN);
+	*tcp = (struct tcp_header){
+	    .source_port = packet->destination_port,
+	    .destination_port = packet->source_port,
+	    .length = sizeof(*tcp) / 4 << 4,
+	    .flags = TCP_RST,
+	};
+	if (packet->tcp_flags & TCP_ACK) {
+		tcp->sequence = packet->acknowledged;
+	} else {
+		tcp->acknowledged = bpf_htonl(next);
+		tcp->flags |= TCP_ACK;
+	}
+	return 0;
+}
+
+/* Write the IP header of a reset; non-zero on failure. */
+static __noinline int write_reset_ip(struct __sk_buff *ctx, const struct packet *packet)
+{
+	void *frame = frame_bytes(ctx, ETH_HLEN + sizeof(struct ipv6hdr)); /* or IPv4 and TCP */
+	struct ipv6hdr *ipv6 = frame + ETH_HLEN;
+	struct iphdr *ip = frame + ETH_HLEN;
+
+	if (!frame)
+		return -1;
+	if (packet->family == 6) {
+		*ipv6 = (struct ipv6hdr){
+		    .version = 6,
+		    .payload_len = bpf_htons(TCP_HEADER_BYTES),
+		    .nexthdr = IPPROTO_TCP,
+		    .hop_limit = ERROR_HOPS,
+		};
+		*(struct address *)&ipv6->saddr = packet->destination;
+		*(struct address *)&ipv6->daddr = packet->source;
+		return 0;
+	}
+	*ip = (struct iphdr){
+	    .version = 4,
+	    .ihl = sizeof(*ip) / 4,
+	    .tot_len = bpf_htons(sizeof(*ip) + TCP_HEADER_BYTES),
+	    .frag_off = bpf_htons(IP_DONT_FRAGMENT),
+	    .ttl = ERROR_HOPS,
+	    .protocol = IPPROTO_TCP,
+	    .saddr = ipv4_of(&packet->destination),
+	    .daddr = ipv4_of(&packet->source),
+	};
+	ip->check = checksum(ip, sizeof(*ip));
+	return 0;
+}
+
+/* Turn a segment into its reset; non-zero on failure. The kernel adds the checksum's two parts,
+ * since only it knows whether a device is still to add the second. */
+static __always_inline int write_reset(struct __sk_buff *ctx, const struct packet *packet)
+{
+	__u32 l4 = ETH_HLEN + (packet->family == 6 ? sizeof(struct ipv6hdr) : sizeof(struct iphdr));
+	__s32 options = packet->offset - l4;
+	struct tcp_header tcp;
+	__s64 sum;
+
+	if (make_reset(ctx, packet, &tcp) ||
+	    bpf_skb_change_tail(ctx, packet->offset + sizeof(tcp), 0))
+		return -1;
+	if (options && bpf_skb_adjust_room(ctx, -options, BPF_ADJ_ROOM_NET, 0))
+		return -1;
+	if (bpf_skb_store_bytes(ctx, l4, &tcp, sizeof(tcp), 0) || write_reset_ip(ctx, packet))
+		return -1;
+	/* source and destination in a row; the prefix of mapped addresses adds nothing */
+	sum = bpf_csum_diff(NULL, 0, (void *)&packet->source, 2 * sizeof(struct address),
+			    bpf_htons(IPPROTO_TCP + TCP_HEADER_BYTES));
+	if (bpf_l4_csum_replace(ctx, l4 + TCP_CHECKSUM_OFFSET, 0, sum, BPF_F_PSEUDO_HDR))
+		return -1;
+	sum = bpf_csum_diff(NULL, 0, (void *)&tcp, sizeof(tcp), 0);
+	return bpf_l4_csum_replace(ctx, l4 + TCP_CHECKSUM_OFFSET, 0, sum, 0);
+}
+
+/* Address a frame to its sender; false if it was to many. */
+static __always_inline bool swap_macs(struct __sk_buff *ctx)
+{
+	struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
+	__u8 sender[ETH_ALEN];
+
+	if (!ethernet || ethernet->h_dest[0] & 1)
+		return false;
+	__builtin_memcpy(sender, ethernet->h_source, ETH_ALEN);
+	__builtin_memcpy(ethernet->h_source, ethernet->h_dest, ETH_ALEN);
+	__builtin_memcpy(ethernet->h_dest, sender, ETH_ALEN);
+	return true;
+}
+
+/* Turn a packet of TCP or UDP, already dropped and as it came, into its destination's refusal;
+ * tells whether there is one, which the caller sends back. Global, so that the verifier looks at it
+ * once. */
+__noinline int reject(struct __sk_buff *ctx, const struct packet *packet)
+{
+	struct icmp_error error = {.type = ICMP_DEST_UNREACH, .code = ICMP_PORT_UNREACH};
+
+	if (!packet || packet->is_error || packet->tcp_flags & TCP_RST ||
+	    packet->fragment == FRAGMENT_LATER || is_martian(&packet->source) || !swap_macs(ctx))
+		return false;
+	if (packet->protocol == IPPROTO_TCP)
+		return !write_reset(ctx, packet);
+	if (packet->family == 6)
+		error = (struct icmp_error){.type = ICMP6_DEST_UNREACH, .code = ICMP6_PORT_UNREACH};
+	return !write_error(ctx, packet, &packet->destination, &error);
+}

@@ -1,0 +1,204 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Fast path for packets that pods send, here or through the tunnel: one conntrack lookup, no stage.
+ *
+ * The result is the same as on the general path. Everything else is left to the general path with
+ * the packet unchanged: a RST, a handshake or trace that emits an event, a denied or reset flow,
+ * and a flow that has not been validated since the last change. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <linux/in.h>
+#include <stdbool.h>
+#include <bpf/bpf_endian.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/clock.h"
+#include "lib/base/config.h"
+#include "lib/base/count.h"
+#include "lib/base/drop_reasons.h"
+#include "lib/base/likely.h"
+#include "lib/ct/entry.h"
+#include "lib/ct/key.h"
+#include "lib/ct/next_hop.h"
+#include "lib/ct/quota.h"
+#include "lib/ct/teardown.h"
+#include "lib/emit/next_hop.h"
+#include "lib/emit/rewrite_in_place.h"
+#include "lib/fast/denials.h"
+#include "lib/fast/parse.h"
+#include "lib/lb/pair.h"
+#include "lib/parse/cursor.h"
+#include "lib/parse/l4.h"
+#include "lib/parse/tunnel.h"
+#include "lib/table/search.h"
+#include "lib/trace/budget.h"
+#include "lib/trace/event.h"
+#include "maps/conntrack.h"
+#include "maps/event.h"
+#include "maps/identity.h"
+#include "maps/metrics.h"
+#include "maps/next_hop.h"
+
+/* Return true if the fast path may use a next hop. A kind that is not listed here takes the general
+ * path. So does a packet that may exceed the tunnel's MTU. */
+static __always_inline bool is_fast_next_hop(struct __sk_buff *ctx, const struct next_hop *hop)
+{
+	if (likely(hop->kind == NEXT_HOP_POD))
+		return true;
+	if (hop->kind == NEXT_HOP_TUNNEL)
+		return !overlay_mtu || ctx->len <= overlay_mtu + ETH_HLEN;
+	return hop->kind == NEXT_HOP_HOST;
+}
+
+/* Forward a packet by its side of an entry, and count it; returns a TC action or FAST_MISS. The
+ * stamp is compared after the next hop is copied: if the slot was reused meanwhile, the stamp
+ * differs. */
+static __always_inline int forward_fast(struct __sk_buff *ctx, const struct fast_packet *fast,
+					struct ct_entry *entry, struct ct_side *side, __u32 stamp,
+					__u32 now, __u32 hook)
+{
+	struct next_hop hop = next_hop_of(side);
+	__u32 identity = hop.kind == NEXT_HOP_TUNNEL ? identity_of(entry, fast->from) : 0;
+	int verdict;
+
+	barrier();
+	if (entry->stamp != stamp || !is_fast_next_hop(ctx, &hop))
+		return FAST_MISS;
+	verdict = send_to_next_hop(ctx, &hop, identity, hook);
+	if (verdict < 0)
+		return FAST_MISS;
+	ct_add(entry, side, fast->tcp_flags, fast->acknowledged, ctx->len, now);
+	count(FORWARDED, hook, ctx->len);
+	return verdict;
+}
+
+/* Return true if a packet comes from where its flow's packets come from; see is_expected_source().
+ */
+static __always_inline bool is_fast_source(struct __sk_buff *ctx, const struct fast_packet *fast,
+					   struct ct_entry *entry, const struct ct_side *side,
+					   __u32 hook)
+{
+	if (side->source_ifindex != ctx->ifindex)
+		return false;
+	return hook == HOOK_FROM_POD ||
+	       (fast->source.node &&
+		next_hop_of(side_of(entry, !fast->from)).tunnel == fast->source.node &&
+		identity_of(entry, fast->from) == fast->source.identity);
+}
+
+/* Track a packet that opens or closes a connection, or that is due for a trace. Returns false if
+ * the general path has more to do: emit an event, check a RST, update a service entry or delete the
+ * flow. A pod that has spent its event budget thus keeps its short connections on the fast path. */
+static __noinline bool track_fast(struct __sk_buff *ctx, const struct fast_packet *fast,
+				  struct ct_entry *entry, __u32 family, __u32 hook)
+{
+	struct ct_side *side = side_of(entry, fast->from);
+	__u32 flags = fast->tcp_flags, now = coarse_now();
+	bool is_due = is_trace_due(side, now);
+
+	if (!is_due && !(flags & TCP_CONTROL_FLAGS) && !(entry->state & CT_CARE) &&
+	    !is_closed(entry))
+		return true;
+	if (entry->role || entry->state & (CT_DENIED | CT_RESET) || flags & TCP_RST)
+		return false;
+	if (is_due || (trace_ticks && flags & ~side->tcp_flags & TCP_CONTROL_FLAGS)) {
+		if (!is_budget_spent(budget_ifindex(ctx, hook, next_hop_of(side).ifindex), hook,
+				     now))
+			return false;
+		count(LIMITED_EVENT, hook, sizeof(struct event));
+		side->tcp_flags |= flags;
+		side->traced = now;
+	}
+	if (flags & TCP_FIN || entry->state & CT_ENDING)
+		track_teardown(entry, fast->from, flags, fast_sequence(ctx, family),
+			       bpf_ntohl(fast->acknowledged));
+	return flags & (TCP_SYN | TCP_FIN) || !is_closed(entry) ||
+	       !deletes_closed_early(family, entry);
+}
+
+/* Forward a packet of an established flow, with DNAT or reverse NAT if the flow is to a service;
+ * returns a TC action or an enum fast_outcome. */
+static __always_inline int pass_established(struct __sk_buff *ctx, const struct fast_packet *fast,
+					    __u32 family, __u32 hook)
+{
+	__u32 stamp, now, role;
+	struct ct_entry *entry;
+	struct ct_side *side;
+	struct ct_twin tuple;
+	int verdict;
+
+	if (unlikely(is_syn_only(fast->tcp_flags)))
+		return FAST_NEW_FLOW;
+	stamp = read_change_counter() ^ tag_of(family, &fast->key);
+	barrier_var(stamp); /* or the compiler delays the XOR and spills its operands */
+	entry = lookup_in(family, &fast->key);
+	if (unlikely(!entry))
+		return protocol_of(family, &fast->key) == IPPROTO_UDP ? FAST_NEW_FLOW : FAST_MISS;
+	now = coarse_now();
+	side = side_of(entry, fast->from);
+	barrier_var(side);
+	if (!is_fast_source(ctx, fast, entry, side, hook))
+		return FAST_MISS;
+	if (unlikely(entry->state | (fast->tcp_flags & TCP_CONTROL_FLAGS) ||
+		     is_trace_due(side, now)) &&
+	    (entry->stamp != stamp || !track_fast(ctx, fast, entry, family, hook)))
+		return FAST_MISS;
+	role = entry->role;
+	if (likely(!role))
+		return forward_fast(ctx, fast, entry, side, stamp, now, hook);
+	if (role & CT_MOVED || (role & CT_SERVICE ? !is_service_entry_fresh(entry, now)
+						  : entry->initiator == fast->from))
+		return FAST_MISS;
+	tuple = entry->twin;
+	verdict = forward_fast(ctx, fast, entry, side, stamp, now, hook);
+	if (verdict == FAST_MISS ||
+	    !rewrite_in_place(ctx, family, role & CT_BACKEND, &tuple.address, tuple.port))
+		return verdict;
+	count(DROP_INVALID_PACKET, hook, ctx->len);
+	return TC_ACT_SHOT;
+}
+
+/* Handle a parsed packet; returns a TC action or FAST_MISS. `family` and `hook` must be constants.
+ */
+static __always_inline int pass_fast_in(struct __sk_buff *ctx, struct fast_packet *fast,
+					__u32 family, __u32 hook)
+{
+	int action = pass_established(ctx, fast, family, hook);
+
+	return likely(action != FAST_NEW_FLOW) ? action : drop_cached(ctx, fast, family, hook);
+}
+
+static __always_inline int pass_fast(struct __sk_buff *ctx, struct fast_packet *fast, __u32 hook)
+{
+	const void *ip = (void *)(long)ctx->data + ETH_HLEN;
+	const __be16 *protocol = ip - sizeof(*protocol);
+
+	if (!has_fast_path || !is_in_frame(ctx, ip))
+		return FAST_MISS;
+	if (likely(*protocol == bpf_htons(ETH_P_IP)))
+		return likely(parse_fast_ipv4(ctx, ip, fast)) ? pass_fast_in(ctx, fast, 4, hook)
+							      : FAST_MISS;
+	if (*protocol == bpf_htons(ETH_P_IPV6) && parse_fast_ipv6(ctx, ip, fast))
+		return pass_fast_in(ctx, fast, 6, hook);
+	return FAST_MISS;
+}
+
+/* Handle a packet of a local pod; returns a TC action or FAST_MISS. This function and the next are
+ * not inlined, so that their stack is free for the stages. */
+static __noinline int fast_from_pod(struct __sk_buff *ctx)
+{
+	struct fast_packet fast;
+
+	return pass_fast(ctx, &fast, HOOK_FROM_POD);
+}
+
+/* Handle a packet that arrived through the tunnel; returns a TC action or FAST_MISS. */
+static __noinline int fast_from_overlay(struct __sk_buff *ctx)
+{
+	struct fast_packet fast;
+
+	fast.source = read_tunnel(ctx);
+	return is_allocated(fast.source.identity) ? pass_fast(ctx, &fast, HOOK_FROM_OVERLAY)
+						  : FAST_MISS;
+}

@@ -1,0 +1,210 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Beginning of an external flow at the node where it arrives: its backend, way and port. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/in.h>
+#include <stdbool.h>
+#include <bpf/bpf_endian.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/address.h"
+#include "lib/base/config.h"
+#include "lib/base/drop_reasons.h"
+#include "lib/base/packet.h"
+#include "lib/ct/entry.h"
+#include "lib/lb/backend.h"
+#include "lib/lb/frontend.h"
+#include "lib/lookup/locate.h"
+#include "lib/nat/mapping.h"
+#include "lib/nat/ports.h"
+#include "lib/nodeport/flow.h"
+#include "lib/nodeport/table.h"
+#include "lib/parse/l4.h"
+#include "maps/address.h"
+#include "maps/conntrack.h"
+#include "maps/external.h"
+#include "maps/identity.h"
+#include "maps/nat.h"
+#include "maps/service.h"
+
+#define FIRST_CLIENT_PORT   1024
+#define UDP_RECLAIM_SECONDS 2 /* idle time after which UDP gives up a port that is needed */
+
+/* Find the frontend of an outer key, in the choice of the room. */
+static __always_inline bool find_external_frontend(struct lb_selection *selection,
+						   const struct nat_key *key)
+{
+	selection->to = (struct frontend_key){key->local, key->local_port, key->protocol, true};
+	selection->client = key->remote;
+	selection->client_port = key->remote_port;
+	return find_frontend(selection);
+}
+
+/* Begin the fresh flow of the room with the way to the chosen backend; returns 0 or a verdict. */
+__noinline int choose_mode(struct nodeport_context *np)
+{
+	struct location backend = {};
+
+	if (!np)
+		return -DROP_CT_CREATE;
+	__builtin_memset(&np->fresh, 0, sizeof(np->fresh));
+	locate(&np->selection.backend.address, &backend);
+	if (!backend.identity)
+		return backend.is_blocked ? -DROP_BARRED : -DROP_MARTIAN;
+	if (backend.has_no_node)
+		return -DROP_NO_REMOTE_NODE;
+	np->fresh.way = WAY_LOCAL;
+	if (backend.ifindex || backend.identity == IDENTITY_HOST)
+		return 0;
+	np->fresh.way = WAY_SNAT;
+	np->fresh.tunnel = backend.tunnel;
+	np->fresh.is_to_pod = is_pod(backend.identity);
+	return is_unroutable_pod(&backend) ? -DROP_NO_ENDPOINT : 0;
+}
+
+/* Tell whether no flow has a key, after one that can spare it is removed (`is_needed`). */
+static __always_inline bool free_key(const struct nat_key *key, bool is_needed)
+{
+	const struct external_flow *flow = flow_with_key(key);
+
+	if (!flow)
+		return true;
+	if (!is_needed || (key->protocol == IPPROTO_TCP ? priority_of(flow) != PRIORITY_LOW
+							: !has_idled(flow, UDP_RECLAIM_SECONDS)))
+		return false;
+	remove_external(flow->number);
+	return true;
+}
+
+/* Try a port from which the backend is to see the fresh flow. A client keeps its own, unless it
+ * talks from there to the same backend by another frontend. Towards what pods are masqueraded to,
+ * every second port is left to them. */
+__noinline int try_external_port(struct __sk_buff *ctx, struct nodeport_context *np, __u32 attempt)
+{
+	struct nat_ports ports = nat_ports();
+	__u32 drawn = bpf_get_prandom_u32();
+	struct nat_key *inner;
+
+	if (!np)
+		return false;
+	inner = &np->fresh.inner;
+	if (np->fresh.way == WAY_LOCAL) {
+		if (attempt)
+			inner->remote_port = bpf_htons(drawn | FIRST_CLIENT_PORT);
+		return free_key(inner, true);
+	}
+	drawn %= ports.last - ports.first + 1;
+	inner->local_port = bpf_htons(ports.first + (np->fresh.is_to_pod ? drawn : drawn & ~1));
+	np->ends = *inner;
+	np->ends.is_reply = 1;
+	return ports.first && free_key(inner, attempt >= NAT_TRIES / 2) &&
+	       is_port_free(ctx, &np->ends);
+}
+
+/* Give the fresh flow, which has its way and outer key, the inner one; returns 0 or a verdict. */
+static __always_inline int find_inner_key(struct __sk_buff *ctx, struct nodeport_context *np)
+{
+	const struct backend *backend;
+	struct nat_key *inner;
+
+	backend = &np->selection.backend;
+	inner = &np->fresh.inner;
+	*inner = np->key;
+	if (np->fresh.way == WAY_LOCAL) {
+		inner->local = backend->address;
+		inner->local_port = backend->port;
+	} else {
+		inner->remote = backend->address;
+		inner->remote_port = backend->port;
+		node_address(is_ipv4(&backend->address) ? 4 : 6, &inner->local);
+		if (is_no_address(&inner->local))
+			return -DROP_NAT_NO_PORT;
+	}
+	if (np->fresh.way == WAY_DSR) {
+		inner->local = np->key.remote;
+		inner->local_port = np->key.remote_port;
+		return 0;
+	}
+	for (int i = 0; i < NAT_TRIES; i++)
+		if (try_external_port(ctx, np, i))
+			return 0;
+	return -DROP_NAT_NO_PORT;
+}
+
+/* Judge a client as locate_source() would; returns its identity or a verdict. */
+__noinline int client_identity(const struct address *address)
+{
+	struct location client = {};
+
+	if (address)
+		locate(address, &client);
+	if (!client.identity)
+		return client.is_blocked ? -DROP_BARRED : -DROP_MARTIAN;
+	return client.ifindex || client.tunnel ? -DROP_INVALID_SOURCE : (int)client.identity;
+}
+
+/* Find the frontend that the tuple `np->key` goes to; returns false if there is none. A connection
+ * that the node opened from a frontend's port stays with the node. */
+static __always_inline bool is_for_frontend(struct __sk_buff *ctx, const struct packet *packet,
+					    struct nodeport_context *np)
+{
+	return find_external_frontend(&np->selection, &np->key) &&
+	       (is_syn(packet) || socket_of(ctx, &np->key) != SOCKET_CONNECTED);
+}
+
+/* Select the backend, mode and port of a new flow to the frontend in `np`, and build it in
+ * `np->fresh`; returns 0 or a verdict. Only DSR adopts a connection mid-stream, because that may
+ * have arrived at another node so far. */
+__noinline int prepare_external(struct __sk_buff *ctx, const struct packet *packet,
+				struct nodeport_context *np, __u32 change_counter)
+{
+	struct lb_selection *selection;
+	int client, verdict;
+
+	if (!np || !packet)
+		return -DROP_CT_CREATE;
+	selection = &np->selection;
+	if (packet->is_error || packet->tcp_flags & TCP_RST)
+		return -DROP_CT_INVALID;
+	client = client_identity(&packet->source);
+	verdict = client < 0 ? client : choose_backend(selection);
+	if (!verdict)
+		verdict = choose_mode(np);
+	if (verdict)
+		return verdict;
+	if (packet->protocol == IPPROTO_TCP && !is_syn(packet) &&
+	    !(selection->frontend.flags & FRONTEND_DSR))
+		return -DROP_CT_MIDWAY;
+	if (packet->protocol == IPPROTO_UDP && (selection->backend.port == bpf_htons(tunnel_port) ||
+						packet->source_port == bpf_htons(tunnel_port)))
+		return -DROP_ENCAP_PROHIBITED;
+	if (selection->frontend.flags & FRONTEND_DSR && np->fresh.is_to_pod &&
+	    is_external_identity(client) &&
+	    !(backend_flags(&selection->backend) & BACKEND_IS_REMOTE))
+		np->fresh.way = WAY_DSR;
+	np->fresh.outer = np->key;
+	np->fresh.service = selection->frontend.service;
+	np->fresh.stamp = make_stamp(change_counter, 0);
+	np->fresh.is_load = !!(selection->frontend.flags & FRONTEND_LEAST_LOADED);
+	flow_with_key(&np->key);
+	return find_inner_key(ctx, np);
+}
+
+/* Tell whether the backend of a flow still is its frontend's, and reached the same way; then the
+ * flow is stamped. */
+__noinline int keeps_backend(struct nodeport_context *np, struct external_flow *flow)
+{
+	__u32 change_counter = read_change_counter();
+
+	if (!np || !flow || !find_external_frontend(&np->selection, &flow->outer))
+		return false;
+	backend_of(flow, &np->selection.backend);
+	np->selection.backend.service = np->selection.frontend.service;
+	if (!keeps_flows(&np->selection.backend) || choose_mode(np) ||
+	    is_relayed(&np->fresh) != is_relayed(flow) || np->fresh.is_to_pod != flow->is_to_pod)
+		return false;
+	flow->tunnel = np->fresh.tunnel;
+	flow->stamp = make_stamp(change_counter, 0);
+	return true;
+}

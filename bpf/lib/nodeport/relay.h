@@ -1,0 +1,241 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Relay of packets between a client and a backend that is elsewhere, past this node's stack. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <linux/pkt_cls.h>
+#include <stdbool.h>
+#include <bpf/bpf_endian.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/address.h"
+#include "lib/base/checksum.h"
+#include "lib/base/clock.h"
+#include "lib/base/config.h"
+#include "lib/base/drop_reasons.h"
+#include "lib/base/mark.h"
+#include "lib/base/packet.h"
+#include "lib/emit/encap.h"
+#include "lib/emit/icmp_error.h"
+#include "lib/emit/pmtu.h"
+#include "lib/emit/reject.h"
+#include "lib/lookup/locate.h"
+#include "lib/nat/ports.h"
+#include "lib/nodeport/flow.h"
+#include "lib/nodeport/frame.h"
+#include "lib/nodeport/option.h"
+#include "lib/nodeport/table.h"
+#include "lib/parse/cursor.h"
+#include "lib/parse/l4.h"
+#include "lib/trace/drop.h"
+#include "maps/address.h"
+#include "maps/conntrack.h"
+#include "maps/external.h"
+#include "maps/identity.h"
+#include "maps/nat.h"
+
+#define AF_INET  2
+#define AF_INET6 10
+
+/* Ask the kernel for the next hop to the remote one of `ends`, or to a tunnel's. */
+__noinline int lookup_route(struct __sk_buff *ctx, struct hop *hop, const struct nat_key *ends,
+			    __u32 tunnel)
+{
+	struct bpf_fib_lookup route = {.ifindex = ctx->ifindex, .tot_len = sizeof(struct ipv6hdr)};
+	__u32 mtu = 0;
+	int found;
+
+	if (!hop || !ends)
+		return false;
+	if (tunnel || is_ipv4(&ends->remote)) {
+		route.family = AF_INET;
+		route.ipv4_src = tunnel ? node_ipv4 : ipv4_of(&ends->local);
+		route.ipv4_dst = tunnel ? tunnel : ipv4_of(&ends->remote);
+	} else {
+		route.family = AF_INET6;
+		*(struct address *)route.ipv6_src = ends->local;
+		*(struct address *)route.ipv6_dst = ends->remote;
+	}
+	found = bpf_fib_lookup(ctx, &route, sizeof(route), 0);
+	bpf_check_mtu(ctx, route.ifindex, &mtu, 0, 0);
+	if (tunnel && overlay_mtu)
+		mtu = overlay_mtu;
+	__builtin_memcpy(hop->macs, route.dmac, ETH_ALEN);
+	__builtin_memcpy(hop->macs + ETH_ALEN, route.smac, ETH_ALEN);
+	hop->ifindex = !found || found == BPF_FIB_LKUP_RET_NO_NEIGH ? route.ifindex : 0;
+	hop->mtu = mtu < MAX_PACKET_BYTES ? mtu : MAX_PACKET_BYTES;
+	hop->is_resolved = !found;
+	hop->checked = coarse_now();
+	return !found;
+}
+
+/* Send back what a packet was turned into; returns a TC action. */
+static __always_inline int send_back(struct __sk_buff *ctx)
+{
+	ctx->mark = MARK_RELAYED;
+	return bpf_redirect(ctx->ifindex, 0);
+}
+
+/* Drop a packet that is too long, and tell its sender what fits; returns a TC action. */
+__noinline int reject_too_big(struct __sk_buff *ctx, const struct packet *packet, __u32 mtu)
+{
+	struct icmp_error error;
+
+	drop(ctx, packet, NULL, -DROP_TOO_BIG);
+	if (!packet || packet->is_error || packet->fragment == FRAGMENT_LATER || !swap_macs(ctx))
+		return TC_ACT_SHOT;
+	error = too_big_error(packet, mtu);
+	if (write_error(ctx, packet, &packet->destination, &error))
+		return TC_ACT_SHOT;
+	return packet->tunnel && set_tunnel(ctx, IDENTITY_WORLD, packet->tunnel) ? TC_ACT_SHOT
+										 : send_back(ctx);
+}
+
+/* Count a hop off a packet, so that services which lead to each other pass none round for ever;
+ * false if it has none left. */
+static __always_inline bool decrement_ttl(struct __sk_buff *ctx, __u32 family)
+{
+	void *frame = frame_bytes(ctx, ETH_HLEN + sizeof(struct iphdr));
+	const struct ipv6hdr *ipv6 = frame + ETH_HLEN;
+	struct iphdr *ip = frame + ETH_HLEN;
+	__u8 hops;
+
+	if (!frame)
+		return false;
+	if (family ==
+	    6) { /* no header checksum balances the change, so the kernel updates skb->csum */
+		hops = ipv6->hop_limit;
+		return hops-- > 1 &&
+		       !bpf_skb_store_bytes(ctx, ETH_HLEN + offsetof(struct ipv6hdr, hop_limit),
+					    &hops, sizeof(hops), BPF_F_RECOMPUTE_CSUM);
+	}
+	if (ip->ttl <= 1)
+		return false;
+	ip->ttl--;
+	ip->check = fold((__u16)~ip->check + (__u16)~bpf_htons(0x100));
+	return true;
+}
+
+/* Write the source into an IPv4 header alone; non-zero on failure. */
+static __noinline int set_ipv4_source(struct __sk_buff *ctx, __be32 source)
+{
+	__u32 offset = ETH_HLEN + offsetof(struct iphdr, saddr);
+	__be32 old = 0;
+
+	return bpf_skb_load_bytes(ctx, offset, &old, sizeof(old)) ||
+	       bpf_l3_csum_replace(ctx, ETH_HLEN + offsetof(struct iphdr, check), old, source,
+				   sizeof(source)) ||
+	       bpf_skb_store_bytes(ctx, offset, &source, sizeof(source), 0);
+}
+
+/* Complete a packet that leaves by an uplink if it is relayed; tells whether it is. */
+static __always_inline bool complete_relayed(struct __sk_buff *ctx)
+{
+	__u32 mark = relay_mark(ctx);
+
+	return mark == MARK_RELAYED ||
+	       (mark == MARK_RELAYED_SNAT && !set_ipv4_source(ctx, node_ipv4));
+}
+
+/* Send a packet to its next hop; returns a verdict. One goes by the kernel's neighbours whenever
+ * the hop was looked up, so that they stay confirmed; but none from the tunnel that needn't, whose
+ * key kernels before 6.18 don't free then. */
+__noinline int send_by_route(struct __sk_buff *ctx, const struct hop *hop)
+{
+	__u32 *macs = frame_bytes(ctx, ETH_HLEN);
+
+	if (!hop || !hop->ifindex)
+		return -DROP_NO_ENDPOINT;
+	ctx->mark = MARK_RELAYED;
+	if (!hop->is_resolved || !macs)
+		return bpf_redirect_neigh(hop->ifindex, NULL, 0, 0);
+	for (int i = 0; i < 3; i++)
+		macs[i] = ((const __u32 *)hop->macs)[i];
+	if (hop->checked == coarse_now() && ctx->ifindex != overlay_ifindex)
+		return bpf_redirect_neigh(hop->ifindex, NULL, 0, 0);
+	return bpf_redirect(hop->ifindex, 0);
+}
+
+/* Fits of a packet to a link. */
+enum mtu_fit { FITS, FITS_IF_FRAGMENTED, TOO_BIG };
+
+__noinline enum mtu_fit mtu_fit(struct __sk_buff *ctx, const struct packet *packet, __u32 mtu)
+{
+	if (!packet || ctx->len <= mtu + ETH_HLEN || wire_bytes(ctx, packet) <= mtu)
+		return FITS;
+	return may_fragment(ctx, packet) ? FITS_IF_FRAGMENTED : TOO_BIG;
+}
+
+/* Tell whether a packet to the backend needs the flow's note. All fragments have it, as they must
+ * have one source. */
+__noinline int needs_lb_option(const struct packet *packet, const struct external_flow *flow)
+{
+	return packet && flow && flow->is_to_pod && !packet->is_error &&
+	       (packet->tcp_flags & TCP_SYN || packet->fragment || may_be_unknown(flow));
+}
+
+/* Relay what a client sends to the ends in the room; returns a verdict. The stack gets all
+ * fragments if any, since a firewall there holds each until it has the others. A packet that is
+ * dropped here isn't followed: the flow's state says what the backend's node knows. */
+__noinline int relay_to_backend(struct __sk_buff *ctx, struct packet *packet,
+				struct nodeport_context *np, struct external_flow *flow)
+{
+	int has_option = needs_lb_option(packet, flow), fit, verdict;
+	__u32 mtu;
+
+	if (!np || !packet || !flow)
+		return -DROP_CT_INVALID;
+	set_frontend(packet, flow);
+	if (!is_route_fresh(&flow->to_backend))
+		lookup_route(ctx, &flow->to_backend, &np->ends, flow->tunnel);
+	mtu = flow->to_backend.mtu - (has_option ? lb_option_bytes(packet->family) : 0);
+	fit = mtu_fit(ctx, packet, mtu);
+	if (fit == TOO_BIG)
+		return reject_too_big(ctx, packet, mtu);
+	if (!decrement_ttl(ctx, packet->family))
+		return -DROP_TTL_EXCEEDED;
+	if (has_option)
+		node_address(packet->family, &np->ends.local);
+	verdict = set_ends(ctx, packet, &np->ends, false);
+	if (!verdict && has_option) {
+		verdict = add_lb_option(ctx, packet->family, flow);
+		packet->offset += lb_option_bytes(packet->family);
+	}
+	if (verdict)
+		return verdict;
+	track_external(packet, flow, true);
+	if (flow->tunnel)
+		return send_by_tunnel(ctx, IDENTITY_WORLD, flow->tunnel);
+	if (packet->family == 6 || (fit == FITS && !packet->fragment))
+		return send_by_route(ctx, &flow->to_backend);
+	ctx->mark = ipv4_of(&packet->source) == node_ipv4 ? MARK_RELAYED_SNAT : MARK_RELAYED;
+	return set_ipv4_source(ctx, ipv4_of(&np->key.remote)) ? -DROP_INVALID_PACKET : TC_ACT_OK;
+}
+
+/* Relay what a backend answers to the ends in the room; returns a verdict. What is for a socket
+ * that the node has opened since is the node's, as in is_for_node(). */
+__noinline int relay_to_client(struct __sk_buff *ctx, struct packet *packet,
+			       struct nodeport_context *np, struct external_flow *flow)
+{
+	int verdict;
+
+	if (!np || !packet || !flow)
+		return -DROP_CT_INVALID;
+	if (!packet->tunnel &&
+	    (packet->protocol == IPPROTO_TCP ? is_syn(packet)
+					     : !is_route_fresh(&flow->to_client)) &&
+	    has_socket(ctx, &np->key)) {
+		remove_external(flow->number);
+		return TC_ACT_OK;
+	}
+	track_external(packet, flow, false);
+	if (!is_route_fresh(&flow->to_client))
+		lookup_route(ctx, &flow->to_client, &np->ends, 0);
+	if (mtu_fit(ctx, packet, flow->to_client.mtu) != FITS)
+		return reject_too_big(ctx, packet, flow->to_client.mtu);
+	if (!decrement_ttl(ctx, packet->family))
+		return -DROP_TTL_EXCEEDED;
+	verdict = set_ends(ctx, packet, &np->ends, false);
+	return verdict ? verdict : send_by_route(ctx, &flow->to_client);
+}

@@ -1,0 +1,79 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Recognition of tunnel traffic, and the tunnel key of a packet that arrived through VXLAN. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <linux/in.h>
+#include <linux/ip.h>
+#include <linux/udp.h>
+#include <stdbool.h>
+#include <bpf/bpf_endian.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/config.h"
+#include "lib/base/packet.h"
+#include "lib/parse/cursor.h"
+#include "lib/parse/ipv4.h"
+#include "maps/identity.h"
+
+/* Tell whether a packet is for the tunnel's port, where nodes take packets for each other's. */
+static __always_inline bool is_to_tunnel(const struct packet *packet)
+{
+	return packet->protocol == IPPROTO_UDP &&
+	       packet->destination_port == bpf_htons(tunnel_port);
+}
+
+/* Tell whether a frame at an uplink is one of the tunnel, which the kernel and the programs at the
+ * tunnel's device take care of. Pods send none (see is_to_tunnel). One with options or in fragments
+ * isn't known by this; it is read as any other. */
+static __always_inline bool is_tunnel_frame(struct __sk_buff *ctx)
+{
+	const struct ethhdr *ethernet =
+	    frame_bytes(ctx, sizeof(*ethernet) + sizeof(struct iphdr) + sizeof(struct udphdr));
+	const struct iphdr *ip = (const void *)(ethernet + 1);
+	const struct udphdr *udp = (const void *)(ip + 1);
+
+	return overlay_ifindex && ethernet && ethernet->h_proto == bpf_htons(ETH_P_IP) &&
+	       *(const __u8 *)ip == IPV4_NO_OPTIONS && ip->protocol == IPPROTO_UDP &&
+	       !(ip->frag_off & bpf_htons(MORE_FRAGMENTS | FRAGMENT_OFFSET)) &&
+	       udp->dest == bpf_htons(tunnel_port);
+}
+
+/* Tell whether a packet carries another that a host with such a tunnel would take out of it. */
+static __always_inline bool is_ip_tunnel(const struct packet *packet)
+{
+	return packet->protocol == IPPROTO_IPIP || packet->protocol == IPPROTO_IPV6 ||
+	       packet->protocol == IPPROTO_GRE;
+}
+
+/* Sender of a packet, as the tunnel's key has it. */
+struct tunnel_source {
+	__u32 identity; /* 0: it doesn't come by the tunnel */
+	__be32 node;
+} __attribute__((aligned(8))); /* or clang copies it byte by byte */
+
+/* Read who sent a packet. A host that sends through the tunnel is another node's, and not ours,
+ * whatever it calls itself. */
+static __always_inline struct tunnel_source read_tunnel(struct __sk_buff *ctx)
+{
+	struct bpf_tunnel_key key = {};
+
+	if (bpf_skb_get_tunnel_key(ctx, &key, sizeof(key), 0) || !key.tunnel_id)
+		return (struct tunnel_source){};
+	return (struct tunnel_source){key.tunnel_id == IDENTITY_HOST ? IDENTITY_REMOTE_NODE
+								     : key.tunnel_id,
+				      bpf_htonl(key.remote_ipv4)};
+}
+
+/* Copy the tunnel key of a frame into `packet`; returns false if the frame has none. */
+__noinline bool parse_tunnel(struct __sk_buff *ctx, struct packet *packet)
+{
+	struct tunnel_source source = read_tunnel(ctx);
+
+	if (packet) {
+		packet->identity = source.identity;
+		packet->tunnel = source.node;
+	}
+	return source.identity;
+}

@@ -1,0 +1,83 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Forward stage: send an allowed packet to its next hop, rewrite it if it belongs to a service, and
+ * emit its event. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/pkt_cls.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/count.h"
+#include "lib/base/drop_reasons.h"
+#include "lib/base/packet.h"
+#include "lib/emit/next_hop.h"
+#include "lib/emit/pmtu.h"
+#include "lib/lb/translate.h"
+#include "lib/lookup/locate.h"
+#include "lib/parse/fragment.h"
+#include "lib/pipeline/stage.h"
+#include "lib/trace/drop.h"
+#include "lib/trace/event.h"
+#include "maps/metrics.h"
+#include "maps/next_hop.h"
+
+/* Drop a packet that does not fit into the tunnel, and send a local pod the ICMP error; returns a
+ * TC action. */
+__noinline int drop_too_big(struct __sk_buff *ctx, const struct packet *packet,
+			    const struct event_info *info)
+{
+	int action = drop(ctx, packet, info, -DROP_TOO_BIG);
+
+	return packet && packet->hook == HOOK_FROM_POD ? send_too_big(ctx, packet) : action;
+}
+
+/* Send a packet to a next hop, if it fits; returns a verdict. */
+static __always_inline int send_packet(struct __sk_buff *ctx, const struct packet *packet,
+				       const struct next_hop *hop, __u32 identity)
+{
+	if (hop->kind == NEXT_HOP_TUNNEL && is_too_big(ctx, packet))
+		return -DROP_TOO_BIG;
+	return send_to_next_hop(ctx, hop, identity, packet->hook);
+}
+
+/* Record the first fragment of a masqueraded flow's reply under the tuple that it arrived with,
+ * because the later fragments will have that tuple. */
+static __always_inline void track_reply_fragment(struct __sk_buff *ctx, struct pipeline *state)
+{
+	node_address(state->packet.family, &state->packet.destination);
+	state->packet.destination_port = state->nat_port;
+	record_fragment(ctx, &state->packet);
+}
+
+__noinline enum stage stage_forward(struct __sk_buff *ctx, struct pipeline *state)
+{
+	const struct packet *packet;
+	int verdict;
+
+	if (!state)
+		return STAGE_DONE;
+	packet = &state->packet;
+	verdict = send_packet(ctx, packet, &state->next_hop, state->info.identity[0]);
+	if (packet->translation) {
+		if (verdict >= 0)
+			verdict = translate_frame(ctx, packet) ?: verdict;
+	} else if (!state->is_reply_fragment) {
+		track_fragment(ctx, packet);
+	}
+	if (verdict == -DROP_TOO_BIG) {
+		state->action = drop_too_big(ctx, packet, &state->info);
+	} else if (verdict < 0) {
+		state->action = drop(ctx, packet, &state->info, verdict);
+	} else {
+		if (state->event)
+			emit_event(ctx, packet, &state->info, state->event, 0);
+		if (state->info.audited)
+			count(AUDITED, packet->hook, ctx->len);
+		state->action = forwarded(ctx, packet, verdict);
+		if (state->is_reply_fragment)
+			track_reply_fragment(ctx, state);
+	}
+	return state->is_service_flow && state->action != TC_ACT_SHOT ? STAGE_SERVICE_ENTRY
+								      : STAGE_DONE;
+}

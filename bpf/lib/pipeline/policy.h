@@ -1,0 +1,212 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Policy and store stages: the first packet of a flow, and the first after a relevant change.
+ *
+ * The policies of both local ends are evaluated together, and both directions are written into the
+ * entry, so replies need no policy. A known flow is always evaluated in the direction of its
+ * initiator, whichever end sent the packet. If it is now denied, its entry stays. Otherwise the
+ * responder's next packet would open it in the other direction, which policy may allow, and the
+ * denied packets would pass as replies.
+ *
+ * Two CPUs may evaluate one flow at the same time. For a new flow the earlier entry stays, for a
+ * known flow the later one, and the other packet is not counted. The race cannot swap initiator and
+ * responder: a known flow keeps its initiator, a SYN or an echo request gets no reply unless it has
+ * passed, and if both ends of a UDP flow start at once, each is a valid initiator. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/in.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/clock.h"
+#include "lib/base/drop_reasons.h"
+#include "lib/base/packet.h"
+#include "lib/ct/entry.h"
+#include "lib/ct/key.h"
+#include "lib/ct/next_hop.h"
+#include "lib/ct/quota.h"
+#include "lib/ct/teardown.h"
+#include "lib/lb/pair.h"
+#include "lib/lookup/locate.h"
+#include "lib/nodeport/snat_client.h"
+#include "lib/parse/icmp.h"
+#include "lib/parse/l4.h"
+#include "lib/pipeline/stage.h"
+#include "lib/policy/decision.h"
+#include "lib/policy/denials.h"
+#include "lib/policy/ends.h"
+#include "lib/policy/entry.h"
+#include "lib/policy/evaluate.h"
+#include "lib/trace/drop.h"
+#include "lib/trace/event.h"
+#include "maps/conntrack.h"
+#include "maps/event.h"
+#include "maps/next_hop.h"
+
+/* Locate and check both ends of a packet; returns 0 or a verdict. */
+static __always_inline int locate_ends(struct __sk_buff *ctx, const struct packet *packet,
+				       const struct ct_lookup *lookup, struct decision *decision)
+{
+	int verdict = locate_source(ctx, packet, &decision->source);
+
+	if (verdict) {
+		decision->destination = (struct location){}; /* the event names no destination */
+		return verdict;
+	}
+	if (!decision->destination.is_located)
+		locate_destination(packet, &decision->destination);
+	verdict = check_destination(ctx, packet, &decision->destination);
+	if (verdict)
+		return verdict;
+	if (is_remote_node(decision->source.identity))
+		locate_snat_client(packet, lookup, &decision->source, true);
+	else if (is_remote_node(decision->destination.identity))
+		locate_snat_client(packet, lookup, &decision->destination, false);
+	return 0;
+}
+
+/* Return true if a packet has the key of a service flow's entry without belonging to that flow: it
+ * comes from a frontend, it bypassed the frontend, or one of the addresses has a new owner. */
+static __always_inline bool collides_with_service(const struct packet *packet,
+						  const struct ct_entry *known,
+						  const struct ct_entry *old)
+{
+	if (known && known->role & CT_SERVICE)
+		return true;
+	return old ? !old->role != !packet->translation : packet->translation & CT_BACKEND;
+}
+
+/* Account the packet to the entry of an allowed flow, before the entry is stored. */
+static __always_inline void account_allowed(struct __sk_buff *ctx, struct pipeline *state)
+{
+	const struct packet *packet = &state->packet;
+	struct ct_entry *entry = &state->new_entry;
+	struct ct_side *side = side_of(entry, state->ct.from);
+
+	if (entry->state & CT_CARE || packet->tcp_flags & (TCP_FIN | TCP_RST))
+		track_packet_teardown(packet, entry, state->ct.from);
+	if (entry->role & CT_LOADED && is_closed(entry))
+		release_load(packet, entry);
+	if (ct_account(entry, side, packet->tcp_flags, packet->acknowledged, ctx->len) &&
+	    !state->event)
+		state->event = EVENT_TRACE;
+	side->traced = entry->last_seen; /* the verdict event counts as a trace */
+	state->next_hop = next_hop_of(side);
+}
+
+/* Mark the entry of a known flow as denied by `verdict`. */
+static __always_inline void mark_denied(struct ct_entry *entry, const struct event_info *info,
+					int verdict)
+{
+	entry->state |= CT_DENIED;
+	entry->reason = -verdict;
+	entry->direction = info->direction;
+	entry->cookie = info->cookie;
+	entry->last_seen = coarse_now();
+}
+
+/* Evaluate a flow whose ends are located; returns 0 or a verdict. If the flow is allowed or was
+ * known, its entry is built in `state->new_entry`, and `decision.store` says how to store it. */
+static __always_inline int build_entry(struct pipeline *state)
+{
+	const struct packet *packet = &state->packet;
+	struct decision *decision = &state->decision;
+	struct ct_entry *entry = &state->new_entry;
+	struct ct_lookup *lookup = &state->ct;
+	const struct ct_entry *known, *old;
+	int verdict;
+
+	known = packet->is_known ? lookup_flow(packet, &lookup->key) : NULL;
+	old = known && !is_reopening(known, packet, lookup->from) &&
+		      !has_new_owner(known, lookup->from, decision)
+		  ? known
+		  : NULL;
+	if (collides_with_service(packet, known, old))
+		return -DROP_CT_INVALID;
+	if (old) {
+		recall_remote(&decision->destination, &packet->destination, old, !lookup->from);
+		decision->state = old->state & ~CT_DENIED;
+		state->info.identity[1] = decision->destination.identity;
+		state->info.is_reply = old->initiator != lookup->from;
+	} else if (is_icmp_reply(packet)) {
+		return -DROP_CT_INVALID;
+	} else if (packet->protocol == IPPROTO_TCP && !is_syn(packet)) {
+		decision->state = CT_MIDWAY;
+	}
+	decision->initiator = state->info.is_reply ? !lookup->from : lookup->from;
+	verdict = evaluate_flow(packet, decision, &state->info);
+	if (verdict && !old)
+		return verdict;
+	/* A new backend entry may bring a new service entry, so the quota must admit it again. */
+	if (known && !old && packet->translation) {
+		delete_flow(packet, &lookup->key, known);
+		known = NULL;
+	}
+	fill_entry(entry, packet, lookup, old, decision);
+	if (known)
+		copy_quota_owner(entry, known);
+	else
+		set_quota_owner(entry, state->info.endpoint);
+	if (!old || old->state & CT_DENIED || !is_same_generation(old, entry))
+		state->event = EVENT_VERDICT;
+	if (old && lookup_flow(packet, &lookup->key) != old)
+		return -DROP_CT_REUSED;
+	decision->store = known ? ENTRY_REPLACE : ENTRY_INSERT;
+	if (verdict)
+		mark_denied(entry, &state->info, verdict);
+	return verdict;
+}
+
+/* An ICMP error never opens a flow, and never causes an evaluation. */
+__noinline enum stage stage_policy(struct __sk_buff *ctx, struct pipeline *state)
+{
+	struct decision *decision;
+	const struct packet *packet;
+	int verdict;
+
+	if (!state)
+		return STAGE_DONE;
+	packet = &state->packet;
+	decision = &state->decision;
+	if (packet->is_error)
+		return conclude(ctx, state, -DROP_CT_INVALID);
+	verdict = locate_ends(ctx, packet, &state->ct, decision);
+	state->info = (struct event_info){};
+	describe_ends(decision, &state->info);
+	if (verdict)
+		return done(state, drop(ctx, packet, &state->info, verdict));
+	if (!decision->source.ifindex && !decision->destination.ifindex) {
+		state->next_hop =
+		    (struct next_hop){.kind = NEXT_HOP_HOST}; /* no pod, so no policy */
+		return STAGE_FORWARD;
+	}
+	verdict = build_entry(state);
+	if (decision->store != ENTRY_NONE)
+		return STAGE_STORE;
+	if ((verdict == -DROP_POLICY_DENIED || verdict == -DROP_DENIED_BY_RULE) &&
+	    !packet->is_known)
+		cache_denial(ctx, packet, &state->ct, &state->info, -verdict);
+	return done(state, drop(ctx, packet, &state->info, verdict));
+}
+
+/* Store the entry that the policy stage has built. If a denied entry cannot be stored, the old
+ * entry stays. It is stale, so it forwards nothing. */
+__noinline enum stage stage_store(struct __sk_buff *ctx, struct pipeline *state)
+{
+	struct ct_entry *entry;
+	int verdict;
+
+	if (!state)
+		return STAGE_DONE;
+	entry = &state->new_entry;
+	if (!(entry->state & CT_DENIED))
+		account_allowed(ctx, state);
+	if (state->decision.store == ENTRY_INSERT)
+		verdict = insert_flow(&state->packet, &state->ct.key, entry, true);
+	else
+		verdict = replace_flow(&state->packet, &state->ct.key, entry) ? -DROP_CT_CREATE : 0;
+	if (entry->state & CT_DENIED)
+		verdict = -(int)entry->reason;
+	return verdict ? done(state, drop(ctx, &state->packet, &state->info, verdict))
+		       : STAGE_FORWARD;
+}

@@ -1,0 +1,140 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Stages of the general path, and the state that they pass on.
+ *
+ * A stage is a global function that only an entry point calls. Stages do not call each other, so
+ * each has nearly the whole stack, and the verifier checks each once. A stage returns the stage
+ * that the packet needs next. An entry point lists its stages in order, and run_stage() skips the
+ * others.
+ *
+ * The stages are linked into the program that uses them. Replacing that program replaces all of its
+ * stages atomically, and there is no tail call map to keep pinned. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/pkt_cls.h>
+#include <stdbool.h>
+#include <stddef.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/drop_reasons.h"
+#include "lib/base/packet.h"
+#include "lib/ct/key.h"
+#include "lib/lb/context.h"
+#include "lib/nat/mapping.h"
+#include "lib/nat/masquerade.h"
+#include "lib/nodeport/table.h"
+#include "lib/policy/decision.h"
+#include "lib/trace/drop.h"
+#include "lib/trace/event.h"
+#include "maps/conntrack.h"
+#include "maps/next_hop.h"
+
+enum stage {
+	STAGE_DONE, /* `action` is the packet's TC action */
+	STAGE_NEIGHBOUR,
+	STAGE_REVERSE_NAT,
+	STAGE_ORIGIN,
+	STAGE_NODEPORT,
+	STAGE_NODEPORT_NEW,
+	STAGE_NODEPORT_TUNNEL,
+	STAGE_HOST,
+	STAGE_CONNTRACK,
+	STAGE_SERVICE,
+	STAGE_POLICY,
+	STAGE_STORE,
+	STAGE_FORWARD,
+	STAGE_SERVICE_ENTRY,
+	STAGE_SNAT,
+	STAGE_NODEPORT_REPLY,
+	STAGE_MASQUERADE,
+	STAGE_HOST_TO_TUNNEL,
+};
+
+/* State of one packet. It is too large for the stack, so it is in a per-CPU map. Programs do not
+ * interrupt each other on a CPU. Only begin_pipeline() looks it up, and every function gets the
+ * parts that it uses as arguments. */
+struct pipeline {
+	/* Reset for each packet by begin_pipeline(). */
+	struct packet packet;
+	__s32 parse_verdict;        /* 0, or why the packet could not be parsed */
+	__be16 nat_port;            /* reverse NAT: the destination port before the translation */
+	__u8 is_reply_fragment : 1; /* reverse NAT: this is a first fragment; see `nat_port` */
+	__u8 had_lb_option : 1;     /* an LB option was accepted and removed */
+	__u8 is_service_flow : 1;   /* the service stage translated the tuple; `lb` is valid */
+	__u8 has_mapping : 1;       /* the SNAT stage found a mapping that it could not use */
+	__u8 event;                 /* enum event_kind that the forward stage emits; 0: none */
+
+	/* Each of these is written by one stage, and is valid after it. */
+	__s32 action;              /* the last stage */
+	struct ct_lookup ct;       /* conntrack; the service stage translates it */
+	struct next_hop next_hop;  /* conntrack or policy */
+	struct event_info info;    /* conntrack or policy */
+	struct decision decision;  /* cleared by conntrack, filled by service and policy */
+	struct lb_context lb;      /* service */
+	struct ct_entry new_entry; /* policy; the service entry stage reuses it */
+
+	/* Working memory within one stage: no stage reads what another left here. */
+	struct nodeport_context nodeport;
+	struct nat_request nat_request;
+	struct nat_target nat_target;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct pipeline);
+} cilia_scratch SEC(".maps");
+
+/* Return the state for a new packet at a hook. NULL is impossible, but the verifier needs a check.
+ */
+static __always_inline struct pipeline *begin_pipeline(__u32 hook)
+{
+	__u32 zero = 0;
+	struct pipeline *state = bpf_map_lookup_elem(&cilia_scratch, &zero);
+
+	if (!state)
+		return NULL;
+	for (__u32 i = 0; i < offsetof(struct pipeline, action) / 8; i++)
+		((__u64 *)state)[i] = 0;
+	state->packet.hook = hook;
+	return state;
+}
+
+_Static_assert(offsetof(struct pipeline, action) % 8 == 0, "the state is reset in words");
+
+/* Run `function` if `*next` is `stage`, and store the stage that it asks for. */
+static __always_inline void run_stage(struct __sk_buff *ctx, struct pipeline *state,
+				      enum stage *next, enum stage stage,
+				      enum stage (*function)(struct __sk_buff *, struct pipeline *))
+{
+	if (*next == stage)
+		*next = function(ctx, state);
+}
+
+/* Return the TC action of a packet. One that still needs a stage is dropped, so a program that
+ * lacks a stage cannot let a packet bypass it. */
+static __always_inline int end_pipeline(struct __sk_buff *ctx, const struct pipeline *state,
+					enum stage next)
+{
+	return next == STAGE_DONE ? state->action
+				  : drop(ctx, &state->packet, NULL, -DROP_MISSING_STAGE);
+}
+
+/* End the pipeline with a TC action, for a packet that is already counted or is not Cilia's. */
+static __always_inline enum stage done(struct pipeline *state, int action)
+{
+	state->action = action;
+	return STAGE_DONE;
+}
+
+/* End the pipeline with a verdict, and count the packet. TC_ACT_SHOT means that the packet was
+ * already dropped and counted. */
+static __always_inline enum stage conclude(struct __sk_buff *ctx, struct pipeline *state,
+					   int verdict)
+{
+	if (verdict < 0)
+		return done(state, drop(ctx, &state->packet, NULL, verdict));
+	return done(state,
+		    verdict == TC_ACT_SHOT ? verdict : forwarded(ctx, &state->packet, verdict));
+}

@@ -1,0 +1,37 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* The evaluation of one flow, while it is in progress. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/lookup/locate.h"
+#include "lib/trace/event.h"
+
+/* What to do with the entry of an evaluated flow. */
+enum entry_store {
+	ENTRY_NONE,
+	ENTRY_INSERT,
+	ENTRY_REPLACE,
+};
+
+struct decision {
+	struct location source;
+	struct location destination;
+	__u32 generation; /* of the flow, without the tag of its key; see generation_of() */
+	__u8 initiator;   /* side that opened the flow */
+	__u8 state;       /* enum ct_state that the entry gets */
+	__u8 store;       /* enum entry_store */
+	__u8 pad;
+} __attribute__((aligned(8)));
+
+/* Copy the identities and endpoints of the located ends into an event. */
+static __always_inline void describe_ends(const struct decision *decision, struct event_info *info)
+{
+	info->identity[0] = decision->source.identity;
+	info->identity[1] = decision->destination.identity;
+	info->ifindex = decision->destination.ifindex;
+	info->endpoint[0] = decision->source.endpoint;
+	info->endpoint[1] = decision->destination.endpoint;
+}

@@ -1,0 +1,140 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Construction of a conntrack entry from a decision. This is where a flow's next hops are chosen.
+ */
+#pragma once
+
+#include <linux/bpf.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/address.h"
+#include "lib/base/clock.h"
+#include "lib/base/config.h"
+#include "lib/base/packet.h"
+#include "lib/ct/entry.h"
+#include "lib/ct/key.h"
+#include "lib/ct/next_hop.h"
+#include "lib/lb/pair.h"
+#include "lib/lookup/locate.h"
+#include "lib/policy/decision.h"
+#include "maps/address.h"
+#include "maps/conntrack.h"
+#include "maps/endpoint.h"
+#include "maps/next_hop.h"
+
+/* Return the next hop towards a located address. */
+static __always_inline struct next_hop next_hop_to(const struct location *to)
+{
+	struct next_hop hop = {.kind = NEXT_HOP_HOST};
+
+	if (to->tunnel) {
+		hop.kind = NEXT_HOP_TUNNEL;
+		hop.tunnel = to->tunnel;
+	} else if (to->ifindex) {
+		hop.kind = NEXT_HOP_POD;
+		hop.ifindex = to->ifindex;
+		hop.is_queued = !!(to->flags & ENDPOINT_QUEUED);
+		copy_mac(hop.mac, to->mac);
+	}
+	return hop;
+}
+
+static __always_inline void fill_side(struct ct_side *side, const struct location *from,
+				      const struct location *to)
+{
+	side->source_ifindex = from->tunnel ? overlay_ifindex : from->ifindex;
+	set_next_hop(side, next_hop_to(to));
+}
+
+/* Write both ends into an entry. `low` is side 0 and `high` is side 1. */
+static __always_inline void fill_ends(struct ct_entry *entry, const struct location *low,
+				      const struct location *high)
+{
+	entry->policy_slot[0] = low->policy_slot;
+	entry->policy_slot[1] = high->policy_slot;
+	entry->identity[0] = low->identity;
+	entry->identity[1] = high->identity;
+	entry->owner[0] = low->owner;
+	entry->owner[1] = high->owner;
+	entry->bucket[0] = low->bucket;
+	entry->bucket[1] = high->bucket;
+	fill_side(&entry->side[0], low, high);
+	fill_side(&entry->side[1], high, low);
+}
+
+/* Build the entry of an evaluated flow. `old` is the flow's previous entry, or NULL. */
+static __always_inline void fill_entry(struct ct_entry *entry, const struct packet *packet,
+				       const struct ct_lookup *lookup, const struct ct_entry *old,
+				       const struct decision *decision)
+{
+	__u32 tag = tag_of(packet->family, &lookup->key);
+
+	__builtin_memset(entry, 0, sizeof(*entry));
+	if (old) {
+		entry->side[0] = old->side[0];
+		entry->side[1] = old->side[1];
+		entry->started = old->started;
+		entry->role = old->role;
+		entry->twin = old->twin;
+		entry->service = old->service;
+	} else {
+		entry->started = coarse_now();
+		if (packet->translation) {
+			entry->role = CT_BACKEND | (packet->translation & CT_SHARED_ROLES);
+			entry->twin = frontend_tuple(packet);
+		}
+	}
+	entry->generation = decision->generation ^ tag;
+	entry->stamp = make_stamp(lookup->change_counter, tag);
+	entry->initiator = decision->initiator;
+	entry->state = decision->state;
+	if (lookup->from)
+		fill_ends(entry, &decision->destination, &decision->source);
+	else
+		fill_ends(entry, &decision->source, &decision->destination);
+}
+
+/* Return true if an address of a flow now belongs to another pod than when the entry was written.
+ * An end whose pod the ipcache does not know is taken to be unchanged. */
+static __always_inline bool has_new_owner(const struct ct_entry *entry, __u32 from,
+					  const struct decision *decision)
+{
+	__u16 source = from ? entry->owner[1] : entry->owner[0];
+	__u16 destination = from ? entry->owner[0] : entry->owner[1];
+
+	if (source && decision->source.owner && source != decision->source.owner)
+		return true;
+	return destination && decision->destination.owner &&
+	       destination != decision->destination.owner;
+}
+
+/* Complete the location of a remote destination from the flow's previous entry, if the flow came
+ * through the tunnel and the address is still behind the same node. Replies then return through the
+ * tunnel, and a pod that the ipcache does not list keeps its identity. `side` is the destination's.
+ */
+__noinline int recall_remote(struct location *end, const struct address *address,
+			     const struct ct_entry *old, __u32 side)
+{
+	struct ipcache_info known = {};
+	__be32 tunnel;
+
+	if (!end || !address || !old || end->ifindex || end->tunnel)
+		return 0;
+	tunnel = next_hop_of(side ? &old->side[0] : &old->side[1]).tunnel;
+	if (!tunnel || lookup_tunnel_node(address, &known) != tunnel)
+		return 0;
+	if (!is_remote_node(known.identity))
+		end->identity = identity_of(old, side);
+	end->tunnel = tunnel;
+	return 0;
+}
+
+/* Return true if two entries were evaluated against the same state. A generation is a sum, so it is
+ * comparable only between entries with the same policy slots. */
+static __always_inline bool is_same_generation(const struct ct_entry *old,
+					       const struct ct_entry *entry)
+{
+	return old->generation == entry->generation &&
+	       old->policy_slot[0] == entry->policy_slot[0] &&
+	       old->policy_slot[1] == entry->policy_slot[1];
+}

@@ -1,0 +1,94 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Evaluation of a flow against the policies of its local ends: egress of the initiator, then
+ * ingress of the responder. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/drop_reasons.h"
+#include "lib/base/packet.h"
+#include "lib/ct/entry.h"
+#include "lib/lookup/locate.h"
+#include "lib/lookup/policy.h"
+#include "lib/policy/decision.h"
+#include "lib/trace/event.h"
+#include "maps/conntrack.h"
+#include "maps/endpoint.h"
+#include "maps/policy.h"
+
+/* Look up the policy of one local end about the other end; returns 0 or a verdict. */
+static __always_inline int evaluate_end(struct policy_query *query, const struct location *local,
+					const struct location *peer, struct event_info *info)
+{
+	struct policy_result result = {};
+
+	query->slot = local->policy_slot;
+	query->identity = peer->identity;
+	query->is_audited = local->flags & ENDPOINT_AUDIT;
+	lookup_policy(query, &result);
+	info->direction = query->direction;
+	info->cookie = result.cookie;
+	info->audited |= result.audited;
+	return result.verdict;
+}
+
+/* Evaluate a flow that the packet's source opened, or its destination if `is_reply`. Sets the
+ * generation in `decision` and the deciding policy in `info`; returns 0 or a verdict.
+ *
+ * Each part of the generation is read before the state that it covers. A change in between
+ * therefore makes the flow stale at its next packet. */
+__noinline int evaluate_direction(const struct packet *packet, struct decision *decision,
+				  struct event_info *info, __u32 is_reply)
+{
+	const struct location *initiator, *responder;
+	struct policy_version ingress = {};
+	struct policy_query query = {};
+	__u16 slot[2];
+
+	if (!packet || !decision || !info)
+		return -DROP_POLICY_NOT_READY;
+	initiator = is_reply ? &decision->destination : &decision->source;
+	responder = is_reply ? &decision->source : &decision->destination;
+	slot[0] = initiator->policy_slot;
+	slot[1] = responder->policy_slot;
+	query.protocol = packet->protocol;
+	query.port = is_reply ? packet->source_port : packet->destination_port;
+	decision->generation =
+	    generation_of(slot, initiator->changes + responder->changes, &query.version, &ingress);
+	info->direction = POLICY_EGRESS;
+	if (initiator->ifindex && !query.version.revision)
+		return -DROP_POLICY_NOT_READY;
+	info->direction = POLICY_INGRESS;
+	if (responder->ifindex && !ingress.revision)
+		return -DROP_POLICY_NOT_READY;
+	if (packet->translation & CT_HAIRPIN) /* a pod talks to itself, as through loopback */
+		return 0;
+	if (initiator->ifindex) {
+		int verdict;
+
+		query.direction = POLICY_EGRESS;
+		verdict = evaluate_end(&query, initiator, responder, info);
+		if (verdict)
+			return verdict;
+	}
+	if (!responder->ifindex)
+		return 0;
+	query.version = ingress;
+	query.direction = POLICY_INGRESS;
+	return evaluate_end(&query, responder, initiator, info);
+}
+
+/* Evaluate a flow; returns 0 or a verdict. Either end may have opened a TCP connection that is
+ * first seen mid-stream, so it passes only if policy allows both directions. */
+static __always_inline int evaluate_flow(const struct packet *packet, struct decision *decision,
+					 struct event_info *info)
+{
+	int verdict = evaluate_direction(packet, decision, info, info->is_reply);
+
+	if (verdict || !(decision->state & CT_MIDWAY))
+		return verdict;
+	verdict = evaluate_direction(packet, decision, info, !info->is_reply);
+	return verdict == -DROP_POLICY_NOT_READY || !verdict ? verdict : -DROP_CT_MIDWAY;
+}

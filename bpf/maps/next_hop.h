@@ -1,0 +1,33 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Next hop: where the packets of one direction of a flow go.
+ *
+ * The policy stage chooses the next hop on a flow's first packet and stores it in the conntrack
+ * entry. Only send_to_next_hop() in lib/emit/next_hop.h acts on it.
+ */
+#pragma once
+
+#include <linux/types.h>
+
+enum next_hop_kind {
+	NEXT_HOP_UNKNOWN = 0, /* entry of a release that stored no kind */
+	NEXT_HOP_HOST = 1,    /* this host's stack */
+	NEXT_HOP_POD = 2,     /* a local pod: `ifindex`, `mac` and `is_queued` */
+	NEXT_HOP_TUNNEL = 3,  /* another node, through VXLAN: `tunnel` */
+	NEXT_HOP_KINDS = 4,
+};
+
+/* struct ct_side embeds these members directly, like struct_group() in the kernel. An upgrade or a
+ * rollback converts pinned entries by member name, and a nested struct would change the names. */
+#define NEXT_HOP_MEMBERS                                                                           \
+	__u32 ifindex;     /* host end of the pod's veth pair */                                   \
+	__be32 tunnel;     /* underlay address of the other node */                                \
+	__u8 mac[6];       /* the pod's MAC address */                                             \
+	__u8 kind : 7;     /* enum next_hop_kind */                                                \
+	__u8 is_queued : 1 /* the pod is rate-limited, see ENDPOINT_QUEUED */
+
+struct next_hop {
+	NEXT_HOP_MEMBERS;
+	__u8 pad; /* always 0 */
+} __attribute__((aligned(8)));
+
+_Static_assert(sizeof(struct next_hop) == 16, "next_hop");

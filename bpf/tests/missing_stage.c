@@ -1,0 +1,17 @@
+// SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
+/* The data plane with a program that lacks the policy stage, for tests. */
+#include "cilia.c"
+
+SEC("tc")
+int without_policy(struct __sk_buff *ctx)
+{
+	struct pipeline *state = begin_pipeline(HOOK_FROM_POD);
+	enum stage next = STAGE_CONNTRACK;
+
+	if (!state || parse(ctx, &state->packet))
+		return TC_ACT_SHOT;
+	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);
+	run_stage(ctx, state, &next, STAGE_SERVICE, stage_service);
+	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
+	return end_pipeline(ctx, state, next);
+}

@@ -1,0 +1,155 @@
+"""Structure of the data plane: a missing stage, next hops, packet marks, and quota batches."""
+
+import struct
+from contextlib import closing
+
+import pytest
+
+from cilia.abi import maps
+from cilia.abi.enums import DropReason, EndpointFlag, Hook, NextHopKind
+from cilia.datapath.clock import CoarseClock
+from cilia.datapath.programs import skb_context
+from services.agent.conntrack.quota import FlowQuota
+from tests.bpf.datapath.packets import tcp, udp
+from tests.bpf.datapath.rig import (
+    EGRESS,
+    INGRESS,
+    SIZES,
+    TC_ACT_OK,
+    TC_ACT_REDIRECT,
+    TC_ACT_SHOT,
+    TC_ACT_UNSPEC,
+    A,
+    B,
+    R,
+    W,
+    empty,
+    node,
+    populate,
+    reset,
+)
+from tests.bpf.datapath.test_queued import run_marked
+from tools.build import ROOT, compile_bpf
+
+MISS = 2**32 - 2
+"""FAST_MISS of bpf/lib/fast/parse.h, as a test run returns it."""
+OTHERS_MARKS = {"kube-proxy": 0xC000, "Tailscale": 0xFF_0000, "Docker": 0xD0_C4E3}
+
+
+def allow_all(here):
+    for pod in (A, B):
+        for direction in (EGRESS, INGRESS):
+            here.allow(pod, direction)
+
+
+def variant(tmp_path_factory, name):
+    target = tmp_path_factory.mktemp(name) / f"{name}.o"
+    compile_bpf(ROOT / f"bpf/tests/{name}.c", target)
+    return node(target)
+
+
+@pytest.fixture(scope="module")
+def loaded_fast(tmp_path_factory):
+    with variant(tmp_path_factory, "fast") as made:
+        yield made
+
+
+@pytest.fixture
+def fast(loaded_fast):
+    """A node that also has the program ``fast_only``, and allows everything."""
+    reset(loaded_fast)
+    populate(loaded_fast)
+    allow_all(loaded_fast)
+    return loaded_fast
+
+
+def test_a_packet_that_needs_a_missing_stage_is_dropped_with_that_reason(tmp_path_factory):
+    with variant(tmp_path_factory, "missing_stage") as here:
+        populate(here)
+        allow_all(here)
+        assert here.run("without_policy", udp(A, B), "lxc1").retval == TC_ACT_SHOT
+        assert [event.reason for event in here.events()] == [DropReason.MISSING_STAGE]
+        assert here.counted(DropReason.MISSING_STAGE, Hook.FROM_POD) == 1
+        assert here.run("from_pod", udp(A, B), "lxc1").retval == TC_ACT_REDIRECT
+        assert here.run("without_policy", udp(A, B), "lxc1").retval == TC_ACT_REDIRECT, "a known flow needs no policy"
+
+
+@pytest.mark.parametrize(
+    ("peer", "kind", "action"),
+    [(B, NextHopKind.POD, TC_ACT_REDIRECT), (R, NextHopKind.TUNNEL, TC_ACT_REDIRECT), (W, NextHopKind.HOST, TC_ACT_OK)],
+    ids=["pod", "tunnel", "host"],
+)
+def test_the_fast_path_forwards_every_listed_kind_of_next_hop(fast, peer, kind, action):
+    assert fast.run("from_pod", udp(A, peer), "lxc1").retval == action
+    _, entry = fast.flow()
+    assert [side.kind for side in entry.side] == [kind, NextHopKind.POD]
+    assert fast.run("fast_only", udp(A, peer), "lxc1").retval == action
+
+
+@pytest.mark.parametrize("kind", [NextHopKind.UNKNOWN, NextHopKind.KINDS, 127])
+def test_an_unknown_kind_of_next_hop_leaves_the_fast_path_and_is_chosen_again(fast, kind):
+    fast.run("from_pod", tcp(A, B), "lxc1")
+    key, entry = fast.flow()
+    fast.flows.update(key, entry._replace(side=tuple(side._replace(kind=kind, mac=bytes(6)) for side in entry.side)))
+    reply = tcp(B, A, 80, 40000, flags="A")
+    assert fast.run("fast_only", reply, "lxc2")[:2] == (MISS, reply)
+    result = fast.run("from_pod", reply, "lxc2")
+    assert (result.retval, result.packet[:6]) == (TC_ACT_REDIRECT, A.mac)
+    _, after = fast.flow()
+    assert (after.initiator, [(side.kind, side.packets) for side in after.side]) == (0, [(NextHopKind.POD, 1)] * 2)
+
+
+@pytest.mark.parametrize("bits", OTHERS_MARKS.values(), ids=OTHERS_MARKS)
+def test_the_mark_of_a_queued_packet_shares_no_bit_with_other_software(here, bits):
+    allow_all(here)
+    here.add_pod(B, flags=EndpointFlag.QUEUED)
+    _, mark = run_marked(here, "from_pod", "lxc1")
+    assert mark
+    assert not mark & bits
+
+
+def test_the_queued_mark_of_format_version_2_is_accepted_during_an_upgrade(here):
+    assert run_marked(here, "to_pod", "lxc2", mark=0xC111A0FE, came_by=here.devices["lxc1"])[0] == TC_ACT_OK
+
+
+@pytest.mark.parametrize("bits", OTHERS_MARKS.values(), ids=OTHERS_MARKS)
+def test_a_relayed_packet_is_recognised_after_a_firewall_added_its_own_mark(bits):
+    with node(variables={"masquerades": 1}) as here, here.namespace.inside():
+        populate(here)
+        frame, uplink = udp(A, W), here.devices["uplink"]
+        results = [
+            here.objects.program("to_uplink").test_run(frame, skb_context(ifindex=uplink, ingress_ifindex=1, mark=mark))
+            for mark in (0xC300_0000 | bits, bits)
+        ]
+    assert [(result.retval, result.packet == frame) for result in results] == [
+        (TC_ACT_UNSPEC, True),
+        (TC_ACT_UNSPEC, False),
+    ]
+
+
+@pytest.mark.usefixtures("one_cpu")
+def test_in_a_large_table_the_nodes_total_is_counted_in_batches_and_the_quota_still_holds():
+    slots, batch, flows = 16384, 4, 9000
+    with (
+        node(max_entries=SIZES | {"cilia_ct4": slots + 4096}) as here,
+        closing(FlowQuota(here.objects, share=0.5, sweep_seconds=300)) as quota,
+        here.objects.map(maps.FLOW_ACCOUNT) as account,
+    ):
+        populate(here)
+        allow_all(here)
+        quota.end(quota.begin(), CoarseClock(here.objects.program("read_clock")).now())
+        frame, totals = bytearray(udp(A, B)), []
+        for port in range(1, flows):
+            struct.pack_into("!H", frame, 34, port)
+            here.run("from_pod", bytes(frame), "lxc1")
+            if port <= 2 * batch:
+                totals.append(account.lookup(0).created[0])
+        assert totals == [0, 0, 0, 4, 4, 4, 4, 8]
+        assert abs(quota.held(A.id * 4 + 2) - account.lookup(0).capacity[0] / 3) <= batch
+
+        # A sweep finds no flow. Counts that are still in a batch must not lock the node out.
+        empty(here.flows)
+        quota.end(quota.begin(), CoarseClock(here.objects.program("read_clock")).now())
+        with here.objects.array(maps.FLOW_ACCOUNT) as memory:
+            memory.add_u32(0, 2**32 - batch)
+        assert here.run("from_pod", udp(A, B), "lxc1").retval == TC_ACT_REDIRECT

@@ -1,0 +1,20 @@
+"""Parts of cilia.abi that a release has offered and that the C headers no longer determine.
+
+Programs build the generated named tuples by position and import the generated constants. Both must
+keep working when a C struct is reordered or a variable is renamed.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+_FIELDS: Final = {
+    "ct_side": "packets bytes source_ifindex ifindex tunnel traced mac tcp_flags is_queued acknowledged fin",
+    "packet": "source destination source_port destination_port offset quoted family protocol tcp_flags icmp_type "
+    "is_known is_error hook fragment fragment_id identity tunnel acknowledged frontend frontend_port client_port "
+    "translation",
+}
+FIELD_ORDER: Final[Mapping[str, tuple[str, ...]]] = {name: tuple(text.split()) for name, text in _FIELDS.items()}
+"""Struct -> its released members, in order. Newer members follow them, with a default of 0."""
+
+RETIRED_DEFAULTS: Final[Mapping[str, str]] = {"HAS_FRONT_PATH": "HAS_FAST_PATH", "PRECEDENT_TICKS": "0"}
+"""Constant of cilia.abi.defaults that has no variable any more -> a Python expression for it."""
