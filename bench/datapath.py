@@ -39,6 +39,7 @@ from itertools import chain
 from typing import Final
 
 from bench.bare import bare_programs
+from bench.beside import add_beside_flag, tree_of
 from bench.live import in_front, measure_live, minimal_program
 from bench.nftables import Order, nftables
 from bench.ours import ENTRIES, Ours, our_cluster
@@ -66,12 +67,14 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=ROUNDS, help="of each kind of traffic (default: %(default)s)")
     parser.add_argument("--quick", action="store_true", help="only the programs, without traffic: some ten seconds")
     parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    add_beside_flag(parser)
     arguments = parser.parse_args()
     turns = Turns()
-    figures = measure_programs(PROGRAM_ROUNDS, turns)
-    if not arguments.quick:
-        figures = chain(figures, measure_traffic(turns, arguments.rounds))
-    return report_until_interrupted(figures, as_json=arguments.json)
+    with tree_of(arguments.beside) as former:
+        figures = measure_programs(PROGRAM_ROUNDS, turns, former)
+        if not arguments.quick:
+            figures = chain(figures, measure_traffic(turns, arguments.rounds))
+        return report_until_interrupted(figures, as_json=arguments.json)
 
 
 def measure_traffic(turns: Turns, rounds: int) -> Iterator[Figure]:

@@ -7,8 +7,10 @@ each figure is.
 import argparse
 import sys
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Final, NamedTuple
 
+from bench.beside import add_beside_flag, tree_of
 from bench.report import Figure, report_until_interrupted
 from bench.services.failover import measure_failover
 from bench.services.packets import measure_packets
@@ -25,12 +27,16 @@ class Extent(NamedTuple):
     traffic_counts: tuple[int, ...]
     services: int
     idle_seconds: float
+    former: Path | None = None
+    """Source tree of the revision whose BPF programs are measured too."""
 
 
 WHOLE: Final = Extent(7, (10, 1000, 10_000), 20_000, 15)
 QUICK: Final = Extent(3, (1000,), 2000, 2)
 PARTS: Final[dict[str, Callable[[Turns, Extent], Iterator[Figure]]]] = {
-    "packets": lambda turns, extent: measure_packets(turns, 6 * extent.rounds, extent.traffic_counts[-1]),
+    "packets": lambda turns, extent: measure_packets(
+        turns, 6 * extent.rounds, extent.traffic_counts[-1], extent.former
+    ),
     "programming": lambda turns, extent: measure_programming(turns, extent.rounds),
     "traffic": lambda turns, extent: measure_traffic(turns, extent.rounds, extent.traffic_counts),
     "failover": lambda *_: measure_failover(),
@@ -44,13 +50,16 @@ def main() -> int:
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} (default: all)")
     parser.add_argument("--quick", action="store_true", help="a tenth of the services, fewer rounds, no failover")
     parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    add_beside_flag(parser)
     arguments = parser.parse_args()
     for unknown in set(arguments.parts) - PARTS.keys():
         parser.error(f"no part {unknown!r}; there are: {', '.join(PARTS)}")
     turns, extent = Turns(), QUICK if arguments.quick else WHOLE
     usual = [name for name in PARTS if not (arguments.quick and name == "failover")]
-    parts = (PARTS[name] for name in arguments.parts or usual if not turns.interrupted)
-    return report_until_interrupted((each for part in parts for each in part(turns, extent)), as_json=arguments.json)
+    with tree_of(arguments.beside) as former:
+        extent = extent._replace(former=former)
+        parts = (PARTS[name](turns, extent) for name in arguments.parts or usual if not turns.interrupted)
+        return report_until_interrupted((each for part in parts for each in part), as_json=arguments.json)
 
 
 if __name__ == "__main__":

@@ -4,31 +4,32 @@ Every subject runs behind the replay, whose own median cost is subtracted. The l
 each round must have made of the frame what its figure says.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
 from itertools import count
+from pathlib import Path
 from statistics import median
 from typing import Final
 
 from scapy.layers.inet import IP, TCP
 
+from bench.beside import Subjects, former_ratios, paired
 from bench.programs import CLIENT_PORT, PORTS, REPEAT, SHIPPED, compiled, prepare
 from bench.report import Figure, summarize
 from bench.services.population import numbered
 from bench.services.replay import Replay, loaded_replay
 from cilia.abi import maps
 from cilia.contracts.services import ServicePort
-from cilia.datapath.features import reads_kernel_context
-from cilia.datapath.objects import load
+from cilia.datapath.objects import OBJECTS, load
 from cilia.datapath.programs import RunResult
 from laboratory.service_maps import WEB, service_view, set_services
 from laboratory.turns import Turns, ratios
 from tests.bpf.datapath.rig import NODE, TC_ACT_REDIRECT, A, B, Node, Pod, R, W, node
 from tests.bpf.external.edge import OWN_MAC, ROUTER_MAC, Edge, framed, wired
+from tools.build import ROOT
 
 End = tuple[str, int]
-Subjects = dict[str, Callable[[], float]]
 XDP_TX: Final = 3
 CLIENT: Final = A.address, CLIENT_PORT
 SERVER, BACKEND = ((B.address, port) for port in PORTS)
@@ -39,21 +40,26 @@ BASELINES: Final = {
 }
 
 
-def measure_packets(turns: Turns, rounds: int, services: int) -> Iterator[Figure]:
-    """Measure all in turns; the pods' node has so many services."""
+def measure_packets(turns: Turns, rounds: int, services: int, former: Path | None = None) -> Iterator[Figure]:
+    """Measure in interleaved rounds among ``services`` services, beside a ``former`` tree."""
     with ExitStack() as stack:
         replay = stack.enter_context(loaded_replay())
-        here = stack.enter_context(node(max_entries={}, variables=SHIPPED | {"reads_offload": reads_kernel_context()}))
-        subjects = _of_pods(replay, here, services)
-        subjects |= _of_node_port(replay, stack.enter_context(wired(has_overlay=False)))
-        subjects |= _floors(replay, here, stack)
-        gross = turns.take("packets", subjects, rounds)
+        here, subjects = _of_objects(replay, OBJECTS, services, stack)
+        beside = _of_objects(replay, former / OBJECTS.relative_to(ROOT), services, stack)[1] if former else {}
+        gross = turns.take("packets", paired(subjects, beside) | _floors(replay, here, stack), rounds)
     overhead = gross.pop("replay")
     net = {name: [ns - median(overhead) for ns in each] for name, each in gross.items()}
     for name, samples in (net | {"replay": overhead}).items():
         yield summarize(f"services.{name}.ns", "ns", samples)
     for name, baseline in BASELINES.items():
         yield summarize(f"services.{name}.ratio", "ratio", ratios(net[name], net[baseline]))
+    yield from former_ratios("services", net)
+
+
+def _of_objects(replay: Replay, objects: Path, services: int, stack: ExitStack) -> tuple[Node, Subjects]:
+    here = stack.enter_context(node(objects / "cilia.o", max_entries={}, variables=SHIPPED))
+    edge = stack.enter_context(wired(has_overlay=False, objects=objects))
+    return here, _of_pods(replay, here, services) | _of_node_port(replay, edge)
 
 
 def _segment(source: End, destination: End, flags: str = "A", mac: bytes = ROUTER_MAC) -> bytes:

@@ -48,13 +48,13 @@ def framed(packet: bytes, to: bytes = OWN_MAC, source: bytes = ROUTER_MAC) -> by
 class Edge:
     """Each ``from_`` sends a packet and returns its fate: who gets what, or why it is dropped."""
 
-    def __init__(self, here: Node, pins: Path, stack: ExitStack) -> None:
+    def __init__(self, here: Node, pins: Path, stack: ExitStack, objects: Path = OBJECTS) -> None:
         self.here, self.has_overlay = here, bool(here.variables["overlay_ifindex"])
         self.mtu = 1450 if self.has_overlay else 1500
         self.flows = stack.enter_context(here.objects.map(maps.EXTERNAL))
         self.keys = stack.enter_context(here.objects.map(maps.EXTERNAL_KEYS))
         self.loads = stack.enter_context(here.objects.map(maps.LOADS))
-        xdp = stack.enter_context(closing(load(OBJECTS / "xdp.o", LoadOptions(here.variables, SIZES, pins))))
+        xdp = stack.enter_context(closing(load(objects / "xdp.o", LoadOptions(here.variables, SIZES, pins))))
         self.xdp = xdp.program("balance_xdp")
         self.events: list[Event] = []
         with here.namespace.inside():
@@ -197,7 +197,7 @@ def _wire_up(here: Node) -> None:
 
 
 @contextmanager
-def wired(*, has_overlay: bool) -> Iterator[Edge]:
+def wired(*, has_overlay: bool, objects: Path = OBJECTS) -> Iterator[Edge]:
     """Make a node with an overlay, or a native one, which masquerades."""
     ensure_bpffs()
     pins = BPFFS / f"cilia-test-{os.getpid()}-{secrets.token_hex(4)}"
@@ -206,6 +206,8 @@ def wired(*, has_overlay: bool) -> Iterator[Edge]:
     with ExitStack() as stack:
         pins.mkdir()
         stack.callback(shutil.rmtree, pins)
-        here = stack.enter_context(rig.node(has_overlay=has_overlay, variables=variables, max_entries=SIZES, pins=pins))
+        here = stack.enter_context(
+            rig.node(objects / "cilia.o", has_overlay=has_overlay, variables=variables, max_entries=SIZES, pins=pins)
+        )
         _wire_up(here)
-        yield Edge(here, pins, stack)
+        yield Edge(here, pins, stack, objects)
