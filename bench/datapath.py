@@ -1,21 +1,24 @@
 """The data plane beside plain routing, nftables with conntrack, plain VXLAN and the minimal
 program, in one run.
 
-``python -m bench.datapath [--quick] [--rounds N] [--json]``. Everything is set up at once, and the
-rivals take turns within a round, so that a slow moment of the machine meets them all; a ratio is
-the median of the rounds' ratios. Both ends of the traffic are pinned to one CPU (wake-ups across
-CPUs would drown every difference), and a rate is per second of that CPU's time: the inverse of what
-all the work for a transaction costs, softirqs included.
+``python -m bench.datapath [--quick] [--beside REVISION] [--rounds N] [--json]``. All subjects are
+set up first and then measured in interleaved rounds, so a slow moment of the machine affects all.
+A ratio is the median of the rounds' ratios. Both ends of the traffic are pinned to one CPU, because
+wake-ups across CPUs would hide every difference. A rate is per second of that CPU's time, including
+softirqs.
 
 Figures, by name:
 
-- ``datapath.*.ns``: one program, one packet: BPF_PROG_TEST_RUN, and ``live*`` by kernel.bpf_stats;
-  ``datapath.*.ratio``: to the minimal program of the same round, which is the figure to compare
-  between machines. ``forward``, ``reply``: of an established flow; ``new``: the first of a flow,
-  with its event, in a run of flows between two pods; ``new_alone``: of one without a precedent;
-  ``drop``: a denied packet, with its event, ``drop_new``: the first of its flow; ``drop_flood``:
-  one of a flood, whose events are above the limit; ``snat``: what ``to_uplink`` does to a packet
-  of a masqueraded flow.
+- ``datapath.*.ns``: one packet in one program, by BPF_PROG_TEST_RUN, or for ``live*`` by
+  kernel.bpf_stats. ``datapath.*.ratio``: relative to the minimal program; use this to compare
+  machines. ``datapath.*.former_ratio``: relative to the programs of ``--beside``.
+- ``forward``, ``reply``: a packet of an established flow. ``snat``: a masqueraded packet in
+  ``to_uplink``.
+- ``new``, ``new_scattered``: a flow's first packet with its event, from ascending or from scattered
+  ports. ``new_alone``: as ``new_scattered``, but a former revision's verdict cache is off.
+- ``drop``: a denied packet with its event. ``drop_new``: the same from a new port. ``drop_flood``:
+  a denied packet without event budget.
+- ``loopback.*``: client and server in one namespace, which no container network can beat.
 - ``local.*``, ``vxlan.*``: ours, on one node and across two, with a policy of 10 ports at either
   end; ``local.N.*``: of N ports.
 - ``plain.*``, ``plain_vxlan.*``: the same links, addresses and MTU without programs.
@@ -100,10 +103,12 @@ def measure_one_node(ours: Ours, generator: Generator, turns: Turns, rounds: int
                 ways[f"{prefix}.{count}"] = stack.enter_context(nftables(layout, count, order))
         minimal = stack.enter_context(minimal_program(ours))
         instead: Runs = {"minimal": partial(replaced, generator, ours, minimal)}
+        instead |= runs(generator, "rr", {"loopback": Way(ways["plain"].client, ways["plain"].client, "127.0.0.1")})
         rr = turns.take("requests on one node", runs(generator, "rr", ways) | instead, rounds)
         yield from transactions("rr", rr)
         yield from ratios_on_one_node("rr", rr)
         yield ratio("minimal.rr.ratio", rr["minimal"], rr["local"])
+        yield ratio("local.rr.loopback.ratio", rr["local"], rr["loopback"])
         crr = turns.take("connections on one node", runs(generator, "crr", ways), rounds)
         yield from transactions("crr", crr)
         yield from ratios_on_one_node("crr", crr)

@@ -4,12 +4,12 @@ waits for Python.
 
 import os
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import Final, Self
 
 import msgspec
 from msgspec import Struct
@@ -57,6 +57,12 @@ class Way:
     address: str
     port: int = PORT
 
+    @classmethod
+    def of_many(cls, clients: Iterable[Path], servers: Iterable[Path], addresses: Iterable[str], port: int) -> Self:
+        """Return the path of mode ``many``, in which each member is a comma-separated list."""
+        client, server = (Path(",".join(map(str, namespaces))) for namespaces in (clients, servers))
+        return cls(client, server, ",".join(addresses), port)
+
 
 @dataclass(frozen=True, slots=True)
 class Generator:
@@ -79,7 +85,7 @@ class Generator:
         """Run traffic one way.
 
         Args:
-            mode: ``rr``, ``apart``, ``crr``, ``stream`` or ``flows``; see the program.
+            mode: ``rr``, ``apart``, ``crr``, ``many``, ``stream`` or ``flows``; see the program.
             flows: For ``flows``, how many.
             at_start: Called once the measured time has begun, of each try.
             shares_cpu: Others are meant to have a part of the CPU.

@@ -8,6 +8,8 @@
  *	apart   the same with each end in a session of its own, which the scheduler weighs as a
  *	        whole (autogroups), as it does a pod's cgroup
  *	crr     as rr with a new connection for each, which the server closes first (TCP_CRR)
+ *	many    as crr, from several clients to several destinations: CLIENT_NETNS, SERVER_NETNS
+ *	        and ADDRESS are comma-separated lists, and each connection draws a client and an address
  *	stream  one TCP connection, as much as it takes in writes of 128 KiB (TCP_STREAM)
  *	flows   UDP, a byte there and back on one of FLOWS flows, drawn anew; to PORT .. PORT + 99
  *
@@ -41,12 +43,15 @@
 #define SERVER_PORTS  100
 #define CLIENT_PORT   10000 /* first of those of `flows`, so that each run has the same flows */
 #define GRACE_SECONDS 20
+#define MAX_ITEMS     16 /* in a list of `many` */
 
 struct run {
 	struct sockaddr_in address;
 	uint64_t duration_ns;
 	int flows;
 	int is_apart;
+	char *clients[MAX_ITEMS], *servers[MAX_ITEMS], *addresses[MAX_ITEMS];
+	int client_count, server_count, address_count;
 	clockid_t workers[3];        /* CPU clocks of the client, the server, ksoftirqd */
 	volatile uint64_t *received; /* bytes of a stream; shared by both processes */
 	uint32_t *latency_ns;        /* MOST_SAMPLES */
@@ -109,9 +114,32 @@ static clockid_t clock_of(pid_t process)
 	return clock;
 }
 
+/* Split a comma-separated list in place; returns the number of items. */
+static int split(char *list, char **items)
+{
+	int count = 0;
+
+	while (list && count < MAX_ITEMS)
+		items[count++] = strsep(&list, ",");
+	return count;
+}
+
+static int open_netns(const char *netns)
+{
+	return checked(open(netns, O_RDONLY | O_CLOEXEC), netns);
+}
+
+static uint32_t next_random(uint32_t *state)
+{
+	*state ^= *state << 13; /* xorshift32 */
+	*state ^= *state >> 17;
+	*state ^= *state << 5;
+	return *state;
+}
+
 static void enter(const char *netns, int cpu)
 {
-	int fd = checked(open(netns, O_RDONLY | O_CLOEXEC), netns);
+	int fd = open_netns(netns);
 	cpu_set_t only;
 
 	checked(setns(fd, CLONE_NEWNET), netns);
@@ -183,17 +211,40 @@ static void serve_connections(int listener)
 	}
 }
 
-static void serve_requests(int listener)
+static void serve_request(int listener)
 {
+	int fd = checked(accept(listener, NULL, NULL), "accept");
 	char byte;
 
-	for (;;) {
-		int fd = checked(accept(listener, NULL, NULL), "accept");
+	if (read(fd, &byte, 1) == 1 && write(fd, &byte, 1) != 1)
+		fail("answer");
+	close(fd);
+}
 
-		if (read(fd, &byte, 1) == 1 && write(fd, &byte, 1) != 1)
-			fail("answer");
-		close(fd);
+static int listen_on(const struct run *run)
+{
+	struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = run->address.sin_port};
+	int listener = tcp_socket();
+
+	checked(bind(listener, (void *)&address, sizeof(address)), "bind");
+	checked(listen(listener, 128), "listen");
+	return listener;
+}
+
+static void serve_many(const struct run *run, int ready)
+{
+	int poll = checked(epoll_create1(EPOLL_CLOEXEC), "epoll");
+	struct epoll_event event = {.events = EPOLLIN};
+
+	for (int i = 0; i < run->server_count; i++) {
+		checked(setns(open_netns(run->servers[i]), CLONE_NEWNET), run->servers[i]);
+		event.data.fd = listen_on(run);
+		checked(epoll_ctl(poll, EPOLL_CTL_ADD, event.data.fd, &event), "epoll");
 	}
+	checked(write(ready, "r", 1), "say ready");
+	while (epoll_wait(poll, &event, 1, -1) == 1)
+		serve_request(event.data.fd);
+	fail("epoll");
 }
 
 static void serve_stream(int listener, volatile uint64_t *received)
@@ -235,19 +286,18 @@ static void serve_flows(const struct run *run, int ready)
 
 static void serve(const char *mode, const struct run *run, int ready)
 {
-	struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = run->address.sin_port};
 	int listener;
 
 	if (!strcmp(mode, "flows"))
 		serve_flows(run, ready);
-	listener = tcp_socket();
-	checked(bind(listener, (void *)&address, sizeof(address)), "bind");
-	checked(listen(listener, 128), "listen");
+	if (!strcmp(mode, "many"))
+		serve_many(run, ready);
+	listener = listen_on(run);
 	checked(write(ready, "r", 1), "say ready");
 	if (!strcmp(mode, "rr"))
 		serve_connections(listener);
-	if (!strcmp(mode, "crr"))
-		serve_requests(listener);
+	while (!strcmp(mode, "crr"))
+		serve_request(listener);
 	serve_stream(listener, run->received);
 	pause();
 }
@@ -280,13 +330,26 @@ static void ask_on_one(struct run *run)
 
 static void ask_on_many(struct run *run)
 {
+	uint32_t random = 2463534242;
 	uint64_t now = now_ns();
+	struct in_addr addresses[MAX_ITEMS];
+	int clients[MAX_ITEMS];
 
+	for (int i = 0; i < run->client_count; i++)
+		clients[i] = open_netns(run->clients[i]);
+	for (int i = 0; i < run->address_count; i++)
+		if (inet_pton(AF_INET, run->addresses[i], &addresses[i]) != 1)
+			fail(run->addresses[i]);
 	while (goes_on(run, now)) {
-		uint64_t before = now_ns(), latency;
+		uint64_t before, latency;
 		char byte;
-		int fd = tcp_connect(run);
+		int fd;
 
+		if (run->client_count > 1)
+			checked(setns(clients[next_random(&random) % run->client_count], CLONE_NEWNET), "setns");
+		run->address.sin_addr = addresses[next_random(&random) % run->address_count];
+		before = now_ns();
+		fd = tcp_connect(run);
 		latency = exchange(fd, before);
 		if (read(fd, &byte, 1) != 0)
 			fail("wait for the end of a connection");
@@ -339,19 +402,15 @@ static void ask_flows(struct run *run)
 	}
 	for (int flow = 0; flow < run->flows; flow++)
 		ask_flow(run, sockets, flow);
-	while (goes_on(run, now_ns())) {
-		random ^= random << 13; /* xorshift32 */
-		random ^= random >> 17;
-		random ^= random << 5;
-		add_sample(run, ask_flow(run, sockets, random % run->flows));
-	}
+	while (goes_on(run, now_ns()))
+		add_sample(run, ask_flow(run, sockets, next_random(&random) % run->flows));
 }
 
 static void ask(const char *mode, struct run *run)
 {
 	if (!strcmp(mode, "rr"))
 		ask_on_one(run);
-	else if (!strcmp(mode, "crr"))
+	else if (!strcmp(mode, "crr") || !strcmp(mode, "many"))
 		ask_on_many(run);
 	else if (!strcmp(mode, "stream"))
 		send_stream(run);
@@ -427,8 +486,9 @@ int main(int count, char **argument)
 		mode = "rr";
 	}
 	if (count < 9 ||
-	    (strcmp(mode, "rr") && strcmp(mode, "crr") && strcmp(mode, "stream") && strcmp(mode, "flows"))) {
-		fprintf(stderr, "usage: traffic rr|apart|crr|stream|flows CLIENT_NETNS SERVER_NETNS ADDRESS PORT "
+	    (strcmp(mode, "rr") && strcmp(mode, "crr") && strcmp(mode, "many") && strcmp(mode, "stream") &&
+	     strcmp(mode, "flows"))) {
+		fprintf(stderr, "usage: traffic rr|apart|crr|many|stream|flows CLIENT_NETNS SERVER_NETNS ADDRESS PORT "
 				"SECONDS CPU KSOFTIRQD [FLOWS]\n");
 		return 2;
 	}
@@ -437,17 +497,20 @@ int main(int count, char **argument)
 	run.address.sin_port = htons(atoi(argument[5]));
 	run.duration_ns = seconds * 1e9;
 	run.flows = count > 9 ? atoi(argument[9]) : SERVER_PORTS;
-	if (inet_pton(AF_INET, argument[4], &run.address.sin_addr) != 1 || seconds <= 0 || run.flows < 1) {
+	run.client_count = split(argument[2], run.clients);
+	run.server_count = split(argument[3], run.servers);
+	run.address_count = split(argument[4], run.addresses);
+	if (inet_pton(AF_INET, run.addresses[0], &run.address.sin_addr) != 1 || seconds <= 0 || run.flows < 1) {
 		fprintf(stderr, "traffic: ADDRESS, SECONDS or FLOWS makes no sense\n");
 		return 2;
 	}
 	run.received = shared(sizeof(*run.received));
 	run.latency_ns = shared(MOST_SAMPLES * sizeof(*run.latency_ns));
-	server = start_server(mode, &run, argument[3], cpu);
+	server = start_server(mode, &run, run.servers[0], cpu);
 	run.workers[0] = CLOCK_PROCESS_CPUTIME_ID;
 	run.workers[1] = clock_of(server);
 	run.workers[2] = clock_of(atoi(argument[8]));
-	enter(argument[2], cpu);
+	enter(run.clients[0], cpu);
 	signal(SIGALRM, give_up);
 	alarm(GRACE_SECONDS + 2 * (unsigned int)seconds);
 	ask(mode, &run);

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from bench.beside import add_beside_flag, tree_of
 from bench.report import Figure, report_until_interrupted
+from bench.services.connections import measure_connections
 from bench.services.failover import measure_failover
 from bench.services.packets import measure_packets
 from bench.services.programming import measure_programming
@@ -39,6 +40,7 @@ PARTS: Final[dict[str, Callable[[Turns, Extent], Iterator[Figure]]]] = {
     ),
     "programming": lambda turns, extent: measure_programming(turns, extent.rounds),
     "traffic": lambda turns, extent: measure_traffic(turns, extent.rounds, extent.traffic_counts),
+    "connections": lambda turns, extent: measure_connections(turns, 4 * extent.rounds, extent.former),
     "failover": lambda *_: measure_failover(),
     "scale": lambda _, extent: measure_scale(extent.services, extent.idle_seconds),
 }
