@@ -2,14 +2,12 @@
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
-from functools import partial
 from pathlib import Path
 
 from cilia.contracts.agent import LoopStatus
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.features import missing_features, reads_kernel_context
 from cilia.datapath.objects import LoadedObject
-from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from cilia.settings import Live
 from services.agent.change import settle_changes
@@ -21,7 +19,6 @@ from services.agent.loader.datapath import defences_off
 from services.agent.loader.devices import NodeDevices, ensure_devices
 from services.agent.loader.drift import ProgramDrift
 from services.agent.loader.programs import Programs
-from services.agent.loader.promotion import promote_busy_pods
 from services.agent.metrics.packets import PacketCounters
 from services.agent.netlink.notices import Notices, Subject
 from services.agent.netlink.sock_diag import socket_peers
@@ -54,10 +51,6 @@ class Kernel(Room):
         self.readers = readers
         self.packets = PacketCounters(objects)
         self._programs = programs
-
-    def loops(self) -> dict[str, Loop]:
-        """Return the loop that gives busy pods a shorter way to their program."""
-        return {"promotion": partial(promote_busy_pods, self._programs, self.links.run)}
 
     def looks(self, pods: Callable[[], Mapping[int, str]]) -> dict[str, Look]:
         """Return the look that repairs what somebody else changed of the programs.

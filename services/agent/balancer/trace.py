@@ -1,4 +1,4 @@
-"""Trace of a new flow: the backend that bpf/lib/lb/backend.h would give it here and now, and why."""
+"""Trace of a new flow: the backend that bpf/lib/lb/backend.h would select for it, and why."""
 
 from collections import Counter
 from collections.abc import Mapping

@@ -15,7 +15,7 @@ from services.agent.config import HealthConfig
 from services.agent.health.paths import Probe
 
 ECHO_IDENTIFIERS: Final = range(1, 1024)
-"""Identifiers below those of masquerading, which take no entry of cilia_nat (bpf/lib/nat/masquerade.h)."""
+"""These are below the NAT ports, so they take no entry of cilia_nat (see yield_to_node)."""
 _RECVERR: Final = {socket.AF_INET: (socket.IPPROTO_IP, 11), socket.AF_INET6: (socket.IPPROTO_IPV6, 25)}
 """IP_RECVERR of ip(7) and IPV6_RECVERR of ipv6(7), which Python 3.11 has no names for."""
 

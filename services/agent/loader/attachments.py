@@ -3,8 +3,7 @@
 A pinned TCX link holds each program in front of whatever others have there; where the kernel has
 no TCX, a clsact filter with a handle of our own does. Both stay when the agent ends, and are
 replaced in one step when it comes back. What is wanted no more (another uplink, another routing
-mode) is detached. Links of busy pods (:mod:`services.agent.loader.promotion`) are pinned beside
-these, so that an agent that knows none of them detaches them.
+mode) is detached.
 """
 
 import errno
@@ -17,7 +16,6 @@ from typing import Final
 from cilia.datapath.errors import KernelError, NotPinned
 from cilia.datapath.links import BEFORE_ALL, AttachType, Link, ensure_attached
 from cilia.datapath.objects import LoadedObject
-from cilia.datapath.programs import Program
 from services.agent.loader.devices import HOST, NodeDevices
 from services.agent.netlink.queries import ifindex, read_links
 from services.agent.netlink.rtnetlink import RtNetlink
@@ -30,7 +28,6 @@ LINK: Final = "link_"
 SOCKET_LINKS, XDP_LINKS = "links_sockets", "links_xdp"
 """Directories below the pins, with the links of the data plane's companions."""
 NO_TCX: Final = (errno.EINVAL, errno.EOPNOTSUPP)
-POD_GONE: Final = (errno.ENODEV, errno.ENOLINK)
 ON_BLOCKS: Final = ("lxc", "cilia_net")
 """Prefixes of the devices on the shared tc blocks, which have no filters of their own."""
 FROM_POD, TO_POD = "from_pod", "to_pod"
@@ -53,11 +50,14 @@ class AttachPoint:
 
 
 def attach_points(devices: NodeDevices) -> list[AttachPoint]:
-    """Return which programs the node's own devices get."""
+    """Return the programs of the node's own devices, in the order in which to replace them.
+
+    ``to_uplink`` comes first, because it reads packet marks that the other programs set.
+    """
     found = [
         AttachPoint(program, side, uplink)
+        for program, side in ((TO_UPLINK, Side.EGRESS), (FROM_UPLINK, Side.INGRESS))
         for uplink in devices.uplinks
-        for program, side in ((FROM_UPLINK, Side.INGRESS), (TO_UPLINK, Side.EGRESS))
     ]
     if devices.vxlan:
         found.append(AttachPoint(FROM_OVERLAY, Side.INGRESS, devices.vxlan))
@@ -65,24 +65,13 @@ def attach_points(devices: NodeDevices) -> list[AttachPoint]:
     return found
 
 
-def promoted_points(pins: Path) -> list[AttachPoint]:
-    """Return the places of pods for which a link is pinned; the pod may be gone."""
-    devices = (pin.name.rpartition("_")[2] for pin in pins.glob(f"{LINK}{FROM_POD}_*"))
-    return [AttachPoint(FROM_POD, Side.INGRESS, int(device)) for device in devices if device.isdecimal()]
+def drop_pod_links(pins: Path) -> None:
+    """Detach the TCX links that agents of format version 2 gave to busy pods.
 
-
-def attach_to_pod(program: Program, pins: Path, device: int) -> None:
-    """Have a program at a pod's device by a link; behind those of others, where the block's is.
-
-    Raises:
-        KernelError: The kernel refuses, and not because the pod is gone.
+    The pods' tc block has the same program, so no packet is affected.
     """
-    pin = pins / AttachPoint(FROM_POD, Side.INGRESS, device).pin
-    try:
-        ensure_attached(pin, program, AttachType.TCX_INGRESS, device).close()
-    except KernelError as error:
-        if error.errno not in POD_GONE:
-            raise
+    pod_link = f"{LINK}{FROM_POD}_"
+    drop_links(pins, [pin.name for pin in pins.glob(f"{LINK}*") if not pin.name.startswith(pod_link)])
 
 
 def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint], control: TrafficControl) -> None:
@@ -91,14 +80,11 @@ def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint],
     Raises:
         KernelError, OSError: The kernel refuses to attach a program.
     """
-    pods = [point for point in promoted_points(pins) if attached_program(pins, point)]
-    for point in pods:
-        attach_to_pod(objects.program(FROM_POD), pins, point.ifindex)
     with_filters = [point for point in points if not _attach_link(objects, pins, point)]
     for point in with_filters:
         control.ensure_clsact(point.ifindex)
         control.replace_filter(point.ifindex, point.side, objects.program(point.program).fileno(), point.program)
-    drop_links(pins, {point.pin for point in (*points, *pods)})
+    drop_links(pins, {point.pin for point in points})
     if with_filters:
         log.info("no TCX in this kernel; the node's devices get clsact filters")
         drop_filters(control, {(point.ifindex, point.side) for point in with_filters})

@@ -13,7 +13,6 @@ from pathlib import Path
 
 from cilia.datapath.descriptor import Descriptor
 from cilia.datapath.objects import LoadedObject
-from cilia.datapath.programs import Program
 from services.agent.config import Config
 from services.agent.loader.attachments import (
     FROM_POD,
@@ -21,17 +20,14 @@ from services.agent.loader.attachments import (
     AttachPoint,
     attach_all,
     attach_points,
-    attach_to_pod,
     attached_program,
-    drop_links,
-    promoted_points,
+    drop_pod_links,
 )
 from services.agent.loader.companion import Companion
 from services.agent.loader.datapath import install_datapath, load_datapath
 from services.agent.loader.devices import NodeDevices
 from services.agent.loader.socket_hooks import SocketHooks
 from services.agent.loader.xdp_hooks import XdpHooks
-from services.agent.netlink.queries import count_received
 from services.agent.netlink.tc import HANDLE, Filter, TcBlocks, TrafficControl
 
 
@@ -58,6 +54,7 @@ class Programs:
         Raises:
             DatapathError, OSError: The kernel refuses, or a pinned map can't be migrated.
         """
+        drop_pod_links(self._pins)
         objects = install_datapath(self._config, self._devices, self._switch)
         self._maps = objects.maps
         for companion in self.companions:
@@ -78,28 +75,6 @@ class Programs:
         self._reload(config)
         self._xdp.install(config)
         self._config = config
-
-    def count_sent(self) -> dict[int, int]:
-        """Return the packets that pods without a link have sent, by their devices; nothing where
-        the kernel has no TCX.
-        """
-        if not self._has_links:
-            return {}
-        with TrafficControl() as control:
-            pods = {
-                device for device, (ingress, _) in control.bound_blocks().items() if ingress == self._blocks.ingress
-            }
-        pods -= {point.ifindex for point in promoted_points(self._pins)}
-        return {device: packets for device, packets in count_received().items() if device in pods}
-
-    def promote(self, device: int) -> None:
-        """Give a pod's device a link to the program that its block has.
-
-        Raises:
-            KernelError: The kernel refuses.
-        """
-        with Program.open_by_id(self._ids[FROM_POD], FROM_POD) as program:
-            attach_to_pod(program, self._pins, device)
 
     def repair(self, pods: Mapping[int, str]) -> list[str]:
         """Look at every attach point and repair; returns in words what was wrong.
@@ -144,7 +119,8 @@ class Programs:
     def _attach(self, objects: LoadedObject) -> None:
         """Attach all programs in place of former ones; they stay there without us."""
         with TrafficControl() as control:
-            for block, program in self._block_programs():
+            # to_pod goes first, because it reads a packet mark that the other programs set.
+            for block, program in reversed(self._block_programs()):
                 control.replace_block_filter(block, objects.program(program).fileno(), program)
             attach_all(objects, self._pins, self._points, control)
         self._has_links = any((self._pins / point.pin).exists() for point in self._points)
@@ -182,15 +158,9 @@ class Programs:
                 yield f"tc block {block} had the programs {found}, not {wanted} ({program})"
 
     def _missing_links(self) -> Iterator[str]:
-        """Describe links that are gone or hold another program; without TCX there are none, and no
-        faults. Nor is it one if a pod has lost its link, whose pin is removed then.
-        """
+        """Describe links that are gone or hold another program. Without TCX there are no links."""
         if self._has_links:
-            found = {point: attached_program(self._pins, point) for point in self._points}
-            pods = {point: attached_program(self._pins, point) for point in promoted_points(self._pins)}
-            found |= {point: program for point, program in pods.items() if program}
-            drop_links(self._pins, {point.pin for point in found})
-            yield from missing_links(found, self._ids)
+            yield from missing_links({point: attached_program(self._pins, point) for point in self._points}, self._ids)
 
 
 def unbound_devices(pods: Iterable[int], bound: Mapping[int, tuple[int, int]], blocks: TcBlocks) -> list[int]:

@@ -23,14 +23,11 @@ from services.agent.netlink.requests import (
     RTM_GETADDR,
     RTM_GETLINK,
     RTM_GETNSID,
-    RTM_GETSTATS,
 )
 from services.agent.netlink.rtnetlink import RtNetlink, attribute, attributes
 
 _SIOCGIFHWADDR: Final = 0x8927  # linux/sockios.h; struct ifreq: name, family, address
 _ARPHRD_ETHER, _IFF_LOWER_UP, _IFLA_CARRIER_CHANGES = 1, 1 << 16, 35
-_IF_STATS_MSG: Final = struct.Struct("=4xII")  # linux/if_link.h: index, mask of attributes
-_IFLA_STATS_LINK_64: Final = 1  # struct rtnl_link_stats64, which begins with rx_packets
 _IFREQ_BYTES, _ADDRESS = 40, slice(18, 24)
 
 
@@ -80,17 +77,6 @@ def read_links(netlink: RtNetlink) -> dict[int, Link]:
         other = _signed(given[IFLA_LINK_NETNSID]) if is_veth and IFLA_LINK_NETNSID in given else None
         name = given[IFLA_IFNAME].rstrip(b"\0").decode(errors="replace")  # any bytes, says the kernel
         found[int(IFINFOMSG.unpack_from(payload)[2])] = Link(name, mtu, other)
-    return found
-
-
-def count_received() -> dict[int, int]:
-    """Return the packets that each device of the thread's namespace has received, by index."""
-    with RtNetlink() as netlink:
-        payloads = netlink.dump(RTM_GETSTATS, _IF_STATS_MSG.pack(0, 1 << _IFLA_STATS_LINK_64 - 1))
-    found = {}
-    for payload in payloads:
-        counters = attributes(payload[_IF_STATS_MSG.size :]).get(_IFLA_STATS_LINK_64, b"")
-        found[int(_IF_STATS_MSG.unpack_from(payload)[0])] = int.from_bytes(counters[:8], sys.byteorder)
     return found
 
 

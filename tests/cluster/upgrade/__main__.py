@@ -34,12 +34,12 @@ from services.agent.conntrack.quota import FAMILIES
 from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, watched_traffic
 
-REVISION: Final = "cf955239c4b28b65"
-"""First revision whose flows are in tables of our own: an earlier one can't read them."""
+REVISION: Final = "36902125"
+"""The latest release."""
 ALTERED: Final = frozenset(
     {"cilia_ct4", "cilia_ct4_index", "cilia_ct6", "cilia_ct6_index", "cilia_precedents", "cilia_scratch"}
 )
-"""Maps of another size or layout there: they are made anew each way, with all that is in them."""
+"""Maps that have another size or layout in that release. Each swap migrates them."""
 FORMER_FLOWS: Final = "150000"
 """Size of the maps of flows that former agents want in every other round."""
 START_SECONDS: Final = 3.0

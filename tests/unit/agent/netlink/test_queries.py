@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from services.agent.netlink.queries import count_received, device_of, ifindex, read_links
+from services.agent.netlink.queries import device_of, ifindex, read_links
 from services.agent.netlink.requests import IFA_ADDRESS, IFA_LOCAL, IFADDRMSG
 from services.agent.netlink.rtnetlink import RtNetlink, attribute
 
@@ -32,15 +32,6 @@ def test_all_devices_are_found_with_their_names_and_mtus() -> None:
         found = read_links(netlink)
     assert {index: link.name for index, link in found.items()} == dict(socket.if_nameindex())
     assert found[LOOPBACK].mtu_bytes == int(Path("/proc/sys/net/ipv6/conf/lo/mtu").read_text())
-
-
-def test_packets_are_counted_by_the_device_that_received_them() -> None:
-    before = count_received()
-    with socket.socket(type=socket.SOCK_DGRAM) as sender:
-        for _ in range(50):
-            sender.sendto(b"", ("127.0.0.1", 9))
-    assert before.keys() >= {LOOPBACK}
-    assert count_received()[LOOPBACK] - before[LOOPBACK] >= 50
 
 
 def test_a_device_is_found_by_its_name() -> None:
