@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Connection tracking: keys of flows, whether what was decided still holds, and accounting.
+/* Conntrack entries: lookup, validation of the stored verdict, and accounting.
  *
- * Side: 0 or 1, one of a flow's two ends; which is which tells its key (maps/conntrack.h).
+ * A side is 0 or 1: the position of one end of the flow in its key (maps/conntrack.h). A stamp is
+ * the value of the change counter (cilia_change) at which an entry was last validated.
  */
 #pragma once
 
@@ -21,8 +22,8 @@
 #include "maps/conntrack.h"
 #include "maps/policy.h"
 
-/* Side of a flow. Written as a choice of two, since the verifier knows no bounds of an index that
- * the compiler has computed. */
+/* Return one side of an entry. This uses a branch instead of an array index, because the verifier
+ * does not know the bounds of an index that the compiler has computed. */
 static __always_inline struct ct_side *side_of(struct ct_entry *entry, __u32 side)
 {
 	return side ? &entry->side[1] : &entry->side[0];
@@ -41,8 +42,8 @@ static __always_inline struct ct_entry *lookup_flow(const struct packet *packet,
 	return packet->family == 6 ? entry_at(6, slot) : entry_at(4, slot);
 }
 
-/* Put an entry in the place of a flow's; returns 0 or a negative errno. Both are there for a
- * moment, so in a full table another flow makes room. */
+/* Replace the conntrack entry of a flow; returns 0 or a negative errno. The old and the new entry
+ * both need a slot for a moment, so another flow is evicted if the table is full. */
 static __always_inline int replace_flow(const struct packet *packet, const struct ct_key *key,
 					const struct ct_entry *entry)
 {
@@ -56,10 +57,13 @@ static __always_inline __u32 address_changes(__u32 bucket)
 	return changes ? *(volatile __u32 *)changes : 0;
 }
 
-/* Make the generation of a flow: the sum of the revisions of its local sides' policies, which are
- * read into `low` and `high`, and of `changes`, how often the owners of its addresses changed. All
- * of them only grow. Returns 0, which no flow's generation is, if a slot has no policy in force;
- * slot 0: that side isn't local. */
+/* Compute the generation of a flow: the policy revisions of its local sides plus `changes`, the
+ * number of times that its addresses changed owner. All terms only grow, so an equal sum means that
+ * nothing has changed.
+ *
+ * `slot` has the policy slot of each side, or 0 for a side that is not local. The policy versions
+ * are written to `low` and `high`. Returns 0, which is never a valid generation, if a local side
+ * has no enforced policy. */
 static __always_inline __u32 generation_of(const __u16 *slot, __u32 changes,
 					   struct policy_version *low, struct policy_version *high)
 {
@@ -85,22 +89,23 @@ static __always_inline __u32 read_change_counter(void)
 	return counter ? *(volatile __u32 *)counter : CHANGE_UNDER_WAY;
 }
 
-/* Stamp of an entry that holds at a word of cilia_change; if a change was under way then, one that
- * never holds. */
+/* Return the stamp for an entry that was validated at change counter `counter`. `tag` is the tag of
+ * its key. If a change was in progress at that time, the stamp never matches the counter. */
 static __always_inline __u32 make_stamp(__u32 counter, __u32 tag)
 {
 	return (counter & ~CHANGE_UNDER_WAY) ^ tag;
 }
 
-/* Tell whether nothing at all has changed since an entry, of the key with this tag, was stamped. */
+/* Return true if the change counter is the same as when an entry was stamped, and the entry belongs
+ * to the key with this tag. */
 static __always_inline bool is_stamp_valid(__u32 stamp, __u32 counter, __u32 tag)
 {
 	return stamp == (counter ^ tag);
 }
 
-/* Tell whether nothing has changed since the flow was let pass, and the entry still is that of the
- * key with this tag; then it is stamped with `word`, read before. A local side whose policy is
- * withdrawn is a change. */
+/* Return true if a flow's generation is the same as when the flow was allowed, and the entry still
+ * belongs to the key with this tag. The entry is then stamped with `counter`, which the caller must
+ * have read before this call. Removing the policy of a local side counts as a change. */
 __noinline bool revalidate(struct ct_entry *entry, __u32 generation, __u32 tag, __u32 counter)
 {
 	struct policy_version low, high;
@@ -120,9 +125,10 @@ static __always_inline bool is_closed(const struct ct_entry *entry)
 	return entry->state & CT_RESET || (entry->state & CT_ENDED) == CT_ENDED;
 }
 
-/* Tell whether a packet begins a new connection in place of the known one: where that has been
- * closed, or nobody knows who began it, or its responder begins one of its own; but nothing that a
- * responder sends frees a flow that is denied. */
+/* Return true if a packet is a SYN that starts a new connection in place of the known one. That is
+ * the case if the known connection is closed, if it was first seen mid-stream so that its initiator
+ * is unknown, or if its responder sends the SYN. The last rule does not apply to a denied flow, so
+ * that the responder cannot lift the denial. */
 static __always_inline bool is_reopening(const struct ct_entry *entry, const struct packet *packet,
 					 __u32 from)
 {
@@ -139,15 +145,15 @@ static __always_inline bool is_trace_due(const struct ct_side *side, __u32 now)
 	return ticks && now - side->traced >= ticks;
 }
 
-/* Add a packet to what a side has sent; returns the TCP flags that it shows for the first time.
- * Plain adds: two CPUs that carry the same direction of a flow may lose a count, and a TCP flag of
- * one packet. */
+/* Add a packet to the counters and TCP state of a side; returns the TCP flags that this side sends
+ * for the first time. The updates are not atomic. Two CPUs that handle the same direction of a flow
+ * may lose a count, or the TCP flags of one packet. */
 static __always_inline __u8 ct_add(struct ct_entry *entry, struct ct_side *side, __u8 tcp_flags,
 				   __be32 acknowledged, __u32 bytes, __u32 now)
 {
 	__u32 known = side->tcp_flags, all = known | tcp_flags;
 
-	barrier_var(all); /* else it is compared the longer way, by the bits that are new */
+	barrier_var(all); /* or the compiler tests the new bits, which takes more instructions */
 	side->packets++;
 	side->bytes += bytes;
 	if (unlikely(all != known))
@@ -159,8 +165,8 @@ static __always_inline __u8 ct_add(struct ct_entry *entry, struct ct_side *side,
 	return all ^ known;
 }
 
-/* Account for a packet; tells whether it is time to trace the flow: its side shows one of
- * TCP_CONTROL_FLAGS for the first time, or was last reported `trace_ticks` ago. */
+/* Account a packet to its side; returns true if a trace event is due. It is due when the side sends
+ * one of TCP_CONTROL_FLAGS for the first time, or `trace_ticks` after the side's last trace. */
 static __always_inline bool ct_account(struct ct_entry *entry, struct ct_side *side, __u8 tcp_flags,
 				       __be32 acknowledged, __u32 bytes)
 {

@@ -22,8 +22,8 @@ struct ct_lookup {
 	__u32 change_counter; /* cilia_change, read before any map that it covers */
 };
 
-/* Keys are written by whole words, as they are read: the processor waits for a word that it has to
- * put together of stores. */
+/* Keys are written in 64-bit words, as they are read, because the CPU stalls on a load that spans
+ * several recent stores. The layout of these words assumes a little-endian CPU. */
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "words of keys");
 
 static __always_inline __u64 ports_word(__be16 low, __be16 high, __u8 protocol)
@@ -41,7 +41,7 @@ static __always_inline __be16 port_of(__u32 family, const struct ct_key *key, __
 	return key->word[key_words(family) - 1] >> 16 * (side & 1);
 }
 
-/* Make the key of the flow between two ends; returns the side that the source is. */
+/* Build the key of an IPv4 flow; returns the source's side. */
 static __always_inline __u32 ct4_key_between(struct ct_key *key, __be32 source, __be32 destination,
 					     __be16 source_port, __be16 destination_port,
 					     __u8 protocol)
@@ -50,7 +50,7 @@ static __always_inline __u32 ct4_key_between(struct ct_key *key, __be32 source, 
 					    : bpf_ntohl(source) < bpf_ntohl(destination)) {
 		key->word[0] = (__u64)destination << 32 | source;
 		key->word[1] = ports_word(source_port, destination_port, protocol);
-		barrier(); /* one branch, rather than a choice for each field */
+		barrier(); /* keeps one branch instead of one for each field */
 		return 0;
 	}
 	key->word[0] = (__u64)source << 32 | destination;
@@ -58,9 +58,9 @@ static __always_inline __u32 ct4_key_between(struct ct_key *key, __be32 source, 
 	return 1;
 }
 
-/* Identifier that stands in the key of a question of ICMP for the one that is the question's type,
- * so that the end that asked can be told from the other: else the answers to one end's questions
- * would be questions of the other. */
+/* Replaces an ICMP identifier in the key if it equals the request type. Otherwise both ports would
+ * be equal, and the key would not show which end sent the request. Replies to one end would then
+ * match requests that the other end sends. */
 #define OTHER_IDENTIFIER bpf_htons(0xffff)
 
 static __always_inline bool has_equal_ends(const struct packet *packet)
@@ -87,7 +87,7 @@ static __always_inline __u32 ct4_key_of(const struct packet *packet, struct ct_k
 			       packet->protocol);
 }
 
-/* `half` 0 or 1 of an address, as a number. */
+/* Return the first (0) or second (1) 64 bits of an address, in host byte order. */
 static __always_inline __u64 half_of(const struct address *address, __u32 half)
 {
 	return bpf_be64_to_cpu(((const __be64 *)address->byte)[half]);
@@ -130,7 +130,7 @@ static __always_inline __u32 ct6_key_of(const struct packet *packet, struct ct_k
 			       destination_port_of(packet), packet->protocol);
 }
 
-/* Make the key of a packet's flow; returns the side that sent it. */
+/* Build the key of a packet's flow; returns the side that sent the packet. */
 static __always_inline __u32 ct_key_of(const struct packet *packet, struct ct_key *key)
 {
 	return packet->family == 6 ? ct6_key_of(packet, key) : ct4_key_of(packet, key);
@@ -147,13 +147,14 @@ static __always_inline __u32 ct_key_between(struct ct_key *key, const struct add
 	return ct6_key_between(key, source, destination, source_port, destination_port, protocol);
 }
 
-/* Odd numbers that spread bits; from the golden ratio and XXH64. */
+/* Odd multipliers that mix bits, taken from the golden ratio and from XXH64. */
 #define TAG_PRIME_1 0x9e3779b97f4a7c15ULL
 #define TAG_PRIME_2 0xc2b2ae3d27d4eb4fULL
 #define TAG_PRIME_3 0x165667b19e3779f9ULL
 
-/* Tag by which a flow's entry is known to be that of a key. The slot of one that was removed may
- * be another key's while a program that was interrupted between lookup and use still reads it. */
+/* Return the tag of a key: a hash that shows whether an entry still belongs to that key. A program
+ * can be interrupted between the lookup of an entry and its use. Meanwhile the entry may be
+ * deleted, and its slot reused for another key. */
 static __always_inline __u32 tag_of(__u32 family, const struct ct_key *key)
 {
 	const __u64 *word = key->word;

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Quotas of flows: an endpoint may hold a part of what is free, and so never takes the last of it;
- * the tables evict nobody's flow, as long as the agent removes those that have ended.
+/* Conntrack quotas. An endpoint may use a fraction of the free entries, so it can never take the
+ * last of them. No flow needs to be evicted as long as the agent deletes the flows that have ended.
  *
- * While the agent is away nothing is limited: nobody counts what ended, and the tables evict what
- * has idled long.
+ * Quotas do not apply while the agent is down, because ended flows are not counted then. A full
+ * table evicts long-idle flows instead.
  */
 #pragma once
 
@@ -54,15 +54,15 @@ static __always_inline bool is_limited(const struct flow_account *account, __u32
 	return account->capacity[ipv6] && coarse_now() - account->last_swept <= account->lease;
 }
 
-/* Parts of its share that an endpoint has to hold. */
+/* Thresholds for uses_quota(), in eighths of an endpoint's quota. */
 enum {
 	QUOTA_HALF = 4,
 	QUOTA_NEARLY_FULL = 7,
 	QUOTA_FULL = 8,
 };
 
-/* Tell whether an endpoint holds so many eighths of its share, or more. CPUs that ask at the same
- * time may each give it one flow more. */
+/* Return true if an endpoint uses at least `eighths` eighths of its quota. CPUs that check at the
+ * same time may each admit one more flow. */
 static __always_inline bool uses_quota(const struct flow_account *account,
 				       const struct flow_share *share, __u32 ipv6, __u32 eighths)
 {
@@ -96,15 +96,17 @@ static __always_inline void count_created(struct flow_account *account, struct f
 	*pending = 0;
 }
 
-/* Name whom a new flow is charged to, by the ids of its initiator and responder, 0 where they live
- * elsewhere. */
+/* Set the quota owner of a new flow: the initiator if it is local, otherwise the responder.
+ * `endpoint` has the endpoint IDs of the initiator and the responder, or 0 for one that is not
+ * local. */
 static __always_inline void set_quota_owner(struct ct_entry *entry, const __u16 *endpoint)
 {
 	entry->is_outgoing = endpoint[0] != 0;
 	entry->endpoint = endpoint[0] ?: endpoint[1];
 }
 
-/* Tell whether an endpoint may have another flow. The agent is told when it has to sweep sooner. */
+/* Return true if an endpoint's quota admits another flow. If the quota is nearly full, set
+ * `is_pressed` so that the agent sweeps sooner. */
 static __always_inline bool has_flow_quota(struct flow_account *account,
 					   const struct flow_share *share, __u32 ipv6)
 {
@@ -180,9 +182,10 @@ __noinline int delete_flow(const struct packet *packet, const struct ct_key *key
 	return 0;
 }
 
-/* Tell whether a connection is to be forgotten with its last packet, since its endpoint holds half
- * of its share: who opens and closes many a second doesn't have to wait for the agent. What comes
- * late of such a connection belongs to none then. */
+/* Return true if a connection's entry should be deleted with its last packet, because its quota
+ * owner uses at least half of its quota. An endpoint with many short connections then does not have
+ * to wait for the agent's sweep. The cost is that late packets of such a connection match no
+ * entry. */
 static __always_inline bool deletes_closed_early(__u32 family, const struct ct_entry *entry)
 {
 	const struct flow_account *account = flow_account();

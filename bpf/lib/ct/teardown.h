@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Ends of TCP connections. Whoever can forge an address can send a RST or a FIN, but not what the
- * other end, which lives here, acknowledges: one is believed by its numbers (as RFC 5961 has it for
- * the ends themselves), and is passed on in any case.
+/* TCP teardown. An attacker that spoofs an address can send a RST or FIN, but does not know which
+ * sequence number the local end has acknowledged. A RST or FIN therefore closes the conntrack entry
+ * only if its sequence number is plausible, as RFC 5961 requires of TCP stacks. The segment is
+ * forwarded in either case.
  *
- * Two CPUs that carry one flow at the same time may lose a change of its state: it then keeps its
- * longer lifetime.
+ * Two CPUs that handle one flow at the same time may lose an update of its state. The entry then
+ * keeps its longer lifetime.
  */
 #pragma once
 
@@ -18,12 +19,13 @@
 #include "lib/parse/l4.h"
 #include "maps/conntrack.h"
 
-/* Longest distance in bytes between a RST or FIN and what the other end has acknowledged: what is
- * on its way. A blind guess hits it once in 32,768 to 65,536 times. */
+/* Maximum distance in bytes between the sequence number of a RST or FIN and the other end's latest
+ * acknowledgement. It allows for data in flight. A blind guess succeeds once in 65,536 tries for a
+ * RST, and once in 32,768 for a FIN. */
 #define SEQUENCE_WINDOW (1 << 16)
 
-/* Tell whether a packet, or its flow, is of a kind that is rare once a connection is established.
- */
+/* Return true if a packet needs teardown tracking: it has SYN, FIN or RST, or its flow is in a
+ * CT_CARE state. Both are rare on an established connection. */
 static __always_inline bool needs_teardown_check(const struct ct_entry *entry,
 						 const struct packet *packet)
 {
@@ -35,8 +37,10 @@ static __always_inline __u8 ended_bit(__u32 side)
 	return side ? CT_ENDED_1 : CT_ENDED_0;
 }
 
-/* State once what `sender` sends to `receiver` may have come to its end. `fin`: the latter's number
- * is known; `acknowledged`: what the receiver has. */
+/* Return `state` updated for the FIN of one direction, if its sender has sent one. `fin` is the
+ * sequence number of that FIN, and `acknowledged` is the receiver's latest acknowledgement. If they
+ * are within SEQUENCE_WINDOW of each other, the direction's bit `end` is set. Otherwise CT_ENDING
+ * is set, so that later packets repeat the check. */
 static __always_inline __u8 state_after_fin(__u8 state, __u8 end, __u8 sender_flags, __u32 fin,
 					    __u8 receiver_flags, __u32 acknowledged)
 {
@@ -47,7 +51,9 @@ static __always_inline __u8 state_after_fin(__u8 state, __u8 end, __u8 sender_fl
 	return state | CT_ENDING;
 }
 
-/* State of a flow that was reset, or goes on after a RST that was wrongly believed. */
+/* Return `state` with CT_RESET updated for a segment. A RST sets the bit if its sequence number is
+ * in the window, or if the other end has not acknowledged anything yet. A later segment without RST
+ * clears the bit, because it shows that the connection survived the RST. */
 static __always_inline __u8 state_after_reset(__u8 state, __u8 flags, __u32 sequence,
 					      const struct ct_side *other)
 {
@@ -68,7 +74,7 @@ static __always_inline bool is_finished(const struct ct_entry *entry)
 					   (__s32)(side[1].acknowledged - side[0].fin) > 0);
 }
 
-/* Follow what a segment from side `from` says of its connection's end. */
+/* Update the teardown state of an entry with a segment from side `from`. */
 static __always_inline void track_teardown(struct ct_entry *entry, __u32 from, __u8 flags,
 					   __u32 sequence, __u32 acknowledged)
 {

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* ARP (RFC 826), answered in place: the gateway is every pod's only neighbour. */
+/* ARP (RFC 826). The gateway is a pod's only neighbour, so a request for it is rewritten in place
+ * into the reply. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -20,7 +21,7 @@
 #define ARP_REQUEST  1
 #define ARP_REPLY    2
 
-/* RFC 826, for Ethernet and IPv4; linux/if_arp.h needs a C library. */
+/* ARP frame for Ethernet and IPv4. It is defined here because linux/if_arp.h needs a C library. */
 struct arp_ipv4 {
 	struct ethhdr ethernet;
 	__be16 hardware;
@@ -54,7 +55,8 @@ static __always_inline void turn_into_reply(struct arp_ipv4 *arp)
 	arp->sender = target;
 }
 
-/* Let a pod tell this host at which MAC address it has its own address. Returns a verdict. */
+/* Pass a pod's ARP reply to the host if it has the pod's own IP and MAC addresses; returns a
+ * verdict. */
 static __noinline int handle_arp_reply(struct __sk_buff *ctx)
 {
 	struct arp_ipv4 *arp = frame_bytes(ctx, sizeof(*arp));
@@ -72,8 +74,8 @@ static __noinline int handle_arp_reply(struct __sk_buff *ctx)
 	return TC_ACT_OK;
 }
 
-/* Answer a pod's request for the gateway; let its own replies to this host through. Returns a
- * verdict. */
+/* Reply to a pod's ARP request for the gateway, or check the pod's own ARP reply and pass it to the
+ * host; returns a verdict. */
 static __always_inline int handle_arp(struct __sk_buff *ctx)
 {
 	struct arp_ipv4 *arp = frame_bytes(ctx, sizeof(*arp));

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Encapsulation by the VXLAN device: the sender's identity travels as the tunnel's key. */
+/* Encapsulation through the VXLAN device. The tunnel key (the VNI) carries the source's
+ * identity. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -12,16 +13,17 @@
 
 #define TUNNEL_TTL 64
 
-/* Index of tc by which a packet tells the VXLAN device's egress that it has its key: to ask for
- * that costs a call. One that says so falsely is dropped by the device. */
+/* Value of tc_index that marks a packet whose tunnel key is set. It saves to_overlay the helper
+ * call that reads the key. The VXLAN device drops a packet that has this value but no key. */
 #define KEYED_INDEX 0xc11a
 
-/* Keys go whole, as Linux 6.1 has them: of any other size the kernel makes a copy. */
+/* Tunnel keys are passed with the full size that they have in Linux 6.1, because the kernel copies
+ * a key of any other size. */
 _Static_assert(sizeof(struct bpf_tunnel_key) == 44, "bpf_tunnel_key");
 
-/* Have the VXLAN device send a packet to a node; returns 0 or a verdict. It leaves from the address
- * that the stack chooses: while a node moves from one address to another, others know the former.
- */
+/* Set the tunnel key that makes the VXLAN device send a packet to `node`; returns 0 or a verdict.
+ * The kernel's stack chooses the outer source address. This matters while a node changes its
+ * address, because other nodes still know it by the old one. */
 static __always_inline int set_tunnel(struct __sk_buff *ctx, __u32 identity, __be32 node)
 {
 	struct bpf_tunnel_key key = {
@@ -34,7 +36,7 @@ static __always_inline int set_tunnel(struct __sk_buff *ctx, __u32 identity, __b
 										  : 0;
 }
 
-/* Send a packet that fits to a node through the tunnel; returns a verdict. */
+/* Send a packet to a node through the tunnel; returns a verdict. The caller checks the MTU. */
 static __always_inline int send_by_tunnel(struct __sk_buff *ctx, __u32 identity, __be32 node)
 {
 	if (!overlay_ifindex || set_tunnel(ctx, identity, node))

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* ICMP errors that the programs send: a packet is turned into the error about it. */
+/* ICMP errors that the data plane sends. The offending packet is rewritten in place into the
+ * error. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -17,16 +18,16 @@
 #include "lib/parse/cursor.h"
 #include "maps/address.h"
 
-#define QUOTED_IPV4 68 /* the longest header and 8 bytes */
-#define QUOTED_IPV6 88 /* the header and 48 bytes */
+#define QUOTED_IPV4 68 /* the longest IPv4 header and 8 bytes of payload */
+#define QUOTED_IPV6 88 /* the IPv6 header and 48 bytes of payload */
 #define ERROR_HOPS  64
 
-/* Header of an error of either family. */
+/* Header of an ICMP or ICMPv6 error. */
 struct icmp_error {
 	__u8 type;
 	__u8 code;
 	__be16 checksum;
-	__be32 mtu; /* too big; IPv4: in the lower half */
+	__be32 mtu; /* only in "packet too big" errors; IPv4 uses the lower 16 bits */
 };
 
 struct error_ipv4 {
@@ -43,7 +44,8 @@ struct error_ipv6 {
 	__u8 quoted[QUOTED_IPV6];
 } __attribute__((packed));
 
-/* Cut a packet to what an error quotes of it, and make room for headers before it. */
+/* Resize a packet to the part that an error quotes, and insert `headroom` bytes for the new headers
+ * after the Ethernet header. The frame then has `total` bytes. Returns non-zero on failure. */
 static __always_inline int quote(struct __sk_buff *ctx, __u32 total, __u32 headroom)
 {
 	if (bpf_skb_change_tail(ctx, total - headroom, 0))
@@ -109,8 +111,8 @@ static __always_inline int write_icmp6_error(struct __sk_buff *ctx, const struct
 	return 0;
 }
 
-/* Turn a packet into an error that `sender` says about it, but for its MAC addresses; non-zero on
- * failure. Global, so that the verifier looks at it once. */
+/* Rewrite a packet into an ICMP error from `sender` that quotes it; returns non-zero on failure.
+ * The caller sets the MAC addresses. */
 __noinline int write_error(struct __sk_buff *ctx, const struct packet *packet,
 			   const struct address *sender, const struct icmp_error *error)
 {

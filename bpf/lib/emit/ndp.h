@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Neighbour discovery (RFC 4861), answered in place: the gateway is every pod's only neighbour. */
+/* IPv6 neighbour discovery (RFC 4861). The gateway is a pod's only neighbour, so a solicitation for
+ * it is rewritten in place into the advertisement. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -25,7 +26,7 @@
 #define ND_FROM_ROUTER_SOLICITED_OVERRIDE 0xe0000000
 #define ND_HOP_LIMIT                      255
 
-/* Solicitation, or its advertisement, with the one option that matters. */
+/* Neighbour solicitation or advertisement, with a link-layer address as its only option. */
 struct neighbour_message {
 	struct ethhdr ethernet;
 	struct ipv6hdr ip;
@@ -46,7 +47,7 @@ struct neighbour_message {
 
 _Static_assert(sizeof(struct neighbour_message) == 86, "neighbour_message");
 
-/* Tell whether a packet is of neighbour discovery, and has passed no router. */
+/* Return true if a packet is a neighbour discovery message that no router has forwarded. */
 static __always_inline bool is_from_neighbour(struct __sk_buff *ctx, const struct packet *packet)
 {
 	const struct neighbour_message *message = frame_bytes(ctx, ETH_HLEN + sizeof(message->ip));
@@ -72,7 +73,8 @@ static __always_inline void write_advertisement(struct neighbour_message *messag
 	    icmp6_checksum((void *)message + ADDRESSES_OFFSET, &message->type, ND_BYTES);
 }
 
-/* Message of neighbour discovery in a frame, if it is as RFC 4861 (7.1) wants it; or NULL. */
+/* Return the neighbour discovery message in a frame. Returns NULL if the packet has extension
+ * headers, or if its hop limit, code or length is invalid (RFC 4861, 7.1). */
 static __always_inline struct neighbour_message *message_of(struct __sk_buff *ctx,
 							    const struct packet *packet)
 {
@@ -86,7 +88,8 @@ static __always_inline struct neighbour_message *message_of(struct __sk_buff *ct
 	return message;
 }
 
-/* Tell whether an address is this host's on a pod's link: what is sent there goes no further. */
+/* Return true if a pod's packet to this address ends at this host: the address is link-local, the
+ * all-nodes group, or one of the host's own. */
 static __always_inline bool is_host_at_link(const struct address *address)
 {
 	bool is_link_local = (word_of(address, 0) & bpf_htonl(0xffc00000)) == bpf_htonl(0xfe800000);
@@ -96,7 +99,7 @@ static __always_inline bool is_host_at_link(const struct address *address)
 	return is_link_local || is_all_nodes || is_own_address(address);
 }
 
-/* Tell whether the one option of a message, if it has one, is the pod's MAC address. */
+/* Return true if an advertisement has no option, or only a target link-layer address of `mac`. */
 static __always_inline bool has_own_mac(struct __sk_buff *ctx, const __u8 *mac)
 {
 	struct neighbour_message *message = frame_bytes(ctx, sizeof(*message));
@@ -114,8 +117,8 @@ static __always_inline bool has_own_mac(struct __sk_buff *ctx, const __u8 *mac)
 	return true;
 }
 
-/* Let a pod tell this host, and nobody else, at which MAC address it has its own address. Returns a
- * verdict. */
+/* Pass a pod's neighbour advertisement to the host; returns a verdict. It must advertise the pod's
+ * own IP and MAC addresses, and be addressed to this host only. */
 static __noinline int handle_advertisement(struct __sk_buff *ctx, const struct packet *packet)
 {
 	struct neighbour_message *message = message_of(ctx, packet);
@@ -133,7 +136,8 @@ static __noinline int handle_advertisement(struct __sk_buff *ctx, const struct p
 	return has_own_mac(ctx, sender.mac) ? TC_ACT_OK : -DROP_INVALID_MAC;
 }
 
-/* Tell whether this host asks for the address of the pod behind a link. */
+/* Return true if a packet is this host's neighbour solicitation for the pod behind the current
+ * device. */
 static __noinline bool is_solicitation_for_pod(struct __sk_buff *ctx, const struct packet *packet)
 {
 	struct neighbour_message *message = message_of(ctx, packet);
@@ -146,8 +150,8 @@ static __noinline bool is_solicitation_for_pod(struct __sk_buff *ctx, const stru
 	return is_own_address(&packet->source) && is_local_at(&target, ctx->ifindex);
 }
 
-/* Answer a pod's solicitation of the gateway; let its own advertisements to this host through.
- * Returns a verdict. */
+/* Reply to a pod's solicitation for the gateway, or check the pod's own advertisement and pass it
+ * to the host; returns a verdict. */
 static __always_inline int handle_ndp(struct __sk_buff *ctx, const struct packet *packet)
 {
 	struct neighbour_message *message;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Path MTU discovery: errors to pods whose packets don't fit into the tunnel (RFC 1191, RFC 4443).
- */
+/* Path MTU discovery (RFC 1191, RFC 4443). A pod gets an ICMP error if its packet does not fit into
+ * the tunnel. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -25,7 +25,8 @@
 #define IP_DONT_FRAGMENT   0x4000
 #define ICMP_FRAGMENTATION 4
 
-/* Bytes from the IP header on of the longest packet that this one becomes on the wire. */
+/* Return the length of a packet on the wire, without the Ethernet header. For a GSO packet, this is
+ * the length of its longest segment. */
 static __always_inline __u32 wire_bytes(struct __sk_buff *ctx, const struct packet *packet)
 {
 	__u32 header = packet->offset - ETH_HLEN;
@@ -49,7 +50,8 @@ static __always_inline bool may_fragment(struct __sk_buff *ctx, const struct pac
 	return !(flags & bpf_htons(IP_DONT_FRAGMENT));
 }
 
-/* Tell whether no fragment of a packet fits; IPv4 that may be fragmented is, by the tunnel. */
+/* Return true if a packet exceeds the tunnel's MTU even after segmentation, and must not be
+ * fragmented. An IPv4 packet without DF passes, because the tunnel fragments it. */
 static __always_inline bool is_over_mtu(struct __sk_buff *ctx, const struct packet *packet)
 {
 	return wire_bytes(ctx, packet) > overlay_mtu && !may_fragment(ctx, packet);
@@ -73,8 +75,8 @@ static __always_inline struct icmp_error too_big_error(const struct packet *pack
 	return (struct icmp_error){ICMP_DEST_UNREACH, ICMP_FRAGMENTATION, 0, bpf_htonl(mtu)};
 }
 
-/* Turn a packet of a pod, already dropped, into the error about it, and send that back; returns a
- * TC action. */
+/* Rewrite a pod's packet into a "packet too big" error, and send that back to the pod; returns a TC
+ * action. The caller has already counted the packet as dropped. */
 static __always_inline int send_too_big(struct __sk_buff *ctx, const struct packet *packet)
 {
 	struct icmp_error error = too_big_error(packet, overlay_mtu);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Rejection: a packet is turned into what a closed port answers (RFC 9293, 3.10.7.1; RFC
- * 1122, 4.1.3.1). */
+/* Rejection: a packet is rewritten into the response of a closed port. That is a RST for TCP
+ * (RFC 9293, 3.10.7.1) and an ICMP "port unreachable" for UDP (RFC 1122, 4.1.3.1). */
 #pragma once
 
 #include <linux/bpf.h>
@@ -32,14 +32,14 @@ struct tcp_header {
 	__be16 destination_port;
 	__be32 sequence;
 	__be32 acknowledged;
-	__u8 length; /* words, in the upper half */
+	__u8 length; /* header length in 32-bit words, in the upper 4 bits */
 	__u8 flags;
 	__be16 window;
 	__be16 checksum;
 	__be16 urgent;
 };
 
-/* Make the header of the reset that answers a segment; non-zero on failure. */
+/* Build the TCP header of the RST that replies to a segment; returns non-zero on failure. */
 static __always_inline int make_reset(struct __sk_buff *ctx, const struct packet *packet,
 				      struct tcp_header *tcp)
 {
@@ -64,10 +64,11 @@ static __always_inline int make_reset(struct __sk_buff *ctx, const struct packet
 	return 0;
 }
 
-/* Write the IP header of a reset; non-zero on failure. */
+/* Write the IP header of a RST; returns non-zero on failure. */
 static __noinline int write_reset_ip(struct __sk_buff *ctx, const struct packet *packet)
 {
-	void *frame = frame_bytes(ctx, ETH_HLEN + sizeof(struct ipv6hdr)); /* or IPv4 and TCP */
+	/* An IPv4 header and a TCP header together are as long as an IPv6 header. */
+	void *frame = frame_bytes(ctx, ETH_HLEN + sizeof(struct ipv6hdr));
 	struct ipv6hdr *ipv6 = frame + ETH_HLEN;
 	struct iphdr *ip = frame + ETH_HLEN;
 
@@ -98,8 +99,9 @@ static __noinline int write_reset_ip(struct __sk_buff *ctx, const struct packet 
 	return 0;
 }
 
-/* Turn a segment into its reset; non-zero on failure. The kernel adds the checksum's two parts,
- * since only it knows whether a device is still to add the second. */
+/* Rewrite a TCP segment into the RST that replies to it; returns non-zero on failure. The sums of
+ * the pseudo-header and of the TCP header go through separate helper calls, because only the kernel
+ * knows whether checksum offload will add the second sum later. */
 static __always_inline int write_reset(struct __sk_buff *ctx, const struct packet *packet)
 {
 	__u32 l4 = ETH_HLEN + (packet->family == 6 ? sizeof(struct ipv6hdr) : sizeof(struct iphdr));
@@ -114,7 +116,8 @@ static __always_inline int write_reset(struct __sk_buff *ctx, const struct packe
 		return -1;
 	if (bpf_skb_store_bytes(ctx, l4, &tcp, sizeof(tcp), 0) || write_reset_ip(ctx, packet))
 		return -1;
-	/* source and destination in a row; the prefix of mapped addresses adds nothing */
+	/* `source` and `destination` are adjacent in struct packet. The prefix of an IPv4-mapped
+	 * address does not change a one's complement sum. */
 	sum = bpf_csum_diff(NULL, 0, (void *)&packet->source, 2 * sizeof(struct address),
 			    bpf_htons(IPPROTO_TCP + TCP_HEADER_BYTES));
 	if (bpf_l4_csum_replace(ctx, l4 + TCP_CHECKSUM_OFFSET, 0, sum, BPF_F_PSEUDO_HDR))
@@ -123,7 +126,7 @@ static __always_inline int write_reset(struct __sk_buff *ctx, const struct packe
 	return bpf_l4_csum_replace(ctx, l4 + TCP_CHECKSUM_OFFSET, 0, sum, 0);
 }
 
-/* Address a frame to its sender; false if it was to many. */
+/* Swap the MAC addresses of a frame; returns false if its destination is multicast or broadcast. */
 static __always_inline bool swap_macs(struct __sk_buff *ctx)
 {
 	struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
@@ -137,9 +140,9 @@ static __always_inline bool swap_macs(struct __sk_buff *ctx)
 	return true;
 }
 
-/* Turn a packet of TCP or UDP, already dropped and as it came, into its destination's refusal;
- * tells whether there is one, which the caller sends back. Global, so that the verifier looks at it
- * once. */
+/* Rewrite a TCP or UDP packet into a RST or a "port unreachable" error from its destination. The
+ * packet must be untranslated, and already counted as dropped. Returns true if the frame now has a
+ * response, which the caller sends back. */
 __noinline int reject(struct __sk_buff *ctx, const struct packet *packet)
 {
 	struct icmp_error error = {.type = ICMP_DEST_UNREACH, .code = ICMP_PORT_UNREACH};

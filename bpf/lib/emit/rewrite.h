@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Rewriting of an address and a port of a packet, every checksum kept right. */
+/* NAT rewrite of one address and port of a packet, with updates of the affected checksums. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -25,7 +25,7 @@
 
 #define ICMP_ID_OFFSET 4
 
-/* Address and port of a packet's source or destination, as they are and as they shall be. */
+/* Old and new address and port of a packet's source or destination. */
 struct rewrite {
 	struct address from;
 	struct address to;
@@ -37,7 +37,7 @@ struct rewrite {
 	__u8 pad;
 };
 
-/* Offset of the address in an IP header that begins at `header`. */
+/* Return the offset of the source or destination address in the IP header at offset `header`. */
 static __always_inline __u32 address_offset(const struct rewrite *rewrite, __u32 header,
 					    bool is_source)
 {
@@ -47,7 +47,8 @@ static __always_inline __u32 address_offset(const struct rewrite *rewrite, __u32
 	return header + (is_source ? offsetof(struct iphdr, saddr) : offsetof(struct iphdr, daddr));
 }
 
-/* Offset of the port in a header that begins at `l4`. */
+/* Return the offset of the source or destination port in the L4 header at offset `l4`. For ICMP,
+ * the port is the identifier. */
 static __always_inline __u32 port_offset(const struct rewrite *rewrite, __u32 l4, bool is_source)
 {
 	if (rewrite->protocol == IPPROTO_ICMP || rewrite->protocol == IPPROTO_ICMP6)
@@ -55,8 +56,8 @@ static __always_inline __u32 port_offset(const struct rewrite *rewrite, __u32 l4
 	return l4 + (is_source ? 0 : sizeof(__be16));
 }
 
-/* Write the address into the header at `header`, whose own checksum stays right; non-zero on
- * failure. */
+/* Write the new address into the IP header at offset `header`, and update the IPv4 header checksum;
+ * returns non-zero on failure. */
 static __always_inline int rewrite_ip(struct __sk_buff *ctx, const struct rewrite *rewrite,
 				      __u32 header, bool is_source)
 {
@@ -70,7 +71,7 @@ static __always_inline int rewrite_ip(struct __sk_buff *ctx, const struct rewrit
 	return bpf_skb_store_bytes(ctx, offset, &rewrite->to.byte[12], sizeof(__be32), 0);
 }
 
-/* Update a checksum with a pseudo-header, at `offset`, for the change of the address. */
+/* Update the L4 checksum at `offset` for the new address in its pseudo-header. */
 static __always_inline int update_checksum(struct __sk_buff *ctx, const struct rewrite *rewrite,
 					   __u32 offset, __u64 flags)
 {
@@ -84,7 +85,7 @@ static __always_inline int update_checksum(struct __sk_buff *ctx, const struct r
 	return bpf_l4_csum_replace(ctx, offset, 0, difference, BPF_F_PSEUDO_HDR | flags);
 }
 
-/* Rewrite a packet that isn't an ICMP error; returns 0 or a verdict. */
+/* Rewrite a packet that is not an ICMP error; returns 0 or a verdict. */
 static __always_inline int rewrite_packet(struct __sk_buff *ctx, const struct packet *packet,
 					  const struct rewrite *rewrite)
 {
@@ -109,10 +110,12 @@ static __always_inline int rewrite_packet(struct __sk_buff *ctx, const struct pa
 		   : 0;
 }
 
-/* Tell whether an error's own header has the address: one of a router on the way hasn't. */
+/* Return true if the outer IP header of an ICMP error has the address to be rewritten. An error
+ * from a router on the path has the router's address as its source instead. */
 static __always_inline bool is_in_header(struct __sk_buff *ctx, const struct rewrite *rewrite)
 {
-	const void *frame = frame_bytes(ctx, ETH_HLEN + sizeof(struct ipv6hdr)); /* any error has */
+	/* Every ICMP error is at least this long, in either family. */
+	const void *frame = frame_bytes(ctx, ETH_HLEN + sizeof(struct ipv6hdr));
 	const struct ipv6hdr *ipv6 = frame + ETH_HLEN;
 	const struct iphdr *ip = frame + ETH_HLEN;
 
@@ -123,9 +126,10 @@ static __always_inline bool is_in_header(struct __sk_buff *ctx, const struct rew
 	return ip->saddr == ipv4_of(&rewrite->from);
 }
 
-/* Rewrite an ICMP error: its own header, and the other address of the packet that it quotes. The
- * checksum of a quoted TCP or UDP header is left, since nobody looks at it. Returns 0 or a verdict.
- */
+/* Rewrite an ICMP error; returns 0 or a verdict. The quoted packet travelled in the opposite
+ * direction, so a new source in the outer header is a new destination in the quoted packet, and
+ * vice versa. The checksum of a quoted TCP or UDP header is not updated, because receivers do not
+ * verify it. */
 static __always_inline int rewrite_error(struct __sk_buff *ctx, const struct packet *packet,
 					 const struct rewrite *rewrite)
 {

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Rewriting of plain TCP and UDP, without options or fragments: in place. */
+/* NAT rewrite by direct packet access, for TCP and UDP without IP options, extension headers or
+ * fragmentation. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -20,7 +21,7 @@
 #include "lib/parse/offload.h"
 #include "maps/address.h"
 
-/* Replace words; returns what that adds to a sum over them (RFC 1624). */
+/* Replace `count` 32-bit words; returns the change in their one's complement sum (RFC 1624). */
 static __always_inline __u32 replace_words(__be32 *words, const __be32 *by, int count)
 {
 	__u64 sum = 0;
@@ -32,8 +33,9 @@ static __always_inline __u32 replace_words(__be32 *words, const __be32 *by, int 
 	return (sum & 0xffff) + (sum >> 16);
 }
 
-/* Update the checksum at the constant `offset` by what an address and a port have added; returns 0
- * or a verdict. The kernel's two calls cost as much as all the rest of a packet's way. */
+/* Update the L4 checksum at `offset`, which must be a constant; returns 0 or a verdict.
+ * `by_address` and `by_port` are the changes in the sum. The field is written directly where
+ * possible, because the two helper calls cost as much as all other processing of the packet. */
 static __always_inline int update_l4_checksum(struct __sk_buff *ctx, __u32 offset, __u32 family,
 					      bool is_udp, __u32 by_address, __u32 by_port)
 {
@@ -50,8 +52,9 @@ static __always_inline int update_l4_checksum(struct __sk_buff *ctx, __u32 offse
 			return -DROP_INVALID_PACKET;
 		return 0;
 	}
-	if (state ==
-	    CHECKSUM_PARTIAL) /* it has the pseudo-header's sum, and a device adds the rest */
+	/* With CHECKSUM_PARTIAL the field has only the sum of the pseudo-header, and the device
+	 * adds the rest. */
+	if (state == CHECKSUM_PARTIAL)
 		sum = ~fold(*field + by_address);
 	else
 		sum = fold((__u16) ~*field + by_address + by_port);
@@ -62,7 +65,7 @@ static __always_inline int update_l4_checksum(struct __sk_buff *ctx, __u32 offse
 	return 0;
 }
 
-/* What new addresses and ports add to a one's complement sum over the old ones. */
+/* Change in the one's complement sum that the new addresses and ports cause. */
 struct checksum_delta {
 	__u32 address;
 	__u32 port;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Plain packets, read no further than the front path needs (lib/fast/path.h): TCP and UDP without
- * IP options, extension headers or fragments, whose checksum is made, or is to be made in their own
- * header. */
+/* Parser of the fast path (lib/fast/path.h). It reads only the fields that the fast path needs.
+ *
+ * It accepts TCP and UDP without IP options, extension headers or fragmentation. The checksum must
+ * be complete, or its offload must be that of the packet's own L4 header. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -25,13 +26,13 @@
 #include "lib/table/search.h"
 
 #define IPV6_VERSION_6    0x60
-#define IPV6_VERSION_MASK 0xf0 /* the other bits of the first byte are of the traffic class */
+#define IPV6_VERSION_MASK 0xf0 /* the other bits of the first byte belong to the traffic class */
 
 struct fast_packet {
 	struct ct_key key;
 	struct tunnel_source source; /* at HOOK_FROM_OVERLAY only */
 	__be32 acknowledged;
-	__u32 from; /* side that sent it */
+	__u32 from; /* side that sent the packet */
 	__u32 tcp_flags;
 	__u32 pad;
 };
@@ -44,7 +45,7 @@ enum fast_outcome {
 
 _Static_assert(FAST_MISS < TC_ACT_UNSPEC, "outcomes differ from all TC actions");
 
-/* Sequence number of a plain segment. */
+/* Return the sequence number of a TCP segment that this parser has accepted. */
 static __always_inline __u32 fast_sequence(struct __sk_buff *ctx, __u32 family)
 {
 	const struct l4_header *l4 = (void *)(long)ctx->data + min_l4_offset(family);
@@ -52,7 +53,8 @@ static __always_inline __u32 fast_sequence(struct __sk_buff *ctx, __u32 family)
 	return is_in_frame(ctx, l4 + 1) ? bpf_ntohl(l4->sequence) : 0;
 }
 
-/* Read the header behind IP, of which the packet has `bytes`; false if it isn't plain. */
+/* Parse the L4 header of a packet with `bytes` of IP payload; returns false if the packet is not
+ * eligible for the fast path. */
 static __always_inline bool parse_fast_l4(struct __sk_buff *ctx, const struct l4_header *l4,
 					  __u32 bytes, __u8 protocol, struct fast_packet *fast)
 {

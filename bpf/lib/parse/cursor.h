@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Parsing cursor: the offset of the next header, and where the packet ends.
+/* Parsing cursor: the offset of the next header, and the end of the packet.
  *
- * Offsets rather than pointers, since bpf_skb_pull_data() and everything else that moves a packet's
- * bytes makes pointers into it void.
+ * The cursor has offsets instead of pointers, because bpf_skb_pull_data() and every other helper
+ * that moves packet data invalidates pointers into the packet.
  */
 #pragma once
 
@@ -12,14 +12,15 @@
 #include <bpf/bpf_helpers.h>
 
 struct cursor {
-	__u32 offset; /* next header's, from the frame's first byte */
-	__u32 end;    /* packet's: no header is read across it */
+	__u32 offset; /* offset of the next header from the start of the frame */
+	__u32 end;    /* offset of the end of the packet; no header is read beyond it */
 };
 
-/* End of a frame, which is known anyway; the compiler leaves the check out. */
+/* Value of `end` for a cursor that only the frame limits. Every read is checked against the frame
+ * anyway, so the compiler omits the comparison with this value. */
 #define FRAME_END (~0U)
 
-/* Most bytes that the length of an IP packet can tell. */
+/* Maximum value of the length field of an IP header. */
 #define MAX_PACKET_BYTES 0xffff
 
 static __always_inline bool is_in_frame(struct __sk_buff *ctx, const void *end)
@@ -27,12 +28,12 @@ static __always_inline bool is_in_frame(struct __sk_buff *ctx, const void *end)
 	return end <= (void *)(long)ctx->data_end;
 }
 
-/* Pointer to the first `bytes` of the frame; NULL if it is shorter or keeps them elsewhere. */
+/* Return a pointer to the first `bytes` of the frame, or NULL if its linear data is shorter. */
 static __always_inline void *frame_bytes(struct __sk_buff *ctx, __u32 bytes)
 {
 	void *start = (void *)(long)ctx->data;
 
-	__builtin_assume(start != NULL); /* saves a check of it where the caller looks for NULL */
+	__builtin_assume(start != NULL); /* saves a second branch in the caller's NULL check */
 	return start + bytes > (void *)(long)ctx->data_end ? NULL : start;
 }
 
@@ -45,7 +46,8 @@ static __always_inline bool has_mac(struct __sk_buff *ctx, const __u8 *mac)
 	       source[2] == *(const __u16 *)(mac + 4);
 }
 
-/* Pointer to the `bytes` at the cursor; NULL if the packet ends before they do. */
+/* Return a pointer to the `bytes` at the cursor, or NULL if they extend beyond the packet or beyond
+ * the linear data. */
 static __always_inline void *header_at(struct __sk_buff *ctx, const struct cursor *cursor,
 				       __u32 bytes)
 {
@@ -57,16 +59,16 @@ static __always_inline void *header_at(struct __sk_buff *ctx, const struct curso
 	return start;
 }
 
-/* Tell whether a packet is BIG TCP: offloaded, and longer than its IP header, at the cursor, can
- * tell; it tells nothing then. */
+/* Return true if a packet is BIG TCP: a GSO packet that is too long for the length field of the IP
+ * header at the cursor. That field is then 0. */
 static __always_inline bool is_big_tcp(struct __sk_buff *ctx, const struct cursor *cursor)
 {
 	return ctx->gso_size && ctx->len > cursor->offset + MAX_PACKET_BYTES;
 }
 
-/* End the packet, whose IP header is at the cursor, where that says: `bytes` behind the header's
- * beginning. What the frame has behind it is never read. False if the frame ends before; but of
- * what an error quotes (`is_quoted`) the rest may be missing. */
+/* Set the end of the packet to `bytes` after the start of its IP header, which is at the cursor.
+ * Data in the frame after that end is never read. Returns false if the frame is too short. A packet
+ * that an ICMP error quotes (`is_quoted`) may be truncated. */
 static __always_inline bool end_packet(struct __sk_buff *ctx, struct cursor *cursor, __u32 bytes,
 				       bool is_quoted)
 {
@@ -81,8 +83,8 @@ static __always_inline bool end_packet(struct __sk_buff *ctx, struct cursor *cur
 	return end <= ctx->len;
 }
 
-/* Have the frame's first bytes where they can be read: `most`, or all that there are, unless
- * `least` are there. A few senders (AF_PACKET with pages) keep them elsewhere. */
+/* If the linear data has fewer than `min` bytes, pull `max` bytes into it, or the whole frame if
+ * that is shorter. A few senders, such as AF_PACKET sockets, put the headers in paged data. */
 static __always_inline void pull(struct __sk_buff *ctx, __u32 min, __u32 max)
 {
 	if ((void *)(long)ctx->data + min > (void *)(long)ctx->data_end)

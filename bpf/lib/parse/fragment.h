@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Fragments: the first one of a packet tells the ports of the others, which must come after it. */
+/* IP fragments. Only the first fragment of a packet has the ports, so they are recorded for the
+ * later fragments. A later fragment that arrives before the first is dropped. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -26,7 +27,7 @@
 #define HAS_MORE_FRAGMENTS 1
 #define FRAGMENT_START     0xfff8
 
-/* Room of whoever sent a packet, by number. */
+/* Return the index of the fragment group of a packet's sender (see maps/fragment.h). */
 static __always_inline __u32 fragment_group_of(const struct packet *packet)
 {
 	__u32 kind = packet->tunnel ? SENDER_TUNNEL : SENDER_UNDERLAY;
@@ -40,7 +41,8 @@ static __always_inline __u32 fragment_group_of(const struct packet *packet)
 	return kind * FRAGMENT_ROOMS + group % FRAGMENT_ROOMS;
 }
 
-/* Slot of the packet that a room had at some turn; NULL can't be. */
+/* Return the slot of a fragment group for its packet number `sequence`. The result is never
+ * NULL. */
 static __always_inline struct fragment *fragment_at(__u32 group, __u32 sequence)
 {
 	__u32 index = group * FRAGMENT_SLOTS + sequence % FRAGMENT_SLOTS;
@@ -48,7 +50,8 @@ static __always_inline struct fragment *fragment_at(__u32 group, __u32 sequence)
 	return bpf_map_lookup_elem(&cilia_fragments, &index);
 }
 
-/* Length of a fragment's payload, by its IP header, which has been read. */
+/* Return the length of a parsed packet's IP payload, according to its IP header. IPv6 extension
+ * headers are not included. */
 static __always_inline __u32 payload_bytes(struct __sk_buff *ctx, const struct packet *packet)
 {
 	bool is_ipv6 = packet->family == 6;
@@ -62,7 +65,8 @@ static __always_inline __u32 payload_bytes(struct __sk_buff *ctx, const struct p
 	return bpf_ntohs(bytes) + (is_ipv6 ? sizeof(struct ipv6hdr) : 0) - header;
 }
 
-/* Record the ports of a first fragment, in place of the oldest in its sender's room. */
+/* Record the ports of a first fragment. It replaces the oldest record in its sender's fragment
+ * group. */
 __noinline int record_fragment(struct __sk_buff *ctx, const struct packet *packet)
 {
 	struct fragment *fragment;
@@ -104,8 +108,9 @@ static __always_inline bool is_part_of(const struct packet *packet, __u32 ifinde
 	       is_same_address(&first->destination, &packet->destination);
 }
 
-/* Fill in the ports of a fragment that came by a device, and whose payload begins `start` bytes
- * into the whole one's; returns 0 or a verdict. Global, so that the verifier looks at it once. */
+/* Copy the ports of the recorded first fragment into a later fragment; returns 0 or a verdict.
+ * `ifindex` is the device on which the fragments arrived. `start` is the fragment's offset in the
+ * original payload, in bytes. A fragment that overlaps the first is invalid. */
 __noinline int lookup_fragment(struct packet *packet, __u32 ifindex, __u32 start)
 {
 	const struct fragment *first;
@@ -131,7 +136,7 @@ __noinline int lookup_fragment(struct packet *packet, __u32 ifindex, __u32 start
 	return -DROP_FRAGMENT_UNKNOWN;
 }
 
-/* Length of the header at the cursor, which has been read as that of a first fragment. */
+/* Return the length of the L4 header of a parsed first fragment, including TCP options. */
 static __always_inline __u32 l4_header_bytes(struct __sk_buff *ctx, const struct packet *packet)
 {
 	__u8 words = 0;
@@ -142,8 +147,8 @@ static __always_inline __u32 l4_header_bytes(struct __sk_buff *ctx, const struct
 	return (words >> 4) * 4;
 }
 
-/* Read a first fragment, which has its header whole (RFC 7112; RFC 1858, 3); an error that doesn't
- * fit into one packet is none. Returns 0 or a verdict. */
+/* Parse a first fragment; returns 0 or a verdict. It must contain the complete L4 header (RFC 7112;
+ * RFC 1858, 3). A fragmented ICMP error is dropped, because a valid error fits into one packet. */
 static __always_inline int parse_first(struct __sk_buff *ctx, struct packet *packet,
 				       const struct cursor *cursor, __u32 bytes)
 {
@@ -160,10 +165,12 @@ static __always_inline int parse_first(struct __sk_buff *ctx, struct packet *pac
 	return verdict;
 }
 
-/* Read a fragment, whose payload is what is between `offset` and `end` of the frame. `fragment`
- * says where that is in the whole one's, as IPv6 does: FRAGMENT_START, and HAS_MORE_FRAGMENTS. One
- * that isn't the last is a multiple of 8 bytes long, and none is empty or reaches across the
- * longest packet. Returns 0 or a verdict. */
+/* Parse a fragment whose payload is between `offset` and `end` in the frame; returns 0 or a
+ * verdict. `fragment` has the format of the IPv6 fragment header: the offset in the original
+ * payload (FRAGMENT_START) and the HAS_MORE_FRAGMENTS flag.
+ *
+ * A fragment must not be empty or extend beyond MAX_PACKET_BYTES. The length of every fragment
+ * except the last must be a multiple of 8 bytes. */
 static __noinline int parse_fragment(struct __sk_buff *ctx, struct packet *packet, __u32 offset,
 				     __u32 end, __u32 fragment)
 {
@@ -179,7 +186,7 @@ static __noinline int parse_fragment(struct __sk_buff *ctx, struct packet *packe
 		return parse_first(ctx, packet, &cursor, bytes);
 	packet->fragment = FRAGMENT_LATER;
 	packet->offset = offset;
-	if (packet->is_error) /* parse_quoted() finds its sender first */
+	if (packet->is_error) /* parse_quoted() looks it up, with the sender's device */
 		return 0;
 	return lookup_fragment(packet, ctx->ifindex, start);
 }

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* ICMP and ICMPv6: questions with an identifier and their answers, and errors about packets.
+/* ICMP and ICMPv6: requests with an identifier, their replies, and errors.
  *
- * A question goes from the port that is its identifier to the port that is its type, and its answer
- * the other way: so there is one flow for each identifier and type, and policy is asked about the
- * type. */
+ * A request is given its identifier as the source port and its type as the destination port. Its
+ * reply is given the same two ports, swapped. Each pair of identifier and type is therefore one
+ * flow, and policy matches the type like a destination port. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -18,11 +18,14 @@
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
 
-#define L4_PORTS_BYTES                                                                             \
-	8 /* UDP's and an echo's before their payload; errors quote as many at least */
+/* Length of a UDP header and of an ICMP echo header. An ICMP error quotes at least this much of the
+ * L4 header. */
+#define L4_PORTS_BYTES 8
+
 #define MAX_L4_OFFSET 512
 
-/* RFC 792, RFC 4443 and RFC 8335, question or answer; linux/icmp.h needs a C library. */
+/* Header of a request or reply (RFC 792, RFC 4443, RFC 8335). It is defined here because
+ * linux/icmp.h needs a C library. */
 struct icmp_echo {
 	__u8 type;
 	__u8 code;
@@ -60,7 +63,7 @@ enum {
 	ICMP6_EXTENDED_ECHOREPLY = 161,
 };
 
-/* Type of the question that a message asks or answers; 0: it does neither. */
+/* Return the request type that belongs to a request or reply type, or 0 for any other type. */
 static __always_inline __u8 icmp_request_type(__u8 family, __u8 type)
 {
 	if (family == 6) {
@@ -78,7 +81,8 @@ static __always_inline __u8 icmp_request_type(__u8 family, __u8 type)
 									     : 0;
 }
 
-/* Tell whether a message that was read is a question; the types of both families differ. */
+/* Return true if a parsed ICMP message is a request. The types of ICMP and ICMPv6 requests do not
+ * overlap, so the family is not checked. */
 static __always_inline bool is_icmp_request(const struct packet *packet)
 {
 	__u8 type = packet->icmp_type;
@@ -87,7 +91,7 @@ static __always_inline bool is_icmp_request(const struct packet *packet)
 	       type == ICMP6_ECHO || type == ICMP6_EXTENDED_ECHO;
 }
 
-/* Tell whether a packet, which is no error, answers a question of ICMP. */
+/* Return true if a packet is an ICMP reply. The packet must not be an ICMP error. */
 static __always_inline bool is_icmp_reply(const struct packet *packet)
 {
 	return is_icmp(packet) && !is_icmp_request(packet);
@@ -99,13 +103,14 @@ static __always_inline bool is_neighbour_discovery(const struct packet *packet)
 	       packet->icmp_type <= ND_REDIRECT;
 }
 
-/* Tell whether a packet belongs to what every host sends when a link comes up (RFC 4862): duplicate
- * address detection, router solicitations, and memberships of multicast groups. Nobody listens. */
+/* Return true for the messages that every IPv6 host sends when a link comes up (RFC 4862):
+ * duplicate address detection, router solicitations and multicast listener messages. They have no
+ * receiver on a pod's link. */
 static __always_inline bool is_autoconfiguration(const struct packet *packet)
 {
 	if (packet->protocol != IPPROTO_ICMP6)
 		return false;
-	if (packet->icmp_type == ND_NEIGHBOUR_SOLICIT) /* for the address that it wants itself */
+	if (packet->icmp_type == ND_NEIGHBOUR_SOLICIT) /* duplicate address detection */
 		return is_no_address(&packet->source);
 	return packet->icmp_type == ND_ROUTER_SOLICIT || packet->icmp_type == MLD2_REPORT ||
 	       (packet->icmp_type >= MLD_QUERY && packet->icmp_type <= MLD_DONE);
@@ -119,8 +124,9 @@ static __always_inline bool is_icmp_error(const struct packet *packet, __u8 type
 	       type == ICMP_PARAMETERPROB;
 }
 
-/* Read an ICMP header. Of an error nothing is known yet; what is about an error is none (RFC 1122,
- * 3.2.2). Returns 0 or a verdict. */
+/* Parse an ICMP header; returns 0 or a verdict. For an error this only sets `is_error`, and
+ * parse_quoted() finds the flow later. An error about another error is invalid (RFC 1122,
+ * 3.2.2). */
 static __always_inline int parse_icmp(struct packet *packet, const struct icmp_echo *icmp,
 				      bool is_quoted)
 {

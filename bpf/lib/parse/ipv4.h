@@ -16,7 +16,7 @@
 #include "lib/parse/fragment.h"
 #include "lib/parse/l4.h"
 
-#define IPV4_NO_OPTIONS   0x45 /* version, and the length of a header without options */
+#define IPV4_NO_OPTIONS   0x45 /* first byte: version 4, header length 5 words */
 #define MORE_FRAGMENTS    0x2000
 #define FRAGMENT_OFFSET   0x1fff
 #define MAX_OPTIONS_BYTES 40
@@ -28,10 +28,9 @@ enum {
 	OPTION_STRICT_ROUTE = 137,
 };
 
-/* Pass over the options from `offset` to `end`; those by which a packet goes another way than to
- * its destination are refused (RFC 7126, 4.3 and 4.4). Returns 0 or a verdict.
- *
- * Global, so that the verifier looks at it once, not for each length. */
+/* Check the IPv4 options between `offset` and `end`; returns 0 or a verdict. Source routes are
+ * rejected, because they send the packet to another host than its destination address (RFC 7126,
+ * 4.3 and 4.4). All other options are skipped. */
 __noinline int parse_options(struct __sk_buff *ctx, __u32 offset, __u32 end)
 {
 	__u8 option[2];
@@ -51,8 +50,8 @@ __noinline int parse_options(struct __sk_buff *ctx, __u32 offset, __u32 end)
 	return offset > end ? -DROP_INVALID_PACKET : 0;
 }
 
-/* Read an IPv4 header at the cursor and what is behind it; returns 0 or a verdict. `packet` is
- * filled as far as the headers could be read. */
+/* Parse the IPv4 header at the cursor and the L4 header after it; returns 0 or a verdict. On
+ * failure, `packet` has the fields that were parsed up to that point. */
 static __always_inline int parse_ipv4(struct __sk_buff *ctx, struct packet *packet,
 				      struct cursor *cursor, bool is_quoted)
 {
@@ -85,7 +84,7 @@ static __always_inline int parse_ipv4(struct __sk_buff *ctx, struct packet *pack
 		return -DROP_UNKNOWN_L4;
 	next = cursor->offset + header;
 	if (header > sizeof(*ip)) {
-		if (next > cursor->end) /* a quoted packet may be cut anywhere */
+		if (next > cursor->end) /* a quoted packet may be truncated anywhere */
 			return -DROP_INVALID_PACKET;
 		verdict = parse_options(ctx, cursor->offset + sizeof(*ip), next);
 		if (verdict)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* IPv6 headers and their extensions (RFC 8200). */
+/* IPv6 headers and extension headers (RFC 8200). */
 #pragma once
 
 #include <linux/bpf.h>
@@ -19,20 +19,22 @@
 
 #define MAX_EXTENSIONS 4
 
-/* First 8 bytes of any extension header; `length` counts in units of 8 behind them. */
+/* First 8 bytes of any extension header. `length` is the size of the rest, in units of 8 bytes. */
 struct ipv6_extension {
 	__u8 next;
 	__u8 length;
-	__be16 fragment; /* only in a fragment header, whose length is always 8 */
+	__be16 fragment; /* only in a fragment header, which is always 8 bytes long */
 	__be32 id;
 };
 
-/* Go past the extension headers at the cursor, leave the protocol behind them in `packet`, and read
- * its header. Refused are those by which a packet goes another way than to its destination (RFC
- * 5095), more than MAX_EXTENSIONS, one for each hop that isn't the first, and any behind a fragment
- * header, where a first fragment's may end in the next one (RFC 7112). Returns 0 or a verdict.
+/* Skip the extension headers at `offset`, store the L4 protocol in `packet`, and parse the L4
+ * header; returns 0 or a verdict. These are rejected:
  *
- * Global, as parse() is. */
+ * - a routing header, because it sends the packet on to another destination (RFC 5095);
+ * - more than MAX_EXTENSIONS headers;
+ * - a hop-by-hop header that is not the first;
+ * - any extension header after a fragment header, because it could continue in the next fragment
+ *   (RFC 7112). */
 __noinline int parse_extensions(struct __sk_buff *ctx, struct packet *packet, __u32 offset,
 				__u32 end)
 {
@@ -68,8 +70,8 @@ __noinline int parse_extensions(struct __sk_buff *ctx, struct packet *packet, __
 	return parse_fragment(ctx, packet, cursor.offset, end, fragment);
 }
 
-/* Read an IPv6 header at the cursor and what is behind it; returns 0 or a verdict. `packet` is
- * filled as far as the headers could be read. */
+/* Parse the IPv6 header at the cursor and the headers after it; returns 0 or a verdict. On failure,
+ * `packet` has the fields that were parsed up to that point. */
 static __always_inline int parse_ipv6(struct __sk_buff *ctx, struct packet *packet,
 				      struct cursor *cursor, bool is_quoted)
 {

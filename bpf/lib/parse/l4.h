@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Headers behind IP: those with ports here, both ICMPs in lib/parse/icmp.h. Of other protocols
- * nothing is read: policy knows them by their number alone. */
+/* L4 headers. This file parses TCP, UDP and SCTP, and lib/parse/icmp.h parses ICMP and ICMPv6. The
+ * headers of other protocols are not read, because policy matches only their protocol number. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -78,29 +78,30 @@ static __always_inline bool is_tcp_or_udp(const struct packet *packet)
 	return packet->protocol == IPPROTO_TCP || packet->protocol == IPPROTO_UDP;
 }
 
-/* Tell whether a protocol begins with the ports of both ends. */
+/* Return true if a protocol's header starts with a source port and a destination port. */
 static __always_inline bool has_ports(__u8 protocol)
 {
 	return protocol == IPPROTO_TCP || protocol == IPPROTO_UDP || protocol == IPPROTO_SCTP;
 }
 
-/* Tell whether a number is one of IPv6's extension headers that are gone past (RFC 8200, 4). */
+/* Return true if a protocol number is an IPv6 extension header that parse_extensions() handles
+ * (RFC 8200, 4). */
 static __always_inline bool is_extension(__u8 protocol)
 {
 	return protocol == IPV6_HOP_BY_HOP || protocol == IPV6_ROUTING ||
 	       protocol == IPV6_FRAGMENT || protocol == IPV6_DESTINATION;
 }
 
-/* Tell whether a packet of this family can be of a protocol: not of the other family's ICMP, nor of
- * what is an extension header, behind which another protocol might be. */
+/* Return true if a packet's L4 protocol is valid for its family. The other family's ICMP is
+ * invalid. An extension header is invalid too, because it could hide another protocol. */
 static __always_inline bool is_protocol(const struct packet *packet)
 {
 	return packet->protocol != (packet->family == 6 ? IPPROTO_ICMP : IPPROTO_ICMP6) &&
 	       !is_extension(packet->protocol);
 }
 
-/* Read the header of packet->protocol at the cursor. Of what an ICMP error quotes (`is_quoted`) 8
- * bytes of it are enough. Returns 0 or a verdict. */
+/* Parse the header of packet->protocol at the cursor; returns 0 or a verdict. A packet that an ICMP
+ * error quotes (`is_quoted`) needs only the first 8 bytes of this header. */
 static __always_inline int parse_l4(struct __sk_buff *ctx, struct packet *packet,
 				    const struct cursor *cursor, bool is_quoted)
 {

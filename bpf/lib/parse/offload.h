@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Offloads that a packet asks for: what is done to it later must not change what was judged.
+/* Validation of the offloads that a packet requests. An offload runs after policy, so it must not
+ * change the headers that policy evaluated.
  *
- * A pod says by PACKET_VNET_HDR where a checksum is to be written, and how a long packet is to be
- * cut. struct __sk_buff doesn't tell, so the kernel's own buffer is read where that is allowed
- * (Linux 6.2); otherwise the defence is off, and the agent's status says so.
+ * With PACKET_VNET_HDR, a pod chooses where a checksum is written and how a large packet is
+ * segmented. struct __sk_buff does not expose these settings, so they are read from the kernel's
+ * struct sk_buff. That needs Linux 6.2. On older kernels the check is off, and the agent's status
+ * shows this.
  */
 #pragma once
 
@@ -19,7 +21,8 @@
 #include "lib/parse/icmp.h"
 #include "lib/parse/l4.h"
 
-#define CHECKSUM_COMPLETE 2 /* linux/skbuff.h of the kernel, as all of this */
+/* These constants and structs mirror the kernel's include/linux/skbuff.h. */
+#define CHECKSUM_COMPLETE 2
 #define CHECKSUM_PARTIAL  3
 
 enum {
@@ -33,9 +36,9 @@ enum {
 
 struct sk_buff___offload {
 	__u8 ip_summed : 2;
-	__u16 csum_start; /* from `head` on */
+	__u16 csum_start; /* offset from `head` */
 	__u16 csum_offset;
-	unsigned int end; /* end of the linear part, from `head` on; there the shared info is */
+	unsigned int end; /* offset of struct skb_shared_info from `head`, after the linear data */
 	unsigned char *head;
 	unsigned char *data;
 } __attribute__((preserve_access_index));
@@ -47,7 +50,8 @@ struct skb_shared_info {
 extern void *bpf_cast_to_kern_ctx(void *ctx) __ksym __weak;
 extern void *bpf_rdonly_cast(const void *object, __u32 btf_id) __ksym __weak;
 
-/* State of a packet's checksum; where that can't be read, the one that only the kernel can keep. */
+/* Return the ip_summed of a packet. If it cannot be read, return CHECKSUM_COMPLETE, so that the
+ * caller leaves checksum updates to the kernel's helpers. */
 static __always_inline __u32 checksum_state(struct __sk_buff *ctx)
 {
 	const struct sk_buff___offload *skb;
@@ -58,9 +62,9 @@ static __always_inline __u32 checksum_state(struct __sk_buff *ctx)
 	return BPF_CORE_READ_BITFIELD(skb, ip_summed);
 }
 
-/* Tell whether a checksum that is summed up from `start` on, and written `field` bytes behind that,
- * is that of the packet's own header, or lies behind all that was read: a pod's own tunnel has it
- * there. */
+/* Return true if a checksum offload is safe. The sum starts at offset `start` and is written at
+ * `start` + `field`. It must be the checksum of the packet's own L4 header, or start after all
+ * parsed headers, as it does when a pod runs its own tunnel. */
 static __always_inline bool fits_checksum(const struct packet *packet, __u32 start, __u32 field)
 {
 	__u32 l4 = packet->offset, bytes = L4_PORTS_BYTES;
@@ -78,7 +82,8 @@ static __always_inline bool fits_checksum(const struct packet *packet, __u32 sta
 	return start >= l4 + bytes;
 }
 
-/* Tell whether a checksum that is still to be made is that of the TCP or UDP header at `l4`. */
+/* Return true unless a packet requests a checksum offload other than that of its TCP or UDP header
+ * at offset `l4`. */
 static __always_inline bool has_l4_checksum_offload(struct __sk_buff *ctx, __u8 protocol, __u32 l4)
 {
 	const struct sk_buff___offload *skb;
@@ -92,8 +97,8 @@ static __always_inline bool has_l4_checksum_offload(struct __sk_buff *ctx, __u8 
 	       l4 + skb->csum_offset == checksum_offset(protocol, l4);
 }
 
-/* Tell whether a packet that is to be cut is of the kind that its headers say; fragments are none.
- */
+/* Return true if the segmentation offload `type` matches a packet's headers. Fragments and ICMP
+ * errors must not be segmented. */
 static __always_inline bool fits_segmentation(const struct packet *packet, __u32 type)
 {
 	if (packet->fragment || packet->is_error)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Parsing of a frame: from its bytes to the fields of struct packet. */
+/* Parser of the general path: it fills in struct packet from the headers of a frame. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -22,11 +22,12 @@
 #include "maps/address.h"
 #include "maps/metrics.h"
 
-/* Longest headers that are read of IPv4: Ethernet, IPv4 with options, TCP. */
+/* Maximum length of the parsed headers of an IPv4 frame: Ethernet, IPv4 with options, and TCP. */
 #define HEADERS_BYTES     (ETH_HLEN + 60 + TCP_HEADER_BYTES)
 #define MIN_HEADERS_BYTES (ETH_HLEN + sizeof(struct iphdr) + TCP_HEADER_BYTES)
 
-/* Fields of an ICMP error that the packet that it quotes would take the place of. */
+/* Fields of an ICMP error's outer headers. They are saved because parsing the quoted packet
+ * overwrites them in struct packet. */
 struct error_header {
 	struct address source;
 	struct address destination;
@@ -35,8 +36,8 @@ struct error_header {
 	__u8 icmp_type;
 };
 
-/* Tell whether an error is about a packet that its receiver has sent; a pod says such a thing only
- * of what was sent to itself. `quoted` is the packet that it is about. */
+/* Return true if an ICMP error is addressed to the sender of the packet that it quotes. An error
+ * from a pod must also quote a packet that was sent to that pod. */
 static __always_inline bool is_error_for_sender(const struct packet *quoted,
 						const struct error_header *error)
 {
@@ -46,7 +47,8 @@ static __always_inline bool is_error_for_sender(const struct packet *quoted,
 	       is_same_address(&quoted->destination, &error->source);
 }
 
-/* Take an error for a reply to the packet that it quotes, which has been read. */
+/* Give an ICMP error the tuple of a reply to the quoted packet, so that it matches that flow. On
+ * entry, `packet` describes the quoted packet. */
 static __always_inline void use_quoted_tuple(struct packet *packet,
 					     const struct error_header *error)
 {
@@ -62,8 +64,8 @@ static __always_inline void use_quoted_tuple(struct packet *packet,
 	packet->fragment = FRAGMENT_NONE;
 }
 
-/* Device by which the fragments came that an error quotes one of: the link of the pod here that
- * sent them. */
+/* Return the device on which a quoted fragment was recorded: the device of the local pod that sent
+ * it, or else the current device. */
 static __noinline __u32 quoted_ifindex(struct __sk_buff *ctx, const struct packet *packet)
 {
 	struct location sender = {};
@@ -71,10 +73,9 @@ static __noinline __u32 quoted_ifindex(struct __sk_buff *ctx, const struct packe
 	return locate_local(&packet->source, &sender) ? sender.ifindex : ctx->ifindex;
 }
 
-/* Read the packet that an ICMP error quotes, from `offset` on, as any other; but its end may be
- * missing. Returns 0 or a verdict; the packet that is dropped is the error.
- *
- * Global, as parse() is. */
+/* Parse the packet that an ICMP error quotes at `offset`; returns 0 or a verdict. It is parsed like
+ * any other packet, except that it may be truncated. On failure the error's own addresses, protocol
+ * and type are restored, because the error is the packet that is dropped. */
 __noinline int parse_quoted(struct __sk_buff *ctx, struct packet *packet, __u32 offset, __u32 end)
 {
 	struct cursor cursor = {.offset = offset, .end = end};
@@ -109,9 +110,11 @@ __noinline int parse_quoted(struct __sk_buff *ctx, struct packet *packet, __u32 
 	return verdict;
 }
 
-/* Read a frame's headers; returns 0 or a verdict. `packet` is zero on entry, but for its hook.
+/* Parse the headers of a frame; returns 0 or a verdict. On entry, `packet` must be zero except for
+ * its hook and the fields that parse_tunnel() sets.
  *
- * Global, so that the verifier looks at what follows once, not for each kind of packet. */
+ * This function is global so that the verifier checks the code after the call once, instead of once
+ * for each kind of packet. */
 __noinline int parse(struct __sk_buff *ctx, struct packet *packet)
 {
 	struct cursor cursor = {.end = FRAME_END};

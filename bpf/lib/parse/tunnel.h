@@ -17,16 +17,17 @@
 #include "lib/parse/ipv4.h"
 #include "maps/identity.h"
 
-/* Tell whether a packet is for the tunnel's port, where nodes take packets for each other's. */
+/* Return true if a packet is addressed to the VXLAN port. Nodes trust packets on this port as
+ * coming from other nodes. */
 static __always_inline bool is_to_tunnel(const struct packet *packet)
 {
 	return packet->protocol == IPPROTO_UDP &&
 	       packet->destination_port == bpf_htons(tunnel_port);
 }
 
-/* Tell whether a frame at an uplink is one of the tunnel, which the kernel and the programs at the
- * tunnel's device take care of. Pods send none (see is_to_tunnel). One with options or in fragments
- * isn't known by this; it is read as any other. */
+/* Return true if a frame at an uplink is VXLAN traffic, which the kernel and the programs on the
+ * VXLAN device handle. Pods cannot send such frames (see is_to_tunnel()). A frame with IP options
+ * or a fragment is not recognised here, and goes through the parser like any other frame. */
 static __always_inline bool is_tunnel_frame(struct __sk_buff *ctx)
 {
 	const struct ethhdr *ethernet =
@@ -40,21 +41,22 @@ static __always_inline bool is_tunnel_frame(struct __sk_buff *ctx)
 	       udp->dest == bpf_htons(tunnel_port);
 }
 
-/* Tell whether a packet carries another that a host with such a tunnel would take out of it. */
+/* Return true if a packet is IP in IP, IPv6 in IP or GRE. A host with such a tunnel device would
+ * decapsulate it. */
 static __always_inline bool is_ip_tunnel(const struct packet *packet)
 {
 	return packet->protocol == IPPROTO_IPIP || packet->protocol == IPPROTO_IPV6 ||
 	       packet->protocol == IPPROTO_GRE;
 }
 
-/* Sender of a packet, as the tunnel's key has it. */
+/* Sender of a packet, according to its tunnel key. */
 struct tunnel_source {
-	__u32 identity; /* 0: it doesn't come by the tunnel */
+	__u32 identity; /* 0: the packet did not arrive through the tunnel */
 	__be32 node;
-} __attribute__((aligned(8))); /* or clang copies it byte by byte */
+} __attribute__((aligned(8))); /* without this, clang copies the struct byte by byte */
 
-/* Read who sent a packet. A host that sends through the tunnel is another node's, and not ours,
- * whatever it calls itself. */
+/* Return the sender of a packet from its tunnel key. IDENTITY_HOST becomes IDENTITY_REMOTE_NODE,
+ * because a host that sends through the tunnel is always another node. */
 static __always_inline struct tunnel_source read_tunnel(struct __sk_buff *ctx)
 {
 	struct bpf_tunnel_key key = {};

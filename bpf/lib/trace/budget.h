@@ -1,9 +1,13 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Budgets of reports, so that what one pod floods, or is flooded with, hides nothing of the others.
+/* Event budgets: token buckets that keep a flood from or to one pod from hiding the events of other
+ * pods.
  *
- * A link has a budget at each hook: a pod's flood is charged to what it sends, one towards it to
- * what comes by that hook for it. Whoever has spent half of his own shares the node's with all
- * others who have: many floods together don't drown the reader, and who is quiet is heard. */
+ * Each pod's device has one budget for each hook. A flood from a pod uses the budget of the hook at
+ * which the pod sends. A flood to a pod uses that pod's budget for the hook at which it arrives.
+ *
+ * The node has a budget too. When it is empty, a device that has spent more than half of its own
+ * budget gets no event. Many floods together therefore cannot overload the reader, and quiet pods
+ * still get their events. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -16,8 +20,8 @@
 #include "maps/event.h"
 #include "maps/metrics.h"
 
-/* Refill a budget for the time since it was last refilled. Two CPUs may do so for the same tick,
- * and either's spending may be lost: a few reports more. */
+/* Add the credit for the time since the last refill. Two CPUs may both refill a budget for the same
+ * tick, and a refill may overwrite another CPU's spending. The worst case is a few extra events. */
 static __always_inline void refill(struct event_budget *budget, __u32 now, __u32 rate, __u32 burst)
 {
 	__u64 max = (__u64)burst * ticks_per_second, credit;
@@ -29,7 +33,8 @@ static __always_inline void refill(struct event_budget *budget, __u32 now, __u32
 	budget->refilled = now;
 }
 
-/* Budget of a pod's device at a hook; link 0: no pod is known. NULL can't be. */
+/* Return the budget of a pod's device at a hook. `ifindex` is 0 if no pod is known. The result is
+ * never NULL. */
 static __always_inline struct event_budget *budget_of(__u32 ifindex, __u32 hook)
 {
 	__u32 index = ifindex % EVENT_LINKS * HOOKS + hook;
@@ -37,7 +42,7 @@ static __always_inline struct event_budget *budget_of(__u32 ifindex, __u32 hook)
 	return bpf_map_lookup_elem(&cilia_event_budgets, &index);
 }
 
-/* Tell whether a link's budget is known to have nothing left in this tick. */
+/* Return true if a device's budget was refilled in this tick and has no credit for an event. */
 static __always_inline bool is_budget_spent(__u32 ifindex, __u32 hook, __u32 now)
 {
 	const struct event_budget *own = budget_of(ifindex, hook);
@@ -45,7 +50,7 @@ static __always_inline bool is_budget_spent(__u32 ifindex, __u32 hook, __u32 now
 	return event_rate && own && own->refilled == now && own->credit < ticks_per_second;
 }
 
-/* Tell whether a packet may be reported at the cost of a link, and note that it is. */
+/* Spend the credit for one event of a device; returns false if the event is over budget. */
 static __always_inline bool spend_budget(__u32 ifindex, __u32 hook)
 {
 	__u32 index = EVENT_BUDGETS_OF_LINKS, now = coarse_now();

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Exit of every packet that is dropped: counted, reported, and its sender told where that helps. */
+/* Exits of the general path. Every packet is counted, and a dropped packet also emits an event. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -16,11 +16,9 @@
 #include "maps/event.h"
 #include "maps/metrics.h"
 
-/* Drop a packet for the reason that `verdict` is the negative of; returns a TC action. `findings`
- * is NULL where the packet's ends aren't known. What every link says when it comes up is counted,
- * but nobody wants to read of it.
- *
- * Global, so that the verifier looks at it once, not on each way that leads here. */
+/* Count a dropped packet and emit its event; returns TC_ACT_SHOT. `verdict` is the negated drop
+ * reason. `info` is NULL if the packet's source and destination have not been located. IPv6
+ * autoconfiguration messages are counted without an event, because every new link sends them. */
 __noinline int drop(struct __sk_buff *ctx, const struct packet *packet,
 		    const struct event_info *info, int verdict)
 {

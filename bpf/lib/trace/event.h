@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Reports of verdicts, drops and flows that go on, through the ring buffer cilia_events. */
+/* Verdict, drop and trace events, which go to the agent through the ring buffer cilia_events. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -16,30 +16,32 @@
 #include "maps/event.h"
 #include "maps/metrics.h"
 
-/* Pending bytes at whose multiples the reader is woken; for what is less it comes by itself. A
- * wake-up costs the sender some 6 us, twenty times what dropping a packet and reporting it does
- * otherwise. A power of two. */
+/* The reader is woken each time the pending bytes cross a multiple of WAKE_BYTES, a power of two.
+ * It polls for smaller amounts. A wake-up costs the sending CPU about 6 us, which is twenty times
+ * the cost of dropping a packet and emitting its event. */
 #define WAKE_BYTES   (1 << 16)
 #define RECORD_BYTES (sizeof(struct event) + BPF_RINGBUF_HDR_SZ)
 
-/* Findings about a packet that its report tells beside its headers. */
+/* Event metadata: the fields of an event that do not come from the packet's headers. */
 struct event_info {
-	__u32 identity[2]; /* source's, destination's */
-	__u32 ifindex;     /* device of the pod concerned; 0: not known */
-	__u16 endpoint[2]; /* ids of those that are local */
-	__u32 cookie;      /* deciding policy's; 0: none */
-	__u8 direction;    /* enum policy_direction: the side that decided */
+	__u32 identity[2]; /* identities of the source and the destination */
+	__u32 ifindex;     /* device of the pod that the event is about; 0: unknown */
+	__u16 endpoint[2]; /* endpoint IDs of the source and the destination; 0: not local */
+	__u32 cookie;      /* cookie of the policy that decided; 0: none */
+	__u8 direction;    /* enum policy_direction of the policy that decided */
 	__u8 audited;
 	__u8 is_reply;
 	__u8 pad;
 };
 
-/* Findings about a packet whose ends aren't known; read-only data, since the stack is short. */
+/* Metadata of a packet whose source and destination have not been located. It is read-only data to
+ * save stack space. */
 static const struct event_info NO_EVENT_INFO = {};
 
-/* Flags of a submission: it wakes the reader if it brings the pending bytes across a multiple of
- * WAKE_BYTES. Two CPUs that report at the same time may both see it crossed, or neither; then the
- * reader comes by itself, or at the next multiple. */
+/* Return the flags for submitting the next event. The event wakes the reader if the pending bytes
+ * have just crossed a multiple of WAKE_BYTES. Two CPUs that emit at the same time may both see the
+ * crossing, or both miss it. After a miss, the reader's next poll or the next multiple delivers the
+ * events. */
 static __always_inline __u64 wake_flags(void)
 {
 	__u64 pending = bpf_ringbuf_query(&cilia_events, BPF_RB_AVAIL_DATA);
@@ -49,17 +51,20 @@ static __always_inline __u64 wake_flags(void)
 	return BPF_RB_NO_WAKEUP;
 }
 
-/* Device of the pod at whose cost a packet is reported: who sends it or, if it comes from
- * elsewhere, is to get it. */
+/* Return the device whose budget pays for an event. That is the device of the sending pod, or that
+ * of the receiving pod if the sender is not a local pod. */
 static __always_inline __u32 budget_ifindex(struct __sk_buff *ctx, __u32 hook, __u32 receiver)
 {
 	__u32 own = ctx->ifindex;
 
-	barrier_var(own); /* else the load is put off, to a pointer that may be either's */
+	/* Without the barrier, the compiler delays the load and selects between two pointers, one
+	 * of which points into the context. */
+	barrier_var(own);
 	return hook == HOOK_FROM_POD || hook == HOOK_TO_POD ? own : receiver;
 }
 
-/* Tell whether a link may have a report; one that it may not is counted. */
+/* Return true if a device's budget allows one more event, and spend it. An event over budget is
+ * counted as LIMITED_EVENT. */
 static __always_inline bool take_event_budget(__u32 ifindex, __u32 hook)
 {
 	if (!event_rate || likely(spend_budget(ifindex, hook)))
@@ -68,8 +73,10 @@ static __always_inline bool take_event_budget(__u32 ifindex, __u32 hook)
 	return false;
 }
 
-/* Take room for a report; NULL if there is none, which is counted. Both of its ends are read: the
- * processor then fetches them at once, and for stores would do so one after the other. */
+/* Reserve an event in the ring buffer. If the buffer is full, count a LOST_EVENT and return NULL.
+ *
+ * The first and last bytes are read so that the CPU fetches their cache lines in parallel. Stores
+ * would fetch them one after the other. */
 static __always_inline struct event *reserve_event(__u32 hook)
 {
 	struct event *event = bpf_ringbuf_reserve(&cilia_events, sizeof(*event), 0);
@@ -83,7 +90,8 @@ static __always_inline struct event *reserve_event(__u32 hook)
 	return event;
 }
 
-/* Hand a report to the reader; `flags` by wake_flags(), before its room was taken. */
+/* Timestamp an event and submit it. `flags` is the result of wake_flags() from before the event was
+ * reserved. */
 static __always_inline void submit_event(struct event *event, __u64 flags)
 {
 	event->time_ns = bpf_ktime_get_ns();
@@ -117,7 +125,8 @@ static __always_inline void fill_event_info(struct event *event, const struct ev
 	event->cookie = info->cookie;
 }
 
-/* Report a packet; one that finds no room, or is above a limit, is counted instead. */
+/* Emit an event for a packet. If the event is over budget or the ring buffer is full, the event is
+ * only counted. */
 static __always_inline void emit_event(struct __sk_buff *ctx, const struct packet *packet,
 				       const struct event_info *info, __u32 kind, __u32 reason)
 {
