@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* Entry points at the hooks of a cgroup, over the maps of cilia.c; see lib/socket/translate.h.
- * Sockets of IPv6 name peers of IPv4 as the maps do. */
+/* The cgroup programs for socket load balancing; see lib/socket/translate.h. They share the maps of
+ * cilia.c. An IPv6 socket specifies an IPv4 peer as an IPv4-mapped address, which is also the form
+ * that the maps use. */
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
@@ -29,7 +30,7 @@ static __always_inline int rewrite4(struct bpf_sock_addr *ctx, translation trans
 
 static __always_inline int rewrite6(struct bpf_sock_addr *ctx, translation translate)
 {
-	volatile struct bpf_sock_addr *fields = ctx; /* the verifier wants them a word at a time */
+	volatile struct bpf_sock_addr *fields = ctx; /* the verifier requires 32-bit accesses */
 	struct peer peer = {.port = ctx->user_port};
 	int result;
 

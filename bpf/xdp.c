@@ -1,19 +1,20 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* Entry point at the drivers of uplinks, over the maps and variables of cilia.c. */
+/* The XDP program of the uplinks. It shares the maps and configuration variables of cilia.c. */
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
-#pragma clang diagnostic ignored "-Wunused-function" /* those for TC, in headers that both share   \
-						      */
+/* The shared headers also define functions that only the TC programs use. */
+#pragma clang diagnostic ignored "-Wunused-function"
 
 #include "lib/base/count.h"
 #include "lib/nodeport/xdp.h"
 
 char _license[] SEC("license") = "Dual BSD/GPL";
 
-/* Packets that come to this node from outside, before from_uplink gets those that are left. */
+/* Packets that arrive from outside the node. Those that are not relayed here go on to
+ * from_uplink. */
 SEC("xdp")
 int balance_xdp(struct xdp_md *ctx)
 {

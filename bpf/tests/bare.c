@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* The limit of bench.datapath between two nodes: the same hooks and the same tunnel, with programs
- * that know one pod and one peer, and no flows, policy, counts or reports. */
+/* Baseline for bench.datapath between two nodes. These programs use the same hooks and tunnel as
+ * the data plane, but know only one pod and one peer node. They have no conntrack, policy, counters
+ * or events. */
 #include <linux/bpf.h>
 #include <linux/pkt_cls.h>
 #include <bpf/bpf_helpers.h>
 
-#pragma clang diagnostic ignored "-Wunused-function" /* headers have more than it needs */
+/* The shared headers define more functions than these programs use. */
+#pragma clang diagnostic ignored "-Wunused-function"
 
 #include "lib/base/address.h"
 #include "lib/base/config.h"
@@ -34,7 +36,7 @@ int from_overlay(struct __sk_buff *ctx)
 	return bpf_redirect_peer(pod_ifindex, 0);
 }
 
-/* At the other hooks. */
+/* The program for all other hooks. */
 SEC("tc")
 int pass(struct __sk_buff *ctx)
 {

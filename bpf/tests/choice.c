@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* Choice of a backend by itself, for tests: the frame is a question, and becomes the answer. */
+/* Backend selection in isolation, for tests. The frame carries the request, and is overwritten with
+ * the selected backend. */
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <bpf/bpf_helpers.h>
@@ -17,8 +18,8 @@ int read_clock(struct __sk_buff *ctx)
 	return coarse_now();
 }
 
-/* Choose for the struct lb_selection behind the Ethernet header, and count the flow; returns 0,
- * NO_FRONTEND or a drop reason. */
+/* Select a backend for the struct lb_selection that follows the Ethernet header, and add the flow
+ * to the backend's load; returns 0, NO_FRONTEND or a drop reason. */
 SEC("tc")
 int choose(struct __sk_buff *ctx)
 {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* Program that does nothing: its cost is the floor of bench.datapath. */
+/* A program that does nothing. bench.datapath uses its cost as the lower bound. */
 #include <linux/bpf.h>
 #include <linux/pkt_cls.h>
 #include <bpf/bpf_helpers.h>

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* The data plane with a program that has nothing but the front path, for tests of what takes it:
- * the long way would give the same verdicts. */
+/* The data plane with an extra program that has only the fast path. Tests use it to see which
+ * packets take the fast path, because the general path would give the same verdicts. */
 #include "cilia.c"
 
 SEC("tc")

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* The data plane with programs that take a packet for one of another flow, for bench.datapath: for
- * the first of a flow of its own, or for one of 100,000 flows in random order, which no cache
- * holds. */
+/* The data plane with extra programs for bench.datapath, which rewrite the packet's ports before
+ * each run. The packet becomes either the first packet of a new flow, or a packet of one of 100,000
+ * flows in random order, which do not fit into the CPU's caches. */
 #include "cilia.c"
 
 #include "minimal.h"
@@ -10,12 +10,13 @@
 
 __u32 next_flow = 0;
 
-/* MAC address of pod A in the tests: a run that is repeated finds the packet as it was delivered,
- * with the gateway's. */
+/* MAC address of pod A in the tests. It must be restored, because a repeated run gets the packet as
+ * the previous run delivered it, with the gateway's address as the source. */
 const __u8 sender_mac[6] __attribute__((aligned(4))) = {0x02, 0xaa, 0, 0, 0, 0x01};
 
-/* Port of a flow among 65,536, as Linux gives them out towards one destination: ascending by even
- * steps of chance, here 2 to 14, and from the beginning again to those that were left out. */
+/* Return the source port of one of 65,536 flows, in the order in which Linux assigns ports towards
+ * one destination. The ports ascend in random even steps, here of 2 to 14. Later rounds start from
+ * the beginning and use the ports that were skipped. */
 static __always_inline __u16 ascending_port(__u32 flow)
 {
 	__u32 place = flow % 8192, round = flow / 8192 % 8;
@@ -23,7 +24,7 @@ static __always_inline __u16 ascending_port(__u32 flow)
 	return place * 8 + ((place * 0x9e3779b1 >> 30) + round) % 4 * 2 + round / 4;
 }
 
-/* Likewise in no order that a processor would see. */
+/* Return the source port of one of 65,536 flows, in an order that a CPU cannot predict. */
 static __always_inline __be16 scattered_port(__u32 flow)
 {
 	__u16 port = flow * 40503;
@@ -31,8 +32,9 @@ static __always_inline __be16 scattered_port(__u32 flow)
 	return port ^ port >> 7;
 }
 
-/* Make a plain packet of IPv4 one of another flow, as its pod sent it. More flows than a port has
- * values: they go to two ports of the server, the next one after 65,536. */
+/* Rewrite an IPv4 packet without options into a packet of flow number `flow`, as its pod would send
+ * it. There are more flows than source ports, so the flows from 65,536 on go to a second port of
+ * the server. */
 static __always_inline void take_for(struct __sk_buff *ctx, __u32 flow, __be16 own_port)
 {
 	struct ethhdr *ethernet = frame_bytes(ctx, min_l4_offset(4) + L4_PORTS_BYTES);
@@ -60,6 +62,7 @@ static __always_inline void take_for_any(struct __sk_buff *ctx)
 	take_for(ctx, flow, scattered_port(flow));
 }
 
+/* Run from_pod on the first packet of a new flow, with ascending source ports. */
 SEC("tc")
 __attribute__((flatten)) int first_from_pod(struct __sk_buff *ctx)
 {
@@ -69,7 +72,7 @@ __attribute__((flatten)) int first_from_pod(struct __sk_buff *ctx)
 	return from_pod(ctx);
 }
 
-/* Likewise from scattered ports. */
+/* Run from_pod on the first packet of a new flow, with scattered source ports. */
 SEC("tc")
 __attribute__((flatten)) int scattered_from_pod(struct __sk_buff *ctx)
 {
@@ -79,6 +82,7 @@ __attribute__((flatten)) int scattered_from_pod(struct __sk_buff *ctx)
 	return from_pod(ctx);
 }
 
+/* Run from_pod on a packet of a random flow. */
 SEC("tc")
 __attribute__((flatten)) int random_from_pod(struct __sk_buff *ctx)
 {
@@ -86,7 +90,7 @@ __attribute__((flatten)) int random_from_pod(struct __sk_buff *ctx)
 	return from_pod(ctx);
 }
 
-/* The minimal program likewise. */
+/* Run the minimal program on a packet of a random flow. */
 SEC("tc")
 int random_minimal(struct __sk_buff *ctx)
 {

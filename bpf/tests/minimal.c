@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* The limit of bench.datapath: no data plane that knows flows does with less. */
+/* Baseline for bench.datapath: the least work that any data plane with conntrack must do. */
 #include "minimal.h"
 
 char _license[] SEC("license") = "Dual BSD/GPL";

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* The least that forwards a known IPv4 flow: find addresses and ports, look one LRU entry up,
- * redirect. */
+/* The minimum needed to forward a known IPv4 flow: parse the addresses and ports, look up one LRU
+ * entry, and redirect. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -13,7 +13,8 @@
 
 #include "lib/table/search.h"
 
-/* Flows in the kernel's own table, as any other data plane has them; learnt from ours. */
+/* Flows in a kernel LRU hash, as other data planes store them. learn_flow() copies the entries from
+ * Cilia's conntrack table. */
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, 131072);
@@ -41,7 +42,7 @@ struct ends {
 	__u8 protocol;
 };
 
-/* False if the packet isn't TCP or UDP over IPv4. */
+/* Parse the tuple of a packet; returns false unless it is TCP or UDP over IPv4 without options. */
 static __always_inline bool read_ends(struct __sk_buff *ctx, struct ends *ends)
 {
 	const struct ethhdr *ethernet = (void *)(long)ctx->data;
@@ -66,8 +67,8 @@ static __always_inline __u64 end_number(__be32 address, __be16 port)
 	return (__u64)bpf_ntohl(address) << 16 | bpf_ntohs(port);
 }
 
-/* Forward a packet of a known flow; others are left to the next program: on live links, to the data
- * plane. */
+/* Forward a packet of a known flow. Other packets go on to the next program, which on a real device
+ * is Cilia's data plane. */
 static __always_inline int forward_between(const struct ends *ends)
 {
 	struct ct4_key key = {.protocol = ends->protocol};

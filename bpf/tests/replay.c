@@ -1,19 +1,20 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* Programs that put a frame back as it was and go on to another, for bench.services: a run that
- * BPF_PROG_TEST_RUN repeats would find the frame translated already, and take another path. */
+/* Programs for bench.services that restore the original frame, and then tail-call the program under
+ * test. Without them, a run that BPF_PROG_TEST_RUN repeats would get a frame that is already
+ * translated, and would take another path. */
 #include <linux/bpf.h>
 #include <linux/pkt_cls.h>
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
 #define WORDS       8
-#define SOURCE_PORT 34 /* its offset in a frame of IPv4 */
+#define SOURCE_PORT 34 /* offset of the source port in an IPv4 frame */
 
 char _license[] SEC("license") = "Dual BSD/GPL";
 
 struct original {
 	__u64 frame[WORDS];
-	__u64 next_port; /* 0: the frame keeps its own */
+	__u64 next_port; /* source port of the next run; 0: keep the frame's port */
 };
 
 struct {

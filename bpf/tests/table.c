@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-/* The tables of flows by themselves, for tests/bpf/table. An order stands behind the Ethernet
- * header of a frame, and a program returns what the table said. */
+/* The conntrack tables in isolation, for tests/bpf/table. Each frame carries a struct order after
+ * its Ethernet header, and the program returns the result of the table operation. */
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <bpf/bpf_helpers.h>
@@ -13,7 +13,7 @@ struct order {
 	__u32 family;
 	__u32 flags;
 	__u32 idle;   /* ticks since the entry was last seen */
-	__u32 cookie; /* the entry's; not 0 */
+	__u32 cookie; /* cookie of the entry; must not be 0 */
 	struct ct_key key;
 };
 
@@ -25,7 +25,8 @@ static __always_inline struct order order_of(struct __sk_buff *ctx)
 	return order;
 }
 
-/* Cookie of a key's entry; 0: it has none, -1: the two ways to find it differ. */
+/* Return the cookie of a key's entry, 0 if there is none, or -1 if lookup_in() and find_slot()
+ * disagree. */
 SEC("tc")
 int find(struct __sk_buff *ctx)
 {
@@ -55,7 +56,8 @@ int erase(struct __sk_buff *ctx)
 	return -remove_entry(order.family, &order.key);
 }
 
-/* Keys of IPv4 that CPUs fight about, by their first word; the first LASTING are only replaced. */
+/* CPUs race on KEYS IPv4 keys, which are numbered by their first word. The first LASTING keys are
+ * replaced but never removed. */
 #define LASTING 4
 #define KEYS    48
 
@@ -81,7 +83,8 @@ static __always_inline int note(__u32 fault)
 	return 0;
 }
 
-/* Check an entry as programs believe one: its end counts if its beginning still is the key's. */
+/* Read an entry as the data plane does, and count any fault. A field at the end of the entry is
+ * trusted only if a field at its start, which is read afterwards, still belongs to the key. */
 static __always_inline int check(const struct ct_key *key, __u32 number)
 {
 	const volatile struct ct_entry *entry = lookup_in(4, key);
@@ -93,7 +96,7 @@ static __always_inline int check(const struct ct_key *key, __u32 number)
 	return entry->stamp == number && end != number ? note(TORN) : 0;
 }
 
-/* Do something at random to one of few keys. */
+/* Insert, replace, remove or check one of the keys, at random. */
 SEC("tc")
 int churn(struct __sk_buff *ctx)
 {

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Balancing: the backend of a new flow, by affinity, Maglev, load or chance. */
+/* Backend selection for a new flow: by session affinity, by Maglev, by least load, or at random. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -16,7 +16,7 @@
 #include "maps/balance.h"
 #include "maps/service.h"
 
-#define LOAD_SAMPLES 16 /* slots in a row of which the least loaded is taken */
+#define LOAD_SAMPLES 16 /* consecutive slots that take_least_loaded() compares */
 
 static __always_inline struct slot_key slot_key_of(const struct lb_selection *selection,
 						   __u32 index)
@@ -24,7 +24,7 @@ static __always_inline struct slot_key slot_key_of(const struct lb_selection *se
 	return (struct slot_key){selection->frontend.service, index, selection->frontend.set};
 }
 
-/* Make the backend in a slot the chosen one; NULL: there is none. */
+/* Select the backend in slot `index`; returns the slot, or NULL if it does not exist. */
 static __always_inline const struct slot *take_slot(struct lb_selection *selection, __u32 index)
 {
 	struct slot_key key = slot_key_of(selection, index);
@@ -37,6 +37,7 @@ static __always_inline const struct slot *take_slot(struct lb_selection *selecti
 	return slot;
 }
 
+/* Select a backend at random, by weight. This is the alias method; see struct slot. */
 static __always_inline bool take_random(struct lb_selection *selection)
 {
 	__u32 count = selection->frontend.count;
@@ -48,8 +49,8 @@ static __always_inline bool take_random(struct lb_selection *selection)
 	return slot;
 }
 
-/* Hash of a client, the same on every node and for every frontend: cilia/datapath/maglev.py has
- * it, too. */
+/* Return the Maglev hash of a client, which is the same on every node and for every frontend. With
+ * session affinity it omits the client's port. cilia/datapath/maglev.py computes the same hash. */
 static __always_inline __u32 client_hash(const struct lb_selection *selection)
 {
 	__u64 hash = selection->frontend.affinity_seconds ? 0 : bpf_ntohs(selection->client_port);
@@ -69,11 +70,12 @@ static __always_inline bool take_by_maglev(struct lb_selection *selection)
 	const __u16 *page = bpf_map_lookup_elem(&cilia_maglev, &key);
 
 	index %= MAGLEV_PAGE;
-	barrier_var(index); /* the verifier knows no bounds of a remainder */
+	barrier_var(index); /* the verifier does not track the bounds of a remainder */
 	return page && index < MAGLEV_PAGE && take_slot(selection, page[index]);
 }
 
-/* Count a flow of a FRONTEND_LEAST_LOADED that begins (1) or ends (-1). */
+/* Update the load of a backend of a FRONTEND_LEAST_LOADED frontend. `flows` is 1 when a flow opens,
+ * and -1 when it closes. */
 static __always_inline void add_load(const struct backend *backend, int flows)
 {
 	struct backend key = *backend;
@@ -85,8 +87,8 @@ static __always_inline void add_load(const struct backend *backend, int flows)
 		bpf_map_update_elem(&cilia_loads, &key, &flows, BPF_NOEXIST);
 }
 
-/* Lesser of `least` and a slot's load by its weight, each with the index in its lowest 16 bits; of
- * equal ones the former. Global, so that the verifier looks at it once. */
+/* Return the lower of `min` and the score of slot `index`. A score is the backend's load divided by
+ * its weight, with the slot's index in the lowest 16 bits. If the loads are equal, `min` wins. */
 __noinline __u64 lower_load(struct lb_selection *selection, __u32 index, __u64 min)
 {
 	const struct slot *slot = selection ? take_slot(selection, index) : NULL;
@@ -118,7 +120,8 @@ static __always_inline struct affinity_key affinity_key_of(const struct lb_selec
 				     selection->to.port, selection->to.protocol, 0};
 }
 
-/* Take the backend that the client had, if that isn't too long ago and it still gets new flows. */
+/* Select the client's previous backend, if the affinity has not expired and that backend still
+ * accepts new flows. */
 static __noinline bool take_by_affinity(struct lb_selection *selection)
 {
 	struct affinity_key key = affinity_key_of(selection);
@@ -128,7 +131,9 @@ static __noinline bool take_by_affinity(struct lb_selection *selection)
 
 	if (!known)
 		return false;
-	used = known->used; /* before the clock is read, or another CPU's may lie ahead */
+	/* Read this before the clock. Otherwise another CPU may store a time that is later than the
+	 * clock value used here. */
+	used = known->used;
 	if (!selection->is_provisional)
 		known->used = coarse_now();
 	if (coarse_now() - used >= selection->frontend.affinity_seconds * ticks_per_second)
@@ -139,7 +144,8 @@ static __noinline bool take_by_affinity(struct lb_selection *selection)
 	       (is_local ? BACKEND_IN_LOCAL_SET : BACKEND_IN_CLUSTER_SET);
 }
 
-/* Remember the client's backend. Of two first flows at the same time the later one's stays. */
+/* Record the selected backend as the client's affinity. If two first flows of a client race, the
+ * later write wins. */
 static __noinline void record_affinity(const struct lb_selection *selection)
 {
 	struct affinity chosen = {
@@ -149,7 +155,7 @@ static __noinline void record_affinity(const struct lb_selection *selection)
 	bpf_map_update_elem(&cilia_affinity, &key, &chosen, BPF_ANY);
 }
 
-/* Remember the backend of a tentative choice, whose flow has passed. */
+/* Record the affinity of a provisional selection, after policy has allowed its flow. */
 static __always_inline void confirm_affinity(const struct lb_selection *selection)
 {
 	struct affinity_key key = affinity_key_of(selection);
@@ -173,8 +179,8 @@ static __noinline bool is_source_allowed(const struct lb_selection *selection)
 	return frontend->flags & FRONTEND_DENIES_RANGES ? !is_listed : is_listed;
 }
 
-/* Choose the backend of a new flow whose frontend was found; returns 0 or a verdict. Whoever then
- * keeps the flow counts it (add_load). Global, so that the verifier looks at it once. */
+/* Select the backend of a new flow whose frontend is in `selection`; returns 0 or a verdict. A
+ * caller that then stores the flow must count it with add_load(). */
 __noinline int choose_backend(struct lb_selection *selection)
 {
 	bool is_taken;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Frontends: which one a flow is for, and whether its backend still is one. No packet is read here,
- * so that programs of every type share it. */
+/* Lookup of a flow's frontend, and of the state of its backend. This file reads no packet data, so
+ * TC and socket programs can share it. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -12,19 +12,22 @@
 #include "maps/address.h"
 #include "maps/service.h"
 
-/* Choice of a backend for a flow. Callers fill in `to`, `client` and `client_port`. */
+/* Selection of a backend for a flow. The caller fills in `to`, `client` and `client_port`. */
 struct lb_selection {
-	struct frontend frontend; /* by find_frontend() */
+	struct frontend frontend; /* set by find_frontend() */
 	struct frontend_key to;
 	struct address client;
-	struct backend backend; /* address and port by choose_backend(), or as a flow has them */
+	/* The address and port come from choose_backend(), or from an existing flow. */
+	struct backend backend;
 	__be16 client_port;
-	__u8 is_provisional; /* the flow may yet be denied: no affinity until confirm_affinity() */
+	/* Policy may still deny the flow, so no affinity is recorded until confirm_affinity(). */
+	__u8 is_provisional;
 	__u8 pad;
 };
 
-/* Copy a frontend. The kernel gives the memory of one that was replaced to the next at once, so the
- * copy counts if the same is found again. */
+/* Copy the frontend with this key; returns false if there is none. The kernel immediately reuses
+ * the memory of a replaced entry, so the copy is valid only if a second lookup returns the same
+ * entry. */
 static __always_inline bool read_frontend(const struct frontend_key *key, struct frontend *copy)
 {
 	const struct frontend *found = bpf_map_lookup_elem(&cilia_frontends, key), *copied;
@@ -39,8 +42,10 @@ static __always_inline bool read_frontend(const struct frontend_key *key, struct
 	return false;
 }
 
-/* Tell whether a port of nodes is one of the address that a flow goes to. Pods and the node don't
- * take the way to another node for it: so they stay who they are. */
+/* Return true if a NodePort or HostPort frontend applies to the address of `selection->to`. Both
+ * kinds apply to this node's addresses. For local pods and the host, a NodePort also applies to the
+ * addresses of other nodes. Such a flow is balanced here instead of at the other node, so that the
+ * client keeps its identity. */
 static __always_inline bool is_port_of_node(const struct lb_selection *selection)
 {
 	struct ipcache_info known_as;
@@ -76,8 +81,8 @@ __noinline bool find_exact_frontend(struct lb_selection *selection)
 	return select_frontend(selection, &key);
 }
 
-/* Find the NodePort or HostPort frontend of `selection->to`. Its key has the unspecified address.
- */
+/* Find the NodePort or HostPort frontend of `selection->to`. The key of such a frontend has the
+ * unspecified address. */
 __noinline bool find_node_frontend(struct lb_selection *selection)
 {
 	struct frontend_key key;
@@ -97,7 +102,7 @@ static __always_inline bool find_frontend(struct lb_selection *selection)
 	return find_exact_frontend(selection) || find_node_frontend(selection);
 }
 
-/* Tell whether an address is some service's LoadBalancer or external one. */
+/* Return true if an address is a LoadBalancer IP or an external IP of a service. */
 static __always_inline bool is_public_address(const struct address *address)
 {
 	struct frontend_key key = {.address = *address, .is_external = true};
@@ -105,16 +110,16 @@ static __always_inline bool is_public_address(const struct address *address)
 	return bpf_map_lookup_elem(&cilia_frontends, &key);
 }
 
-/* Flags of a backend, enum backend_flag; 0: it is none. */
+/* Return the flags of a backend (enum backend_flag), or 0 if the backend does not exist. */
 static __always_inline __u32 backend_flags(const struct backend *backend)
 {
-	struct backend key = *backend; /* a copy: see decide() */
+	struct backend key = *backend; /* a copy; see lookup_nat() in lib/nat/mapping.h */
 	const __u32 *flags = bpf_map_lookup_elem(&cilia_backends, &key);
 
 	return flags ? *flags : 0;
 }
 
-/* Tell whether the flows that a backend has may go on. */
+/* Return true if the existing flows of a backend may continue. */
 static __always_inline bool keeps_flows(const struct backend *backend)
 {
 	return backend_flags(backend) & BACKEND_KEEPS_FLOWS;

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Idle mappings: for how long a flow may idle before another takes its port, where none is free,
- * and the turns in which an endpoint's own are taken back.
- */
+/* Reclaiming of idle NAT mappings: the idle time after which a flow can lose its port when none is
+ * free, and the eviction queue that keeps each endpoint within its quota. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -22,16 +21,16 @@
 #include "maps/nat.h"
 
 #define DNS_PORT             53
-#define DNS_ANSWERED_SECONDS 1 /* every query has its answer */
-#define UNANSWERED_SECONDS   5 /* for as long resolvers wait */
+#define DNS_ANSWERED_SECONDS 1 /* every query has had a reply */
+#define UNANSWERED_SECONDS   5 /* the usual timeout of a DNS resolver */
 #define NODE_ECHO_SECONDS    10
-#define OPENING_SECONDS      10 /* TCP's handshake */
+#define OPENING_SECONDS      10 /* the TCP handshake is incomplete */
 #define DATAGRAM_SECONDS     30
-#define MAX_IDLE_SECONDS     (1 << 20) /* a flow's that never idles too long */
+#define MAX_IDLE_SECONDS     (1 << 20) /* in effect, no limit */
 #define MAX_RECLAIMS         16
 
-/* Seconds for which a flow may idle before its port is taken, if one is needed. An established
- * connection keeps it. */
+/* Return the seconds that a flow may be idle before its port can go to a flow that needs one. An
+ * established TCP connection keeps its port. */
 static __always_inline __u32 idle_seconds(const struct ct_entry *flow, const struct nat_key *reply)
 {
 	const struct ct_side *asked = flow->initiator ? &flow->side[1] : &flow->side[0];
@@ -91,8 +90,8 @@ __noinline __s32 expired_ticks(const struct nat_key *reply)
 	return expired < 0 ? -1 : expired;
 }
 
-/* Mappings that count against an endpoint's quota. Below zero where CPUs that took turns at the
- * same time went past the last one. */
+/* Return the number of mappings that count against an endpoint's quota. It can be negative, because
+ * CPUs that reclaim at the same time may advance `tail` past `head`. */
 static __always_inline __s32 mappings_of(const struct nat_usage *usage)
 {
 	return usage->head - usage->tail;
@@ -154,9 +153,12 @@ __noinline enum reclaim_outcome reclaim_oldest(__u32 endpoint)
 	return reclaim_mapping(usage, &key, forward, &turn);
 }
 
-/* Tell whether an endpoint may have another mapping. Turns begin an eighth before its quota, and so
- * many at once that each of its mappings has had one before it is refused: however many in use
- * stand in front of the idle ones, none is refused that an idle one could make room for. */
+/* Return true if an endpoint may create another mapping.
+ *
+ * From 7/8 of the quota on, each call examines up to MAX_RECLAIMS mappings of the eviction queue.
+ * At that rate the whole queue is examined before the quota is reached. A new mapping is therefore
+ * not refused while an idle one could be reclaimed, however many active mappings are ahead of the
+ * idle one in the queue. */
 static __always_inline bool has_nat_quota(__u32 endpoint)
 {
 	const struct nat_usage *usage = bpf_map_lookup_elem(&cilia_nat_usage, &endpoint);
@@ -170,7 +172,8 @@ static __always_inline bool has_nat_quota(__u32 endpoint)
 	return mappings_of(usage) < quota;
 }
 
-/* Take back one mapping of an endpoint, since the map is full; tells whether it did. */
+/* Remove one idle mapping of an endpoint, for use when cilia_nat is full; returns true on
+ * success. */
 static __always_inline bool free_one_mapping(__u32 endpoint)
 {
 	for (int i = 0; i < MAX_RECLAIMS; i++) {

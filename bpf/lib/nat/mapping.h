@@ -46,7 +46,8 @@ static __always_inline struct nat_ports nat_ports(void)
 	return read.ports;
 }
 
-/* Make the key of what a pod sends; an echo's identifier stands where a port would. */
+/* Build the forward key of a packet that leaves the node. For an ICMP request, the identifier takes
+ * the place of the local port. */
 static __always_inline void nat_key_of(const struct packet *packet, struct nat_key *key)
 {
 	key->remote = packet->destination;
@@ -58,7 +59,7 @@ static __always_inline void nat_key_of(const struct packet *packet, struct nat_k
 	key->pad[0] = key->pad[1] = 0;
 }
 
-/* Make the key of what comes back to the node. */
+/* Build the reply key of a packet that arrives at the node. */
 static __always_inline void reply_key_of(const struct packet *packet, struct nat_key *key)
 {
 	key->remote = packet->source;
@@ -70,15 +71,16 @@ static __always_inline void reply_key_of(const struct packet *packet, struct nat
 	key->pad[0] = key->pad[1] = 0;
 }
 
-/* Make the key under which an external flow has what arrives. */
+/* Build the key of an arriving packet for cilia_external_keys, where `is_reply` is always 0. */
 static __always_inline void arriving_key_of(const struct packet *packet, struct nat_key *key)
 {
 	reply_key_of(packet, key);
 	key->is_reply = 0;
 }
 
-/* Tag of a key. The kernel gives the element of a removed entry to the next without a grace period,
- * so what a lookup has found may become another's entry while it is read. */
+/* Return the tag of a key: a hash that is never 0, and is stored in the key's entry. The kernel
+ * reuses the memory of a deleted entry without an RCU grace period, so an entry that a lookup
+ * returned may become another key's entry while it is read. */
 static __always_inline __u32 nat_tag(const struct nat_key *key)
 {
 	__u32 tag = key->is_reply << 8 | key->protocol;
@@ -89,7 +91,8 @@ static __always_inline __u32 nat_tag(const struct nat_key *key)
 	return (tag ^ word_of(&key->remote, 1) ^ word_of(&key->remote, 2)) | 1;
 }
 
-/* Tell whether what was read of an entry before is its key's. */
+/* Return true if an entry still belongs to `key`, or has no tag. Call this after reading the other
+ * fields of the entry, because it validates them. */
 static __always_inline bool is_entry_of(const struct nat_entry *entry, const struct nat_key *key)
 {
 	__u32 tag = *(const volatile __u32 *)&entry->tag;
@@ -135,8 +138,8 @@ static __always_inline void flip_nat_key(struct nat_key *key, const struct nat_e
 	key->is_reply = !key->is_reply;
 }
 
-/* Remove the mapping that has this reply key. The two entries go one after the other, so a packet
- * in between may still be translated in one direction. */
+/* Remove the mapping that has this reply key. Its two entries are deleted one after the other, so a
+ * packet in between may still be translated in one direction. */
 __noinline int remove_mapping(const struct nat_key *reply)
 {
 	const struct nat_entry *entry;
@@ -164,8 +167,8 @@ static __always_inline bool is_check_due(const struct nat_entry *entry)
 	return coarse_now() - entry->checked >= ticks_per_second * NAT_CHECK_SECONDS;
 }
 
-/* Make the check of a forward entry due. Its packets then visit the NodePort stage first, until the
- * masquerade stage checks the entry again. */
+/* Make the check of a forward entry due. Its packets then pass through stage_nodeport_reply()
+ * first, until stage_masquerade() checks the entry again. */
 __noinline int suspend_mapping(const struct nat_key *forward)
 {
 	struct nat_entry *entry = forward ? lookup_nat(forward) : NULL;

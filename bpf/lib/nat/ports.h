@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Ports of mappings: the search of one that no mapping, service or socket of the node has. */
+/* Port allocation for NAT mappings: the search for a port that no other mapping, no service and no
+ * socket of the node uses. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -20,12 +21,11 @@
 #include "maps/service.h"
 
 #define NAT_TRIES   32
-#define NAT_SAMPLES 32 /* mappings of which the one that has idled longest is taken */
+#define NAT_SAMPLES 32 /* mappings that take_over_port() compares to find the most idle one */
 
 enum socket_kind { SOCKET_NONE, SOCKET_BOUND, SOCKET_CONNECTED };
 
-/* Socket of this node that takes what comes back under a key. Global, so that the verifier looks at
- * it once. */
+/* Return the kind of the node's socket that would receive a packet with this reply key. */
 __noinline enum socket_kind socket_of(struct __sk_buff *ctx, const struct nat_key *reply)
 {
 	struct bpf_sock_tuple tuple = {};
@@ -146,7 +146,7 @@ __noinline int score_port(struct nat_request *request, __u32 port)
 
 /* Take the port of an expired mapping to the same remote end. The sample is spread evenly, so it
  * covers a small port range completely. If two CPUs take over one port at the same time, the
- * replies go to the later one, and the other connection has to retry. */
+ * replies go to the later mapping, and the other connection has to retry. */
 static __always_inline bool take_over_port(struct __sk_buff *ctx, struct nat_request *request)
 {
 	request->best_score = -1;

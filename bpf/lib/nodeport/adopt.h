@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Adoption of an external flow by the backend's node, from a note of the node where it arrived. */
+/* Adoption of an external flow by the backend's node, from the LB option that the entry node
+ * added. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -26,8 +27,8 @@
 #include "maps/conntrack.h"
 #include "maps/external.h"
 
-/* Tell whether a packet is from another node to a pod here; under an overlay, by that one's tunnel.
- */
+/* Return true if a packet goes from another node's address to a local pod. Under an overlay, it
+ * must also have arrived through that node's tunnel. */
 __noinline int is_from_node_to_pod(const struct packet *packet)
 {
 	struct ipcache_info sender;
@@ -41,9 +42,12 @@ __noinline int is_from_node_to_pod(const struct packet *packet)
 	return is_native || (packet->tunnel && is_from_node(packet, tunnel));
 }
 
-/* Check that the fresh flow is of a client outside, and to a frontend, for which this node may
- * answer then; returns 0 or a verdict. Another node's port is looked up as ours. That the pod is a
- * backend is believed: the entry node may have heard so first, or the agent here be away. */
+/* Check that this node may reply directly to the client of `np->fresh` (DSR); returns 0 or a
+ * verdict. The client must be outside the cluster, and the frontend must be known here. A NodePort
+ * on another node's address is looked up with this node's address.
+ *
+ * The pod is not checked against the frontend's backends. The entry node may have learned of the
+ * backend first, or the local agent may be down. */
 __noinline int check_direct_return(struct nodeport_context *np)
 {
 	struct ipcache_info known_as;
@@ -64,7 +68,8 @@ __noinline int check_direct_return(struct nodeport_context *np)
 	return 0;
 }
 
-/* Have policy asked again about the pod's flow with a packet's ends: it was another client's. */
+/* Invalidate the conntrack entry with a packet's tuple, so that policy is evaluated again. The
+ * entry's verdict was for another client. */
 __noinline int invalidate_flow(const struct packet *packet)
 {
 	struct ct_key key = {};
@@ -81,8 +86,11 @@ __noinline int invalidate_flow(const struct packet *packet)
 	return 0;
 }
 
-/* Enter the fresh flow, unless it is known; returns 0 or a verdict. Whose a port is, its node knows
- * best; but no client takes the place of a connection that it has by another frontend. */
+/* Insert `np->fresh`, unless the flow is already known; returns 0 or a verdict.
+ *
+ * The new flow replaces another flow with the same inner key, because the entry node decides which
+ * client has each of its ports. The exception is DSR: a client cannot replace a verified, open
+ * connection that it has to the same backend through another frontend. */
 __noinline int adopt_flow(const struct packet *packet, struct nodeport_context *np)
 {
 	const struct external_flow *known;
@@ -112,8 +120,9 @@ __noinline int adopt_flow(const struct packet *packet, struct nodeport_context *
 	return insert_external(np);
 }
 
-/* Make a packet with a note one without, of a known flow; returns 0 or a verdict. A guest's
- * identity goes with it, so that the memory of a denial is of that client and not of its node. */
+/* Remove the LB option from a packet, and adopt the packet's flow; returns 0 or a verdict. The
+ * packet of a remote-SNAT client gets that client's identity, so that a cached denial applies to
+ * the client and not to its entry node. */
 static __always_inline int accept_lb_option(struct __sk_buff *ctx, struct packet *packet,
 					    struct nodeport_context *np)
 {

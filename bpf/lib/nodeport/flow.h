@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* An external flow: how it is found, and what its packets say of it. No frame is read here, so that
- * TC and XDP share it. Two CPUs that carry one flow at the same time may lose a change of its
- * state, which the next packet makes again, or which leaves it the longer lifetime. */
+/* Lookup and state tracking of external flows. This file reads no packet data, so TC and XDP can
+ * share it.
+ *
+ * Two CPUs that process one flow at the same time may lose an update of its state. Either the next
+ * packet repeats the update, or the flow keeps its longer lifetime. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -16,19 +18,19 @@
 #include "maps/external.h"
 #include "maps/nat.h"
 
-#define VERIFIED_IDLE_SECONDS                                                                      \
-	8000 /* for which a flow may idle and keep its worth; RFC 5382, REQ-5 */
-#define ACTIVE_IDLE_SECONDS 300
-#define ROUTE_SECONDS       1
+/* Idle time after which a verified flow drops to PRIORITY_LOW (RFC 5382, REQ-5). */
+#define VERIFIED_IDLE_SECONDS 8000
+#define ACTIVE_IDLE_SECONDS   300
+#define ROUTE_SECONDS         1
 
-/* Worth of a flow, where another needs its place. */
+/* Eviction priority of a flow. When a new flow needs an entry, low priorities are evicted first. */
 enum eviction_priority {
-	PRIORITY_LOW,    /* closed, half open, unanswered, or idle for long */
-	PRIORITY_ACTIVE, /* in use, but who forges an address can make such a one */
+	PRIORITY_LOW,    /* closed, half open, without a reply, or idle for a long time */
+	PRIORITY_ACTIVE, /* in use, but a client with a forged address can create such a flow */
 	PRIORITY_VERIFIED,
 };
 
-/* Packet as far as the state of its flow depends on it; numbers in host order. */
+/* The fields of a packet that affect the state of its flow, in host byte order. */
 struct segment {
 	__u32 sequence;
 	__u32 acknowledged;
@@ -49,8 +51,11 @@ static __always_inline bool has_external_flows(void)
 	return hand && *hand;
 }
 
-/* Compare keys that lie at multiples of 8 bytes, without a branch that the verifier would follow.
- * Whoever has read a flow does so after it: its memory may have become another's. */
+/* Return true if two keys are equal. Both must be aligned to 8 bytes. The comparison has no
+ * branches, so the verifier has only one path to follow.
+ *
+ * Compare a flow's key after reading its other fields, because the flow's memory may have been
+ * reused for another flow meanwhile. */
 static __always_inline bool is_same_key(const struct nat_key *one, const struct nat_key *other)
 {
 	__u64 difference = 0;
@@ -62,7 +67,7 @@ static __always_inline bool is_same_key(const struct nat_key *one, const struct 
 	return !difference;
 }
 
-/* Flow to which a key leads; NULL: none. */
+/* Return the flow that a key refers to, or NULL. */
 static __always_inline struct external_flow *lookup_external(const struct nat_key *key)
 {
 	struct nat_key copy = *key; /* see lookup_nat() */
@@ -81,7 +86,8 @@ static __always_inline bool has_closed(const struct external_flow *flow)
 	return flow->state & EXTERNAL_RESET || (flow->state & EXTERNAL_ENDED) == EXTERNAL_ENDED;
 }
 
-/* Tell whether a client has sent its last; DSR sees no more of a connection's end. */
+/* Return true if the client has sent a FIN, or the connection was reset. Under DSR, the entry node
+ * sees no more of the TCP teardown than this. */
 static __always_inline bool is_finishing(const struct external_flow *flow)
 {
 	return flow->state & (EXTERNAL_RESET | EXTERNAL_CLIENT_ENDED);
@@ -92,7 +98,8 @@ static __always_inline enum eviction_priority priority_of(const struct external_
 	if (has_closed(flow) || !(flow->state & EXTERNAL_ANSWERED))
 		return PRIORITY_LOW;
 	if (flow->state & EXTERNAL_BACKEND_ENDED && has_idled(flow, ACTIVE_IDLE_SECONDS))
-		return PRIORITY_LOW; /* a backend gives a silent client up without a word */
+		/* A backend that has closed times out a silent client without sending a packet. */
+		return PRIORITY_LOW;
 	if (flow->state & EXTERNAL_PROVEN)
 		return has_idled(flow, VERIFIED_IDLE_SECONDS) ? PRIORITY_LOW : PRIORITY_VERIFIED;
 	if (flow->outer.protocol == IPPROTO_TCP && flow->way != WAY_DSR)
@@ -102,7 +109,7 @@ static __always_inline enum eviction_priority priority_of(const struct external_
 		   : PRIORITY_ACTIVE;
 }
 
-/* Tell whether the backend's node may not know a flow, or not any more. */
+/* Return true if the backend's node may not know a flow yet, or may have evicted it. */
 static __always_inline bool may_be_unknown(const struct external_flow *flow)
 {
 	return flow->outer.protocol == IPPROTO_UDP || priority_of(flow) == PRIORITY_LOW;
@@ -121,7 +128,8 @@ static __always_inline void track_backend_packet(struct external_flow *flow,
 	if (segment->flags & TCP_FIN)
 		state |= EXTERNAL_BACKEND_ENDED;
 	if (segment->flags & TCP_RST) {
-		state = flow->state | EXTERNAL_RESET; /* its number is the client's choice */
+		/* The sequence number of a RST is not recorded, because the client chose it. */
+		state = flow->state | EXTERNAL_RESET;
 	} else {
 		flow->sequence = segment->sequence;
 		flow->acknowledged = segment->acknowledged;
@@ -131,8 +139,9 @@ static __always_inline void track_backend_packet(struct external_flow *flow,
 	flow->last_seen = coarse_now();
 }
 
-/* Follow what a client sends. The end of a proven flow is believed by its number, as in
- * lib/ct/teardown.h. */
+/* Update the state of a flow with a packet from its client. On a verified flow whose backend has
+ * not closed, a FIN or RST counts only if its sequence or acknowledgement number is within
+ * SEQUENCE_WINDOW, as in lib/ct/teardown.h. */
 static __always_inline void track_client_packet(struct external_flow *flow,
 						const struct segment *segment)
 {

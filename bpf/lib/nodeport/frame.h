@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Frames of external flows in TC: their numbers are followed, ends rewritten, notes added and
- * taken. */
+/* TC operations on the frames of external flows: tracking of TCP state, rewriting of addresses and
+ * ports, and insertion and removal of the LB option. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -32,7 +32,7 @@ static __always_inline void set_frontend(struct packet *packet, const struct ext
 	packet->frontend_port = flow->outer.local_port;
 }
 
-/* Update the state of a flow with one of its packets, and name the frontend in `packet`. */
+/* Update the state of a flow with one of its packets, and record the frontend in `packet`. */
 __noinline int track_external(struct packet *packet, struct external_flow *flow,
 			      __u32 is_from_client)
 {
@@ -133,7 +133,8 @@ __noinline int find_lb_option(struct __sk_buff *ctx, __u32 family)
 	return !load_ip_with_option(ctx, &header, family) && is_lb_option(&header, family);
 }
 
-/* Tell whether a packet has a note, however far it could be read. */
+/* Return true if a packet has an LB option. This also works if parsing failed after the IP
+ * header. */
 static __always_inline bool has_lb_option(struct __sk_buff *ctx, const struct packet *packet)
 {
 	return packet->family && packet->offset != ETH_HLEN + ip_bytes(packet->family) &&
@@ -142,7 +143,7 @@ static __always_inline bool has_lb_option(struct __sk_buff *ctx, const struct pa
 
 #define OPTION_RESIZE_FLAGS (BPF_F_ADJ_ROOM_FIXED_GSO | BPF_F_ADJ_ROOM_NO_CSUM_RESET)
 
-/* Add a flow's note to a packet; returns 0 or a verdict. */
+/* Insert the LB option of a flow into a packet; returns 0 or a verdict. */
 __noinline int add_lb_option(struct __sk_buff *ctx, __u32 family, const struct external_flow *flow)
 {
 	union ip_with_option header = {};
@@ -164,7 +165,8 @@ __noinline int add_lb_option(struct __sk_buff *ctx, __u32 family, const struct e
 		   : 0;
 }
 
-/* Take the note out of a packet, into an outer key; returns its way, or 0. */
+/* Remove the LB option from a packet, and copy its client and frontend into `outer`. Returns the
+ * forwarding mode in the option, or 0 on failure. */
 __noinline int remove_lb_option(struct __sk_buff *ctx, struct packet *packet, struct nat_key *outer)
 {
 	union ip_with_option header = {};

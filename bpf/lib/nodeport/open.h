@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Beginning of an external flow at the node where it arrives: its backend, way and port. */
+/* Creation of an external flow at its entry node: selection of the backend, the forwarding mode and
+ * the source port. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -31,7 +32,7 @@
 #define FIRST_CLIENT_PORT   1024
 #define UDP_RECLAIM_SECONDS 2 /* idle time after which UDP gives up a port that is needed */
 
-/* Find the frontend of an outer key, in the choice of the room. */
+/* Start a selection for the outer key of a flow; returns false if the key has no frontend. */
 static __always_inline bool find_external_frontend(struct lb_selection *selection,
 						   const struct nat_key *key)
 {
@@ -41,7 +42,8 @@ static __always_inline bool find_external_frontend(struct lb_selection *selectio
 	return find_frontend(selection);
 }
 
-/* Begin the fresh flow of the room with the way to the chosen backend; returns 0 or a verdict. */
+/* Clear `np->fresh`, and set its forwarding mode and tunnel for the selected backend; returns 0 or
+ * a verdict. The mode is WAY_LOCAL or WAY_SNAT. prepare_external() may change it to WAY_DSR. */
 __noinline int choose_mode(struct nodeport_context *np)
 {
 	struct location backend = {};
@@ -63,7 +65,9 @@ __noinline int choose_mode(struct nodeport_context *np)
 	return is_unroutable_pod(&backend) ? -DROP_NO_ENDPOINT : 0;
 }
 
-/* Tell whether no flow has a key, after one that can spare it is removed (`is_needed`). */
+/* Return true if a key is free. If the key `is_needed`, the flow that has it is evicted if
+ * possible: a TCP flow of PRIORITY_LOW, or a UDP flow that has been idle for
+ * UDP_RECLAIM_SECONDS. */
 static __always_inline bool free_key(const struct nat_key *key, bool is_needed)
 {
 	const struct external_flow *flow = flow_with_key(key);
@@ -77,9 +81,11 @@ static __always_inline bool free_key(const struct nat_key *key, bool is_needed)
 	return true;
 }
 
-/* Try a port from which the backend is to see the fresh flow. A client keeps its own, unless it
- * talks from there to the same backend by another frontend. Towards what pods are masqueraded to,
- * every second port is left to them. */
+/* Try one source port for the backend's side of `np->fresh`; returns true if the port is free.
+ *
+ * With a local backend the client keeps its own port, unless it already uses that port to the same
+ * backend through another frontend. SNAT to a backend that is not a pod takes only every second
+ * port. The other ports are left for masquerading, because pods may connect to the same address. */
 __noinline int try_external_port(struct __sk_buff *ctx, struct nodeport_context *np, __u32 attempt)
 {
 	struct nat_ports ports = nat_ports();
@@ -102,7 +108,8 @@ __noinline int try_external_port(struct __sk_buff *ctx, struct nodeport_context 
 	       is_port_free(ctx, &np->ends);
 }
 
-/* Give the fresh flow, which has its way and outer key, the inner one; returns 0 or a verdict. */
+/* Set the inner key of `np->fresh`, whose forwarding mode and outer key are already set; returns 0
+ * or a verdict. */
 static __always_inline int find_inner_key(struct __sk_buff *ctx, struct nodeport_context *np)
 {
 	const struct backend *backend;
@@ -132,7 +139,8 @@ static __always_inline int find_inner_key(struct __sk_buff *ctx, struct nodeport
 	return -DROP_NAT_NO_PORT;
 }
 
-/* Judge a client as locate_source() would; returns its identity or a verdict. */
+/* Check a client's address as locate_source() does at an uplink; returns its identity or a
+ * verdict. */
 __noinline int client_identity(const struct address *address)
 {
 	struct location client = {};
@@ -153,9 +161,9 @@ static __always_inline bool is_for_frontend(struct __sk_buff *ctx, const struct 
 	       (is_syn(packet) || socket_of(ctx, &np->key) != SOCKET_CONNECTED);
 }
 
-/* Select the backend, mode and port of a new flow to the frontend in `np`, and build it in
- * `np->fresh`; returns 0 or a verdict. Only DSR adopts a connection mid-stream, because that may
- * have arrived at another node so far. */
+/* Select the backend, forwarding mode and port of a new flow to the frontend in `np`, and build the
+ * flow in `np->fresh`; returns 0 or a verdict. Only a DSR frontend accepts a connection mid-stream,
+ * because the connection may have used another entry node until now. */
 __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *packet,
 				struct nodeport_context *np, __u32 change_counter)
 {
@@ -191,8 +199,9 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
 	return find_inner_key(ctx, np);
 }
 
-/* Tell whether the backend of a flow still is its frontend's, and reached the same way; then the
- * flow is stamped. */
+/* Return true if the backend of a flow still belongs to its frontend, and is still reached in the
+ * same way. The flow is then stamped with the change counter, and its tunnel endpoint is
+ * updated. */
 __noinline int keeps_backend(struct nodeport_context *np, struct external_flow *flow)
 {
 	__u32 change_counter = read_change_counter();

@@ -1,8 +1,11 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Notes: the IP option by which the node where a flow arrives tells the backend's who its client is
- * and which its frontend. A packet with a note has that node's address as its source, and no other
- * is believed. Both types of option are experimental (RFC 4727); that of IPv4 is copied into
- * fragments, that of IPv6 has the first extension header to itself. */
+/* The LB option: an IP option in which the entry node of a flow passes the client's address and the
+ * frontend to the backend's node. A packet with the option has the entry node's address as its
+ * source. The option is not trusted from any source other than a node.
+ *
+ * Both option types are experimental values (RFC 4727). The IPv4 option is copied into every
+ * fragment. The IPv6 option is alone in a destination options header, which is the first extension
+ * header. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -26,8 +29,8 @@
 struct lb_option_ipv4 {
 	__u8 type;
 	__u8 bytes;
-	__be16 port; /* frontend's */
-	__u8 way;    /* enum way, at the sender */
+	__be16 port; /* port of the frontend */
+	__u8 way;    /* forwarding mode at the entry node; enum way */
 	__u8 pad[3];
 	__be32 client;
 	__be32 frontend;
@@ -37,7 +40,7 @@ struct lb_option_ipv6 {
 	__u8 next;
 	__u8 length; /* as in struct ipv6_extension */
 	__u8 type;
-	__u8 bytes; /* that follow */
+	__u8 bytes; /* length of the option after this field */
 	__be16 port;
 	__u8 way;
 	__u8 pad;
@@ -70,7 +73,8 @@ static __always_inline __u32 lb_option_bytes(__u32 family)
 	return family == 6 ? sizeof(struct lb_option_ipv6) : sizeof(struct lb_option_ipv4);
 }
 
-/* Give an IPv4 header another length, a constant, and its checksum. */
+/* Set the length of an IPv4 header to `bytes`, and update its total length and checksum. `bytes`
+ * must be a constant. */
 static __always_inline void resize_ipv4(struct iphdr *ip, __u32 bytes)
 {
 	ip->tot_len = bpf_htons(bpf_ntohs(ip->tot_len) + bytes - ip->ihl * 4);
@@ -79,7 +83,7 @@ static __always_inline void resize_ipv4(struct iphdr *ip, __u32 bytes)
 	ip->check = fold_long(sum_of(ip, bytes));
 }
 
-/* Write a flow's note behind an IP header. */
+/* Write the LB option of a flow after an IP header, and update that header. */
 static __always_inline void write_lb_option(union ip_with_option *header, __u32 family,
 					    const struct external_flow *flow)
 {
@@ -111,7 +115,9 @@ static __always_inline void write_lb_option(union ip_with_option *header, __u32 
 	ipv6->ip.payload_len = bpf_htons(bpf_ntohs(ipv6->ip.payload_len) + sizeof(ipv6->option));
 }
 
-/* Read a note into an outer key, and make the IP header one without it; returns its way. */
+/* Copy the client and frontend from an LB option into `outer`, and update the IP header for the
+ * option's removal. Returns the forwarding mode in the option, or 0 if an IPv6 option contains an
+ * IPv4-mapped address. */
 static __always_inline __u8 read_lb_option(union ip_with_option *header, __u32 family,
 					   struct nat_key *outer)
 {

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Relay of packets between a client and a backend that is elsewhere, past this node's stack. */
+/* Relay of packets between a client and a backend that is not on this node. The packets bypass this
+ * node's stack, except for IPv4 fragmentation; see relay_to_backend(). */
 #pragma once
 
 #include <linux/bpf.h>
@@ -38,7 +39,8 @@
 #define AF_INET  2
 #define AF_INET6 10
 
-/* Ask the kernel for the next hop to the remote one of `ends`, or to a tunnel's. */
+/* Look up the route to `tunnel`, or to `ends->remote` if `tunnel` is 0, and cache it in `hop`.
+ * Returns true if the MAC address of the next hop is known. */
 __noinline int lookup_route(struct __sk_buff *ctx, struct hop *hop, const struct nat_key *ends,
 			    __u32 tunnel)
 {
@@ -70,14 +72,16 @@ __noinline int lookup_route(struct __sk_buff *ctx, struct hop *hop, const struct
 	return !found;
 }
 
-/* Send back what a packet was turned into; returns a TC action. */
+/* Send a packet that was rewritten into a reply out of the device that it arrived on; returns a TC
+ * action. */
 static __always_inline int send_back(struct __sk_buff *ctx)
 {
 	ctx->mark = MARK_RELAYED;
 	return bpf_redirect(ctx->ifindex, 0);
 }
 
-/* Drop a packet that is too long, and tell its sender what fits; returns a TC action. */
+/* Drop a packet that exceeds `mtu`, and report the MTU to its sender in an ICMP error; returns a TC
+ * action. */
 __noinline int reject_too_big(struct __sk_buff *ctx, const struct packet *packet, __u32 mtu)
 {
 	struct icmp_error error;
@@ -92,8 +96,8 @@ __noinline int reject_too_big(struct __sk_buff *ctx, const struct packet *packet
 										 : send_back(ctx);
 }
 
-/* Count a hop off a packet, so that services which lead to each other pass none round for ever;
- * false if it has none left. */
+/* Decrement the TTL or hop limit of a packet; returns false if it has expired. This ends forwarding
+ * loops between services that are each other's backends. */
 static __always_inline bool decrement_ttl(struct __sk_buff *ctx, __u32 family)
 {
 	void *frame = frame_bytes(ctx, ETH_HLEN + sizeof(struct iphdr));
@@ -103,8 +107,9 @@ static __always_inline bool decrement_ttl(struct __sk_buff *ctx, __u32 family)
 
 	if (!frame)
 		return false;
-	if (family ==
-	    6) { /* no header checksum balances the change, so the kernel updates skb->csum */
+	/* IPv6 has no header checksum to balance the change, so the kernel must update
+	 * skb->csum. */
+	if (family == 6) {
 		hops = ipv6->hop_limit;
 		return hops-- > 1 &&
 		       !bpf_skb_store_bytes(ctx, ETH_HLEN + offsetof(struct ipv6hdr, hop_limit),
@@ -117,7 +122,8 @@ static __always_inline bool decrement_ttl(struct __sk_buff *ctx, __u32 family)
 	return true;
 }
 
-/* Write the source into an IPv4 header alone; non-zero on failure. */
+/* Write the source address into the IPv4 header, and leave the L4 checksum unchanged. Returns
+ * non-zero on failure. */
 static __noinline int set_ipv4_source(struct __sk_buff *ctx, __be32 source)
 {
 	__u32 offset = ETH_HLEN + offsetof(struct iphdr, saddr);
@@ -129,7 +135,8 @@ static __noinline int set_ipv4_source(struct __sk_buff *ctx, __be32 source)
 	       bpf_skb_store_bytes(ctx, offset, &source, sizeof(source), 0);
 }
 
-/* Complete a packet that leaves by an uplink if it is relayed; tells whether it is. */
+/* Return true if a packet that leaves through an uplink is relayed. A packet with MARK_RELAYED_SNAT
+ * gets the node's address as its source here; see lib/base/mark.h. */
 static __always_inline bool complete_relayed(struct __sk_buff *ctx)
 {
 	__u32 mark = relay_mark(ctx);
@@ -138,9 +145,11 @@ static __always_inline bool complete_relayed(struct __sk_buff *ctx)
 	       (mark == MARK_RELAYED_SNAT && !set_ipv4_source(ctx, node_ipv4));
 }
 
-/* Send a packet to its next hop; returns a verdict. One goes by the kernel's neighbours whenever
- * the hop was looked up, so that they stay confirmed; but none from the tunnel that needn't, whose
- * key kernels before 6.18 don't free then. */
+/* Send a packet to a cached next hop; returns a verdict.
+ *
+ * In the clock tick of a route lookup, packets go through bpf_redirect_neigh(), so that the kernel
+ * keeps the neighbour entry confirmed. A packet from the tunnel takes that path only if it has to,
+ * because before Linux 6.18 that helper leaks the packet's tunnel key. */
 __noinline int send_by_route(struct __sk_buff *ctx, const struct hop *hop)
 {
 	__u32 *macs = frame_bytes(ctx, ETH_HLEN);
@@ -157,7 +166,7 @@ __noinline int send_by_route(struct __sk_buff *ctx, const struct hop *hop)
 	return bpf_redirect(hop->ifindex, 0);
 }
 
-/* Fits of a packet to a link. */
+/* Result of comparing the size of a packet with an MTU. */
 enum mtu_fit { FITS, FITS_IF_FRAGMENTED, TOO_BIG };
 
 __noinline enum mtu_fit mtu_fit(struct __sk_buff *ctx, const struct packet *packet, __u32 mtu)
@@ -167,17 +176,22 @@ __noinline enum mtu_fit mtu_fit(struct __sk_buff *ctx, const struct packet *pack
 	return may_fragment(ctx, packet) ? FITS_IF_FRAGMENTED : TOO_BIG;
 }
 
-/* Tell whether a packet to the backend needs the flow's note. All fragments have it, as they must
- * have one source. */
+/* Return true if a packet to the backend needs the LB option. Every fragment gets the option,
+ * because the option changes the source address, and all fragments of a packet must have the same
+ * source. */
 __noinline int needs_lb_option(const struct packet *packet, const struct external_flow *flow)
 {
 	return packet && flow && flow->is_to_pod && !packet->is_error &&
 	       (packet->tcp_flags & TCP_SYN || packet->fragment || may_be_unknown(flow));
 }
 
-/* Relay what a client sends to the ends in the room; returns a verdict. The stack gets all
- * fragments if any, since a firewall there holds each until it has the others. A packet that is
- * dropped here isn't followed: the flow's state says what the backend's node knows. */
+/* Relay a client's packet to the backend, with the tuple `np->ends`; returns a verdict.
+ *
+ * Without a tunnel, an IPv4 packet that needs fragmentation goes through the host's stack. So does
+ * every IPv4 fragment, because a firewall in the stack holds each fragment until it has the others.
+ *
+ * A packet that is dropped here does not update the flow, because the flow's state must reflect the
+ * packets that the backend's node has seen. */
 __noinline int relay_to_backend(struct __sk_buff *ctx, struct packet *packet,
 				struct nodeport_context *np, struct external_flow *flow)
 {
@@ -213,8 +227,9 @@ __noinline int relay_to_backend(struct __sk_buff *ctx, struct packet *packet,
 	return set_ipv4_source(ctx, ipv4_of(&np->key.remote)) ? -DROP_INVALID_PACKET : TC_ACT_OK;
 }
 
-/* Relay what a backend answers to the ends in the room; returns a verdict. What is for a socket
- * that the node has opened since is the node's, as in is_for_node(). */
+/* Relay a backend's reply to the client, with the tuple `np->ends`; returns a verdict. If a socket
+ * of the node has taken the flow's port since, the flow is removed and the packet goes to that
+ * socket, as in is_for_node(). */
 __noinline int relay_to_client(struct __sk_buff *ctx, struct packet *packet,
 			       struct nodeport_context *np, struct external_flow *flow)
 {

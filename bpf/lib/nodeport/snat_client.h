@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Identity of external clients that another node has SNATed (WAY_REMOTE_SNAT). Policy sees the
- * client's own address. A client that reaches a frontend from a node's address is the world: it may
- * be a masqueraded pod, or a client that was relayed without the LB option. */
+/* Identity of remote-SNAT clients: external clients that another node has SNATed (WAY_REMOTE_SNAT).
+ * Policy sees the client's own address. A client that reaches a frontend from a node's address has
+ * the identity of the world, because it may be a masqueraded pod, or a client that was relayed
+ * without the LB option. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -23,8 +24,8 @@
 #include "maps/identity.h"
 #include "maps/nat.h"
 
-/* Return the identity of an external client. It is never one in the cluster, whatever a node
- * claims. */
+/* Return the identity of an external client. It is never the identity of a pod or a node, whichever
+ * address the entry node claims. */
 __noinline __u32 snat_client_identity(const struct address *address)
 {
 	struct ipcache_info known = {};

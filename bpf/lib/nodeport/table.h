@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Table of external flows: they are entered and removed, and make room for each other by worth,
- * whether or not there is an agent. */
+/* Table of external flows: insertion, removal and eviction. A new flow can evict an existing one,
+ * by eviction priority, so the table keeps working while the agent is down. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -76,7 +76,8 @@ static __always_inline void release_external_load(struct external_flow *flow)
 	add_load(&backend, -1);
 }
 
-/* Remove a flow's key, and spoil it for whoever still reads the flow. */
+/* Delete one key of flow `number`. The flow's own copy of the key is invalidated, so that
+ * is_same_key() fails on any CPU that is still reading the flow. */
 static __always_inline void remove_key(struct nat_key *key, __u32 number)
 {
 	const __u32 *found = bpf_map_lookup_elem(&cilia_external_keys, key);
@@ -86,8 +87,7 @@ static __always_inline void remove_key(struct nat_key *key, __u32 number)
 	key->protocol = 0;
 }
 
-/* Remove the flow with a number. Global, as most functions of external flows are, so that the
- * verifier looks at each once. */
+/* Remove the flow with this number, together with its keys and its share of the backend's load. */
 __noinline int remove_external(__u32 number)
 {
 	struct external_flow *flow = bpf_map_lookup_elem(&cilia_external, &number);
@@ -100,7 +100,8 @@ __noinline int remove_external(__u32 number)
 	return bpf_map_delete_elem(&cilia_external, &number);
 }
 
-/* Flow that has a key; NULL: none. A key that a race has left without its flow is removed. */
+/* Return the flow that has this key, or NULL. If a race has left the key without its flow, the key
+ * is deleted. */
 static __always_inline struct external_flow *flow_with_key(const struct nat_key *key)
 {
 	struct external_flow *flow = lookup_external(key);
@@ -159,7 +160,8 @@ __noinline int store_external(const struct external_flow *fresh)
 	return 0;
 }
 
-/* Insert `np->fresh`, in place of a flow of lower priority if necessary; returns 0 or a verdict. */
+/* Insert `np->fresh`, evicting a flow that is not verified if necessary; returns 0 or a verdict. If
+ * two CPUs insert the same key at the same time, the later one drops its packet. */
 static __always_inline int insert_external(struct nodeport_context *np)
 {
 	struct external_flow *flow = &np->fresh;

@@ -1,10 +1,15 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Express path, for XDP: plain TCP and UDP of a relayed flow, back out by the device it came by.
+/* XDP fast path: relays TCP and UDP packets of known external flows out of the device that they
+ * arrived on.
  *
- * Such a packet fares as in lib/nodeport/relay.h. All else is left to that untouched: options,
- * fragments, errors; SYN, FIN and RST; what is too long; flows that aren't known, weren't looked at
- * since something changed, or whose next hop is due to be; what comes by the tunnel.
- */
+ * A packet gets the same treatment as in lib/nodeport/relay.h. These packets go on to TC unchanged:
+ *
+ * - packets with IP options or extension headers, fragments, and ICMP errors
+ * - TCP segments with SYN, FIN or RST
+ * - packets that exceed the MTU
+ * - packets of unknown flows, and of flows that were not validated since the last change
+ * - packets whose cached next hop is due for a new lookup
+ * - packets that arrive through the tunnel */
 #pragma once
 
 #include <linux/bpf.h>
@@ -30,9 +35,9 @@
 #include "maps/nat.h"
 
 #define VXLAN_HAS_VNI     0x08000000
-#define FIRST_TUNNEL_PORT 0xc000 /* RFC 7348, 5 */
+#define FIRST_TUNNEL_PORT 0xc000 /* RFC 7348, section 5 */
 
-/* Headers of the tunnel, between the outer Ethernet header and the inner one. */
+/* The VXLAN headers between the outer and the inner Ethernet header. */
 struct tunnel_headers {
 	struct iphdr ip;
 	struct udphdr udp;
@@ -44,21 +49,23 @@ struct tunnel_headers {
 
 struct xdp_packet {
 	struct nat_key key;
-	struct nat_key ends; /* that it gets */
+	struct nat_key ends; /* the tuple that the packet is translated to */
 	struct segment segment;
-	__u32 bytes;   /* from the IP header on */
-	__sum16 check; /* checksum of TCP or UDP */
+	__u32 bytes;   /* length, from the start of the IP header */
+	__sum16 check; /* TCP or UDP checksum */
 } __attribute__((aligned(8)));
 
 static __always_inline __u32 xdp_length(struct xdp_md *ctx)
 {
 	long bytes = (long)ctx->data_end - (long)ctx->data;
 
-	barrier_var(bytes); /* else the compiler adds to either pointer first, which 6.1 refuses */
+	/* Otherwise the compiler adds to one of the two pointers before it subtracts them, which
+	 * the verifier of Linux 6.1 rejects. */
+	barrier_var(bytes);
 	return bytes;
 }
 
-/* Pointer to `bytes` of the frame from an offset on; NULL if it is shorter. */
+/* Return a pointer to `bytes` bytes at `offset` in the frame, or NULL if the frame is too short. */
 static __always_inline void *xdp_bytes(struct xdp_md *ctx, __u32 offset, __u32 bytes)
 {
 	void *start = (void *)(long)ctx->data + offset;
@@ -94,8 +101,11 @@ static __always_inline bool parse_xdp_ip(const union ip_with_option *header, __u
 	       !fold_long(sum_of(ip, sizeof(*ip)));
 }
 
-/* Read a packet; false if it isn't plain. Nor is one whose checksum is the sum of the
- * pseudo-header: a virtual device has left it to be finished, and after XDP nobody would know. */
+/* Parse a packet; returns false if it is not eligible for the XDP fast path.
+ *
+ * A packet whose checksum field equals the sum of the pseudo-header is not eligible. A virtual
+ * device has left that checksum for offload to complete, and after XDP_TX no device would complete
+ * it. */
 static __always_inline bool parse_xdp(struct xdp_md *ctx, __u32 family, struct xdp_packet *packet)
 {
 	const void *ip = xdp_bytes(ctx, ETH_HLEN, ip_bytes(family) + sizeof(struct udphdr));
@@ -125,7 +135,7 @@ static __always_inline bool parse_xdp(struct xdp_md *ctx, __u32 family, struct x
 	       packet->check != (__sum16)~fold_long(pseudo);
 }
 
-/* Write ports and checksum (RFC 1624) into the header at an offset. */
+/* Write the new ports into the L4 header at `offset`, and update its checksum (RFC 1624). */
 static __always_inline bool write_xdp_l4(struct xdp_md *ctx, __u32 offset, __u32 family,
 					 const struct xdp_packet *packet)
 {
@@ -168,8 +178,9 @@ static __always_inline void write_xdp_ip(union ip_with_option *header, __u32 fam
 	resize_ipv4(ip, sizeof(*ip));
 }
 
-/* Rewrite the packet whose IP header is to be at an offset; with the note of a flow (`noted`), for
- * which there is room in front of it. */
+/* Rewrite a packet so that its IP header is at `offset`. If `with_option` is not NULL, insert the
+ * LB option of that flow. The caller must have made space for the option before the IP header,
+ * which is then moved into that space. */
 static __always_inline bool write_xdp_packet(struct xdp_md *ctx, __u32 offset, __u32 family,
 					     const struct xdp_packet *packet,
 					     const struct external_flow *with_option)
@@ -200,7 +211,8 @@ static __always_inline bool write_ethernet(struct xdp_md *ctx, __u32 offset, __u
 	return true;
 }
 
-/* Write the headers that the VXLAN device would, into the room at the frame's beginning. */
+/* Write the outer headers that the VXLAN device would add. The caller must have made space for them
+ * at the start of the frame. */
 static __always_inline bool write_tunnel(struct xdp_md *ctx, const struct external_flow *flow)
 {
 	struct tunnel_headers *outer = xdp_bytes(ctx, ETH_HLEN, sizeof(*outer));
@@ -227,8 +239,9 @@ static __always_inline bool write_tunnel(struct xdp_md *ctx, const struct extern
 	return write_ethernet(ctx, 0, 4, &flow->to_backend);
 }
 
-/* Tell whether a frame was for the device by which a hop is reached, and fits it with `more` bytes.
- */
+/* Return true if XDP_TX can send a frame to `hop`. The cached route must be fresh, and must use the
+ * device that the frame arrived on. The frame must be addressed to that device, and must fit the
+ * MTU with `more` bytes added. */
 static __always_inline bool can_use_xdp_tx(struct xdp_md *ctx, const struct hop *hop, __u32 more)
 {
 	const __u16 *to = xdp_bytes(ctx, 0, ETH_ALEN), *own = (const void *)hop->macs + ETH_ALEN;
@@ -259,7 +272,7 @@ static __always_inline int xdp_to_backend(struct xdp_md *ctx, __u32 family,
 	return XDP_TX;
 }
 
-/* Relay a packet of a family, a constant, if it is plain; returns an XDP action. */
+/* Relay a packet if it is eligible; returns an XDP action. `family` must be a constant. */
 static __always_inline int xdp_relay(struct xdp_md *ctx, __u32 family)
 {
 	struct xdp_packet packet = {};

@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Memory of sockets: the backends that they got for frontends.
+/* State of socket load balancing: the backend that each socket uses for a frontend.
  *
- * These maps are of sockets.c alone, so a node without services hasn't them. They are pinned, and
- * made anew if their layout changes.
- */
+ * Only sockets.c has these maps, so they do not exist on a node without services. They are pinned.
+ * If the layout of one changes, it is recreated empty. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -23,15 +22,15 @@
 
 struct peer {
 	struct address address;
-	__u32 port; /* as struct bpf_sock_addr has it: a __be16, widened */
+	__u32 port; /* a __be16 in 32 bits, as in struct bpf_sock_addr */
 };
 
 struct connection {
-	struct backend backend; /* first: the agent reads it by sock_diag */
+	struct backend backend; /* must be first: the agent reads it through sock_diag */
 	struct peer frontend;
 };
 
-/* Connected sockets. An entry lives and ends with its socket: no flood pushes it out. */
+/* Connected sockets. An entry is freed with its socket, and a flood cannot evict it. */
 struct {
 	__uint(type, BPF_MAP_TYPE_SK_STORAGE);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
@@ -39,7 +38,8 @@ struct {
 	__type(value, struct connection);
 } socket_connections SEC(".maps");
 
-/* Backends of connected UDP sockets by their cookies, since sock_diag omits their storage. */
+/* Backends of connected UDP sockets, by socket cookie. The agent needs this map because sock_diag
+ * does not report the storage of UDP sockets. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 131072);
@@ -59,7 +59,7 @@ struct datagram_entry {
 	__u32 used; /* see lib/base/clock.h */
 };
 
-/* Sockets of the node that aren't connected: frontend -> backend, and the reverse for replies. */
+/* Unconnected UDP sockets of the node: frontend -> backend, and backend -> frontend for replies. */
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, 32768);
@@ -77,7 +77,7 @@ static __always_inline bool is_same_peer(const struct peer *one, const struct pe
 	return one->port == other->port && is_same_address(&one->address, &other->address);
 }
 
-/* Connection of a socket by a service; NULL: it has none, or none any more. */
+/* Return the service connection of a socket, or NULL if it has none or has been disconnected. */
 static __always_inline const struct connection *connection_of(struct bpf_sock_addr *ctx)
 {
 	struct bpf_sock *socket = ctx->sk;
@@ -85,7 +85,8 @@ static __always_inline const struct connection *connection_of(struct bpf_sock_ad
 	return socket->dst_port ? bpf_sk_storage_get(&socket_connections, socket, NULL, 0) : NULL;
 }
 
-/* Remember a connection; false: there is no memory. */
+/* Store the backend and frontend of a connection with its socket; returns false if out of
+ * memory. */
 static __always_inline bool record_connection(struct bpf_sock_addr *ctx,
 					      const struct backend *backend,
 					      const struct peer *frontend)
@@ -99,7 +100,8 @@ static __always_inline bool record_connection(struct bpf_sock_addr *ctx,
 	return true;
 }
 
-/* Have the agent find a socket when its backend goes; false: a map is full. */
+/* Index a socket so that the agent can find and destroy it when its backend is removed; returns
+ * false if a map is full. */
 static __always_inline bool index_connection(struct bpf_sock_addr *ctx,
 					     const struct backend *backend)
 {
@@ -131,7 +133,8 @@ static __always_inline struct datagram_key datagram_key_of(struct bpf_sock_addr 
 	return (struct datagram_key){bpf_get_socket_cookie(ctx), *peer, is_reply};
 }
 
-/* Take the backend that a socket's latest datagram to a frontend got, if its flow goes on. */
+/* Select the backend of the socket's previous datagram to this frontend. Returns false if there was
+ * none within DATAGRAM_IDLE_SECONDS, or if the backend no longer keeps its flows. */
 static __always_inline bool take_previous_backend(struct bpf_sock_addr *ctx,
 						  const struct peer *frontend,
 						  struct backend *backend)
@@ -142,7 +145,9 @@ static __always_inline bool take_previous_backend(struct bpf_sock_addr *ctx,
 
 	if (!known)
 		return false;
-	used = known->used; /* before the clock is read, or another CPU's may lie ahead */
+	/* Read this before the clock. Otherwise another CPU may store a time that is later than the
+	 * clock value used here. */
+	used = known->used;
 	backend->address = known->peer.address;
 	backend->port = known->peer.port;
 	return coarse_now() - used < DATAGRAM_IDLE_SECONDS * ticks_per_second &&
@@ -162,12 +167,13 @@ static __always_inline void record_datagram(struct bpf_sock_addr *ctx, const str
 		bpf_map_update_elem(&socket_datagrams, &key, &entry, BPF_ANY);
 }
 
-/* Have a peer's replies show the peer itself: the socket now speaks to it directly. */
+/* Stop translating a peer's replies to a frontend, because the socket now sends to that peer
+ * directly. */
 static __always_inline void delete_reverse_mapping(struct bpf_sock_addr *ctx,
 						   const struct peer *peer)
 {
 	struct datagram_key key = datagram_key_of(ctx, peer, true);
 
-	if (bpf_map_lookup_elem(&socket_datagrams, &key)) /* takes no lock */
+	if (bpf_map_lookup_elem(&socket_datagrams, &key)) /* unlike a delete, this takes no lock */
 		bpf_map_delete_elem(&socket_datagrams, &key);
 }

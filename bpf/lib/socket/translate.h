@@ -1,10 +1,13 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Balancing of sockets: a frontend that a process names becomes a backend, and the reverse.
+/* Socket load balancing: a frontend address that a process passes to the kernel is translated to a
+ * backend, and a backend address that the kernel returns is translated back.
  *
- * The hooks see every socket of the machine, and touch those of the node's and its pods' network
- * namespaces. What they leave of a pod's is balanced at its link; the node has no other way.
- * Translations return 1 if they changed the peer, 0 if not, or the negative errno of the call.
- */
+ * The cgroup hooks see every socket on the machine, but change only sockets in the network
+ * namespaces of this node and its pods. Traffic of a pod that is not translated here is balanced in
+ * TC, at the pod's veth pair. The node's own sockets have no such fallback.
+ *
+ * A translation function returns 1 if it changed the peer, 0 if it did not, or the negative errno
+ * that the system call must fail with. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -29,7 +32,8 @@ static __always_inline bool is_node_socket(struct bpf_sock_addr *ctx)
 	return bpf_get_netns_cookie(ctx) == node_netns;
 }
 
-/* Find the address that a socket's owner has in a family; false: the socket is none of ours. */
+/* Find the IPv4 or IPv6 address of the node or pod that owns a socket. Returns false if the socket
+ * belongs to neither, or if the pod has no address of that family. */
 static __always_inline bool find_client(struct bpf_sock_addr *ctx, bool wants_ipv4,
 					struct address *client)
 {
@@ -50,8 +54,9 @@ static __always_inline bool find_client(struct bpf_sock_addr *ctx, bool wants_ip
 	return !is_no_address(client);
 }
 
-/* Tell whether an address is the control plane's: a service that took it would cut the agent off
- * from the news of its removal. */
+/* Return true if an address belongs to the control plane. Such an address is never translated. A
+ * service that claimed it would disconnect the agent, which could then never learn that the service
+ * was deleted. */
 static __always_inline bool is_control_plane(const struct address *address)
 {
 	struct ipcache_key key = {.prefixlen = 128, .address = *address};
@@ -60,7 +65,7 @@ static __always_inline bool is_control_plane(const struct address *address)
 	return entry && entry->flags & IPCACHE_BARRED;
 }
 
-/* Begin a choice; false: the peer is no frontend for this socket. */
+/* Start a selection for a peer; returns false if the peer is not a frontend for this socket. */
 static __always_inline bool find_service(struct bpf_sock_addr *ctx, const struct peer *peer,
 					 struct lb_selection *selection)
 {
@@ -69,28 +74,31 @@ static __always_inline bool find_service(struct bpf_sock_addr *ctx, const struct
 	       find_frontend(selection) && !is_control_plane(&peer->address);
 }
 
-/* Choose a backend; returns 0, or the errno of a rejected or a dropped packet. */
+/* Select a backend for a socket. Returns 0, -ECONNREFUSED if the frontend rejects the flow, or
+ * -EPERM if the frontend drops it. */
 static __always_inline int choose_for_socket(struct bpf_sock_addr *ctx,
 					     struct lb_selection *selection)
 {
-	__u16 port = ctx->sk->src_port; /* as a rule, it gets one later */
+	__u16 port = ctx->sk->src_port; /* usually 0, because the kernel assigns it later */
 
 	selection->client_port = port ? bpf_htons(port) : bpf_get_prandom_u32();
-	/* Sockets add to no load, so all of them would take the same backend. */
+	/* Sockets do not count as load, so all of them would select the same backend. */
 	selection->frontend.flags &= ~FRONTEND_LEAST_LOADED;
 	if (!choose_backend(selection))
 		return 0;
 	return selection->frontend.flags & FRONTEND_REJECTS ? -ECONNREFUSED : -EPERM;
 }
 
-/* Tell whether a pod's link does what no hook can: count flows, or drop in silence. */
+/* Return true if a pod's flows to this frontend must be balanced in TC. A socket hook can neither
+ * count flows for least-load selection, nor silently drop traffic that has no backend. */
 static __always_inline bool is_balanced_in_tc(const struct frontend *frontend)
 {
 	return frontend->count ? frontend->flags & FRONTEND_LEAST_LOADED
 			       : !(frontend->flags & FRONTEND_REJECTS);
 }
 
-/* Leave a connection as it is; the socket may have had one by a service before. */
+/* Leave a connect() untranslated, and delete the state of any earlier service connection of the
+ * socket. */
 static __always_inline int skip_translation(struct bpf_sock_addr *ctx)
 {
 	if (!bpf_sk_storage_delete(&socket_connections, ctx->sk))
@@ -117,8 +125,9 @@ static __always_inline int translate_connect(struct bpf_sock_addr *ctx, struct p
 	return 1;
 }
 
-/* Translate the peer of one datagram. Those of pods are left to their links, where they cost the
- * same and count against the pod's own share of flows. */
+/* Translate the destination of one datagram. A pod's datagrams are left to TC, unless they are for
+ * the socket's service connection. In TC they cost the same, and count against the pod's own flow
+ * quota. */
 static __always_inline int translate_datagram(struct bpf_sock_addr *ctx, struct peer *peer)
 {
 	const struct connection *connection = connection_of(ctx);
@@ -126,7 +135,8 @@ static __always_inline int translate_datagram(struct bpf_sock_addr *ctx, struct 
 	struct lb_selection selection = {};
 
 	if (connection) {
-		/* The kernel names the backend itself at each send() of IPv6 to a peer of IPv4. */
+		/* On every send() of an IPv6 socket that is connected to an IPv4 peer, the kernel
+		 * itself passes the backend's address to this hook. */
 		struct peer backend = peer_of(&connection->backend);
 
 		if (is_same_peer(&connection->frontend, peer) || is_same_peer(&backend, peer)) {
@@ -152,7 +162,8 @@ static __always_inline int translate_datagram(struct bpf_sock_addr *ctx, struct 
 	return 1;
 }
 
-/* Translate a backend that a process is about to see to the frontend that it had named. */
+/* Translate a backend address that the kernel is about to return to a process into the frontend
+ * address that the process used. */
 static __always_inline int reverse_translate(struct bpf_sock_addr *ctx, struct peer *peer)
 {
 	const struct connection *connection = connection_of(ctx);
