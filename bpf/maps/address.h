@@ -3,7 +3,7 @@
 
 #include <linux/types.h>
 
-/* An address of either family; IPv4 as ::ffff:a.b.c.d (RFC 4291, 2.5.5.2). */
+/* An IPv4 or IPv6 address. IPv4 is stored as ::ffff:a.b.c.d (RFC 4291, 2.5.5.2). */
 struct address {
 	__u8 byte[16];
 } __attribute__((aligned(4)));

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Memory of balancing: the backends that clients had, and the flows that backends have.
+/* Load balancer state: the session affinity of clients, and the number of flows of each backend.
  *
- * Writers: the programs; the agent counts the flows anew. Lifetime: pinned; outlives the agent.
- */
+ * Writers: the programs. The agent recounts the flows. Lifetime: pinned; outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -14,7 +13,7 @@
 struct affinity_key {
 	__u32 service;
 	struct address client;
-	__be16 port; /* frontend's */
+	__be16 port; /* the frontend's port */
 	__u8 protocol;
 	__u8 pad;
 };
@@ -33,7 +32,7 @@ struct {
 	__type(value, struct affinity);
 } cilia_affinity SEC(".maps");
 
-/* Live flows of this node to each backend of a service that is FRONTEND_LEAST_LOADED. */
+/* Number of this node's open flows to each backend of a FRONTEND_LEAST_LOADED service. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 65536);

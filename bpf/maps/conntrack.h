@@ -1,16 +1,18 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Conntrack: what was decided about each flow, and where its packets go.
+/* Conntrack tables: the verdict, next hops and counters of each flow.
  *
- * One entry a flow (and a front, if it is a pod's to a service: lib/lb/pair.h), under a key that
- * both directions share: the end that is lower in memory order of {address, port} is end 0. A
- * packet of an established flow costs one lookup here, the check that `generation` still is the sum
- * that it was, and a redirect. Counters are plain adds: two CPUs that carry one direction of one
- * flow at the same time may lose a count, never a verdict.
+ * A flow has one entry. A flow from a pod to a service also has a service entry (lib/lb/pair.h).
+ * Both directions share one key: the end whose {address, port} is lower in memory order is side 0,
+ * and the other end is side 1. A packet of an established flow costs one lookup here, a check that
+ * the verdict is still valid (see `stamp` and `generation`), and a redirect.
  *
- * Each family has a table (maps/table.h).
+ * Counters are not atomic. Two CPUs that process one direction of a flow at the same time may lose
+ * a count, but never a verdict.
  *
- * Writers: the programs; the agent removes what has expired. Lifetime: pinned; outlives the agent.
- */
+ * IPv4 and IPv6 each have a table; maps/table.h describes the layout.
+ *
+ * Writers: the programs. The agent removes expired entries. Lifetime: pinned; outlives the
+ * agent. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -29,8 +31,9 @@ enum tcp_flag {
 
 struct ct4_key {
 	__be32 address[2];
-	__be16
-	    port[2]; /* echo: the identifier (of 0, 65535) at the end that asked, 0 at the other */
+	/* ICMP: the identifier at the end that sent the request, and the request's type at the
+	 * other end. If the two are equal, the identifier is stored as 65535 (OTHER_IDENTIFIER). */
+	__be16 port[2];
 	__u8 protocol;
 	__u8 pad[3];
 };
@@ -54,61 +57,70 @@ struct ct_side {
 	__u32 fin;            /* TCP: sequence number of the latest FIN */
 };
 
-/* State of a flow; bits. */
+/* Bits of ct_entry.state. */
 enum ct_state {
-	CT_DENIED = 0x01,  /* decided to drop, for `reason`: it keeps its initiator */
-	CT_MIDWAY = 0x02,  /* TCP that was first seen without SYN: either end may have begun */
-	CT_RESET = 0x04,   /* by a RST that the other end accepts, and nothing came since */
-	CT_ENDING = 0x08,  /* a FIN was seen that the other end hasn't proven yet */
-	CT_ENDED_0 = 0x10, /* end 0 has sent its last, as the other end acknowledged */
+	CT_DENIED = 0x01,  /* denied for `reason`; the entry stays, to keep the initiator */
+	CT_MIDWAY = 0x02,  /* TCP first seen mid-stream: either end may be the initiator */
+	CT_RESET = 0x04,   /* the latest segment was a RST that the other end would accept */
+	CT_ENDING = 0x08,  /* a FIN was seen, but the other end's ACKs do not confirm it yet */
+	CT_ENDED_0 = 0x10, /* side 0 sent a FIN, and the other end's ACKs confirm it */
 	CT_ENDED_1 = 0x20,
 	CT_ENDED = CT_ENDED_0 | CT_ENDED_1,
-	CT_CARE = CT_DENIED | CT_RESET | CT_ENDING, /* its packets are looked at more closely */
+	CT_CARE = CT_DENIED | CT_RESET | CT_ENDING, /* packets need extra checks */
 };
 
 /* Role of an entry in a flow from a pod to a service, which has two entries (lib/lb/pair.h). */
 enum ct_role {
-	CT_SERVICE = 0x01,   /* service entry: client and frontend, before DNAT */
-	CT_BACKEND = 0x02,   /* backend entry: client and backend, after DNAT */
-	CT_MOVED = 0x04,     /* the client's port is translated too */
-	CT_HAIRPIN = 0x08,   /* the backend is the client, and sees the gateway as the source */
-	CT_LOADED = 0x10,    /* the flow is counted in cilia_loads */
-	CT_DISPLACED = 0x80, /* a direct flow whose key a backend entry had taken; the bit is also
-				set in the protocol of its service entry's key */
+	CT_SERVICE = 0x01, /* service entry: client and frontend, before DNAT */
+	CT_BACKEND = 0x02, /* backend entry: client and backend, after DNAT */
+	CT_MOVED = 0x04,   /* the client's port is translated too */
+	CT_HAIRPIN = 0x08, /* the backend is the client, and sees the gateway as the source */
+	CT_LOADED = 0x10,  /* the flow is counted in cilia_loads */
+	/* A direct flow whose key a backend entry had taken. The bit is also set in the protocol of
+	 * its service entry's key. */
+	CT_DISPLACED = 0x80,
 	/* Aliases that cilia.abi exports. */
 	CT_FRONT = CT_SERVICE,
 	CT_BACK = CT_BACKEND,
 	CT_ASIDE = CT_DISPLACED,
 };
 
-/* Key of the other entry of a flow to a service, as far as it differs. */
+/* Tuple of the paired entry of a service flow, without the client address and the protocol. */
 struct ct_twin {
-	struct address address; /* responder's: a front has the backend, a back the frontend */
+	struct address address; /* service entry: the backend; backend entry: the frontend */
 	__be16 port;
-	__be16 client_port;
+	__be16 client_port; /* the client's port in the paired entry */
 };
 
 struct ct_entry {
-	__u32 generation;     /* see cilia_addresses; with the tag of its key, tag_of() */
-	__u32 stamp;          /* see cilia_change; likewise. Both come first, see store_in() */
-	__u16 policy_slot[2]; /* slot of each end; 0 where it isn't local */
-	__u32 bucket[2];      /* each end's address's in cilia_addresses */
-	__u32 identity[2];    /* each end's */
-	__u32 last_seen;      /* time of its latest packet; see lib/base/clock.h */
-	__u32 cookie;         /* denied: of the policy that decided; 0: none */
-	__u16 endpoint;       /* id of the endpoint that it is charged to, see maps/quota.h */
-	__u8 initiator;       /* end that sent the first packet */
+	/* Sum of the policy revisions and address counters that the verdict is based on (see
+	 * cilia_addresses), XORed with the tag of the key (see tag_of()). */
+	__u32 generation;
+	/* Change counter (cilia_change) at which the verdict was last found valid, XORed with the
+	 * tag of the key. `generation` and `stamp` must be the first members; see write_slot(). */
+	__u32 stamp;
+	__u16 policy_slot[2]; /* policy slot of each side; 0: not a local endpoint */
+	__u32 bucket[2];      /* index of each side's address in cilia_addresses */
+	__u32 identity[2];    /* security identity of each side */
+	__u32 last_seen;      /* time of the latest packet; see lib/base/clock.h */
+	__u32 cookie;         /* if denied: cookie of the deciding policy; 0: none */
+	__u16 endpoint;       /* ID of the endpoint whose quota it uses; see maps/quota.h */
+	__u8 initiator;       /* side that sent the first packet */
 	__u8 state;           /* enum ct_state */
-	__u8 reason;          /* denied: enum drop_reason */
-	__u8 direction;       /* denied: enum policy_direction, the side that decided */
-	__u8 is_outgoing;     /* charged as what that one began */
-	__u8 role;            /* enum ct_role; 0: of no service */
-	__u32 born;           /* number of the agent's sweep in which it was created */
-	__u16 owner[2];       /* number of the pod of each end; 0: not known, or no pod */
-	__u32 started;        /* time of its first packet, as last_seen counts; 0: not known */
+	__u8 reason;          /* if denied: enum drop_reason */
+	__u8 direction;       /* if denied: enum policy_direction of the deciding policy */
+	__u8 is_outgoing;     /* it uses the endpoint's outbound quota, not the inbound one */
+	__u8 role;            /* enum ct_role; 0: not a service flow */
+	__u32 born;           /* number of the agent's sweep during which it was created */
+	/* Endpoint generation of each side, which differs between successive pods with the same
+	 * address. For a local pod it is the endpoint ID. 0: unknown, or not a pod. */
+	__u16 owner[2];
+	/* Time of the first packet; 0: unknown. In a service entry it is the time of the latest
+	 * refresh from the backend entry; see is_service_entry_fresh(). */
+	__u32 started;
 	struct ct_side side[2];
-	struct ct_twin twin;
-	__u32 service; /* id, while it is CT_LOADED */
+	struct ct_twin twin; /* service flows: tuple of the paired entry */
+	__u32 service;       /* service ID; valid while CT_LOADED is set */
 };
 
 _Static_assert(sizeof(struct ct4_key) == 16, "ct4_key");
@@ -116,7 +128,7 @@ _Static_assert(sizeof(struct ct6_key) == 40, "ct6_key");
 _Static_assert(sizeof(struct ct_side) == 48, "ct_side");
 _Static_assert(sizeof(struct ct_entry) == 176, "ct_entry");
 
-/* Copies of the headers of the indexes, which the loader sets: they cost no lookup. */
+/* Copies of the index headers, set by the loader. Reading them costs no map lookup. */
 const volatile struct table_header cilia_ct4_header = {};
 const volatile struct table_header cilia_ct6_header = {};
 
@@ -130,8 +142,8 @@ struct ct6_slot {
 	struct ct_entry entry;
 };
 
-/* Mappable, so that they begin with a line of the cache. The loader sizes each index by its slots.
- */
+/* These arrays are BPF_F_MMAPABLE so that they start on a cache line boundary. The loader sizes
+ * each index to match the number of slots. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 131072);

@@ -1,11 +1,9 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Endpoints of this node, by address.
+/* Local endpoints, by address.
  *
- * Writer: the agent, when an endpoint is created, changes identity or goes.
- * Readers: every program, for the first packet of a flow: the owner of a
- * source address (anti-spoofing) and the device of a destination.
- * Lifetime: pinned; outlives the agent.
- */
+ * Writer: the agent, when an endpoint is created, changes its identity or is deleted. Readers:
+ * every program, on the first packet of a flow, to check the source address (anti-spoofing) and to
+ * find the destination's device. Lifetime: pinned; outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -18,16 +16,16 @@ struct endpoint_key {
 };
 
 enum endpoint_flag {
-	ENDPOINT_AUDIT = 1,  /* would-be drops are reported and let through */
-	ENDPOINT_QUEUED = 2, /* packets for it go through the queue of its link's host end */
+	ENDPOINT_AUDIT = 1,  /* audit mode: denied packets are reported and forwarded */
+	ENDPOINT_QUEUED = 2, /* rate-limited: packets to it pass the qdisc of its veth's host end */
 };
 
 struct endpoint {
-	__u32 ifindex;     /* the host's end of its veth pair */
+	__u32 ifindex;     /* host end of the veth pair */
 	__u32 identity;    /* security identity */
-	__u16 id;          /* number of the endpoint on this node */
-	__u16 policy_slot; /* index into cilia_policy_slots; 0: not realised, deny */
-	__u8 mac[6];       /* pod's end of the link */
+	__u16 id;          /* endpoint ID, unique on this node */
+	__u16 policy_slot; /* index into cilia_policy_slots; 0: no policy yet, so deny */
+	__u8 mac[6];       /* MAC address of the pod's end of the veth pair */
 	__u8 flags;        /* enum endpoint_flag */
 	__u8 pad;
 };

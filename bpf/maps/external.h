@@ -1,19 +1,21 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* External flows: those of clients that reach a service by an uplink (docs/services/external.md).
+/* External flows: flows of clients that reach a service through an uplink
+ * (docs/services/external.md).
  *
- * A flow has a number, and is found by two keys, whose `remote` end is the one beyond the uplink:
+ * Each flow is stored under a number, and two keys lead to that number. In both keys, `remote` is
+ * the end beyond the uplink:
  *
- *   way     outer: remote, local      inner: remote, local
- *   LOCAL   client, frontend          client, backend
- *   SNAT    client, frontend          backend, this node
- *   DSR     client, frontend          (backend, client)
- *   GUEST   (client, frontend)        entry node, backend
+ *   mode (`way`)   outer key: remote, local   inner key: remote, local
+ *   LOCAL          client, frontend           client, backend
+ *   SNAT           client, frontend           backend, this node
+ *   DSR            client, frontend           (backend, client)
+ *   REMOTE_SNAT    (client, frontend)         entry node, backend
  *
- * No packet comes under those in parentheses, which aren't entered.
+ * Keys in parentheses are not inserted, because no packet arrives with them. The entry node is the
+ * node at which the client's packets enter the cluster.
  *
- * Writers: the programs at uplinks and overlay; the agent removes what has expired. Lifetime:
- * pinned; outlives the agent.
- */
+ * Writers: the programs at the uplinks and the overlay. The agent removes expired flows. Lifetime:
+ * pinned; outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -23,57 +25,59 @@
 #include "maps/nat.h"
 
 enum way {
-	WAY_LOCAL = 1,               /* the backend is here, and answers leave for the client */
-	WAY_SNAT = 2,                /* it is elsewhere, and answers come back here */
-	WAY_DSR = 3,                 /* it is elsewhere, and there the flow is LOCAL */
-	WAY_REMOTE_SNAT = 4,         /* it is here, and elsewhere the flow is SNAT */
+	WAY_LOCAL = 1,               /* local backend; replies go straight to the client */
+	WAY_SNAT = 2,                /* remote backend; replies return through this node */
+	WAY_DSR = 3,                 /* remote backend, whose node has the flow as WAY_LOCAL */
+	WAY_REMOTE_SNAT = 4,         /* local backend; the entry node has the flow as WAY_SNAT */
 	WAY_GUEST = WAY_REMOTE_SNAT, /* alias that cilia.abi exports */
 };
 
-/* State of an external flow; bits. */
+/* Bits of external_flow.state. */
 enum external_state {
-	EXTERNAL_ANSWERED = 0x01, /* DSR, which sees no answer: the client went on */
-	EXTERNAL_PROVEN = 0x02,   /* the client has acknowledged a number that the backend chose */
-	EXTERNAL_RESET = 0x04,    /* and nothing came since */
+	/* The backend has replied. A DSR flow sees no replies; it gets this bit when the client
+	 * sends a further packet other than a SYN. */
+	EXTERNAL_ANSWERED = 0x01,
+	EXTERNAL_PROVEN = 0x02, /* the client acknowledged the backend's sequence number */
+	EXTERNAL_RESET = 0x04,  /* a RST was seen, and no packet since */
 	EXTERNAL_CLIENT_ENDED = 0x08,
 	EXTERNAL_BACKEND_ENDED = 0x10,
-	EXTERNAL_RELAYED = 0x20, /* DSR: a packet has left for the backend */
+	EXTERNAL_RELAYED = 0x20, /* DSR: a packet was sent to the backend */
 	EXTERNAL_ENDED = EXTERNAL_CLIENT_ENDED | EXTERNAL_BACKEND_ENDED,
 };
 
-/* Next hop, as the kernel's routes and neighbours had it. */
+/* Cached result of a lookup in the kernel's routing and neighbour tables. */
 struct hop {
-	__u32 checked; /* see lib/base/clock.h */
+	__u32 checked; /* time of the lookup; see lib/base/clock.h */
 	__u32 ifindex; /* 0: there is no route */
-	__u8 macs[12]; /* as a frame begins */
+	__u8 macs[12]; /* destination and source MAC address, as in an Ethernet header */
 	__u16 mtu;
-	__u8 is_resolved; /* `macs` are known */
+	__u8 is_resolved; /* `macs` is valid */
 	__u8 pad;
 };
 
 struct external_flow {
 	struct nat_key outer;
 	struct nat_key inner;
-	struct hop to_backend; /* or to the end of the tunnel */
+	struct hop to_backend; /* to the backend, or to its node if the flow is tunnelled */
 	struct hop to_client;
 	__u32 number;
 	__u32 service;
-	__u32 stamp; /* word of cilia_change at which the backend was found to keep its flows */
+	__u32 stamp; /* change counter (cilia_change) at which the backend was last found valid */
 	__u32 last_seen;
-	__u32 sequence;     /* TCP: of the backend's latest segment */
-	__u32 acknowledged; /* likewise */
-	__be32 tunnel;      /* the other node, under an overlay */
-	__u8 way;           /* enum way */
+	__u32 sequence;     /* TCP: sequence number of the backend's latest segment */
+	__u32 acknowledged; /* TCP: acknowledgement number of the backend's latest segment */
+	__be32 tunnel;      /* with an overlay: underlay address of the other node */
+	__u8 way;           /* forwarding mode: enum way */
 	__u8 state;         /* enum external_state */
-	__u8 is_to_pod;     /* the backend is a pod of another node, which reads notes */
-	__u8 is_load;       /* it counts in cilia_loads */
+	__u8 is_to_pod;     /* the backend is a pod whose node can read LB options */
+	__u8 is_load;       /* the flow is counted in cilia_loads */
 };
 
 _Static_assert(sizeof(struct external_flow) == 160, "external_flow");
 
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, 65536); /* external_flows of lib/base/config.h */
+	__uint(max_entries, 65536); /* `external_flows` in lib/base/config.h */
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__type(key, __u32);
 	__type(value, struct external_flow);
@@ -87,7 +91,8 @@ struct {
 	__type(value, __u32);
 } cilia_external_keys SEC(".maps");
 
-/* Hand of the clock by which new flows get their numbers; 0: there has never been one. */
+/* Clock hand: the position of the CLOCK eviction scan, which gives new flows their numbers. It is 0
+ * until the first external flow is created. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);

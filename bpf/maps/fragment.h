@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Ports of fragmented packets: only the first fragment has them.
+/* Fragment tracking: the ports of fragmented packets, which only the first fragment carries.
  *
- * Senders have rooms of their own: each pod of this node, and those behind tunnels and on the
- * underlay by their addresses. A room holds the latest packets of its sender; so nobody's make room
- * for a flood of others'.
+ * Each sender has a group of slots (a "room" in the names below) that holds its latest packets. A
+ * flood from one sender therefore does not evict the packets of another. Local pods are assigned to
+ * groups by endpoint ID. Senders behind tunnels and on the underlay are assigned by address.
  *
- * Writers and readers: the programs. Lifetime: pinned; outlives the agent.
- */
+ * Writers and readers: the programs. Lifetime: pinned; outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -14,8 +13,8 @@
 
 #include "maps/address.h"
 
-/* Rooms by the kind of sender. What a pod sends has two of them: at its link and, if it leaves the
- * node, at the uplink. */
+/* Kinds of sender; each kind has its own groups. A pod uses two groups: one at its veth and, for
+ * packets that leave the node, one at the uplink. */
 enum fragment_sender {
 	SENDER_POD,
 	SENDER_POD_AT_UPLINK,
@@ -25,27 +24,30 @@ enum fragment_sender {
 };
 
 enum fragment_limit {
-	FRAGMENT_SLOTS = 16,  /* packets that a sender may have under way; a power of two */
-	FRAGMENT_ROOMS = 512, /* pods are told apart by their id modulo this, others by address */
+	FRAGMENT_SLOTS = 16,  /* fragmented packets in flight per sender; a power of two */
+	FRAGMENT_ROOMS = 512, /* groups per kind, indexed by endpoint ID or address modulo this */
 	FRAGMENTS = FRAGMENT_SENDERS * FRAGMENT_ROOMS * FRAGMENT_SLOTS,
 };
 
-/* Packet whose first fragment has passed; all zero: none. Whoever reads one that is being written
- * may take ports of another: they are judged again, and both packets may pass. */
+/* A packet whose first fragment was allowed; all zero: an unused slot.
+ *
+ * A CPU that reads a slot while another CPU writes it may get the ports of the other packet. That
+ * is safe, because the fragment is evaluated with those ports, and both packets were allowed. */
 struct fragment {
 	struct address source;
 	struct address destination;
-	__be32 id;      /* IPv4: in the upper two bytes */
-	__u32 ifindex;  /* device by which it came, so that a pod can't speak for another one */
+	__be32 id;      /* fragment ID; IPv4 uses the upper two bytes */
+	__u32 ifindex;  /* arrival device, so that a pod cannot forge another pod's fragments */
 	__be16 port[2]; /* as in struct packet */
-	__u16 bytes;    /* first fragment's payload, over which no other may reach (RFC 5722) */
+	/* Payload length of the first fragment. No later fragment may overlap it (RFC 5722). */
+	__u16 bytes;
 	__u8 protocol;
 	__u8 icmp_type;
 };
 
 _Static_assert(sizeof(struct fragment) == 48, "fragment");
 
-/* Slots, one room after the other. */
+/* The slots of all groups. The index is group * FRAGMENT_SLOTS + position. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, FRAGMENTS);
@@ -53,8 +55,8 @@ struct {
 	__type(value, struct fragment);
 } cilia_fragments SEC(".maps");
 
-/* Packets that each room has had: the next one takes the slot of this number modulo FRAGMENT_SLOTS.
- */
+/* Number of packets that each group has recorded. The next packet takes the position of this number
+ * modulo FRAGMENT_SLOTS, and so replaces the oldest packet. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, FRAGMENT_SENDERS *FRAGMENT_ROOMS);

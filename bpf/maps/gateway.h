@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Gateways of this node's pods: an address of this node for each family, or none.
+/* Gateway addresses of the local pods: one address of this node per family; all zero: none.
  *
- * Writer: the agent, once the node has a block of addresses.
- * Readers: every program, for the first packet of a flow, questions about neighbours, and errors
- * that it sends. Lifetime: pinned; outlives the agent.
- */
+ * Writer: the agent, once the node has an address block. Readers: the programs, to answer ARP
+ * requests and neighbour solicitations, and as the source address of ICMP errors and hairpin flows.
+ * Lifetime: pinned; outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>

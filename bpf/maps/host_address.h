@@ -1,12 +1,10 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Addresses at which this node's own stack listens: those of all its devices, and the broadcast
+/* Addresses that this node's own stack accepts: the addresses of all its devices, and the broadcast
  * addresses of their networks.
  *
- * Writer: the agent, from the kernel's addresses, at once when one comes or goes.
- * Readers: every program, for the first packet of a flow; from_uplink and to_overlay, for every
- * packet's source.
- * Lifetime: pinned; outlives the agent.
- */
+ * Writer: the agent, as soon as the kernel adds or removes an address. Readers: every program, on
+ * the first packet of a flow. from_uplink and to_overlay also check source addresses of later
+ * packets. Lifetime: pinned; outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -20,7 +18,7 @@ struct host_address_key {
 
 enum host_address_kind {
 	HOST_ADDRESS_OWN = 1,
-	HOST_ADDRESS_BROADCAST = 2, /* broadcast of a network that the node is on */
+	HOST_ADDRESS_BROADCAST = 2, /* broadcast address of one of the node's networks */
 };
 
 struct {

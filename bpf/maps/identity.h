@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Security identities that the programs know by number, and the ranges of the others.
+/* Reserved security identities, and the ranges of all other identities.
  *
- * The numbers are Cilium's (its pkg/identity/numericidentity.go).
- */
+ * The numbers match Cilium's (pkg/identity/numericidentity.go in its repository). */
 #pragma once
 
 #include <linux/types.h>
@@ -14,19 +13,20 @@ enum identity {
 	IDENTITY_HOST = 1,
 	IDENTITY_WORLD = 2,
 	IDENTITY_REMOTE_NODE = 6,
-	IDENTITY_POD = 255,       /* a pod of another node that no policy here tells from others */
-	IDENTITY_ALLOCATED = 256, /* the first that isn't reserved */
+	IDENTITY_POD = 255,       /* a pod of another node whose identity no local policy selects */
+	IDENTITY_ALLOCATED = 256, /* first identity that is not reserved */
 };
 
-/* Scope: the bits of an identity from IDENTITY_SCOPE_SHIFT on. Only identities of scope 0 travel in
- * tunnels, whose key has 24 bits. */
+/* The scope of an identity is its bits from IDENTITY_SCOPE_SHIFT upwards. Only identities of scope
+ * 0 are sent through tunnels, because the tunnel key has 24 bits. */
 enum identity_scope {
-	IDENTITY_SCOPE_PREFIX = 1, /* prefixes outside of the cluster */
+	IDENTITY_SCOPE_PREFIX = 1, /* CIDR prefixes outside the cluster */
 	IDENTITY_SCOPE_NODE = 2,   /* nodes with labels */
 	IDENTITY_SCOPE_SHIFT = 24,
 };
 
-/* Tell whether an identity was allocated to pods; only such identities travel in tunnels. */
+/* Return true if an identity was allocated to pods. A pod's packets carry only such identities
+ * through tunnels. */
 static __always_inline bool is_allocated(__u32 identity)
 {
 	return identity >= IDENTITY_ALLOCATED && !(identity >> IDENTITY_SCOPE_SHIFT);

@@ -1,10 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Ipcache: identity and node of any address, by the longest matching prefix.
+/* The ipcache: identity and node of any address, by longest prefix match.
  *
- * Writer: the agent, from the tables of endpoints and nodes.
- * Readers: every program, for the first packet of a flow.
- * Lifetime: pinned; outlives the agent.
- */
+ * Writer: the agent, from the endpoints and nodes tables. Readers: every program, on the first
+ * packet of a flow. Lifetime: pinned; outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -13,24 +11,26 @@
 #include "maps/address.h"
 
 struct ipcache_key {
-	__u32 prefixlen; /* 0..128; an IPv4 host is 128 */
+	__u32 prefixlen; /* 0..128; a single IPv4 address has 128 too */
 	struct address address;
 };
 
 enum ipcache_flag {
-	IPCACHE_ROUTED = 1,   /* packets to there don't enter the tunnel */
-	IPCACHE_BARRED = 2,   /* no pod talks to it; it has no identity */
-	IPCACHE_FOREIGN = 4,  /* network, block or node of another cluster */
-	IPCACHE_UNPLACED = 8, /* network of another cluster's pods: no node is known to have it */
+	IPCACHE_ROUTED = 1,   /* packets to it use the underlay, not the tunnel */
+	IPCACHE_BARRED = 2,   /* blocked for all pods, in both directions; it has no identity */
+	IPCACHE_FOREIGN = 4,  /* network, address block or node of a remote cluster */
+	IPCACHE_UNPLACED = 8, /* pod network of a remote cluster, with no known node */
 };
 
 struct ipcache_entry {
 	__u32 identity;
-	__be32
-	    tunnel;  /* node behind which it lives, and whose tunnel its packets come by; 0: none */
+	/* Underlay address of the node that has this prefix; 0: none. Tunnelled packets from the
+	 * prefix must come from that node. */
+	__be32 tunnel;
 	__u16 flags; /* enum ipcache_flag */
-	__u16
-	    owner; /* number of the pod, other than its predecessor's; 0: no pod of another node */
+	/* Endpoint generation, which differs between successive pods with the same address. 0: not
+	 * a pod of another node. */
+	__u16 owner;
 };
 
 _Static_assert(sizeof(struct ipcache_key) == 20, "ipcache_key");

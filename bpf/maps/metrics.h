@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Packets and bytes by outcome and hook, summed over CPUs by the reader.
+/* Packet and byte counters, by outcome and hook. The reader sums them over all CPUs.
  *
- * Writers: the programs. Readers: the agent's metrics, `cilia map get`.
- */
+ * Writers: the programs. Readers: the agent's metrics, and `cilia map get`. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -15,16 +14,16 @@ enum hook {
 	HOOK_TO_OVERLAY = 3,
 	HOOK_FROM_UPLINK = 4,
 	HOOK_TO_UPLINK = 5,
-	HOOK_XDP = 6, /* counts what it relays, and reports nothing */
+	HOOK_XDP = 6, /* counts the packets that it relays, and emits no events */
 	HOOKS = 8,
 };
 
-/* Outcome of a packet, beside enum drop_reason. */
+/* Outcomes other than a drop. They share one number space with enum drop_reason. */
 enum outcome {
 	FORWARDED = 0,
-	LOST_EVENT = 1,    /* no packet's: a report that found no room */
-	LIMITED_EVENT = 2, /* likewise: one above the limit */
-	AUDITED = 3,       /* decided to drop, and let through by an audit; forwarded, too */
+	LOST_EVENT = 1,    /* counts events, not packets: the ring buffer was full */
+	LIMITED_EVENT = 2, /* counts events, not packets: the event budget was spent */
+	AUDITED = 3,       /* denied, but passed by audit mode; also counted as FORWARDED */
 };
 
 struct metric {
@@ -34,8 +33,9 @@ struct metric {
 
 struct {
 	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
-	__uint(max_entries,
-	       256 * HOOKS); /* outcome * HOOKS + hook; outcome: enum outcome or drop_reason */
+	/* The index is outcome * HOOKS + hook. The outcome is an enum outcome or enum
+	 * drop_reason. */
+	__uint(max_entries, 256 * HOOKS);
 	__type(key, __u32);
 	__type(value, struct metric);
 } cilia_metrics SEC(".maps");

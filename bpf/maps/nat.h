@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Masquerading: pods' packets to the world leave with the node's address and a port of ours.
+/* Masquerading: packets from pods to the world leave with the node's address and a NAT port.
  *
- * Each flow has two entries: one for what the pod sends, and one for what comes back to the node.
- * Neither is ever evicted by another flow's. An echo that the node itself sends has one, under
- * which the answer comes back, so that no pod takes its identifier.
+ * The mapping of a flow is two entries: the forward entry for the pod's packets, and the reply
+ * entry for the packets that come back to the node. The map is not an LRU, so inserting an entry
+ * never evicts another. An ICMP echo request of the node itself has only a reply entry, which keeps
+ * pods from taking its identifier.
  *
- * Writers: the programs at the uplinks; the agent removes what belongs to no flow of cilia_ct4 or
- * cilia_ct6 any more. Lifetime: pinned; outlives the agent.
- */
+ * Writers: the programs at the uplinks. The agent removes mappings whose flow is no longer in
+ * cilia_ct4 or cilia_ct6. Lifetime: pinned; outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -18,23 +18,27 @@
 
 struct nat_key {
 	struct address remote;
-	struct address local; /* the pod's; of what comes back the node's */
+	struct address local; /* forward entry: the pod's address; reply entry: the node's */
 	__be16 remote_port;
-	__be16 local_port; /* ICMP: the identifier, and the question's type as the remote one */
+	__be16 local_port; /* ICMP: the identifier; `remote_port` is then the request's type */
 	__u8 protocol;
-	__u8 is_reply; /* comes back */
+	__u8 is_reply; /* 1: key of a reply entry */
 	__u8 pad[2];
 } __attribute__((aligned(8)));
 
-/* Address and port that the local ones become. */
+/* The address and port that the key's `local` and `local_port` are translated to. */
 struct nat_entry {
-	__u32 tag;      /* its key's, 0: unknown; first, since an element is written from there */
-	__u32 checked;  /* time when no socket here had the port; is_node: latest packet's */
-	__u32 number;   /* mapping's among those of its endpoint */
-	__u16 endpoint; /* id of the endpoint that it is charged to; 0: none */
+	/* nat_tag() of the key; 0: unknown. It is the first member, because the kernel overwrites a
+	 * reused element from its start. */
+	__u32 tag;
+	/* Time of the latest check that no socket of the node has the port. If `is_node` is set,
+	 * time of the latest packet. */
+	__u32 checked;
+	__u32 number;   /* position in the endpoint's eviction queue */
+	__u16 endpoint; /* ID of the endpoint whose quota it uses; 0: none */
 	__be16 port;
 	struct address address;
-	__u8 is_node; /* replies are the node's own */
+	__u8 is_node; /* replies are for the node itself, and are not translated */
 	__u8 pad[3];
 };
 
@@ -48,9 +52,9 @@ struct {
 	__type(value, struct nat_entry);
 } cilia_nat SEC(".maps");
 
-/* Numbers of an endpoint's mappings, by its id: those from `tail` on, below `head`. They wrap. The
- * distance is what counts against the endpoint's quota; numbers between may be of no mapping any
- * more.
+/* Bounds of an endpoint's eviction queue, by endpoint ID. Its mappings have the numbers from `tail`
+ * up to, but not including, `head`. Both counters wrap. Their difference counts against the
+ * endpoint's quota, even if some of those mappings were already removed.
  *
  * Writers: the programs at the uplinks. Lifetime: pinned; outlives the agent. */
 struct nat_usage {
@@ -65,11 +69,12 @@ struct {
 	__type(value, struct nat_usage);
 } cilia_nat_usage SEC(".maps");
 
-/* Mappings of each endpoint in the order in which they were made, or were last found in use when it
- * was their turn to be taken back: number -> key of what the pod sends.
+/* Key of cilia_nat_turns, which holds the eviction queues. A "turn" is a position in an endpoint's
+ * queue, and its value is the key of a forward entry. A new mapping joins the end of the queue. A
+ * mapping that reaches the front while it is still in use moves to the end again.
  *
- * Writers: the programs at the uplinks; the agent, which removes that of a mapping it removes.
- * Lifetime: pinned; outlives the agent. */
+ * Writers: the programs at the uplinks. The agent removes the position of each mapping that it
+ * removes. Lifetime: pinned; outlives the agent. */
 struct nat_turn {
 	__u32 number;
 	__u16 endpoint;
@@ -84,14 +89,16 @@ struct {
 	__type(value, struct nat_key);
 } cilia_nat_turns SEC(".maps");
 
-/* Ports, and identifiers of echos, that mappings take: those that connections of the node itself
- * don't get. One 64-bit word, so that it changes at once; all zero: none.
+/* Range of the ports and ICMP echo identifiers that new mappings use. It excludes the ephemeral
+ * ports of the node's own connections. The struct is one 64-bit word, so that it changes
+ * atomically. All zero: there are no ports.
  *
  * Writer: the agent, which follows net.ipv4.ip_local_port_range. Lifetime: pinned. */
 struct nat_ports {
 	__u16 first;
 	__u16 last;
-	__u16 lowest; /* with `highest`: all that a mapping may have from earlier */
+	/* `lowest` to `highest` also covers earlier ranges, whose ports mappings may still have. */
+	__u16 lowest;
 	__u16 highest;
 };
 
@@ -103,8 +110,10 @@ struct {
 	__type(value, struct nat_ports);
 } cilia_nat_ports SEC(".maps");
 
-/* Prefixes in which pods are known by their own addresses. Writer: the agent, from its settings.
- * The value means nothing. */
+/* Destination prefixes that can route to pod addresses, so packets to them are not masqueraded. The
+ * value is unused.
+ *
+ * Writer: the agent, from its settings and the pod networks of the nodes table. */
 struct {
 	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
 	__uint(max_entries, 16384);

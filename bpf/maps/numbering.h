@@ -1,17 +1,18 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Numbering of pods in a mesh of clusters: a number has its cluster's id from bit `shift` on. One
- * word, so that it changes at once; all zero: there is no mesh, and every pod is ours.
+/* Layout of pod identities in a cluster mesh: the bits from `shift` upwards are the cluster ID. The
+ * struct is one word, so that it changes atomically. All zero: there is no mesh, and every pod
+ * belongs to the local cluster.
  *
- * Writer: the agent, from its cluster's row, before cilia_ipcache has anything of another cluster.
- * Readers: every program, for the first packet of a flow. Lifetime: pinned; outlives the agent.
- */
+ * Writer: the agent, from the local cluster's row, before it writes any entry of a remote cluster
+ * to cilia_ipcache. Readers: every program, on the first packet of a flow. Lifetime: pinned;
+ * outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
 struct numbering {
-	__u16 cluster_id; /* ours */
+	__u16 cluster_id; /* ID of the local cluster */
 	__u16 shift;
 };
 

@@ -1,56 +1,57 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Policy of the identities that live on this node.
+/* Policy maps of the identities that have endpoints on this node.
  *
- * Slot: the index that the agent gives to an identity with local endpoints. The identity's entries
- * stand in cilia_policy under {slot, set}; its word in cilia_policy_slots says which of the two
- * sets is in force. A change of rules is written into the other set and becomes visible when the
- * word is stored: a packet sees the old policy or the new one. Slots that change together store
- * their word as `next`, in force from `epoch` on, and then one store to cilia_policy_epoch switches
- * all of them.
+ * The agent gives each such identity a policy slot. The identity's entries are in cilia_policy
+ * under {slot, set}. Each slot has two sets, and its version in cilia_policy_slots names the set
+ * that is enforced. The agent writes changed rules into the other set and then stores the version,
+ * so a packet sees either the old policy or the new one. Slots that must change together store
+ * their version as `next`, which is enforced from `epoch` on. One store to cilia_policy_epoch then
+ * switches all of them.
  *
- * Lookup: for each shape in use, longest first, probe the entry of the peer's identity and, unless
- * all entries are for named peers, the one of any peer; between the two longest matches the higher
- * precedence wins, then the longer, then the peer's own.
+ * A lookup tries each shape in use (enum policy_shape), longest first. It probes for the peer's
+ * identity and for the wildcard identity. It can skip the wildcard if all entries name a peer. Of
+ * the longest match of each kind, the higher precedence wins, then the longer match, then the entry
+ * for the peer's identity.
  *
- * Peers with the same entries share them: the one entry of such a peer (SHAPE_ANY, `is_member`)
- * names their set by a number that no identity has, and in the lookup the number takes the place of
- * the peer's identity. So 10,000 peers with 200 ports are 10,200 entries, and one store makes an
- * identity a peer.
+ * Peers that have the same entries share them as a peer set. Such a peer has a single entry
+ * (SHAPE_ANY, `is_member`) with the ID of its peer set. No identity has that ID, and the lookup
+ * uses it in place of the peer's identity. So 10,000 peers with 200 ports need 10,200 entries, and
+ * one store adds a peer.
  *
- * Every pod of ours is a member of the set PEER_SET_EVERY_POD where a version says so
- * (`every_pod`), unless it has an entry of SHAPE_ANY itself. So what holds for all pods alike is
- * written once, and holds for identities that the node never heard of. Only allows are written so:
- * who is unknown, never has more than its due.
+ * If a version has `every_pod` set, every pod of the local cluster is a member of
+ * PEER_SET_EVERY_POD, unless it has its own SHAPE_ANY entry. A rule for all pods is therefore
+ * written once, and also applies to identities that the node has never received. Only allow rules
+ * are written this way, so an unknown pod never gets more access than policy gives it.
  *
- * Pods of remote clusters (lib/lookup/cluster.h) have no entries but as members. One that is no
- * member is taken for its cluster's unknown pod, be that allowed or denied: whichever number of its
- * range a cluster sends, what policy says of all its pods holds.
+ * Pods of remote clusters (lib/lookup/cluster.h) have entries only as members of peer sets. A
+ * remote pod that is not a member is treated as the unknown pod of its cluster, whether that is
+ * allowed or denied. Rules about all pods of a cluster therefore apply whichever identity of its
+ * range that cluster sends.
  *
- * Writer: the agent, from the resolved policy. Readers: every program, for the first packet of a
- * flow and for the next packet of a flow after a change. Lifetime: pinned; outlives the agent.
- */
+ * Writer: the agent, from the resolved policy. Readers: every program, on the first packet of a
+ * flow, and on a flow's next packet after a change. Lifetime: pinned; outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
 enum policy_limit {
-	POLICY_SLOTS = 4096, /* identities that can live on one node at a time */
+	POLICY_SLOTS = 4096, /* maximum number of identities with local endpoints */
 	POLICY_ENTRIES = 262144,
 	ADDRESS_BUCKETS = 65536,
 };
 
-/* Precedence of an entry: level 0 in bits 31 to 8; between the values of the low byte there is room
- * for redirections (Cilium's pkg/policy/types/entry.go). */
+/* Precedence of an entry, encoded as in Cilium's pkg/policy/types/entry.go. Bits 31 to 8 encode
+ * priority level 0. The gaps between the values of the low byte are left for proxy redirects. */
 enum policy_precedence {
-	PRECEDENCE_AUDITED_DEFAULT = 0xffffff00, /* default deny of a policy under audit */
+	PRECEDENCE_AUDITED_DEFAULT = 0xffffff00, /* default deny of a policy in audit mode */
 	PRECEDENCE_ALLOW = 0xffffff01,
 	PRECEDENCE_AUDITED_DENY = 0xfffffffe,
-	PRECEDENCE_DENY = 0xffffffff, /* nothing overrules it: the search may end */
+	PRECEDENCE_DENY = 0xffffffff, /* nothing overrides it, so the search may stop */
 };
 
-/* Shape: how much of {protocol, port} an entry gives. 0: any protocol; 1 + n: a protocol and n
- * leading bits of the port. */
+/* The shape of an entry is its prefix length over {protocol, port}. 0: any protocol. 1 + n: one
+ * protocol, and the n leading bits of the port. */
 enum policy_shape {
 	SHAPE_ANY = 0,
 	SHAPE_PROTOCOL = 1,
@@ -58,9 +59,9 @@ enum policy_shape {
 	SHAPES = 18,
 };
 
-/* Sets whose numbers the programs know; those of all others have bit 31. */
+/* Peer sets with a fixed ID. The IDs of all other peer sets have bit 31 set. */
 enum peer_set {
-	PEER_SET_EVERY_POD = 254, /* no identity is this */
+	PEER_SET_EVERY_POD = 254, /* never used as an identity */
 };
 
 enum policy_direction {
@@ -68,24 +69,26 @@ enum policy_direction {
 	POLICY_EGRESS = 1,
 };
 
-/* One version of a slot's policy; a single 64-bit word, so that it changes at once. */
+/* One version of a slot's policy. It is a single 64-bit word, so that it changes atomically. */
 struct policy_version {
-	__u32 revision; /* grows with each change that can alter a verdict; 0: not realised, deny */
-	__u32 set : 1;  /* the entries that are in force */
-	__u32 audit : 1;      /* would-be drops are reported and let through */
-	__u32 named_only : 2; /* bit d: no entry of enum policy_direction d is for any peer (none
-				 may be set) */
-	__u32 every_pod : 2;  /* bit d: our pods without an entry of SHAPE_ANY are members of
-				 PEER_SET_EVERY_POD */
+	/* Grows with each change that can alter a verdict. 0: no policy yet, so deny. */
+	__u32 revision;
+	__u32 set : 1;   /* which of the slot's two sets of entries is enforced */
+	__u32 audit : 1; /* audit mode: denied packets are reported and forwarded */
+	/* Bit d: direction d (enum policy_direction) has no entry for the wildcard identity. It is
+	 * always safe to leave a bit clear. */
+	__u32 named_only : 2;
+	/* Bit d: in direction d, pods of the local cluster without a SHAPE_ANY entry are members of
+	 * PEER_SET_EVERY_POD. */
+	__u32 every_pod : 2;
 	__u32 unused : 8;
-	__u32 shapes : 18; /* bit s: entries of shape s exist (a superset is allowed) */
+	__u32 shapes : 18; /* bit s: entries of shape s exist; extra bits are harmless */
 };
 
 struct policy_slot {
 	struct policy_version current;
-	struct policy_version
-	    next;    /* in force instead once cilia_policy_epoch has reached `epoch` */
-	__u32 epoch; /* 0: there is no next */
+	struct policy_version next; /* enforced once cilia_policy_epoch has reached `epoch` */
+	__u32 epoch;                /* 0: `next` is unused */
 	__u32 identity;
 };
 
@@ -108,20 +111,25 @@ struct {
 	__type(value, __u32);
 } cilia_policy_epoch SEC(".maps");
 
-/* Parts of cilia_change: how many changes are under way, and one more that is done. */
+/* Layout of cilia_change. The low four bits count the changes in progress. The other bits count the
+ * completed changes. */
 enum change_part {
 	CHANGE_UNDER_WAY = 0x0f,
 	CHANGE_DONE = 0x10,
 };
 
-/* Word of all changes that may alter a verdict: of slots, epoch, counts of owners, and entries of
- * cilia_policy that are added in place. Whoever makes one adds 1 before its first store, and after
- * its last CHANGE_DONE - 1. What was found to hold at a word (read before everything else) while no
- * change was under way is stamped with it, and holds as long as the word is the same; while a
- * change is under way no stamp holds, so that each of its stores takes effect at once. It comes
- * back to a value after 2^28 changes; nothing idles for so long.
+/* The change counter. It covers every change that can alter a verdict: policy slots, the epoch,
+ * cilia_addresses, entries added to cilia_policy in place, and the service changes that
+ * maps/service.h names. A writer adds 1 before its first store, and CHANGE_DONE - 1 after its last.
  *
- * Writer: the agent, which ends at its start what a former one left under way. */
+ * A program reads the counter before any other state. If it then finds an entry valid, and no
+ * change was in progress, it stores that value in the entry as its "stamp". The entry needs no
+ * further validation while the counter keeps that value. No stamp is valid while a change is in
+ * progress, so each store of the change takes effect immediately. The counter repeats a value after
+ * 2^28 changes, and no entry stays idle for that long.
+ *
+ * Writer: the agent. At startup it completes any change that the previous agent left in
+ * progress. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);
@@ -130,11 +138,12 @@ struct {
 	__type(value, __u32);
 } cilia_change SEC(".maps");
 
-/* Counts of how often the owner of an address changed, by bucket: an IPv4 address belongs to the
- * one that its last two bytes name, in network order. A flow remembers the sum of the revisions of
- * its two slots and the counts of its two addresses: all only grow, so an equal sum means that
- * nothing changed.
- */
+/* Address counters: how often an address has changed its owner. Addresses share a counter (a
+ * bucket) by their last two bytes, in network order; see bucket_of().
+ *
+ * The `generation` of a conntrack entry is the sum of the revisions of its two policy slots and the
+ * counters of its two addresses. All four only grow, so an equal sum means that none of them has
+ * changed. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, ADDRESS_BUCKETS);
@@ -147,18 +156,20 @@ struct policy_key {
 	__u16 slot; /* index into cilia_policy_slots */
 	__u8 set;
 	__u8 direction; /* enum policy_direction, seen from the slot's endpoints */
-	__u32 identity; /* the peer's; 0: any */
+	__u32 identity; /* the peer's identity or peer set; 0: wildcard */
 	__be16 port;    /* destination port or ICMP type, masked to the shape's bits */
 	__u8 protocol;  /* 0 in SHAPE_ANY */
 	__u8 shape;
 };
 
 struct policy_entry {
-	__u32 precedence; /* the higher wins; of a member, the agent's mark of remote pods */
-	__u32 cookie;     /* names the policy behind it, for events; of a member, the set */
+	/* The higher value wins. If `is_member` is set, the agent uses it to flag remote-cluster
+	 * pods. */
+	__u32 precedence;
+	__u32 cookie; /* identifies the policy in events; if `is_member`, the peer set's ID */
 	__u8 deny;
 	__u8 audit;
-	__u8 is_member; /* gives no verdict: look for the set's entries instead of the peer's */
+	__u8 is_member; /* not a verdict: look up the peer set's entries instead */
 	__u8 pad;
 };
 

@@ -1,41 +1,41 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Shares of endpoints in the tables of flows.
+/* Per-endpoint quotas ("shares") in the conntrack tables.
  *
- * Each flow is charged to one endpoint of this node when it is created: to whoever began it, or if
- * that one lives elsewhere, to whoever it came to. What an endpoint begins and what comes to it are
- * charged apart, so that nobody outside can keep it from connecting.
+ * Each new flow counts against the quota of one local endpoint: the client if it is local,
+ * otherwise the server. Inbound and outbound flows have separate quotas, so that outside clients
+ * cannot keep an endpoint from opening connections.
  *
- * `created` is counted by the programs, and `removed` where they forget a connection themselves;
- * what it really is the agent says at the end of each of its sweeps. Their difference is what is
- * held.
- */
+ * The number of flows in use is `created` minus `removed`. The programs count `created`. They count
+ * `removed` only for the entries that they delete themselves. The agent corrects `removed` at the
+ * end of each garbage collection sweep. */
 #pragma once
 
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
 enum flow_share_limit {
-	FLOW_SHARE_ENDPOINTS = 4096, /* endpoints are told apart by their id modulo this */
+	FLOW_SHARE_ENDPOINTS = 4096, /* endpoints use their ID modulo this */
 	FLOW_SHARES = 4 * FLOW_SHARE_ENDPOINTS,
 };
 
-/* Flows of an endpoint; index: id % FLOW_SHARE_ENDPOINTS * 4 + is_outgoing * 2 + is_ipv6. Both only
- * grow, and wrap. */
+/* Flow counters of one endpoint, direction and family. The index is ID % FLOW_SHARE_ENDPOINTS * 4 +
+ * is_outgoing * 2 + is_ipv6. Both counters wrap. They only grow, except that count_deleted() takes
+ * back the count of a flow that was created during the current sweep. */
 struct flow_share {
 	__u32 created;
 	__u32 removed;
 };
 
-/* Flows of the node, by family: [0] IPv4, [1] IPv6. */
+/* Flow counters and quota settings of the node. In the arrays, [0] is IPv4 and [1] is IPv6. */
 struct flow_account {
 	__u32 created[2];
 	__u32 removed[2];
-	__u32 capacity[2]; /* flows that the tables hold before they evict any; 0: no limit */
-	__u32 share;       /* part of what is free that one endpoint may hold, in 1/256 */
-	__u32 sweep;       /* number of the agent's present sweep */
-	__u32 last_swept;  /* time when the latest one ended; see lib/base/clock.h */
-	__u32 lease;       /* ticks for which shares are limited after it */
-	__u32 is_pressed;  /* an endpoint has nearly taken its share since the agent looked */
+	__u32 capacity[2]; /* flows that a table holds without evicting any; 0: no quotas */
+	__u32 share;       /* fraction of the free capacity that one endpoint may use, in 1/256 */
+	__u32 sweep;       /* number of the agent's current sweep */
+	__u32 last_swept;  /* time at which the latest sweep ended; see lib/base/clock.h */
+	__u32 lease;       /* quotas are enforced for this many ticks after `last_swept` */
+	__u32 is_pressed;  /* an endpoint has nearly reached its quota; the agent clears it */
 };
 
 _Static_assert(sizeof(struct flow_share) == 8, "flow_share");

@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Services: frontends, and the sets of backends of which a new flow gets one.
+/* Services: frontends, and the backend sets from which a new flow gets its backend.
  *
- * A set never changes: its name is a digest of what is in it. The next one is written beside it,
- * one store of the frontend switches, and the former goes after an RCU grace period; source ranges
- * likewise. Flows and affinities remember a backend's address, never its place in a set.
+ * A backend set is immutable, and its ID is a digest of its contents. The agent writes the new set
+ * beside the old one, switches with one store of the frontend, and deletes the old set after an RCU
+ * grace period. It replaces source ranges in the same way. Flows and affinity entries store a
+ * backend's address, never its position in a set.
  *
- * Writer: the agent, which says in cilia_change when a frontend comes or goes or a backend goes.
- * Readers: the programs, for a flow's first packet and after such a change. Lifetime: pinned.
- */
+ * Writer: the agent. It updates the change counter (cilia_change) when it adds or removes a
+ * frontend, or removes a backend. Readers: the programs, on the first packet of a flow and after
+ * such a change. Lifetime: pinned. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -15,30 +16,30 @@
 
 #include "maps/address.h"
 
-/* A LoadBalancer or external address has an entry of its own, with neither port nor protocol. */
+/* Each LoadBalancer IP or external IP also has an entry with port 0 and protocol 0. */
 struct frontend_key {
-	struct address address; /* 0.0.0.0 or ::, of a port of nodes */
+	struct address address; /* 0.0.0.0 or :: for a NodePort or HostPort */
 	__be16 port;
 	__u8 protocol;
-	__u8 is_external; /* for what comes by an uplink; else for pods and the node */
+	__u8 is_external; /* 1: for packets from an uplink; 0: for pods and the node */
 };
 
 enum frontend_flag {
-	FRONTEND_LOCAL = 0x01,   /* leads to backends of this node alone */
-	FRONTEND_REJECTS = 0x02, /* answers if it has no backend */
+	FRONTEND_LOCAL = 0x01,   /* uses only backends on this node */
+	FRONTEND_REJECTS = 0x02, /* without a backend, reply with a RST or an ICMP error */
 	FRONTEND_DSR = 0x04,
-	FRONTEND_DENIES_RANGES = 0x08,
-	FRONTEND_HOST_PORT = 0x10, /* a port of this node, and not of all */
+	FRONTEND_DENIES_RANGES = 0x08, /* the source ranges are a deny list */
+	FRONTEND_HOST_PORT = 0x10,     /* a port of this node only, not of every node */
 	FRONTEND_LEAST_LOADED = 0x20,
 };
 
 struct frontend {
-	__u32 service; /* id */
-	__u32 maglev;  /* size of the set's table; 0: it has none */
+	__u32 service; /* service ID */
+	__u32 maglev;  /* size of the set's Maglev table; 0: none */
 	__u64 set;
-	__u64 ranges; /* name of its source ranges; 0: anybody may come */
+	__u64 ranges; /* ID of the source ranges; 0: every source is allowed */
 	__u32 affinity_seconds;
-	__u16 count; /* slots of the set */
+	__u16 count; /* number of slots in the backend set */
 	__u16 flags; /* enum frontend_flag */
 };
 
@@ -48,20 +49,22 @@ struct slot_key {
 	__u64 set;
 };
 
-/* Backend in a set, with its column of the alias method (Walker, 1977). */
+/* One backend of a set, with its column of the alias table for weighted random selection (Walker,
+ * 1977). */
 struct slot {
 	struct address address;
 	__be16 port;
 	__u16 weight;
-	__u16 yields; /* draws of this slot, of 65536, that go to `alias` */
+	__u16 yields; /* chance, in 1/65536, that a draw of this slot goes to slot `alias` */
 	__u16 alias;
 };
 
-/* Places of a Maglev table in one entry, which with its key and header fills a kilobyte. */
+/* Maglev table positions per map entry. With its key and the kernel's header, an entry fills 1
+ * KiB. */
 #define MAGLEV_PAGE 448
 
 struct maglev_page {
-	__u8 slots[MAGLEV_PAGE * sizeof(__u16)]; /* their indexes, in host order */
+	__u8 slots[MAGLEV_PAGE * sizeof(__u16)]; /* slot indexes, in host byte order */
 };
 
 struct backend {
@@ -73,14 +76,14 @@ struct backend {
 };
 
 enum backend_flag {
-	BACKEND_IN_CLUSTER_SET = 1, /* gets new flows of frontends that aren't FRONTEND_LOCAL */
-	BACKEND_IN_LOCAL_SET = 2,
-	BACKEND_KEEPS_FLOWS = 4,
-	BACKEND_IS_REMOTE = 8, /* backend of a cluster whose nodes don't know our frontends */
+	BACKEND_IN_CLUSTER_SET = 1, /* gets new flows of frontends without FRONTEND_LOCAL */
+	BACKEND_IN_LOCAL_SET = 2,   /* gets new flows of frontends with FRONTEND_LOCAL */
+	BACKEND_KEEPS_FLOWS = 4,    /* its existing flows may continue */
+	BACKEND_IS_REMOTE = 8, /* in a remote cluster, whose nodes lack this cluster's frontends */
 };
 
 struct source_range_key {
-	__u32 prefixlen; /* 96 and those of the address */
+	__u32 prefixlen; /* 96 for `service` and `ranges`, plus the address's prefix length */
 	__u32 service;
 	__u64 ranges;
 	struct address address;
@@ -111,11 +114,11 @@ struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 131072);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
-	__type(key, struct slot_key); /* its index is the page's */
+	__type(key, struct slot_key); /* `index` is the page number */
 	__type(value, struct maglev_page);
 } cilia_maglev SEC(".maps");
 
-/* Backends of every state. */
+/* All backends, whatever their state. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 262144);
@@ -129,5 +132,6 @@ struct {
 	__uint(max_entries, 65536);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__type(key, struct source_range_key);
-	__type(value, __u32); /* the network's family: ::/0 holds no address of IPv4 */
+	/* The prefix's family, 4 or 6, so that ::/0 does not match IPv4 addresses. */
+	__type(value, __u32);
 } cilia_source_ranges SEC(".maps");

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Sockets that are balanced (sockets.c): whose they are, and which backends have some.
+/* Socket-level load balancing (sockets.c): the pods that use it, and the backends that have
+ * connected sockets.
  *
- * Lifetime: pinned; outlives the agent.
- */
+ * Lifetime: pinned; outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -16,7 +16,7 @@ struct socket_pod {
 	struct address ipv6;
 };
 
-/* Pods whose sockets are balanced, by the cookie of their network namespace. Writer: the agent. */
+/* Pods whose sockets are load-balanced, by network namespace cookie. Writer: the agent. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 4096);
@@ -26,12 +26,16 @@ struct {
 } cilia_socket_pods SEC(".maps");
 
 enum socket_constant {
-	SOCKET_NETNS_BITS = 61,            /* a namespace's bit is its cookie modulo this prime */
-	SOCKET_PROBE_ADDRESS = 0x7f0c111a, /* connect() to its port 0 fails with EALREADY */
+	/* A namespace's bit in cilia_connected is its cookie modulo this prime. */
+	SOCKET_NETNS_BITS = 61,
+	/* On the node, connect() to port 0 of this address fails with EALREADY. The agent uses that
+	 * to check that the programs are attached. */
+	SOCKET_PROBE_ADDRESS = 0x7f0c111a,
 };
 
-/* Network namespaces in which sockets were connected to a backend, a bit for each. The programs set
- * bits; the agent, when the backend has gone, destroys those sockets and removes the entry. */
+/* For each backend, a bitmap of the network namespaces in which sockets were connected to it. The
+ * programs set the bits. When the backend is removed, the agent destroys those sockets and deletes
+ * the entry. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 262144);

@@ -1,17 +1,19 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Layout of a table of flows: two arrays that the programs (lib/table) and the agent
- * (cilia/datapath/native/table.c) search and change side by side, without a lock.
+/* Layout of a conntrack table: a hash table built from two BPF arrays. The programs (lib/table) and
+ * the agent (cilia/datapath/native/table.c) search and change it concurrently, without locks.
  *
- * NAME has the *slots*, each a key and its entry. NAME_index has lines of the processor's cache:
+ * The array NAME holds the slots. A slot is a key and its entry. The array NAME_index consists of
+ * cache lines:
  *
- *   header | sets of 16 cells | a bit for each slot that is taken | a hand for each CPU
+ *   header | sets of 16 cells | bitmap of allocated slots | a struct table_hand per CPU
  *
- * A secret hash of a key names its set, its home there, and a mark. A *cell* is 0, or a mark and
- * the number of a slot. The cells alone say what the table holds. A slot is written whole before a
- * cell names it; who takes that cell away, by compare-and-swap, gives the slot back.
+ * A keyed hash of the flow's key selects a set (a hash bucket), a preferred cell in that set (the
+ * "home"), and a one-byte fingerprint (the "mark"; unrelated to skb->mark). A cell is either 0, or
+ * a mark and a slot number. The cells alone define the contents of the table. A slot is written
+ * completely before a cell points to it. The writer that clears or replaces that cell, by
+ * compare-and-swap, frees the slot.
  *
- * There is a set for every four slots, so that of a full table one in 200,000 has no cell left.
- */
+ * There is one set for every four slots, so only one set in 200,000 is full in a full table. */
 #pragma once
 
 #include <linux/types.h>
@@ -21,28 +23,28 @@ enum table_limit {
 	TABLE_SLOTS_PER_SET = 4,
 	TABLE_MOST_SLOTS = 1 << 24,
 	TABLE_ROW_BITS = 0,   /* unused; cilia.abi exports the name */
-	TABLE_HELD_BACK = 64, /* free slots that a CPU takes at once: a word of bits */
+	TABLE_HELD_BACK = 64, /* slots that a CPU reserves at most at a time: one bitmap word */
 };
 
 struct table_line {
 	__u32 cell[TABLE_CELLS];
 };
 
-/* First line of an index, written once by the loader. */
+/* First cache line of an index. The loader writes it once. */
 struct table_header {
-	__u32 secret[10]; /* a word for each of the longest key's */
-	__u32 sets;       /* they begin at line 1 */
-	__u32 words;      /* words of 64 bits; those beyond the last slot are set */
-	__u32 stride;     /* in words, by which a search for free slots comes by all of them */
-	__u32 first_bits; /* line at which the bits begin */
-	__u32 first_hand; /* likewise */
+	__u32 secret[10]; /* hash secret: one word for each 32 bits of the longest key */
+	__u32 sets;       /* number of sets; the first is at line 1 */
+	__u32 words;      /* 64-bit words in the bitmap; bits beyond the last slot are set */
+	__u32 stride;     /* step of the search for free slots, in words; coprime to `words` */
+	__u32 first_bits; /* line at which the bitmap starts */
+	__u32 first_hand; /* line of the first CPU's struct table_hand */
 	__u32 step;       /* read only by programs of format version 2 */
 };
 
-/* Free slots that a CPU has taken, and gives to flows one behind another: the processor sees that
- * coming, where it would wait for any other memory that no cache holds. */
+/* Free slots that one CPU has reserved (its "hand"). The CPU fills them in ascending order, so the
+ * hardware prefetcher hides the cache misses that scattered slots would cause. */
 struct table_hand {
-	__u64 spare; /* bits of `word` */
+	__u64 spare; /* bits of bitmap word `word` whose slots are reserved and still unused */
 	__u32 word;
 	__u32 pad;
 };
@@ -68,25 +70,26 @@ table_hash(const volatile struct table_header *header, const __u64 *key, int wor
 	return (sum ^ sum >> 32) * 0xc2b2ae3d27d4eb4fULL;
 }
 
-/* Line of a hash's set. */
+/* Return the index line that holds the set of a hash. */
 static inline __u32 table_set(const volatile struct table_header *header, __u64 hash)
 {
 	return 1 + ((hash >> 32) * header->sets >> 32);
 }
 
-/* Cell of its set that a hash takes if it can; then those behind it. */
+/* Return the preferred cell of a hash within its set. If it is in use, the following cells are
+ * tried. */
 static inline __u32 table_home(__u64 hash)
 {
 	return hash >> 20 & (TABLE_CELLS - 1);
 }
 
-/* Upper byte of the cells of a hash; never 0. */
+/* Return the mark of a hash, in the highest byte as a cell stores it. It is never 0. */
 static inline __u32 table_mark(__u64 hash)
 {
 	return ((__u32)hash | TABLE_MOST_SLOTS) & -TABLE_MOST_SLOTS;
 }
 
-/* Slot that a cell names if it has this mark; else TABLE_MOST_SLOTS or more. */
+/* Return the slot number in a cell, or at least TABLE_MOST_SLOTS if the cell has another mark. */
 static inline __u32 table_slot(__u32 cell, __u32 mark)
 {
 	return cell ^ mark;

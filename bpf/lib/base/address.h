@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Addresses of either family, as the maps have them. */
+/* Helpers for struct address, which holds an IPv4 or IPv6 address. */
 #pragma once
 
 #include <linux/types.h>
@@ -20,7 +20,7 @@ static __always_inline __be32 word_of(const struct address *address, __u32 index
 	return ((const __be32 *)address->byte)[index];
 }
 
-/* The last four bytes: all of an IPv4 address. */
+/* Return the last four bytes, which are the whole of an IPv4 address. */
 static __always_inline __be32 ipv4_of(const struct address *address)
 {
 	return word_of(address, 3);
@@ -48,7 +48,7 @@ static __always_inline void map_ipv4(struct address *mapped, __be32 ipv4)
 	word[3] = ipv4;
 }
 
-/* Tell whether an address is one of IPv4, as the maps have it; no packet of IPv6 has such a one. */
+/* Return true if an address is IPv4-mapped. The parser drops IPv6 packets with such an address. */
 static __always_inline bool is_ipv4(const struct address *address)
 {
 	return word_of(address, 2) == bpf_htonl(0xffff) && !word_of(address, 1) &&
@@ -75,9 +75,9 @@ static __always_inline bool is_loopback(const struct address *address)
 	       !(word_of(address, 0) | word_of(address, 1) | word_of(address, 2));
 }
 
-/* Tell whether no single host can be meant by an address where pods are concerned: loopback,
- * multicast, unspecified, reserved (RFC 1122, 3.2.1.3; RFC 4291, 2.4), and link-local of IPv6,
- * since a pod's link has no other host. */
+/* Return true if an address cannot name a single host that a pod talks to: loopback, multicast,
+ * unspecified or reserved (RFC 1122, 3.2.1.3; RFC 4291, 2.4). IPv6 link-local addresses count too,
+ * because a pod's link has no other host. */
 static __always_inline bool is_martian(const struct address *address)
 {
 	__u8 first = address->byte[12];
@@ -89,8 +89,8 @@ static __always_inline bool is_martian(const struct address *address)
 	       is_no_address(address) || is_loopback(address);
 }
 
-/* Index into cilia_addresses: the last two bytes of the address. The pods of a node differ in them.
- */
+/* Return the index of an address in cilia_addresses: its last two bytes. The pods of one node
+ * differ in those bytes. */
 static __always_inline __u32 bucket_of(const struct address *address)
 {
 	return bpf_ntohl(ipv4_of(address)) % ADDRESS_BUCKETS;

@@ -21,7 +21,7 @@ static __always_inline __sum16 fold_long(__u64 sum)
 	return fold((sum & 0xffff) + (sum >> 16));
 }
 
-/* Sum of a few `bytes`, a multiple of 4 and a constant, without a call. */
+/* Sum a short buffer without a helper call. `bytes` must be a constant multiple of 4. */
 static __always_inline __u64 sum_of(const void *start, __u32 bytes)
 {
 	__u64 sum = 0;
@@ -31,14 +31,15 @@ static __always_inline __u64 sum_of(const void *start, __u32 bytes)
 	return sum;
 }
 
-/* Checksum of `bytes`, a multiple of 4 and a constant, whose own checksum field is 0. */
+/* Return the checksum of a buffer whose checksum field is 0. `bytes` must be a constant multiple of
+ * 4. */
 static __always_inline __sum16 checksum(void *start, __u32 bytes)
 {
 	return fold(bpf_csum_diff(NULL, 0, start, bytes, 0));
 }
 
-/* Checksum with the pseudo-header of RFC 8200, section 8.1; `addresses` are source and destination
- * in a row, as the IPv6 header has them. */
+/* Return an ICMPv6 checksum, with the pseudo-header of RFC 8200, section 8.1. `addresses` points to
+ * the source address followed by the destination address, as in the IPv6 header. */
 static __always_inline __sum16 icmp6_checksum(void *addresses, void *start, __u32 bytes)
 {
 	struct {

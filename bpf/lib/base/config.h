@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Configuration, which the agent sets between open and load; the verifier prunes what a value rules
- * out. */
+/* Configuration. The agent sets these values between opening and loading the object, so the
+ * verifier removes the code that they disable. */
 #pragma once
 
 #include <linux/types.h>
@@ -15,41 +15,43 @@
 const volatile __be32 node_ipv4 = 0;
 const volatile struct address node_ipv6 = {};
 
-/* Cookie of this node's network namespace, for sockets.c. */
+/* Cookie of the host's network namespace, for sockets.c. */
 const volatile __u64 node_netns = 0;
 
-/* MAC address that pods see as their neighbour's: 02:"cilia". Not for the loader to set. */
+/* MAC address of the pods' gateway: 02, then "cilia" in ASCII. The loader must not change it. */
 const __u8 gateway_mac[6] __attribute__((aligned(4))) = {0x02, 'c', 'i', 'l', 'i', 'a'};
 
-/* The collect-metadata VXLAN device, 0: none; what pods must not send to, since nodes trust it; and
- * the longest packet in bytes that fits into the tunnel, 0: not checked. */
+/* `overlay_ifindex` is the VXLAN device, in collect-metadata mode; 0: none. `tunnel_port` is its
+ * UDP port. Pods must not send to that port, because nodes trust packets on it. `overlay_mtu` is
+ * the longest packet that fits into the tunnel, in bytes; 0: not checked. */
 const volatile __u32 overlay_ifindex = 0;
 const volatile __u16 tunnel_port = 8472;
 const volatile __u32 overlay_mtu = 0;
 
-/* Packets between nodes' pods are routed by the underlay as they are. */
+/* Native routing: the underlay routes packets between pods of different nodes, without a tunnel. */
 const volatile bool is_native = false;
 
-/* Pods' packets to the world leave with the node's address; and the most mappings that one pod has
- * for that, 0: no limit. */
+/* `masquerades`: packets from pods to the world leave with the node's address. `nat_quota` is the
+ * maximum number of NAT mappings per pod; 0: no limit. */
 const volatile bool masquerades = false;
 const volatile __u32 nat_quota = 8192;
 
-/* Size of cilia_external. */
+/* Maximum number of entries in cilia_external. */
 const volatile __u32 external_flows = 65536;
 
-/* BPF_F_IPV6 where the kernel knows it (6.16): without it, IPv6 by devices that sum up whole
- * packets (CHECKSUM_COMPLETE) is logged as faulty and summed up again. */
+/* BPF_F_IPV6 if the kernel supports it (Linux 6.16), otherwise 0. Without the flag, a rewritten
+ * IPv6 packet from a CHECKSUM_COMPLETE device makes the kernel log a checksum fault and compute the
+ * checksum again. */
 const volatile __u64 ipv6_checksum_flag = 0;
 
 const volatile bool tracks_fragments = true;
 
-/* Compare what a pod's packets ask of offloads with their headers: Linux 6.2. */
+/* Check the offload requests of a pod's packets against their headers. This needs Linux 6.2. */
 const volatile bool reads_offload = false;
 
-/* Highest rates of reports per second, and how many may come at once (lib/trace/budget.h): of each
- * link at each hook, and of the node. Rate 0: no limit; that of the node holds only beside a
- * link's. */
+/* Event rate limits (lib/trace/budget.h): events per second and burst size, for each device at each
+ * hook, and for the node. A rate of 0 means no limit. The node's limit applies only if `event_rate`
+ * is set too. */
 const volatile __u32 event_rate = 0;
 const volatile __u32 event_burst = 0;
 const volatile __u32 node_event_rate = 0;
@@ -58,11 +60,11 @@ const volatile __u32 node_event_burst = 0;
 /* Rate of the coarse clock (lib/base/clock.h): the kernel's CONFIG_HZ. */
 const volatile __u32 ticks_per_second = 250;
 
-/* Report an established flow that often, in ticks of the coarse clock, and when TCP begins or ends;
- * 0: only verdicts. */
+/* Interval between the trace events of an established flow, in ticks of the coarse clock. TCP flows
+ * are also traced when they open or close. 0: no trace events. */
 const volatile __u32 trace_ticks = 0;
 
-/* Take plain packets of established flows the short way (lib/fast/path.h); false for tests. */
+/* Use the fast path (lib/fast/path.h) for eligible packets. Only tests turn it off. */
 const volatile bool has_fast_path = true;
 
 static __always_inline void write_gateway_mac(__u8 *mac)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Counting what became of packets. */
+/* Update of the packet and byte counters in cilia_metrics. */
 #pragma once
 
 #include <linux/bpf.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Hints by which the compiler lays the way of an established packet out in a row. */
+/* Branch hints, so that the compiler lays out the code for established flows without jumps. */
 #pragma once
 
-#ifndef likely /* libbpf has them from 1.6 on */
+#ifndef likely /* libbpf defines both since version 1.6 */
 #define likely(claim)   __builtin_expect(!!(claim), 1)
 #define unlikely(claim) __builtin_expect(!!(claim), 0)
 #endif

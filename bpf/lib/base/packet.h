@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Fields of a packet that decide about it, and where they were found. */
+/* A parsed packet: the header fields that determine its verdict, and their offsets. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -14,37 +14,41 @@
 struct packet {
 	struct address source __attribute__((aligned(8)));
 	struct address destination;
-	__be16 source_port; /* ICMP: the identifier at the end that asks, the question's type at
-			       the other; 0 where the protocol has no ports */
+	/* For ICMP, the port of the end that sent the request is the identifier, and the port of
+	 * the other end is the request's type. Both ports are 0 if the protocol has none. */
+	__be16 source_port;
 	__be16 destination_port;
-	__u16 offset; /* place in the frame of what is behind IP */
-	__u16 quoted; /* the same in the packet that an ICMP error quotes; 0: it isn't there */
-	__u8 family;  /* 4 or 6; 0: not read that far */
+	__u16 offset; /* offset of the L4 header in the frame */
+	__u16 quoted; /* offset of the L4 header that an ICMP error quotes; 0: none */
+	__u8 family;  /* 4 or 6; 0: parsing stopped before the family was known */
 	__u8 protocol;
 	__u8 tcp_flags;
 	__u8 icmp_type;
-	__u8 is_known; /* its flow was found */
-	__u8 is_error; /* ICMP error: addresses and ports are those of a reply to the packet that
-			  it is about */
+	__u8 is_known; /* the flow has a conntrack entry */
+	/* The packet is an ICMP error. The addresses and ports are then those of a reply to the
+	 * quoted packet. */
+	__u8 is_error;
 	__u8 hook;     /* enum hook */
 	__u8 fragment; /* enum fragment_kind */
 	__be32 fragment_id;
-	__u32 identity;      /* from the overlay: the sender's, by the tunnel's key */
-	__be32 tunnel;       /* from the overlay: the node that sent it */
+	__u32 identity;      /* from the overlay: the sender's identity, from the tunnel key */
+	__be32 tunnel;       /* from the overlay: underlay address of the sending node */
 	__be32 sequence;     /* TCP: sequence number */
 	__be32 acknowledged; /* TCP: acknowledgement number, if the ACK flag is set */
 	__u32 pad;
-	struct address
-	    frontend; /* service's that its flow is of; its own ends are client and backend */
-	__be16 frontend_port; /* 0: it is of none */
-	__be16 client_port;   /* with a translation: the port that the client knows as its own */
-	__u32 translation;    /* enum ct_role of the entry that the frame names, CT_SERVICE to the
-				 backend and CT_BACKEND from it; 0: it is forwarded as it is */
+	/* Frontend of a service flow. `source` and `destination` are then the client and the
+	 * backend. */
+	struct address frontend;
+	__be16 frontend_port; /* 0: not a service flow */
+	__be16 client_port;   /* if `translation` is set: the client's port before translation */
+	/* enum ct_role of the conntrack entry that the frame's headers match: CT_SERVICE towards
+	 * the backend, CT_BACKEND from it. 0: the frame is forwarded without translation. */
+	__u32 translation;
 };
 
 enum fragment_kind {
 	FRAGMENT_NONE = 0,
-	FRAGMENT_FIRST = 1, /* has the ports */
+	FRAGMENT_FIRST = 1, /* carries the ports */
 	FRAGMENT_LATER = 2,
 };
 

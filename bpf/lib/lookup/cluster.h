@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Cluster of a pod, by its number. Each question costs a lookup: for first packets only. */
+/* The cluster that a pod identity belongs to. Each call costs a map lookup, so these functions are
+ * only for the first packet of a flow. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -9,12 +10,13 @@
 #include "maps/identity.h"
 #include "maps/numbering.h"
 
-/* Identity of the unknown pods of the cluster that a pod's number is of: IDENTITY_POD for ours, and
- * the same below its id for a remote one. Numbers without an id are ours: the reserved ones, and
- * those from before the mesh.
+/* Return the identity that stands for the unknown pods of an identity's cluster. That is
+ * IDENTITY_POD for the local cluster, and IDENTITY_POD with the cluster ID in the upper bits for a
+ * remote cluster. Identities without a cluster ID are local: the reserved identities, and those
+ * allocated before the cluster joined a mesh.
  *
- * Inlined: policy asks at the end of the deepest chain of calls, where Linux 6.1 has no stack left
- * for another frame. */
+ * The function is inlined because the policy lookup calls it at the end of a deep call chain, where
+ * Linux 6.1 has little stack left for another frame. */
 static __always_inline __u32 unknown_pod_of(__u32 identity)
 {
 	__u32 zero = 0, shift, cluster_id;
@@ -31,9 +33,7 @@ static __always_inline __u32 unknown_pod_of(__u32 identity)
 	return cluster_id << shift | IDENTITY_POD;
 }
 
-/* Tell whether two pods' numbers are of one cluster.
- *
- * Global, so that the verifier looks at it once, not on each way that leads here. */
+/* Return true if two pod identities belong to the same cluster. */
 __noinline bool is_same_cluster(__u32 one, __u32 other)
 {
 	return unknown_pod_of(one) == unknown_pod_of(other);

@@ -1,28 +1,31 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Location of an address: whose it is, and how packets get there.
+/* Location of an address: its identity, and how packets reach it.
  *
- *   an address is   because                            identity          ifindex  tunnel
- *   martian         no host has it alone               UNKNOWN           0        0
- *   barred          cilia_ipcache says so              UNKNOWN           0        0
- *   local           cilia_endpoints has it             the endpoint's    its link 0
- *   own             cilia_host_addresses has it        HOST              0        0
- *   remote          cilia_ipcache has it, or its block, the entry's      0        the node
- *                   with a node
- *   unplaced        cilia_ipcache has only its network, the entry's      0        0
- *                   which is another cluster's
- *   routed          cilia_ipcache has it otherwise     the entry's       0        0
- *   world           nothing has it                     WORLD             0        0
+ *   kind      condition                                 identity        ifindex   tunnel
+ *   martian   not the address of a single host          UNKNOWN         0         0
+ *   blocked   IPCACHE_BARRED in cilia_ipcache           UNKNOWN         0         0
+ *   local     in cilia_endpoints                        the endpoint's  its veth  0
+ *   own       in cilia_host_addresses                   HOST            0         0
+ *   remote    it or its block is in cilia_ipcache,      the entry's     0         the node
+ *             with a node
+ *   no node   only a remote cluster's network in        the entry's     0         0
+ *             cilia_ipcache covers it
+ *   routed    any other match in cilia_ipcache          the entry's     0         0
+ *   world     in none of the maps                       WORLD           0         0
  *
- * A node's own address is routed, and has its node all the same: pods reach it by the underlay, but
- * packets from it may come by its tunnel, and answers to these go back by it. Pods that no policy
- * here tells from others, and those that aren't known yet, are IDENTITY_POD by the entry of their
- * block. No packet says where a tunnel leads.
+ * Another node's own address is routed, but its ipcache entry still names that node. Pods reach the
+ * address through the underlay. Packets from it may arrive through the node's tunnel, and replies
+ * to those return through the tunnel.
  *
- * With native routing nothing is remote, since the underlay routes to other nodes' pods. With an
- * overlay a routed address whose identity was allocated to pods is nowhere: its node isn't known
- * yet, or it was a pod of this node and is gone. Nothing goes to or comes from an unplaced one,
- * in either mode; the agent hears of the drop, and asks for the nodes of that cluster.
- */
+ * A pod that no local policy selects, or that is not known yet, gets IDENTITY_POD from the entry of
+ * its address block. Tunnel destinations always come from the ipcache, never from a packet.
+ *
+ * With native routing no address is remote, because the underlay routes to the pods of other nodes.
+ * With an overlay, a routed address with an allocated pod identity is unreachable: either its node
+ * is not known yet, or it belonged to a local pod that is gone.
+ *
+ * In both modes, packets to or from a "no node" address are dropped. The agent receives the drop
+ * event and requests the nodes of that cluster. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -43,21 +46,21 @@
 
 struct location {
 	__u32 identity;
-	__u32 ifindex; /* host's end of the endpoint's link; 0: not local */
-	__be32 tunnel; /* node behind which it lives; 0: not remote */
+	__u32 ifindex; /* host end of the endpoint's veth pair; 0: not local */
+	__be32 tunnel; /* underlay address of the node that has it; 0: not remote */
 	__u32 bucket;  /* index of the address in cilia_addresses */
 	__u32 changes; /* that bucket's counter, read before the address was located */
 	__u16 policy_slot;
-	__u16 endpoint; /* id; 0: not local */
+	__u16 endpoint; /* endpoint ID; 0: not local */
 	__u8 mac[6];
-	__u16 owner; /* number of the pod; 0: not known, or no pod */
+	__u16 owner; /* endpoint generation (see struct ct_entry); 0: unknown, or not a pod */
 	__u8 flags;  /* enum endpoint_flag */
 	__u8 is_blocked;
 	__u8 has_no_node;
 	__u8 is_located; /* the other members are filled in; see lib/policy/ends.h */
 };
 
-/* Tell whether an address is the node's on the underlay, which masqueraded packets have. */
+/* Return true if an address is this node's underlay address, which masqueraded packets use. */
 static __always_inline bool is_node_address(const struct address *address)
 {
 	const volatile __be32 *word = (const volatile __be32 *)node_ipv6.byte;
@@ -80,7 +83,7 @@ static __always_inline void node_address(__u32 family, struct address *address)
 		words_of(address)[i] = word[i];
 }
 
-/* Address that pods have as their gateway; NULL or all zero: none. */
+/* Return the gateway address of the local pods; NULL or all zero: none. */
 static __always_inline const struct address *gateway_for(__u32 family)
 {
 	__u32 index = family == 6 ? GATEWAY_IPV6 : GATEWAY_IPV4;
@@ -95,10 +98,10 @@ static __always_inline bool is_gateway(const struct address *address)
 	return gateway && is_same_address(address, gateway);
 }
 
-/* Kind of an address that this node has, enum host_address_kind; 0: it hasn't it. */
+/* Return the enum host_address_kind of an address, or 0 if this node does not have it. */
 static __always_inline __u32 host_address_of(const struct address *address)
 {
-	struct host_address_key key = {.address = *address}; /* a copy: see decide() */
+	struct host_address_key key = {.address = *address}; /* a copy; see lookup_nat() */
 	const __u32 *kind = bpf_map_lookup_elem(&cilia_host_addresses, &key);
 
 	return kind ? *kind : 0;
@@ -109,10 +112,10 @@ static __always_inline bool is_own_address(const struct address *address)
 	return host_address_of(address) == HOST_ADDRESS_OWN;
 }
 
-/* Locate an address of a local endpoint; false if it isn't one. */
+/* Locate the address of a local endpoint; returns false if no local endpoint has it. */
 static __always_inline bool locate_local(const struct address *address, struct location *location)
 {
-	struct endpoint_key key = {.address = *address}; /* a copy: see decide() */
+	struct endpoint_key key = {.address = *address}; /* a copy; see lookup_nat() */
 	const struct endpoint *endpoint = bpf_map_lookup_elem(&cilia_endpoints, &key);
 
 	if (!endpoint)
@@ -133,7 +136,7 @@ static __always_inline bool is_local(const struct address *address)
 	return locate_local(address, &location);
 }
 
-/* Tell whether an address is that of the endpoint behind a device. */
+/* Return true if an address belongs to the local endpoint behind device `ifindex`. */
 static __always_inline bool is_local_at(const struct address *address, __u32 ifindex)
 {
 	struct location location = {};
@@ -173,15 +176,16 @@ static __always_inline bool is_remote_node(__u32 identity)
 	       identity >> IDENTITY_SCOPE_SHIFT == IDENTITY_SCOPE_NODE;
 }
 
-/* Tell whether an identity is of nobody in the cluster. */
+/* Return true if an identity is outside the cluster: neither a pod nor a node. */
 static __always_inline bool is_external_identity(__u32 identity)
 {
 	return identity > IDENTITY_HOST && !is_remote_node(identity) && !is_pod(identity);
 }
 
-/* Tell whether a sender's identity, as its node says it, goes with what the ipcache has at its
- * address: a node's own identity with its own addresses alone. Of its pods a node knows first, but
- * they are of the cluster whose block it is. */
+/* Return true if the identity that a tunnel packet claims agrees with the ipcache's identity for
+ * its source address. A node's identity is valid only for a node's own addresses. A node learns the
+ * identities of its pods before the ipcache does, so any allocated identity is accepted for a pod.
+ * It must, however, belong to the cluster that owns the address block. */
 static __always_inline bool is_valid_identity(__u32 claimed, __u32 known)
 {
 	if (claimed == IDENTITY_REMOTE_NODE)
@@ -189,14 +193,15 @@ static __always_inline bool is_valid_identity(__u32 claimed, __u32 known)
 	return is_allocated(claimed) && !is_remote_node(known) && is_same_cluster(claimed, known);
 }
 
-/* Resident of an address, as the ipcache has it. */
+/* The ipcache's information about an address. */
 struct ipcache_info {
 	__u32 identity;
 	__u16 owner;
 	__u16 flags; /* enum ipcache_flag */
 };
 
-/* Node whose tunnel an address's packets come by, and who lives there; 0: none. */
+/* Look up an address in the ipcache and fill in `known_as`. Returns the node through whose tunnel
+ * the address's packets arrive, or 0 if there is none. */
 static __always_inline __be32 lookup_tunnel_node(const struct address *address,
 						 struct ipcache_info *known_as)
 {
@@ -209,8 +214,9 @@ static __always_inline __be32 lookup_tunnel_node(const struct address *address,
 	return entry ? entry->tunnel : 0;
 }
 
-/* Tell whether a packet that came by the tunnel was sent by a node, from any of its addresses.
- * The gateways of another cluster's node aren't among them: it may say that they are behind any. */
+/* Return true if a tunnel packet was sent by `node`, from any of that node's addresses. Gateway
+ * addresses of a remote cluster's nodes do not count, because that cluster could claim that they
+ * are behind any node. */
 static __always_inline bool is_from_node(const struct packet *packet, __be32 node)
 {
 	struct ipcache_key key = {.prefixlen = 128};
@@ -224,9 +230,10 @@ static __always_inline bool is_from_node(const struct packet *packet, __be32 nod
 	       (entry->flags & (IPCACHE_FOREIGN | IPCACHE_ROUTED)) != IPCACHE_FOREIGN;
 }
 
-/* Locate a sender that came by the overlay, whose packet says its identity and the node that sent
- * it. Anybody can send such a packet, so it counts only as far as the agent's tables bear it out:
- * that node has the address, or the block that it is of. Returns 0 or a verdict. */
+/* Locate the source of a packet from the overlay; returns 0 or a verdict.
+ *
+ * The packet states its identity and its sending node. Any host can forge such a packet, so both
+ * are checked against the ipcache: the sending node must own the source address or its block. */
 static __always_inline int locate_remote(const struct packet *packet, struct location *source)
 {
 	struct ipcache_info known = {};
@@ -247,7 +254,8 @@ static __always_inline int locate_remote(const struct packet *packet, struct loc
 	return 0;
 }
 
-/* Tell whether an address is a pod's by its identity, though it is neither local nor remote. */
+/* Return true if, with an overlay, an address has a pod identity but is neither local nor
+ * remote. */
 static __always_inline bool is_unroutable_pod(const struct location *location)
 {
 	return !is_native && !location->ifindex && !location->tunnel &&

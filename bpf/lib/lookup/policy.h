@@ -14,7 +14,7 @@
 
 struct policy_query {
 	struct policy_version version;
-	__u32 identity; /* the peer's */
+	__u32 identity; /* the peer's identity */
 	__u16 slot;
 	__be16 port;
 	__u8 protocol;
@@ -24,7 +24,7 @@ struct policy_query {
 };
 
 struct policy_result {
-	__s32 verdict; /* 0 or the negative of a drop reason */
+	__s32 verdict; /* 0 or a negated drop reason */
 	__u32 cookie;
 	__u8 audited;
 	__u8 pad[3];
@@ -37,10 +37,12 @@ static __always_inline __u32 policy_epoch(void)
 	return epoch ? *(volatile __u32 *)epoch : 0;
 }
 
-/* Read the version in force at `epoch`; false if there is none, which denies.
+/* Read the version of a slot that is enforced at `epoch`. Returns false if there is none, which
+ * means deny.
  *
- * The agent ends a switch by storing `next` as `current` and only then 0 as `epoch`; so `epoch` is
- * read first: who still sees it takes `next`, who doesn't sees the same word in `current`. */
+ * The agent completes a switch by copying `next` to `current`, and only then clears the slot's
+ * `epoch`. That member is therefore read first. A reader that still sees it set takes `next`. A
+ * reader that sees 0 finds the same version in `current`. */
 static __always_inline bool version_at(__u32 index, __u32 epoch, struct policy_version *version)
 {
 	const struct policy_slot *slot = bpf_map_lookup_elem(&cilia_policy_slots, &index);
@@ -60,14 +62,14 @@ static __always_inline const struct policy_entry *find_entry(struct policy_key *
 	return bpf_map_lookup_elem(&cilia_policy, key);
 }
 
-/* Longest match of the peer's identity, and of any peer, so far. */
+/* The longest matches so far: `exact` for the peer's identity, and `any` for the wildcard. */
 struct policy_matches {
 	const struct policy_entry *exact;
 	const struct policy_entry *any;
 	bool is_any_longer;
 };
 
-/* Probe one shape for what isn't found yet; tells whether both are. */
+/* Probe one shape for the matches that are still missing; returns true if both are now found. */
 static __always_inline bool probe(struct policy_matches *found, struct policy_key *key,
 				  __u32 identity, __u8 shape)
 {
@@ -81,8 +83,9 @@ static __always_inline bool probe(struct policy_matches *found, struct policy_ke
 	return found->exact && found->any;
 }
 
-/* Probe the shape that nearly all entries have, where none is for any peer. To do so for the others
- * as well would save little, and the verifier a third more states to look at. */
+/* Probe SHAPE_PORT without the wildcard, for a direction that has no wildcard entries. Nearly all
+ * entries have this shape. The same shortcut for the other shapes would save little, and would give
+ * the verifier a third more states to check. */
 static __always_inline bool probe_named(struct policy_matches *found, struct policy_key *key,
 					__u32 identity)
 {
@@ -91,10 +94,11 @@ static __always_inline bool probe_named(struct policy_matches *found, struct pol
 	return found->exact;
 }
 
-/* Identity whose entries are probed: the peer's, or the number of the set of peers whose entries it
- * shares. A pod without an entry of SHAPE_ANY shares those of all pods of its cluster.
+/* Return the ID under which a peer's entries are stored: its identity, or the ID of its peer set. A
+ * pod without a SHAPE_ANY entry uses the entries for all pods of its cluster.
  *
- * Global, so that the verifier looks at what follows once, whichever way it ends. */
+ * The function is global so that the verifier checks the caller's probes once, not once for each
+ * return statement here. */
 __noinline __u32 policy_peer_id(const struct policy_query *query)
 {
 	struct policy_key key = {.shape = SHAPE_ANY};
@@ -158,7 +162,8 @@ static __always_inline void find_matches(const struct policy_query *query,
 		probe(found, &key, identity, SHAPE_ANY);
 }
 
-/* Between the two longest matches: the higher precedence, then the longer, then the peer's own. */
+/* Choose between the two longest matches. The higher precedence wins, then the longer match, then
+ * the entry for the peer's identity. */
 static __always_inline const struct policy_entry *best_match(const struct policy_matches *found)
 {
 	if (!found->exact)
@@ -172,8 +177,7 @@ static __always_inline const struct policy_entry *best_match(const struct policy
 	return found->exact;
 }
 
-/* Consult a policy; returns the verdict, 0 to allow. Global, so that the verifier looks at it once,
- * not on each way that leads here. */
+/* Look up a policy and fill in `result`; returns the verdict, which is 0 to allow. */
 __noinline int lookup_policy(const struct policy_query *query, struct policy_result *result)
 {
 	struct policy_matches found = {};

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Search of the tables of flows, one for each family (maps/table.h).
+/* Lookups in the conntrack tables. maps/table.h describes the layout, and defines slot, set, cell,
+ * home and mark.
  *
- * Nobody waits for readers: the slot of an entry that was removed may be another's while a program
- * that was interrupted still reads it (see tag_of).
+ * Writers do not wait for readers. The slot of a removed entry may be reused for another flow while
+ * an interrupted program still reads it; see tag_of().
  *
- * In this folder functions that loop are global, so that the verifier looks at each once. They tell
- * numbers, since they can't return pointers.
- */
+ * In this folder, functions with loops are global, so that the verifier checks each loop once. A
+ * global function cannot return a pointer, so they return slot numbers. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -30,8 +30,8 @@ static __always_inline int key_words(__u32 family)
 	return (family == 6 ? sizeof(struct ct6_key) : sizeof(struct ct4_key)) / 8;
 }
 
-/* Element of the one or the other map. The barrier keeps the compiler from making one call with
- * either of the two, which the kernel couldn't inline. */
+/* Look up an element in the IPv4 or the IPv6 array. The barrier keeps the compiler from merging the
+ * two lookups into one call with a variable map, which the kernel could not inline. */
 static __always_inline void *element_of(__u32 family, void *ipv4, void *ipv6, __u32 number)
 {
 	void *element;
@@ -53,7 +53,7 @@ static __always_inline void *line_at(__u32 family, __u32 line)
 	return element_of(family, &cilia_ct4_index, &cilia_ct6_index, line);
 }
 
-/* Words of a slot, which begin with its key's; NULL of NO_SLOT and above. */
+/* Return a slot as 64-bit words, starting with its key. Returns NULL for NO_SLOT and above. */
 static __always_inline __u64 *slot_at(__u32 family, __u32 slot)
 {
 	return element_of(family, &cilia_ct4, &cilia_ct6, slot);
@@ -84,15 +84,15 @@ static __always_inline bool has_key(__u32 family, const __u64 *slot, const struc
 	return true;
 }
 
-/* Place of a key in the index. */
+/* Position of a key in the index. */
 struct table_position {
 	struct table_line *set;
-	__u32 line; /* the set's */
+	__u32 line; /* index line of the set */
 	__u32 home;
 	__u32 mark;
 };
 
-/* Find the place of a key; false can't be. */
+/* Compute the position of a key. It never returns false, but the verifier needs the check. */
 static __always_inline bool find_position(__u32 family, const struct ct_key *key,
 					  struct table_position *position)
 {
@@ -106,7 +106,7 @@ static __always_inline bool find_position(__u32 family, const struct ct_key *key
 	return position->set;
 }
 
-/* Count the cells of a set that have a mark: two at a time, and without a branch. */
+/* Count the cells of a set that have `mark`. It tests two cells at a time, without branches. */
 static __always_inline __u32 count_marked(const struct table_line *set, __u32 mark)
 {
 	const __u64 both = 1ULL << 32 | 1, *pair = (const __u64 *)set;
@@ -126,9 +126,10 @@ static __always_inline bool is_slot_of(__u32 family, __u32 number, const struct 
 	return slot && has_key(family, slot, key);
 }
 
-/* Slot other than `own` that has a key, by the cells of its set; NO_SLOT: none. A cell is read
- * again after its slot: its entry may have been replaced meanwhile, and the slot be another flow's.
- */
+/* Search a set for a slot other than `own` that holds `key`; returns its number or NO_SLOT.
+ *
+ * After a key mismatch the cell is read again, because its entry may have been replaced meanwhile
+ * and the old slot reused for another flow. */
 static __always_inline __u32 search_cells(__u32 family, const struct ct_key *key,
 					  const struct table_line *set, __u32 mark, __u32 own)
 {
@@ -156,8 +157,8 @@ __noinline __u32 search_set(__u32 family, const struct ct_key *key, const struct
 			   : search_cells(4, key, set, mark, own);
 }
 
-/* Look a key up at its place, with no call if its cell is at home or there is none; `family` is a
- * constant. */
+/* Look up a key at its position. This needs no function call if the key is in its home cell, or if
+ * no cell has its mark. `family` must be a constant. */
 static __always_inline struct ct_entry *lookup_at(__u32 family, const struct ct_key *key,
 						  const struct table_position *position)
 {

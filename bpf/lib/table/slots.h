@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Free slots of a table: each CPU takes a word of bits at once, and gives its slots away in a row.
- */
+/* Slot allocation. Each CPU reserves all free slots of one bitmap word at a time, and uses them in
+ * ascending order. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -11,7 +11,7 @@
 #include "lib/table/search.h"
 #include "maps/table.h"
 
-#define FREE_SEARCHES 256 /* words of bits that are looked at before the table counts as full */
+#define FREE_SEARCHES 256 /* bitmap words to try before the table counts as full */
 
 static __always_inline __u64 *bits_at(__u32 family, __u32 word)
 {
@@ -25,7 +25,7 @@ static __always_inline struct table_hand *cpu_slots(__u32 family)
 	return line_at(family, header_of(family)->first_hand + bpf_get_smp_processor_id());
 }
 
-/* Give back a slot that no cell names. */
+/* Free a slot. No cell may point to it. */
 __noinline int release_slot(__u32 family, __u32 slot)
 {
 	__u64 *bits = bits_at(family, slot / 64);
@@ -35,8 +35,9 @@ __noinline int release_slot(__u32 family, __u32 slot)
 	return 0;
 }
 
-/* Move this CPU's empty hand to the next word of bits, or by a stride, and take the slots that are
- * free there; tells whether there were any. */
+/* Move this CPU to another bitmap word and reserve its free slots; returns true if there were any.
+ * The CPU must have no reserved slots left. It moves to the next word if `strides` is 0, and by the
+ * header's stride otherwise. */
 __noinline int scan_free_word(__u32 family, __u32 strides)
 {
 	const volatile struct table_header *header = header_of(family);
@@ -52,7 +53,8 @@ __noinline int scan_free_word(__u32 family, __u32 strides)
 	return slots->spare != 0;
 }
 
-/* Fill this CPU's empty hand; false if the table is full, or nearly so. */
+/* Reserve slots for this CPU, which has none left; returns false if the table is full or nearly
+ * full. */
 __noinline int refill_cpu_slots(__u32 family)
 {
 #pragma nounroll
@@ -62,26 +64,26 @@ __noinline int refill_cpu_slots(__u32 family)
 	return false;
 }
 
-/* Number of the lowest bit of a word, 64 of none: the sum of the bits below it. */
+/* Return the index of the lowest set bit, or 64 if `word` is 0. It counts the bits below that
+ * bit. */
 static __always_inline __u32 lowest_bit(__u64 word)
 {
 	__u64 sum = ~word & (word - 1);
 
 	sum -= sum >> 1 & 0x5555555555555555;
 	sum = (sum & 0x3333333333333333) + (sum >> 2 & 0x3333333333333333);
-	barrier_var(sum); /* clang 14 crashes where it sees what this is */
+	barrier_var(sum); /* clang 14 crashes if it recognises this as a bit count */
 	return ((sum + (sum >> 4)) & 0x0f0f0f0f0f0f0f0f) * 0x0101010101010101 >> 56;
 }
 
-/* Free slot that is next in this CPU's hand. */
+/* The next of this CPU's reserved slots. */
 struct free_slot {
 	struct table_hand *slots;
 	__u64 *slot;
 	__u32 number;
 };
 
-/* Find it, and leave it there; false if there is none. It is read, so that the processor waits for
- * it and for the set of the flow that is looked up next at once. */
+/* Find this CPU's next free slot, without claiming it; returns false if there is none. */
 static __always_inline bool find_free_slot(__u32 family, struct free_slot *free_slot)
 {
 	struct table_hand *slots = cpu_slots(family);
@@ -94,7 +96,7 @@ static __always_inline bool find_free_slot(__u32 family, struct free_slot *free_
 	return free_slot->slot;
 }
 
-/* Take it out of the hand; returns its number. */
+/* Remove the slot that find_free_slot() found from this CPU's reserve; returns its number. */
 static __always_inline __u32 claim_free_slot(const struct free_slot *free_slot)
 {
 	free_slot->slots->spare &= free_slot->slots->spare - 1;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Changes of a table, by compare-and-swap of its cells: nobody waits for anybody. */
+/* Lock-free updates of the conntrack tables, by compare-and-swap on the cells of the index. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -14,21 +14,22 @@
 #include "maps/conntrack.h"
 #include "maps/table.h"
 
-#define EVICTION_SETS 3 /* sets of a sample: a dozen flows in a full table */
+#define EVICTION_SETS 3 /* sets sampled for an eviction: about 12 flows in a full table */
 #define STORE_TRIES   3
 
 enum {
-	STORE_REPLACES = 1, /* an entry that has the key; else that stays */
-	STORE_EVICTS = 2,   /* a flow that has idled long, if there is no room */
+	STORE_REPLACES = 1, /* replace an entry with the same key; otherwise that entry stays */
+	STORE_EVICTS = 2,   /* if there is no space, evict the longest-idle flow of a sample */
 };
 
-/* Compare and swap; tells whether it did. */
+/* Compare and swap; returns true if the word was swapped. */
 static __always_inline bool swap_word(__u32 *word, __u32 old, __u32 next)
 {
 	return __sync_val_compare_and_swap(word, old, next) == old;
 }
 
-/* Put a cell in the place of the first that is `former`, from `home` on; false if none is. */
+/* Replace the first cell that equals `old` with `cell`, searching from `home`. Returns false if no
+ * cell equals `old`. */
 __noinline int swap_cell(struct table_line *set, __u32 home, __u32 old, __u32 cell)
 {
 	if (!set)
@@ -43,7 +44,8 @@ __noinline int swap_cell(struct table_line *set, __u32 home, __u32 old, __u32 ce
 	return false;
 }
 
-/* Age of a cell's flow: the ticks that it has idled, and below them the cell; 0 of none. */
+/* Return the idle time of a cell's flow, in ticks, in the upper 32 bits, and the cell in the lower
+ * 32 bits. Returns 0 if the cell is empty. */
 __noinline __u64 age_of(__u32 family, __u32 line, __u32 position)
 {
 	const struct table_line *set = line_at(family, line);
@@ -57,8 +59,8 @@ __noinline __u64 age_of(__u32 family, __u32 line, __u32 position)
 	return (__u64)(idle > 0 ? idle : 0) << 32 | cell;
 }
 
-/* Remove the flow that has idled longest in so many sets from `line` on; returns its slot, which is
- * still taken, or NO_SLOT. */
+/* Remove the longest-idle flow of `sets` sets, starting at `line`. Returns its slot, which is still
+ * allocated, or NO_SLOT. */
 __noinline __u32 evict(__u32 family, __u32 line, __u32 sets)
 {
 	__u32 found = 0;
@@ -79,11 +81,13 @@ __noinline __u32 evict(__u32 family, __u32 line, __u32 sets)
 	return oldest % TABLE_MOST_SLOTS;
 }
 
-/* Have a cell name a slot that was written with a key; returns 0, or a negative errno after it has
- * given the slot back.
+/* Make a cell point to a slot that already holds `key` and its entry. Returns 0, or frees the slot
+ * and returns a negative errno.
  *
- * Who has entered a key looks for another cell with it, and withdraws if there is one: of two that
- * do so at once at least one sees the other. If both withdraw, the later sees nobody and stays. */
+ * Two CPUs may insert the same key at the same time. Each therefore searches for another cell with
+ * that key after it has written its own, and withdraws its cell if it finds one. At least one of
+ * them sees the other. If both withdraw, both try again, and a CPU that then finds no other cell
+ * keeps its own. */
 __noinline int publish_slot(__u32 family, const struct ct_key *key, __u32 slot, __u32 flags)
 {
 	__u32 other;
@@ -102,7 +106,7 @@ __noinline int publish_slot(__u32 family, const struct ct_key *key, __u32 slot, 
 		if (other != NO_SLOT) {
 			if (!swap_cell(position.set, position.home, position.mark | other,
 				       position.mark | slot))
-				other = slot; /* as if ours had been there just before */
+				other = slot; /* as if stored just before the other change */
 			return release_slot(family, other);
 		}
 		if (swap_cell(position.set, position.home, 0, position.mark | slot)) {
@@ -119,8 +123,9 @@ __noinline int publish_slot(__u32 family, const struct ct_key *key, __u32 slot, 
 	return error;
 }
 
-/* Write a slot that no cell names. In this order: who still reads the former entry sees its tag go
- * first. `family` is a constant. */
+/* Write a slot that no cell points to. The words are written in ascending order, so a program that
+ * still reads the old entry sees its tag change before any other member. `family` must be a
+ * constant. */
 static __always_inline void write_slot(__u32 family, __u64 *slot, const struct ct_key *key,
 				       const struct ct_entry *entry)
 {
@@ -131,8 +136,8 @@ static __always_inline void write_slot(__u32 family, __u64 *slot, const struct c
 		((volatile __u64 *)entry_in(family, slot))[i] = ((const __u64 *)entry)[i];
 }
 
-/* Do as publish_slot(), at the key's place. Nearly every new key finds its home free and nobody
- * with its mark, and needs no search. */
+/* Publish a slot like publish_slot(), at a known position. Nearly every new key finds its home cell
+ * free and no other cell with its mark, and so needs no search. */
 static __always_inline int publish_at(__u32 family, const struct ct_key *key,
 				      const struct table_position *position, __u32 slot,
 				      __u32 flags)
@@ -166,8 +171,8 @@ static __always_inline int store_in(__u32 family, const struct ct_key *key,
 	return publish_at(family, key, &position, number, flags);
 }
 
-/* Store an entry under a key, whole at once for whoever looks it up; returns 0, -EEXIST or -ENOSPC.
- */
+/* Store an entry under a key; returns 0, -EEXIST or -ENOSPC. Readers never find a partly written
+ * entry. */
 __noinline int store_entry(__u32 family, const struct ct_key *key, const struct ct_entry *entry,
 			   __u32 flags)
 {
@@ -176,7 +181,8 @@ __noinline int store_entry(__u32 family, const struct ct_key *key, const struct 
 	return family == 6 ? store_in(6, key, entry, flags) : store_in(4, key, entry, flags);
 }
 
-/* Remove the entry of a key; returns 0 or -ENOENT. One that was replaced meanwhile stays. */
+/* Remove the entry of a key; returns 0 or -ENOENT. If another writer replaces the entry meanwhile,
+ * the new entry stays. */
 __noinline int remove_entry(__u32 family, const struct ct_key *key)
 {
 	struct table_position position;
