@@ -16,10 +16,10 @@
 #pragma once
 
 #include <linux/bpf.h>
+#include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
 #include "maps/address.h"
-#include "maps/next_hop.h"
 #include "maps/table.h"
 
 enum tcp_flag {
@@ -45,14 +45,22 @@ struct ct6_key {
 	__u8 pad[3];
 };
 
-/* Counters, next hop and TCP state of one direction of a flow. */
+/* Counters, next hop and TCP state of one direction of a flow.
+ *
+ * The members marked "next hop" store one struct next_hop. Only lib/ct/next_hop.h accesses them.
+ * They keep the offsets and names of format version 2, so that an upgrade needs no copy of the
+ * table. */
 struct ct_side {
 	__u64 packets;
 	__u64 bytes;
 	__u32 source_ifindex; /* device on which packets must arrive; 0: host stack or an uplink */
+	__u32 ifindex;        /* next hop */
+	__be32 tunnel;        /* next hop */
 	__u32 traced;         /* time of the latest trace event; see lib/base/clock.h */
-	NEXT_HOP_MEMBERS;     /* a struct next_hop; use the accessors in lib/ct/next_hop.h */
+	__u8 mac[6];          /* next hop */
 	__u8 tcp_flags;       /* all flags seen so far, ORed */
+	__u8 is_queued : 1;   /* next hop */
+	__u8 kind : 7;        /* next hop */
 	__u32 acknowledged;   /* TCP: latest acknowledgement number */
 	__u32 fin;            /* TCP: sequence number of the latest FIN */
 };
@@ -131,6 +139,9 @@ _Static_assert(sizeof(struct ct_entry) == 176, "ct_entry");
 /* Copies of the index headers, set by the loader. Reading them costs no map lookup. */
 const volatile struct table_header cilia_ct4_header = {};
 const volatile struct table_header cilia_ct6_header = {};
+
+/* Tells the loader that the programs have both hashes of maps/table.h. */
+const volatile bool has_table_hash_v3 = true;
 
 struct ct4_slot {
 	struct ct4_key key;

@@ -59,7 +59,7 @@ struct {
  * modulo FRAGMENT_SLOTS, and so replaces the oldest packet. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, FRAGMENT_SENDERS *FRAGMENT_ROOMS);
+	__uint(max_entries, FRAGMENTS / FRAGMENT_SLOTS);
 	__type(key, __u32);
 	__type(value, __u32);
 } cilia_fragment_turns SEC(".maps");

@@ -16,18 +16,12 @@ enum next_hop_kind {
 	NEXT_HOP_KINDS = 4,
 };
 
-/* struct ct_side embeds these members directly, like struct_group() in the kernel. An upgrade or a
- * rollback converts pinned entries by member name, and a nested struct would change the names. */
-#define NEXT_HOP_MEMBERS                                                                           \
-	__u32 ifindex;     /* host end of the pod's veth pair */                                   \
-	__be32 tunnel;     /* underlay address of the other node */                                \
-	__u8 mac[6];       /* the pod's MAC address */                                             \
-	__u8 kind : 7;     /* enum next_hop_kind */                                                \
-	__u8 is_queued : 1 /* the pod is rate-limited, see ENDPOINT_QUEUED */
-
 struct next_hop {
-	NEXT_HOP_MEMBERS;
-	__u8 pad; /* always 0 */
+	__u32 ifindex;  /* host end of the pod's veth pair */
+	__be32 tunnel;  /* underlay address of the other node */
+	__u8 mac[6];    /* the pod's MAC address */
+	__u8 is_queued; /* the pod is rate-limited; see ENDPOINT_QUEUED */
+	__u8 kind;      /* enum next_hop_kind */
 } __attribute__((aligned(8)));
 
 _Static_assert(sizeof(struct next_hop) == 16, "next_hop");

@@ -22,8 +22,8 @@ enum table_limit {
 	TABLE_CELLS = 16,
 	TABLE_SLOTS_PER_SET = 4,
 	TABLE_MOST_SLOTS = 1 << 24,
-	TABLE_ROW_BITS = 0,   /* unused; cilia.abi exports the name */
-	TABLE_HELD_BACK = 64, /* slots that a CPU reserves at most at a time: one bitmap word */
+	TABLE_ROW_BITS = 0x7fe, /* see table_hash_v2() */
+	TABLE_HELD_BACK = 64,   /* slots that a CPU reserves at most at a time: one bitmap word */
 };
 
 struct table_line {
@@ -38,7 +38,7 @@ struct table_header {
 	__u32 stride;     /* step of the search for free slots, in words; coprime to `words` */
 	__u32 first_bits; /* line at which the bitmap starts */
 	__u32 first_hand; /* line of the first CPU's struct table_hand */
-	__u32 step;       /* read only by programs of format version 2 */
+	__u32 step;       /* 0, except in a table that uses table_hash_v2() */
 };
 
 /* Free slots that one CPU has reserved (its "hand"). The CPU fills them in ascending order, so the
@@ -52,17 +52,40 @@ struct table_hand {
 _Static_assert(sizeof(struct table_line) == 64, "table_line");
 _Static_assert(sizeof(struct table_header) == 64, "table_header");
 
+/* The hash of a table that format version 2 created. Such a table is used as it is until it is
+ * resized or the node reboots, so that an upgrade shares it with the running programs and loses no
+ * packet.
+ *
+ * Keys that differ only in TABLE_ROW_BITS of their higher port get consecutive sets. These runs
+ * overlap at random, which fills the sets unevenly. */
+static inline __attribute__((always_inline)) __u64
+table_hash_v2(const volatile struct table_header *header, const __u64 *key, int words)
+{
+	__u32 ports = __builtin_bswap32(key[words - 1]), swapped = ports << 16 | ports >> 16, row;
+	__u64 sum = 0;
+
+	if (swapped < ports)
+		ports = swapped; /* the higher port is the lower half */
+	row = ports & TABLE_ROW_BITS;
+	for (int i = 0; i < words; i++)
+		sum +=
+		    (__u64)((i < words - 1 ? (__u32)key[i] : ports ^ row) + header->secret[2 * i]) *
+		    ((__u32)(key[i] >> 32) + header->secret[2 * i + 1]);
+	return (sum ^ sum >> 32) * 0x9e3779b97f4a7c15ULL + ((__u64)(row * header->step) << 32);
+}
+
 /* Hash a key of `words` 64-bit words. The sum is NH (RFC 4418, 5.2.2), so two keys collide for one
  * secret in 2^32. NH is linear in each half word. The two multiplications that follow spread keys
  * with a constant stride as evenly as random keys.
  *
- * The loader rebuilds a pinned table only if its size or the type of its slots differs. A release
- * that changes this function must therefore change struct ct_entry as well. */
+ * The programs have the header as a constant, so the verifier removes the hash that is not used. */
 static inline __attribute__((always_inline)) __u64
 table_hash(const volatile struct table_header *header, const __u64 *key, int words)
 {
 	__u64 sum = 0;
 
+	if (__builtin_expect(header->step, 0))
+		return table_hash_v2(header, key, words);
 	for (int i = 0; i < words; i++)
 		sum += (__u64)((__u32)key[i] + header->secret[2 * i]) *
 		       ((__u32)(key[i] >> 32) + header->secret[2 * i + 1]);

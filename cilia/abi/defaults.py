@@ -5,6 +5,7 @@ Generated from BTF by tools/abi.py (make abi); don't edit.
 
 from typing import Final
 
+HAS_TABLE_HASH_V3: Final = True
 NODE_IPV4: Final = 0
 NODE_IPV6: Final = bytes.fromhex("00000000000000000000000000000000")
 NODE_NETNS: Final = 0

@@ -93,11 +93,11 @@ class CtSideOffset(IntEnum):
     PACKETS = 0
     BYTES = 8
     SOURCE_IFINDEX = 16
-    TRACED = 20
-    IFINDEX = 24
-    TUNNEL = 28
+    IFINDEX = 20
+    TUNNEL = 24
+    TRACED = 28
     MAC = 32
-    TCP_FLAGS = 39
+    TCP_FLAGS = 38
     ACKNOWLEDGED = 40
     FIN = 44
 
@@ -325,6 +325,8 @@ class NextHopOffset(IntEnum):
     IFINDEX = 0
     TUNNEL = 4
     MAC = 8
+    IS_QUEUED = 14
+    KIND = 15
 
 
 class NumberingOffset(IntEnum):

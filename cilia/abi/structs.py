@@ -161,12 +161,12 @@ class CtSide(NamedTuple):
             self.packets,
             self.bytes_,
             self.source_ifindex,
-            self.traced,
             self.ifindex,
             htonl(self.tunnel),
+            self.traced,
             exact(self.mac, 6),
-            fit(self.kind, 7) | fit(self.is_queued, 1) << 7,
             self.tcp_flags,
+            fit(self.is_queued, 1) | fit(self.kind, 7) << 1,
             self.acknowledged,
             self.fin,
         )
@@ -175,7 +175,7 @@ class CtSide(NamedTuple):
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
         return tuple.__new__(
-            cls, [v[0], v[1], v[2], v[4], ntohl(v[5]), v[3], v[6], v[8], v[7] >> 7 & 0x1, v[9], v[10], v[7] & 0x7F]
+            cls, [v[0], v[1], v[2], v[3], ntohl(v[4]), v[5], v[6], v[7], v[8] & 0x1, v[9], v[10], v[8] >> 1 & 0x7F]
         )
 
     @classmethod
@@ -273,23 +273,23 @@ class CtEntry(NamedTuple):
             self.side[0].packets,
             self.side[0].bytes_,
             self.side[0].source_ifindex,
-            self.side[0].traced,
             self.side[0].ifindex,
             htonl(self.side[0].tunnel),
+            self.side[0].traced,
             exact(self.side[0].mac, 6),
-            fit(self.side[0].kind, 7) | fit(self.side[0].is_queued, 1) << 7,
             self.side[0].tcp_flags,
+            fit(self.side[0].is_queued, 1) | fit(self.side[0].kind, 7) << 1,
             self.side[0].acknowledged,
             self.side[0].fin,
             self.side[1].packets,
             self.side[1].bytes_,
             self.side[1].source_ifindex,
-            self.side[1].traced,
             self.side[1].ifindex,
             htonl(self.side[1].tunnel),
+            self.side[1].traced,
             exact(self.side[1].mac, 6),
-            fit(self.side[1].kind, 7) | fit(self.side[1].is_queued, 1) << 7,
             self.side[1].tcp_flags,
+            fit(self.side[1].is_queued, 1) | fit(self.side[1].kind, 7) << 1,
             self.side[1].acknowledged,
             self.side[1].fin,
             exact(self.twin.address, 16),
@@ -328,15 +328,15 @@ class CtEntry(NamedTuple):
                             v[21],
                             v[22],
                             v[23],
-                            v[25],
-                            ntohl(v[26]),
                             v[24],
+                            ntohl(v[25]),
+                            v[26],
                             v[27],
-                            v[29],
-                            v[28] >> 7 & 0x1,
+                            v[28],
+                            v[29] & 0x1,
                             v[30],
                             v[31],
-                            v[28] & 0x7F,
+                            v[29] >> 1 & 0x7F,
                         ],
                     ),
                     tuple.__new__(
@@ -345,15 +345,15 @@ class CtEntry(NamedTuple):
                             v[32],
                             v[33],
                             v[34],
-                            v[36],
-                            ntohl(v[37]),
                             v[35],
+                            ntohl(v[36]),
+                            v[37],
                             v[38],
-                            v[40],
-                            v[39] >> 7 & 0x1,
+                            v[39],
+                            v[40] & 0x1,
                             v[41],
                             v[42],
-                            v[39] & 0x7F,
+                            v[40] >> 1 & 0x7F,
                         ],
                     ),
                 ),
@@ -414,23 +414,23 @@ class Ct4Slot(NamedTuple):
             self.entry.side[0].packets,
             self.entry.side[0].bytes_,
             self.entry.side[0].source_ifindex,
-            self.entry.side[0].traced,
             self.entry.side[0].ifindex,
             htonl(self.entry.side[0].tunnel),
+            self.entry.side[0].traced,
             exact(self.entry.side[0].mac, 6),
-            fit(self.entry.side[0].kind, 7) | fit(self.entry.side[0].is_queued, 1) << 7,
             self.entry.side[0].tcp_flags,
+            fit(self.entry.side[0].is_queued, 1) | fit(self.entry.side[0].kind, 7) << 1,
             self.entry.side[0].acknowledged,
             self.entry.side[0].fin,
             self.entry.side[1].packets,
             self.entry.side[1].bytes_,
             self.entry.side[1].source_ifindex,
-            self.entry.side[1].traced,
             self.entry.side[1].ifindex,
             htonl(self.entry.side[1].tunnel),
+            self.entry.side[1].traced,
             exact(self.entry.side[1].mac, 6),
-            fit(self.entry.side[1].kind, 7) | fit(self.entry.side[1].is_queued, 1) << 7,
             self.entry.side[1].tcp_flags,
+            fit(self.entry.side[1].is_queued, 1) | fit(self.entry.side[1].kind, 7) << 1,
             self.entry.side[1].acknowledged,
             self.entry.side[1].fin,
             exact(self.entry.twin.address, 16),
@@ -473,15 +473,15 @@ class Ct4Slot(NamedTuple):
                                     v[26],
                                     v[27],
                                     v[28],
-                                    v[30],
-                                    ntohl(v[31]),
                                     v[29],
+                                    ntohl(v[30]),
+                                    v[31],
                                     v[32],
-                                    v[34],
-                                    v[33] >> 7 & 0x1,
+                                    v[33],
+                                    v[34] & 0x1,
                                     v[35],
                                     v[36],
-                                    v[33] & 0x7F,
+                                    v[34] >> 1 & 0x7F,
                                 ],
                             ),
                             tuple.__new__(
@@ -490,15 +490,15 @@ class Ct4Slot(NamedTuple):
                                     v[37],
                                     v[38],
                                     v[39],
-                                    v[41],
-                                    ntohl(v[42]),
                                     v[40],
+                                    ntohl(v[41]),
+                                    v[42],
                                     v[43],
-                                    v[45],
-                                    v[44] >> 7 & 0x1,
+                                    v[44],
+                                    v[45] & 0x1,
                                     v[46],
                                     v[47],
-                                    v[44] & 0x7F,
+                                    v[45] >> 1 & 0x7F,
                                 ],
                             ),
                         ),
@@ -597,23 +597,23 @@ class Ct6Slot(NamedTuple):
             self.entry.side[0].packets,
             self.entry.side[0].bytes_,
             self.entry.side[0].source_ifindex,
-            self.entry.side[0].traced,
             self.entry.side[0].ifindex,
             htonl(self.entry.side[0].tunnel),
+            self.entry.side[0].traced,
             exact(self.entry.side[0].mac, 6),
-            fit(self.entry.side[0].kind, 7) | fit(self.entry.side[0].is_queued, 1) << 7,
             self.entry.side[0].tcp_flags,
+            fit(self.entry.side[0].is_queued, 1) | fit(self.entry.side[0].kind, 7) << 1,
             self.entry.side[0].acknowledged,
             self.entry.side[0].fin,
             self.entry.side[1].packets,
             self.entry.side[1].bytes_,
             self.entry.side[1].source_ifindex,
-            self.entry.side[1].traced,
             self.entry.side[1].ifindex,
             htonl(self.entry.side[1].tunnel),
+            self.entry.side[1].traced,
             exact(self.entry.side[1].mac, 6),
-            fit(self.entry.side[1].kind, 7) | fit(self.entry.side[1].is_queued, 1) << 7,
             self.entry.side[1].tcp_flags,
+            fit(self.entry.side[1].is_queued, 1) | fit(self.entry.side[1].kind, 7) << 1,
             self.entry.side[1].acknowledged,
             self.entry.side[1].fin,
             exact(self.entry.twin.address, 16),
@@ -656,15 +656,15 @@ class Ct6Slot(NamedTuple):
                                     v[26],
                                     v[27],
                                     v[28],
-                                    v[30],
-                                    ntohl(v[31]),
                                     v[29],
+                                    ntohl(v[30]),
+                                    v[31],
                                     v[32],
-                                    v[34],
-                                    v[33] >> 7 & 0x1,
+                                    v[33],
+                                    v[34] & 0x1,
                                     v[35],
                                     v[36],
-                                    v[33] & 0x7F,
+                                    v[34] >> 1 & 0x7F,
                                 ],
                             ),
                             tuple.__new__(
@@ -673,15 +673,15 @@ class Ct6Slot(NamedTuple):
                                     v[37],
                                     v[38],
                                     v[39],
-                                    v[41],
-                                    ntohl(v[42]),
                                     v[40],
+                                    ntohl(v[41]),
+                                    v[42],
                                     v[43],
-                                    v[45],
-                                    v[44] >> 7 & 0x1,
+                                    v[44],
+                                    v[45] & 0x1,
                                     v[46],
                                     v[47],
-                                    v[44] & 0x7F,
+                                    v[45] >> 1 & 0x7F,
                                 ],
                             ),
                         ),
@@ -1491,7 +1491,7 @@ class NatUsage(NamedTuple):
 NAT_USAGE: Final = Codec("struct nat_usage", 8, NatUsage.pack, NatUsage.unpack)
 
 
-NEXT_HOP_FORMAT = Struct("=II6sB1x")
+NEXT_HOP_FORMAT = Struct("=II6sBB")
 
 
 class NextHop(NamedTuple):
@@ -1500,18 +1500,16 @@ class NextHop(NamedTuple):
     ifindex: int  # __u32
     tunnel: int  # __be32
     mac: bytes  # __u8[6]
-    kind: int  # __u8 : 7
-    is_queued: int  # __u8 : 1
+    is_queued: int  # __u8
+    kind: int  # __u8
 
     def pack(self) -> bytes:
-        return NEXT_HOP_FORMAT.pack(
-            self.ifindex, htonl(self.tunnel), exact(self.mac, 6), fit(self.kind, 7) | fit(self.is_queued, 1) << 7
-        )
+        return NEXT_HOP_FORMAT.pack(self.ifindex, htonl(self.tunnel), exact(self.mac, 6), self.is_queued, self.kind)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return tuple.__new__(cls, [v[0], ntohl(v[1]), v[2], v[3] & 0x7F, v[3] >> 7 & 0x1])
+        return tuple.__new__(cls, [v[0], ntohl(v[1]), v[2], v[3], v[4]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:

@@ -1,5 +1,6 @@
 """Types of a map's keys and values: asked of the kernel, or of an object that isn't loaded yet."""
 
+from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
 from typing import Any
@@ -8,7 +9,7 @@ from cilia.datapath.btf import Btf
 from cilia.datapath.conversion import is_same
 from cilia.datapath.descriptor import Descriptor, checked, ffi, get_pinned, lib
 from cilia.datapath.errors import KernelError
-from cilia.datapath.layout import Integer, Type
+from cilia.datapath.layout import Array, Integer, Member, Struct, Type
 
 Types = tuple[Type, Type]
 """Types of key and value."""
@@ -73,7 +74,28 @@ def types_in_object(btf: Btf, one: Any) -> Types:
 
 
 def _type(btf: Btf, number: int) -> Type:
-    return btf.type(number) if number else NOTHING
+    return _with_next_hop_kind(btf.type(number)) if number else NOTHING
+
+
+def _with_next_hop_kind(kind: Type) -> Type:
+    """Read ``struct ct_side`` of format version 2 as today's, which has the same bytes.
+
+    Its ``is_queued`` was a byte of value 0 or 1, and the upper seven bits are now ``kind``. An
+    upgrade keeps such a table with its old BTF, and today's programs then write kinds into it.
+    """
+    match kind:
+        case Array():
+            return replace(kind, element=_with_next_hop_kind(kind.element))
+        case Struct():
+            members: list[Member] = []
+            for member in kind.members:
+                if (kind.name, member.name, member.bit_width) == ("ct_side", "is_queued", 0):
+                    members += replace(member, bit_width=1), Member("kind", member.type, member.bit_offset + 1, 7)
+                else:
+                    members.append(replace(member, type=_with_next_hop_kind(member.type)))
+            return replace(kind, members=tuple(members))
+        case _:
+            return kind
 
 
 def _parsed(handle: Any) -> Btf:

@@ -283,7 +283,10 @@ def _choose_header(handle: Any, file: Path, name: str, slots: Any, index: Any) -
     """Give the programs the header of a table's index: the pinned one's, or a fresh one."""
     pin = lib.bpf_map__pin_path(index)
     pinned = read_header(Path(os.fsdecode(ffi.string(pin)))) if pin != ffi.NULL else None
-    header = pinned or plan_index(lib.bpf_map__max_entries(slots))
+    uses_hash_v2 = "has_table_hash_v3" not in _variable_names(handle)
+    header = pinned or plan_index(lib.bpf_map__max_entries(slots), uses_hash_v2=uses_hash_v2)
+    if uses_hash_v2 and not header.step:
+        raise MapMismatch(name, {"hash": ("format version 3", "format version 2")})
     _set_variable(handle, file, name + HEADER, header.pack())
     return header
 

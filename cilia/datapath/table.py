@@ -32,13 +32,16 @@ GOLDEN: Final = 0.618
 """Part of a ring by which steps leave the smallest gaps."""
 
 
-def plan_index(slots: int) -> TableHeader:
-    """Return the header of an index for so many slots, with a fresh secret."""
+def plan_index(slots: int, *, uses_hash_v2: bool = False) -> TableHeader:
+    """Return the header of an index for so many slots, with a fresh secret.
+
+    Args:
+        uses_hash_v2: The table is for programs of format version 2 (bpf/maps/table.h).
+    """
     sets, words = -(-slots // TableLimit.SLOTS_PER_SET), -(-slots // WORD_BITS)
     stride = next(each for each in count(int(words * GOLDEN)) if gcd(each, words) == 1)
     secret = tuple(secrets.randbits(32) for _ in range(SECRET_WORDS))
-    # Only programs of format version 2 read `step`; `--beside` of the benchmarks loads them.
-    first_bits, step = 1 + sets, -(-HALF_OF_A_HASH // (2 * sets))
+    first_bits, step = 1 + sets, -(-HALF_OF_A_HASH // (2 * sets)) if uses_hash_v2 else 0
     return TableHeader(secret, sets, words, stride, first_bits, first_bits + -(-words // WORDS_OF_A_LINE), step)
 
 

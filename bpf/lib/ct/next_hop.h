@@ -5,28 +5,22 @@
 
 #include <linux/bpf.h>
 #include <stdbool.h>
-#include <stddef.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/address.h"
 #include "maps/conntrack.h"
 #include "maps/next_hop.h"
 
-#define NEXT_HOP_OFFSET offsetof(struct ct_side, ifindex)
-
-/* In struct ct_side, tcp_flags occupies the padding byte of struct next_hop. */
-#define NEXT_HOP_PAD_BITS (0xffULL << 56)
-_Static_assert(NEXT_HOP_OFFSET % 8 == 0, "the next hop is copied in words");
-_Static_assert(offsetof(struct ct_side, tcp_flags) ==
-		   NEXT_HOP_OFFSET + offsetof(struct next_hop, pad),
-	       "the next hop ends before tcp_flags");
+_Static_assert(sizeof(struct next_hop) == 16, "the three functions below must cover every member");
 
 static __always_inline struct next_hop next_hop_of(const struct ct_side *side)
 {
-	const __u64 *stored = (const void *)side + NEXT_HOP_OFFSET;
-	struct next_hop hop;
+	struct next_hop hop = {.ifindex = side->ifindex,
+			       .tunnel = side->tunnel,
+			       .is_queued = side->is_queued,
+			       .kind = side->kind};
 
-	((__u64 *)&hop)[0] = stored[0];
-	((__u64 *)&hop)[1] = stored[1] & ~NEXT_HOP_PAD_BITS;
+	copy_mac(hop.mac, side->mac);
 	return hop;
 }
 
@@ -34,10 +28,11 @@ static __always_inline struct next_hop next_hop_of(const struct ct_side *side)
  * whole, so that no CPU reads half a next hop. */
 static __always_inline void set_next_hop(struct ct_side *side, struct next_hop hop)
 {
-	__u64 *stored = (void *)side + NEXT_HOP_OFFSET;
-
-	stored[0] = ((__u64 *)&hop)[0];
-	stored[1] = ((__u64 *)&hop)[1] | (stored[1] & NEXT_HOP_PAD_BITS);
+	side->ifindex = hop.ifindex;
+	side->tunnel = hop.tunnel;
+	copy_mac(side->mac, hop.mac);
+	side->is_queued = hop.is_queued;
+	side->kind = hop.kind;
 }
 
 static __always_inline bool is_same_next_hop(struct next_hop one, struct next_hop other)

@@ -90,7 +90,7 @@ static __always_inline void count_created(struct flow_account *account, struct f
 	if (batch > MAX_FLOW_BATCH)
 		batch = MAX_FLOW_BATCH;
 	*pending += flows;
-	if (*pending<(__s32)batch && * pending> - (__s32)batch)
+	if ((__u32)(*pending < 0 ? -*pending : *pending) < batch)
 		return;
 	__sync_fetch_and_add(&account->created[ipv6], *pending);
 	*pending = 0;

@@ -40,7 +40,7 @@ struct neighbour_message {
 	__u8 mac[ETH_ALEN];
 } __attribute__((packed));
 
-#define ND_BYTES           (sizeof(struct neighbour_message) - sizeof(struct ethhdr) - sizeof(struct ipv6hdr))
+#define ND_BYTES           (sizeof(struct neighbour_message) - ETH_HLEN - sizeof(struct ipv6hdr))
 #define ADDRESSES_OFFSET   (sizeof(struct ethhdr) + offsetof(struct ipv6hdr, saddr))
 #define ND_OPTION_BYTES    8
 #define ND_BYTES_NO_OPTION (sizeof(struct neighbour_message) - ND_OPTION_BYTES)

@@ -14,9 +14,7 @@
  * IDENTITY_POD for the local cluster, and IDENTITY_POD with the cluster ID in the upper bits for a
  * remote cluster. Identities without a cluster ID are local: the reserved identities, and those
  * allocated before the cluster joined a mesh.
- *
- * The function is inlined because the policy lookup calls it at the end of a deep call chain, where
- * Linux 6.1 has little stack left for another frame. */
+ */
 static __always_inline __u32 unknown_pod_of(__u32 identity)
 {
 	__u32 zero = 0, shift, cluster_id;

@@ -168,7 +168,8 @@ static __always_inline bool is_check_due(const struct nat_entry *entry)
 }
 
 /* Make the check of a forward entry due. Its packets then pass through stage_nodeport_reply()
- * first, until stage_masquerade() checks the entry again. */
+ * first, until stage_masquerade() checks the entry again. If another CPU checks the entry at the
+ * same time, the mapping keeps its priority for up to NAT_CHECK_SECONDS. */
 __noinline int suspend_mapping(const struct nat_key *forward)
 {
 	struct nat_entry *entry = forward ? lookup_nat(forward) : NULL;

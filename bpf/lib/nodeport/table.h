@@ -23,7 +23,8 @@
 #define CLOCK_STEPS 16
 
 /* A CPU advances the clock hand by up to this many positions at a time, so that CPUs do not contend
- * for its cache line. In a small table it advances by one. */
+ * for its cache line. In a small table it advances by one. A CPU that uses an old batch may evict
+ * a half-open flow that another CPU has just stored, and its client then retransmits. */
 #define MAX_CLOCK_BATCH        32
 #define FLOWS_PER_BATCH_NUMBER 4096
 

@@ -9,18 +9,18 @@ import pytest
 from scapy.packet import Packet
 
 from cilia.abi import maps
-from cilia.abi.enums import EventKind, Hook, Outcome
+from cilia.abi.enums import EventKind, Hook, NextHopKind, Outcome
 from cilia.datapath.conversion import fields_of
-from cilia.datapath.errors import CannotMigrate, MapFull
+from cilia.datapath.errors import CannotMigrate, MapFull, MapMismatch
 from cilia.datapath.map_info import open_map_info
 from cilia.datapath.maps import Map
 from cilia.datapath.migration import SWITCHING, Migration, recover
 from cilia.datapath.objects import NEXT, OBJECTS, LoadedObject, LoadOptions, load
 from cilia.datapath.programs import skb_context
-from cilia.datapath.table import open_raw
+from cilia.datapath.table import open_raw, read_header
 from tests.bpf.datapath.packets import tcp
 from tests.bpf.datapath.rig import EGRESS, INGRESS, SIZES, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, node, populate
-from tests.bpf.datapath.variant import SMALLER_NAMES, WIDER_FLOWS, WIDER_POLICY, compile_variant
+from tests.bpf.datapath.variant import FORMAT_2, SMALLER_NAMES, WIDER_FLOWS, WIDER_POLICY, compile_variant
 from tools.build import ROOT, compile_bpf
 
 Entries = dict[bytes, dict[str, int]]
@@ -175,6 +175,27 @@ def test_flows_of_the_kernels_own_hash_move_into_a_table(here: Node, pins: Path,
         assert run(here, objects, tcp(B, A, 80, 40000, flags="A"), "lxc2") == TC_ACT_REDIRECT
         assert here.events() == []
     assert len(entries(pins / "cilia_ct4")) == 1
+
+
+def test_a_table_of_format_version_2_is_kept_and_gets_the_new_hash_when_it_is_resized(
+    pins: Path, tmp_path: Path
+) -> None:
+    reply, file = tcp(B, A, 80, 40000, flags="A"), compile_variant(tmp_path, FORMAT_2)
+    with node(file, pins=pins) as here:
+        populate(here)
+        here.allow(A, EGRESS)
+        here.allow(B, INGRESS, protocol=6, port=80)
+        assert here.run("from_pod", tcp(A, B), "lxc1").retval == TC_ACT_REDIRECT
+        for size, is_kept in ((SIZES["cilia_ct4"], True), (8192, False)):
+            with load_later(here, OBJECTS / "cilia.o", pins, cilia_ct4=size) as objects:
+                assert ("cilia_ct4" not in objects.remade) is is_kept
+                migrate(objects, pins)
+                assert bool(read_header(pins / "cilia_ct4_index").step) is is_kept
+                assert run(here, objects, reply, "lxc2") == TC_ACT_REDIRECT
+                with objects.map(maps.CT4) as flows:
+                    assert [side.kind for side in flows.lookup(here.flow()[0]).side] == [NextHopKind.POD] * 2
+        with pytest.raises(MapMismatch, match="hash"):
+            load_later(here, file, pins, cilia_ct4=8192)
 
 
 def test_a_map_that_is_too_small_leaves_everything_as_it_was(here: Node, pins: Path) -> None:

@@ -14,6 +14,7 @@ from tests.bpf.datapath.packets import tcp, udp
 from tests.bpf.datapath.rig import (
     EGRESS,
     INGRESS,
+    NODE,
     SIZES,
     TC_ACT_OK,
     TC_ACT_REDIRECT,
@@ -21,6 +22,7 @@ from tests.bpf.datapath.rig import (
     TC_ACT_UNSPEC,
     A,
     B,
+    Pod,
     R,
     W,
     empty,
@@ -125,6 +127,21 @@ def test_a_relayed_packet_is_recognised_after_a_firewall_added_its_own_mark(bits
         (TC_ACT_UNSPEC, True),
         (TC_ACT_UNSPEC, False),
     ]
+
+
+def test_a_masqueraded_flow_gets_no_reply_from_an_address_that_became_the_nodes():
+    with node(variables={"masquerades": 1}) as here:
+        populate(here)
+        allow_all(here)
+        here.run("from_pod", udp(A, W, 40000, 53), "lxc1")
+        (port,) = struct.unpack_from("!H", here.run("to_uplink", udp(A, W, 40000, 53), "uplink").packet, 34)
+        reply = udp(W, Pod(NODE, 0), 53, port)
+        assert here.run("from_uplink", reply, "uplink").retval == TC_ACT_REDIRECT
+        here.own(W.address)
+        here.renew(W.address)
+        here.run("from_pod", udp(A, W, 40000, 53), "lxc1")
+        assert here.run("from_uplink", reply, "uplink").retval == TC_ACT_SHOT
+        assert here.events()[-1].reason == DropReason.OWN_SOURCE
 
 
 @pytest.mark.usefixtures("one_cpu")

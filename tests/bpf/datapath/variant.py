@@ -31,6 +31,20 @@ WIDER_POLICY = {
 SMALLER_NAMES = {"maps/policy.h": [("\t__u32 cookie;", "\t__u8 cookie;\n\t__u8 more[3];")]}
 """A field that became narrower."""
 
+FORMAT_2 = {
+    "maps/conntrack.h": [
+        ("has_table_hash_v3", "unused"),
+        ("__u8 is_queued : 1;", "__u8 is_queued;"),
+        ("__u8 kind : 7;", ""),
+    ],
+    "lib/ct/next_hop.h": [
+        ("side->is_queued,", "side->is_queued & 1,"),
+        ("side->kind}", "side->is_queued >> 1}"),
+        ("side->kind = hop.kind;", "side->is_queued |= hop.kind << 1;"),
+    ],
+}
+"""Tables with the BTF and the hash of format version 2, as an upgraded node keeps them."""
+
 Changes = dict[str, list[tuple[str, str]]]
 
 

@@ -122,3 +122,15 @@ def test_a_client_that_vanished_loses_its_place_soon_after_the_backend_has_close
     assert native.from_world(talk.packet(talk.stranger, talk.frontend)) is DropReason.NAT_NO_PORT
     native.idle(300)
     assert got(native.from_world(talk.packet(talk.stranger, talk.frontend)), PEER)
+
+
+@pytest.mark.parametrize("talk", UDPS, ids=str)
+def test_a_backend_answers_as_the_frontend_although_it_has_a_mapping_to_the_client(native: Edge, talk: Talk) -> None:
+    native.here.allow(A, EGRESS)
+    native.serve(talk.local)
+    outgoing = talk.packet(talk.local, talk.client)
+    for _ in range(2):
+        assert talk.read(got(native.from_pod(outgoing), ROUTER)).src == talk.node.address
+    assert got(native.from_world(talk.packet(talk.client, talk.frontend)), POD)
+    for _ in range(2):
+        assert talk.read(got(native.from_pod(outgoing), ROUTER)).src == talk.frontend.address

@@ -101,3 +101,15 @@ def test_a_front_that_stands_aside_is_not_its_backends(tcp: Scene) -> None:
     before = dict(tcp.flows.items())
     assert not tcp.send(tcp.back(tcp.local), tcp.local)
     assert dict(tcp.flows.items()) == before
+
+
+def test_a_flow_of_a_release_without_kinds_of_next_hops_keeps_its_backend(scene: Scene) -> None:
+    scene.serve(scene.local)
+    scene.connect(scene.local)
+    scene.serve(*scene.many(20), scene.local)
+    for _ in range(2):
+        for key, entry in scene.flows.items():
+            scene.flows.update(key, entry._replace(side=tuple(side._replace(kind=0) for side in entry.side)))
+        assert same(scene.send(scene.back(scene.local), scene.local), scene.back(scene.vip))
+        assert same(scene.send(scene.forth(scene.vip)), scene.forth(scene.local))
+    assert all(entry.side[entry.initiator].kind for _, entry in scene.flows.items())

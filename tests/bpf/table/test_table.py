@@ -1,6 +1,5 @@
 """A table is a dictionary that programs and agent share, and loses no slot."""
 
-import subprocess
 from errno import EEXIST, ENOENT, ENOSPC
 from itertools import islice
 from pathlib import Path
@@ -11,7 +10,6 @@ import pytest
 from cilia.abi.enums import TableLimit
 from cilia.datapath.errors import MapError, MapFull, MapMismatch
 from tests.bpf.table.rig import EVICTS, REPLACES, WORD, flows
-from tools.build import CC_FLAGS, ROOT
 
 pytestmark = pytest.mark.usefixtures("one_cpu")
 FAMILIES = pytest.mark.parametrize("family", [4, 6])
@@ -113,15 +111,6 @@ def test_keys_in_a_row_spread_as_random_ones_do(file: Path, step: int) -> None:
         header, lines = table.index()
         assert len(table.held()) > 7990
         assert sum(not any(lines[64 * line : 64 * line + 64]) for line in range(1, 1 + header.sets)) < 0.05 * 2048
-
-
-def test_strided_keys_spread_evenly_under_every_secret(tmp_path: Path) -> None:
-    """The hash alone, compiled for this machine: 500 secrets for each of 64 strides."""
-    program = tmp_path / "spread"
-    source = Path(__file__).with_name("spread.c")
-    subprocess.run(["cc", *CC_FLAGS, f"-I{ROOT / 'bpf'}", "-o", program, source], check=True)
-    most_empty_sets = int(subprocess.run([program], capture_output=True, check=True).stdout)
-    assert 0.02 * 2048 < most_empty_sets < 0.04 * 2048
 
 
 def test_a_flow_that_is_replaced_during_a_read_is_read_once(file: Path) -> None:

@@ -8,7 +8,8 @@ packet is lost.
 A round swaps every agent and service for the former revision's, and then for today's. Before it has
 its successor, each is ended in order or killed, and one that has just been started may be killed
 midway. In every other round the former agents want another size of the maps of flows. After each
-half, policy changes, a pod comes, and all kernels are compared with etcd.
+half, policy changes, a pod comes, and all kernels are compared with etcd. Before the rounds,
+lossless.py checks the upgrade from the latest release packet by packet.
 """
 
 import argparse
@@ -33,6 +34,7 @@ from laboratory.policies import Policies
 from services.agent.conntrack.quota import FAMILIES
 from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, watched_traffic
+from tests.cluster.upgrade.lossless import run_lossless
 
 REVISION: Final = "36902125"
 """The latest release."""
@@ -161,7 +163,8 @@ def main() -> int:
         print(f"skipped: {text}")
         return 0
     with former_tree(arguments.revision) as former:
-        problems = asyncio.run(run(former, arguments.rounds, arguments.seed))
+        problems = asyncio.run(run_lossless(former)) if arguments.revision == REVISION else []
+        problems += asyncio.run(run(former, arguments.rounds, arguments.seed))
     for problem in problems:
         print(problem)
     return min(len(problems), 1)

@@ -1,0 +1,15 @@
+"""The hash of the conntrack tables (bpf/maps/table.h)."""
+
+import subprocess
+from pathlib import Path
+
+from tools.build import CC_FLAGS, ROOT
+
+
+def test_strided_keys_spread_evenly_under_every_secret(tmp_path: Path) -> None:
+    """The hash alone, compiled for this machine: 500 secrets for each of 64 strides."""
+    program = tmp_path / "spread"
+    source = Path(__file__).with_name("spread.c")
+    subprocess.run(["cc", *CC_FLAGS, f"-I{ROOT / 'bpf'}", "-o", program, source], check=True)
+    most_empty_sets = int(subprocess.run([program], capture_output=True, check=True).stdout)
+    assert 0.02 * 2048 < most_empty_sets < 0.04 * 2048
