@@ -9,6 +9,7 @@ WORDINGS: Final = {reason: reason.name.replace("_", " ").capitalize() for reason
     DropReason.INVALID_SOURCE: "Invalid source ip",
     DropReason.CT_INVALID: "CT: Truncated or invalid header",
     DropReason.UNKNOWN_L3: "Unsupported L3 protocol",
+    DropReason.MISSING_STAGE: "Missed tail call",
     DropReason.UNKNOWN_L4: "Unknown L4 protocol",
     DropReason.UNKNOWN_ICMP_TYPE: "Unknown ICMPv4 type",
     DropReason.NO_TUNNEL_KEY: "Error retrieving tunnel key",
