@@ -9,7 +9,7 @@
  *	        whole (autogroups), as it does a pod's cgroup
  *	crr     as rr with a new connection for each, which the server closes first (TCP_CRR)
  *	many    as crr, from several clients to several destinations: CLIENT_NETNS, SERVER_NETNS
- *	        and ADDRESS are comma-separated lists, and each connection draws a client and an address
+ *	        and ADDRESS are comma-separated lists, and each connection draws from them
  *	stream  one TCP connection, as much as it takes in writes of 128 KiB (TCP_STREAM)
  *	flows   UDP, a byte there and back on one of FLOWS flows, drawn anew; to PORT .. PORT + 99
  *

@@ -12,6 +12,8 @@
 #include "lib/base/address.h"
 #include "lib/base/config.h"
 #include "lib/emit/encap.h"
+#include "lib/parse/cursor.h"
+#include "maps/identity.h"
 
 char _license[] SEC("license") = "Dual BSD/GPL";
 

@@ -9,7 +9,9 @@ from bench.datapath import ratio, throughput, transactions
 from bench.nftables import Order, rule_set
 from bench.ours import CLIENT_POLICY, SERVER_POLICY
 from bench.plain import address, mac
+from bench.programs import compiled
 from bench.traffic import Sample
+from cilia.datapath.objects import read_variables
 
 
 def sample(count: int, cpu_seconds: float) -> Sample:
@@ -58,3 +60,8 @@ def test_the_policies_of_the_benchmark_are_documents_of_the_language() -> None:
 def test_plain_pods_have_addresses_of_their_own() -> None:
     assert len({address(number) for number in range(2, 200)}) == 198
     assert all(re.fullmatch(r"([0-9a-f]{2}:){5}[0-9a-f]{2}", mac(number)) for number in range(2, 200))
+
+
+def test_the_programs_that_only_a_full_benchmark_loads_still_compile() -> None:
+    with compiled("bare") as file:
+        assert "peer_node" in read_variables(file)

@@ -1,5 +1,5 @@
-"""Front path: a plain packet of an established flow fares as by the long way, and what is stamped
-is believed for exactly as long as the word of changes says.
+"""The fast path gives the same results as the general path, and it trusts a stamp only until the
+change counter moves.
 """
 
 from collections.abc import Iterator
@@ -43,11 +43,11 @@ DENIED = 82
 TRACES = {"overlay_mtu": 1450, "trace_ticks": 3600 * TICKS_PER_SECOND, "ticks_per_second": TICKS_PER_SECOND}
 """Configuration in which flows are traced when TCP begins or ends, and not by the clock."""
 SPENT = TRACES | {"event_rate": 1, "event_burst": 0}
-"""Likewise, but no budget has anything: handshake and ending take the front path."""
+"""As TRACES, without event budget, so that handshake and teardown take the fast path."""
 
 
 class Pair(NamedTuple):
-    """Two nodes alike, one of which takes every packet the long way."""
+    """Two equal nodes; `long` has no fast path."""
 
     short: Node
     long: Node
@@ -205,7 +205,7 @@ def run_after_a_drop(here: Node, frame: bytes, device: str) -> RunResult:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_packets_fare_as_by_the_long_way(pair: Pair, seed: int) -> None:
+def test_packets_are_treated_as_on_the_general_path(pair: Pair, seed: int) -> None:
     random = Random(seed)
     before = [counts_of(each) for each in pair]
     for number in range(STEPS):
@@ -223,7 +223,7 @@ def test_packets_fare_as_by_the_long_way(pair: Pair, seed: int) -> None:
 
 
 @pytest.mark.parametrize("ends", [(A, B), (A6, B6)], ids=["IPv4", "IPv6"])
-def test_connections_of_one_port_in_a_row_fare_as_by_the_long_way(pair: Pair, ends: tuple[Pod, Pod]) -> None:
+def test_connections_of_one_port_in_a_row_are_treated_as_on_the_general_path(pair: Pair, ends: tuple[Pod, Pod]) -> None:
     """Also with FINs that are forged or come early, and with changes between two of them."""
     random = Random(0)
     for number in range(30):
@@ -241,7 +241,7 @@ def test_connections_of_one_port_in_a_row_fare_as_by_the_long_way(pair: Pair, en
             assert state_of(pair.short) == state_of(pair.long), (number, flags)
 
 
-def test_only_its_first_packet_takes_a_connection_that_is_not_reported_the_long_way(tmp_path: Path) -> None:
+def test_only_the_first_packet_of_a_connection_without_events_takes_the_general_path(tmp_path: Path) -> None:
     compile_bpf(ROOT / "bpf/tests/fast.c", tmp_path / "fast.o")
     with node(tmp_path / "fast.o", variables=SPENT | {"trace_ticks": TICKS_PER_SECOND}) as here:
         populate(here)
@@ -283,12 +283,12 @@ def test_a_stamped_flow_is_looked_at_again_once_the_word_of_changes_is_another(
     connect(pair.short, ends)
     close_silently(pair.short, B.slot)
     frame = tcp(*ends, flags="A")
-    assert pair.short.run("from_pod", frame, "lxc1").retval == TC_ACT_REDIRECT, "it takes the front path"
+    assert pair.short.run("from_pod", frame, "lxc1").retval == TC_ACT_REDIRECT, "it takes the fast path"
     pair.short.note_change()
     assert pair.short.run("from_pod", frame, "lxc1").retval == TC_ACT_SHOT
 
 
-def test_a_flow_to_another_node_takes_the_front_path_while_it_is_stamped(pair: Pair) -> None:
+def test_a_flow_to_another_node_takes_the_fast_path_while_it_is_stamped(pair: Pair) -> None:
     pair.short.run("from_pod", tcp(A, R), "lxc1")
     close_silently(pair.short, A.slot)
     assert pair.short.run("from_pod", tcp(A, R, flags="A"), "lxc1").retval == TC_ACT_REDIRECT

@@ -1,4 +1,4 @@
-"""Front path of what comes by the tunnel: it fares as by the long way, whoever sends it."""
+"""The fast path of tunnelled packets gives the same results as the general path."""
 
 import time
 from collections.abc import Iterator
@@ -43,7 +43,7 @@ def outcome_of(tunnel: Tunnel, outer: str, key: int, frame: bytes) -> int:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_packets_fare_as_by_the_long_way(short: Tunnel, long: Tunnel, seed: int) -> None:
+def test_packets_are_treated_as_on_the_general_path(short: Tunnel, long: Tunnel, seed: int) -> None:
     random, pair, forwarded = Random(seed), (short, long), 0
     for tunnel in pair:
         tunnel.here.allow(A, EGRESS)

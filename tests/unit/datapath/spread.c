@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-/* Hash 8,000 strided keys into 2,048 sets, for many strides and secrets, and print the highest number
- * of sets that stayed empty. Strides move one bit of the address word or of the port word. */
+/* Hash 8,000 strided keys into 2,048 sets, for many strides and secrets, and print the highest
+ * number of sets that stayed empty. Each stride is one bit of the address or port word. */
 #include <stdio.h>
 #include <stdlib.h>
 

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from cilia.abi import structs
 from cilia.abi.kinds import MapKind
 from cilia.datapath.errors import UnsupportedType
 from cilia.datapath.layout import Array, Enum, Integer, Member, Struct, Type
@@ -140,3 +141,9 @@ def test_defaults_are_values_of_their_types() -> None:
 def test_configuration_that_is_a_struct_is_refused_by_name() -> None:
     with pytest.raises(UnsupportedType, match="struct port_pair ports"):
         render_defaults([Variable("ports", PAIR, bytes(4))])
+
+
+def test_a_released_class_keeps_its_positional_fields_when_c_gains_a_member() -> None:
+    side = structs.CtSide(1, 60, 2, 3, 4, 5, bytes(6), 0x10, 1, 7, 8)
+    assert (side.ifindex, side.is_queued, side.acknowledged, side.fin, side.kind) == (3, 1, 7, 8, 0)
+    assert structs.CtSide.unpack(side._replace(kind=3).pack()) == (*side[:-1], 3)

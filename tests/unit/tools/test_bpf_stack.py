@@ -33,7 +33,7 @@ def test_each_frame_of_the_deepest_chain_is_rounded_up(tmp_path: Path, linkage: 
     assert bpf_stack.depth(chain) == 32 + 64 + 224
 
 
-@pytest.mark.parametrize(("frame_bytes", "status"), [(416, 0), (424, 1)])
+@pytest.mark.parametrize(("frame_bytes", "status"), [(288, 0), (296, 1)])
 def test_a_chain_beyond_the_limit_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], frame_bytes: int, status: int
 ) -> None:
@@ -42,7 +42,7 @@ def test_a_chain_beyond_the_limit_fails(
     assert ("too deep" in capsys.readouterr().out) == bool(status)
 
 
-@pytest.mark.parametrize(("frames", "status"), [(8, 0), (9, 1)])
+@pytest.mark.parametrize(("frames", "status"), [(6, 0), (7, 1)])
 def test_a_chain_of_too_many_frames_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], frames: int, status: int
 ) -> None:

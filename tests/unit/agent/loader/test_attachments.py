@@ -9,6 +9,7 @@ from services.agent.loader.attachments import (
     AttachPoint,
     attach_points,
     drop_links,
+    drop_pod_links,
     sides_without_filter,
     unwanted_pins,
 )
@@ -22,10 +23,10 @@ def devices(*uplinks: int, vxlan: int = 0) -> NodeDevices:
 
 def test_every_uplink_and_the_overlay_get_a_program_on_each_side() -> None:
     assert attach_points(devices(5, 6, vxlan=4)) == [
-        AttachPoint("from_uplink", Side.INGRESS, 5),
         AttachPoint("to_uplink", Side.EGRESS, 5),
-        AttachPoint("from_uplink", Side.INGRESS, 6),
         AttachPoint("to_uplink", Side.EGRESS, 6),
+        AttachPoint("from_uplink", Side.INGRESS, 5),
+        AttachPoint("from_uplink", Side.INGRESS, 6),
         AttachPoint("from_overlay", Side.INGRESS, 4),
         AttachPoint("to_overlay", Side.EGRESS, 4),
     ]
@@ -38,7 +39,7 @@ def test_without_an_overlay_there_is_nothing_to_attach_to() -> None:
 def test_pins_are_told_apart_by_program_and_device() -> None:
     points = attach_points(devices(5, 6, vxlan=4))
     assert len({point.pin for point in points}) == len(points)
-    assert points[0].pin == "link_from_uplink_5"
+    assert points[0].pin == "link_to_uplink_5"
 
 
 def test_links_that_nothing_wants_are_detached_and_maps_are_left() -> None:
@@ -73,6 +74,9 @@ def test_a_detached_link_loses_its_pin(tmp_path: Path, monkeypatch: pytest.Monke
         (tmp_path / name).touch()
     drop_links(tmp_path, {"link_to_uplink_5"})
     assert detached == ["link_to_uplink_6"]
+    (tmp_path / "link_from_pod_12").touch()  # left by an agent of format version 2
+    drop_pod_links(tmp_path)
+    assert detached == ["link_to_uplink_6", "link_from_pod_12"]
     assert {pin.name for pin in tmp_path.iterdir()} == {"link_to_uplink_5", "cilia_ct4"}
 
 

@@ -199,7 +199,7 @@ def test_a_link_that_is_gone_is_attached_again(setting: Setting) -> None:
     point = POINTS[0]
     del setting.links[point.pin]
     (fault,) = setting.programs.repair({})
-    assert fault == f"from_uplink at device 5 was program 0, not {IDS['from_uplink']}"
+    assert fault == f"to_uplink at device 5 was program 0, not {IDS['to_uplink']}"
     assert setting.programs.repair({}) == []
 
 
