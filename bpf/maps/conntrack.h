@@ -79,18 +79,18 @@ enum ct_state {
 
 /* Role of an entry in a flow from a pod to a service, which has two entries (lib/lb/pair.h). */
 enum ct_role {
-	CT_SERVICE = 0x01, /* service entry: client and frontend, before DNAT */
-	CT_BACKEND = 0x02, /* backend entry: client and backend, after DNAT */
+	CT_FRONT = 0x01,   /* service entry: client and frontend, before DNAT */
+	CT_BACK = 0x02,    /* backend entry: client and backend, after DNAT */
 	CT_MOVED = 0x04,   /* the client's port is translated too */
 	CT_HAIRPIN = 0x08, /* the backend is the client, and sees the gateway as the source */
 	CT_LOADED = 0x10,  /* the flow is counted in cilia_loads */
 	/* A direct flow whose key a backend entry had taken. The bit is also set in the protocol of
 	 * its service entry's key. */
-	CT_DISPLACED = 0x80,
-	/* Aliases that cilia.abi exports. */
-	CT_FRONT = CT_SERVICE,
-	CT_BACK = CT_BACKEND,
-	CT_ASIDE = CT_DISPLACED,
+	CT_ASIDE = 0x80,
+	/* The programs use these standard names. `cilia map get` prints the names above. */
+	CT_SERVICE = CT_FRONT,
+	CT_BACKEND = CT_BACK,
+	CT_DISPLACED = CT_ASIDE,
 };
 
 /* Tuple of the paired entry of a service flow, without the client address and the protocol. */

@@ -25,11 +25,12 @@
 #include "maps/nat.h"
 
 enum way {
-	WAY_LOCAL = 1,               /* local backend; replies go straight to the client */
-	WAY_SNAT = 2,                /* remote backend; replies return through this node */
-	WAY_DSR = 3,                 /* remote backend, whose node has the flow as WAY_LOCAL */
-	WAY_REMOTE_SNAT = 4,         /* local backend; the entry node has the flow as WAY_SNAT */
-	WAY_GUEST = WAY_REMOTE_SNAT, /* alias that cilia.abi exports */
+	WAY_LOCAL = 1, /* local backend; replies go straight to the client */
+	WAY_SNAT = 2,  /* remote backend; replies return through this node */
+	WAY_DSR = 3,   /* remote backend, whose node has the flow as WAY_LOCAL */
+	WAY_GUEST = 4, /* local backend; the entry node has the flow as WAY_SNAT */
+	/* The programs use this standard name. `cilia map get` prints the name above. */
+	WAY_REMOTE_SNAT = WAY_GUEST,
 };
 
 /* Bits of external_flow.state. */

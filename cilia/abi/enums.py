@@ -22,15 +22,15 @@ class ChangePart(IntEnum):
 class CtRole(IntEnum):
     """``enum ct_role``."""
 
-    SERVICE = 1
-    BACKEND = 2
+    FRONT = 1
+    BACK = 2
     MOVED = 4
     HAIRPIN = 8
     LOADED = 16
-    DISPLACED = 128
-    FRONT = 1
-    BACK = 2
     ASIDE = 128
+    SERVICE = 1
+    BACKEND = 2
+    DISPLACED = 128
 
 
 class CtState(IntEnum):
@@ -310,5 +310,5 @@ class Way(IntEnum):
     LOCAL = 1
     SNAT = 2
     DSR = 3
-    REMOTE_SNAT = 4
     GUEST = 4
+    REMOTE_SNAT = 4

@@ -19,6 +19,8 @@ _CHOICES: Final[Mapping[str, type[IntEnum]]] = {
     "direction": enums.PolicyDirection,
     "reason": enums.DropReason,
     "way": enums.Way,
+    "cilia_ct4.kind": enums.NextHopKind,
+    "cilia_ct6.kind": enums.NextHopKind,
     "cilia_policy.precedence": enums.PolicyPrecedence,
     "cilia_host_addresses.value": enums.HostAddressKind,
     "cilia_gateways.index": enums.GatewayFamily,

@@ -33,7 +33,7 @@ GOLDEN: Final = 0.618
 
 
 def plan_index(slots: int, *, uses_hash_v2: bool = False) -> TableHeader:
-    """Return the header of an index for so many slots, with a fresh secret.
+    """Return the header of an index for ``slots`` slots, with a fresh secret.
 
     Args:
         uses_hash_v2: The table is for programs of format version 2 (bpf/maps/table.h).

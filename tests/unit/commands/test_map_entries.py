@@ -13,3 +13,10 @@ def test_an_entry_of_any_map_is_decoded_into_short_cells(name: str) -> None:
     decoded = Legend({}, {}, {}).decode(name, key, value)
     assert len(decoded) >= len(key) + len(value) - ("prefixlen" in key), "no field hides another"
     assert max(len(str(cell)) for cell in decoded.values()) < 60
+
+
+def test_roles_and_modes_keep_their_released_names_and_next_hops_are_named() -> None:
+    legend = Legend({}, {}, {})
+    shown = legend.decode("cilia_ct4", {}, {"role": 0x83, "side0.kind": 3})
+    assert shown == {"role": "front,back,aside", "side0.kind": "tunnel"}
+    assert legend.decode("cilia_external", {}, {"way": 4}) == {"way": "guest"}

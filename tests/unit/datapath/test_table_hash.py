@@ -11,5 +11,5 @@ def test_strided_keys_spread_evenly_under_every_secret(tmp_path: Path) -> None:
     program = tmp_path / "spread"
     source = Path(__file__).with_name("spread.c")
     subprocess.run(["cc", *CC_FLAGS, f"-I{ROOT / 'bpf'}", "-o", program, source], check=True)
-    most_empty_sets = int(subprocess.run([program], capture_output=True, check=True).stdout)
-    assert 0.02 * 2048 < most_empty_sets < 0.04 * 2048
+    max_empty_sets = int(subprocess.run([program], capture_output=True, check=True).stdout)
+    assert 0.02 * 2048 < max_empty_sets < 0.04 * 2048
