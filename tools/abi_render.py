@@ -18,7 +18,7 @@ from tools.abi_layout import (
     is_padding,
     python_members,
 )
-from tools.abi_released import RETIRED_DEFAULTS
+from tools.abi_released import FIELD_ORDER, RETIRED_DEFAULTS
 from tools.btf import MapDefinition, Variable
 
 REMARK = "Generated from BTF by tools/abi.py (make abi); don't edit."
@@ -181,7 +181,9 @@ def render_offsets(structs: Iterable[Struct]) -> str:
         f'"""Offsets of members in the structs of the data plane, in bytes.\n\n{REMARK}\n"""\n\nfrom enum import IntEnum\n'
     ]
     for struct in sorted(structs, key=lambda one: one.name):
-        members = [member for member in struct.members if not is_padding(member) and not member.bit_width]
+        # A released member keeps its offset constant even if it is now a bitfield.
+        released = FIELD_ORDER.get(struct.name, ())
+        members = [one for one in struct.members if not is_padding(one) and (not one.bit_width or one.name in released)]
         if is_bytes(struct) or not members:
             continue
         lines = "\n".join(f"    {member.name.upper()} = {member.bit_offset // 8}" for member in members)

@@ -98,6 +98,7 @@ class CtSideOffset(IntEnum):
     TRACED = 28
     MAC = 32
     TCP_FLAGS = 38
+    IS_QUEUED = 39
     ACKNOWLEDGED = 40
     FIN = 44
 
