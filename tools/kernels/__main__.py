@@ -1,7 +1,7 @@
 """Kernel matrix: the data plane on Debian's kernels in QEMU, over this machine's read-only root.
 
 ``python -m tools.kernels`` runs all kernels side by side, prints kernel x step and exits 1 if a
-step failed or wasn't reached; meanwhile build/kernels/*.results has the steps that are done.
+step failed or wasn't reached. Follow a run in build/kernels/*.console.
 ``--record`` writes what the programs cost each verifier into bpf/complexity.txt.
 """
 
@@ -17,7 +17,7 @@ from tools.kernels.guest import STEPS
 from tools.kernels.images import PACKAGES, CannotPrepare, prepare
 from tools.kernels.machine import Outcome, Report, boot, snapshot
 
-LIMIT_SECONDS: Final = 7200
+LIMIT_SECONDS: Final = 3 * 3600
 NOT_REACHED: Final = Outcome(False, 0.0, "not reached")
 
 

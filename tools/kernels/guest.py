@@ -14,7 +14,7 @@ from typing import Final
 RESULTS: Final = Path("/dev/ttyS1")
 POWER_OFF: Final = 0x4321FEDC
 """LINUX_REBOOT_CMD_POWER_OFF of reboot(2)."""
-PYTEST: Final = ("-m", "pytest", "-q", "-p", "no:cacheprovider", "--timeout", "900")
+PYTEST: Final = ("-m", "pytest", "-q", "-p", "no:cacheprovider", "--timeout", "900", "--durations", "10")
 STEPS: Final = {
     "load": ("-m", "tools.complexity", "--check"),
     "binding": (*PYTEST, "tests/bpf/binding"),
@@ -33,14 +33,16 @@ def report(**result: object) -> None:
 
 
 def perform(step: str, arguments: tuple[str, ...]) -> None:
-    """Run one step; its output goes to the console, the last line of it into the report."""
-    began = time.monotonic()
-    done = subprocess.run(
-        [sys.executable, *arguments], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
-    )
-    print(f"--- {step}\n{done.stdout}", flush=True)
+    """Run one step, copy its output to the console as it comes, and report its last line."""
+    began, lines = time.monotonic(), []
+    print(f"--- {step}", flush=True)
+    command = [sys.executable, *arguments]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+        for line in process.stdout or ():
+            print(line, end="", flush=True)
+            lines.append(line)
     seconds = round(time.monotonic() - began, 1)
-    report(step=step, passed=done.returncode == 0, seconds=seconds, detail=summary(done.stdout))
+    report(step=step, passed=process.returncode == 0, seconds=seconds, detail=summary("".join(lines)))
 
 
 def summary(output: str) -> str:

@@ -91,9 +91,10 @@ def test_a_guest_tells_that_it_is_up_then_each_step_and_last_what_programs_cost(
 
     def run(command: list[str], **_: object) -> "subprocess.CompletedProcess[str]":
         ran.append(command)
-        return subprocess.CompletedProcess(command, int("tests.bpf.fuzz" in command), f"said by {command[-1]}\n")
+        return subprocess.CompletedProcess(command, 0, f"said by {command[-1]}\n")
 
     monkeypatch.setattr(subprocess, "run", run)
+    monkeypatch.setattr(guest, "STEPS", {"load": ("-c", "pass"), "fuzz": ("-c", "raise SystemExit(1)")})
     monkeypatch.setattr(guest, "attachment", lambda: "TCX")
     monkeypatch.setattr(os, "environ", {"CILIA_STEPS": "fuzz,load", "CILIA_ACCEPT": "1"})
     guest.main()
