@@ -26,7 +26,7 @@ x-service: &service
     CILIA_ETCD_MAX_TXN_OPS: 10000
     CILIA_ETCD_MAX_REQUEST_BYTES: 10485760
     CILIA_POOLS: default=10.244.0.0/16/26,default6=fd00:244::/48/64
-    CILIA_POOL6: default6  # a kernel without IPv6 needs this, and the sysctls of IPv6, away
+    CILIA_POOL6: default6  # remove this on a kernel without IPv6
   healthcheck: &healthcheck
     test: [CMD, bash, -c, "exec 3<>/dev/tcp/localhost/9090; printf 'GET /healthz HTTP/1.0\\r\\n\\r\\n' >&3; grep -q '200 OK' <&3"]
     interval: 30s
@@ -42,7 +42,6 @@ x-node: &node
   user: nobody
   command: sleep infinity
   init: true
-  sysctls: {net.ipv4.ip_forward: 1, net.ipv6.conf.all.disable_ipv6: 0, net.ipv6.conf.all.forwarding: 1}
 
 x-agent: &agent
   <<: *service

@@ -97,7 +97,7 @@ def plain_routing(layout: Layout, name: str) -> Iterator[tuple[PlainNode, Way]]:
     """One node with two pods for the block."""
     node = PlainNode(layout, name)
     with removed_after(layout, name):
-        create_namespace(node.namespace)
+        create_namespace(node.namespace, is_router=True)
         for number in (CLIENT, SERVER):
             node.add_pod(number)
         yield node, way(node, node)

@@ -9,6 +9,7 @@
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/mark.h"
+#include "lib/emit/l3_device.h"
 #include "lib/fast/path.h"
 #include "lib/parse/offload.h"
 #include "lib/parse/parse.h"
@@ -136,8 +137,14 @@ int from_uplink(struct __sk_buff *ctx)
 	struct pipeline *state;
 	enum stage next;
 
-	if (likely(is_tunnel_frame(ctx)))
+	if (is_l3_device(ctx)) {
+		if (is_tunnel_packet(ctx, 0) || !is_ip(ctx))
+			return TC_ACT_UNSPEC;
+		if (add_ethernet_header(ctx, HOOK_FROM_UPLINK))
+			return TC_ACT_SHOT;
+	} else if (likely(is_tunnel_packet(ctx, ETH_HLEN))) {
 		return TC_ACT_UNSPEC;
+	}
 	state = begin_pipeline(HOOK_FROM_UPLINK);
 	if (!state)
 		return TC_ACT_SHOT;
@@ -157,16 +164,13 @@ int from_uplink(struct __sk_buff *ctx)
 	return end_pipeline(ctx, state, next);
 }
 
-/* Packets that leave the node: TC egress of an uplink. Only packets of local pods and replies of
- * services are changed. */
-SEC("tc")
-int to_uplink(struct __sk_buff *ctx)
+/* Run the stages of to_uplink on an Ethernet frame; returns a TC action. */
+static __always_inline int leave_by_uplink(struct __sk_buff *ctx)
 {
 	struct pipeline *state;
 	enum stage next;
 
-	if (likely(is_tunnel_frame(ctx)) || (!masquerades && !has_external_flows()) ||
-	    complete_relayed(ctx))
+	if (complete_relayed(ctx))
 		return TC_ACT_UNSPEC;
 	state = begin_pipeline(HOOK_TO_UPLINK);
 	if (!state)
@@ -180,4 +184,23 @@ int to_uplink(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_NODEPORT_REPLY, stage_nodeport_reply);
 	run_stage(ctx, state, &next, STAGE_MASQUERADE, stage_masquerade);
 	return end_pipeline(ctx, state, next);
+}
+
+/* Packets that leave the node: TC egress of an uplink. Only packets of local pods and replies of
+ * services are changed. */
+SEC("tc")
+int to_uplink(struct __sk_buff *ctx)
+{
+	bool is_l3 = is_l3_device(ctx);
+	int action;
+
+	if (is_l3 ? was_stripped(ctx) || is_tunnel_packet(ctx, 0) || !is_ip(ctx)
+		  : likely(is_tunnel_packet(ctx, ETH_HLEN)))
+		return TC_ACT_UNSPEC;
+	if (!masquerades && !has_external_flows())
+		return TC_ACT_UNSPEC;
+	if (is_l3 && add_ethernet_header(ctx, HOOK_TO_UPLINK))
+		return TC_ACT_SHOT;
+	action = leave_by_uplink(ctx);
+	return is_l3 && action == TC_ACT_UNSPEC ? strip_ethernet_header(ctx) : action;
 }

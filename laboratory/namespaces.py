@@ -9,7 +9,9 @@ from cilia.errors import Failure
 from cilia.netns import DIRECTORY, inside
 from laboratory.layout import Layout, netns_path
 
-SWITCHES: Final = {"ipv4/ip_forward": "1", "ipv6/conf/all/forwarding": "1", "ipv6/conf/default/accept_dad": "0"}
+HOST_SYSCTLS: Final = {"ipv4/ip_forward": "0"}
+"""As distributions ship a host. A new namespace would inherit this machine's IPv4 settings."""
+ROUTER_SYSCTLS: Final = {"ipv4/ip_forward": "1", "ipv6/conf/all/forwarding": "1", "ipv6/conf/default/accept_dad": "0"}
 
 
 class NetworkFailed(Failure):
@@ -19,11 +21,12 @@ class NetworkFailed(Failure):
         super().__init__(f"ip {command}: {reason.strip()}")
 
 
-def create_namespace(name: str) -> None:
-    """Make a network namespace with its loopback up, that forwards.
+def create_namespace(name: str, *, is_router: bool = False) -> None:
+    """Make a network namespace with its loopback device up.
 
-    Its links skip duplicate address detection: for some two seconds a router would have no
-    link-local address to ask for a neighbour from, so forward no IPv6.
+    Args:
+        is_router: It forwards. Its links also skip duplicate address detection, because for about
+            two seconds it would have no link-local address to send neighbour solicitations from.
 
     Raises:
         NetworkFailed: It exists already, or root is missing.
@@ -31,7 +34,7 @@ def create_namespace(name: str) -> None:
     ip("", [f"netns add {name}"])
     ip(f"-n {name}", ["link set lo up"])
     with inside(netns_path(name)):
-        for switch, value in SWITCHES.items():
+        for switch, value in (ROUTER_SYSCTLS if is_router else HOST_SYSCTLS).items():
             Path("/proc/sys/net", switch).write_text(value)
 
 

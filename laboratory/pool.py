@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from itertools import count
 
 from laboratory.cluster import STARTUP_SECONDS, LocalCluster
+from laboratory.firewalls import USUAL, set_firewall
 from laboratory.health import NotHealthy, wait_until_acquainted, wait_until_healthy
 from laboratory.policies import Policies
 from laboratory.procfs import is_running
@@ -28,6 +29,8 @@ class Configuration:
     """True: processes talk by mutual TLS."""
     agent_settings: tuple[tuple[str, str], ...] = ()
     """Further flags of the agents, without their dashes, and values."""
+    firewall: str = USUAL
+    """The nodes' nftables rules."""
 
 
 def in_both_modes(configuration: Configuration) -> dict[str, Configuration]:
@@ -75,7 +78,7 @@ class ClusterPool:
 
 def start_cluster(name: str, configuration: Configuration) -> LocalCluster:
     """Start a cluster of a configuration, its services and agents forked."""
-    return LocalCluster.up(
+    cluster = LocalCluster.up(
         name,
         nodes=configuration.nodes,
         replicas=configuration.replicas,
@@ -90,6 +93,13 @@ def start_cluster(name: str, configuration: Configuration) -> LocalCluster:
         },
         forks=True,
     )
+    try:
+        for node in cluster.state.nodes:
+            set_firewall(cluster.layout.namespace(node.name), configuration.firewall)
+    except BaseException:
+        cluster.down()
+        raise
+    return cluster
 
 
 def clear(cluster: LocalCluster) -> None:

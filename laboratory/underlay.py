@@ -21,7 +21,7 @@ def create_underlay(layout: Layout, nodes: Sequence[UnderlayNode], *, has_xdp: b
         NetworkFailed: A namespace exists already, or root is missing.
     """
     hub, (ipv4, ipv6) = layout.hub, layout.hub_addresses
-    create_namespace(hub)
+    create_namespace(hub, is_router=True)
     ip(
         f"-n {hub}",
         [
@@ -40,8 +40,13 @@ def create_underlay(layout: Layout, nodes: Sequence[UnderlayNode], *, has_xdp: b
 
 def plug_node(layout: Layout, node: UnderlayNode) -> None:
     """Make a node's namespace, with a device ``eth0`` on the hub's bridge."""
+    create_namespace(layout.namespace(node.name))
+    plug_device(layout, node)
+
+
+def plug_device(layout: Layout, node: UnderlayNode) -> None:
+    """Give a node's namespace a device ``eth0`` on the hub's bridge, with the node's addresses."""
     namespace, port = layout.namespace(node.name), f"to-{node.name}"
-    create_namespace(namespace)
     ip(
         f"-n {layout.hub}",
         [f"link add {port} type veth peer name eth0 netns {namespace}", f"link set {port} master br0 up"],

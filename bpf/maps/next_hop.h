@@ -13,7 +13,8 @@ enum next_hop_kind {
 	NEXT_HOP_HOST = 1,    /* this host's stack */
 	NEXT_HOP_POD = 2,     /* a local pod: `ifindex`, `mac` and `is_queued` */
 	NEXT_HOP_TUNNEL = 3,  /* another node, through VXLAN: `tunnel` */
-	NEXT_HOP_KINDS = 4,
+	NEXT_HOP_ROUTE = 4,   /* the device that the host's routes select for each packet */
+	NEXT_HOP_KINDS = 5,
 };
 
 struct next_hop {

@@ -46,6 +46,15 @@ class CtState(IntEnum):
     CARE = 13
 
 
+class DeviceRole(IntEnum):
+    """``enum device_role``."""
+
+    UNKNOWN = 0
+    IGNORED = 1
+    UPLINK = 2
+    BRIDGE = 3
+
+
 class DropReason(IntEnum):
     """``enum drop_reason``."""
 
@@ -91,6 +100,7 @@ class DropReason(IntEnum):
     NAT_NO_ROOM = 251
     NO_REMOTE_NODE = 252
     UNKNOWN_NEXT_HOP = 253
+    UNKNOWN_DEVICE = 254
 
 
 class EndpointFlag(IntEnum):
@@ -227,7 +237,8 @@ class NextHopKind(IntEnum):
     HOST = 1
     POD = 2
     TUNNEL = 3
-    KINDS = 4
+    ROUTE = 4
+    KINDS = 5
 
 
 class Outcome(IntEnum):

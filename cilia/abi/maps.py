@@ -18,6 +18,7 @@ CT4: Final = MapLayout("cilia_ct4", MapKind.TABLE, structs.CT4_KEY, structs.CT_E
 CT4_INDEX: Final = MapLayout("cilia_ct4_index", MapKind.ARRAY, codec.U32, structs.TABLE_LINE, 1, 0x400)
 CT6: Final = MapLayout("cilia_ct6", MapKind.TABLE, structs.CT6_KEY, structs.CT_ENTRY, 131072, 0x400)
 CT6_INDEX: Final = MapLayout("cilia_ct6_index", MapKind.ARRAY, codec.U32, structs.TABLE_LINE, 1, 0x400)
+DEVICES: Final = MapLayout("cilia_devices", MapKind.HASH, codec.U32, structs.DEVICE, 4096, 0x1)
 ENDPOINTS: Final = MapLayout("cilia_endpoints", MapKind.HASH, structs.ENDPOINT_KEY, structs.ENDPOINT, 4096, 0x1)
 EVENT_BUDGETS: Final = MapLayout("cilia_event_budgets", MapKind.ARRAY, codec.U32, structs.EVENT_BUDGET, 32769)
 EVENTS: Final = RingLayout("cilia_events", 4194304)

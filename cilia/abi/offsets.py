@@ -111,6 +111,15 @@ class CtTwinOffset(IntEnum):
     CLIENT_PORT = 18
 
 
+class DeviceOffset(IntEnum):
+    """Members of ``struct device``."""
+
+    IPV4 = 0
+    IPV6 = 16
+    ROLE = 32
+    IS_L3 = 33
+
+
 class EndpointOffset(IntEnum):
     """Members of ``struct endpoint``."""
 

@@ -704,6 +704,37 @@ class Ct6Slot(NamedTuple):
 CT6_SLOT: Final = Codec("struct ct6_slot", 216, Ct6Slot.pack, Ct6Slot.unpack)
 
 
+DEVICE_FORMAT = Struct("=16s16sBB2x")
+
+
+class Device(NamedTuple):
+    """``struct device``, 36 bytes."""
+
+    ipv4: bytes  # struct address
+    ipv6: bytes  # struct address
+    role: int  # __u8
+    is_l3: int  # __u8
+
+    def pack(self) -> bytes:
+        return DEVICE_FORMAT.pack(exact(self.ipv4, 16), exact(self.ipv6, 16), self.role, self.is_l3)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(DEVICE_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, DEVICE_FORMAT.iter_unpack(data))
+
+
+DEVICE: Final = Codec("struct device", 36, Device.pack, Device.unpack)
+
+
 ENDPOINT_FORMAT = Struct("=IIHH6sB1x")
 
 

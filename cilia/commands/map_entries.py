@@ -23,6 +23,7 @@ _CHOICES: Final[Mapping[str, type[IntEnum]]] = {
     "cilia_ct6.kind": enums.NextHopKind,
     "cilia_policy.precedence": enums.PolicyPrecedence,
     "cilia_host_addresses.value": enums.HostAddressKind,
+    "cilia_devices.role": enums.DeviceRole,
     "cilia_gateways.index": enums.GatewayFamily,
 }
 _FLAGS: Final[Mapping[str, type[IntEnum]]] = {

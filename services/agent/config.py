@@ -1,6 +1,7 @@
 """Settings of one agent."""
 
 import os
+import re
 from collections.abc import Callable
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
@@ -28,6 +29,8 @@ MOST_EVENTS = 1_000_000
 """Reports per second; the programs count seconds of them, times ticks per second, in 32 bits."""
 MOST_SERIES = 16_384
 """Series of flow metrics; the agent does nothing else while it writes them for a scrape."""
+MIN_MTU_BYTES, MAX_MTU_BYTES = 576, 65_535
+_DEVICE_NAME: Final = re.compile(r"[^\s/:]{1,15}\+?")
 CONTEXT_LABELS: Final = tuple(
     f"{side}_{part}" for side in ("source", "destination") for part in ("namespace", "workload", "pod")
 )
@@ -35,7 +38,7 @@ CONTEXT_LABELS: Final = tuple(
 
 OWN_SETTINGS: Final = frozenset(
     {
-        *("node", "ipv4", "ipv6", "labels", "uplinks", "state_directory", "socket", "pin_directory"),
+        *("node", "ipv4", "ipv6", "labels", "uplinks", "mtu", "state_directory", "socket", "pin_directory"),
         *("nats.tls", "nats.nkey_seed_file", "nats.credentials_file", "telemetry.listen"),
         *("nats.ca_file", "nats.certificate_file", "nats.key_file"),
     }
@@ -50,6 +53,17 @@ class RoutingMode(StrEnum):
     """Packets travel in VXLAN between the nodes' underlay addresses."""
     NATIVE = "native"
     """Packets travel as they are, by way of the other node's underlay address, on a shared link."""
+
+
+class HostRouting(StrEnum):
+    """Path of the flows between pods and the host's uplinks (docs/hosts.md)."""
+
+    AUTO = "auto"
+    """Like ``bpf``, except for flows that IPsec policies or the host's own NAT may apply to."""
+    BPF = "bpf"
+    """Flows bypass the host's stack and its firewall."""
+    STACK = "stack"
+    """Flows pass the host's stack and its firewall, in both directions. NodePort flows do not."""
 
 
 class MapSizes(Struct, frozen=True, kw_only=True):
@@ -243,11 +257,16 @@ class Config(Struct, frozen=True, kw_only=True):
     """The data plane's object; empty: the one that was shipped."""
     routing: RoutingMode = RoutingMode.OVERLAY
     uplinks: tuple[str, ...] = ()
-    """Devices by which packets leave for other nodes and the world; empty: the one with the address
-    ``ipv4``.
+    """Devices that masquerade and serve NodePorts; a final ``+`` matches any rest of a name. Empty:
+    all devices that lead out of the host.
     """
+    mtu: int = 0
+    """MTU of the network between the nodes, in bytes; 0: that of the device with the address
+    ``ipv4``. With an overlay, pods get 50 bytes less.
+    """
+    host_routing: HostRouting = HostRouting.AUTO
     masquerade: bool = True
-    """Give pods' packets to the world the node's address."""
+    """Give pods' packets to the world the source address that the node itself would use."""
     masquerade_exclude: tuple[str, ...] = ()
     """Networks, such as ``192.0.2.0/24``, where pods are known by their own addresses; the pods'
     own always are.
@@ -315,6 +334,11 @@ class Config(Struct, frozen=True, kw_only=True):
         _check_address("ipv4", self.ipv4, IPv4Address)
         if self.ipv6:
             _check_address("ipv6", self.ipv6, IPv6Address)
+        if self.mtu and not MIN_MTU_BYTES <= self.mtu <= MAX_MTU_BYTES:
+            _refuse("mtu", self.mtu, f"bytes, {MIN_MTU_BYTES} to {MAX_MTU_BYTES}, or 0")
+        for name in self.uplinks:
+            if not _DEVICE_NAME.fullmatch(name):
+                _refuse("uplinks", name, "a device's name of up to 15 characters, or the start of one followed by '+'")
         for cidr in self.masquerade_exclude:
             _check_address("masquerade_exclude", cidr, ip_network)
         for address in self.barred:

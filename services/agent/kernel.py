@@ -8,16 +8,18 @@ from cilia.contracts.agent import LoopStatus
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.features import missing_features, reads_kernel_context
 from cilia.datapath.objects import LoadedObject
+from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from cilia.settings import Live
 from services.agent.change import settle_changes
-from services.agent.config import Config, RoutingMode
+from services.agent.config import Config
 from services.agent.drift.loop import Look
 from services.agent.errors import AgentError, CannotStart
 from services.agent.loader.attachments import drop_former_links
 from services.agent.loader.datapath import defences_off
 from services.agent.loader.devices import NodeDevices, ensure_devices
 from services.agent.loader.drift import ProgramDrift
+from services.agent.loader.host_watch import HostWatch
 from services.agent.loader.programs import Programs
 from services.agent.metrics.packets import PacketCounters
 from services.agent.netlink.notices import Notices, Subject
@@ -37,6 +39,7 @@ class Kernel(Room):
 
     def __init__(
         self,
+        config: Config,
         devices: NodeDevices,
         blocks: TcBlocks,
         programs: Programs,
@@ -44,13 +47,26 @@ class Kernel(Room):
         links: Worker,
         readers: Worker,
     ) -> None:
-        self.devices = devices
+        self.host = HostWatch(config, devices, blocks=blocks, programs=programs, links=links)
         self.blocks = blocks
         self.objects = objects
         self.links = links
         self.readers = readers
         self.packets = PacketCounters(objects)
         self._programs = programs
+
+    @property
+    def devices(self) -> NodeDevices:
+        """The node's current devices."""
+        return self.host.devices
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that follow the host's devices."""
+        return {"host device notices": self.host.watch, "host devices": self.host.run}
+
+    def errors(self) -> Iterable[str]:
+        """Return what is wrong with the host's devices and sysctls."""
+        return self.host.errors()
 
     def looks(self, pods: Callable[[], Mapping[int, str]]) -> dict[str, Look]:
         """Return the look that repairs what somebody else changed of the programs.
@@ -98,6 +114,7 @@ class Kernel(Room):
     def close(self) -> None:
         """Give programs and maps back; they stay pinned."""
         self.packets.close()
+        self._programs.close()
         self.objects.close()
         for companion in self._programs.companions:
             companion.close()
@@ -114,18 +131,12 @@ async def open_kernel(config: Config) -> AsyncIterator[Kernel]:
     async with open_worker("links") as links, open_worker("readers") as readers:
         try:
             await links.run(drop_former_links, Path(config.pin_directory))
-            devices = await links.run(
-                ensure_devices,
-                underlay_ipv4=config.ipv4,
-                uplinks=config.uplinks,
-                vxlan_port=config.vxlan_port if config.routing is RoutingMode.OVERLAY else None,
-                blocks=blocks,
-            )
+            devices = await links.run(ensure_devices, config, blocks)
             programs = Programs(config, devices, blocks)
             objects = await links.run(programs.install)
         except (AgentError, DatapathError, OSError) as error:
             raise CannotStart(str(error)) from error
-        kernel = Kernel(devices, blocks, programs, objects, links, readers)
+        kernel = Kernel(config, devices, blocks, programs, objects, links, readers)
         settle_changes(objects)
         try:
             yield kernel

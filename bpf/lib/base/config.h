@@ -31,8 +31,19 @@ const volatile __u32 overlay_mtu = 0;
 /* Native routing: the underlay routes packets between pods of different nodes, without a tunnel. */
 const volatile bool is_native = false;
 
-/* `masquerades`: packets from pods to the world leave with the node's address. `nat_quota` is the
- * maximum number of NAT mappings per pod; 0: no limit. */
+/* BPF host routing (lib/pipeline/route.h). `routes_in_bpf`: flows between pods and uplinks bypass
+ * the host's stack. `routes_world_in_bpf`: that includes flows that pods open to the world. */
+const volatile bool routes_in_bpf = true;
+const volatile bool routes_world_in_bpf = true;
+
+/* The kernel returns the source address of a route (Linux 6.7). */
+const volatile bool finds_route_source = false;
+
+/* Some uplinks have no Ethernet header (lib/emit/l3_device.h). */
+const volatile bool has_l3_devices = false;
+
+/* `masquerades`: packets from pods to the world leave with an address of the node. `nat_quota` is
+ * the maximum number of NAT mappings per pod; 0: no limit. */
 const volatile bool masquerades = false;
 const volatile __u32 nat_quota = 8192;
 

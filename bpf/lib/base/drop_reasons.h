@@ -60,9 +60,10 @@ enum drop_reason {
 	DROP_CT_QUOTA = 246,         /* the endpoint has reached its conntrack quota */
 	DROP_INVALID_OFFLOAD = 247,  /* checksum or GSO request does not match the headers */
 	DROP_BARRED = 248,           /* from or to an address that is blocked for all pods */
-	DROP_NO_FRONTEND = 249,      /* to a service's public address, but not to its ports */
+	DROP_NO_FRONTEND = 249,      /* to a service's address, but not to its ports */
 	DROP_NAT_QUOTA = 250,        /* the pod has reached its quota of NAT mappings */
 	DROP_NAT_NO_ROOM = 251,      /* cilia_nat is full, and the pod has no idle mapping */
 	DROP_NO_REMOTE_NODE = 252,   /* from or to a remote-cluster pod with no known node */
 	DROP_UNKNOWN_NEXT_HOP = 253, /* the next hop is of a kind that the program cannot use */
+	DROP_UNKNOWN_DEVICE = 254,   /* routed to a device that the agent has not seen yet */
 };

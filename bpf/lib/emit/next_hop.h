@@ -5,7 +5,6 @@
 
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
-#include <linux/if_packet.h>
 #include <linux/pkt_cls.h>
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
@@ -16,6 +15,8 @@
 #include "lib/base/likely.h"
 #include "lib/base/mark.h"
 #include "lib/emit/encap.h"
+#include "lib/emit/route.h"
+#include "lib/lookup/route.h"
 #include "lib/parse/cursor.h"
 #include "maps/metrics.h"
 #include "maps/next_hop.h"
@@ -37,18 +38,11 @@ static __always_inline int deliver_to_pod(struct __sk_buff *ctx, const struct ne
 	return bpf_redirect_peer(hop->ifindex, 0);
 }
 
-/* Pass a packet to this host's stack, whatever its destination MAC address is. */
-static __always_inline int deliver_to_host(struct __sk_buff *ctx)
-{
-	if (ctx->pkt_type != PACKET_HOST)
-		bpf_skb_change_type(ctx, PACKET_HOST);
-	return TC_ACT_OK;
-}
-
 /* Send a packet to its next hop; returns a verdict. `identity` is the source's, for the tunnel key.
- * At HOOK_TO_POD the host's stack has already routed the packet to the pod's device. */
+ * NEXT_HOP_ROUTE needs `route`. At HOOK_TO_POD the host's stack has already routed the packet to
+ * the pod's device. */
 static __always_inline int send_to_next_hop(struct __sk_buff *ctx, const struct next_hop *hop,
-					    __u32 identity, __u32 hook)
+					    const struct route *route, __u32 identity, __u32 hook)
 {
 	if (likely(hop->kind == NEXT_HOP_POD))
 		return hook == HOOK_TO_POD ? TC_ACT_OK : deliver_to_pod(ctx, hop);
@@ -56,5 +50,7 @@ static __always_inline int send_to_next_hop(struct __sk_buff *ctx, const struct 
 		return send_by_tunnel(ctx, identity, hop->tunnel);
 	if (hop->kind == NEXT_HOP_HOST)
 		return deliver_to_host(ctx);
+	if (hop->kind == NEXT_HOP_ROUTE && route)
+		return send_along_route(ctx, route);
 	return -DROP_UNKNOWN_NEXT_HOP;
 }

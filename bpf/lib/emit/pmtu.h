@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Path MTU discovery (RFC 1191, RFC 4443). A pod gets an ICMP error if its packet does not fit into
- * the tunnel. */
+ * the tunnel or its route. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -77,9 +77,10 @@ static __always_inline struct icmp_error too_big_error(const struct packet *pack
 
 /* Rewrite a pod's packet into a "packet too big" error, and send that back to the pod; returns a TC
  * action. The caller has already counted the packet as dropped. */
-static __always_inline int send_too_big(struct __sk_buff *ctx, const struct packet *packet)
+static __always_inline int send_too_big(struct __sk_buff *ctx, const struct packet *packet,
+					__u32 mtu)
 {
-	struct icmp_error error = too_big_error(packet, overlay_mtu);
+	struct icmp_error error = too_big_error(packet, mtu);
 	struct ethhdr *ethernet = frame_bytes(ctx, sizeof(*ethernet));
 
 	if (!ethernet)

@@ -65,7 +65,7 @@ static __always_inline int forward_fast(struct __sk_buff *ctx, const struct fast
 	barrier();
 	if (entry->stamp != stamp || !is_fast_next_hop(ctx, &hop))
 		return FAST_MISS;
-	verdict = send_to_next_hop(ctx, &hop, identity, hook);
+	verdict = send_to_next_hop(ctx, &hop, NULL, identity, hook);
 	if (verdict < 0)
 		return FAST_MISS;
 	ct_add(entry, side, fast->tcp_flags, fast->acknowledged, ctx->len, now);

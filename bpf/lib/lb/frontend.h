@@ -110,6 +110,18 @@ static __always_inline bool is_public_address(const struct address *address)
 	return bpf_map_lookup_elem(&cilia_frontends, &key);
 }
 
+/* Return true if only services have an address: it is a ClusterIP or a LoadBalancer IP. An external
+ * IP may also be a machine's address. */
+__noinline bool is_service_address(const struct address *address)
+{
+	struct frontend_key key = {};
+
+	if (!address)
+		return false;
+	key.address = *address;
+	return bpf_map_lookup_elem(&cilia_frontends, &key);
+}
+
 /* Return the flags of a backend (enum backend_flag), or 0 if the backend does not exist. */
 static __always_inline __u32 backend_flags(const struct backend *backend)
 {

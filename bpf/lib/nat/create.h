@@ -6,22 +6,25 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/address.h"
 #include "lib/base/clock.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
-#include "lib/lookup/locate.h"
 #include "lib/nat/idle.h"
 #include "lib/nat/mapping.h"
 #include "lib/nat/ports.h"
+#include "maps/address.h"
 #include "maps/nat.h"
 
-/* Fill in a request for the flow of a packet; returns false if the node has no NAT ports. */
+/* Fill in a request to give the flow of a packet the address `source`; returns false if the node
+ * has no such address or no NAT ports. */
 static __always_inline bool prepare_mapping(struct nat_request *request,
-					    const struct packet *packet, __u32 endpoint)
+					    const struct packet *packet,
+					    const struct address *source, __u32 endpoint)
 {
 	struct nat_ports ports = nat_ports();
 
-	if (!ports.first)
+	if (!ports.first || is_martian(source))
 		return false;
 	request->first_port = ports.first;
 	request->ports = ports.last - ports.first + 1;
@@ -29,7 +32,7 @@ static __always_inline bool prepare_mapping(struct nat_request *request,
 	nat_key_of(packet, &request->forward);
 	request->reply = request->forward;
 	request->reply.is_reply = 1;
-	node_address(packet->family, &request->reply.local);
+	request->reply.local = *source;
 	request->entry = (struct nat_entry){.checked = coarse_now(),
 					    .endpoint = endpoint,
 					    .port = packet->source_port,
@@ -79,13 +82,14 @@ __noinline int insert_mapping(struct __sk_buff *ctx, struct nat_request *request
 /* Create the mapping of a packet's flow, within the quota of its endpoint; returns 0 or a verdict.
  * `request` is working memory. */
 static __always_inline int create_mapping(struct __sk_buff *ctx, const struct packet *packet,
-					  __u32 endpoint, struct nat_request *request)
+					  const struct address *source, __u32 endpoint,
+					  struct nat_request *request)
 {
 	int verdict;
 
 	if (!has_nat_quota(endpoint))
 		return -DROP_NAT_QUOTA;
-	if (!prepare_mapping(request, packet, endpoint))
+	if (!prepare_mapping(request, packet, source, endpoint))
 		return -DROP_NAT_NO_PORT;
 	verdict = insert_mapping(ctx, request);
 	if (verdict == -DROP_NAT_NO_ROOM && free_one_mapping(endpoint))

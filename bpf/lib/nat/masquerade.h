@@ -180,8 +180,11 @@ static __always_inline bool find_reverse_mapping(struct __sk_buff *ctx, const st
 
 /* Give the node the source port of a packet that it sends. A mapping with that port to the same
  * remote end is removed, and the pod's next packet gets another port. A RST or an ICMP error claims
- * no port. An ICMP request gets an entry of its own, because no socket lookup finds its sender. */
-__noinline int yield_to_node(const struct packet *packet)
+ * no port. An ICMP request gets an entry of its own, because no socket lookup finds its sender.
+ *
+ * A masqueraded packet comes here too if its uplink is stacked on another, as a VLAN is. It is
+ * recognised by `ingress_ifindex`, the device of its pod. */
+__noinline int yield_to_node(const struct packet *packet, __u32 ingress_ifindex)
 {
 	struct nat_entry *entry, own;
 	struct nat_key reply;
@@ -196,6 +199,8 @@ __noinline int yield_to_node(const struct packet *packet)
 		entry->checked = coarse_now();
 		return 0;
 	}
+	if (entry && ingress_ifindex && is_local_at(&entry->address, ingress_ifindex))
+		return 0;
 	if (entry)
 		remove_mapping(&reply);
 	if (!is_icmp(packet))

@@ -11,7 +11,6 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/address.h"
-#include "lib/base/checksum.h"
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
@@ -21,13 +20,16 @@
 #include "lib/emit/icmp_error.h"
 #include "lib/emit/pmtu.h"
 #include "lib/emit/reject.h"
+#include "lib/emit/route.h"
 #include "lib/lookup/locate.h"
+#include "lib/lookup/route.h"
 #include "lib/nat/ports.h"
 #include "lib/nodeport/flow.h"
 #include "lib/nodeport/frame.h"
 #include "lib/nodeport/option.h"
 #include "lib/nodeport/table.h"
 #include "lib/parse/cursor.h"
+#include "lib/parse/ipv4.h"
 #include "lib/parse/l4.h"
 #include "lib/trace/drop.h"
 #include "maps/address.h"
@@ -35,9 +37,6 @@
 #include "maps/external.h"
 #include "maps/identity.h"
 #include "maps/nat.h"
-
-#define AF_INET  2
-#define AF_INET6 10
 
 /* Look up the route to `tunnel`, or to `ends->remote` if `tunnel` is 0, and cache it in `hop`.
  * Returns true if the MAC address of the next hop is known. */
@@ -96,43 +95,26 @@ __noinline int reject_too_big(struct __sk_buff *ctx, const struct packet *packet
 										 : send_back(ctx);
 }
 
-/* Decrement the TTL or hop limit of a packet; returns false if it has expired. This ends forwarding
- * loops between services that are each other's backends. */
-static __always_inline bool decrement_ttl(struct __sk_buff *ctx, __u32 family)
-{
-	void *frame = frame_bytes(ctx, ETH_HLEN + sizeof(struct iphdr));
-	const struct ipv6hdr *ipv6 = frame + ETH_HLEN;
-	struct iphdr *ip = frame + ETH_HLEN;
-	__u8 hops;
-
-	if (!frame)
-		return false;
-	/* IPv6 has no header checksum to balance the change, so the kernel must update
-	 * skb->csum. */
-	if (family == 6) {
-		hops = ipv6->hop_limit;
-		return hops-- > 1 &&
-		       !bpf_skb_store_bytes(ctx, ETH_HLEN + offsetof(struct ipv6hdr, hop_limit),
-					    &hops, sizeof(hops), BPF_F_RECOMPUTE_CSUM);
-	}
-	if (ip->ttl <= 1)
-		return false;
-	ip->ttl--;
-	ip->check = fold((__u16)~ip->check + (__u16)~bpf_htons(0x100));
-	return true;
-}
-
-/* Write the source address into the IPv4 header, and leave the L4 checksum unchanged. Returns
- * non-zero on failure. */
+/* Replace the source address of an IPv4 packet; returns non-zero on failure. The L4 checksum is
+ * updated too, because netfilter marks a packet with a wrong one as invalid. */
 static __noinline int set_ipv4_source(struct __sk_buff *ctx, __be32 source)
 {
-	__u32 offset = ETH_HLEN + offsetof(struct iphdr, saddr);
-	__be32 old = 0;
+	__u64 flags = BPF_F_PSEUDO_HDR | sizeof(source);
+	struct iphdr ip;
 
-	return bpf_skb_load_bytes(ctx, offset, &old, sizeof(old)) ||
-	       bpf_l3_csum_replace(ctx, ETH_HLEN + offsetof(struct iphdr, check), old, source,
+	if (bpf_skb_load_bytes(ctx, ETH_HLEN, &ip, sizeof(ip)))
+		return -1;
+	if (ip.protocol == IPPROTO_UDP)
+		flags |= BPF_F_MARK_MANGLED_0;
+	if ((ip.protocol == IPPROTO_TCP || ip.protocol == IPPROTO_UDP) &&
+	    !(ip.frag_off & bpf_htons(FRAGMENT_OFFSET)) &&
+	    bpf_l4_csum_replace(ctx, checksum_offset(ip.protocol, ETH_HLEN + ip.ihl * 4), ip.saddr,
+				source, flags))
+		return -1;
+	return bpf_l3_csum_replace(ctx, ETH_HLEN + offsetof(struct iphdr, check), ip.saddr, source,
 				   sizeof(source)) ||
-	       bpf_skb_store_bytes(ctx, offset, &source, sizeof(source), 0);
+	       bpf_skb_store_bytes(ctx, ETH_HLEN + offsetof(struct iphdr, saddr), &source,
+				   sizeof(source), 0);
 }
 
 /* Return true if a packet that leaves through an uplink is relayed. A packet with MARK_RELAYED_SNAT

@@ -46,6 +46,13 @@ static __always_inline bool has_mac(struct __sk_buff *ctx, const __u8 *mac)
 	       source[2] == *(const __u16 *)(mac + 4);
 }
 
+/* Return true if a frame belongs to a VLAN device on top of the current device. VLAN 0 carries only
+ * a priority. */
+static __always_inline bool is_for_vlan(struct __sk_buff *ctx)
+{
+	return ctx->vlan_present && ctx->vlan_tci & 0xfff;
+}
+
 /* Return a pointer to the `bytes` at the cursor, or NULL if they extend beyond the packet or beyond
  * the linear data. */
 static __always_inline void *header_at(struct __sk_buff *ctx, const struct cursor *cursor,

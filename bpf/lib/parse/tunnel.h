@@ -25,17 +25,19 @@ static __always_inline bool is_to_tunnel(const struct packet *packet)
 	       packet->destination_port == bpf_htons(tunnel_port);
 }
 
-/* Return true if a frame at an uplink is VXLAN traffic, which the kernel and the programs on the
- * VXLAN device handle. Pods cannot send such frames (see is_to_tunnel()). A frame with IP options
- * or a fragment is not recognised here, and goes through the parser like any other frame. */
-static __always_inline bool is_tunnel_frame(struct __sk_buff *ctx)
+/* Return true if a packet at an uplink is VXLAN traffic, which the kernel and the programs on the
+ * VXLAN device handle. Pods cannot send such packets (see is_to_tunnel()). A packet with IP options
+ * or a fragment is not recognised here, and goes through the parser like any other packet.
+ * `link_bytes` is the constant ETH_HLEN, or 0 on a device without Ethernet headers. */
+static __always_inline bool is_tunnel_packet(struct __sk_buff *ctx, __u32 link_bytes)
 {
 	const struct ethhdr *ethernet =
-	    frame_bytes(ctx, sizeof(*ethernet) + sizeof(struct iphdr) + sizeof(struct udphdr));
-	const struct iphdr *ip = (const void *)(ethernet + 1);
+	    frame_bytes(ctx, link_bytes + sizeof(struct iphdr) + sizeof(struct udphdr));
+	const struct iphdr *ip = (const void *)ethernet + link_bytes;
 	const struct udphdr *udp = (const void *)(ip + 1);
 
-	return overlay_ifindex && ethernet && ethernet->h_proto == bpf_htons(ETH_P_IP) &&
+	return overlay_ifindex && ethernet &&
+	       (link_bytes ? ethernet->h_proto : ctx->protocol) == bpf_htons(ETH_P_IP) &&
 	       *(const __u8 *)ip == IPV4_NO_OPTIONS && ip->protocol == IPPROTO_UDP &&
 	       !(ip->frag_off & bpf_htons(MORE_FRAGMENTS | FRAGMENT_OFFSET)) &&
 	       udp->dest == bpf_htons(tunnel_port);

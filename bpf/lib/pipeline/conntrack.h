@@ -21,6 +21,7 @@
 #include "lib/lookup/locate.h"
 #include "lib/parse/l4.h"
 #include "lib/parse/tunnel.h"
+#include "lib/pipeline/route.h"
 #include "lib/pipeline/stage.h"
 #include "lib/policy/denials.h"
 #include "lib/table/search.h"
@@ -45,7 +46,8 @@ static __always_inline __u32 source_ifindex_of(struct __sk_buff *ctx, const stru
 }
 
 /* Return true if a packet arrives where this side of its flow is expected: on the same device and,
- * from the overlay, from the same node with the same identity. */
+ * from the overlay, from the same node with the same identity. An ICMP error may have any identity,
+ * because the entry has a remote pod's own identity only after that pod's first reply. */
 __noinline bool is_expected_source(struct __sk_buff *ctx, const struct packet *packet,
 				   struct ct_entry *entry, __u32 from)
 {
@@ -63,7 +65,7 @@ __noinline bool is_expected_source(struct __sk_buff *ctx, const struct packet *p
 		return true;
 	if (!is_from_node(packet, next_hop_of(side_of(entry, !from)).tunnel))
 		return false;
-	return packet->identity == identity ||
+	return packet->identity == identity || packet->is_error ||
 	       (packet->identity == IDENTITY_REMOTE_NODE && is_remote_node(identity));
 }
 
@@ -101,6 +103,19 @@ static __always_inline enum stage evaluate_again(struct pipeline *state)
 	return packet->hook == HOOK_FROM_POD && !packet->translation && is_tcp_or_udp(packet)
 		   ? STAGE_SERVICE
 		   : STAGE_POLICY;
+}
+
+/* Send a packet from an uplink to its pod through the host's stack. to_pod checks the packet
+ * afterwards, but would trust one of the node's addresses. */
+__noinline enum stage pass_to_host(struct __sk_buff *ctx, struct pipeline *state)
+{
+	if (!state)
+		return STAGE_DONE;
+	if (host_address_of(&state->packet.source))
+		return conclude(ctx, state, -DROP_OWN_SOURCE);
+	state->info = (struct event_info){};
+	state->next_hop = (struct next_hop){.kind = NEXT_HOP_HOST};
+	return STAGE_FORWARD;
 }
 
 /* Fill in an event about a packet that side `from` of a known flow sent. */
@@ -180,6 +195,8 @@ __noinline enum stage stage_conntrack(struct __sk_buff *ctx, struct pipeline *st
 		prefetch_free_slot(packet->family);
 	entry = packet->family == 6 ? lookup_in(6, &lookup->key) : lookup_in(4, &lookup->key);
 	packet->is_known = entry != NULL;
+	if (packet->hook == HOOK_FROM_UPLINK && returns_through_host(packet, entry, lookup->from))
+		return pass_to_host(ctx, state);
 	if (!entry)
 		return drop_if_denied(ctx, packet, lookup) ? done(state, TC_ACT_SHOT)
 							   : evaluate_again(state);

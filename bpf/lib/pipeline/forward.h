@@ -4,48 +4,58 @@
 #pragma once
 
 #include <linux/bpf.h>
+#include <linux/if_packet.h>
 #include <linux/pkt_cls.h>
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/config.h"
 #include "lib/base/count.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
 #include "lib/emit/next_hop.h"
 #include "lib/emit/pmtu.h"
 #include "lib/lb/translate.h"
-#include "lib/lookup/locate.h"
+#include "lib/lookup/route.h"
 #include "lib/parse/fragment.h"
+#include "lib/pipeline/route.h"
 #include "lib/pipeline/stage.h"
 #include "lib/trace/drop.h"
 #include "lib/trace/event.h"
 #include "maps/metrics.h"
 #include "maps/next_hop.h"
 
-/* Drop a packet that does not fit into the tunnel, and send a local pod the ICMP error; returns a
- * TC action. */
+/* Drop a packet that exceeds `mtu`, and send a local pod the ICMP error; returns a TC action. */
 __noinline int drop_too_big(struct __sk_buff *ctx, const struct packet *packet,
-			    const struct event_info *info)
+			    const struct event_info *info, __u32 mtu)
 {
 	int action = drop(ctx, packet, info, -DROP_TOO_BIG);
 
-	return packet && packet->hook == HOOK_FROM_POD ? send_too_big(ctx, packet) : action;
+	return packet && packet->hook == HOOK_FROM_POD ? send_too_big(ctx, packet, mtu) : action;
 }
 
-/* Send a packet to a next hop, if it fits; returns a verdict. */
-static __always_inline int send_packet(struct __sk_buff *ctx, const struct packet *packet,
-				       const struct next_hop *hop, __u32 identity)
+/* Send a packet to its next hop, if it fits; returns a verdict. */
+static __always_inline int send_packet(struct __sk_buff *ctx, struct pipeline *state)
 {
+	const struct packet *packet = &state->packet;
+	const struct next_hop *hop = &state->next_hop;
+
+	/* A frame for a macvlan device arrives at its parent first, and a pod would ignore it. */
+	if (packet->hook == HOOK_FROM_UPLINK && ctx->pkt_type == PACKET_OTHERHOST)
+		bpf_skb_change_type(ctx, PACKET_HOST);
 	if (hop->kind == NEXT_HOP_TUNNEL && is_too_big(ctx, packet))
 		return -DROP_TOO_BIG;
-	return send_to_next_hop(ctx, hop, identity, packet->hook);
+	if (hop->kind == NEXT_HOP_ROUTE && route_packet(ctx, state) == ROUTE_TOO_BIG &&
+	    !may_fragment(ctx, packet))
+		return -DROP_TOO_BIG;
+	return send_to_next_hop(ctx, hop, &state->route, state->info.identity[0], packet->hook);
 }
 
 /* Record the first fragment of a masqueraded flow's reply under the tuple that it arrived with,
  * because the later fragments will have that tuple. */
 static __always_inline void track_reply_fragment(struct __sk_buff *ctx, struct pipeline *state)
 {
-	node_address(state->packet.family, &state->packet.destination);
+	state->packet.destination = state->nat_address;
 	state->packet.destination_port = state->nat_port;
 	record_fragment(ctx, &state->packet);
 }
@@ -58,7 +68,7 @@ __noinline enum stage stage_forward(struct __sk_buff *ctx, struct pipeline *stat
 	if (!state)
 		return STAGE_DONE;
 	packet = &state->packet;
-	verdict = send_packet(ctx, packet, &state->next_hop, state->info.identity[0]);
+	verdict = send_packet(ctx, state);
 	if (packet->translation) {
 		if (verdict >= 0)
 			verdict = translate_frame(ctx, packet) ?: verdict;
@@ -66,7 +76,9 @@ __noinline enum stage stage_forward(struct __sk_buff *ctx, struct pipeline *stat
 		track_fragment(ctx, packet);
 	}
 	if (verdict == -DROP_TOO_BIG) {
-		state->action = drop_too_big(ctx, packet, &state->info);
+		state->action = drop_too_big(
+		    ctx, packet, &state->info,
+		    state->next_hop.kind == NEXT_HOP_ROUTE ? state->route.fib.bytes : overlay_mtu);
 	} else if (verdict < 0) {
 		state->action = drop(ctx, packet, &state->info, verdict);
 	} else {

@@ -19,24 +19,30 @@
 #include "lib/emit/ndp.h"
 #include "lib/lb/frontend.h"
 #include "lib/lookup/locate.h"
+#include "lib/lookup/route.h"
 #include "lib/nodeport/adopt.h"
 #include "lib/nodeport/frame.h"
+#include "lib/parse/cursor.h"
 #include "lib/parse/fragment.h"
 #include "lib/parse/icmp.h"
 #include "lib/pipeline/stage.h"
+#include "maps/device.h"
 #include "maps/identity.h"
 
 /* Check that a packet can come from outside the node; returns 0 or a verdict.
  *
  * Its source must not be an address of this node, because policy trusts the host, and the IPv6
  * stack does not check this. Neighbour discovery is exempt, for duplicate address detection.
- * Neither address may be loopback, which route_localnet would expose. The loopback device is itself
- * an uplink if it has the node's address, and its packets are the node's own. */
+ * Neither address may be loopback, which route_localnet would expose. On a container bridge,
+ * br_netfilter has already restored the destination of replies to connections from localhost. The
+ * loopback device is itself an uplink if it has the node's address, and its packets are the node's
+ * own. */
 static __always_inline int check_origin(struct __sk_buff *ctx, const struct packet *packet)
 {
 	if (!packet->family || is_neighbour_discovery(packet) || ctx->ifindex == LOOPBACK_IFINDEX)
 		return 0;
-	if (is_loopback(&packet->source) || is_loopback(&packet->destination))
+	if (is_loopback(&packet->source) ||
+	    (is_loopback(&packet->destination) && device_role(ctx->ifindex) != DEVICE_BRIDGE))
 		return -DROP_MARTIAN;
 	return host_address_of(&packet->source) ? -DROP_OWN_SOURCE : 0;
 }
@@ -49,6 +55,8 @@ __noinline enum stage stage_origin(struct __sk_buff *ctx, struct pipeline *state
 	if (!state)
 		return STAGE_DONE;
 	verdict = check_origin(ctx, &state->packet);
+	if (!verdict && is_for_vlan(ctx))
+		return done(state, TC_ACT_UNSPEC);
 	if (!verdict && has_lb_option(ctx, &state->packet)) {
 		state->had_lb_option = true;
 		verdict =
@@ -70,9 +78,9 @@ __noinline enum stage stage_host(struct __sk_buff *ctx, struct pipeline *state)
 	if (!state)
 		return STAGE_DONE;
 	packet = &state->packet;
-	if (ctx->pkt_type != PACKET_HOST || ctx->vlan_present ||
-	    is_node_address(&packet->destination) || !is_public_address(&packet->destination) ||
-	    is_own_address(&packet->destination) || is_from_neighbour(ctx, packet))
+	if (ctx->pkt_type != PACKET_HOST || is_node_address(&packet->destination) ||
+	    !is_public_address(&packet->destination) || is_own_address(&packet->destination) ||
+	    is_from_neighbour(ctx, packet))
 		return done(state, TC_ACT_UNSPEC);
 	return conclude(ctx, state, -DROP_NO_FRONTEND);
 }

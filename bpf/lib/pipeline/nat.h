@@ -8,18 +8,25 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/address.h"
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
 #include "lib/emit/rewrite.h"
 #include "lib/lookup/locate.h"
+#include "lib/lookup/route.h"
 #include "lib/nat/create.h"
+#include "lib/nat/mapping.h"
 #include "lib/nat/masquerade.h"
 #include "lib/nodeport/frame.h"
+#include "lib/parse/cursor.h"
 #include "lib/parse/fragment.h"
+#include "lib/parse/l4.h"
 #include "lib/pipeline/stage.h"
 #include "lib/trace/drop.h"
 #include "lib/trace/event.h"
+#include "maps/address.h"
+#include "maps/nat.h"
 
 /* Translate a reply to a masqueraded flow back to its pod. Other packets go on to the origin stage.
  */
@@ -33,11 +40,13 @@ __noinline enum stage stage_reverse_nat(struct __sk_buff *ctx, struct pipeline *
 		return STAGE_DONE;
 	packet = &state->packet;
 	target = &state->nat_target;
-	if (!is_node_address(&packet->destination) || has_lb_option(ctx, packet) ||
+	if ((!is_node_address(&packet->destination) && !is_nat_port(packet->destination_port)) ||
+	    is_for_vlan(ctx) || has_lb_option(ctx, packet) ||
 	    !find_reverse_mapping(ctx, packet, target))
 		return STAGE_ORIGIN;
 	verdict = rewrite_end(ctx, packet, false, &target->address, target->port);
 	state->nat_port = packet->destination_port;
+	state->nat_address = packet->destination;
 	packet->destination = target->address;
 	packet->destination_port = target->port;
 	if (packet->fragment == FRAGMENT_FIRST) {
@@ -93,6 +102,53 @@ __noinline bool describe_local_source(const struct packet *packet, struct event_
 	return true;
 }
 
+/* Find the address that the packet of the pod in `state->info` should leave with. */
+static __always_inline void find_pod_source(struct __sk_buff *ctx, struct pipeline *state)
+{
+	begin_route(&state->route, &state->packet, state->info.ifindex);
+	find_source(ctx, &state->route, state->packet.protocol);
+}
+
+/* Remove the mapping in `state->nat_target` if the route now has another source address; returns
+ * true if it did. A TCP connection would not survive that, so it keeps any address that the node
+ * still has. */
+__noinline bool remove_rerouted(struct __sk_buff *ctx, struct pipeline *state)
+{
+	const struct nat_target *target;
+	const struct packet *packet;
+	struct nat_key *reply;
+
+	if (!state)
+		return false;
+	packet = &state->packet;
+	target = &state->nat_target;
+	if (packet->is_error || packet->fragment == FRAGMENT_LATER ||
+	    (packet->protocol == IPPROTO_TCP && !is_syn(packet) &&
+	     is_own_address(&target->address)) ||
+	    !describe_local_source(packet, &state->info))
+		return false;
+	find_pod_source(ctx, state);
+	if (is_same_address(&state->route.source, &target->address))
+		return false;
+	reply = &state->nat_request.reply;
+	nat_key_of(packet, reply);
+	reply->local = target->address;
+	reply->local_port = target->port;
+	reply->is_reply = 1;
+	remove_mapping(reply);
+	return true;
+}
+
+/* Leave a packet alone that no local pod sent. The node's own packets claim their ports. */
+static __always_inline enum stage leave_alone(struct __sk_buff *ctx, struct pipeline *state)
+{
+	const struct address *source = &state->packet.source;
+
+	if (!state->parse_verdict && (is_node_address(source) || is_own_address(source)))
+		yield_to_node(&state->packet, ctx->ingress_ifindex);
+	return done(state, TC_ACT_UNSPEC);
+}
+
 /* Masquerade a local pod's packet that has no mapping, unless its destination can route to pods.
  * Returns 0 or a verdict. */
 static __always_inline int masquerade_new(struct __sk_buff *ctx, struct pipeline *state)
@@ -101,17 +157,19 @@ static __always_inline int masquerade_new(struct __sk_buff *ctx, struct pipeline
 	const struct packet *packet = &state->packet;
 	int verdict;
 
-	if (is_non_masquerade(packet))
+	if (is_non_masquerade(packet) || (!state->parse_verdict && is_reply(packet)))
+		return 0;
+	find_pod_source(ctx, state);
+	if (is_left_to_host(&state->route))
 		return 0;
 	if (state->parse_verdict)
 		return state->parse_verdict;
-	if (is_reply(packet))
-		return 0;
 	if (packet->is_error)
 		return -DROP_CT_INVALID;
 	if (!can_masquerade(packet))
 		return -DROP_NAT_PROTOCOL;
-	verdict = create_mapping(ctx, packet, state->info.endpoint[0], &state->nat_request);
+	verdict = create_mapping(ctx, packet, &state->route.source, state->info.endpoint[0],
+				 &state->nat_request);
 	if (verdict)
 		return verdict;
 	if (!check_mapping(ctx, packet, target))
@@ -120,7 +178,7 @@ static __always_inline int masquerade_new(struct __sk_buff *ctx, struct pipeline
 }
 
 /* Create or check the mapping of a local pod's packet. A packet that needs the node's address and
- * cannot get it is dropped. The node's own packets claim their ports. */
+ * cannot get it is dropped. */
 __noinline enum stage stage_masquerade(struct __sk_buff *ctx, struct pipeline *state)
 {
 	struct nat_target *target;
@@ -134,15 +192,13 @@ __noinline enum stage stage_masquerade(struct __sk_buff *ctx, struct pipeline *s
 	target = &state->nat_target;
 	if (!masquerades || !packet->family)
 		return done(state, TC_ACT_UNSPEC);
-	if (is_node_address(&packet->source)) {
-		if (!state->parse_verdict)
-			yield_to_node(packet);
-		return done(state, TC_ACT_UNSPEC);
-	}
+	if (is_node_address(&packet->source))
+		return leave_alone(ctx, state);
 	state->info = (struct event_info){};
-	is_mapped = state->has_mapping && check_mapping(ctx, packet, target);
+	is_mapped = state->has_mapping && check_mapping(ctx, packet, target) &&
+		    !remove_rerouted(ctx, state);
 	if (!is_mapped && !describe_local_source(packet, &state->info))
-		return done(state, TC_ACT_UNSPEC);
+		return leave_alone(ctx, state);
 	if (has_lb_option(ctx, packet)) /* other nodes would trust it, from this node's address */
 		verdict = -DROP_ENCAP_PROHIBITED;
 	else if (is_mapped)

@@ -120,7 +120,7 @@ __noinline enum stage stage_nodeport(struct __sk_buff *ctx, struct pipeline *sta
 	packet = &state->packet;
 	np = &state->nodeport;
 	if (!is_tcp_or_udp(packet) || ctx->ifindex == LOOPBACK_IFINDEX ||
-	    ctx->pkt_type != PACKET_HOST || ctx->vlan_present)
+	    ctx->pkt_type != PACKET_HOST)
 		return after_nodeport(ctx, state, 0);
 	arriving_key_of(packet, &np->key);
 	flow = has_external_flows() ? lookup_external(&np->key) : NULL;

@@ -31,6 +31,7 @@
 #include "lib/nodeport/snat_client.h"
 #include "lib/parse/icmp.h"
 #include "lib/parse/l4.h"
+#include "lib/pipeline/route.h"
 #include "lib/pipeline/stage.h"
 #include "lib/policy/decision.h"
 #include "lib/policy/denials.h"
@@ -107,7 +108,7 @@ static __always_inline void mark_denied(struct ct_entry *entry, const struct eve
 
 /* Evaluate a flow whose ends are located; returns 0 or a verdict. If the flow is allowed or was
  * known, its entry is built in `state->new_entry`, and `decision.store` says how to store it. */
-static __always_inline int build_entry(struct pipeline *state)
+static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *state)
 {
 	const struct packet *packet = &state->packet;
 	struct decision *decision = &state->decision;
@@ -142,6 +143,8 @@ static __always_inline int build_entry(struct pipeline *state)
 		delete_flow(packet, &lookup->key, known);
 		known = NULL;
 	}
+	decision->routed_hop =
+	    has_routed_end(decision) ? choose_routed_hop(ctx, state, old) : NEXT_HOP_HOST;
 	fill_entry(entry, packet, lookup, old, decision);
 	if (known)
 		copy_quota_owner(entry, known);
@@ -180,7 +183,7 @@ __noinline enum stage stage_policy(struct __sk_buff *ctx, struct pipeline *state
 		    (struct next_hop){.kind = NEXT_HOP_HOST}; /* no pod, so no policy */
 		return STAGE_FORWARD;
 	}
-	verdict = build_entry(state);
+	verdict = build_entry(ctx, state);
 	if (decision->store != ENTRY_NONE)
 		return STAGE_STORE;
 	if ((verdict == -DROP_POLICY_DENIED || verdict == -DROP_DENIED_BY_RULE) &&

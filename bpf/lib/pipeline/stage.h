@@ -20,12 +20,14 @@
 #include "lib/base/packet.h"
 #include "lib/ct/key.h"
 #include "lib/lb/context.h"
+#include "lib/lookup/route.h"
 #include "lib/nat/mapping.h"
 #include "lib/nat/masquerade.h"
 #include "lib/nodeport/table.h"
 #include "lib/policy/decision.h"
 #include "lib/trace/drop.h"
 #include "lib/trace/event.h"
+#include "maps/address.h"
 #include "maps/conntrack.h"
 #include "maps/next_hop.h"
 
@@ -65,18 +67,20 @@ struct pipeline {
 	__u8 event;                 /* enum event_kind that the forward stage emits; 0: none */
 
 	/* Each of these is written by one stage, and is valid after it. */
-	__s32 action;              /* the last stage */
-	struct ct_lookup ct;       /* conntrack; the service stage translates it */
-	struct next_hop next_hop;  /* conntrack or policy */
-	struct event_info info;    /* conntrack or policy */
-	struct decision decision;  /* cleared by conntrack, filled by service and policy */
-	struct lb_context lb;      /* service */
-	struct ct_entry new_entry; /* policy; the service entry stage reuses it */
+	__s32 action;               /* the last stage */
+	struct ct_lookup ct;        /* conntrack; the service stage translates it */
+	struct next_hop next_hop;   /* conntrack or policy */
+	struct event_info info;     /* conntrack or policy */
+	struct decision decision;   /* cleared by conntrack, filled by service and policy */
+	struct lb_context lb;       /* service */
+	struct address nat_address; /* reverse NAT: the destination before the translation */
+	struct ct_entry new_entry;  /* policy; the service entry stage reuses it */
 
 	/* Working memory within one stage: no stage reads what another left here. */
 	struct nodeport_context nodeport;
 	struct nat_request nat_request;
 	struct nat_target nat_target;
+	struct route route;
 };
 
 struct {

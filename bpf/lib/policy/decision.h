@@ -23,7 +23,7 @@ struct decision {
 	__u8 initiator;   /* side that opened the flow */
 	__u8 state;       /* enum ct_state that the entry gets */
 	__u8 store;       /* enum entry_store */
-	__u8 pad;
+	__u8 routed_hop;  /* enum next_hop_kind towards an end that the host's routes lead to */
 } __attribute__((aligned(8)));
 
 /* Copy the identities and endpoints of the located ends into an event. */

@@ -11,6 +11,7 @@
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
+#include "lib/lb/frontend.h"
 #include "lib/lookup/locate.h"
 #include "lib/parse/cursor.h"
 #include "lib/parse/tunnel.h"
@@ -106,6 +107,9 @@ static __always_inline int check_destination(struct __sk_buff *ctx, const struct
 	if (is_ip_tunnel(packet) && !destination->ifindex &&
 	    (is_here || is_remote_node(destination->identity)))
 		return -DROP_ENCAP_PROHIBITED;
+	if (packet->hook == HOOK_FROM_POD && !packet->is_known && !packet->translation &&
+	    is_external_identity(destination->identity) && is_service_address(&packet->destination))
+		return -DROP_NO_FRONTEND;
 	if (packet->hook == HOOK_FROM_OVERLAY)
 		return is_here ? 0 : -DROP_NO_ENDPOINT;
 	return is_unroutable_pod(destination) ? -DROP_NO_ENDPOINT : 0;

@@ -22,10 +22,10 @@
 #include "maps/endpoint.h"
 #include "maps/next_hop.h"
 
-/* Return the next hop towards a located address. */
-static __always_inline struct next_hop next_hop_to(const struct location *to)
+/* Return the next hop towards a located address. `routed_hop` is that of struct decision. */
+static __always_inline struct next_hop next_hop_to(const struct location *to, __u8 routed_hop)
 {
-	struct next_hop hop = {.kind = NEXT_HOP_HOST};
+	struct next_hop hop = {.kind = routed_hop};
 
 	if (to->tunnel) {
 		hop.kind = NEXT_HOP_TUNNEL;
@@ -40,15 +40,15 @@ static __always_inline struct next_hop next_hop_to(const struct location *to)
 }
 
 static __always_inline void fill_side(struct ct_side *side, const struct location *from,
-				      const struct location *to)
+				      const struct location *to, __u8 routed_hop)
 {
 	side->source_ifindex = from->tunnel ? overlay_ifindex : from->ifindex;
-	set_next_hop(side, next_hop_to(to));
+	set_next_hop(side, next_hop_to(to, routed_hop));
 }
 
 /* Write both ends into an entry. `low` is side 0 and `high` is side 1. */
 static __always_inline void fill_ends(struct ct_entry *entry, const struct location *low,
-				      const struct location *high)
+				      const struct location *high, __u8 routed_hop)
 {
 	entry->policy_slot[0] = low->policy_slot;
 	entry->policy_slot[1] = high->policy_slot;
@@ -58,8 +58,8 @@ static __always_inline void fill_ends(struct ct_entry *entry, const struct locat
 	entry->owner[1] = high->owner;
 	entry->bucket[0] = low->bucket;
 	entry->bucket[1] = high->bucket;
-	fill_side(&entry->side[0], low, high);
-	fill_side(&entry->side[1], high, low);
+	fill_side(&entry->side[0], low, high, routed_hop);
+	fill_side(&entry->side[1], high, low, routed_hop);
 }
 
 /* Build the entry of an evaluated flow. `old` is the flow's previous entry, or NULL. */
@@ -89,9 +89,9 @@ static __always_inline void fill_entry(struct ct_entry *entry, const struct pack
 	entry->initiator = decision->initiator;
 	entry->state = decision->state;
 	if (lookup->from)
-		fill_ends(entry, &decision->destination, &decision->source);
+		fill_ends(entry, &decision->destination, &decision->source, decision->routed_hop);
 	else
-		fill_ends(entry, &decision->source, &decision->destination);
+		fill_ends(entry, &decision->source, &decision->destination, decision->routed_hop);
 }
 
 /* Return true if an address of a flow now belongs to another pod than when the entry was written.

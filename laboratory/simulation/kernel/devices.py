@@ -89,6 +89,7 @@ class MemoryDevices:
     """
 
     def __init__(self, ipv4: str) -> None:
+        self.ipv4 = ipv4
         self.own = NodeDevices(host=HOST, net=NET, vxlan=VXLAN, uplinks=(UPLINK,), mtu_bytes=MTU_BYTES)
         self.links = MemoryLinks()
         self.routes = MemoryRoutes()

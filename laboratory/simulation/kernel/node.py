@@ -10,11 +10,13 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, cast
 
+from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.lifecycle import Loop
 from laboratory.simulation.kernel.devices import MemoryDevices, MemoryWorker, no_pause
 from laboratory.simulation.kernel.maps import MemoryObjects
 from services.agent.change import settle_changes
+from services.agent.config import Config
 from services.agent.kernel import Kernel
 from services.agent.loader.programs import Programs
 from services.agent.netlink.notices import Notices, Subject
@@ -52,10 +54,11 @@ class _MemoryKernel(Kernel):
 
     def __init__(self, devices: MemoryDevices, objects: MemoryObjects, worker: MemoryWorker) -> None:
         programs = cast(Programs, _Programs())
-        super().__init__(devices.own, TcBlocks(1, 2), programs, objects.loaded, worker, worker)
+        config = Config(node=NodeName("memory"), ipv4=devices.ipv4)
+        super().__init__(config, devices.own, TcBlocks(1, 2), programs, objects.loaded, worker, worker)
 
     def loops(self) -> dict[str, Loop]:
-        """Return nothing: no pod sends."""
+        """Return nothing: the host never changes."""
         return {}
 
     def notices(self, subject: Subject, kind: int = 0) -> Notices:
@@ -81,6 +84,9 @@ class _Programs:
 
     def repair(self, _pods: Mapping[int, str]) -> list[str]:
         return []
+
+    def close(self) -> None:
+        """Hold nothing."""
 
 
 class _NoNotices(Notices):

@@ -43,7 +43,9 @@ class AnnouncerRoom(Room):
         self._uplinks = KeyedLoops(self._attend)
         self._speakers: dict[int, Speaker] = {}
         self._errors: dict[int, str] = {}
+        self._attended: tuple[int, ...] = ()
         directory.listeners.append(self._follow)
+        kernel.host.listeners.append(self._choose_uplinks)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop of all uplinks."""
@@ -51,7 +53,7 @@ class AnnouncerRoom(Room):
 
     def errors(self) -> Iterable[str]:
         """Return why an uplink doesn't answer."""
-        return self._errors.values() if self._candidacy.addresses else ()
+        return [error for uplink, error in self._errors.items() if uplink in self._attended]
 
     def measure(self, metrics: Metrics) -> None:
         """Show how many addresses the node holds."""
@@ -65,8 +67,13 @@ class AnnouncerRoom(Room):
         if changed := self._candidacy.follow(before, after):
             for speaker in self._speakers.values():
                 speaker.review(changed)
-            for uplink in self._kernel.devices.uplinks:
-                self._uplinks.set(uplink, is_wanted=bool(self._candidacy.addresses))
+            self._choose_uplinks()
+
+    def _choose_uplinks(self) -> None:
+        wanted = self._kernel.devices.uplinks if self._candidacy.addresses else ()
+        for uplink in {*self._attended, *wanted}:
+            self._uplinks.set(uplink, is_wanted=uplink in wanted)
+        self._attended = wanted
 
     async def _attend(self, uplink: int) -> None:
         sockets = await self._insist(uplink, partial(self._kernel.links.run, LinkSockets, uplink))

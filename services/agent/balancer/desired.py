@@ -44,7 +44,9 @@ def entries_of(view: ServiceView, here: Place) -> Entries:
     for route in routes_of(view, here.node):
         draft.add_route(route, here)
     for address in view.service.balancer_ips + view.service.external_ips:
-        draft.add_public_address(address)
+        draft.add_address(address, is_external=True)
+    for address in view.service.cluster_ips + view.service.balancer_ips:
+        draft.add_address(address, is_external=False)
     return draft.finish()
 
 
@@ -86,8 +88,9 @@ class _Draft:
             key = structs.BACKEND_FORMAT.pack(self._id, address, htons(port), route.protocol)
             self._flags[key] = self._flags.get(key, 0) | bits
 
-    def add_public_address(self, address: str) -> None:
-        key = structs.FrontendKey(parse_packed(address), port=0, protocol=0, is_external=True)
+    def add_address(self, address: str, *, is_external: bool) -> None:
+        """Add the entry by which packets to an address's other ports are dropped."""
+        key = structs.FrontendKey(parse_packed(address), port=0, protocol=0, is_external=is_external)
         self._parts[FRONTENDS][key.pack()] = structs.Frontend(self._id, 0, 0, 0, 0, 0, 0).pack()
 
     def _add_frontend(self, frontend: Frontend, protocol: int, name: int, count: int) -> None:

@@ -51,6 +51,9 @@ class DriftLoop:
         self._seconds = seconds
         self._clock = clock
         self._sleep = sleep
+        self._failed: set[str] = set()
+        self.errors: dict[str, str] = {}
+        """Looks that failed twice in a row, with the reason."""
 
     async def run(self) -> None:
         """Look every few seconds, until cancelled."""
@@ -69,6 +72,12 @@ class DriftLoop:
                     self._reporter.report(drift)
             except (DatapathError, OSError) as error:
                 log.error("can't compare the %s with what was written: %s", noun, error)
+                if noun in self._failed:
+                    self.errors[noun] = f"failed to check and repair the {noun}: {error}".partition("\n")[0]
+                self._failed.add(noun)
+            else:
+                self._failed.discard(noun)
+                self.errors.pop(noun, None)
         self._reporter.counters.looks += 1
 
 

@@ -42,6 +42,10 @@ class DriftRoom(Room):
         counters = self.reporter.counters
         yield LoopStatus(LoopName.DRIFT, counters.looks, 0, counters.foreign, self.reporter.last)
 
+    def errors(self) -> Iterable[str]:
+        """Return the checks and repairs that keep failing."""
+        return [error for loop in self._loops.values() for error in loop.errors.values()]
+
     def measure(self, metrics: Metrics) -> None:
         """Show the counters of drift."""
         metrics.count("drift", self.reporter.counters)

@@ -228,7 +228,7 @@ class EndpointLifecycle:
         """
         if pod.netns_cookie not in (0, netns_cookie(pod.netns)):
             raise NoNetworkNamespace(pod.netns, "it is another one")
-        return replace(pod, ifindex=await self._parts.links.connect(link_of(pod, self._parts.mtu_bytes)))
+        return replace(pod, ifindex=await self._parts.links.connect(link_of(pod, self._parts.mtu_bytes())))
 
     def enter(self, pod: Pod) -> None:
         """Make a pod known to the programs, and where it is."""

@@ -105,7 +105,8 @@ class Parts:
     """Has the flows of an address decided anew."""
     purge_flows: Callable[[int], None]
     """Forgets the flows of an address."""
-    mtu_bytes: int
+    mtu_bytes: Callable[[], int]
+    """Returns the MTU of a new pod."""
 
 
 class WorkerLinks:

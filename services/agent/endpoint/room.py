@@ -112,7 +112,7 @@ class EndpointRoom(Room):
                 registrar=node.registration,
                 renew_flows=table.renew,
                 purge_flows=purge_flows,
-                mtu_bytes=kernel.devices.mtu_bytes,
+                mtu_bytes=lambda: kernel.devices.mtu_bytes,
             )
             drift = EndpointDrift(table, kernel.readers.run)
             lifecycle = EndpointLifecycle(parts)

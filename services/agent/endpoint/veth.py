@@ -26,6 +26,7 @@ from cilia.abi import defaults
 from cilia.netns import NoNetworkNamespace, inside, open_netns
 from services.agent.errors import DefaultRouteTaken, InterfaceTaken, LinkFailed
 from services.agent.loader.devices import HOST
+from services.agent.loader.sysctls import enable_ipv6
 from services.agent.netlink.queries import ifindex, mac_of
 from services.agent.netlink.rates import limit_rate
 from services.agent.netlink.requests import (
@@ -139,6 +140,11 @@ class PodLinks:
             pod_index = ifindex(link.interface)
             _prepare_ipv6(link)
         _carry_out(self._host, "configuration", link.host_interface, "", [without_link_local(host_index)])
+        if any(":" in address for address, _ in link.gateways):
+            try:
+                enable_ipv6(link.host_interface)
+            except OSError as error:
+                raise LinkFailed("configuration", link.host_interface, "", str(error.strerror)) from error
         _carry_out(self._host, "attachment", link.host_interface, "", [bind_to_blocks(host_index, self._blocks)])
         _carry_out(self._host, "configuration", link.host_interface, "", _requests_outside(link, host_index))
         _carry_out(pod, "configuration", link.interface, link.netns, _requests_inside(link, pod_index))

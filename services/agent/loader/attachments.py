@@ -16,7 +16,8 @@ from typing import Final
 from cilia.datapath.errors import KernelError, NotPinned
 from cilia.datapath.links import BEFORE_ALL, AttachType, Link, ensure_attached
 from cilia.datapath.objects import LoadedObject
-from services.agent.loader.devices import HOST, NodeDevices
+from services.agent.loader.devices import HOST, NET, NodeDevices
+from services.agent.loader.uplinks import POD_DEVICE
 from services.agent.netlink.queries import ifindex, read_links
 from services.agent.netlink.rtnetlink import RtNetlink
 from services.agent.netlink.tc import Side, TrafficControl
@@ -28,8 +29,6 @@ LINK: Final = "link_"
 SOCKET_LINKS, XDP_LINKS = "links_sockets", "links_xdp"
 """Directories below the pins, with the links of the data plane's companions."""
 NO_TCX: Final = (errno.EINVAL, errno.EOPNOTSUPP)
-ON_BLOCKS: Final = ("lxc", "cilia_net")
-"""Prefixes of the devices on the shared tc blocks, which have no filters of their own."""
 FROM_POD, TO_POD = "from_pod", "to_pod"
 FROM_OVERLAY, TO_OVERLAY = "from_overlay", "to_overlay"
 FROM_UPLINK, TO_UPLINK = "from_uplink", "to_uplink"
@@ -57,7 +56,7 @@ def attach_points(devices: NodeDevices) -> list[AttachPoint]:
     found = [
         AttachPoint(program, side, uplink)
         for program, side in ((TO_UPLINK, Side.EGRESS), (FROM_UPLINK, Side.INGRESS))
-        for uplink in devices.uplinks
+        for uplink in devices.hooked
     ]
     if devices.vxlan:
         found.append(AttachPoint(FROM_OVERLAY, Side.INGRESS, devices.vxlan))
@@ -77,13 +76,19 @@ def drop_pod_links(pins: Path) -> None:
 def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint], control: TrafficControl) -> None:
     """Have each program at its attach point exactly once, and nothing of ours elsewhere.
 
+    A device that is gone is skipped.
+
     Raises:
         KernelError, OSError: The kernel refuses to attach a program.
     """
     with_filters = [point for point in points if not _attach_link(objects, pins, point)]
     for point in with_filters:
-        control.ensure_clsact(point.ifindex)
-        control.replace_filter(point.ifindex, point.side, objects.program(point.program).fileno(), point.program)
+        try:
+            control.ensure_clsact(point.ifindex)
+            control.replace_filter(point.ifindex, point.side, objects.program(point.program).fileno(), point.program)
+        except OSError as error:
+            if error.errno != errno.ENODEV:
+                raise
     drop_links(pins, {point.pin for point in points})
     if with_filters:
         log.info("no TCX in this kernel; the node's devices get clsact filters")
@@ -139,7 +144,7 @@ def sides_without_filter(devices: dict[int, str], wanted: Iterable[tuple[int, Si
         wanted: Sides that keep theirs.
     """
     wanted = frozenset(wanted)
-    own = [ifindex for ifindex, name in devices.items() if not name.startswith(ON_BLOCKS)]
+    own = [ifindex for ifindex, name in devices.items() if name != NET and not POD_DEVICE.fullmatch(name)]
     return [(ifindex, side) for ifindex in own for side in Side if (ifindex, side) not in wanted]
 
 
@@ -160,7 +165,7 @@ def _attach_link(objects: LoadedObject, pins: Path, point: AttachPoint) -> bool:
     try:
         ensure_attached(pins / point.pin, program, hook, point.ifindex, flags=BEFORE_ALL).close()
     except KernelError as error:
-        if error.errno not in NO_TCX:
+        if error.errno not in (*NO_TCX, errno.ENODEV):
             raise
-        return False
+        return error.errno == errno.ENODEV
     return True

@@ -64,6 +64,13 @@ class Companion(ABC):
         else:
             self.detach()
 
+    def set_devices(self, devices: NodeDevices, *, reloads: bool) -> None:
+        """Follow a change of the host's devices; ``reloads``: the programs' variables changed."""
+        self._devices, self._links = devices, {}
+        if reloads:
+            self.close()
+        self.repair()
+
     def repair(self) -> list[str]:
         """Attach what isn't attached; return in words what somebody else had changed."""
         if not self.is_wanted:

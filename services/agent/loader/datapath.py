@@ -17,7 +17,7 @@ from cilia.datapath.migration import Migration, recover
 from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load, read_map_names, read_variables
 from cilia.netns import own_netns_cookie
 from services.agent.address import ipv4_number, number, packed
-from services.agent.config import Config, RoutingMode
+from services.agent.config import Config, HostRouting, RoutingMode
 from services.agent.loader.devices import NodeDevices
 from services.agent.loader.nat_ports import NatPortsWord, local_ports, masquerade_ports
 from services.agent.loader.sizes import max_entries, memory_bytes
@@ -25,6 +25,8 @@ from services.agent.loader.sizes import max_entries, memory_bytes
 BPF_F_IPV6: Final = 1 << 7
 IPV6_CHECKSUM_KERNEL: Final = (6, 16)
 """The first kernel that knows this flag of bpf_l4_csum_replace."""
+ROUTE_SOURCE_KERNEL: Final = (6, 7)
+"""The first kernel that knows BPF_FIB_LOOKUP_SRC."""
 OBJECT: Final = OBJECTS / "cilia.o"
 PODS_SHARING_NAT: Final = 8
 """Pods that together may fill the map of mappings."""
@@ -122,6 +124,10 @@ def variables(
         "overlay_mtu": devices.mtu_bytes if devices.vxlan else 0,
         "tunnel_port": config.vxlan_port,
         "is_native": config.routing is RoutingMode.NATIVE,
+        "routes_in_bpf": config.host_routing is not HostRouting.STACK and not devices.has_ipsec,
+        "routes_world_in_bpf": config.masquerade or config.host_routing is HostRouting.BPF,
+        "finds_route_source": kernel >= ROUTE_SOURCE_KERNEL,
+        "has_l3_devices": has_l3_devices(devices),
         "masquerades": config.masquerade,
         "nat_quota": min(config.nat_quota or nat_entries, max(nat_entries // 2 // PODS_SHARING_NAT, 1)),
         "external_flows": config.maps.external,
@@ -134,6 +140,17 @@ def variables(
         "node_event_rate": config.node_event_limit,
         "node_event_burst": EVENT_BURST_SECONDS * config.node_event_limit,
     }
+
+
+def has_l3_devices(devices: NodeDevices) -> bool:
+    """Return true if the programs are attached to a device without Ethernet headers."""
+    return any(devices.entries[index].is_l3 for index in devices.hooked if index in devices.entries)
+
+
+def needs_reload(before: NodeDevices, after: NodeDevices) -> bool:
+    """Return true if a change of the devices changes the programs' variables."""
+    old, new = ((each.vxlan, each.mtu_bytes, each.has_ipsec, has_l3_devices(each)) for each in (before, after))
+    return old != new
 
 
 def defences_off(*, reads_offload: bool) -> tuple[str, ...]:

@@ -15,13 +15,19 @@ All of it is found again after a restart. Blocks on RTNL: for the worker thread.
 import errno
 import logging
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
+from cilia.abi.enums import DeviceRole
+from cilia.abi.structs import Device
+from services.agent.config import MAX_MTU_BYTES, Config, HostRouting, RoutingMode
 from services.agent.errors import LinkFailed
-from services.agent.netlink.queries import device_of, ifindex, read_links
+from services.agent.loader.sysctls import enable_forwarding, enable_ipv6
+from services.agent.loader.uplinks import carries_traffic, select_uplinks, underlay_of
+from services.agent.netlink.addresses import read_addresses
+from services.agent.netlink.queries import Link, ifindex, read_links
 from services.agent.netlink.requests import (
     add_address,
     delete_link,
@@ -34,11 +40,12 @@ from services.agent.netlink.requests import (
 )
 from services.agent.netlink.rtnetlink import RtNetlink
 from services.agent.netlink.tc import TcBlocks, bind_to_blocks
+from services.agent.netlink.xfrm import has_ipsec_policies
 
 log = logging.getLogger(__name__)
 
 VXLAN_OVERHEAD_BYTES: Final = 50
-LARGEST_MTU_BYTES: Final = 65535
+MIN_IPV6_MTU_BYTES: Final = 1280
 HOST, NET, VXLAN = "cilia_host", "cilia_net", "cilia_vxlan"
 
 
@@ -51,31 +58,42 @@ class NodeDevices:
     vxlan: int
     """0: no overlay."""
     uplinks: tuple[int, ...]
-    """Devices by which packets leave for other nodes and the world: the named ones, or the one with
-    the underlay's address.
-    """
+    """The named uplinks, or the device with the node's address. XDP and announcements use these."""
     mtu_bytes: int
+    entries: Mapping[int, Device] = field(default_factory=dict)
+    """Entries of cilia_devices."""
+    hooked_names: tuple[str, ...] = ()
+    has_ipsec: bool = False
+    """The host has IPsec policies. This is checked only if ``host_routing`` is ``auto``."""
+    problems: tuple[str, ...] = ()
+
+    @property
+    def hooked(self) -> tuple[int, ...]:
+        """All devices that get the uplink programs."""
+        return tuple(dict.fromkeys([*self.uplinks, *_hooked(self.entries)]))
 
 
-def ensure_devices(
-    *, underlay_ipv4: str, uplinks: Sequence[str], vxlan_port: int | None, blocks: TcBlocks
-) -> NodeDevices:
-    """Have the node's devices, up and bound to their blocks; what exists is kept, or removed if it
-    isn't wanted.
+def ensure_devices(config: Config, blocks: TcBlocks, before: NodeDevices | None = None) -> NodeDevices:
+    """Read the host's devices, and create, update or remove Cilia's own to match.
 
     Args:
-        uplinks: Their names; empty: the device with the underlay's address.
-        vxlan_port: None: no overlay.
+        before: The previous result. With it, a missing address or uplink is listed in ``problems``,
+            because it may be back soon.
 
     Raises:
-        LinkFailed: No device holds the underlay's address or is named as an uplink, or the kernel
-            refused a device.
+        LinkFailed: The kernel refused a device. At the start: no device has the node's address, or
+            an uplink that is named without a pattern is missing.
     """
     with RtNetlink() as netlink:
         try:
-            return _ensure(netlink, underlay_ipv4, uplinks, vxlan_port, blocks)
+            return _ensure(netlink, config, blocks, before)
         except OSError as error:
             raise LinkFailed("creation", "cilia_*", "", str(error)) from error
+
+
+def keep_host_ready(config: Config, devices: NodeDevices) -> bool:
+    """Set the sysctls again; return true if ``devices`` is out of date, for IPsec or a sysctl."""
+    return bool(_set_sysctls(config, devices.hooked_names)) or _has_ipsec(config) != devices.has_ipsec
 
 
 def set_gateways(ifindex: int, gateways: Iterable[str]) -> None:
@@ -86,23 +104,48 @@ def set_gateways(ifindex: int, gateways: Iterable[str]) -> None:
                 raise LinkFailed("address", HOST, "", os.strerror(error))
 
 
-def _ensure(
-    netlink: RtNetlink, underlay_ipv4: str, uplinks: Sequence[str], vxlan_port: int | None, blocks: TcBlocks
-) -> NodeDevices:
-    underlay, mtu = _underlay(netlink, underlay_ipv4)
-    named = tuple(map(_uplink, uplinks))
-    if vxlan_port is not None:
-        mtu -= VXLAN_OVERHEAD_BYTES
+def _ensure(netlink: RtNetlink, config: Config, blocks: TcBlocks, before: NodeDevices | None) -> NodeDevices:
+    addresses, links = list(read_addresses(netlink)), read_links(netlink)
+    own = [*filter(None, (config.ipv4, config.ipv6))]
+    entries, uplinks, problems = select_uplinks(links, addresses, own=own, names=config.uplinks)
+    underlay = links.get(underlay_of(addresses, config.ipv4))
+    if underlay is not None:
+        mtu = _pod_mtu(config, underlay, [links[index] for index in _hooked(entries, DeviceRole.UPLINK)])
+    elif before is not None:
+        mtu = before.mtu_bytes
+    else:
+        raise LinkFailed("lookup", f"the device with address {config.ipv4}", "", "no device has it")
+    for name in config.uplinks if before is None else ():
+        if not name.endswith("+") and not ifindex(name):
+            raise LinkFailed("lookup", f"uplink {name!r}", "", "no device of this name (setting 'uplinks')")
+    names = tuple(links[index].name for index in _hooked(entries))
+    problems += _set_sysctls(config, names)
+    if before is None or before.mtu_bytes != mtu:
+        host, net, vxlan = _own_devices(netlink, config, blocks, mtu)
+    else:
+        host, net, vxlan = before.host, before.net, before.vxlan
+    entries |= dict.fromkeys(filter(None, (host, net, vxlan)), Device(bytes(16), bytes(16), DeviceRole.IGNORED, 0))
+    return NodeDevices(host, net, vxlan, uplinks, mtu, entries, names, _has_ipsec(config), problems)
+
+
+def _own_devices(netlink: RtNetlink, config: Config, blocks: TcBlocks, mtu: int) -> tuple[int, int, int]:
+    """Create or update Cilia's devices; return the indexes of HOST, NET and VXLAN."""
     if not ifindex(HOST):
         netlink.call(*new_local_veth(HOST, peer=NET, mtu_bytes=mtu))
-    host, net, vxlan = ifindex(HOST), ifindex(NET), _overlay(netlink, vxlan_port)
+    port = config.vxlan_port if config.routing is RoutingMode.OVERLAY else None
+    host, net, vxlan = ifindex(HOST), ifindex(NET), _overlay(netlink, port)
     with suppress(FileExistsError):
         netlink.call(*bind_to_blocks(net, blocks))
     netlink.call(*without_arp(net))
-    for index in filter(None, (host, net, vxlan)):
-        for request in (without_link_local(index), set_mtu(index, mtu), set_up(index)):
-            netlink.call(*request)
-    return NodeDevices(host=host, net=net, vxlan=vxlan, uplinks=named or (underlay,), mtu_bytes=mtu)
+    for name, index in ((HOST, host), (NET, net), (VXLAN, vxlan)):
+        if index:
+            netlink.call(*set_mtu(index, mtu))
+            with suppress(OSError):  # without IPv6, or with an MTU that is too small for it
+                netlink.call(*without_link_local(index))
+            if config.pool6:
+                enable_ipv6(name)
+            netlink.call(*set_up(index))
+    return host, net, vxlan
 
 
 def _overlay(netlink: RtNetlink, vxlan_port: int | None) -> int:
@@ -119,16 +162,31 @@ def _overlay(netlink: RtNetlink, vxlan_port: int | None) -> int:
     return vxlan
 
 
-def _underlay(netlink: RtNetlink, address: str) -> tuple[int, int]:
-    """Return index and MTU in bytes of the device with the underlay's address."""
-    index, links = device_of(netlink, address), read_links(netlink)
-    if index not in links:
-        raise LinkFailed("lookup", f"the device with address {address}", "", "no device has it")
-    return index, min(links[index].mtu_bytes, LARGEST_MTU_BYTES)  # the loopback device has a byte more
+def _pod_mtu(config: Config, underlay: Link, uplinks: Iterable[Link]) -> int:
+    """Return the MTU of pods. IPv6 needs 1280 bytes, so the tunnel may have to fragment."""
+    mtu = underlay.mtu_bytes
+    if not carries_traffic(underlay):  # a routed host with its address on lo
+        mtu = min((link.mtu_bytes for link in uplinks if carries_traffic(link)), default=mtu)
+    mtu = config.mtu or min(mtu, MAX_MTU_BYTES)
+    if config.routing is RoutingMode.OVERLAY:
+        mtu -= VXLAN_OVERHEAD_BYTES
+    return max(mtu, MIN_IPV6_MTU_BYTES) if config.pool6 else mtu
 
 
-def _uplink(name: str) -> int:
-    index = ifindex(name)
-    if not index:
-        raise LinkFailed("lookup", f"uplink {name!r}", "", "no device of this name (setting 'uplinks')")
-    return index
+def _hooked(entries: Mapping[int, Device], *roles: DeviceRole) -> list[int]:
+    roles = roles or (DeviceRole.UPLINK, DeviceRole.BRIDGE)
+    return [index for index, device in entries.items() if device.role in roles]
+
+
+def _set_sysctls(config: Config, devices: Iterable[str]) -> tuple[str, ...]:
+    """Set the sysctls; return the problem if that fails."""
+    try:
+        if changed := enable_forwarding(devices, ipv6=bool(config.pool6)):
+            log.info("set sysctls for forwarding: %s", ", ".join(changed))
+    except OSError as error:
+        return (str(error.strerror),)
+    return ()
+
+
+def _has_ipsec(config: Config) -> bool:
+    return config.host_routing is HostRouting.AUTO and has_ipsec_policies()

@@ -24,10 +24,12 @@ from services.agent.loader.attachments import (
     drop_pod_links,
 )
 from services.agent.loader.companion import Companion
-from services.agent.loader.datapath import install_datapath, load_datapath
+from services.agent.loader.datapath import install_datapath, load_datapath, needs_reload
+from services.agent.loader.device_map import updating_devices
 from services.agent.loader.devices import NodeDevices
 from services.agent.loader.socket_hooks import SocketHooks
 from services.agent.loader.xdp_hooks import XdpHooks
+from services.agent.netlink.queries import has_device
 from services.agent.netlink.tc import HANDLE, Filter, TcBlocks, TrafficControl
 
 
@@ -40,6 +42,9 @@ class Programs:
         self._blocks = blocks
         self._pins = Path(config.pin_directory)
         self._points = attach_points(devices)
+        self._attached: LoadedObject | None = None
+        """The programs in force, for devices that appear later."""
+        self._reloaded: LoadedObject | None = None
         self._ids: dict[str, int] = {}
         """Program -> its id in the kernel."""
         self._maps: Mapping[str, Descriptor] = {}
@@ -76,6 +81,30 @@ class Programs:
         self._xdp.install(config)
         self._config = config
 
+    def set_devices(self, devices: NodeDevices) -> None:
+        """Attach to the host's current devices, and detach from the others.
+
+        Raises:
+            DatapathError, OSError: The kernel refuses. Calling again completes the change.
+        """
+        before = self._devices, self._points
+        self._devices, self._points = devices, attach_points(devices)
+        reloads = needs_reload(before[0], devices)
+        try:
+            if reloads or self._attached is None:
+                self._reload(self._config)
+            else:
+                self._attach(self._attached)
+        except BaseException:
+            self._devices, self._points = before
+            raise
+        self._xdp.set_devices(devices, reloads=reloads)
+
+    def close(self) -> None:
+        """Close the programs that were loaded after the start; they stay attached."""
+        if self._reloaded is not None:
+            self._reloaded.close()
+
     def repair(self, pods: Mapping[int, str]) -> list[str]:
         """Look at every attach point and repair; returns in words what was wrong.
 
@@ -104,8 +133,14 @@ class Programs:
     def _reload(self, config: Config) -> None:
         """Load the programs once more, over the maps that are in force."""
         self._pin_maps()
-        with load_datapath(config, self._devices) as objects:
+        objects = load_datapath(config, self._devices)
+        try:
             self._attach(objects)
+        except BaseException:
+            objects.close()
+            raise
+        self.close()
+        self._reloaded = objects
 
     def _pin_maps(self) -> list[str]:
         """Pin the maps in force whose pins are gone; return in words which."""
@@ -120,9 +155,12 @@ class Programs:
         """Attach all programs in place of former ones; they stay there without us."""
         with TrafficControl() as control:
             # to_pod goes first, because it reads a packet mark that the other programs set.
-            for block, program in reversed(self._block_programs()):
-                control.replace_block_filter(block, objects.program(program).fileno(), program)
-            attach_all(objects, self._pins, self._points, control)
+            # from_pod goes last, because it routes only to devices that cilia_devices lists.
+            control.replace_block_filter(self._blocks.egress, objects.program(TO_POD).fileno(), TO_POD)
+            with updating_devices(objects, self._devices.entries):
+                attach_all(objects, self._pins, self._points, control)
+            control.replace_block_filter(self._blocks.ingress, objects.program(FROM_POD).fileno(), FROM_POD)
+        self._attached = objects
         self._has_links = any((self._pins / point.pin).exists() for point in self._points)
         names = {FROM_POD, TO_POD, *(point.program for point in self._points)}
         self._ids = {name: objects.program(name).id for name in names}
@@ -160,7 +198,9 @@ class Programs:
     def _missing_links(self) -> Iterator[str]:
         """Describe links that are gone or hold another program. Without TCX there are no links."""
         if self._has_links:
-            yield from missing_links({point: attached_program(self._pins, point) for point in self._points}, self._ids)
+            found = {point: attached_program(self._pins, point) for point in self._points}
+            present = {point: program for point, program in found.items() if program or has_device(point.ifindex)}
+            yield from missing_links(present, self._ids)
 
 
 def unbound_devices(pods: Iterable[int], bound: Mapping[int, tuple[int, int]], blocks: TcBlocks) -> list[int]:

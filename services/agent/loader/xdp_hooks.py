@@ -48,12 +48,16 @@ class XdpHooks(Companion):
     def _attach(self, objects: LoadedObject) -> str:
         drivers = read_drivers()
         obstacles = {
-            uplink: obstacle_at(uplink, drivers) or self._attach_at(uplink, objects)
+            uplink: self._lacks_ethernet(uplink) or obstacle_at(uplink, drivers) or self._attach_at(uplink, objects)
             for uplink in self._devices.uplinks
             if uplink in drivers
         }
         drop_links(self._pins, (_pin_of(uplink) for uplink, obstacle in obstacles.items() if not obstacle))
         return "; ".join(f"{drivers[uplink].device}: {obstacle}" for uplink, obstacle in obstacles.items() if obstacle)
+
+    def _lacks_ethernet(self, uplink: int) -> str:
+        device = self._devices.entries.get(uplink)
+        return "it has no Ethernet header" if device and device.is_l3 else ""
 
     def _attach_at(self, uplink: int, objects: LoadedObject) -> str:
         pin = self._pins / _pin_of(uplink)

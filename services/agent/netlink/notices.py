@@ -8,7 +8,8 @@ from enum import IntFlag
 from typing import Final, Self
 
 from cilia.notify import wait_readable
-from services.agent.netlink.rtnetlink import RECEIVE_BYTES
+from services.agent.netlink.requests import IFINFOMSG, IFLA_IFNAME, RTM_DELLINK, RTM_NEWLINK
+from services.agent.netlink.rtnetlink import HEADER, RECEIVE_BYTES, attributes
 
 TYPE: Final = struct.Struct("=4xH")
 """Type of a message, behind its length."""
@@ -30,10 +31,12 @@ class Notices:
 
     Args:
         kind: Type of the messages that count, such as RTM_DELLINK; 0: all do.
+        ignores: Returns true for a message that does not count.
     """
 
-    def __init__(self, subject: Subject, kind: int = 0) -> None:
+    def __init__(self, subject: Subject, kind: int = 0, ignores: Callable[[bytes], bool] = lambda _: False) -> None:
         self._kind = kind
+        self._ignores = ignores
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
         self._socket.bind((0, subject))
 
@@ -52,8 +55,9 @@ class Notices:
         counts = False
         while True:
             try:
-                (kind,) = TYPE.unpack_from(self._socket.recv(RECEIVE_BYTES))
-                counts |= self._kind in (0, kind)
+                notice = self._socket.recv(RECEIVE_BYTES)
+                (kind,) = TYPE.unpack_from(notice)
+                counts = counts or (self._kind in (0, kind) and not self._ignores(notice))
             except BlockingIOError:
                 return counts
             except OSError as error:
@@ -67,3 +71,11 @@ class Notices:
             await wait_readable(self._socket)
             if self.drain():
                 notice()
+
+
+def link_name(notice: bytes) -> str:
+    """Return the name of the device in a notice about a link, or an empty text for another one."""
+    if TYPE.unpack_from(notice)[0] not in (RTM_NEWLINK, RTM_DELLINK):
+        return ""
+    name = attributes(notice[HEADER.size + IFINFOMSG.size :]).get(IFLA_IFNAME, b"")
+    return name.rstrip(b"\0").decode(errors="replace")

@@ -4,13 +4,10 @@ import socket
 import struct
 import sys
 from fcntl import ioctl
-from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from services.agent.netlink.requests import (
-    IFA_ADDRESS,
-    IFA_LOCAL,
-    IFADDRMSG,
+    IFF_UP,
     IFINFOMSG,
     IFLA_ADDRESS,
     IFLA_IFNAME,
@@ -20,14 +17,14 @@ from services.agent.netlink.requests import (
     IFLA_MTU,
     NETNSA_FD,
     NETNSA_NSID,
-    RTM_GETADDR,
     RTM_GETLINK,
     RTM_GETNSID,
 )
 from services.agent.netlink.rtnetlink import RtNetlink, attribute, attributes
 
 _SIOCGIFHWADDR: Final = 0x8927  # linux/sockios.h; struct ifreq: name, family, address
-_ARPHRD_ETHER, _IFF_LOWER_UP, _IFLA_CARRIER_CHANGES = 1, 1 << 16, 35
+ARPHRD_ETHER, ARPHRD_LOOPBACK = 1, 772
+_IFF_LOWER_UP, _IFLA_MASTER, _IFLA_CARRIER_CHANGES = 1 << 16, 10, 35
 _IFREQ_BYTES, _ADDRESS = 40, slice(18, 24)
 
 
@@ -38,6 +35,12 @@ class Link(NamedTuple):
     mtu_bytes: int
     other_netns: int | None = None
     """Network namespace of a veth's other end, as this one numbers it; none if that is here."""
+    kind: str = ""
+    """Kind of a virtual device, such as ``veth``; empty for hardware."""
+    link_type: int = ARPHRD_ETHER
+    master: int = 0
+    """Index of the bond, bridge or VRF that the device belongs to; 0: none."""
+    is_up: bool = True
 
 
 class Carrier(NamedTuple):
@@ -57,6 +60,14 @@ def ifindex(name: str) -> int:
         return 0
 
 
+def has_device(index: int) -> bool:
+    """Return true if the thread's namespace has a device with this index."""
+    try:
+        return bool(socket.if_indextoname(index))
+    except OSError:
+        return False
+
+
 def mac_of(name: str) -> str:
     """Return the MAC address of a device in the thread's namespace; empty if there is none."""
     with socket.socket() as probe:
@@ -73,10 +84,12 @@ def read_links(netlink: RtNetlink) -> dict[int, Link]:
     for payload in netlink.dump(RTM_GETLINK, bytes(IFINFOMSG.size)):
         given = attributes(payload[IFINFOMSG.size :])
         mtu = int.from_bytes(given.get(IFLA_MTU, b""), sys.byteorder)
-        is_veth = attributes(given.get(IFLA_LINKINFO, b"")).get(IFLA_INFO_KIND, b"").startswith(b"veth")
-        other = _signed(given[IFLA_LINK_NETNSID]) if is_veth and IFLA_LINK_NETNSID in given else None
+        kind = attributes(given.get(IFLA_LINKINFO, b"")).get(IFLA_INFO_KIND, b"").rstrip(b"\0").decode()
+        other = _signed(given[IFLA_LINK_NETNSID]) if kind == "veth" and IFLA_LINK_NETNSID in given else None
         name = given[IFLA_IFNAME].rstrip(b"\0").decode(errors="replace")  # any bytes, says the kernel
-        found[int(IFINFOMSG.unpack_from(payload)[2])] = Link(name, mtu, other)
+        _, link_type, index, flags, _ = IFINFOMSG.unpack_from(payload)
+        master = _signed(given.get(_IFLA_MASTER, b""))
+        found[index] = Link(name, mtu, other, kind, link_type, master, bool(flags & IFF_UP))
     return found
 
 
@@ -86,7 +99,7 @@ def read_carrier(index: int) -> Carrier:
         payload = netlink.get(RTM_GETLINK, IFINFOMSG.pack(0, 0, index, 0, 0))
     _, kind, _, flags, _ = IFINFOMSG.unpack_from(payload)
     given = attributes(payload[IFINFOMSG.size :])
-    is_up = kind == _ARPHRD_ETHER and bool(flags & _IFF_LOWER_UP)
+    is_up = kind == ARPHRD_ETHER and bool(flags & _IFF_LOWER_UP)
     return Carrier(is_up, _signed(given[_IFLA_CARRIER_CHANGES]), given.get(IFLA_ADDRESS, b""))
 
 
@@ -94,16 +107,6 @@ def netns_id(netlink: RtNetlink, netns: int) -> int:
     """Return the number that a network namespace (a descriptor) has in the socket's; -1: none."""
     answer = netlink.get(RTM_GETNSID, bytes(4) + attribute(NETNSA_FD, struct.pack("=I", netns)))
     return _signed(attributes(answer[4:])[NETNSA_NSID])
-
-
-def device_of(netlink: RtNetlink, address: str) -> int:
-    """Return the index of the device that has an address, 0 if none has."""
-    wanted, found = ip_address(address).packed, 0
-    for payload in netlink.dump(RTM_GETADDR, bytes(IFADDRMSG.size)):
-        given = attributes(payload[IFADDRMSG.size :])
-        if given.get(IFA_LOCAL, given.get(IFA_ADDRESS)) == wanted:
-            found = int(IFADDRMSG.unpack_from(payload)[4])
-    return found
 
 
 def _signed(value: bytes) -> int:

@@ -46,7 +46,10 @@ class RouteRoom(Room):
             dead_end=kernel.devices.net,
             nodes_complete=tables.nodes.wait_complete,
         )
-        return cls(await stack.enter_async_context(routes), kernel.notices(Subject.ROUTES, RTM_DELROUTE))
+        room = cls(await stack.enter_async_context(routes), kernel.notices(Subject.ROUTES, RTM_DELROUTE))
+        # The kernel sends no notice for the IPv4 routes of a device that goes down.
+        kernel.host.listeners.append(room._gone.set)
+        return room
 
     def close(self) -> None:
         """Give the socket of notices back."""

@@ -78,7 +78,11 @@ def test_a_packet_that_needs_a_missing_stage_is_dropped_with_that_reason(tmp_pat
 
 @pytest.mark.parametrize(
     ("peer", "kind", "action"),
-    [(B, NextHopKind.POD, TC_ACT_REDIRECT), (R, NextHopKind.TUNNEL, TC_ACT_REDIRECT), (W, NextHopKind.HOST, TC_ACT_OK)],
+    [
+        (B, NextHopKind.POD, TC_ACT_REDIRECT),
+        (R, NextHopKind.TUNNEL, TC_ACT_REDIRECT),
+        (Pod(NODE, 0), NextHopKind.HOST, TC_ACT_OK),
+    ],
     ids=["pod", "tunnel", "host"],
 )
 def test_the_fast_path_forwards_every_listed_kind_of_next_hop(fast, peer, kind, action):
@@ -86,6 +90,12 @@ def test_the_fast_path_forwards_every_listed_kind_of_next_hop(fast, peer, kind, 
     _, entry = fast.flow()
     assert [side.kind for side in entry.side] == [kind, NextHopKind.POD]
     assert fast.run("fast_only", udp(A, peer), "lxc1").retval == action
+
+
+def test_a_routed_flow_takes_the_general_path(fast):
+    fast.run("from_pod", udp(A, W), "lxc1")
+    assert [side.kind for side in fast.flow()[1].side] == [NextHopKind.ROUTE, NextHopKind.POD]
+    assert fast.run("fast_only", udp(A, W), "lxc1").retval == MISS
 
 
 @pytest.mark.parametrize("kind", [NextHopKind.UNKNOWN, NextHopKind.KINDS, 127])

@@ -17,8 +17,8 @@ from scapy.packet import Raw
 from scapy.utils import checksum
 
 from cilia.abi import maps
-from cilia.abi.enums import DropReason, EndpointFlag, EventKind, Hook, Outcome
-from cilia.abi.structs import Event
+from cilia.abi.enums import DeviceRole, DropReason, EndpointFlag, EventKind, Hook, Outcome
+from cilia.abi.structs import Device, Event
 from cilia.contracts.services import Balancing
 from cilia.datapath.features import BPFFS, ensure_bpffs
 from cilia.datapath.links import AttachType, Link
@@ -183,6 +183,8 @@ def _wire_up(here: Node) -> None:
             Path("/proc/sys/net", name).write_text("1")
         for name in ("all/send_redirects", "uplink/send_redirects", "all/rp_filter", "lxc1/rp_filter"):
             Path("/proc/sys/net/ipv4/conf", name).write_text("0")
+    with here.objects.map(maps.DEVICES) as devices:
+        devices.update(uplink, Device(rig.mapped(NODE), rig.mapped(NODE6), DeviceRole.UPLINK, False))
     netlink.link("set", index=uplink, address=OWN_MAC.hex(":"))
     for device in ("uplink", "beyond", "overlay", "lxc1", "plxc1"):
         netlink.link("set", index=here.namespace.ifindex(device), state="up")

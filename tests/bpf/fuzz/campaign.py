@@ -142,6 +142,7 @@ def entry_of(key: FlowKey, flow: Flow, model: Model) -> tuple[Ct4Key | Ct6Key, C
     low, high, protocol = key
     one, other = flow.ends[low], flow.ends[high]
     back = flow.sent[high] if high != low else Traffic()  # an address that talks to itself has but the first side
+    routed = NextHopKind.ROUTE if flow.is_routed else NextHopKind.HOST
     entry = CtEntry(
         generation=0,
         policy_slot=(one.slot, other.slot),
@@ -162,7 +163,7 @@ def entry_of(key: FlowKey, flow: Flow, model: Model) -> tuple[Ct4Key | Ct6Key, C
         born=0,
         started=0,
         owner=(one.id, other.id),
-        side=(side_of(flow.sent[low], one, other, model), side_of(back, other, one, model)),
+        side=(side_of(flow.sent[low], one, other, model, routed), side_of(back, other, one, model, routed)),
     )
     ports = low[1], high[1]
     if low[0] >> 32 == high[0] >> 32 == 0xFFFF:
@@ -183,7 +184,7 @@ def state_of(flow: Flow, low: L4Address, high: L4Address) -> int:
     return sum(bit for bit, is_set in bits.items() if is_set)
 
 
-def side_of(sent: Traffic, near: End, far: End, model: Model) -> CtSide:
+def side_of(sent: Traffic, near: End, far: End, model: Model, routed: NextHopKind) -> CtSide:
     """Return what one end sends, and where it goes."""
     return CtSide(
         packets=sent.packets,
@@ -197,5 +198,5 @@ def side_of(sent: Traffic, near: End, far: End, model: Model) -> CtSide:
         is_queued=0,
         acknowledged=sent.acknowledged,
         fin=sent.fin,
-        kind=NextHopKind.TUNNEL if far.tunnel else NextHopKind.POD if far.ifindex else NextHopKind.HOST,
+        kind=NextHopKind.TUNNEL if far.tunnel else NextHopKind.POD if far.ifindex else routed,
     )

@@ -24,6 +24,8 @@ NODE_SCOPE = 2
 WRAPPING: Final = (4, 41, 47)
 """Protocols that carry packets: IP in IP, IPv6 in IP, GRE."""
 TUNNEL_PORT: Final = 8472
+LINK_LOCAL: Final = 0xFFFF_A9FE
+"""169.254.0.0/16 as a mapped address, without its last 16 bits."""
 WRAP: Final = 1 << 32
 NEAR: Final = 1 << 16
 """Bytes that a RST or FIN may be from what the other end has acknowledged."""
@@ -67,6 +69,8 @@ class Flow:
     """Reason, and what the policy said."""
     decided_at: int = 0
     """Number of changes of the world before its decision."""
+    is_routed: bool = False
+    """Its packets to an end that the host's routes lead to bypass the host's stack."""
 
     @property
     def is_closed(self) -> bool:
@@ -211,6 +215,8 @@ class Model:
         source, target = self.find(header.source), self.find(header.destination)
         if refusal := self.refuse(frame, header, (hook, ifindex), source, target):
             return dropped(frame, refusal)
+        if hook == Hook.FROM_POD and key not in self.flows and self.is_service_address(target):
+            return dropped(frame, DropReason.NO_FRONTEND)
         if former is None and header.icmp_type in QUESTIONS.get(header.protocol, {}).values():
             return dropped(frame, DropReason.CT_INVALID)
         if former and former.ends[receiver].tunnel and not target.ifindex and not target.tunnel:
@@ -229,6 +235,11 @@ class Model:
         sent = former.sent if former else {sender: Traffic(), receiver: Traffic()}
         flow = Flow(initiator, ends, self.basis(source, target), sent, is_midway, decided_at=self.changes_made)
         flow.is_reset = former.is_reset if former else False
+        if former and not any(end.tunnel for end in former.ends.values()) and not has_local_ends(former):
+            flow.is_routed = former.is_routed
+        else:
+            flow.is_routed = hook == Hook.FROM_POD and initiator == sender and is_routed(target)
+            flow.is_routed &= target.address >> 16 != LINK_LOCAL
         self.flows[key] = flow
         if reason:
             assert judged
@@ -237,6 +248,9 @@ class Model:
         account(flow, sender, receiver, header, frame)
         passed = forwarded(frame, hook, target)
         return replace(passed, is_reported=not is_known, ends=(source, target), judged=judged)
+
+    def is_service_address(self, end: End) -> bool:
+        return False
 
     def find(self, address: int) -> End:
         """Say who has an address: a pod here, this host, or by the longest prefix someone
@@ -332,6 +346,14 @@ class Model:
         if first and judged:
             judged = judged[0], judged[1], first[2] or judged[2]
         return DropReason.CT_MIDWAY if reason else 0, judged
+
+
+def is_routed(end: End) -> bool:
+    return not end.ifindex and not end.tunnel and end.identity != HOST
+
+
+def has_local_ends(flow: Flow) -> bool:
+    return all(end.ifindex for end in flow.ends.values())
 
 
 def flow_key_of(header: Header) -> tuple[FlowKey, L4Address, L4Address]:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
-from cilia.abi.enums import CtRole, DropReason, Hook
+from cilia.abi.enums import CtRole, DropReason, Hook, Identity
 from services.agent.address import packed
 from services.agent.conntrack.twins import key_between
 from tests.bpf.datapath.rig import TC_ACT_REDIRECT
@@ -122,7 +122,7 @@ class ServiceModel(Model):
 
     def stray(self, frame: bytes, header: Header, hook: Hook, ifindex: int) -> Outcome:
         """Drop a packet that has a key of a service's flow; a fault of its ends counts first."""
-        outcome = Model.follow(replace(self, flows={}), frame, header, hook, ifindex)
+        outcome = Model.follow(replace(self, flows={}, offers={}), frame, header, hook, ifindex)
         return dropped(frame, DropReason.CT_INVALID) if outcome.ends else outcome
 
     def visit(self, frame: bytes, header: Header, front: Link | None, offer: Offer | None) -> Outcome | None:
@@ -198,6 +198,9 @@ class ServiceModel(Model):
         self.translations += 1
         ends = (link.seen, link.backend) if header.source == link.seen[0] else (link.frontend, link.client)
         return replace(outcome, frame=translated(outcome.frame, *ends))
+
+    def is_service_address(self, end: End) -> bool:
+        return end.identity == Identity.WORLD and any(end.address == address for address, _ in self.offers)
 
     def find(self, address: int) -> End:
         return super().find(self.hairpin.client[0] if self.hairpin else address)

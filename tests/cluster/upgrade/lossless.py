@@ -87,7 +87,7 @@ async def run_lossless(former: Path) -> list[str]:
             await _more_traffic(watched)
             if _table_ids(cluster) != tables:
                 problems.append("a conntrack table was rebuilt")
-            if _kinds(cluster) < {NextHopKind.HOST, NextHopKind.POD, NextHopKind.TUNNEL}:
+            if not _kinds(cluster) >= {NextHopKind.ROUTE, NextHopKind.POD, NextHopKind.TUNNEL}:
                 problems.append(f"the flows have only the next hops {_kinds(cluster)}")
         print(f"lossless: {sum(tally.sent for tally in watched.allowed.values())} exchanges", flush=True)
         return problems + watched.losses()

@@ -7,7 +7,7 @@ import pytest
 from cilia.contracts.ids import NodeName
 from cilia.datapath.errors import DatapathError
 from services.agent import kernel as module
-from services.agent.config import Config, RoutingMode
+from services.agent.config import Config
 from services.agent.errors import CannotStart, LinkFailed
 from services.agent.kernel import open_kernel
 from services.agent.loader.devices import NodeDevices
@@ -42,8 +42,11 @@ class Setting:
         monkeypatch.setattr(module, "Programs", lambda *_: self)
         monkeypatch.setattr(module, "settle_changes", self.settled.append)
 
-    def _ensure_devices(self, **asked: Any) -> NodeDevices:
-        self.asked = asked
+    def close(self) -> None:
+        pass
+
+    def _ensure_devices(self, config: Config, blocks: Any) -> NodeDevices:
+        self.asked = {"uplinks": config.uplinks, "blocks": blocks}
         if self.devices_error is not None:
             raise self.devices_error
         return DEVICES
@@ -72,13 +75,8 @@ async def test_devices_and_programs_are_there_for_the_block_and_given_back_after
         assert (kernel.devices, kernel.blocks) == (DEVICES, (7, 8))
         assert cast(Any, kernel.objects) is setting.objects
         assert setting.objects.closed == []
-    assert setting.asked == {"underlay_ipv4": "192.0.2.1", "uplinks": ("eth0",), "vxlan_port": 8472, "blocks": (7, 8)}
+    assert setting.asked == {"uplinks": ("eth0",), "blocks": (7, 8)}
     assert len(setting.objects.closed) == 2
-
-
-async def test_native_routing_asks_for_no_overlay(setting: Setting) -> None:
-    async with open_kernel(config(routing=RoutingMode.NATIVE)):
-        assert setting.asked["vxlan_port"] is None
 
 
 @pytest.mark.parametrize(

@@ -85,6 +85,21 @@ def test_reports_that_nobody_takes_are_bounded_and_still_counted() -> None:
     assert reporter.last == f"ipcache: {QUEUE_SIZE + 9}"
 
 
+async def test_a_look_that_keeps_failing_is_an_error_until_it_succeeds() -> None:
+    outcomes = [OSError(errno.ENOMEM, "no memory"), OSError(errno.ENOMEM, "no memory"), None]
+
+    async def look() -> list[Drift]:
+        if error := outcomes.pop(0):
+            raise error
+        return []
+
+    loop, seen = DriftLoop({"programs": look}, reporter_on(ScriptedBus()), seconds=5.0), []
+    while outcomes:
+        await loop.look()
+        seen.append(list(loop.errors.values()))
+    assert seen == [[], ["failed to check and repair the programs: [Errno 12] no memory"], []]
+
+
 async def test_a_look_that_the_kernel_refuses_is_said_and_the_others_go_on(caplog: pytest.LogCaptureFixture) -> None:
     reporter, seen = reporter_on(ScriptedBus()), list[str]()
 

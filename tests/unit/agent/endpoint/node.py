@@ -235,7 +235,7 @@ class Node:
             registrar=self.services,
             renew_flows=self.renewed.append,
             purge_flows=self.purged.append,
-            mtu_bytes=1450,
+            mtu_bytes=lambda: 1450,
         )
         self.lifecycle = EndpointLifecycle(self.parts)
         self.republication = Republication(self.parts, self.lifecycle, self.services, NODE)

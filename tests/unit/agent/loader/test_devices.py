@@ -2,15 +2,18 @@
 
 import errno
 import os
+from ipaddress import ip_address
 from typing import Any
 
 import pytest
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
+from services.agent.config import Config, RoutingMode
 from services.agent.errors import LinkFailed
 from services.agent.loader import devices as module
 from services.agent.loader.devices import HOST, NET, VXLAN, NodeDevices, ensure_devices
-from services.agent.netlink.queries import Link
+from services.agent.netlink.addresses import DeviceAddress
+from services.agent.netlink.queries import ARPHRD_ETHER, ARPHRD_LOOPBACK, Link
 from services.agent.netlink.requests import IFF_NOARP, IFF_UP, RTM_DELLINK, RTM_NEWLINK
 from services.agent.netlink.rtnetlink import Request, attributes
 from services.agent.netlink.tc import RTM_NEWQDISC, TCA_EGRESS_BLOCK, TCA_INGRESS_BLOCK, TCMSG, TcBlocks
@@ -50,11 +53,15 @@ class Kernel:
     def index(self, name: str) -> int:
         return int(self.links.get(name, {"index": 0})["index"])
 
-    def device_of(self, _netlink: object, address: str) -> int:
-        return self.index(self.addresses.get(address, ""))
+    def read_addresses(self, _netlink: object) -> list[DeviceAddress]:
+        return [DeviceAddress(ip_address(each).packed, 24, self.index(name)) for each, name in self.addresses.items()]
 
     def read_links(self, _netlink: object) -> dict[int, Link]:
-        return {link["index"]: Link(name, link["mtu"]) for name, link in self.links.items() if "mtu" in link}
+        return {
+            link["index"]: Link(name, link["mtu"], link_type=ARPHRD_LOOPBACK if name == "lo" else ARPHRD_ETHER)
+            for name, link in self.links.items()
+            if "mtu" in link
+        }
 
     def call(self, kind: int, flags: int, body: bytes) -> None:
         if self.refuse:
@@ -98,24 +105,22 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Kernel:
     made = Kernel(lo=65_536, eth0=1500, eth1=9000)
     monkeypatch.setattr(module, "RtNetlink", lambda: made)
     monkeypatch.setattr(module, "ifindex", made.index)
-    monkeypatch.setattr(module, "device_of", made.device_of)
+    monkeypatch.setattr(module, "read_addresses", made.read_addresses)
+    monkeypatch.setattr(module, "enable_forwarding", lambda *_, **__: [])
+    monkeypatch.setattr(module, "enable_ipv6", lambda _: None)
+    monkeypatch.setattr(module, "has_ipsec_policies", lambda: False)
     monkeypatch.setattr(module, "read_links", made.read_links)
     return made
 
 
-def ensure(*uplinks: str, vxlan_port: int | None = 8472) -> NodeDevices:
-    return ensure_devices(underlay_ipv4=UNDERLAY, uplinks=uplinks, vxlan_port=vxlan_port, blocks=BLOCKS)
+def ensure(*uplinks: str, before: NodeDevices | None = None, **settings: Any) -> NodeDevices:
+    return ensure_devices(Config(node="node1", ipv4=UNDERLAY, uplinks=uplinks, **settings), BLOCKS, before)
 
 
 def test_a_new_node_gets_its_pair_and_its_overlay(kernel: Kernel) -> None:
     found = ensure()
-    assert found == NodeDevices(
-        host=kernel.index(HOST),
-        net=kernel.index(NET),
-        vxlan=kernel.index(VXLAN),
-        uplinks=(kernel.index("eth0"),),
-        mtu_bytes=1450,
-    )
+    assert (found.host, found.net, found.vxlan) == tuple(map(kernel.index, (HOST, NET, VXLAN)))
+    assert (found.uplinks, found.hooked_names, found.mtu_bytes) == ((kernel.index("eth0"),), ("eth0", "eth1"), 1450)
     vxlan = kernel.links[VXLAN]
     options = {name: vxlan["data"].get(name) for name in ("vxlan_port", "vxlan_collect_metadata", "vxlan_learning")}
     assert (vxlan["kind"], *options.values()) == ("vxlan", 8472, 1, 0)
@@ -142,7 +147,7 @@ def test_what_exists_is_found_again(kernel: Kernel) -> None:
 
 def test_native_routing_has_the_underlays_mtu_and_removes_an_overlay(kernel: Kernel) -> None:
     ensure()
-    found = ensure(vxlan_port=None)
+    found = ensure(routing=RoutingMode.NATIVE)
     assert (found.vxlan, found.mtu_bytes) == (0, 1500)
     assert VXLAN not in kernel.links
     assert kernel.links[HOST]["mtu"] == 1500
@@ -154,9 +159,31 @@ def test_named_uplinks_replace_the_underlays_device(kernel: Kernel) -> None:
     assert found.mtu_bytes == 1450
 
 
-def test_the_loopback_devices_odd_mtu_is_rounded(kernel: Kernel) -> None:
+@pytest.mark.parametrize(
+    ("settings", "mtu"), [({"mtu": 9000}, 8950), ({"mtu": 1280}, 1230), ({"mtu": 1280, "pool6": "default6"}, 1280)]
+)
+def test_the_mtu_setting_replaces_the_underlays_but_ipv6_keeps_its_minimum(kernel: Kernel, settings, mtu) -> None:
+    assert ensure(**settings).mtu_bytes == kernel.links[VXLAN]["mtu"] == mtu
+
+
+def test_a_running_agent_lists_a_missing_address_or_uplink_as_a_problem(kernel: Kernel) -> None:
+    before = ensure("eth1")
+    kernel.addresses = {}
+    del kernel.links["eth1"]
+    found = ensure("eth1", before=before)
+    assert (found.mtu_bytes, found.hooked) == (1450, ())
+    assert found.problems == (
+        "no device has the node's address 192.0.2.1",
+        "no device matches 'eth1' (setting 'uplinks')",
+    )
+
+
+def test_a_node_with_its_address_on_lo_takes_the_smallest_mtu_of_its_uplinks(kernel: Kernel) -> None:
     kernel.addresses = {UNDERLAY: "lo"}
-    assert ensure(vxlan_port=None).mtu_bytes == 65_535
+    assert ensure().mtu_bytes == 1450
+    for name in ("eth0", "eth1"):
+        del kernel.links[name]["mtu"]
+    assert ensure(routing=RoutingMode.NATIVE).mtu_bytes == 65_535
 
 
 def test_an_underlay_address_that_no_device_has_is_named(kernel: Kernel) -> None:

@@ -2,6 +2,8 @@
 
 import errno
 import shutil
+from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -53,10 +55,7 @@ class FakeObjects:
     def program(self, name: str) -> FakeProgram:
         return FakeProgram(self._first + list(IDS).index(name))
 
-    def __enter__(self) -> "FakeObjects":
-        return self
-
-    def __exit__(self, *_: object) -> None:
+    def close(self) -> None:
         self.closed = True
 
 
@@ -112,6 +111,8 @@ class Setting:
         monkeypatch.setattr(module, "TrafficControl", lambda: self.control)
         monkeypatch.setattr(module, "attach_all", self._attach_all)
         monkeypatch.setattr(module, "attached_program", lambda _, point: self.links.get(point.pin, 0))
+        monkeypatch.setattr(module, "has_device", lambda _: True)
+        monkeypatch.setattr(module, "updating_devices", lambda *_: nullcontext())
         monkeypatch.setattr(module, "load_datapath", self._load)
         monkeypatch.setattr(module, "install_datapath", self._install)
         config = Config(node=NodeName("node1"), ipv4="192.0.2.1", pin_directory=str(pins))
@@ -250,3 +251,18 @@ def test_a_missing_link_is_named_by_its_program_and_device() -> None:
     point = AttachPoint("to_uplink", Side.EGRESS, 5)
     assert list(missing_links({point: 7}, {"to_uplink": 7})) == []
     assert list(missing_links({point: 0}, {"to_uplink": 7})) == ["to_uplink at device 5 was program 0, not 7"]
+
+
+def test_a_new_uplink_gets_the_programs_without_a_reload_and_a_new_mtu_needs_one(setting: Setting) -> None:
+    devices = replace(DEVICES, uplinks=(5, 9))
+    setting.programs.set_devices(devices)
+    assert (setting.loads, setting.links["link_to_uplink_9"]) == (1, IDS["to_uplink"])
+    setting.programs.set_devices(replace(devices, mtu_bytes=1350))
+    assert (setting.loads, setting.links["link_to_uplink_9"]) == (2, IDS["to_uplink"] + 100)
+    assert setting.programs.repair({}) == []
+
+
+def test_a_deleted_uplink_is_not_reported_as_drift(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+    del setting.links["link_to_uplink_5"]
+    monkeypatch.setattr(module, "has_device", lambda index: index != 5)
+    assert (setting.programs.repair({}), setting.loads) == ([], 1)

@@ -1,0 +1,120 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Choice between BPF host routing and the host's stack, for a flow between a local pod and an end
+ * that the host's routes lead to.
+ *
+ * A flow passes the stack in both directions, or in neither. If netfilter saw only one direction,
+ * it would mark the packets as invalid, and kube-proxy and most host firewalls drop those. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/address.h"
+#include "lib/base/config.h"
+#include "lib/base/packet.h"
+#include "lib/ct/entry.h"
+#include "lib/ct/next_hop.h"
+#include "lib/emit/pmtu.h"
+#include "lib/lookup/locate.h"
+#include "lib/lookup/route.h"
+#include "lib/nat/mapping.h"
+#include "lib/nodeport/flow.h"
+#include "lib/pipeline/stage.h"
+#include "lib/policy/decision.h"
+#include "maps/address.h"
+#include "maps/conntrack.h"
+#include "maps/external.h"
+#include "maps/identity.h"
+#include "maps/metrics.h"
+#include "maps/nat.h"
+#include "maps/next_hop.h"
+
+/* Return true if an end is neither a local pod, nor this host, nor behind the tunnel. */
+static __always_inline bool is_routed(const struct location *end)
+{
+	return !end->ifindex && !end->tunnel && end->identity != IDENTITY_HOST;
+}
+
+static __always_inline bool has_routed_end(const struct decision *decision)
+{
+	return is_routed(&decision->source) || is_routed(&decision->destination);
+}
+
+/* Return true if an address is in 169.254.0.0/16. Clouds have their metadata service there, and
+ * hosts often block or redirect the pods' requests to it with netfilter rules. */
+static __always_inline bool is_link_local_ipv4(const struct address *address)
+{
+	return is_ipv4(address) && address->byte[12] == 169 && address->byte[13] == 254;
+}
+
+/* Return the kind of next hop towards the routed end of an evaluated flow. A known flow keeps the
+ * kind of its entry `old`. Otherwise packets go back the way that the other end's packets came. A
+ * pod's first packet uses the stack only if the host is in charge of its destination. */
+__noinline int choose_routed_hop(struct __sk_buff *ctx, struct pipeline *state,
+				 const struct ct_entry *old)
+{
+	const struct packet *packet;
+	bool is_from_pod;
+	__u32 kind;
+
+	if (!state)
+		return NEXT_HOP_HOST;
+	packet = &state->packet;
+	is_from_pod = packet->hook == HOOK_FROM_POD;
+	if (old) {
+		bool is_pod_low = is_from_pod == !state->ct.from;
+
+		kind = next_hop_of(is_pod_low ? &old->side[0] : &old->side[1]).kind;
+		if (kind == NEXT_HOP_ROUTE || kind == NEXT_HOP_HOST)
+			return kind;
+	}
+	if (!is_from_pod)
+		return packet->hook == HOOK_FROM_UPLINK ? NEXT_HOP_ROUTE : NEXT_HOP_HOST;
+	if (state->info.is_reply || is_link_local_ipv4(&packet->destination) ||
+	    (!routes_world_in_bpf && is_external_identity(state->decision.destination.identity)))
+		return NEXT_HOP_HOST;
+	begin_route(&state->route, packet, ctx->ifindex);
+	find_route(ctx, &state->route, packet->protocol, 0);
+	return is_left_to_host(&state->route) ? NEXT_HOP_HOST : NEXT_HOP_ROUTE;
+}
+
+/* Return true if a packet from an uplink has to reach its pod through the host's stack. `entry` is
+ * NULL for an unknown flow. NodePort flows never use the stack. */
+static __always_inline bool returns_through_host(const struct packet *packet,
+						 struct ct_entry *entry, __u32 from)
+{
+	if (packet->frontend_port)
+		return false;
+	return !routes_in_bpf ||
+	       (entry && next_hop_of(side_of(entry, !from)).kind == NEXT_HOP_HOST);
+}
+
+/* Look up the route of a pod's packet in `state->route`; returns its enum route_status. The reply
+ * of a NodePort flow is routed with the addresses that it will leave with, because a host with
+ * several uplinks selects one by the source address. */
+__noinline int route_packet(struct __sk_buff *ctx, struct pipeline *state)
+{
+	const struct external_flow *flow = NULL;
+	const struct packet *packet;
+	struct route *route;
+	struct nat_key key;
+
+	if (!state)
+		return ROUTE_NONE;
+	packet = &state->packet;
+	route = &state->route;
+	begin_route(route, packet, ctx->ifindex);
+	if (state->info.is_reply && has_external_flows()) {
+		nat_key_of(packet, &key);
+		flow = lookup_external(&key);
+	}
+	if (!flow && !routes_in_bpf)
+		return route->status = ROUTE_NONE;
+	if (flow && flow->way == WAY_LOCAL) {
+		copy_address(&route->source, &flow->outer.local);
+		route->source_port = flow->outer.local_port;
+	}
+	route->bytes = wire_bytes(ctx, packet);
+	return find_route(ctx, route, packet->protocol, 0);
+}

@@ -1,0 +1,80 @@
+"""Loop that keeps the data plane in step with the host's devices, addresses, MTU and sysctls.
+
+The kernel reports changes of devices and addresses. Sysctls and IPsec policies are polled, which
+costs a few system calls and does not depend on the number of pods or nodes.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from cilia.datapath.errors import DatapathError
+from cilia.notify import Wakeup
+from services.agent.config import Config
+from services.agent.errors import AgentError
+from services.agent.loader.devices import NodeDevices, ensure_devices, keep_host_ready
+from services.agent.loader.programs import Programs
+from services.agent.loader.uplinks import POD_DEVICE
+from services.agent.netlink.notices import Notices, Subject, link_name
+from services.agent.netlink.tc import TcBlocks
+from services.agent.netlink.worker import Worker
+
+log = logging.getLogger(__name__)
+
+GATHER_SECONDS: Final = 0.05
+"""Pause after an update, because a device that comes up causes several notices."""
+
+
+class HostWatch:
+    """The node's current devices.
+
+    Attributes:
+        listeners: Called after each update. The kernel may have deleted routes meanwhile, even if
+            the devices look the same.
+    """
+
+    def __init__(
+        self, config: Config, devices: NodeDevices, *, blocks: TcBlocks, programs: Programs, links: Worker
+    ) -> None:
+        self.devices = devices
+        self.listeners: list[Callable[[], None]] = []
+        self._config, self._blocks, self._programs, self._links = config, blocks, programs, links
+        self._changed = Wakeup()
+        self._failure = ""
+
+    def errors(self) -> tuple[str, ...]:
+        """Return what is wrong with the host, or what could not be applied."""
+        return *self.devices.problems, self._failure
+
+    async def watch(self) -> None:
+        """Note changes of addresses, and of devices other than those of pods, until cancelled."""
+        with Notices(
+            Subject.LINKS | Subject.ADDRESSES, ignores=lambda notice: bool(POD_DEVICE.fullmatch(link_name(notice)))
+        ) as notices:
+            self._changed.set()  # for changes since the agent's start
+            await notices.watch(self._changed.set)
+
+    async def run(self) -> None:
+        """Apply each change of the host, and retry after a failure, until cancelled."""
+        while True:
+            is_due = await self._changed.wait(self._config.drift_seconds) or any(self.errors())
+            try:
+                if is_due or await self._links.run(keep_host_ready, self._config, self.devices):
+                    await self._update()
+                self._failure = ""
+            except (AgentError, DatapathError, OSError) as error:
+                failure = f"failed to apply a change of the host's devices, will retry: {error}".partition("\n")[0]
+                if failure != self._failure:
+                    log.error("%s", failure)
+                self._failure = failure
+            await asyncio.sleep(GATHER_SECONDS)
+
+    async def _update(self) -> None:
+        devices = await self._links.run(ensure_devices, self._config, self._blocks, self.devices)
+        before, self.devices = self.devices, devices
+        if devices != before or self._failure:
+            await self._links.run(self._programs.set_devices, devices)
+            log.info("the host's devices changed", extra={"uplinks": devices.hooked_names, "mtu": devices.mtu_bytes})
+        for listener in self.listeners:
+            listener()

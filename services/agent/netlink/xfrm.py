@@ -1,0 +1,23 @@
+"""IPsec policies of the host (linux/xfrm.h). Only the host's stack applies them."""
+
+import errno
+import struct
+from typing import Final
+
+from services.agent.netlink.rtnetlink import RtNetlink, attributes
+
+NETLINK_XFRM: Final = 6
+XFRM_MSG_GETSPDINFO: Final = 0x25
+XFRMA_SPD_INFO: Final = 1
+
+
+def has_ipsec_policies() -> bool:
+    """Return true if the thread's network namespace has policies other than those of sockets."""
+    try:
+        with RtNetlink(NETLINK_XFRM) as netlink:
+            answer = netlink.get(XFRM_MSG_GETSPDINFO, bytes(4))
+    except OSError as error:
+        if error.errno == errno.EPROTONOSUPPORT:
+            return False
+        raise
+    return any(struct.unpack_from("=3I", attributes(answer[4:])[XFRMA_SPD_INFO]))  # in, out, forward

@@ -1,0 +1,59 @@
+"""What must work on every host."""
+
+import errno
+from contextlib import closing
+
+from cilia.contracts.agent import AgentStatus
+from cilia.contracts.messages import Empty
+from laboratory.balancing.clients import Target, Way, distinct_flow
+from laboratory.balancing.manifests import PROTOCOLS, TARGET_PORT
+from laboratory.pod import Pod
+from laboratory.wait import block_until
+
+
+def ways_to(client, *addresses):
+    return [Way(client, Target(each, TARGET_PORT, protocol)) for each in addresses for protocol in PROTOCOLS]
+
+
+def talk(way, seconds=5, *, datagram_bytes=None, knows_mtu=False):
+    """Exchange a small and a large message; return the last answer, or the error.
+
+    By default only pods send fragments: a firewall may drop those that a NodePort relays.
+    """
+    datagram_bytes = datagram_bytes or (4000 if isinstance(way.client, Pod) else 1200)
+    try:
+        with closing(distinct_flow(way, seconds=seconds)) as flow:
+            flow.ask()
+            return flow.ask(100_000 if way.target.protocol == "tcp" else datagram_bytes)
+    except OSError as error:
+        if error.errno == errno.EMSGSIZE and not knows_mtu:
+            return talk(way, seconds, datagram_bytes=datagram_bytes, knows_mtu=True)
+        return error
+
+
+def failures(ways, seconds=5, **options):
+    return {repr(way): answer for way in ways if isinstance(answer := talk(way, seconds, **options), OSError)}
+
+
+def sources(ways):
+    """Return the client's addresses as the servers see them, or the errors."""
+    return {repr(answer) if isinstance(answer, OSError) else answer.source for answer in map(talk, ways)}
+
+
+def usual_ways(site):
+    """Return pod to pod, pod to world, and each client to each frontend of each kind of service."""
+    site.backends.serve(site.world)
+    ways = [way for server in (*site.web, site.world) for way in ways_to(site.client, *server.addresses)]
+    ways += ways_to(site.node, *site.web[1].addresses)
+    for name, backend, mode in (("near", "web1", "snat"), ("far", "web2", "snat"), ("direct", "web2", "dsr")):
+        ways += site.ways(site.expose(name, {"forwarding-mode": mode}, selector={"name": backend}))
+    return ways
+
+
+def wait_until_working(ways):
+    for way in ways:
+        block_until(lambda way=way: not failures([way], seconds=1), seconds=30)
+
+
+def ailment(site, node="node1"):
+    return site.cluster.agent_call(node, "status", Empty(), AgentStatus).ailment

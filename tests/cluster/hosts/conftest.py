@@ -1,0 +1,24 @@
+from contextlib import ExitStack
+
+import pytest
+
+from laboratory.firewalls import USUAL, set_firewall
+from tests.cluster.balancing.conftest import shared_site, site  # noqa: F401
+
+
+@pytest.fixture
+def undo():
+    with ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+def firewall(site, undo):  # noqa: F811
+    """A function that replaces the rules of both nodes until the end of the test."""
+
+    def replace(rules):
+        for node in site.cluster.state.nodes:
+            set_firewall(site.cluster.layout.namespace(node.name), rules)
+
+    undo.callback(replace, USUAL)
+    return replace

@@ -1,0 +1,85 @@
+"""Devices that tests add to a running node. Each function registers its removal with ``undo``."""
+
+import fcntl
+import os
+import select
+import struct
+from contextlib import suppress
+from threading import Event, Thread
+
+from cilia.abi import maps
+from cilia.datapath.descriptor import get_pinned
+from cilia.datapath.maps import Map
+from cilia.netns import inside
+from laboratory.layout import netns_path
+from laboratory.machine import Machine
+from laboratory.namespaces import NetworkFailed, create_namespace, delete_namespace, ip
+from laboratory.wait import block_until
+from services.agent.netlink.queries import ifindex
+
+TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
+
+
+def run(machine, *commands):
+    ip(f"-n {machine.network}", commands)
+
+
+def run_anyway(machine, *commands):
+    for command in commands:
+        with suppress(NetworkFailed):
+            run(machine, command)
+
+
+def add_addresses(machine, device, *addresses):
+    run(machine, *(f"addr add {each} dev {device}" + " nodad" * (":" in each) for each in addresses))
+    run(machine, f"link set {device} up")
+
+
+def role_of(cluster, node, device):
+    """Return a device's role in the node's cilia_devices, or None."""
+    with inside(netns_path(node.network)):
+        index = ifindex(device)
+    with Map(get_pinned(cluster.layout.pins / node.name / maps.DEVICES.name), maps.DEVICES) as devices:
+        found = devices.lookup(index)
+    return found and found.role
+
+
+def wait_for_role(cluster, node, device, role):
+    block_until(lambda: role_of(cluster, node, device) == role, seconds=30)
+
+
+def new_machine(site, undo, name, ipv4, ipv6):
+    """Return a machine without devices, on which the site's backend answers."""
+    machine = Machine(name=name, ipv4=ipv4, ipv6=ipv6, network=site.cluster.layout.namespace(name))
+    create_namespace(machine.network)
+    undo.callback(delete_namespace, machine.network)
+    site.backends.serve(machine)
+    undo.callback(site.backends.stop, machine)
+    return machine
+
+
+def cable(undo, one, other, device, other_device="eth0"):
+    run(one, f"link add {device} type veth peer name {other_device} netns {other.network}")
+    undo.callback(run_anyway, one, f"link del {device}")
+
+
+def tun_link(undo, one, other, device="tun0"):
+    """Connect two machines with devices that have no Ethernet header, as a VPN does."""
+    ends = []
+    for machine in (one, other):
+        with inside(netns_path(machine.network)):
+            ends.append(os.open("/dev/net/tun", os.O_RDWR))
+            undo.callback(os.close, ends[-1])
+            fcntl.ioctl(ends[-1], TUNSETIFF, struct.pack("16sH", device.encode(), IFF_TUN | IFF_NO_PI))
+    stop = Event()
+
+    def copy():
+        while not stop.is_set():
+            for end in select.select(ends, [], [], 0.05)[0]:
+                with suppress(OSError):  # the other device is down
+                    os.write(ends[end == ends[0]], os.read(end, 1 << 16))
+
+    thread = Thread(target=copy)
+    thread.start()
+    undo.callback(thread.join)
+    undo.callback(stop.set)

@@ -1,0 +1,159 @@
+"""The host's firewall neither breaks Cilia's traffic nor loses control of its own."""
+
+import socket
+import subprocess
+from contextlib import closing
+
+import pytest
+
+from cilia.abi.enums import DeviceRole
+from laboratory import firewalls
+from laboratory.balancing.clients import REFUSED, Target, Way, outcome
+from laboratory.balancing.manifests import TARGET_PORT
+from laboratory.wait import block_until
+from services.agent.balancer.frontends import Kind
+from tests.cluster.hosts.checks import ailment, failures, sources, usual_ways, ways_to
+from tests.cluster.hosts.layouts import add_addresses, cable, new_machine, run, run_anyway, wait_for_role
+
+pytestmark = pytest.mark.cluster
+
+BLOCK_PORT = f"""
+table inet own {{
+    chain forward {{ type filter hook forward priority 0; th dport {TARGET_PORT} reject; }}
+}}
+"""
+
+
+def to_world(site):
+    site.backends.serve(site.world)
+    return ways_to(site.client, *site.world.addresses)
+
+
+def restart_agents(site, undo, **settings):
+    for node in site.cluster.state.nodes:
+        site.cluster.restart(f"agent/{node.name}", settings=settings)
+        undo.callback(site.cluster.restart, f"agent/{node.name}")
+
+
+@pytest.mark.parametrize("rules", ["KUBE_PROXY", "DOCKER", "UFW"])
+def test_all_traffic_passes_under_default_rules(site, firewall, rules):
+    firewall(getattr(firewalls, rules))
+    assert failures(usual_ways(site)) == {}
+    assert ailment(site) == ""
+
+
+def test_fragments_to_node_ports_pass_kube_proxys_rule(site, firewall):
+    firewall(firewalls.KUBE_PROXY)
+    assert failures([way for way in usual_ways(site) if way.client is site.world], datagram_bytes=4000) == {}
+
+
+def test_routing_by_the_stack_shows_netfilter_both_directions(site, firewall, undo):
+    firewall(firewalls.KUBE_PROXY)
+    restart_agents(site, undo, **{"host-routing": "stack"})
+    assert failures(usual_ways(site)) == {}
+    firewall(BLOCK_PORT)
+    assert {outcome(*way) for way in to_world(site)} == {REFUSED}
+
+
+def test_the_hosts_own_masquerading_applies_when_cilias_is_off(site, firewall, undo):
+    own = 'table inet nat { chain out { type nat hook postrouting priority srcnat; oifname "eth0" masquerade; }; }\n'
+    firewall(firewalls.KUBE_PROXY + own)
+    restart_agents(site, undo, masquerade="false")
+    assert sources(to_world(site)) == set(site.node.addresses)
+
+
+def test_a_port_that_the_host_forwards_to_a_pod_works(site, firewall):
+    """The portmap plugin makes such rules, and the replies have to pass them too."""
+    pod = site.web[0]
+    forward = f"""table inet portmap {{ chain in {{ type nat hook prerouting priority dstnat;
+        meta l4proto {{ tcp, udp }} th dport 81 dnat ip to {pod.ipv4}:{TARGET_PORT}
+        meta l4proto {{ tcp, udp }} th dport 81 dnat ip6 to [{pod.ipv6}]:{TARGET_PORT}
+    }}; }}\n"""
+    firewall(firewalls.KUBE_PROXY + forward)
+    ways = [Way(site.world, Target(each, 81, kind)) for each in site.node.addresses for kind in ("tcp", "udp")]
+    assert sources(ways) == set(site.world.addresses)
+
+
+def test_the_hosts_rules_still_guard_link_local_addresses(site, firewall, undo):
+    server = new_machine(site, undo, "neighbour", "169.254.77.2", "")
+    cable(undo, site.node, server, "eth1")
+    add_addresses(server, "eth0", "169.254.77.2/24")
+    add_addresses(site.node, "eth1", "169.254.77.1/24")
+    wait_for_role(site.cluster, site.node, "eth1", DeviceRole.UPLINK)
+    firewall(firewalls.KUBE_PROXY)
+    ways = ways_to(site.client, server.ipv4)
+    assert sources(ways) == {"169.254.77.1"}
+    firewall(BLOCK_PORT)
+    assert {outcome(*way) for way in ways} == {REFUSED}
+
+
+def test_an_ipsec_policy_applies_to_pods(site, firewall, undo):
+    firewall(firewalls.KUBE_PROXY)
+    blocked, _, *others = to_world(site)
+    policy = ["ip", "-n", site.node.network, "xfrm", "policy"]
+    block = ["add", "dst", site.world.ipv4, "dir", "fwd", "action", "block"]
+    if subprocess.run([*policy, *block], capture_output=True, check=False).returncode:
+        pytest.skip("the kernel has no IPsec policies")
+    undo.callback(subprocess.run, [*policy, "flush"], check=True)
+    block_until(lambda: failures([blocked], seconds=1))
+    assert failures(others) == {}
+    subprocess.run([*policy, "flush"], check=True)
+    firewall(firewalls.USUAL)
+    block_until(lambda: not failures([blocked], seconds=1))
+
+
+@pytest.fixture
+def container(site, undo):
+    """A container on the bridge docker0 of node1."""
+    made = new_machine(site, undo, "container", "172.17.0.2", "fd00:17::2")
+    run(site.node, "link add docker0 type bridge")
+    undo.callback(run_anyway, site.node, "link del docker0")
+    cable(undo, site.node, made, "veth1")
+    run(site.node, "link set veth1 master docker0 up")
+    add_addresses(site.node, "docker0", "172.17.0.1/16", "fd00:17::1/64")
+    add_addresses(made, "eth0", "172.17.0.2/16", "fd00:17::2/64")
+    run(made, "route add default via 172.17.0.1", "route add default via fd00:17::1")
+    wait_for_role(site.cluster, site.node, "docker0", DeviceRole.BRIDGE)
+    return made
+
+
+@pytest.mark.parametrize("backend", ["web1", "web2"])
+def test_a_container_on_the_hosts_bridge_reaches_services(site, container, backend):
+    targets = site.targets(site.expose(selector={"name": backend}), Kind.NODE_PORT, Kind.LOAD_BALANCER)
+    assert failures([Way(container, target) for target in targets]) == {}
+
+
+def test_the_hosts_rules_still_apply_to_its_own_containers(site, container, firewall):
+    site.backends.serve(site.world)
+    assert sources(ways_to(container, site.world.ipv4)) == {site.node.ipv4}
+    ways = ways_to(site.client, *container.addresses)
+    assert len(failures(ways, seconds=0.3)) == len(ways)
+    firewall(firewalls.KUBE_PROXY)
+    assert sources(ways) == set(site.client.addresses)
+
+
+def test_a_pods_packet_to_another_port_of_a_service_address_does_not_leave_the_node(site, undo):
+    row = site.expose()
+    addresses = row.cluster_ips + row.balancer_ips
+    server = new_machine(site, undo, "neighbour", "192.0.2.1", "2001:db8:2::1")
+    cable(undo, site.node, server, "eth1")
+    add_addresses(server, "eth0", "192.0.2.1/24", "2001:db8:2::1/64", *addresses)
+    add_addresses(site.node, "eth1", "192.0.2.2/24", "2001:db8:2::2/64")
+    run(site.node, *(f"route add {each} via {server.addresses[':' in each]}" for each in addresses))
+    wait_for_role(site.cluster, site.node, "eth1", DeviceRole.UPLINK)
+    ways = ways_to(site.client, *addresses)
+    assert len(failures(ways, seconds=0.3)) == len(ways)
+    assert site.backends.heard(server) == 0
+    site.services.delete_all()
+    assert failures(ways) == {}
+
+
+def test_a_closed_udp_port_is_reported_to_a_flows_first_packet(site):
+    for server in (*site.web, site.world, site.cluster.host("node2")):
+        for address in server.addresses:
+            with closing(site.client.open_socket(socket.SOCK_DGRAM, to=address)) as opened:
+                opened.settimeout(5)
+                opened.connect((address, 9))
+                opened.send(b"?")
+                with pytest.raises(ConnectionRefusedError):
+                    opened.recv(1)
