@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* CNI plugin: hands what a container runtime asks to the node's agent, and its answer back
- * (services/agent/cni). It decides nothing but what to do where no agent answers: a deletion is
- * kept on disk, for the agent to carry out, and all else fails. Podman calls it as a hook, too,
+ * (services/agent/cni). It answers VERSION and STATUS itself. If no agent answers, it keeps a DEL
+ * on disk for the agent to carry out, and fails all other commands. Podman calls it as a hook, too,
  * with the agent's socket as an argument and a container's state on stdin.
  *
  *	request   "<bytes of environment> <bytes of configuration>\n", the variables CNI_*
@@ -39,7 +39,6 @@ enum code {
 	IO_FAILURE = 5,
 	DECODING_FAILURE = 6,
 	TRY_AGAIN_LATER = 11,
-	NOT_AVAILABLE = 50,
 };
 
 struct text {
@@ -233,6 +232,13 @@ int main(int count, char **arguments)
 	    !read_member(configuration.bytes, "socket", agent, sizeof(agent)) ||
 	    !read_member(configuration.bytes, "deletions", deletions, sizeof(deletions)))
 		return fail(DECODING_FAILURE, "the configuration on stdin is no JSON object, or has an odd path", "");
+	/* containerd 2 reports a failed or slow STATUS to kubelet, and the Node becomes NotReady.
+	 * Kubernetes then removes its pods from Services and evicts them, although they need no
+	 * agent. The agent installs the configuration only once it is ready, and a failed ADD
+	 * gives its own reason.
+	 */
+	if (!strcmp(command, "STATUS"))
+		return 0;
 
 	snprintf(head, sizeof(head), "%zu %zu\n", environment.size, configuration.size);
 	if (!append(&request, head, strlen(head)) || !append(&request, environment.bytes, environment.size) ||
@@ -246,7 +252,5 @@ int main(int count, char **arguments)
 		return keep_deletion(deletions, &request) ?
 			       0 :
 			       fail(IO_FAILURE, "no agent answers, and the deletion can't be kept for it", deletions);
-	if (!strcmp(command, "STATUS"))
-		return fail(NOT_AVAILABLE, "no agent answers on this node", agent);
 	return fail(TRY_AGAIN_LATER, "no agent answers on this node", agent);
 }

@@ -45,7 +45,6 @@ class Plugin:
     Args:
         check_link: See :data:`CheckLink`.
         has_process: See :data:`HasProcess`.
-        missing: Returns what a new pod would have to wait for, or an empty text.
         pods: What Kubernetes says of its pods; None: runtimes say who their containers are.
     """
 
@@ -58,7 +57,6 @@ class Plugin:
         *,
         check_link: CheckLink,
         has_process: HasProcess,
-        missing: Callable[[], str],
         pods: KubernetesPods | None = None,
     ) -> None:
         self._pods = pods
@@ -68,7 +66,6 @@ class Plugin:
         self._deletions = deletions
         self._check_link = check_link
         self._has_process = has_process
-        self._missing = missing
         self._turns = Turns()
         self._hook = Hook(endpoints, lifecycle)
 
@@ -90,7 +87,7 @@ class Plugin:
     async def _carry_out(self, request: Request) -> bytes:
         match request.command:
             case Command.STATUS:
-                self._status()
+                pass  # only an older cilia-cni forwards it; cilia-cni.c says why it must succeed
             case Command.GC:
                 await self._collect(request)
             case Command.DEL:
@@ -140,11 +137,6 @@ class Plugin:
         wrong = f"prevResult lacks {', '.join(sorted(lacking))}" if lacking else await self._check_link(pod)
         if wrong:
             raise CniError(Code.CHANGED, f"container {request.container}, {request.interface}: {wrong}")
-
-    def _status(self) -> None:
-        missing = self._missing()
-        if missing:
-            raise CniError(Code.NOT_AVAILABLE, f"no new pods yet: {missing}")
 
     async def _collect(self, request: Request) -> None:
         """Remove a network's attachments that its runtime doesn't have any more.

@@ -51,7 +51,6 @@ class CniRoom(Room):
             deletions,
             check_link=self._check_link,
             has_process=self._has_process,
-            missing=self.missing,
             pods=pods,
         )
         self._unprotected = UnprotectedContainers(kernel.notices(Subject.LINKS), kernel.readers, kernel.devices.uplinks)

@@ -249,7 +249,7 @@ async def test_deletions_wait_on_disk_for_an_agent_that_is_away(
     for number, netns in enumerate(spaces[:20]):
         assert plugin.call("ADD", f"c{number}", netns).status == 0
     cluster.kill(f"agent/{NODE}")
-    assert plugin.call("STATUS", configuration={"cniVersion": "1.1.0"}).document["code"] == 50
+    assert plugin.call("STATUS", configuration={"cniVersion": "1.1.0"}) == (0, b"")
     assert plugin.call("ADD", "late", spaces[20]).document["code"] == 11
     for number, netns in enumerate(spaces[:10]):
         delete_namespace(netns)

@@ -1,9 +1,12 @@
-"""Readiness of the network: runtimes hear of it once a pod would be connected, and not before."""
+"""Readiness of the network: it starts when a pod can be connected, and no outage ends it."""
 
 from pathlib import Path
 
 import pytest
 
+from cilia.contracts.agent import AgentStatus, LoopName
+from cilia.contracts.messages import Empty
+from laboratory.agent_client import AgentUnreachable
 from laboratory.cluster import LocalCluster
 from laboratory.runtimes.plugin import Plugin
 from laboratory.wait import wait_until
@@ -12,25 +15,34 @@ from tests.cluster.cni.conftest import NODE
 pytestmark = pytest.mark.cluster
 
 
-async def test_an_agent_without_ipam_installs_nothing_and_says_so(
+def is_ready(plugin: Plugin) -> bool:
+    """Return true if STATUS succeeds, which containerd 2 requires of a Ready Node."""
+    return plugin.call("STATUS", configuration={"cniVersion": "1.1.0"}) == (0, b"")
+
+
+async def test_the_configuration_is_installed_once_ipam_answers_and_outlives_the_agent(
     cluster: LocalCluster, plugin: Plugin, tmp_path: Path
 ) -> None:
     file = tmp_path / "net.d/05-cilia.conflist"
+    settings = {"cni-configuration": str(file), "cni-programs": str(tmp_path / "bin")}
 
-    def status() -> str:
-        answer = plugin.call("STATUS", configuration={"cniVersion": "1.1.0"})
-        return "ready" if answer.status == 0 else f"{answer.document['code']} {answer.document['msg']}"
+    def has_failed_to_register() -> bool:
+        try:
+            loops = cluster.agent_call(NODE, "status", Empty(), AgentStatus).loops
+        except AgentUnreachable:
+            return False
+        return any(loop.name == LoopName.REGISTRATION and "unavailable" in loop.last_error for loop in loops)
 
     cluster.freeze("service/ipam-1")
     try:
         cluster.kill(f"agent/{NODE}")
-        settings = {"cni-configuration": str(file), "cni-programs": str(tmp_path / "bin")}
         cluster.start(f"agent/{NODE}", wait=False, settings=settings)
-        await wait_until(lambda: status().startswith("50 no new pods yet"))
+        await wait_until(has_failed_to_register)
         assert not file.exists()
     finally:
         cluster.thaw("service/ipam-1")
     await wait_until(file.exists)
-    assert status() == "ready"
+    assert is_ready(plugin)
     cluster.kill(f"agent/{NODE}")
     assert file.exists()
+    assert is_ready(plugin)

@@ -24,13 +24,12 @@ class Runtime:
     """A node and the runtime that calls the plugin there.
 
     Attributes:
-        missing: Reason why there can't be new pods.
         broken: Fault of every link.
     """
 
     def __init__(self, directory: Path, pods: KubernetesPods | None = None) -> None:
         self.node = Node()
-        self.missing = self.broken = ""
+        self.broken = ""
         self.deletions = Deletions(directory)
         self.removals = Removals(self.node.lifecycle.finish)
         self.plugin = Plugin(
@@ -40,7 +39,6 @@ class Runtime:
             self.deletions,
             check_link=self._check_link,
             has_process=self._has_process,
-            missing=lambda: self.missing,
             pods=pods,
         )
 

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from cilia.contracts.ids import NodeName
 from cilia.errors import Unavailable
-from services.agent.errors import PoolExhausted
+from services.agent.errors import NodeDrains, PoolExhausted
 from tests.fakes.clock import in_fake_time, settle
 from tests.unit.agent.cni.calls import Runtime
 from tests.unit.agent.loops import running
@@ -129,12 +130,17 @@ async def test_a_failed_addition_says_whether_to_try_again(tmp_path: Path, error
 
 
 @in_fake_time
-async def test_status_and_check_say_what_is_wrong(tmp_path: Path) -> None:
+@pytest.mark.parametrize("error", [Unavailable("identity", "the bus is away"), NodeDrains(NodeName("node1"))])
+async def test_status_succeeds_while_add_fails_with_its_reason(tmp_path: Path, error: Exception) -> None:
     runtime = Runtime(tmp_path)
+    runtime.node.kernel.fail = {"publish": error}
+    assert str(error) in (await runtime.call("ADD")).document["msg"]
     assert await runtime.call("STATUS") == (0, {})
-    runtime.missing = "the bus is away"
-    told = await runtime.call("STATUS")
-    assert (told.document["code"], "the bus is away" in told.document["msg"]) == (50, True)
+
+
+@in_fake_time
+async def test_check_says_what_is_wrong(tmp_path: Path) -> None:
+    runtime = Runtime(tmp_path)
     result = (await runtime.call("ADD")).document
     assert await runtime.call("CHECK", prevResult=result) == (0, {})
     runtime.broken = "it lacks 10.1.0.2"
