@@ -21,6 +21,7 @@ from services.agent.api.validation import check_endpoint
 from services.agent.cni.attachment import annotated_labels, join_labels, name_of
 from services.agent.cni.errors import CniError, Code
 from services.agent.cni.image import read_image_annotations
+from services.agent.cni.request import without_nulls
 from services.agent.endpoint.lifecycle import EndpointLifecycle
 from services.agent.endpoint.stages import security_labels
 from services.agent.endpoint.store import Endpoints, Pod
@@ -62,7 +63,7 @@ class Hook:
             AgentError, NoNetworkNamespace, BadLabel, Refused, Unavailable: See the lifecycle.
         """
         try:
-            state = msgspec.json.decode(text, type=State)
+            state = msgspec.json.decode(without_nulls(text), type=State)
         except msgspec.DecodeError as error:
             raise CniError(Code.DECODING_FAILURE, "the container's state can't be read", str(error)) from error
         try:

@@ -144,7 +144,8 @@ class Plugin:
         One in which something runs stays: it is of another runtime that has the same configuration
         (containernetworking/cni#1086).
         """
-        valid = request.network.valid_attachments
+        network = request.network
+        valid = network.attachments if network.valid_attachments is None else network.valid_attachments
         if valid is None:
             raise CniError(Code.INVALID_CONFIGURATION, "cni.dev/valid-attachments is missing: it says what stays")
         staying = {f"{request.network.name}/{each.container}/{each.interface}" for each in valid}

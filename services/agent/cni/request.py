@@ -17,6 +17,11 @@ VERSIONS: Final = ("0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")
 PLUGIN: Final = "cilia-cni"
 ANNOTATIONS: Final = "io.kubernetes.cri.pod-annotations"
 """Capability by which containerd and CRI-O tell the annotations of a pod."""
+VALID_ATTACHMENTS: Final = "cni.dev/valid-attachments"
+_ATTACHMENTS: Final = "cni.dev/attachments"
+"""Other name of ``VALID_ATTACHMENTS``, from a mistake in the specification; libcni sends both."""
+_SECTIONS: Final = frozenset({"args", "cni", "ipam", "prevResult", "runtimeConfig"})
+"""Members whose own members are optional fields, unlike those of a map such as ``labels``."""
 _NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.\-]*")
 _INTERFACE: Final = re.compile(r"[^/\s:]{1,15}")
 
@@ -117,7 +122,8 @@ class Network(Struct, frozen=True, kw_only=True, rename="camel"):
     args: Arguments = Arguments()
     runtime_config: RuntimeConfig = RuntimeConfig()
     prev_result: Result | None = None
-    valid_attachments: tuple[ValidAttachment, ...] | None = field(name="cni.dev/valid-attachments", default=None)
+    valid_attachments: tuple[ValidAttachment, ...] | None = field(name=VALID_ATTACHMENTS, default=None)
+    attachments: tuple[ValidAttachment, ...] | None = field(name=_ATTACHMENTS, default=None)
 
 
 class Request(NamedTuple):
@@ -169,7 +175,7 @@ def read_network(configuration: bytes) -> Network:
         CniError: It can't be read, or asks for what there isn't.
     """
     try:
-        network = _decoder.decode(configuration)
+        network = _decoder.decode(without_nulls(configuration))
     except msgspec.ValidationError as error:
         raise CniError(
             Code.INVALID_CONFIGURATION, "a field of the configuration is of another type", str(error)
@@ -186,6 +192,26 @@ def read_network(configuration: bytes) -> Network:
         said = f"ipam.type {network.ipam.type!r}: addresses come from the cluster's pools; leave out 'ipam'"
         raise CniError(Code.UNSUPPORTED_FIELD, said)
     return network
+
+
+def without_nulls(text: bytes) -> bytes:
+    """Return a JSON object without the fields that are null, which Go writes for a nil value.
+
+    A null list of attachments becomes an empty list: CRI-O sends it when it has no pod. Text that
+    is not an object is returned unchanged.
+
+    Raises:
+        msgspec.DecodeError, UnicodeDecodeError: The object is not valid JSON.
+    """
+    if not text.lstrip().startswith(b"{"):
+        return text
+    kept = {}
+    for name, value in msgspec.json.decode(text, type=dict[str, Raw]).items():
+        if bytes(value) != b"null":
+            kept[name] = Raw(without_nulls(bytes(value))) if name in _SECTIONS else value
+        elif name in (VALID_ATTACHMENTS, _ATTACHMENTS):
+            kept[name] = Raw(b"[]")
+    return msgspec.json.encode(kept)
 
 
 def _read_command(text: str) -> Command:

@@ -238,7 +238,7 @@ async def test_a_runtime_does_not_collect_the_living_containers_of_another(
     finally:
         process.kill()
         process.wait()
-    assert plugin.call("GC", configuration={"cniVersion": "1.1.0", "cni.dev/valid-attachments": []}) == (0, b"")
+    assert plugin.call("GC", configuration={"cniVersion": "1.1.0", "cni.dev/valid-attachments": None}) == (0, b"")
     await wait_until(lambda: holdings(cluster, NODE) == before)
 
 

@@ -154,3 +154,45 @@ async def test_a_container_is_found_after_its_network_was_renamed(tmp_path: Path
     await runtime.call("ADD")
     assert await runtime.call("DEL", name="renamed") == (0, {})
     assert runtime.pods() == {}
+
+
+@in_fake_time
+@pytest.mark.parametrize("key", ["cni.dev/valid-attachments", "cni.dev/attachments"])
+async def test_gc_keeps_listed_attachments_and_takes_null_for_an_empty_list(tmp_path: Path, key: str) -> None:
+    runtime = Runtime(tmp_path)
+    await runtime.call("ADD")
+    assert await runtime.call("GC", **{key: [{"containerID": "one", "ifname": "eth0"}]}) == (0, {})
+    assert (await runtime.call("GC")).document["code"] == 7
+    assert list(runtime.pods()) == ["cilia/one/eth0"]
+    assert await runtime.call("GC", **{key: None}) == (0, {})
+    assert runtime.pods() == {}
+
+
+@in_fake_time
+@pytest.mark.parametrize(
+    "members",
+    [
+        dict.fromkeys(("args", "bandwidth", "dns", "ipam", "labels", "namespaceLabels", "prevResult", "runtimeConfig")),
+        {"args": {"cni": None}, "ipam": {"type": None}, "prevResult": dict.fromkeys(("dns", "interfaces", "ips"))},
+        {"args": {"cni": dict.fromkeys(("ips", "labels", "mac"))}},
+        {"runtimeConfig": dict.fromkeys(("bandwidth", "ips", "mac", "portMappings"))},
+    ],
+)
+async def test_a_null_field_counts_as_absent(tmp_path: Path, members: dict[str, object]) -> None:
+    runtime = Runtime(tmp_path)
+    told = await runtime.call("ADD", **members)
+    assert (told.status, told.document["dns"]) == (0, {})
+    assert await runtime.call("DEL", **members) == (0, {})
+    assert runtime.pods() == {}
+
+
+@in_fake_time
+@pytest.mark.parametrize(
+    ("members", "named"),
+    [({"labels": {"app": None}}, "labels"), ({"args": {"cni": 7}}, "args.cni"), ({"prevResult": "x"}, "prevResult")],
+)
+async def test_a_null_label_or_a_wrong_section_is_refused_by_name(
+    tmp_path: Path, members: dict[str, object], named: str
+) -> None:
+    error = (await Runtime(tmp_path).call("ADD", **members)).document
+    assert (error["code"], named in error["details"]) == (7, True)
