@@ -1,16 +1,38 @@
 """RCU grace periods: after one, no program can still hold what was removed before."""
 
-from cilia.datapath.descriptor import checked, lib
+import os
+from functools import cache
+
+from cilia.datapath.descriptor import checked, ffi, lib
+from cilia.datapath.errors import KernelError
+
+_OPERATION = "wait for an RCU grace period"
 
 
 def synchronize_rcu() -> None:
-    """Return once every program that was running at the call has ended (an RCU grace period, some
-    10 ms).
+    """Block until every program that was running at the call has ended, which takes about 10 ms.
 
-    Entries that a switched word no longer refers to may be deleted, or their place reused, after
-    that: membarrier(2) with MEMBARRIER_CMD_GLOBAL is synchronize_rcu() (kernel/sched/membarrier.c).
+    After that, map entries that nothing refers to any more may be deleted or reused.
+
+    membarrier(2) with MEMBARRIER_CMD_GLOBAL calls the kernel's synchronize_rcu(). It fails under
+    nohz_full (kernel/sched/membarrier.c), without CONFIG_MEMBARRIER, and under some seccomp
+    profiles. The fallback updates a map of maps, which also waits for a grace period
+    (maybe_wait_bpf_programs in kernel/bpf/syscall.c).
 
     Raises:
-        KernelError: EINVAL on kernels run with nohz_full.
+        KernelError: The fallback failed too.
     """
-    checked(lib.cilia_synchronize_rcu(), "wait for an RCU grace period")
+    if lib.cilia_synchronize_rcu() < 0:
+        outer, inner = _fallback_maps()
+        checked(lib.bpf_map_update_elem(outer, ffi.new("uint32_t *", 0), ffi.new("int *", inner), 0), _OPERATION)
+
+
+@cache
+def _fallback_maps() -> tuple[int, int]:
+    """Return descriptors of a map of maps and of its inner map, which stay open until exit."""
+    inner = checked(lib.cilia_create_array(-1), _OPERATION)
+    try:
+        return checked(lib.cilia_create_array(inner), _OPERATION), inner
+    except KernelError:
+        os.close(inner)
+        raise

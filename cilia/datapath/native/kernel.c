@@ -116,6 +116,15 @@ int cilia_synchronize_rcu(void)
 	return syscall(SYS_membarrier, MEMBARRIER_CMD_GLOBAL, 0, 0) < 0 ? -errno : 0;
 }
 
+/* Create an array with one entry: a map like `inner`, or a number if `inner` is negative. */
+int cilia_create_array(int inner)
+{
+	LIBBPF_OPTS(bpf_map_create_opts, options, .inner_map_fd = inner < 0 ? 0 : inner);
+	const enum bpf_map_type type = inner < 0 ? BPF_MAP_TYPE_ARRAY : BPF_MAP_TYPE_ARRAY_OF_MAPS;
+
+	return bpf_map_create(type, "grace_period", sizeof(__u32), sizeof(__u32), 1, &options);
+}
+
 int cilia_mount_bpffs(const char *path)
 {
 	return mount("bpf", path, "bpf", 0, NULL) < 0 ? -errno : 0;

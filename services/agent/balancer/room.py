@@ -17,7 +17,6 @@ from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce, ServiceTraced, TraceService
 from cilia.contracts.services import BACKENDS, SERVICES, ZONE_LABEL
 from cilia.contracts.tables import ONE_SHARD
-from cilia.datapath.errors import DatapathError
 from cilia.datapath.rcu import synchronize_rcu
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
@@ -156,14 +155,8 @@ class BalancerRoom(Room):
     async def _sweep(self) -> None:
         while True:
             await self.reconciler.written.wait_until(lambda: self.maps.has_retired)
-            await self.maps.sweep(self._wait_for_programs)
+            await self.maps.sweep(lambda: self._kernel.readers.run(synchronize_rcu))
             await asyncio.sleep(SWEEP_SECONDS)
-
-    async def _wait_for_programs(self) -> None:
-        try:
-            await self._kernel.readers.run(synchronize_rcu)
-        except DatapathError:  # a kernel with nohz_full; no program runs for a second
-            await asyncio.sleep(1)
 
     async def _await(self, wanted: AwaitServices) -> ServicesInForce:
         try:
