@@ -34,6 +34,7 @@ from services.agent.lock import lock_node
 from services.agent.netlink.tc import TrafficControl
 from services.agent.netlink.worker import open_worker
 from services.agent.node.registration import MEMBERSHIP_FILE, read_membership
+from services.agent.node.releases import RELEASES_FILE
 from services.agent.routes.table import RouteTable
 from services.agent.state_owner import owner_file
 from services.agent.workloads.machine import MACHINE_FILE
@@ -92,6 +93,7 @@ def _tear_down(config: Config) -> None:
     _remove_devices(*links, *DEVICES)
     _remove_pins(Path(config.pin_directory))
     shutil.rmtree(endpoints, ignore_errors=True)
+    endpoints.with_name(RELEASES_FILE).unlink(missing_ok=True)
     log.info("the node is free of us", extra={"pods": len(links)})
 
 

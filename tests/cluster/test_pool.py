@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.contracts.agent import AgentStatus
+from cilia.contracts.agent import AgentStatus, EndpointReference
 from cilia.contracts.messages import Empty
 from laboratory.attempts import reaches_icmp
 from laboratory.cluster import LocalCluster
@@ -21,3 +21,11 @@ async def test_a_node_that_runs_out_of_addresses_gets_another_block(cluster: Loc
     await converge(cluster)
     assert await reaches_icmp(pods[0], pods[-1].ipv4, seconds=2)
     assert await reaches_icmp(stranger, pods[-1].ipv4, seconds=2)
+
+
+def test_a_restarted_agent_does_not_reuse_the_address_that_was_just_freed(cluster: LocalCluster) -> None:
+    old = cluster.pod("node2", "rest", "old", {"app": "old"})
+    cluster.agent_call("node2", "endpoint-delete", EndpointReference(namespace="rest", name="old"), Empty)
+    cluster.kill("agent/node2")
+    cluster.start("agent/node2")
+    assert cluster.pod("node2", "rest", "new", {"app": "new"}).ipv4 != old.ipv4

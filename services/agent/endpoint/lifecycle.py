@@ -412,8 +412,8 @@ class EndpointLifecycle:
 
     def _forget(self, pod: Pod) -> None:
         self._parts.endpoints.remove(pod.id)
+        self._parts.pool.release(pod.addresses)  # stored before the record goes, in case of a crash
         self._parts.records.remove(pod.id)
-        self._parts.pool.release(pod.addresses)
         self._forgotten.notify()
 
     def _release(self, identity: Identity) -> None:

@@ -3,6 +3,7 @@
 import logging
 
 from cilia.netns import NoNetworkNamespace, boot_id
+from services.agent.address import number
 from services.agent.endpoint.lifecycle import EndpointLifecycle
 from services.agent.endpoint.parts import Parts
 from services.agent.endpoint.stages import Restoration, host_interface, restoration
@@ -33,6 +34,8 @@ async def restore(parts: Parts, lifecycle: EndpointLifecycle) -> None:
             lifecycle.enter(connected)
     for address in stale:
         parts.table.remove(address)
+    for released in parts.pool.recently_released():  # the previous agent may have ended before its sweep
+        parts.purge_flows(number(released))
 
 
 async def _connected(pod: Pod, parts: Parts, lifecycle: EndpointLifecycle) -> Pod | None:

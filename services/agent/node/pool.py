@@ -6,6 +6,8 @@ queued behind all others and rests, until all nodes know that its former pod has
 (services/agent/ipcache/owners.py); rather than give it sooner the node asks for another block. A
 block that the node gives back has rested as a whole (:meth:`AddressPool.spare`), so that its next
 owner can use it at once. Nothing enumerates a block: one of IPv6 has more addresses than memory.
+
+The latest releases outlive the agent (:mod:`~.releases`), so that a restart ends no rest.
 """
 
 import time
@@ -13,6 +15,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from itertools import islice, takewhile
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from cilia.contracts.labels import POOLS
@@ -24,6 +27,8 @@ LOW_WATER: Final = 8
 REST_SECONDS: Final = 120.0
 RESTING: Final = 256
 """Most resting addresses on whose account a node asks for blocks; more are given sooner."""
+MAX_RELEASES: Final = 4 * RESTING
+"""Number of the latest releases that are remembered across restarts."""
 SPARE_SECONDS: Final = 600.0
 """Time for which nobody has had an address of a block before the node gives it back."""
 SPARE: Final = 4 * LOW_WATER
@@ -79,13 +84,18 @@ class BlockPool:
         self._returned: dict[str, float] = {}
         """Free addresses that pods had, and when they came back."""
 
-    def lay_out(self, blocks: Sequence[Network], kept: Sequence[Network]) -> None:
-        """Have exactly these blocks, and keep back what lies in ``kept``."""
+    def lay_out(self, blocks: Sequence[Network], kept: Sequence[Network], released: Mapping[str, float]) -> None:
+        """Have exactly these blocks, and keep back what lies in ``kept``.
+
+        Args:
+            released: Release times of the node's free addresses, which may be older than this pool.
+        """
         self.blocks, self._kept = blocks, kept
         self._capacities = {block: _capacity(block, kept) for block in blocks}
         self._idle_since = {block: self._idle_since.get(block, self._clock()) for block in blocks}
         self._fresh = deque((block, range(1, block.num_addresses - 1)) for block in blocks)
-        self._returned = {address: since for address, since in self._returned.items() if self._gives(address)}
+        returned = sorted({**self._returned, **released}.items(), key=itemgetter(1))
+        self._returned = {address: since for address, since in returned if self._gives(address)}
         self.free = sum(self._capacities.values()) - sum(map(self._gives, self._used))
 
     @property
@@ -158,11 +168,27 @@ class BlockPool:
 
 
 class AddressPool:
-    """Addresses of the families that pods get here."""
+    """Addresses of the families that pods get here.
 
-    def __init__(self, versions: Iterable[int], clock: Callable[[], float] = time.monotonic) -> None:
+    Args:
+        released: Addresses that were freed before the agent started, with their times on ``clock``,
+            oldest first.
+        save: Stores the latest releases, in the form of ``released``; called after each release.
+    """
+
+    def __init__(
+        self,
+        versions: Iterable[int],
+        clock: Callable[[], float] = time.monotonic,
+        *,
+        released: Mapping[str, float] | None = None,
+        save: Callable[[Mapping[str, float]], None] = lambda _: None,
+    ) -> None:
         self._versions = tuple(versions)
         self._clock = clock
+        self._released = dict(released or {})
+        """Latest releases, also outside the known blocks: restoration precedes registration."""
+        self._save = save
         self._used: set[str] = set()
         self._blocks: list[Network] = []
         self._rows: Mapping[str, Pool] = {}
@@ -257,6 +283,7 @@ class AddressPool:
             if fixed:
                 self._claim(fixed)
             taken[version] = fixed or self._pool(version, wish).allocate() or ""
+            self._released.pop(taken[version], None)
         return Addresses(taken.get(4, ""), taken.get(6, ""))
 
     def claim(self, addresses: Addresses) -> None:
@@ -273,14 +300,26 @@ class AddressPool:
 
     def release(self, addresses: Addresses) -> None:
         """Give addresses back; those that aren't in use, or no longer ours, change nothing."""
-        for address in self._used.intersection(addresses):
+        freed = [address for address in addresses if address in self._used]
+        for address in freed:
             self._used.remove(address)
+            self._released[address] = self._clock()
             for pool in self._pools.values():
                 pool.release(address)
+        while len(self._released) > MAX_RELEASES:
+            del self._released[next(iter(self._released))]
+        if freed:
+            self._save(self._released)
+
+    def recently_released(self) -> list[str]:
+        """Return the addresses freed so recently that the node cannot have returned their block."""
+        since = self._clock() - SPARE_SECONDS
+        return [address for address, at in self._released.items() if at > since]
 
     def _claim(self, address: str) -> None:
         if address not in self._used:
             self._used.add(address)
+            self._released.pop(address, None)
             for pool in self._pools.values():
                 pool.claim(address)
 
@@ -332,7 +371,7 @@ class AddressPool:
             blocks[block.version, self._pool_of(block)].append(block)
         for key in {(4, OWN), (6, OWN), *self._pools, *blocks}:
             pool = self._pools.setdefault(key, BlockPool(self._clock, self._used))
-            pool.lay_out(blocks[key], [each for each in kept if each.version == key[0]])
+            pool.lay_out(blocks[key], [each for each in kept if each.version == key[0]], self._released)
 
     def _pool_of(self, block: Network) -> str:
         name = self._name_of(block) or OWN

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,6 +26,7 @@ from services.agent.node.directory import Directory
 from services.agent.node.gateways import GatewayMap
 from services.agent.node.pool import Addresses, AddressPool
 from services.agent.node.registration import MEMBERSHIP_FILE, Registration
+from services.agent.node.releases import RELEASES_FILE, read_releases, write_releases
 from services.agent.node.tables import Tables
 from services.agent.room import Room
 
@@ -57,7 +59,10 @@ class NodeRoom(Room):
         self.remote_nodes = TableSubscriber(bus, REMOTE_NODES, is_optional=True)
         self.directory = Directory(bus)
         self.gateways = GatewayMap(kernel.objects)
-        self.pool = AddressPool(config.versions)
+        releases = Path(config.state_directory) / RELEASES_FILE
+        self.pool = AddressPool(
+            config.versions, released=read_releases(releases), save=partial(write_releases, releases)
+        )
         self._own_pools = (config.pool, config.pool6)
         self.registered: list[Callable[[Addresses], None]] = []
         self.comparisons: list[Callable[[Revision], None]] = []

@@ -19,6 +19,7 @@ from services.agent.config import Config
 from services.agent.endpoint.records import PodRecords
 from services.agent.errors import AgentRuns
 from services.agent.node.registration import MEMBERSHIP_FILE, Kept, write_membership
+from services.agent.node.releases import RELEASES_FILE, write_releases
 from services.agent.state_owner import OWNER_FILE
 from services.agent.teardown import run, tear_down
 from tests.unit.agent.endpoint.test_store import pod
@@ -88,6 +89,7 @@ class Node:
         files.save(pod(7))
         files.save(pod(8, "db"))
         write_membership(self.state / MEMBERSHIP_FILE, Kept(Incarnation(7), ("10.1.0.0/28",)))
+        write_releases(self.state / RELEASES_FILE, {"10.1.0.5": 1.0})
         self.pins.mkdir()
         (self.pins / "cilia_ct4").touch()
 

@@ -22,7 +22,6 @@ from services.agent.endpoint.store import Endpoints, Pod
 from services.agent.endpoint.veth import PodLink
 from services.agent.errors import NotRecorded
 from services.agent.node.pool import ANY, Addresses, AddressPool, Wish
-from tests.unit.agent.node.test_pool import granted
 
 NETNS = "/proc/self/ns/net"
 """A network namespace that is always there."""
@@ -214,11 +213,13 @@ class Node:
 
     def __init__(self) -> None:
         self.kernel, self.records = FakeKernel(), MemoryRecords()
+        self.released: Mapping[str, float] = {}
         self.start()
 
     def start(self, *blocks: str) -> None:
         """Start an agent over what a former one left."""
-        self.pool = granted(*(blocks or (BLOCK,)), versions=[4])
+        self.pool = AddressPool([4], released=self.released, save=self._save_releases)
+        self.pool.hold(blocks or (BLOCK,))
         self.services = FakeServices(self.kernel, self.pool)
         self.endpoints = Endpoints(self.records.pods.values())
         self.renewed: list[int] = []
@@ -240,6 +241,9 @@ class Node:
         self.lifecycle = EndpointLifecycle(self.parts)
         self.republication = Republication(self.parts, self.lifecycle, self.services, NODE)
         self.unaware = self.services.unaware.get
+
+    def _save_releases(self, released: Mapping[str, float]) -> None:
+        self.released = dict(released)
 
     async def restore(self) -> None:
         await restore(self.parts, self.lifecycle)

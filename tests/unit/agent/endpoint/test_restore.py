@@ -134,3 +134,25 @@ async def test_a_pod_of_which_no_record_is_whole_leaves_nothing() -> None:
     node.start()
     await node.restore()
     assert (node.kernel.links, node.kernel.table, list(node.endpoints)) == ({}, {}, [])
+
+
+@in_fake_time
+async def test_a_deleted_pods_address_is_purged_and_not_reused_after_a_restart() -> None:
+    node = Node()
+    old = await node.create()
+    await node.lifecycle.delete(EndpointReference(old.id))
+    node.start()
+    await node.restore()
+    assert node.purged == list(old.numbers)
+    assert (await node.create("next")).ipv4 != old.ipv4
+
+
+@in_fake_time
+async def test_a_restart_keeps_the_flows_of_a_pod_that_asked_for_a_freed_address() -> None:
+    node = Node()
+    old = await node.create()
+    await node.lifecycle.delete(EndpointReference(old.id))
+    await node.create("next", addresses=(old.ipv4,))
+    node.start()
+    await node.restore()
+    assert node.purged == []

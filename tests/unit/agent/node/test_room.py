@@ -174,3 +174,13 @@ async def test_rows_are_compared_as_of_the_registration_before_pods_hear_of_it(s
     async with running(room.registration.run):
         await room.registration.incarnation()
     assert heard == [(answer().revision, False)]
+
+
+def test_a_restarted_agent_does_not_reuse_the_address_that_was_just_freed(
+    setting: Setting, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    setting.room.pool.hold(["10.1.0.0/28"])
+    setting.room.pool.release(freed := setting.room.pool.allocate())
+    restarted = Setting(tmp_path, monkeypatch).room.pool
+    restarted.hold(["10.1.0.0/28"])
+    assert restarted.allocate() != freed

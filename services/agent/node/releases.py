@@ -1,0 +1,54 @@
+"""Stores when pod addresses were freed, so that a restarted agent does not reuse them early.
+
+Times are on the monotonic clock, which all processes of one boot share and which is never set. The
+file is not synced: it has to outlive the agent, and a reboot frees the addresses of all pods again.
+"""
+
+import logging
+import time
+from collections.abc import Mapping
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from cilia.disk import replace_file, set_aside
+from cilia.netns import boot_id
+
+log = logging.getLogger(__name__)
+
+RELEASES_FILE: Final = "releases.json"
+
+
+class Releases(Struct, frozen=True):
+    """Contents of the file."""
+
+    boot: str
+    addresses: dict[str, float]
+    """Address -> seconds on the monotonic clock of ``boot``, oldest first."""
+
+
+def read_releases(path: Path) -> dict[str, float]:
+    """Return the stored release times, oldest first; none if the file is missing or damaged.
+
+    An address that was freed in an earlier boot counts as freed at the start of this boot.
+    """
+    try:
+        stored = msgspec.json.decode(path.read_bytes(), type=Releases)
+        latest = time.monotonic() if stored.boot == boot_id() else 0.0
+        return {str(ip_address(address)): min(at, latest) for address, at in stored.addresses.items()}
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, msgspec.DecodeError) as error:
+        set_aside(path, error)
+        return {}
+
+
+def write_releases(path: Path, addresses: Mapping[str, float]) -> None:
+    """Store the release times. A failure is only logged, because a full disk must not keep pods."""
+    try:
+        replace_file(path, msgspec.json.encode(Releases(boot_id(), dict(addresses))))
+    except OSError as error:
+        log.warning("failed to write %s, so a restart may reuse pod addresses early: %s", path, error)
