@@ -13,11 +13,13 @@ from random import Random
 from typing import Final
 
 from cilia.bus import Bus
+from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import CheckOwners, OwnersChanged
 from cilia.contracts.ids import Revision
 from cilia.contracts.tables import NOBODY
 from cilia.errors import Refused, Unavailable
-from services.agent.address import number, text
+from services.agent.address import HOST_BITS, Prefix, number, text
+from services.agent.ipcache.location import Location
 
 log = logging.getLogger(__name__)
 
@@ -77,6 +79,17 @@ class FlowOwners:
         self._sequence = sequence
         self._random = random or Random()
         self._owners = Owners()
+
+    def restore(self, entries: Mapping[Prefix, Location]) -> None:
+        """Adopt the owners that the previous agent left in the ipcache, until the first check.
+
+        A flow whose peer's entry is pruned forgets the owner, and would stay allowed for the next
+        pod at that address. Only entries of ``Reserved.POD`` are written again: the others would
+        lose their identity before the table of addresses is complete.
+        """
+        owned = {prefix.address: each for prefix, each in entries.items() if each.owner and prefix.length == HOST_BITS}
+        self._owners.known = {address: each.owner for address, each in owned.items()}
+        self._put({address: each.owner for address, each in owned.items() if each.identity == Reserved.POD})
 
     async def run(self) -> None:
         """Ask now and then until cancelled."""

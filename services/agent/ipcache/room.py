@@ -58,6 +58,7 @@ class IpcacheRoom(Room):
         self._owners = FlowOwners(
             node.bus, flow_peers, self.reconciler.set_owners, lambda: tables.nodes.sequence(ONE_SHARD)
         )
+        self._owners.restore(self._map.entries)
         self.peers = PeerAddresses(tables.addresses, self.reconciler, policy.peers_known)
 
     def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:

@@ -2,10 +2,14 @@
 
 from collections.abc import Mapping
 
+from cilia.contracts.identities import Reserved
 from cilia.contracts.identity_service import CheckOwners, OwnersChanged
-from cilia.contracts.tables import NOBODY
-from services.agent.address import number
+from cilia.contracts.ids import NodeName
+from cilia.contracts.tables import NOBODY, Node
+from services.agent.address import Prefix, number
 from services.agent.ipcache import owners as module
+from services.agent.ipcache.desired import Ipcache
+from services.agent.ipcache.location import Location
 from services.agent.ipcache.owners import FlowOwners
 from tests.fakes.clock import in_fake_time
 from tests.unit.agent.scripted_bus import ScriptedBus
@@ -72,4 +76,22 @@ async def test_many_are_asked_for_a_part_at_a_time() -> None:
     setting.peers = set(range(number(A), number(A) + 2 * module.AT_ONCE + 1))
     await setting.owners.check()
     assert [len(request.owners) for _, request in setting.bus.asked] == [module.AT_ONCE, module.AT_ONCE, 1]
+    assert setting.written == {number(A): 7, number(B): 8}
+
+
+@in_fake_time
+async def test_a_restarted_agent_keeps_the_owners_of_addresses_whose_pods_are_gone() -> None:
+    setting = Setting()
+    setting.truth.clear()
+    unselected, selected = Prefix(number(A)), Prefix(number(B))
+    left = {unselected: Location(Reserved.POD, owner=7), selected: Location(1000, owner=8)}
+    setting.owners.restore(left)
+
+    ipcache, home = Ipcache(NodeName("node1"), tunnels=False), NodeName("node2")
+    ipcache.set_owners(setting.written)
+    ipcache.feed_nodes({home: Node(home, "192.0.2.2", pod_cidrs=("10.2.0.0/26",))}, ())
+    assert ipcache.desired[unselected] == left[unselected]
+    assert selected not in ipcache.desired, "its entry must keep its identity until the tables are complete"
+
+    await setting.owners.check()
     assert setting.written == {number(A): 7, number(B): 8}
