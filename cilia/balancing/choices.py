@@ -25,7 +25,8 @@ T = TypeVar("T")
 
 AFFINITY_SECONDS: Final = 10_800
 MOST_AFFINITY_SECONDS: Final = 86_400
-MOST_RANGES: Final = 1024
+MOST_RANGES: Final = 8192
+"""An eighth of cilia_source_ranges; Kubernetes has no limit."""
 MOST_CLUSTERS: Final = 255
 _AFFINITIES: Final = {each.value: each for each in Affinity}
 _TRUTHS: Final = {"true": True, "false": False}

@@ -9,7 +9,10 @@ from cilia.contracts.services import NODE_PORTS, ServicePort, ServiceType
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.ports import LAST_PORT, read_port_name
 
-MOST_PORTS: Final = 100
+MOST_PORTS: Final = 4096
+"""Kubernetes has no limit. This covers all NodePorts, and leaves each port 128 characters of the
+largest object that is stored.
+"""
 
 
 def read_ports(spec: Mapping, kind: ServiceType) -> tuple[ServicePort, ...]:

@@ -17,8 +17,12 @@ from cilia.policy.language.documents import Field, Mapping, read_each
 from cilia.policy.language.objects import name_field
 from cilia.policy.language.selectors import kubernetes_key, read_label_value
 
-MOST_ADDRESSES: Final = 64
+MOST_ADDRESSES: Final = 1024
 """External addresses of a service, and those of its balancer."""
+MAX_PUBLIC_PORTS: Final = 32_768
+"""Ports times external addresses. Each takes two entries of cilia_frontends, and one service may
+fill half of that map.
+"""
 OUR_CLASSES: Final = ("io.cilium/l2-announcer", "io.cilium/bgp-control-plane")
 """Classes that get their addresses from pools, as in Cilium."""
 _TYPES: Final = {each.value: each for each in ServiceType}
@@ -58,7 +62,15 @@ def read_service(body: Mapping, name: str, namespace: str) -> ServiceSpec:
     )
     refuse_twice(spec, "externalIPs", "address", service.external_ips)
     _refuse_idle_fields(service, spec, annotations)
-    return _with_balancer(service, body, annotations, stack) if kind is ServiceType.LOAD_BALANCER else service
+    if kind is ServiceType.LOAD_BALANCER:
+        service = _with_balancer(service, body, annotations, stack)
+    addresses = len(service.external_ips) + len(service.balancer_ips)
+    if len(ports) * addresses > MAX_PUBLIC_PORTS:
+        reason = (
+            f"{len(ports):,} ports at {addresses:,} external addresses are more than {MAX_PUBLIC_PORTS:,} frontends"
+        )
+        spec.require("ports").refuse(reason)
+    return service
 
 
 def _refuse_idle_fields(service: ServiceSpec, spec: Mapping, annotations: Mapping) -> None:
@@ -90,7 +102,7 @@ def _with_balancer(service: ServiceSpec, body: Mapping, annotations: Mapping, st
         given = [spec.require("loadBalancerIP")] if spec.read("loadBalancerIP", Field.text, "") else []
         given += annotations.read(spelling_of(annotations, names.IPS), as_list, list[Field]())
     if len(given) > MOST_ADDRESSES:
-        given[MOST_ADDRESSES].refuse(f"at most {MOST_ADDRESSES} addresses are allowed")
+        given[MOST_ADDRESSES].refuse(f"at most {MOST_ADDRESSES:,} addresses are allowed")
     sharing_key = spelling_of(annotations, names.SHARING_KEY)
     if sharing_key not in annotations:
         forbid(annotations, (names.SHARING_NAMESPACES,), f"needs {names.SHARING_KEY}")

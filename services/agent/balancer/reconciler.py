@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Container, Iterable
 from itertools import count
 from typing import Final
 
+from cilia.abi.maps import BACKENDS as BACKENDS_MAP
 from cilia.backoff import Backoff
 from cilia.contracts.services import shard_of
 from cilia.reconcile.plan import Plan, Status
@@ -18,7 +19,7 @@ from cilia.reconcile.reconciler import Reconciler
 from services.agent.balancer.desired import entries_of
 from services.agent.balancer.directory import ServiceDirectory, ServiceView
 from services.agent.balancer.eligibility import Place
-from services.agent.balancer.entries import NO_ENTRIES, Entries
+from services.agent.balancer.entries import BACKENDS, NO_ENTRIES, Entries
 from services.agent.balancer.maps import ServiceMaps
 
 log = logging.getLogger(__name__)
@@ -45,6 +46,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
         self, directory: ServiceDirectory, maps: ServiceMaps, here: Place, wait_tables: Callable[[], Awaitable[None]]
     ) -> None:
         self._directory, self._here, self._wait_tables = directory, here, wait_tables
+        self._max_targets = max(BACKENDS_MAP.max_entries, maps.maps[BACKENDS].info.max_entries)
         self._wanted: dict[int, Entries] = {}
         self._inherited = set(maps.held)
         """Ids that a former agent left, and that no row has named."""
@@ -144,8 +146,23 @@ class ServiceReconciler(Reconciler[int, Entries]):
 
     def _entries_of(self, name: str, view: ServiceView) -> Entries:
         try:
+            self._check_size(view)
             return entries_of(view, self._here)
         except (ValueError, OSError, IndexError, OverflowError, struct.error) as error:
             log.error("service %s can't be read: %s", name, error)
             self.unreadable[name] = str(error)
             return self.plan.applied.get(view.service.id, NO_ENTRIES)
+
+    def _check_size(self, view: ServiceView) -> None:
+        """Refuse a service that cannot fit, before millions of its entries stall the event loop.
+
+        The load balancer admits services, but not the pods that they select later.
+
+        Raises:
+            ValueError: Its backends have more ports than cilia_backends has entries.
+        """
+        targets = sum(len(key.ports) - key.ports.count(0) for key in view.backends)
+        if view.service.cluster_ips and targets > self._max_targets:
+            raise ValueError(
+                f"its backends have {targets:,} ports, and {BACKENDS_MAP.name} holds {self._max_targets:,}"
+            )

@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cilia.balancing.fields import MOST_WEIGHT
+from cilia.balancing.ports import MOST_PORTS
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import CLUSTER, DEFAULT_SOURCE, NAMED_PORT, Label, canonical, parse_labels
 from cilia.contracts.mesh import SharedBackend, remote_node
@@ -25,7 +26,6 @@ from services.mesh.imports.networks import canonical_number_of
 MOST_VALUE_BYTES: Final = 32_768
 MOST_ADDRESSES: Final = 16
 """Further addresses of a node that are imported."""
-MOST_PORTS: Final = 256
 LEAST_BLOCK: Final = 4
 """Addresses of the smallest block: its network's, the gateway's, and some pods'."""
 OVERSIZED: Final = b"\0"

@@ -46,7 +46,7 @@ PORTS = [
     (service(ports="{name: a, port: 7}, {name: b, port: 7}"), "ports[1].port: 7: comes twice"),
     (balancer(ports=TWO % (("nodePort: 30001",) * 2)), "ports[1].nodePort: 30001: comes twice"),
     (service(ports=TWO % (("hostPort: 81",) * 2)), "ports[1].hostPort: 81: comes twice"),
-    (service(ports="{port: 1}," * 101), "spec.ports: has 101 elements"),
+    (service(ports="{port: 1}," * 4097), "spec.ports: has 4,097 elements"),
     (balancer("healthCheckNodePort: 30001"), "healthCheckNodePort: 30001: needs"),
     (balancer("externalTrafficPolicy: Local, healthCheckNodePort: 81"), "healthCheckNodePort: 81: must be"),
 ]
@@ -62,7 +62,14 @@ ADDRESSES = [
     (service("ipFamilies: [IPv4, IPv6], ipFamilyPolicy: SingleStack"), "'SingleStack': the service names two"),
     (service("ipFamilies: [IPv6], externalIPs: [192.0.2.1]"), "'192.0.2.1': the service has only IPv6"),
     (service("externalIPs: ['fd00::1', 'FD00:0::1']"), "externalIPs[1]: 'FD00:0::1': comes twice"),
-    (service(f"externalIPs: [{'192.0.2.1,' * 65}]"), "externalIPs: has 65 elements"),
+    (service(f"externalIPs: [{'192.0.2.1,' * 1025}]"), "externalIPs: has 1,025 elements"),
+    (
+        service(
+            f"externalIPs: [{','.join(f'192.0.2.{n}' for n in range(1, 201))}]",
+            ports=",".join(f"{{name: p{n}, port: {n}}}" for n in range(1, 201)),
+        ),
+        "200 ports at 200 external addresses are more than 32,768 frontends",
+    ),
     (balancer("clusterIP: None"), "spec.type: 'LoadBalancer': a headless service"),
     (service("clusterIP: None, externalIPs: [192.0.2.1]"), "spec.externalIPs: a headless service"),
     (service("clusterIP: None", ports="{port: 80, hostPort: 81}"), "hostPort: 81: a headless service"),
@@ -73,7 +80,7 @@ ADDRESSES = [
     (balancer("loadBalancerClass: a.io/b", "service.cilia.io/pool: p"), "'p': its address is given by a.io/b"),
     (balancer("loadBalancerSourceRanges: [10.0.0.0/33]"), "Ranges[0]: '10.0.0.0/33': is no CIDR"),
     (balancer("loadBalancerSourceRanges: ['::ffff:10.0.0.0/104']"), "/104': is IPv4-mapped"),
-    (balancer(f"loadBalancerSourceRanges: [{'10.0.0.0/8,' * 1025}]"), "at most 1,024 ranges"),
+    (balancer(f"loadBalancerSourceRanges: [{'10.0.0.0/8,' * 8193}]"), "at most 8,192 ranges"),
     (service("type: NodePort, loadBalancerSourceRanges: [10.0.0.0/8]"), "Ranges: needs type: LoadBalancer"),
 ]
 CHOICES = [

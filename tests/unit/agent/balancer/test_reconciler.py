@@ -274,3 +274,13 @@ async def test_a_node_that_learns_its_zone_prefers_the_backends_there() -> None:
     rig.reconciler.move(Place(HERE.node, PODS[1]))
     await rig.reconciler.step()
     assert rig.served() == PODS[1:2]
+
+
+@in_fake_time
+async def test_a_service_with_more_backend_ports_than_the_map_holds_stays_as_it_was() -> None:
+    rig, ports = Rig(), tuple(ServicePort(f"p{number}", 6, number) for number in range(1, 4097))
+    await rig.apply(service_view(PODS[:1], ports=ports))
+    assert rig.served(4096) == PODS[:1]
+    await rig.apply(service_view([f"10.1.0.{number}" for number in range(1, 101)], ports=ports))
+    assert rig.served(4096) == PODS[:1]
+    assert "its backends have 409,600 ports" in rig.reconciler.unreadable["default/web"]

@@ -162,3 +162,8 @@ def test_only_blocks_that_our_nodes_have_are_taken_from_a_remote() -> None:
 def test_a_membership_contradicts_the_pinned_one_by_name(changes: dict[str, Any], words: str) -> None:
     """A changed cluster ID or ID width is refused, so old and new identities never mix."""
     assert BOUNDS.contradiction(msgspec.json.encode(membership(**changes))).partition(";")[0] == words
+
+
+def test_a_backend_with_a_thousand_ports_is_imported() -> None:
+    ports = tuple((f"media-{number}", 17, number) for number in range(10_000, 11_000))
+    assert msgspec.json.decode(stored(backend(ports=ports)), type=SharedBackend).ports == ports

@@ -1,0 +1,54 @@
+"""The largest services that are accepted can be allocated, stored and published."""
+
+import msgspec
+import pytest
+
+from cilia.balancing.choices import MOST_RANGES
+from cilia.balancing.ports import MOST_PORTS
+from cilia.balancing.services import MOST_ADDRESSES
+from cilia.table.wire import BLOCK_BYTES, encode
+from tests.unit.loadbalancer.world import World
+
+ETCD_REQUEST_BYTES = 3 << 19
+"""Default of etcd's --max-request-bytes."""
+
+
+def ports(count: int) -> list[dict[str, object]]:
+    return [
+        {"name": f"media-{n}", "port": n, "protocol": "UDP", "targetPort": n} for n in range(10_000, 10_000 + count)
+    ]
+
+
+def manifest(**spec: object) -> dict[str, object]:
+    return {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": {"ports": ports(1), **spec}}
+
+
+LARGE = {
+    "101 ports": manifest(ports=ports(101)),
+    "ports": manifest(ports=ports(MOST_PORTS)),
+    "node ports": manifest(type="NodePort", ports=ports(2768)),
+    "addresses": manifest(externalIPs=[f"198.18.{n // 200}.{n % 200 + 1}" for n in range(MOST_ADDRESSES)]),
+    "ranges": manifest(
+        type="LoadBalancer", loadBalancerSourceRanges=[f"198.18.{n // 256}.{n % 256}/32" for n in range(MOST_RANGES)]
+    ),
+}
+
+
+@pytest.mark.parametrize("name", LARGE)
+def test_a_large_service_fits_one_transaction_and_one_message(world: World, name: str) -> None:
+    plan = world.apply(LARGE[name])
+    assert len(msgspec.json.encode(plan.writes)) < ETCD_REQUEST_BYTES
+    assert len(encode(world.row())) < BLOCK_BYTES
+
+
+def test_a_slice_gives_its_backend_all_ports_of_a_large_service(world: World) -> None:
+    part = {
+        "apiVersion": "discovery.k8s.io/v1",
+        "kind": "EndpointSlice",
+        "metadata": {"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}},
+        "addressType": "IPv4",
+        "ports": [{"name": each["name"], "port": each["port"], "protocol": "UDP"} for each in ports(MOST_PORTS)],
+        "endpoints": [{"addresses": ["198.51.100.7"]}],
+    }
+    world.apply(LARGE["ports"], part)
+    assert world.column("ports") == {"198.51.100.7": tuple(range(10_000, 10_000 + MOST_PORTS))}
