@@ -75,6 +75,15 @@ def test_nothing_needs_a_network_that_cilia_makes(apiserver: ApiServer) -> None:
     assert found["CILIA_ETCD_ENDPOINTS"] == "192.0.2.1:4379,192.0.2.2:4379,192.0.2.3:4379"
 
 
+@pytest.mark.parametrize("given", VARIANTS.values(), ids=VARIANTS)
+def test_a_quota_covers_the_priority_class_of_every_pod(apiserver: ApiServer, given: Json) -> None:
+    """GKE refuses critical pods outside kube-system without such a quota."""
+    objects = render(apiserver, given)
+    (scope,) = objects["ResourceQuota/cilia-critical-pods"]["spec"]["scopeSelector"]["matchExpressions"]
+    assert (scope["scopeName"], scope["operator"]) == ("PriorityClass", "In")
+    assert {pod["priorityClassName"] for _, pod, _ in containers(objects)} <= set(scope["values"])
+
+
 def test_containers_have_these_privileges_and_no_others(apiserver: ApiServer) -> None:
     objects = render(apiserver, values(services={"hubble": {"enabled": True}}))
     privileges = {}
