@@ -33,6 +33,7 @@ SILENCE_SECONDS: Final = 0.5
 """Silence of a stream after which it is asked whether it lives."""
 QUESTIONS: Final = 3
 """Questions without an answer after which it is taken to hang."""
+_NOW: Final = 0  # start revision of a watch that begins with the next change
 _ASKED_FOR: Final = -1  # watch id of answers to WatchProgressRequest
 
 
@@ -127,7 +128,25 @@ async def _renew(channel: Channel, token: str) -> None:
 
 @asynccontextmanager
 async def _open(channel: Channel, prefix: str, start: int) -> AsyncIterator[Any]:
-    """Open a stream with one watch on it, on an endpoint that confirms it in time."""
+    """Open a stream that has all events from ``start`` on, and that replies to progress requests.
+
+    From 3.4.38, 3.5.22 and 3.6.2 on, etcd ignores progress requests until it has reached a watch's
+    start revision (progressIfSync in its watchable_store.go), so an idle watch would seem to hang.
+    A watch without a start revision always gets replies. It begins no later than just after the
+    revision in its confirmation, so it misses nothing if that revision is before ``start``. It may
+    deliver earlier events, which the caller must skip.
+    """
+    async with _create(channel, prefix, _NOW) as (stream, revision):
+        if revision < start or start == _NOW:
+            yield stream
+            return
+    async with _create(channel, prefix, start) as (stream, _):
+        yield stream
+
+
+@asynccontextmanager
+async def _create(channel: Channel, prefix: str, start: int) -> AsyncIterator[tuple[Any, int]]:
+    """Open a stream with one watch. Yield it with the revision at which etcd confirmed it."""
     endpoint, stream = channel.open_stream("Watch/Watch", "WatchRequest", "WatchResponse")
     create = message("WatchCreateRequest")(
         key=prefix.encode(), range_end=prefix_end(prefix), start_revision=start, progress_notify=True, fragment=True
@@ -135,8 +154,9 @@ async def _open(channel: Channel, prefix: str, start: int) -> AsyncIterator[Any]
     try:
         async with asyncio.timeout(channel.timeout_seconds):
             await stream.write(message("WatchRequest")(create_request=create))
-            _check(await stream.read(), start)
-        yield stream
+            created = await stream.read()
+            _check(created, start)
+        yield stream, created.header.revision
     except grpc.aio.AioRpcError:
         channel.leave_endpoint(endpoint)
         raise
@@ -166,7 +186,7 @@ async def _batches(channel: Channel, stream: Any, start: int, patience: int = 1)
         fragments.clear()
         revision = events[-1].revision if events else response.header.revision
         if revision >= start:
-            yield Batch(revision, events)
+            yield Batch(revision, tuple(event for event in events if event.revision >= start))
             start = revision + 1
 
 

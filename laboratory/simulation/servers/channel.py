@@ -161,7 +161,8 @@ class SimulatedStream:
             return
         machine.open[self._answer] = None
         if request.DESCRIPTOR.name == "WatchRequest" and request.HasField("progress_request"):
-            self._answer(machine.server.progress())
+            if self._watch is not None and machine.server.has_started(self._watch[1]):
+                self._answer(machine.server.progress())
         elif self._method == "Watch/Watch":
             self._watch = machine.server, machine.server.watch(request.create_request, self._answer)
         else:

@@ -34,6 +34,7 @@ class Watch:
     end: bytes
     next_revision: int
     deliver: Deliver
+    start_revision: int = 0
 
 
 @dataclass
@@ -116,11 +117,16 @@ class EtcdServer:
 
     def watch(self, request: Any, deliver: Deliver) -> Watch:
         """Begin a watch, as a WatchCreateRequest says, and confirm it."""
-        watch = Watch(request.key, request.range_end, request.start_revision or self.store.revision + 1, deliver)
+        start = request.start_revision
+        watch = Watch(request.key, request.range_end, start or self.store.revision + 1, deliver, start)
         deliver(self._response(created=True))
         self.watches[watch] = None
         self._catch_up(watch)
         return watch
+
+    def has_started(self, watch: Watch) -> bool:
+        """Return true from the watch's start revision on; newer etcd reports progress only then."""
+        return watch.start_revision <= self.store.revision
 
     def progress(self) -> Any:
         """Answer a WatchProgressRequest."""

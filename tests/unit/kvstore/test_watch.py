@@ -6,8 +6,9 @@ from contextlib import aclosing
 import pytest
 
 from cilia.errors import Unavailable
-from cilia.kvstore import Etcd, Txn, put
-from cilia.kvstore.watch import _read
+from cilia.kvstore import Batch, Etcd, Txn, put
+from cilia.kvstore.watch import QUESTIONS, _read
+from laboratory.servers import Server
 from tests.fakes.clock import in_fake_time
 
 
@@ -43,6 +44,42 @@ async def test_removals_and_writes_arrive_in_the_order_of_their_revisions(etcd: 
             if len(events) == 3:
                 break
     assert events == [(0, False, b"x"), (1, True, b""), (3, False, b"y")]
+
+
+@pytest.mark.parametrize("ahead", [0, 1, 5])
+async def test_an_idle_watch_stays_open_from_any_revision(etcd: Etcd, ahead: int) -> None:
+    """Newer etcd ignores progress requests until it has reached a watch's start revision."""
+    start = await etcd.put("elsewhere", b"") + ahead
+    async with aclosing(etcd.watch_once("i/", start)) as batches:
+        for _ in range(QUESTIONS + 2):
+            assert await anext(batches) == Batch(start - 1, ())
+
+
+async def test_a_watch_from_a_future_revision_skips_earlier_events(etcd: Etcd) -> None:
+    start = await etcd.put("i/0", b"") + 3
+    async with asyncio.timeout(30), aclosing(etcd.watch_once("i/", start)) as batches:
+        await anext(batches)
+        for number in (1, 2, 3):
+            await etcd.put(f"i/{number}", b"")
+        while not (batch := await anext(batches)).events:
+            assert batch.revision == start - 1
+    assert [event.key for event in batch.events] == ["i/3"]
+
+
+async def test_an_idle_watch_goes_on_after_a_compaction_at_the_current_revision(etcd: Etcd) -> None:
+    revision = await etcd.put("i/0", b"")
+    await etcd.compact(revision)
+    async with aclosing(etcd.watch_once("i/", revision + 1)) as batches:
+        assert [await anext(batches) for _ in range(2)] == [Batch(revision, ())] * 2
+
+
+async def test_an_idle_watch_fails_when_etcd_hangs(etcd: Etcd, server: Server) -> None:
+    async with aclosing(etcd.watch_once("i/", await etcd.put("i/0", b"") + 1)) as batches:
+        await anext(batches)
+        server.freeze()
+        with pytest.raises(Unavailable, match="the watch hangs"):
+            await anext(batches)
+        server.thaw()
 
 
 class _EndingStream:

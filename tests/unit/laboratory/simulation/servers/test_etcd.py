@@ -164,6 +164,17 @@ def test_generated_requests_are_answered_alike(seed: int, tmp_path: Path) -> Non
         assert ours == theirs
 
 
+async def watch_while_idle(_nats: BusConfig, config: EtcdConfig) -> list[object]:
+    async with connect_kvstore(config) as etcd:
+        start = await etcd.put("k/0", b"") + 1
+        async with aclosing(etcd.watch_once("k/", start)) as batches:
+            return [(await anext(batches)).events for _ in range(6)]
+
+
+def test_an_idle_watch_stays_open_on_the_double_which_is_as_strict_as_newer_etcd() -> None:
+    assert told_by_doubles(watch_while_idle) == [()] * 6
+
+
 async def use_leases(_nats: BusConfig, config: EtcdConfig) -> list[object]:
     """Have one lease run out and keep another alive."""
     async with connect_kvstore(config) as etcd:
