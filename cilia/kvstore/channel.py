@@ -50,6 +50,9 @@ _LINEARIZABLE: Final = ("KV/Range", "KV/Txn")
 """Calls whose answers are never older than what was answered before."""
 OLD_PERMISSIONS: Final = "revision of auth store is old"
 _STALE_TOKEN: Final = ("invalid auth token", OLD_PERMISSIONS)
+_NOT_AUTHORISED: Final = ("auth", "permission denied", "user name is empty", "user name not found")
+_FOR_ROOT: Final = ("Auth/AuthEnable", "Auth/Role", "Auth/User", "KV/Compact", "Maintenance/")
+"""Calls that need the root role in some or all versions of etcd. No service depends on them."""
 _TOO_LARGE: Final = ("too many operations", "request is too large", "received message larger than max")
 _FULL: Final = "database space exceeded"
 _BROKEN_STREAM: Final = ("Internal error from Core", "Stream removed")
@@ -149,22 +152,40 @@ class Channel:
         return answer
 
     async def status_of(self, endpoint: int) -> Any:
-        """Ask one endpoint, by its index, for its status, which it tells without a leader too.
+        """Request the status of one endpoint, by its index. It replies even without a leader.
 
         Raises:
             Unavailable, KvstoreError: It isn't reached, or refuses.
         """
-        method = "Maintenance/Status"
+        return await self._call_member(endpoint, "Status", needs_leader=False)
+
+    async def alarms_of(self, endpoint: int) -> Any:
+        """Request the cluster's alarms through one endpoint, by its index.
+
+        Raises:
+            Unavailable: It isn't reached, or has no leader.
+            KvstoreError: It refuses.
+        """
+        return await self._call_member(endpoint, "Alarm", needs_leader=True)
+
+    async def _call_member(self, endpoint: int, name: str, *, needs_leader: bool) -> Any:
+        method = f"Maintenance/{name}"
         stub = self._channels[endpoint].unary_unary(
             f"/etcdserverpb.{method}",
-            request_serializer=message("StatusRequest").SerializeToString,
-            response_deserializer=message("StatusResponse").FromString,
+            request_serializer=message(f"{name}Request").SerializeToString,
+            response_deserializer=message(f"{name}Response").FromString,
         )
-        metadata = tuple(each for each in self._metadata(method) if each != _HAS_LEADER)
-        try:
-            return await stub(message("StatusRequest")(), metadata=metadata)
-        except grpc.aio.AioRpcError as error:
-            raise self.translate(error, method) from error
+        is_renewed = False
+        while True:
+            token = self._token
+            metadata = tuple(each for each in self._metadata(method) if needs_leader or each != _HAS_LEADER)
+            try:
+                return await stub(message(f"{name}Request")(), metadata=metadata)
+            except grpc.aio.AioRpcError as error:
+                if is_renewed or not (token and is_stale_token(error.details() or "")):
+                    raise self.translate(error, method) from error
+            await self.authenticate(token)
+            is_renewed = True
 
     def begin_history(self) -> None:
         """Forget what etcd has told: it was restored, and whoever calls sees to that."""
@@ -301,7 +322,9 @@ class Channel:
             return Compacted(0, 0)
         if any(words in details for words in _TOO_LARGE):
             return LimitsDiffer(details)
-        if any(words in details for words in ("auth", "permission denied", "user name is empty")):
+        if any(words in details for words in _NOT_AUTHORISED):
+            if call.startswith(_FOR_ROOT) and "permission denied" in details:
+                details += f"; {call} needs etcd's root role, which the certificate 'keeper' has"
             return NotAuthorised(self._config.user or str(self._config.credentials or ""), details)
         return KvstoreRefused(call, status, details)
 

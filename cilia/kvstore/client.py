@@ -16,7 +16,7 @@ from cilia.contracts.replicas import KvstoreMember
 from cilia.errors import Unavailable
 from cilia.kvstore.channel import Channel, Stranger
 from cilia.kvstore.config import EtcdConfig
-from cilia.kvstore.errors import TOO_MUCH, Compacted, KvstoreRefused, LeaseNotFound
+from cilia.kvstore.errors import TOO_MUCH, Compacted, KvstoreRefused, LeaseNotFound, NotAuthorised
 from cilia.kvstore.group_commit import GroupCommit
 from cilia.kvstore.limits import Limits
 from cilia.kvstore.members import ask_members
@@ -210,7 +210,11 @@ class Etcd:
         return int(reply.TTL)
 
     async def compact(self, revision: int) -> None:
-        """Forget the history before ``revision``; what is forgotten already is fine."""
+        """Discard the history of all keys before ``revision``, unless it is already discarded.
+
+        Raises:
+            NotAuthorised: This version of etcd lets only root compact.
+        """
         request = message("CompactionRequest")(revision=revision - self._base, physical=True)
         try:
             await self._call("KV/Compact", request, "CompactionResponse")
@@ -218,7 +222,11 @@ class Etcd:
             return
 
     async def status(self) -> tuple[str, int]:
-        """Return the version of the server that answers, and the cluster's id."""
+        """Return the version of the server that answers, and the cluster's id.
+
+        Raises:
+            NotAuthorised: This version of etcd reports its status only to root.
+        """
         reply = await self._call("Maintenance/Status", message("StatusRequest")(), "StatusResponse")
         return str(reply.version), int(reply.header.cluster_id)
 
@@ -272,7 +280,11 @@ async def connect_kvstore(
 
 
 async def _meet(channel: Channel, etcd: Etcd, patience_seconds: float) -> None:
-    """Have etcd know us, and answer."""
+    """Authenticate, and wait until etcd responds.
+
+    Some versions of etcd report their status only to root. Their refusal still shows that etcd
+    runs and has a leader.
+    """
     backoff, clock = Backoff(0.1, 1.0), asyncio.get_running_loop().time
     until = clock() + patience_seconds
     while True:
@@ -280,6 +292,10 @@ async def _meet(channel: Channel, etcd: Etcd, patience_seconds: float) -> None:
             await channel.authenticate()
             await etcd.status()
             return
+        except NotAuthorised as error:
+            if error.lacks_permission:
+                return
+            raise
         except Unavailable as error:
             if clock() >= until:
                 raise

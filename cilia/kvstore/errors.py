@@ -81,6 +81,8 @@ class NotAuthorised(KvstoreError):
     def __init__(self, user: str, details: str) -> None:
         super().__init__(f"etcd refuses user {user!r}: {details}")
         self.user = user
+        self.lacks_permission = any(f"{origin}: permission denied" in details for origin in ("etcdserver", "auth"))
+        """True if etcd itself knows the user, and refuses only this call."""
 
 
 class KvstoreRefused(KvstoreError):

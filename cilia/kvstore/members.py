@@ -8,10 +8,11 @@ from cilia.contracts.replicas import KvstoreMember
 from cilia.errors import Unavailable
 from cilia.kvstore.channel import Channel
 from cilia.kvstore.config import EtcdConfig
-from cilia.kvstore.errors import KvstoreError
+from cilia.kvstore.errors import KvstoreError, NotAuthorised
 
 ANSWER_SECONDS: Final = 1.0
 _ALARM: Final = re.compile(r"alarm:\s*(\w+)")
+_ALARM_NAMES: Final = {1: "NOSPACE", 2: "CORRUPT"}  # etcdserverpb.AlarmType
 
 
 async def ask_members(channel: Channel, config: EtcdConfig) -> tuple[KvstoreMember, ...]:
@@ -20,7 +21,12 @@ async def ask_members(channel: Channel, config: EtcdConfig) -> tuple[KvstoreMemb
     async def ask(index: int, endpoint: str) -> KvstoreMember:
         try:
             async with asyncio.timeout(ANSWER_SECONDS):
-                status = await channel.status_of(index)
+                try:
+                    status = await channel.status_of(index)
+                except NotAuthorised as error:
+                    if not error.lacks_permission:
+                        raise
+                    return await _ask_without_root(channel, index, endpoint)
         except (TimeoutError, Unavailable):
             return KvstoreMember(endpoint, "no answer")
         except KvstoreError as error:
@@ -35,3 +41,22 @@ async def ask_members(channel: Channel, config: EtcdConfig) -> tuple[KvstoreMemb
         )
 
     return tuple(await asyncio.gather(*(ask(*each) for each in enumerate(config.endpoints))))
+
+
+async def _ask_without_root(channel: Channel, index: int, endpoint: str) -> KvstoreMember:
+    """Return the leader state and the alarms of a member that reports its status only to root.
+
+    etcd 3.4.42 to 3.4.45, 3.5.28 to 3.5.31 and 3.6.0 to 3.6.11 do so. Their version and size stay
+    unknown.
+    """
+    try:
+        reply = await channel.alarms_of(index)
+    except Unavailable:
+        return KvstoreMember(endpoint, has_leader=False)
+    except NotAuthorised as error:
+        if not error.lacks_permission:
+            raise
+        # 3.4.42, 3.5.28 and 3.6.9 hide alarms too. etcd checks for a leader before permissions.
+        return KvstoreMember(endpoint, has_leader=True)
+    alarms = {_ALARM_NAMES.get(each.alarm, str(each.alarm)) for each in reply.alarms}
+    return KvstoreMember(endpoint, has_leader=True, alarms=tuple(sorted(alarms)))

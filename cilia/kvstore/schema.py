@@ -71,6 +71,9 @@ _MESSAGES: Final = {
     "StatusResponse": (
         "ResponseHeader header 1, string version 2, int64 dbSize 3, uint64 leader 4, *string errors 8, int64 dbSizeQuota 12"
     ),
+    "AlarmRequest": "",  # without fields, it lists the alarms
+    "AlarmMember": "uint64 memberID 1, int32 alarm 2",
+    "AlarmResponse": "ResponseHeader header 1, *AlarmMember alarms 2",
     "SnapshotRequest": "",
     "SnapshotResponse": "ResponseHeader header 1, uint64 remaining_bytes 2, bytes blob 3",
     "AuthEnableRequest": "",

@@ -52,6 +52,8 @@ def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
     fullest = max(answering, key=lambda each: each.size_bytes / max(each.quota_bytes, 1))
     quorum = f"{len(answering)} of {count(len(members), 'member')}"
     space = f"{format_bytes(fullest.size_bytes)} of {format_bytes(fullest.quota_bytes)}"
+    if not fullest.quota_bytes:
+        space = "size unknown: this etcd reports it only to root"
     if not any(each.has_leader for each in answering):
         return Check("etcd", Level.ERROR, f"no quorum; {quorum}")
     alarms = sorted({alarm for each in answering for alarm in each.alarms})

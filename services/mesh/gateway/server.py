@@ -17,7 +17,7 @@ from grpclib.exceptions import GRPCError
 from cilia.errors import Unavailable
 from cilia.hubble.connections import Listener, bounded_requests
 from cilia.kvstore.channel import Channel
-from cilia.kvstore.errors import Compacted, KvstoreError, KvstoreRefused
+from cilia.kvstore.errors import Compacted, KvstoreError, KvstoreRefused, NotAuthorised
 from cilia.kvstore.schema import message
 from services.mesh.gateway.peers import Peers
 from services.mesh.gateway.requests import confine_range, confine_watch
@@ -77,14 +77,22 @@ class Gateway:
             self._calls[peer] -= 1
 
     async def _range(self, stream: Any, asked: Any, _: Any) -> None:
-        request = confine_range(asked, self._export)
+        await stream.send_message(await self._read(confine_range(asked, self._export)))
+
+    async def _read(self, request: Any) -> Any:
         self._channel.begin_history()  # a restore is for the follower to find out
-        await stream.send_message(await self._channel.call("KV/Range", request, "RangeResponse", idempotent=True))
+        return await self._channel.call("KV/Range", request, "RangeResponse", idempotent=True)
 
     async def _status(self, stream: Any, *_: Any) -> None:
         request = message("StatusRequest")()
-        status = await self._channel.call("Maintenance/Status", request, "StatusResponse", idempotent=True)
-        await stream.send_message(message("StatusResponse")(header=status.header, version=status.version))
+        try:
+            status = await self._channel.call("Maintenance/Status", request, "StatusResponse", idempotent=True)
+            header, version = status.header, status.version
+        except NotAuthorised:
+            # This etcd reports its status only to root. A follower needs only the cluster ID,
+            # which is in the header of every response.
+            header, version = (await self._read(message("RangeRequest")(key=self._export.encode()))).header, ""
+        await stream.send_message(message("StatusResponse")(header=header, version=version))
 
     async def _watch(self, stream: Any, asked: Any, certificate: Any) -> None:
         request = confine_watch(asked, self._export, is_first=True)

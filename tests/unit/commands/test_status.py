@@ -118,6 +118,7 @@ def test_a_wait_ends_when_all_is_well_or_the_time_is_up(well: FakeCluster) -> No
         ((MEMBER, AWAY), "error", "quorum without b:2379"),
         ((replace(MEMBER, has_leader=False), AWAY), "error", "no quorum"),
         ((replace(MEMBER, size_bytes=9 * 10**8),), "warning", "nearly full"),
+        ((KvstoreMember("a:2379", has_leader=True),), "ok", "1 of 1 member, quorum, size unknown"),
     ],
 )
 def test_etcd_is_judged_by_quorum_and_space(members: tuple[KvstoreMember, ...], level: str, said: str) -> None:

@@ -1,10 +1,11 @@
 """Users, tokens and certificates against a real etcd."""
 
 import asyncio
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from urllib.error import HTTPError
@@ -18,13 +19,14 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import Principal, Role
 from cilia.errors import Unavailable
-from cilia.kvstore import EtcdConfig, NotAuthorised, connect_kvstore
+from cilia.kvstore import EtcdConfig, NotAuthorised, OutOfSpace, connect_kvstore
+from cilia.kvstore.snapshot import save_snapshot
 from cilia.kvstore.users import enforce_permissions
 from cilia.pki.authority import LIFE
 from cilia.pki.directory import PkiDirectory
 from cilia.tls import AUTHORITIES, Credentials
 from laboratory.secured import as_client_of_etcd, make_credentials, start_secure_etcd
-from laboratory.servers import Server
+from laboratory.servers import Server, free_port, start_etcd
 
 USERS = """
 user add root:secret
@@ -40,7 +42,7 @@ auth enable
 def etcdctl(server: Server, command: str, stdin: str = "") -> None:
     subprocess.run(
         ["etcdctl", "--endpoints", server.address, *command.split()],
-        env={"ETCDCTL_API": "3", "PATH": "/usr/bin:/usr/local/bin:/bin"},
+        env={"ETCDCTL_API": "3", "PATH": os.environ["PATH"]},
         input=stdin.encode(),
         capture_output=True,
         check=True,
@@ -88,6 +90,47 @@ async def test_a_token_that_etcd_forgot_is_renewed_under_all_calls_and_watches(g
         assert None not in records
 
 
+def as_reader(server: Server) -> EtcdConfig:
+    return EtcdConfig(endpoints=(server.address,), user="reader", password=Secret("secret"))
+
+
+async def test_a_user_without_root_sees_the_leader_and_the_alarms_of_a_member(tmp_path: Path) -> None:
+    with start_etcd(tmp_path, ["--quota-backend-bytes=1000000"]) as server:
+        for command in USERS.strip().splitlines():
+            etcdctl(server, command)
+        config = as_reader(server)
+        async with connect_kvstore(config) as reader, connect_kvstore(replace(config, user="root")) as root:
+            (member,) = await reader.members(config)
+            assert (member.problem, member.has_leader, member.alarms) == ("", True, ())
+            with suppress(OutOfSpace):
+                while True:
+                    await root.put("ballast", bytes(300_000))
+            (member,) = await reader.members(config)
+            assert (member.problem, member.has_leader, member.alarms) == ("", True, ("NOSPACE",))
+
+
+async def test_a_user_without_root_sees_that_a_member_lost_its_quorum(guarded: Server) -> None:
+    config = as_reader(guarded)
+    async with connect_kvstore(config) as etcd:
+        etcdctl(guarded, f"--user root:secret member add absent --peer-urls http://127.0.0.1:{free_port()}")
+        async with asyncio.timeout(30):
+            while (member := (await etcd.members(config))[0]).has_leader or member.problem:  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
+
+
+async def test_a_member_is_healthy_when_etcd_forgot_the_token(guarded: Server) -> None:
+    config = as_reader(guarded)
+    async with connect_kvstore(config) as etcd:
+        etcdctl(guarded, "--user root:secret user passwd reader --interactive=false", stdin="secret\n")
+        (member,) = await etcd.members(config)
+        assert (member.problem, member.has_leader) == ("", True)
+
+
+async def test_a_refused_snapshot_names_the_root_role(guarded: Server, tmp_path: Path) -> None:
+    with pytest.raises(NotAuthorised, match="Maintenance/Snapshot needs etcd's root role"):
+        await save_snapshot(as_reader(guarded), tmp_path / "backup.db")
+
+
 @pytest.fixture
 def pki(tmp_path: Path) -> PkiDirectory:
     return make_credentials(tmp_path / "pki", "test", "agent.n1", "peer.west")
@@ -117,7 +160,7 @@ async def test_a_service_writes_what_it_owns_and_reads_the_rest(secure: Server, 
                 await ipam.put(key, b"")
         with pytest.raises(NotAuthorised, match="permission denied"):
             await ipam.range("cilia/")
-        with pytest.raises(NotAuthorised, match="permission denied"):
+        with pytest.raises(NotAuthorised, match=r"permission denied; .* needs etcd's root role"):
             await enforce_permissions(as_client_of_etcd(secure, pki, "ipam"), "test")
 
 

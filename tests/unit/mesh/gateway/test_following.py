@@ -26,7 +26,7 @@ async def next_keys(batches: AsyncIterator[Batch]) -> list[str]:
 
 async def test_a_peer_lists_and_watches_the_export_through_the_death_of_etcd(east: East, west: EtcdConfig) -> None:
     async with connect_kvstore(west) as peer:
-        assert await peer.status() == await east.keeper.status()
+        assert (await peer.status())[1] == (await east.keeper.status())[1]  # the cluster ID
         listed = await peer.range(EXPORT, page=1)
         assert listed == await east.keeper.range(EXPORT)
         async with aclosing(peer.watch(EXPORT, listed[1] + 1)) as batches:
