@@ -20,6 +20,7 @@ from cilia.owner.unreadable import measure_unreadable
 from cilia.table.publisher import TablePublisher
 from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates
+from services.operator.compaction import CompactionMonitor
 from services.operator.config import Config
 from services.operator.rounds import Rounds
 
@@ -41,6 +42,7 @@ async def run(config: Config) -> None:
             certificates=certificates,
             config=config,
             office=office(keys, "operator", config.replica),
+            compaction=CompactionMonitor(etcd, keys.progress("operator"), asyncio.get_running_loop().time),
         )
         metrics.gauge(
             "findings", "findings that need somebody; 'cilia status' prints them", lambda: len(cache.findings)

@@ -24,6 +24,7 @@ class Kind(StrEnum):
     BLOCK = "block"
     POLICY = "policy"
     CERTIFICATE = "certificate"
+    COMPACTION = "compaction"
 
 
 Found = Mapping[str, str]
@@ -72,6 +73,12 @@ def of_certificates(ends: Mapping[str, datetime], now: datetime, days: float) ->
         name: f"its certificate {'ended' if end < now else 'ends'} on {end:%Y-%m-%d %H:%M} UTC; 'cilia pki rotate'"
         for name, end in soon.items()
     }
+
+
+def of_compaction(hours: float) -> Found:
+    """Return the finding about an etcd that has not compacted its history for ``hours``."""
+    advice = "start it with --auto-compaction-mode=periodic --auto-compaction-retention=10m"
+    return {"etcd": f"has not compacted its history for over {hours:g} h and will fill up; {advice}"}
 
 
 def changes(

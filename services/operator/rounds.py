@@ -14,11 +14,21 @@ from cilia.contracts.ipam import PoolUsages
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty
 from cilia.errors import Refused, Unavailable
-from cilia.kvstore import Compare, Etcd, Txn, delete, put
+from cilia.kvstore import Compare, Etcd, KvstoreRefused, Txn, delete, put
 from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates
+from services.operator.compaction import CompactionMonitor
 from services.operator.config import Config
-from services.operator.findings import Found, Kind, changes, of_blocks, of_certificates, of_policies, of_pools
+from services.operator.findings import (
+    Found,
+    Kind,
+    changes,
+    of_blocks,
+    of_certificates,
+    of_compaction,
+    of_policies,
+    of_pools,
+)
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +50,7 @@ class Rounds:
     config: Config
     office: Compare
     wall_ns: Callable[[], int] = time.time_ns
+    compaction: CompactionMonitor | None = None
 
     async def run(self) -> None:
         """Look now and then, until cancelled."""
@@ -56,17 +67,19 @@ class Rounds:
         Raises:
             Unavailable: Some of it may be written.
         """
-        looks: Mapping[Kind, Callable[[], Awaitable[Found]]] = {
+        looks: Mapping[Kind, Callable[[], Awaitable[Found | None]]] = {
             Kind.POOL: self._look_at_pools,
             Kind.BLOCK: self._look_at_blocks,
             Kind.POLICY: self._look_at_policies,
             Kind.CERTIFICATE: self._look_at_certificates,
+            Kind.COMPACTION: self._check_compaction,
         }
         found: dict[Kind, Found] = {}
         for kind, look in looks.items():
             try:
-                found[kind] = await look()
-            except (Refused, Unavailable) as error:
+                if (texts := await look()) is not None:
+                    found[kind] = texts
+            except (KvstoreRefused, Refused, Unavailable) as error:
                 log.info("findings about each %s stay as they are: %s", kind, error)
         for name, finding in list(changes(found, self.cache.findings, self.wall_ns())):
             key = self.keys.finding(name)
@@ -89,3 +102,11 @@ class Rounds:
         ends = await self.certificates.ends(list(self.cache.nodes))
         now = datetime.fromtimestamp(self.wall_ns() / 1e9, UTC)
         return of_certificates(ends, now, self.config.certificate_days)
+
+    async def _check_compaction(self) -> Found | None:
+        """Return None while the result is unknown, so that a previous leader's finding remains."""
+        hours = self.config.compaction_hours
+        is_overdue = await self.compaction.is_overdue(hours * 3600) if self.compaction else None
+        if is_overdue is None:
+            return None
+        return of_compaction(hours) if is_overdue else {}

@@ -1,10 +1,13 @@
 """The operator over real etcd and NATS: it tells of what other services have, and takes it back."""
 
+import asyncio
+
 import msgspec
 
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import FINDINGS, ONE_SHARD, PolicyObject
 from cilia.table.subscriber import TableSubscriber
+from laboratory.command_line import cilia
 from laboratory.services import Stage
 from laboratory.wait import wait_until
 from tests.services.ask import register
@@ -31,3 +34,25 @@ async def test_what_needs_somebody_is_a_row_until_it_is_well_again(stage: Stage)
         assert "nodes have 2 of the 2 blocks" in table.rows(ONE_SHARD)["pool/default"].text
         await stage.kvstore.delete(keys.policy("CiliumNetworkPolicy/shop/web"))
         await wait_until(lambda: told() == {"pool/default"})
+
+
+async def test_status_warns_about_an_etcd_that_does_not_compact_until_it_does(stage: Stage) -> None:
+    table = TableSubscriber(stage.bus, FINDINGS, [ONE_SHARD])
+
+    async def write() -> None:
+        while True:
+            await stage.kvstore.put("elsewhere", b"")
+            await asyncio.sleep(0.1)
+
+    async def compact() -> None:
+        while True:
+            await stage.kvstore.compact(await stage.kvstore.put("elsewhere", b""))
+            await asyncio.sleep(0.1)
+
+    async with stage.inside("operator", round_seconds="0.1", compaction_hours="0.0001"), running(table.run):
+        async with running(write):
+            await wait_until(lambda: "compaction/etcd" in table.rows(ONE_SHARD))
+        shown = await asyncio.to_thread(cilia, "status", "--nats", stage.nats.url, "--cluster", stage.cluster)
+        assert "compaction WARNING etcd: has not compacted its history" in " ".join(shown.stdout.split())
+        async with running(compact):
+            await wait_until(lambda: not table.rows(ONE_SHARD))

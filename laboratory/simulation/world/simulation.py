@@ -81,7 +81,8 @@ class Simulation:
         self._heal_seconds = heal_seconds
         self._settings: dict[str, dict[str, Any]] = {
             "ipam": {"pools": (pool,)},
-            "operator": {"round_seconds": OPERATOR_SECONDS, "pool_share": POOL_SHARE},
+            # The simulated etcd compacts only as a fault, so that warning must not appear.
+            "operator": {"round_seconds": OPERATOR_SECONDS, "pool_share": POOL_SHARE, "compaction_hours": 1000},
         }
         self.model = Model()
         self.invariants = Invariants(self.model, self._break)

@@ -6,10 +6,11 @@ import msgspec
 
 from cilia.contracts.ipam import PoolUsage, PoolUsages
 from cilia.contracts.keys import Keys
-from cilia.contracts.tables import Pool
+from cilia.contracts.tables import Finding, Pool
 from cilia.owner.leadership import office
 from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates
+from services.operator.compaction import CompactionMonitor
 from services.operator.config import Config
 from services.operator.rounds import Rounds
 from tests.fakes.etcd import FakeEtcd
@@ -28,7 +29,9 @@ def rounds(etcd: FakeEtcd, meanwhile: Callable[[], object]) -> Rounds:
 
     bus, config = ScriptedBus(ipam_usage=answer).as_bus(), Config(cluster="test", replica="a")
     certificates = Certificates(bus, config, lambda: 0.0)
-    return Rounds(bus, etcd, KEYS, OperatorCache(KEYS), certificates, config, office(KEYS, "operator", "a"))
+    compaction = CompactionMonitor(etcd, KEYS.progress("operator"), lambda: 0.0)
+    fence = office(KEYS, "operator", "a")
+    return Rounds(bus, etcd, KEYS, OperatorCache(KEYS), certificates, config, fence, compaction=compaction)
 
 
 async def test_a_leader_that_is_succeeded_while_it_looks_writes_nothing() -> None:
@@ -41,3 +44,16 @@ async def test_a_leader_that_is_succeeded_while_it_looks_writes_nothing() -> Non
     await rounds(etcd, lambda: None).look()
     (finding,) = etcd.keys(KEYS.findings)
     assert "nodes get no more" in msgspec.json.decode(etcd.value(finding) or b"")[0]
+
+
+async def test_a_new_leader_keeps_the_compaction_finding_until_it_sees_a_compaction() -> None:
+    etcd, key = FakeEtcd(), KEYS.finding("compaction/etcd")
+    etcd.set(KEYS.leader("operator"), b"a")
+    etcd.set(key, b"{}")
+    successor = rounds(etcd, lambda: None)
+    successor.cache.findings["compaction/etcd"] = Finding("not compacted", 0)
+    await successor.look()
+    assert key in etcd.keys(KEYS.findings)
+    etcd.forget_history()
+    await successor.look()
+    assert key not in etcd.keys(KEYS.findings)
