@@ -109,6 +109,12 @@ SUITES: Final = (
     Suite(
         "histories", "incremental policy against recomputation", "python -m tests.property.histories --steps 20000", 2
     ),
+    Suite(
+        "etcd",
+        "the kvstore's tests and the smoke clusters on the newest etcd in Debian",
+        "python -m tests.etcd_versions --allow-skip",
+        minutes=4,
+    ),
     Suite("busy", "make test beside one busy loop per core", "tools/busy make test", 14),
     Suite("compose", "compose.yaml on a Docker engine of its own", "python -m tests.compose --allow-skip", 10),
     Suite(
