@@ -20,7 +20,7 @@ from typing import Final
 from bench.traffic import Way
 from cilia.abi import defaults
 from laboratory.layout import Layout, netns_path, node_addresses, node_names
-from laboratory.namespaces import create_namespace, delete_namespace, namespaces_of
+from laboratory.namespaces import ROUTER_SYSCTLS, create_namespace, delete_namespace, namespaces_of, set_sysctls
 from laboratory.state import UnderlayNode
 from laboratory.underlay import create_underlay
 
@@ -104,12 +104,21 @@ def plain_routing(layout: Layout, name: str) -> Iterator[tuple[PlainNode, Way]]:
 
 
 @contextmanager
-def plain_vxlan(layout: Layout) -> Iterator[Way]:
-    """Two nodes with a pod each for the block."""
+def plain_nodes(layout: Layout) -> Iterator[list[UnderlayNode]]:
+    """Two nodes that forward, on one underlay, for the block."""
     records = [UnderlayNode(name, *map(str, node_addresses(index))) for index, name in enumerate(node_names(2))]
-    nodes = [PlainNode(layout, record.name) for record in records]
     with removed_after(layout, ""):
         create_underlay(layout, records)
+        for record in records:
+            set_sysctls(layout.namespace(record.name), ROUTER_SYSCTLS)
+        yield records
+
+
+@contextmanager
+def plain_vxlan(layout: Layout) -> Iterator[Way]:
+    """Two nodes with a pod each for the block."""
+    with plain_nodes(layout) as records:
+        nodes = [PlainNode(layout, record.name) for record in records]
         for node, number, peer in zip(nodes, (CLIENT, SERVER), (SERVER, CLIENT), strict=True):
             node.add_pod(number)
             node.add_vxlan(number, records[number - 1].ipv4, peer, records[peer - 1].ipv4)

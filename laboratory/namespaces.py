@@ -1,7 +1,7 @@
 """Network namespaces of a local cluster, made and removed with iproute2."""
 
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -33,9 +33,14 @@ def create_namespace(name: str, *, is_router: bool = False) -> None:
     """
     ip("", [f"netns add {name}"])
     ip(f"-n {name}", ["link set lo up"])
+    set_sysctls(name, ROUTER_SYSCTLS if is_router else HOST_SYSCTLS)
+
+
+def set_sysctls(name: str, values: Mapping[str, str]) -> None:
+    """Set sysctls of a network namespace, by their paths below /proc/sys/net."""
     with inside(netns_path(name)):
-        for switch, value in (ROUTER_SYSCTLS if is_router else HOST_SYSCTLS).items():
-            Path("/proc/sys/net", switch).write_text(value)
+        for path, value in values.items():
+            Path("/proc/sys/net", path).write_text(value)
 
 
 def delete_namespace(name: str) -> None:

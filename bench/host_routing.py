@@ -1,0 +1,95 @@
+"""Traffic through an uplink, beside plain Linux routing with nftables masquerading, in one run.
+
+``python -m bench.host_routing [--rounds N] [--json]``. The method is that of ``bench.datapath``.
+Both sides have two nodes, a router and an external host, and the same links and MTU.
+
+Figures, by name:
+
+- ``world.*``: a pod to the external host, masqueraded. ``plain_world.*``: the same under nftables.
+- ``native.*``: a pod to a pod on the other node, with native routing. ``plain_native.*``: the same
+  with routes alone, on the nodes that have the masquerading rule.
+- ``*.rr.*``, ``*.crr.*``, ``*.stream.*``: request and response; with a connection each; throughput.
+- ``*.ratio``: Cilia's rate divided by plain Linux's.
+"""
+
+import argparse
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from bench.datapath import ROUNDS, STREAMS, ratio, runs, throughput, transactions
+from bench.plain import CLIENT, MTU_BYTES, SERVER, PlainNode, address, ip, plain_nodes, way
+from bench.report import Figure, report_until_interrupted
+from bench.traffic import Way, compiled_generator
+from laboratory.cluster import LocalCluster
+from laboratory.external_host import ADDRESS, create_external_host
+from laboratory.firewalls import set_firewall
+from laboratory.layout import Layout, netns_path
+from laboratory.turns import Turns
+
+MASQUERADE: Final = """
+table ip nat {
+    chain postrouting {
+        type nat hook postrouting priority srcnat;
+        ip saddr 10.9.0.0/24 ip daddr != 10.9.0.0/24 masquerade
+    }
+}
+"""
+
+
+def main() -> int:
+    """Measure and print."""
+    parser = argparse.ArgumentParser(description="Measure traffic through an uplink beside plain Linux.")
+    parser.add_argument("--rounds", type=int, default=ROUNDS, help="of each kind of traffic (default: %(default)s)")
+    parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    arguments = parser.parse_args()
+    return report_until_interrupted(measure(arguments.rounds), as_json=arguments.json)
+
+
+def measure(rounds: int) -> Iterator[Figure]:
+    """Yield the figures of each kind of traffic."""
+    turns = Turns()
+    with compiled_generator() as generator, cilia_ways() as ours, plain_ways() as plain:
+        for kind, count in (("rr", rounds), ("crr", rounds), ("stream", STREAMS * rounds)):
+            samples = turns.take(f"{kind} through an uplink", runs(generator, kind, ours | plain), count)
+            yield from throughput(samples) if kind == "stream" else transactions(kind, samples)
+            for name in ours:
+                yield ratio(f"{name}.{kind}.ratio", samples[name], samples[f"plain_{name}"])
+
+
+@contextmanager
+def cilia_ways() -> Iterator[dict[str, Way]]:
+    """Run a cluster with native routing for the block."""
+    settings = {"routing": "native", "mtu": str(MTU_BYTES), "maps-conntrack": str(1 << 19), "maps-nat": str(1 << 19)}
+    cluster = LocalCluster.up(f"bench-{os.getpid()}", nodes=2, external_host=True, agent_settings=settings)
+    try:
+        client, server = (cluster.pod(node, "bench", node, {"app": node}) for node in ("node1", "node2"))
+        source = netns_path(client.network)
+        yield {
+            "world": Way(source, netns_path(cluster.layout.external_host), str(ADDRESS)),
+            "native": Way(source, netns_path(server.network), server.ipv4),
+        }
+    finally:
+        cluster.down()
+
+
+@contextmanager
+def plain_ways() -> Iterator[dict[str, Way]]:
+    """Build the same network from routes and one nftables rule, for the block."""
+    layout = Layout(f"bench-{os.getpid()}-plain")
+    with plain_nodes(layout) as records:
+        create_external_host(layout, records)
+        nodes = [PlainNode(layout, record.name) for record in records]
+        for node, number, peer in zip(nodes, (CLIENT, SERVER), (SERVER, CLIENT), strict=True):
+            node.add_pod(number)
+            ip(node.namespace, f"route add {address(peer)} via {records[peer - 1].ipv4}")
+            set_firewall(node.namespace, MASQUERADE)
+        between = way(*nodes)
+        world = Way(between.client, netns_path(layout.external_host), str(ADDRESS))
+        yield {"plain_world": world, "plain_native": between}
+
+
+if __name__ == "__main__":
+    sys.exit(main())
