@@ -21,6 +21,7 @@
 #include "lib/emit/pmtu.h"
 #include "lib/emit/reject.h"
 #include "lib/emit/route.h"
+#include "lib/emit/split.h"
 #include "lib/lookup/locate.h"
 #include "lib/lookup/route.h"
 #include "lib/nat/ports.h"
@@ -148,6 +149,27 @@ __noinline int send_by_route(struct __sk_buff *ctx, const struct hop *hop)
 	return bpf_redirect(hop->ifindex, 0);
 }
 
+/* Return true if the IPv4 fragments from the current device can be relayed to `hop` without the
+ * host's stack. The answer must be the same for all fragments of a packet, because a firewall in
+ * the stack holds each fragment until it has the others. */
+static __always_inline bool can_relay_fragments(struct __sk_buff *ctx, const struct hop *hop)
+{
+	__u32 mtu = 0;
+
+	bpf_check_mtu(ctx, ctx->ifindex, &mtu, 0, 0);
+	return hop->is_resolved && mtu <= hop->mtu;
+}
+
+/* Send a fragment that exceeds the MTU of a resolved hop in two parts; returns a verdict. */
+static __always_inline int send_in_two_parts(struct __sk_buff *ctx, const struct hop *hop)
+{
+	ctx->mark = MARK_RELAYED;
+	if (bpf_skb_store_bytes(ctx, 0, hop->macs, sizeof(hop->macs), 0) ||
+	    send_fragment_head(ctx, hop->ifindex, hop->mtu))
+		return -DROP_TOO_BIG;
+	return send_by_route(ctx, hop);
+}
+
 /* Result of comparing the size of a packet with an MTU. */
 enum mtu_fit { FITS, FITS_IF_FRAGMENTED, TOO_BIG };
 
@@ -169,8 +191,8 @@ __noinline int needs_lb_option(const struct packet *packet, const struct externa
 
 /* Relay a client's packet to the backend, with the tuple `np->ends`; returns a verdict.
  *
- * Without a tunnel, an IPv4 packet that needs fragmentation goes through the host's stack. So does
- * every IPv4 fragment, because a firewall in the stack holds each fragment until it has the others.
+ * Without a tunnel, a whole IPv4 packet that needs fragmentation goes through the host's stack,
+ * because its checksum may be unfinished. So do fragments, unless can_relay_fragments().
  *
  * A packet that is dropped here does not update the flow, because the flow's state must reflect the
  * packets that the backend's node has seen. */
@@ -205,6 +227,9 @@ __noinline int relay_to_backend(struct __sk_buff *ctx, struct packet *packet,
 		return send_by_tunnel(ctx, IDENTITY_WORLD, flow->tunnel);
 	if (packet->family == 6 || (fit == FITS && !packet->fragment))
 		return send_by_route(ctx, &flow->to_backend);
+	if (packet->fragment && can_relay_fragments(ctx, &flow->to_backend))
+		return fit == FITS ? send_by_route(ctx, &flow->to_backend)
+				   : send_in_two_parts(ctx, &flow->to_backend);
 	ctx->mark = ipv4_of(&packet->source) == node_ipv4 ? MARK_RELAYED_SNAT : MARK_RELAYED;
 	return set_ipv4_source(ctx, ipv4_of(&np->key.remote)) ? -DROP_INVALID_PACKET : TC_ACT_OK;
 }

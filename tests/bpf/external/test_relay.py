@@ -3,7 +3,7 @@
 import struct
 
 import pytest
-from scapy.layers.inet import IP, TCP
+from scapy.layers.inet import IP, TCP, fragment
 from scapy.utils import checksum
 
 from cilia.abi.enums import DropReason, Way
@@ -107,11 +107,28 @@ def test_what_may_be_cut_is_and_each_part_has_the_note(native: Edge, way: Way) -
     assert b"".join(part[36:] for part in parts) == whole[36:]
 
 
+@pytest.mark.parametrize("last_bytes", [1464, 1465, 1479, 1480])
+def test_a_fragment_without_room_for_the_option_is_split(native: Edge, last_bytes: int) -> None:
+    talk, size = UDPS[0], 20 + 1480 + last_bytes
+    native.serve(talk.remote)
+    long = IP(talk.packet(talk.client, talk.frontend, size=size))
+    long.flags, long.chksum = 0, None
+    parts = []
+    for sent in fragment(long, 1480):
+        parts.append(got(native.from_world(bytes(sent)), PEER))
+        if len(sent) + 16 > 1500:
+            parts.append(got(native.fate(), PEER))
+    whole = talk.relayed(Way.SNAT, size=size)
+    assert {(part[12:36], checksum(part[:36]), IP(part).len - len(part)) for part in parts} == {(whole[12:36], 0, 0)}
+    assert [8 * IP(part).frag for part in parts] == [0, 1464, 1480, 2944][: len(parts)]
+    assert [bool(IP(part).flags.MF) for part in parts] == [True] * (len(parts) - 1) + [False]
+    assert b"".join(part[36:] for part in parts) == whole[36:]
+
+
 @pytest.mark.parametrize("talk", UDPS, ids=str)
 def test_fragments_follow_the_first_both_ways(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.remote)
-    hops = 63 if edge.has_overlay or talk.is_ipv6 else 62  # the stack counts one more
-    relayed = [talk.noted(each, Way.SNAT) for each in talk.fragments(talk.node, talk.remote, hops)]
+    relayed = [talk.noted(each, Way.SNAT) for each in talk.fragments(talk.node, talk.remote, 63)]
     assert [got(edge.from_world(each), PEER) for each in talk.fragments(talk.client, talk.frontend)] == relayed
     assert [got(edge.from_peer(each), ROUTER) for each in talk.fragments(talk.remote, talk.node)] == talk.fragments(
         talk.frontend, talk.client, 63

@@ -7,7 +7,6 @@ from cilia.contracts.agent import AgentStatus
 from cilia.contracts.messages import Empty
 from laboratory.balancing.clients import Target, Way, distinct_flow
 from laboratory.balancing.manifests import PROTOCOLS, TARGET_PORT
-from laboratory.pod import Pod
 from laboratory.wait import block_until
 
 
@@ -15,12 +14,8 @@ def ways_to(client, *addresses):
     return [Way(client, Target(each, TARGET_PORT, protocol)) for each in addresses for protocol in PROTOCOLS]
 
 
-def talk(way, seconds=5, *, datagram_bytes=None, knows_mtu=False):
-    """Exchange a small and a large message; return the last answer, or the error.
-
-    By default only pods send fragments: a firewall may drop those that a NodePort relays.
-    """
-    datagram_bytes = datagram_bytes or (4000 if isinstance(way.client, Pod) else 1200)
+def talk(way, seconds=5, *, datagram_bytes=4000, knows_mtu=False):
+    """Exchange a small and a large message; return the last answer, or the error."""
     try:
         with closing(distinct_flow(way, seconds=seconds)) as flow:
             flow.ask()

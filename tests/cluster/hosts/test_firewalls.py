@@ -42,9 +42,16 @@ def test_all_traffic_passes_under_default_rules(site, firewall, rules):
     assert ailment(site) == ""
 
 
-def test_fragments_to_node_ports_pass_kube_proxys_rule(site, firewall):
+def test_fragments_from_a_device_with_a_larger_mtu_pass_kube_proxys_rule(site, firewall, undo):
     firewall(firewalls.KUBE_PROXY)
-    assert failures([way for way in usual_ways(site) if way.client is site.world], datagram_bytes=4000) == {}
+    client = new_machine(site, undo, "neighbour", "192.0.2.1", "")
+    cable(undo, site.node, client, "eth1")
+    for machine, device, address in ((client, "eth0", client.ipv4), (site.node, "eth1", "192.0.2.2")):
+        run(machine, f"link set {device} mtu 3000")
+        add_addresses(machine, device, f"{address}/24")
+    wait_for_role(site.cluster, site.node, "eth1", DeviceRole.UPLINK)
+    (port,) = {each.node_port for each in site.expose(selector={"name": "web2"}).ports if each.name == "udp"}
+    assert failures([Way(client, Target("192.0.2.2", port, "udp"))]) == {}
 
 
 def test_routing_by_the_stack_shows_netfilter_both_directions(site, firewall, undo):
@@ -89,7 +96,7 @@ def test_the_hosts_rules_still_guard_link_local_addresses(site, firewall, undo):
 
 def test_an_ipsec_policy_applies_to_pods(site, firewall, undo):
     firewall(firewalls.KUBE_PROXY)
-    blocked, _, *others = to_world(site)
+    _, blocked, *others = to_world(site)  # UDP, because a TCP flow that is cut would block the server
     policy = ["ip", "-n", site.node.network, "xfrm", "policy"]
     block = ["add", "dst", site.world.ipv4, "dir", "fwd", "action", "block"]
     if subprocess.run([*policy, *block], capture_output=True, check=False).returncode:
@@ -120,7 +127,7 @@ def container(site, undo):
 @pytest.mark.parametrize("backend", ["web1", "web2"])
 def test_a_container_on_the_hosts_bridge_reaches_services(site, container, backend):
     targets = site.targets(site.expose(selector={"name": backend}), Kind.NODE_PORT, Kind.LOAD_BALANCER)
-    assert failures([Way(container, target) for target in targets]) == {}
+    assert failures([Way(container, target) for target in targets], datagram_bytes=1200) == {}
 
 
 def test_the_hosts_rules_still_apply_to_its_own_containers(site, container, firewall):
