@@ -49,13 +49,14 @@ __noinline int send_fragment_head(struct __sk_buff *ctx, __u32 ifindex, __u32 mt
 	header = ip.ihl * 4;
 	head = (mtu - header) & ~7;
 	position = bpf_ntohs(ip.frag_off);
-	tail_bytes = bpf_ntohs(ip.tot_len) - header - head;
+	/* Linux 6.1 learns no lower bound from a comparison with 0, so 1 is added after the check.
+	 */
+	tail_bytes = bpf_ntohs(ip.tot_len) - header - head - 1;
 	barrier_var(tail_bytes);
-	if (tail_bytes < 1)
+	if (tail_bytes >= MAX_TAIL_BYTES)
 		return -1;
-	barrier_var(tail_bytes); /* the verifier needs both bounds on this register */
-	if (tail_bytes > MAX_TAIL_BYTES ||
-	    bpf_skb_load_bytes(ctx, ETH_HLEN + header + head, tail, tail_bytes) ||
+	tail_bytes++;
+	if (bpf_skb_load_bytes(ctx, ETH_HLEN + header + head, tail, tail_bytes) ||
 	    cut_fragment(ctx, header + head, position | MORE_FRAGMENTS))
 		return -1;
 	bpf_clone_redirect(ctx, ifindex, 0);
