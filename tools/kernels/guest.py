@@ -14,7 +14,9 @@ from typing import Final
 RESULTS: Final = Path("/dev/ttyS1")
 POWER_OFF: Final = 0x4321FEDC
 """LINUX_REBOOT_CMD_POWER_OFF of reboot(2)."""
-PYTEST: Final = ("-m", "pytest", "-q", "-p", "no:cacheprovider", "--timeout", "900", "--durations", "10")
+TEST_SECONDS: Final = 2400
+"""Limit for one test. Compiling the data plane takes a guest 3 minutes, or 15 on a busy host."""
+PYTEST: Final = ("-m", "pytest", "-q", "-p", "no:cacheprovider", "--timeout", str(TEST_SECONDS), "--durations", "10")
 STEPS: Final = {
     "load": ("-m", "tools.complexity", "--check"),
     "binding": (*PYTEST, "tests/bpf/binding"),

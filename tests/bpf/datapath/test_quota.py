@@ -38,6 +38,8 @@ FAIR = 179
 HALF = 99
 """An eighth of what is then free."""
 OUT, IN = 2, 0
+SWEEP_SECONDS = 900
+"""Quotas lapse after a few missed sweeps, and a test takes minutes in an emulated guest."""
 
 
 class Agent:
@@ -46,8 +48,8 @@ class Agent:
     def __init__(self, here: Node) -> None:
         self.here = here
         self.clock = CoarseClock(here.objects.program("read_clock"))
-        self.quota = FlowQuota(here.objects, share=SHARE, sweep_seconds=30)
-        self.gc = Conntrack(here.objects, self.quota, TimeoutConfig(), 30, self.clock.now)
+        self.quota = FlowQuota(here.objects, share=SHARE, sweep_seconds=SWEEP_SECONDS)
+        self.gc = Conntrack(here.objects, self.quota, TimeoutConfig(), SWEEP_SECONDS, self.clock.now)
 
     def close(self) -> None:
         self.gc.close()
