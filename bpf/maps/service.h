@@ -94,9 +94,10 @@ _Static_assert(sizeof(struct frontend) == 32, "frontend");
 _Static_assert(sizeof(struct slot) == 24, "slot");
 _Static_assert(sizeof(struct backend) == 24, "backend");
 
+/* A service has an entry for each frontend, and one with port 0 for each of its addresses. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, 131072);
+	__uint(max_entries, 262144);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__type(key, struct frontend_key);
 	__type(value, struct frontend);

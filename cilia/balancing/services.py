@@ -21,7 +21,7 @@ MOST_ADDRESSES: Final = 1024
 """External addresses of a service, and those of its balancer."""
 MAX_PUBLIC_PORTS: Final = 32_768
 """Ports times external addresses. Each takes two entries of cilia_frontends, and one service may
-fill half of that map.
+fill a quarter of that map.
 """
 OUR_CLASSES: Final = ("io.cilium/l2-announcer", "io.cilium/bgp-control-plane")
 """Classes that get their addresses from pools, as in Cilium."""

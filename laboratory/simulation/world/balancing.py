@@ -6,7 +6,7 @@ import msgspec
 
 from cilia.abi import maps
 from cilia.abi.enums import FrontendFlag
-from cilia.abi.structs import SlotKey
+from cilia.abi.structs import Frontend, FrontendKey, SlotKey
 from cilia.contracts.keys import Keys
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec
 from cilia.contracts.tables import Endpoint
@@ -23,7 +23,7 @@ Served = tuple[int, list[str], list[str]]
 def unacknowledged(cluster: Cluster, model: Model) -> Iterator[str]:
     """Yield the services that a member has as they were before an acknowledged change."""
     for node in sorted(cluster.nodes.keys() - model.removed):
-        frontends = cluster.nodes[node].objects.map(maps.FRONTENDS).items()
+        frontends = _frontends(cluster.nodes[node])
         held = dict(Exposure.at(key.port, is_local=bool(each.flags & FrontendFlag.LOCAL)) for key, each in frontends)
         for name, register in model.services.items():
             if held.get(name) not in register.in_force():
@@ -45,9 +45,17 @@ def service_differences(
             wanted = sorted(_wanted(service, each, name, labels) for service, each in stored.items() if each)
             if (held := sorted(_held(node))) != wanted:
                 yield f"{name} has the services {held} in place of {wanted}"
-            addresses |= {(key.address, key.port) for key, _ in node.objects.map(maps.FRONTENDS).items()}
+            guarded = {key.address for key, _ in node.objects.map(maps.FRONTENDS).items() if not key.port}
+            if guarded != {key.address for key, _ in _frontends(node)}:
+                yield f"{name} guards the unused ports of other addresses than its ClusterIPs"
+            addresses |= {(key.address, key.port) for key, _ in _frontends(node)}
     if any(len(set(column)) < len(addresses) for column in zip(*addresses, strict=True)):
         yield "services share a ClusterIP, or nodes differ about one"
+
+
+def _frontends(node: MemoryNode) -> list[tuple[FrontendKey, Frontend]]:
+    """Return a node's frontends without the entries of port 0, which guard unused ports."""
+    return [(key, value) for key, value in node.objects.map(maps.FRONTENDS).items() if key.port]
 
 
 def _stored(values: Mapping[str, bytes], name: str) -> Exposure | None:
@@ -68,7 +76,7 @@ def _held(node: MemoryNode) -> Iterator[Served]:
     """Yield what each frontend leads to, and under port 0 what none does."""
     slots = {key: text(unpacked(slot.address)) for key, slot in node.objects.map(maps.SLOTS).items()}
     backends = {key: text(unpacked(key.address)) for key, _ in node.objects.map(maps.BACKENDS).items()}
-    for key, to in node.objects.map(maps.FRONTENDS).items():
+    for key, to in _frontends(node):
         eligible = [slots.pop(SlotKey(to.service, index, to.set), "nothing") for index in range(to.count_)]
         kept = [backends.pop(each) for each in list(backends) if each.service == to.service]
         yield key.port, sorted(eligible), sorted(kept)

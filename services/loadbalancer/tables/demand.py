@@ -36,8 +36,9 @@ def demand_of(service: Service, targets: int) -> Demand:
     public = len(ports) * addresses + families * at_nodes
     sets = 1 + (balancing.internal_local or balancing.external_local or any(port.host_port for port in ports))
     pages = ceil(balancing.maglev_size / PLACES_IN_PAGE) * (balancing.algorithm is Algorithm.MAGLEV)
+    unused_port_guards = families + balanced + addresses
     return (
-        families * len(ports) + 2 * public + addresses,
+        families * len(ports) + 2 * public + unused_port_guards,
         targets,
         targets * sets,
         pages * families * len(ports) * sets,

@@ -40,6 +40,7 @@ REVISION: Final = "36902125"
 """The latest release."""
 ALTERED: Final = frozenset(
     {"cilia_ct4", "cilia_ct4_index", "cilia_ct6", "cilia_ct6_index", "cilia_precedents", "cilia_scratch"}
+    | {"cilia_frontends"}
 )
 """Maps that have another size or layout in that release. Each swap migrates them."""
 FORMER_FLOWS: Final = "150000"

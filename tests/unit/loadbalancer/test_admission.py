@@ -59,8 +59,8 @@ def test_maglevs_tables_count_before_there_are_backends(world: World) -> None:
 
 @pytest.mark.usefixtures("small_maps")
 def test_an_eighth_stays_free(world: World) -> None:
-    world.apply(*(service(f"s{number}") for number in range(14)))
-    with pytest.raises(NoRoom, match="15 entries of cilia_frontends"):
+    world.apply(*(service(f"s{number}") for number in range(7)))
+    with pytest.raises(NoRoom, match="16 entries of cilia_frontends"):
         world.apply(service())
 
 
