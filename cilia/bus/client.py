@@ -57,6 +57,12 @@ class Bus:
         """Tell whether the connection stands."""
         return self._connected.is_set()
 
+    @property
+    def server_version(self) -> tuple[int, int, int]:
+        """Version of the nats-server at the other end."""
+        version = self._client.connected_server_version
+        return version.major, version.minor, version.patch
+
     async def wait_connected(self) -> None:
         """Wait until the connection stands."""
         await self._connected.wait()

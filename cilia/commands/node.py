@@ -6,6 +6,7 @@ import time
 from msgspec.structs import asdict
 
 from cilia.commands.arguments import Nouns, add_listing, add_selector, command, noun, one_or_all
+from cilia.commands.node_check import add_verb as add_check
 from cilia.commands.output import count, format_age, join_addresses, note
 from cilia.commands.session import Session, with_session
 from cilia.contracts.ids import NodeName
@@ -48,6 +49,7 @@ def add_parser(nouns: Nouns) -> None:
     drain_node.set_defaults(draining=True)
     undrain_node.set_defaults(draining=False)
     undrain_node.add_argument("name", metavar="NODE", help="name of the node")
+    add_check(verbs)
 
 
 async def show(arguments: argparse.Namespace, session: Session) -> None:

@@ -110,7 +110,7 @@ def _ensure(netlink: RtNetlink, config: Config, blocks: TcBlocks, before: NodeDe
     entries, uplinks, problems = select_uplinks(links, addresses, own=own, names=config.uplinks)
     underlay = links.get(underlay_of(addresses, config.ipv4))
     if underlay is not None:
-        mtu = _pod_mtu(config, underlay, [links[index] for index in _hooked(entries, DeviceRole.UPLINK)])
+        mtu = pod_mtu(config, underlay, [links[index] for index in _hooked(entries, DeviceRole.UPLINK)])
     elif before is not None:
         mtu = before.mtu_bytes
     else:
@@ -162,7 +162,7 @@ def _overlay(netlink: RtNetlink, vxlan_port: int | None) -> int:
     return vxlan
 
 
-def _pod_mtu(config: Config, underlay: Link, uplinks: Iterable[Link]) -> int:
+def pod_mtu(config: Config, underlay: Link, uplinks: Iterable[Link]) -> int:
     """Return the MTU of pods. IPv6 needs 1280 bytes, so the tunnel may have to fragment."""
     mtu = underlay.mtu_bytes
     if not carries_traffic(underlay):  # a routed host with its address on lo

@@ -8,7 +8,7 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -59,6 +59,15 @@ class RouteTable:
             if error and not (route is None and error == errno.ESRCH)
         }
         return WriteResult(refused)
+
+
+def read_foreign_routes(netlink: RtNetlink) -> Iterator[tuple[Network, Route]]:
+    """Yield the unicast routes that are not Cilia's, of all routing tables."""
+    for family in FAMILIES.values():
+        for payload in netlink.dump(RTM_GETROUTE, RTMSG.pack(family, 0, 0, 0, 0, 0, 0, 0, 0)):
+            found, _, _, _, _, protocol, _, kind, _ = RTMSG.unpack_from(payload)
+            if found == family and protocol != PROTOCOL and kind == RTN_UNICAST:
+                yield _parse(payload)
 
 
 def is_as_wanted(present: Route, wanted: Route) -> bool:

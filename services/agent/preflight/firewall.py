@@ -1,0 +1,119 @@
+"""Check of the host's firewall, from the output of ``nft`` and ``iptables-save``.
+
+Rules are not evaluated for a packet. A table that drops by default counts as open on a port if any
+of its accept rules names that port, so the findings are only warnings.
+"""
+
+import json
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from cilia.contracts.host_checks import HostFinding
+from services.agent.config import Config, HostRouting, RoutingMode
+from services.agent.preflight.programs import output_of
+
+_IPTABLES: Final = ("iptables-nft-save", "iptables-legacy-save")
+_CLOSED_CHAIN: Final = re.compile(r"(?::(\w+) DROP .*|-A (\w+) -j (?:DROP|REJECT)\b.*)")
+_ACCEPTED_PORTS: Final = re.compile(r"-A .*-p (tcp|udp) .*(?<!!) --dports? ([\d,:]+) .*-j ACCEPT")
+_DROPS: Final = {"drop", "reject"}
+_NO_CONDITION: Final = {"counter", "log", *_DROPS}
+
+
+@dataclass(slots=True)
+class Table:
+    """What matters of one table of rules."""
+
+    name: str
+    closed_hooks: set[str] = field(default_factory=set)
+    """Hooks, such as ``input``, at which the table drops by default."""
+    accepted: list[tuple[str, range]] = field(default_factory=list)
+    """Protocol and destination ports of accept rules. The protocol ``th`` stands for any."""
+
+    def blocks(self, protocol: str, port: int) -> bool:
+        """Return true if no rule seems to admit incoming packets to a port."""
+        is_named = any(named in (protocol, "th") and port in ports for named, ports in self.accepted)
+        return "input" in self.closed_hooks and not is_named
+
+
+def check_firewall(config: Config) -> Iterator[HostFinding]:
+    """Check the IPv4 rules for the nodes' ports, and the forward chain if pods depend on it."""
+    listed = output_of("nft", "--json", "list", "ruleset")
+    saved = {program: text for program in _IPTABLES if (text := output_of(program)) is not None}
+    if listed is None and not saved:
+        yield HostFinding.skipped("firewall", "neither nft nor iptables is installed", "run this on the host itself")
+        return
+    tables = [read_iptables(program.removesuffix("-save"), text) for program, text in saved.items()]
+    covered = {"ip filter"} if "*filter" in saved.get(_IPTABLES[0], "") else set()
+    tables += [table for table in read_nftables(listed or "{}") if table.name.removeprefix("table ") not in covered]
+    yield from [*judge(config, tables)] or [HostFinding.ok("firewall", "no rule was found that blocks Cilia")]
+
+
+def judge(config: Config, tables: Iterable[Table]) -> Iterator[HostFinding]:
+    """Yield a warning for each thing that a table seems to block."""
+    needed = [("udp", config.vxlan_port, "the overlay")] * (config.routing is RoutingMode.OVERLAY)
+    needed += [("tcp", config.health.port, "health probes")] * bool(config.health.period_seconds)
+    uses_stack = config.host_routing is HostRouting.STACK or (
+        config.host_routing is HostRouting.AUTO and not config.masquerade
+    )
+    for table in tables:
+        for protocol, port, purpose in needed:
+            if table.blocks(protocol, port):
+                found = f"{table.name} drops input by default, and no rule names {protocol.upper()} port {port}"
+                advice = f"accept it from the other nodes, for {purpose}, unless a rule accepts all their traffic"
+                yield HostFinding.warning("firewall", found, advice)
+        if uses_stack and "forward" in table.closed_hooks:
+            found = f"{table.name} drops forwarded packets by default, and with these settings pods' packets pass it"
+            yield HostFinding.warning("firewall", found, "accept the pod networks there, or set host_routing to bpf")
+
+
+def read_iptables(name: str, saved: str) -> Table:
+    """Read the filter table from the output of ``iptables-save``."""
+    table = Table(name)
+    for line in saved.partition("*filter\n")[2].partition("\nCOMMIT")[0].splitlines():
+        if closed := _CLOSED_CHAIN.fullmatch(line):
+            table.closed_hooks.add((closed[1] or closed[2]).lower())
+        elif rule := _ACCEPTED_PORTS.fullmatch(line):
+            spans = (each.split(":") for each in rule[2].split(","))
+            table.accepted += [(rule[1], range(int(span[0]), int(span[-1]) + 1)) for span in spans]
+    return table
+
+
+def read_nftables(listed: str) -> list[Table]:
+    """Read the tables that see IPv4 packets from the output of ``nft --json list ruleset``."""
+    objects: dict[str, dict[str, list[Any]]] = {}
+    for entry in json.loads(listed).get("nftables", ()):
+        for kind, each in entry.items():
+            if each.get("family") in ("ip", "inet") and "table" in each:
+                objects.setdefault(f"table {each['family']} {each['table']}", {}).setdefault(kind, []).append(each)
+    return [_read_table(name, parts) for name, parts in objects.items()]
+
+
+def _read_table(name: str, parts: Mapping[str, list[Any]]) -> Table:
+    chains = parts.get("chain", [])
+    hooks = {chain["name"]: chain["hook"] for chain in chains if "hook" in chain}
+    sets = {f"@{each['name']}": {"set": each.get("elem", [])} for each in parts.get("set", ())}
+    table = Table(name, {chain["hook"] for chain in chains if chain.get("policy") == "drop"})
+    for rule in parts.get("rule", ()):
+        statements = {key for statement in rule["expr"] for key in statement}
+        if statements & _DROPS and statements <= _NO_CONDITION and rule["chain"] in hooks:
+            table.closed_hooks.add(hooks[rule["chain"]])
+        for match in (each["match"] for each in rule["expr"] if "match" in each and "accept" in statements):
+            header = match["left"].get("payload", {}) if isinstance(match["left"], dict) else {}
+            if header.get("field") == "dport" and match["op"] in ("==", "in"):
+                table.accepted += [(header["protocol"], ports) for ports in _ports(match["right"], sets)]
+    return table
+
+
+def _ports(value: object, sets: Mapping[str, object]) -> Iterator[range]:
+    match value:
+        case int():
+            yield range(value, value + 1)
+        case {"range": [int(first), int(last)]}:
+            yield range(first, last + 1)
+        case {"set": list(members)}:
+            for member in members:
+                yield from _ports(member, sets)
+        case str():
+            yield from _ports(sets.get(value), sets)

@@ -1,0 +1,112 @@
+"""Checks of the kernel: its version, its features and its sysctls."""
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from cilia.contracts.host_checks import HostFinding
+from cilia.contracts.services import NODE_PORTS
+from cilia.datapath.errors import DatapathError
+from cilia.datapath.features import kernel_version, reads_kernel_context
+from cilia.datapath.objects import LoadOptions, load
+from cilia.netns import inside, new_netns
+from services.agent.config import Config, RoutingMode, SocketScope
+from services.agent.loader.datapath import OBJECT, defences_off, variables
+from services.agent.loader.devices import NodeDevices
+from services.agent.loader.nat_ports import local_ports
+from services.agent.loader.socket_hooks import ROOT_CGROUP, top_cgroup
+from services.agent.loader.sysctls import NET
+from services.agent.netlink.queries import ifindex
+from services.agent.netlink.requests import new_local_veth, new_vxlan
+from services.agent.netlink.rtnetlink import RtNetlink
+from services.agent.netlink.tc import TcBlocks, bind_to_blocks
+
+OLDEST_KERNEL: Final = (6, 1)
+
+
+def check_kernel(config: Config) -> Iterator[HostFinding]:
+    """Load the data plane without attaching or pinning it, and create each kind of device."""
+    release = os.uname().release
+    devices = NodeDevices(host=0, net=0, vxlan=int(config.routing is RoutingMode.OVERLAY), uplinks=(), mtu_bytes=1500)
+    reads_offload = reads_kernel_context()
+    values = variables(
+        config, devices, kernel=kernel_version(), nat_entries=config.maps.least_entries, reads_offload=reads_offload
+    )
+    try:
+        load(Path(config.object_file or OBJECT), LoadOptions(variables=values)).close()
+    except DatapathError as error:
+        reason = str(error).partition("\n")[0]
+        advice = "use Linux 6.1 or later with BPF enabled; in a container, grant the capabilities BPF and PERFMON"
+        yield HostFinding.problem("kernel", f"Linux {release} does not load the BPF programs: {reason}", advice)
+    else:
+        yield HostFinding.ok("kernel", f"Linux {release} loads the BPF programs")
+    if kernel_version() < OLDEST_KERNEL:
+        yield HostFinding.warning("kernel", f"Cilia is not tested on Linux {release}", "use Linux 6.1 or later")
+    for defence in defences_off(reads_offload=reads_offload):
+        yield HostFinding.warning("kernel", defence, "use Linux 6.2 or later, built with CONFIG_DEBUG_INFO_BTF")
+    yield from _check_modules(config)
+
+
+def _check_modules(config: Config) -> Iterator[HostFinding]:
+    netns = new_netns()
+    try:
+        with inside(f"/proc/self/fd/{netns}"), RtNetlink() as netlink:
+            module = "veth"
+            try:
+                netlink.call(*new_local_veth("one", peer="two", mtu_bytes=1500))
+                module = "sch_ingress"
+                netlink.call(*bind_to_blocks(ifindex("one"), TcBlocks(config.block, config.block + 1)))
+                if config.routing is RoutingMode.OVERLAY:
+                    module = "vxlan"
+                    netlink.call(*new_vxlan("overlay", config.vxlan_port))
+                failure = ""
+            except OSError as error:
+                failure = f"the kernel module {module} is not usable: {error.strerror}"
+    finally:
+        os.close(netns)
+    if failure:
+        yield HostFinding.problem("kernel", failure, f"install your kernel's modules, then run: modprobe {module}")
+
+
+def check_cgroups(config: Config) -> Iterator[HostFinding]:
+    """Check that the hooks for the host's own sockets have a cgroup to attach to."""
+    if config.balancer.sockets is SocketScope.OFF:
+        return
+    named = config.balancer.cgroup
+    directory = Path(named) if named else top_cgroup()
+    loss = "so the host's own processes cannot reach Services"
+    if directory is None or not (directory / "cgroup.controllers").exists():
+        found = f"balancer.cgroup {named} is not a cgroup v2" if named else "cgroup v2 is not mounted"
+        yield HostFinding.warning("cgroups", f"{found}, {loss}", "mount -t cgroup2 none DIRECTORY")
+    elif not named and directory.stat().st_ino != ROOT_CGROUP:
+        advice = "mount the host's cgroup v2 root for the agent, or set balancer.cgroup"
+        yield HostFinding.warning("cgroups", f"{directory} is not the host's root cgroup, {loss}", advice)
+    else:
+        yield HostFinding.ok("cgroups", f"cgroup v2 is at {directory}")
+
+
+def check_sysctls(config: Config) -> Iterator[HostFinding]:
+    """Check forwarding, IPv6 and the range of ephemeral ports."""
+    for family in ("ipv4", "ipv6") if config.pool6 else ("ipv4",):
+        name, path = f"net.{family}.conf.all.forwarding", NET / family / "conf/all/forwarding"
+        if not path.exists():
+            advice = "remove ipv6.disable=1 from the kernel's command line, or leave pool6 empty"
+            yield HostFinding.problem("sysctls", "pool6 is set, but the kernel has no IPv6", advice)
+        elif path.read_text().strip() != "0":
+            yield HostFinding.ok("sysctls", f"{name} is on")
+        elif os.access(path, os.W_OK):
+            yield HostFinding.ok("sysctls", f"{name} is off; the agent turns it on")
+        else:
+            yield HostFinding.problem("sysctls", f"{name} is off and read-only", f"on the host: sysctl {name}=1")
+    first, last = local_ports()
+    if first <= NODE_PORTS[-1] and last >= NODE_PORTS[0] and not _reserves_node_ports():
+        ports = f"{NODE_PORTS[0]}-{NODE_PORTS[-1]}"
+        found = f"net.ipv4.ip_local_port_range ({first}-{last}) includes NodePorts, which can take the host's replies"
+        yield HostFinding.warning("sysctls", found, f"add {ports} to net.ipv4.ip_local_reserved_ports")
+
+
+def _reserves_node_ports() -> bool:
+    listed = (NET / "ipv4/ip_local_reserved_ports").read_text().strip().split(",")
+    spans = (each.split("-") for each in listed if each)
+    return any(int(span[0]) <= NODE_PORTS[0] and int(span[-1]) >= NODE_PORTS[-1] for span in spans)

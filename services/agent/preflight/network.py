@@ -1,0 +1,117 @@
+"""Checks of the host's devices, MTU, networks and ports."""
+
+import socket
+from collections.abc import Iterator, Mapping, Sequence
+from ipaddress import ip_address, ip_network
+from typing import Final
+
+from cilia.abi.enums import DeviceRole
+from cilia.contracts.host_checks import HostFinding
+from services.agent.config import Config, RoutingMode
+from services.agent.loader.devices import HOST, VXLAN, pod_mtu
+from services.agent.loader.uplinks import POD_DEVICE, carries_traffic, select_uplinks, underlay_of
+from services.agent.netlink.addresses import read_addresses
+from services.agent.netlink.queries import Link, ifindex, read_links
+from services.agent.netlink.rtnetlink import RtNetlink
+from services.agent.routes.desired import Network, Route
+from services.agent.routes.table import read_foreign_routes
+
+_OTHER_NETWORKS: Final = {"flannel": "Flannel", "vxlan.calico": "Calico", "cilium_host": "Cilium", "weave": "Weave Net"}
+"""Start of a device's name -> the container network that creates it."""
+
+
+def default_address() -> str:
+    """Return the source address of the default IPv4 route, or an empty text. Nothing is sent."""
+    with socket.socket(type=socket.SOCK_DGRAM) as probe:
+        return "" if probe.connect_ex(("203.0.113.1", 9)) else str(probe.getsockname()[0])
+
+
+def check_devices(config: Config) -> Iterator[HostFinding]:
+    """Check the node's addresses, the uplinks and the MTU."""
+    with RtNetlink() as netlink:
+        addresses, links = list(read_addresses(netlink)), read_links(netlink)
+    own = [*filter(None, (config.ipv4, config.ipv6))]
+    selection = select_uplinks(links, addresses, own=own, names=config.uplinks)
+    problems = [*selection.problems]
+    problems += [f"no device has the node's address {each}" for each in own[1:] if not underlay_of(addresses, each)]
+    for problem in problems:
+        yield HostFinding.problem("devices", problem, "correct the setting ipv4, ipv6 or uplinks")
+    uplinks = [links[index] for index, device in selection.devices.items() if device.role == DeviceRole.UPLINK]
+    if uplinks:
+        names = ", ".join(link.name for link in uplinks)
+        yield HostFinding.ok("devices", f"the node's address is {config.ipv4}; NodePorts are open on {names}")
+    for start, product in _OTHER_NETWORKS.items():
+        if name := next((link.name for link in links.values() if link.name.startswith(start)), ""):
+            advice = f"unless you are migrating from it, uninstall {product} and delete the device"
+            yield HostFinding.warning("devices", f"{name} belongs to {product}", advice)
+    if underlay := links.get(underlay_of(addresses, config.ipv4)):
+        yield _check_mtu(config, underlay, uplinks)
+
+
+def _check_mtu(config: Config, underlay: Link, uplinks: Sequence[Link]) -> HostFinding:
+    if carries_traffic(underlay) and config.mtu > underlay.mtu_bytes:
+        found = f"the setting mtu is {config.mtu}, but {underlay.name} has {underlay.mtu_bytes}"
+        return HostFinding.problem("mtu", found, "lower the setting, or raise the device's MTU")
+    return HostFinding.ok("mtu", f"pods get {pod_mtu(config, underlay, uplinks)} bytes")
+
+
+def check_networks(networks: Sequence[Network]) -> Iterator[HostFinding]:
+    """Check that the host does not already use the cluster's networks.
+
+    A route to a larger network, such as 10.0.0.0/8 through a VPN, is normal and is not reported.
+    """
+    if not networks:
+        yield HostFinding.skipped("networks", "the pod networks are not known", "name them with --network")
+        return
+    with RtNetlink() as netlink:
+        links = read_links(netlink)
+        used = {
+            ip_network((ip_address(each.address), each.prefix_bits), strict=False): _name(links, each.ifindex)
+            for each in read_addresses(netlink)
+        }
+        routes = dict(read_foreign_routes(netlink))
+    overlaps = [*_overlaps(networks, used, routes, links)]
+    for overlap in overlaps:
+        yield HostFinding.problem("networks", overlap, "give the cluster another network, or remove the host's")
+    if not overlaps:
+        yield HostFinding.ok("networks", "no address or route of the host overlaps the cluster's networks")
+
+
+def _overlaps(
+    networks: Sequence[Network], used: Mapping[Network, str], routes: Mapping[Network, Route], links: Mapping[int, Link]
+) -> Iterator[str]:
+    theirs = [(each, f"the network {each} of {device}", True) for each, device in used.items() if not _is_ours(device)]
+    for each, route in routes.items():
+        if each not in used and not _is_ours(_name(links, route.device)):
+            theirs.append((each, f"the route to {each}", False))
+    for other, text, is_connected in theirs:
+        candidates = (each for each in networks if is_connected or each.prefixlen <= other.prefixlen)
+        if ours := next((each for each in candidates if each.version == other.version and each.overlaps(other)), None):
+            yield f"{text} overlaps the cluster's {ours}"
+
+
+def _name(links: Mapping[int, Link], index: int) -> str:
+    return links[index].name if index in links else ""
+
+
+def _is_ours(device: str) -> bool:
+    """Return true for Cilia's devices, and for kube-proxy's device with the ClusterIPs."""
+    return device in (HOST, VXLAN, "kube-ipvs0") or bool(POD_DEVICE.fullmatch(device))
+
+
+def check_ports(config: Config) -> Iterator[HostFinding]:
+    """Check that the overlay's UDP port is free, unless Cilia has it already."""
+    if config.routing is not RoutingMode.OVERLAY:
+        return
+    port = config.vxlan_port
+    if ifindex(VXLAN):
+        yield HostFinding.ok("ports", f"{VXLAN} exists")
+        return
+    with socket.socket(type=socket.SOCK_DGRAM) as probe:
+        try:
+            probe.bind(("", port))
+            finding = HostFinding.ok("ports", f"UDP port {port} is free for the overlay")
+        except OSError as error:
+            advice = "remove the other VXLAN device (ip -d link show type vxlan), or set vxlan_port on all nodes"
+            finding = HostFinding.problem("ports", f"UDP port {port} is not available: {error.strerror}", advice)
+    yield finding
