@@ -36,7 +36,8 @@ table inet ufw {
         ct state established,related accept
         ct state invalid drop
         meta l4proto { icmp, ipv6-icmp } accept
-        udp dport 8472 accept comment "the one port that docs/hosts.md says to open"
+        udp dport 8472 accept comment "docs/hosts.md says to open this port"
+        tcp dport 4240 accept comment "and this one"
     }
     chain forward {
         type filter hook forward priority 0; policy drop;

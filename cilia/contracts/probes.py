@@ -28,6 +28,8 @@ class OpenProbe(Message, frozen=True):
     namespace: str
     name: str
     labels: dict[str, str] = {}
+    node_listens: bool = False
+    """The node itself also echoes TCP data on its health port, for as long as this probe exists."""
 
 
 class Probe(Message, frozen=True):
@@ -36,6 +38,8 @@ class Probe(Message, frozen=True):
     ipv4: str
     ipv6: str
     identity: Identity
+    node_echo_port: int = 0
+    """Port that ``node_listens`` opened; 0 if that was not requested or the port is in use."""
 
 
 class ProbeProtocol(StrEnum):
@@ -55,6 +59,8 @@ class Attempt(Message, frozen=True):
     source: str = ""
     """Probe to send from, as ``namespace/name``; empty means the node itself."""
     seconds: float = 1.0
+    any_reply: bool = False
+    """TCP only: send an HTTP request, and accept any data or an orderly close as the reply."""
 
 
 class Attempted(Message, frozen=True):

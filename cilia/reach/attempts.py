@@ -4,8 +4,10 @@ import asyncio
 import os
 import socket
 import struct
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple
 
 from cilia.reach.patience import patience
@@ -22,14 +24,22 @@ class Outcome(NamedTuple):
     """Port that it was sent from, by which the data plane's reports name it; 0 for ICMP."""
 
 
-async def try_tcp(client: Client, address: str, port: int, *, seconds: float) -> Outcome:
-    """Make a TCP connection and have bytes come back."""
-    return await _try_exchange(client, socket.SOCK_STREAM, (address, port), 16, seconds)
+async def try_tcp(client: Client, address: str, port: int, *, seconds: float, size: int = 16) -> Outcome:
+    """Make a TCP connection and have ``size`` bytes come back."""
+    return await _try_exchange(client, socket.SOCK_STREAM, (address, port), partial(_echo, size), seconds)
+
+
+async def try_tcp_request(client: Client, address: str, port: int, *, seconds: float) -> Outcome:
+    """Send an HTTP request, and wait until the server sends data or closes the connection.
+
+    Either shows that packets pass after the handshake, also if the server speaks TLS or SSH.
+    """
+    return await _try_exchange(client, socket.SOCK_STREAM, (address, port), _request, seconds)
 
 
 async def try_udp(client: Client, address: str, port: int, *, seconds: float, size: int = 16) -> Outcome:
     """Have a datagram of ``size`` bytes come back; a big one travels in fragments."""
-    return await _try_exchange(client, socket.SOCK_DGRAM, (address, port), size, seconds)
+    return await _try_exchange(client, socket.SOCK_DGRAM, (address, port), partial(_echo, size), seconds)
 
 
 async def try_icmp(client: Client, address: str, *, seconds: float, identifier: int = 0) -> Outcome:
@@ -51,21 +61,31 @@ async def try_icmp(client: Client, address: str, *, seconds: float, identifier: 
 
 
 async def _try_exchange(
-    client: Client, kind: socket.SocketKind, address: tuple[str, int], size: int, seconds: float
+    client: Client,
+    kind: socket.SocketKind,
+    address: tuple[str, int],
+    exchange: Callable[[socket.socket], Awaitable[None]],
+    seconds: float,
 ) -> Outcome:
     with closing(client.open_socket(kind, to=address[0])) as opened:
         problem = ""
         try:
             async with patience(seconds):
-                await _exchange(opened, address, os.urandom(size))
+                await asyncio.get_running_loop().sock_connect(opened, address)
+                await exchange(opened)
         except (TimeoutError, OSError) as error:
             problem = _reason(error, seconds)
         return Outcome(not problem, problem, opened.getsockname()[1])
 
 
-async def _exchange(opened: socket.socket, address: tuple[str, int], message: bytes) -> None:
+async def _request(opened: socket.socket) -> None:
     loop = asyncio.get_running_loop()
-    await loop.sock_connect(opened, address)
+    await loop.sock_sendall(opened, b"HEAD / HTTP/1.0\r\n\r\n")
+    await loop.sock_recv(opened, 1)
+
+
+async def _echo(size: int, opened: socket.socket) -> None:
+    loop, message = asyncio.get_running_loop(), os.urandom(size)
     await loop.sock_sendall(opened, message)
     received = b""
     while len(received) < len(message):

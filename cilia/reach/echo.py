@@ -18,16 +18,17 @@ dropped at once.
 """
 
 
-async def echo_tcp(listening: socket.socket) -> "asyncio.Server":
-    """Send back whatever arrives on connections to a socket."""
+async def echo_tcp(listening: socket.socket, *, seconds: float | None = None) -> "asyncio.Server":
+    """Send back whatever arrives on connections to a socket; close each after ``seconds``."""
 
     async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            while data := await reader.read(65536):
-                writer.write(data)
-                await writer.drain()
-        except ConnectionError:
-            return
+            async with asyncio.timeout(seconds):
+                while data := await reader.read(65536):
+                    writer.write(data)
+                    await writer.drain()
+        except (ConnectionError, TimeoutError):
+            writer.transport.abort()
         finally:
             writer.close()
 
@@ -45,7 +46,8 @@ class UdpEcho:
         self._socket, self._reply = opened, reply
         for buffer in (SO_SNDBUFFORCE, SO_RCVBUFFORCE):
             opened.setsockopt(socket.SOL_SOCKET, buffer, BUFFER_BYTES)
-        opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+        if opened.family == socket.AF_INET6:
+            opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         asyncio.get_running_loop().add_reader(opened, self._answer)
 
     def close(self) -> None:

@@ -4,6 +4,7 @@ A socket belongs to the namespace in which it was opened, so one process can be 
 many, and still every packet crosses the links between them.
 """
 
+import errno
 import socket
 from pathlib import Path
 from typing import Protocol
@@ -34,11 +35,17 @@ def open_socket(netns: Path, kind: socket.SocketKind, protocol: int = 0, *, to: 
 
 def listen(client: Client, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:
     """Open a socket bound to a port on all addresses of both families, listening if it is TCP."""
-    opened = client.open_socket(kind, to="::")
+    try:
+        opened = client.open_socket(kind, to="::")
+    except OSError as error:
+        if error.errno != errno.EAFNOSUPPORT:
+            raise
+        opened = client.open_socket(kind)  # The kernel was started with ipv6.disable=1.
     try:
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        opened.bind(("::", port))
+        if opened.family == socket.AF_INET6:
+            opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        opened.bind(("", port))
         if kind == socket.SOCK_STREAM:
             opened.listen(128)
     except OSError:

@@ -116,7 +116,7 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     node.comparisons.append(endpoints.compare)
     workloads = WorkloadRoom(config, node, endpoints, host, balancer) if config.kubernetes.enabled else None
     cni = opened(CniRoom(config, kernel, node, endpoints, deletions, workloads.pods if workloads else None))
-    probes = opened(ProbeRoom(kernel, endpoints))
+    probes = opened(ProbeRoom(kernel, endpoints, echo_port=config.health.port))
     rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]
     rooms += [balancer, mesh, sockets, probes, events, health, *filter(None, [workloads])]
     rooms.append(opened(CheckRoom(config, node, balancer.directory, events.log)))

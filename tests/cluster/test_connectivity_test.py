@@ -43,7 +43,8 @@ CLUSTER_CONFIG = Configuration(nodes=2, external_host=True, secure=True)
 
 def is_clean(policies: Policies) -> bool:
     endpoints = policies.cilia("endpoint", "list", "-o", "json").stdout
-    return endpoints.strip() == "[]" and "cilia-test-" not in policies.cilia("policy", "list", "-o", "json").stdout
+    listed = (policies.cilia(noun, "list", "-o", "json").stdout for noun in ("policy", "service"))
+    return endpoints.strip() == "[]" and "cilia-test-" not in "".join(listed)
 
 
 def test_all_ways_of_a_healthy_cluster_are_as_they_should_be(policies: Policies) -> None:

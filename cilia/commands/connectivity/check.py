@@ -4,14 +4,15 @@ import asyncio
 import secrets
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from cilia.commands.connectivity.judgement import find_drop, find_problem
+from cilia.commands.connectivity.services import NODE_LABEL, create_services, delete_services, list_services
 from cilia.commands.connectivity.steps import STEPS, Step
-from cilia.commands.connectivity.ways import Party, Role, Way, find_ways
-from cilia.commands.output import note
+from cilia.commands.connectivity.ways import Exposure, Party, Role, Way, find_service_ways, find_ways
+from cilia.commands.output import name_some, note
 from cilia.commands.policy.changes import await_realised
 from cilia.commands.session import Session
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
@@ -64,9 +65,16 @@ class Result:
 class Check:
     """A test under way."""
 
-    def __init__(self, session: Session, namespace: str, parties: Sequence[Party], drops: "Drops") -> None:
+    def __init__(
+        self,
+        session: Session,
+        namespace: str,
+        parties: Sequence[Party],
+        drops: "Drops",
+        exposures: Sequence[Exposure] = (),
+    ) -> None:
         self.namespace = namespace
-        self.ways = tuple(find_ways(parties))
+        self.ways = (*find_ways(parties), *find_service_ways(parties, exposures))
         self._session = session
         self._drops = drops
         self._turns = {party.node: asyncio.Semaphore(AT_ONCE) for party in parties}
@@ -108,7 +116,9 @@ class Check:
         return Result(step.name, way, passes, problem, explained), outcome.reached
 
     async def _try(self, way: Way, seconds: float) -> Attempted:
-        request = Attempt(way.protocol, way.address, way.port, way.source.pod, seconds)
+        request = Attempt(
+            way.protocol, way.address, way.port, way.source.pod, seconds, way.destination.role is Role.WORLD
+        )
         try:
             return await self._session.ask_node(
                 way.source.node, "probe-attempt", request, Attempted, timeout=seconds + 10
@@ -170,25 +180,31 @@ class Drops:
 
 @asynccontextmanager
 async def open_check(
-    session: Session, nodes: Sequence[Node], world: Sequence[str] = (), *, keep: bool = False
+    session: Session, nodes: Sequence[Node], world: Sequence[Party] = (), *, keep: bool = False
 ) -> AsyncIterator[Check]:
     """Have probes on the nodes for the block; they and their policies are gone after it.
 
     Args:
-        world: Addresses beyond the cluster that answer echo requests.
-        keep: Leave pods and policies; agents remove pods that nobody uses after two minutes.
+        world: Servers outside the cluster.
+        keep: Leave pods, policies and Services. Agents remove unused pods after two minutes.
 
     Raises:
         Refused, Unavailable: A node can't have them.
     """
     namespace = f"{NAMESPACE}{secrets.token_hex(3)}"
     try:
-        pods = await asyncio.gather(*(_open(session, namespace, node, role) for node in nodes for role in PODS))
-        hosts = [Party(Role.NODE, tuple(filter(None, (node.ipv4, node.ipv6))), node.name) for node in nodes]
-        beyond = [Party(Role.WORLD, tuple(world))] if world else []
+        opened = await asyncio.gather(*(_open(session, namespace, node, role) for node in nodes for role in PODS))
+        pods = [pod for pod, _ in opened]
+        ports = {pod.node: probe.node_echo_port for pod, probe in opened if probe.node_echo_port}
+        hosts = [_host(node, ports.get(node.name, 0)) for node in nodes]
+        if len(nodes) > 1 and (closed := [host.node for host in hosts if not host.tcp_port]):
+            note(f"TCP to {name_some(closed)} is not tested: the health port is in use, or the agent is too old")
+        exposures: Sequence[Exposure] = ()
+        with _noting("Services are not tested"):
+            exposures = await _finish(create_services(session, namespace, pods))
         drops = Drops()
         async with _collecting(drops, session, namespace):
-            yield Check(session, namespace, (*pods, *hosts, *beyond), drops)
+            yield Check(session, namespace, (*pods, *hosts, *world), drops, exposures)
     finally:
         if not keep:
             await _finish(clean_up(session, namespace, [node.name for node in nodes]))
@@ -216,20 +232,30 @@ async def _collecting(drops: Drops, session: Session, namespace: str) -> AsyncIt
         await asyncio.gather(collecting, return_exceptions=True)
 
 
-async def _open(session: Session, namespace: str, node: Node, role: Role) -> Party:
-    request = OpenProbe(namespace, f"{role}-{node.name}", {"role": role})
+async def _open(session: Session, namespace: str, node: Node, role: Role) -> tuple[Party, Probe]:
+    is_server = role is Role.SERVER
+    labels = {"role": role.value} | ({NODE_LABEL: node.name} if is_server else {})
+    request = OpenProbe(namespace, f"{role}-{node.name}", labels, node_listens=is_server)
     probe = await session.ask_node(node.name, "probe-open", request, Probe)
     addresses = tuple(filter(None, (probe.ipv4, probe.ipv6)))
-    return Party(role, addresses, node.name, f"{request.namespace}/{request.name}")
+    return Party(role, addresses, node.name, f"{request.namespace}/{request.name}"), probe
+
+
+def _host(node: Node, tcp_port: int) -> Party:
+    return Party(Role.NODE, tuple(filter(None, (node.ipv4, node.ipv6))), node.name, tcp_port=tcp_port)
 
 
 async def clean_up(session: Session, namespace: str, nodes: Sequence[NodeName]) -> None:
-    """Remove probes and policies of a namespace; say what can't be."""
+    """Remove probes, policies and Services of a namespace; say what can't be."""
     for node in nodes:
         with _noting(f"probes on {node} stay for two minutes"):
             await session.ask_node(node, "probe-close", CloseProbes(namespace), Empty)
     with _noting(f"policies of the namespace {namespace} stay"):
         await delete_policies(session, {namespace})
+    with _noting(f"Services of the namespace {namespace} may remain"):
+        await delete_services(
+            session, [name for name in await list_services(session) if name.startswith(f"{namespace}/")]
+        )
 
 
 async def delete_policies(session: Session, namespaces: set[str]) -> None:
@@ -240,10 +266,13 @@ async def delete_policies(session: Session, namespaces: set[str]) -> None:
 
 
 async def remove_remains(session: Session) -> None:
-    """Remove policies of tests that were killed: their pods are gone."""
+    """Remove policies and Services of tests that were killed: their pods are gone."""
     alive = {endpoint.namespace for endpoint in await session.endpoints()}
     found = {key.split("/")[1] for key in await session.read(POLICIES)}
     await delete_policies(session, {name for name in found - alive if name.startswith(NAMESPACE)})
+    with suppress(Unavailable):  # reported when this test creates its own
+        ours = [name for name in await list_services(session) if name.startswith(NAMESPACE)]
+        await delete_services(session, [name for name in ours if name.partition("/")[0] not in alive])
 
 
 @contextmanager

@@ -2,15 +2,18 @@
 
 import argparse
 import asyncio
+import re
 import signal
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final, TypedDict
 
 from cilia.commands.arguments import Nouns, add_output, command, noun, parse_count
 from cilia.commands.connectivity.check import Result, destination_name, open_check, remove_remains, source_name
 from cilia.commands.connectivity.steps import Step
+from cilia.commands.connectivity.ways import Party, Role
 from cilia.commands.output import note, note_if_slow, say
 from cilia.commands.policy.explain import describe_explanation
 from cilia.commands.session import Session, with_session
@@ -33,6 +36,7 @@ Tried = TypedDict(
         "service": str,
         "passes": bool,
         "problem": str,
+        "via": str,
     },
 )
 """Way that was tried, as programs read it."""
@@ -46,9 +50,14 @@ class NoNodes(Failure):
         super().__init__(f"{what}; there are: {', '.join(heard) or 'none'}")
 
 
-def address(text: str) -> str:
-    """Read an address; argparse calls a wrong one by this function's name."""
-    return str(ip_address(text))
+def parse_world(text: str) -> Party:
+    """Read ``ADDRESS``, ``IPV4:PORT`` or ``[IPV6]:PORT``."""
+    with_port = re.fullmatch(r"(?:\[(.*)\]|([^:]*)):([0-9]{1,5})", text)
+    address, port = (with_port[1] or with_port[2] or "", int(with_port[3])) if with_port else (text, 0)
+    with suppress(ValueError):
+        if not with_port or 0 < port <= 65_535:
+            return Party(Role.WORLD, (str(ip_address(address)),), tcp_port=port)
+    raise argparse.ArgumentTypeError(f"{text!r} is not an IP address, IPV4:PORT or [IPV6]:PORT")
 
 
 def add_parser(nouns: Nouns) -> None:
@@ -59,7 +68,7 @@ def add_parser(nouns: Nouns) -> None:
         "test",
         with_session(test),
         "try all ways between nodes, with pods of its own, without policy, under one, and after a change of it",
-        "  cilia connectivity test\n  cilia connectivity test --node node1 --node node2 --world 192.0.2.7\n",
+        "  cilia connectivity test\n  cilia connectivity test --node node1 --node node2 --world 192.0.2.7:443\n",
     )
     parser.add_argument(
         "--node", dest="nodes", action="append", default=[], metavar="NAME", help="test this one; repeatable"
@@ -69,13 +78,13 @@ def add_parser(nouns: Nouns) -> None:
     )
     parser.add_argument(
         "--world",
-        type=address,
+        type=parse_world,
         action="append",
         default=[],
-        metavar="ADDRESS",
-        help="one beyond the cluster that answers pings; repeatable",
+        metavar="ADDRESS[:PORT]",
+        help="a server outside the cluster to ping, or with a port, a TCP server that speaks HTTP, TLS or SSH; repeatable",
     )
-    parser.add_argument("--keep", action="store_true", help="leave pods (for two minutes) and policies, to look at")
+    parser.add_argument("--keep", action="store_true", help="leave pods (for two minutes), policies and Services")
     add_output(parser, list[Tried])
 
 
@@ -116,7 +125,7 @@ async def _test(arguments: argparse.Namespace, session: Session) -> int:
     else:
         print(f"{failures or 'none'} of {len(results)} failed, in {time.monotonic() - began:.0f} s")
         if not arguments.world:
-            note("the world was not tried: name an address that answers pings by --world")
+            note("the world was not tried: name a server with --world ADDRESS:PORT")
         if failures and not arguments.keep:
             note("the commands above need the test's pods: run it again with --keep")
     return 1 if failures else 0
@@ -174,4 +183,5 @@ def as_row(result: Result) -> Tried:
         "service": way.service,
         "passes": result.passes,
         "problem": result.problem,
+        "via": way.via,
     }

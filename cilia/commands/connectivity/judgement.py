@@ -7,7 +7,7 @@ So a way is denied only if it passed just before, and a node reports that policy
 from collections.abc import Iterable
 from typing import Final
 
-from cilia.commands.connectivity.ways import Way
+from cilia.commands.connectivity.ways import WEB, Way
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.probes import Attempted, ProbeProtocol
 
@@ -17,12 +17,14 @@ POLICY_DENIED: Final = "policy-denied"
 def find_drop(way: Way, outcome: Attempted, drops: Iterable[Flow]) -> Flow | None:
     """Return the report that an attempt's packet was dropped, if there is one."""
     is_icmp = way.protocol is ProbeProtocol.ICMP
+    backends = way.destination.addresses if way.via else ()
+    destinations = {(way.address, way.port), *((address, WEB[1]) for address in backends)}
     for flow in drops:
         if (
             flow.protocol.startswith(way.protocol)
-            and flow.destination == way.address
             and (not way.source.pod or flow.source in way.source.addresses)
-            and (is_icmp or (flow.source_port, flow.destination_port) == (outcome.source_port, way.port))
+            and (is_icmp or flow.source_port == outcome.source_port)
+            and (flow.destination, 0 if is_icmp else flow.destination_port) in destinations
         ):
             return flow
     return None

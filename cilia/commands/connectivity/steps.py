@@ -66,7 +66,7 @@ class Step:
 def _passes_first(way: Way) -> bool:
     match way.source.role, way.destination.role:
         case Role.CLIENT, Role.SERVER:
-            return (way.protocol, way.port) == WEB
+            return bool(way.via) or (way.protocol, way.port) == WEB
         case Role.NODE, Role.SERVER:
             return way.source.node == way.destination.node
         case Role.NODE, Role.WORLD:

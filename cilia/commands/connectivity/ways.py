@@ -32,6 +32,8 @@ class Party:
     node: NodeName = NOWHERE
     pod: str = ""
     """Pod as ``namespace/name``; empty for a node and the world."""
+    tcp_port: int = 0
+    """TCP port on which a node or a server in the world responds; 0: there is none."""
 
     def __str__(self) -> str:
         match self.role:
@@ -53,16 +55,29 @@ class Way:
     protocol: ProbeProtocol
     port: int = 0
     """Destination port; 0 for ICMP."""
+    via: str = ""
+    """Kind of frontend, if ``address`` and ``port`` belong to a Service of the destination."""
 
     @property
     def service(self) -> str:
         """Port or ICMP type and protocol, as ``cilia policy explain`` takes it."""
         if self.protocol is ProbeProtocol.ICMP:
             return "128/ICMPv6" if ":" in self.address else "8/ICMP"
-        return f"{self.port}/{self.protocol.upper()}"
+        return f"{WEB[1] if self.via else self.port}/{self.protocol.upper()}"
 
     def __str__(self) -> str:
+        if self.via:
+            return f"{self.source} -> {self.via} ({self.address} port {self.port}) -> {self.destination}"
         return f"{self.source} -> {self.destination} ({self.address}), {self.service}"
+
+
+@dataclass(frozen=True, slots=True)
+class Exposure:
+    """A Service whose only backend is one of the test's servers."""
+
+    server: Party
+    cluster_ips: tuple[str, ...]
+    node_port: int
 
 
 SERVICES = (
@@ -77,23 +92,45 @@ WEB = SERVICES[0]
 def find_ways(parties: Sequence[Party]) -> Iterator[Way]:
     """Yield the matrix: on one node and across, by each family that both ends have.
 
-    Clients try all services of all servers, and whether nodes and the world answer at all;
-    strangers and nodes try one service. Nodes try the world, too: whether it is there.
+    Clients try all ports of all servers; strangers and nodes try one. Clients ping the nodes, and
+    exchange data over TCP with the other nodes. Clients and nodes both try the world, so that a
+    failure shows whether the fault is in the pod network.
     """
     for source in parties:
         for destination in parties:
             for address in destination.addresses:
-                if any((":" in address) == (":" in own) for own in source.addresses):
-                    for protocol, port in _services(source.role, destination.role):
+                if _has_family(source, address):
+                    for protocol, port in _services(source, destination):
                         yield Way(source, destination, address, protocol, port)
 
 
-def _services(source: Role, destination: Role) -> Sequence[tuple[ProbeProtocol, int]]:
-    match source, destination:
+def find_service_ways(parties: Sequence[Party], exposures: Sequence[Exposure]) -> Iterator[Way]:
+    """Yield each client's connections to each ClusterIP, and to each NodePort on each node."""
+    nodes = [party for party in parties if party.role is Role.NODE]
+    for exposure in exposures:
+        families = {":" in address for address in exposure.cluster_ips}
+        frontends = [(address, WEB[1], "ClusterIP") for address in exposure.cluster_ips]
+        frontends += [(each, exposure.node_port, f"NodePort on {node}") for node in nodes for each in node.addresses]
+        for source in parties:
+            for address, port, via in frontends if source.role is Role.CLIENT else ():
+                if (":" in address) in families and all(_has_family(end, address) for end in (source, exposure.server)):
+                    yield Way(source, exposure.server, address, ProbeProtocol.TCP, port, via)
+
+
+def _has_family(party: Party, address: str) -> bool:
+    return any((":" in address) == (":" in own) for own in party.addresses)
+
+
+def _services(source: Party, destination: Party) -> Sequence[tuple[ProbeProtocol, int]]:
+    ping, tcp = SERVICES[-1], (ProbeProtocol.TCP, destination.tcp_port)
+    match source.role, destination.role:
         case Role.CLIENT, Role.SERVER:
             return SERVICES
-        case (Role.CLIENT, Role.NODE | Role.WORLD) | (Role.NODE, Role.WORLD):
-            return (SERVICES[-1],)
+        case Role.CLIENT, Role.NODE:
+            # A host firewall must admit that port from other nodes, but not from its own pods.
+            return (ping, tcp) if destination.tcp_port and source.node != destination.node else (ping,)
+        case Role.CLIENT | Role.NODE, Role.WORLD:
+            return (tcp if destination.tcp_port else ping,)
         case Role.STRANGER | Role.NODE, Role.SERVER:
             return (WEB,)
         case _:

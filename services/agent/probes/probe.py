@@ -1,13 +1,20 @@
 """A probe: a network namespace that ends with this process at the latest, with servers inside."""
 
 import asyncio
+import logging
 import os
 import socket
 from pathlib import Path
+from typing import Final
 
 from cilia.contracts.probes import TCP_PORTS, UDP_PORTS
 from cilia.reach.echo import UdpEcho, echo_tcp
 from cilia.reach.sockets import listen, open_socket
+
+log = logging.getLogger(__name__)
+
+NODE_CONNECTION_SECONDS: Final = 10.0
+"""Lifetime of a connection to the node's echo server, which other machines can reach too."""
 
 
 class ProbePod:
@@ -52,3 +59,27 @@ class Host:
         opened = socket.socket(socket.AF_INET6 if ":" in to else socket.AF_INET, kind, protocol)
         opened.setblocking(False)
         return opened
+
+
+class NodeEcho:
+    """TCP echo server in the node's own network namespace, shared by all tests that run."""
+
+    def __init__(self, port: int) -> None:
+        self._port = port
+        self._server: asyncio.Server | None = None
+
+    async def open(self) -> int:
+        """Start listening; return the port, or 0 if another program has it."""
+        if self._server is None:
+            try:
+                self._server = await echo_tcp(listen(Host(), self._port), seconds=NODE_CONNECTION_SECONDS)
+            except OSError as error:
+                log.warning("cannot listen on TCP port %d for the connectivity test: %s", self._port, error)
+                return 0
+        return self._port
+
+    def close(self) -> None:
+        """Stop listening."""
+        if self._server is not None:
+            self._server.close()
+            self._server = None

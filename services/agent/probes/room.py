@@ -17,14 +17,14 @@ from cilia.errors import Refused
 from cilia.lifecycle import Loop
 from cilia.netns import new_netns
 from cilia.notify import Wakeup
-from cilia.reach.attempts import Outcome, try_icmp, try_tcp, try_udp
+from cilia.reach.attempts import Outcome, try_icmp, try_tcp, try_tcp_request, try_udp
 from services.agent.api.problems import refusing
 from services.agent.api.validation import check_endpoint
 from services.agent.endpoint.room import EndpointRoom
 from services.agent.endpoint.store import Pod
 from services.agent.errors import BadField, UnknownEndpoint
 from services.agent.kernel import Kernel
-from services.agent.probes.probe import Host, ProbePod
+from services.agent.probes.probe import Host, NodeEcho, ProbePod
 from services.agent.room import Room
 
 MOST: Final = 16
@@ -32,6 +32,8 @@ MOST: Final = 16
 IDLE_SECONDS: Final = 120.0
 LOOK_SECONDS: Final = 10.0
 LONGEST_ATTEMPT_SECONDS: Final = 10.0
+TCP_BYTES: Final = 20_000
+"""Data of a TCP attempt. It fills packets at any usual MTU, so that a wrong MTU shows."""
 
 
 @dataclass(slots=True)
@@ -42,12 +44,16 @@ class _Open:
     used: float
     """Time of the latest request about it, in seconds of the loop."""
     pod: ProbePod | None = None
+    node_listens: bool = False
 
 
 class ProbeRoom(Room):
     """The node's probes, by ``namespace/name``."""
 
-    def __init__(self, kernel: Kernel, endpoints: EndpointRoom, make_netns: Callable[[], int] = new_netns) -> None:
+    def __init__(
+        self, kernel: Kernel, endpoints: EndpointRoom, make_netns: Callable[[], int] = new_netns, *, echo_port: int
+    ) -> None:
+        self._echo = NodeEcho(echo_port)
         self._run_blocking = kernel.links.run
         self._lifecycle = endpoints.lifecycle
         self._make_netns = make_netns
@@ -72,6 +78,7 @@ class ProbeRoom(Room):
             if probe.pod is not None:
                 probe.pod.close()
         self._probes.clear()
+        self._echo.close()
 
     async def _open(self, request: OpenProbe) -> Probe:
         name = f"{request.namespace}/{request.name}"
@@ -91,7 +98,9 @@ class ProbeRoom(Room):
         if not is_wanted:
             await self._take_down(opened)
             raise Refused(Problem(ProblemCode.CONFLICT, f"the probe {name} was closed while it was made"))
-        return Probe(endpoint.ipv4, endpoint.ipv6, endpoint.identity)
+        opened.node_listens = request.node_listens
+        echo_port = await self._echo.open() if request.node_listens else 0
+        return Probe(endpoint.ipv4, endpoint.ipv6, endpoint.identity, echo_port)
 
     async def _make(self, request: OpenProbe, reference: EndpointReference) -> tuple[ProbePod, Pod]:
         """Make a pod that answers, or nothing."""
@@ -138,6 +147,8 @@ class ProbeRoom(Room):
         for name, probe in tuple(self._probes.items()):
             if is_meant(probe):
                 del self._probes[name]
+                if not any(each.node_listens for each in self._probes.values()):
+                    self._echo.close()
                 await self._take_down(probe)
 
     async def _take_down(self, probe: _Open) -> None:
@@ -152,8 +163,10 @@ class ProbeRoom(Room):
 
 async def _try(client: Host | ProbePod, request: Attempt) -> Outcome:
     match request.protocol:
+        case ProbeProtocol.TCP if request.any_reply:
+            return await try_tcp_request(client, request.address, request.port, seconds=request.seconds)
         case ProbeProtocol.TCP:
-            return await try_tcp(client, request.address, request.port, seconds=request.seconds)
+            return await try_tcp(client, request.address, request.port, seconds=request.seconds, size=TCP_BYTES)
         case ProbeProtocol.UDP:
             return await try_udp(client, request.address, request.port, seconds=request.seconds)
         case ProbeProtocol.ICMP:

@@ -1,12 +1,14 @@
 """What must work on every host."""
 
 import errno
+import json
 from contextlib import closing
 
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.messages import Empty
 from laboratory.balancing.clients import Target, Way, distinct_flow
 from laboratory.balancing.manifests import PROTOCOLS, TARGET_PORT
+from laboratory.policies import Policies
 from laboratory.wait import block_until
 
 
@@ -52,3 +54,18 @@ def wait_until_working(ways):
 
 def ailment(site, node="node1"):
     return site.cluster.agent_call(node, "status", Empty(), AgentStatus).ailment
+
+
+def connectivity_test(site, *options, world=None):
+    """Run ``cilia connectivity test`` with a TCP server in the world; return its rows."""
+    site.backends.serve(world := world or site.world)
+    options += tuple(f"--world=[{address}]:{TARGET_PORT}" for address in world.addresses)
+    run = Policies(site.cluster).cilia("connectivity", "test", *options, "-o", "json")
+    assert "not tested" not in run.stderr
+    rows = json.loads(run.stdout)
+    assert run.returncode == any(row["problem"] for row in rows)
+    return rows
+
+
+def failed(rows):
+    return [row for row in rows if row["problem"]]

@@ -17,7 +17,16 @@ from laboratory.namespaces import ip
 from laboratory.underlay import plug_device
 from laboratory.wait import block_until
 from services.agent.balancer.frontends import Kind
-from tests.cluster.hosts.checks import ailment, failures, sources, usual_ways, wait_until_working, ways_to
+from tests.cluster.hosts.checks import (
+    ailment,
+    connectivity_test,
+    failed,
+    failures,
+    sources,
+    usual_ways,
+    wait_until_working,
+    ways_to,
+)
 from tests.cluster.hosts.layouts import (
     add_addresses,
     cable,
@@ -81,6 +90,7 @@ def test_a_second_uplink_masquerades_with_its_own_address_and_serves_node_ports(
     assert sources(ways_to(site.client, *BEYOND, *GATEWAYS)) == set(PUBLIC)
     assert sources(ways_to(site.node, *BEYOND)) == set(PUBLIC)
     assert failures(node_ports(site, provider) + ways_to(site.client, *site.web[1].addresses)) == {}
+    assert failed(connectivity_test(site, "--node=node1", world=provider)) == []
     assert ailment(site) == ""
 
 
@@ -161,6 +171,7 @@ def test_everything_works_again_after_the_uplink_is_created_anew(site):
         wait_until_working(ways)
         assert established.ask().source == site.node.ipv4
     block_until(lambda: not ailment(site))
+    assert failed(connectivity_test(site)) == []
 
 
 def test_new_pods_get_the_uplinks_new_mtu_and_old_pods_keep_working(site, undo):

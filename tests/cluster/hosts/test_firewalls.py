@@ -12,7 +12,7 @@ from laboratory.balancing.clients import REFUSED, Target, Way, outcome
 from laboratory.balancing.manifests import TARGET_PORT
 from laboratory.wait import block_until
 from services.agent.balancer.frontends import Kind
-from tests.cluster.hosts.checks import ailment, failures, sources, usual_ways, ways_to
+from tests.cluster.hosts.checks import ailment, connectivity_test, failed, failures, sources, usual_ways, ways_to
 from tests.cluster.hosts.layouts import add_addresses, cable, new_machine, run, run_anyway, wait_for_role
 
 pytestmark = pytest.mark.cluster
@@ -21,6 +21,11 @@ BLOCK_PORT = f"""
 table inet own {{
     chain forward {{ type filter hook forward priority 0; th dport {TARGET_PORT} reject; }}
 }}
+"""
+NO_TCP_DATA = """
+table inet own {
+    chain forward { type filter hook forward priority 0; tcp flags & psh == psh drop; }
+}
 """
 
 
@@ -40,6 +45,17 @@ def test_all_traffic_passes_under_default_rules(site, firewall, rules):
     firewall(getattr(firewalls, rules))
     assert failures(usual_ways(site)) == {}
     assert ailment(site) == ""
+    rows = connectivity_test(site)
+    assert failed(rows) == []
+    assert {row["via"] for row in rows} == {"", "ClusterIP", "NodePort on node1", "NodePort on node2"}
+
+
+def test_the_connectivity_test_notices_a_host_that_forwards_pings_and_handshakes_but_no_data(site, firewall, undo):
+    restart_agents(site, undo, **{"host-routing": "stack"})
+    firewall(NO_TCP_DATA)
+    rows = [row for row in connectivity_test(site) if row["step"] == "without policy"]
+    assert {row["address"] for row in failed(rows)} >= {*site.world.addresses}
+    assert not [row for row in failed(rows) if "ICMP" in row["service"]]
 
 
 def test_fragments_from_a_device_with_a_larger_mtu_pass_kube_proxys_rule(site, firewall, undo):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.hosts.checks import ailment, failures, usual_ways, wait_until_working
+from tests.cluster.hosts.checks import ailment, connectivity_test, failed, failures, usual_ways, wait_until_working
 from tests.cluster.hosts.layouts import add_addresses, tun_link
 
 pytestmark = pytest.mark.cluster
@@ -20,4 +20,5 @@ def test_all_traffic_passes_over_an_underlay_without_ethernet(site, undo):
     ways = usual_ways(site)
     wait_until_working(ways)
     assert failures(ways) == {}
+    assert failed(connectivity_test(site)) == []
     assert ailment(site) == ""

@@ -1,8 +1,11 @@
 """Attempts say why nothing came back, and from where they were sent."""
 
+import asyncio
+import errno
 import socket
 
-from cilia.reach.attempts import try_tcp, try_udp
+from cilia.reach.attempts import try_tcp, try_tcp_request, try_udp
+from cilia.reach.echo import UdpEcho, echo_tcp
 from cilia.reach.sockets import listen
 
 HERE = "127.0.0.1"
@@ -22,3 +25,32 @@ async def test_a_failure_has_its_reason_and_the_port_it_was_sent_from() -> None:
         assert silent.recvfrom(100)[1][1] == outcome.source_port
         refused = await try_tcp(Here(), HERE, silent.getsockname()[1], seconds=10)
         assert (refused.reached, refused.reason) == (False, "Connection refused")
+
+
+class WithoutIpv6(Here):
+    def open_socket(self, kind: socket.SocketKind, protocol: int = 0, *, to: str = "") -> socket.socket:
+        if ":" in to:
+            raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")
+        return super().open_socket(kind, protocol)
+
+
+async def test_servers_echo_on_a_kernel_without_ipv6() -> None:
+    datagrams = listen(WithoutIpv6(), 0, socket.SOCK_DGRAM)
+    udp = UdpEcho(datagrams)
+    async with await echo_tcp(listen(WithoutIpv6(), 0)) as tcp:
+        assert (await try_tcp(Here(), HERE, tcp.sockets[0].getsockname()[1], seconds=10, size=20_000)).reached
+        assert (await try_udp(Here(), HERE, datagrams.getsockname()[1], seconds=10)).reached
+    udp.close()
+
+
+async def test_a_handshake_alone_is_no_reply_to_a_request() -> None:
+    with listen(Here(), 0) as silent:
+        outcome = await try_tcp_request(Here(), HERE, silent.getsockname()[1], seconds=0.05)
+    assert (outcome.reached, outcome.reason) == (False, "no answer within 0.05 s")
+
+
+async def test_an_echo_server_with_a_time_limit_ends_idle_connections() -> None:
+    async with await echo_tcp(listen(Here(), 0), seconds=0.01) as server:
+        reader, writer = await asyncio.open_connection(HERE, server.sockets[0].getsockname()[1])
+        assert await reader.read() == b""
+        writer.close()

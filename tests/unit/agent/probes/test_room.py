@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import socket
 from typing import Any, cast
 
 import pytest
@@ -43,12 +44,12 @@ class Lifecycle:
 
 
 class Setting:
-    def __init__(self) -> None:
+    def __init__(self, echo_port: int = 0) -> None:
         self.lifecycle = self
         self.links = self
         self.pods = Lifecycle()
         self.create, self.delete = self.pods.create, self.pods.delete
-        self.room = ProbeRoom(cast(Kernel, self), cast(EndpointRoom, self))
+        self.room = ProbeRoom(cast(Kernel, self), cast(EndpointRoom, self), echo_port=echo_port)
 
     async def run(self, function: Any) -> Any:
         return function()
@@ -128,3 +129,19 @@ async def test_probes_of_a_test_that_was_killed_are_removed(monkeypatch: pytest.
     forgetting = asyncio.create_task(setting.room.loops()["probes"]())
     await wait_until(lambda: not setting.pods.netns)
     forgetting.cancel()
+
+
+async def test_the_node_listens_until_the_last_test_that_asked_has_ended() -> None:
+    with socket.create_server(("", 0)) as other_program:
+        port = other_program.getsockname()[1]
+        setting = Setting(port)
+        assert (await setting.call("probe-open", OpenProbe("s", "a", node_listens=True))).node_echo_port == 0
+        await setting.call("probe-close", CloseProbes("s"))
+    assert (await setting.call("probe-open", OpenProbe("s", "a"))).node_echo_port == 0
+    for namespace in "tu":
+        probe = await setting.call("probe-open", OpenProbe(namespace, namespace, node_listens=True))
+        assert probe.node_echo_port == port
+    for namespace, listens in (("t", True), ("u", False)):
+        await setting.call("probe-close", CloseProbes(namespace))
+        assert (await setting.call("probe-attempt", Attempt(ProbeProtocol.TCP, LOOPBACK, port))).reached is listens
+    setting.room.close()

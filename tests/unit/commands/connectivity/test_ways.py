@@ -1,10 +1,16 @@
 """Ways that the connectivity test tries, and what each step of it expects of them."""
 
+import argparse
+import re
 from collections import Counter
+from dataclasses import replace
 from itertools import pairwise
 
+import pytest
+
+from cilia.commands.connectivity.command import parse_world
 from cilia.commands.connectivity.steps import STEPS
-from cilia.commands.connectivity.ways import Party, Role, find_ways
+from cilia.commands.connectivity.ways import Exposure, Party, Role, find_service_ways, find_ways
 from cilia.contracts.ids import NodeName
 from cilia.contracts.probes import ProbeProtocol
 
@@ -48,8 +54,43 @@ def test_a_family_that_one_end_lacks_is_not_tried() -> None:
 
 def test_each_step_denies_only_what_the_one_before_let_pass() -> None:
     world = Party(Role.WORLD, ("192.0.2.7",))
-    ways = list(find_ways([*PARTIES, world]))
+    parties = [*(replace(each, tcp_port=4240) for each in PARTIES), world, replace(world, tcp_port=443)]
+    ways = [*find_ways(parties), *find_service_ways(parties, [Exposure(PARTIES[4], ("10.96.0.9",), 30000)])]
     for before, step in pairwise(STEPS):
         denied = [way for way in ways if not step.passes(way)]
         assert denied
         assert all(before.passes(way) for way in denied)
+
+
+def test_a_service_is_tried_at_its_cluster_ip_and_on_each_node_in_its_own_families() -> None:
+    ways = find_service_ways(PARTIES, [Exposure(PARTIES[5], ("10.96.0.9",), 30000)])
+    assert [str(way) for way in ways if way.source.node == "node1"] == [
+        "client on node1 -> ClusterIP (10.96.0.9 port 80) -> server on node2",
+        "client on node1 -> NodePort on node1 (10.0.1.4 port 30000) -> server on node2",
+        "client on node1 -> NodePort on node2 (10.0.2.4 port 30000) -> server on node2",
+    ]
+
+
+def test_tcp_goes_to_other_nodes_that_listen() -> None:
+    parties = [*PARTIES[:-1], replace(PARTIES[-1], tcp_port=4240)]
+    ways = [way for way in find_ways(parties) if way.destination.role is Role.NODE and way.port]
+    assert {(way.source.node, way.destination.node, way.port) for way in ways} == {("node1", "node2", 4240)}
+
+
+@pytest.mark.parametrize(
+    ("text", "address", "port"),
+    [
+        ("192.0.2.7", "192.0.2.7", 0),
+        ("192.0.2.7:443", "192.0.2.7", 443),
+        ("2001:DB8::1:80", "2001:db8::1:80", 0),
+        ("[2001:db8::1]:80", "2001:db8::1", 80),
+    ],
+)
+def test_a_server_in_the_world_may_have_a_port(text: str, address: str, port: int) -> None:
+    assert parse_world(text) == Party(Role.WORLD, (address,), tcp_port=port)
+
+
+@pytest.mark.parametrize("text", ["", ":80", "[]:80", "example.org:80", "192.0.2.7:0", "192.0.2.7:65536", "192.0.2.7:"])
+def test_anything_else_is_refused_by_name(text: str) -> None:
+    with pytest.raises(argparse.ArgumentTypeError, match=re.escape(repr(text))):
+        parse_world(text)

@@ -1,0 +1,68 @@
+"""Temporary Services in front of the test's server pods."""
+
+import json
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from cilia.commands.connectivity.ways import WEB, Exposure, Party, Role
+from cilia.commands.policy.changes import await_realised
+from cilia.commands.policy.files import join_documents
+from cilia.commands.session import CHANGE_SECONDS, Session
+from cilia.contracts.loadbalancer import ApplyServices, DeleteServices, ServicesChanged
+from cilia.contracts.service_objects import ServiceSpec
+from cilia.contracts.services import SERVICES
+from cilia.errors import Unavailable
+
+NODE_LABEL: Final = "test-node"
+"""Label with the name of a server's node, so that each Service selects one server."""
+WAIT_SECONDS: Final = 15.0
+
+
+async def create_services(session: Session, namespace: str, pods: Sequence[Party]) -> list[Exposure]:
+    """Give each server a NodePort Service of its own, and wait until the nodes have them.
+
+    A node that does not have them in time is no error here: its connections fail in the test.
+
+    Raises:
+        Refused, Unavailable: The loadbalancer service refused them, or does not respond.
+    """
+    servers = {f"server-{number}": pod for number, pod in enumerate(pods) if pod.role is Role.SERVER}
+    text = join_documents(_manifest(name, server) for name, server in servers.items())
+    request = ApplyServices(text, "the connectivity test", namespace, author=session.person)
+    changed = await session.request("loadbalancer", "apply", request, ServicesChanged, timeout=CHANGE_SECONDS)
+    await await_realised(session, changed.revision, WAIT_SECONDS, owner="loadbalancer")
+    rows = await session.read(SERVICES)
+    if any(f"{namespace}/{name}" not in rows for name in servers):
+        raise Unavailable("loadbalancer", f"the Services were not published within {WAIT_SECONDS:g} s")
+    found = ((server, rows[f"{namespace}/{name}"]) for name, server in servers.items())
+    return [Exposure(server, row.cluster_ips, row.ports[0].node_port) for server, row in found]
+
+
+async def list_services(session: Session) -> Collection[str]:
+    """Return all Services as ``namespace/name``.
+
+    Raises:
+        Unavailable: The loadbalancer service does not respond.
+    """
+    return (await session.read(SERVICES)).keys()
+
+
+async def delete_services(session: Session, names: Collection[str]) -> None:
+    """Delete Services by ``namespace/name``.
+
+    Raises:
+        Refused, Unavailable: The loadbalancer service refused, or does not respond.
+    """
+    if names:
+        request = DeleteServices(tuple(f"{ServiceSpec.kind}/{name}" for name in names), session.person)
+        await session.request("loadbalancer", "delete", request, ServicesChanged, timeout=CHANGE_SECONDS)
+
+
+def _manifest(name: str, server: Party) -> str:
+    spec = {
+        "type": "NodePort",
+        "ipFamilyPolicy": "PreferDualStack",
+        "selector": {"role": Role.SERVER, NODE_LABEL: server.node},
+        "ports": [{"port": WEB[1]}],
+    }
+    return json.dumps({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
