@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
-from cilia.abi.enums import CtRole, DropReason, Hook, Identity
+from cilia.abi.enums import CtRole, DropReason, Hook, Identity, IdentityScope
 from services.agent.address import packed
 from services.agent.conntrack.twins import key_between
 from tests.bpf.datapath.rig import TC_ACT_REDIRECT
@@ -200,7 +200,8 @@ class ServiceModel(Model):
         return replace(outcome, frame=translated(outcome.frame, *ends))
 
     def is_service_address(self, end: End) -> bool:
-        return end.identity == Identity.WORLD and any(end.address == address for address, _ in self.offers)
+        is_external = end.identity == Identity.WORLD or end.identity >> IdentityScope.SHIFT == IdentityScope.PREFIX
+        return is_external and any(end.address == address for address, _ in self.offers)
 
     def find(self, address: int) -> End:
         return super().find(self.hairpin.client[0] if self.hairpin else address)
