@@ -317,7 +317,7 @@ def test_a_file_that_cannot_be_written_is_one_line(capsys: pytest.CaptureFixture
 def test_a_wrong_address_is_called_one(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["connectivity", "test", "--world", "192.0.2.300"])
-    assert "invalid address value: '192.0.2.300'" in capsys.readouterr().err
+    assert "argument --world: '192.0.2.300' is not an IP address" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
