@@ -48,7 +48,10 @@ def when_in_ci(suite: Suite, suites: Sequence[Suite]) -> str:
 
 
 def print_results(suites: Sequence[Suite], results: Mapping[str, Result]) -> None:
-    """Print a row for every suite, including those that did not run, and then the totals."""
+    """Print why suites failed, a row for every suite whether it ran or not, and the totals."""
+    for name, result in results.items():
+        if result.excerpt:
+            print(f"\n== why {name} failed ==\n{result.excerpt}")
     print()
     for suite in suites:
         result = results.get(suite.name, Result(Verdict.NOT_SCHEDULED, when_in_ci(suite, suites)))

@@ -18,8 +18,12 @@ from tools.suites.catalog import Suite
 
 CLEANUP_SECONDS: Final = 60
 """Time between the SIGINT at a suite's limit and the SIGKILL."""
+EXCERPT_LINES: Final = 20
+EXCERPT_COLUMNS: Final = 400
 SKIPPED: Final = "skipped: "
 _PYTEST_TOTALS: Final = re.compile(r"=+ (\d+ [a-z]+(?:, \d+ [a-z]+)*) in [\d.]+s")
+_PYTEST_FAILURE: Final = re.compile(r"_+ .+ _+$|[>E] |\S+\.py:\d+: ")
+"""Lines of a pytest failure: the test's name, the failing statement, the error, and its place."""
 
 
 class Verdict(StrEnum):
@@ -33,11 +37,17 @@ class Verdict(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """One row of the final table. ``detail`` is a reason, or pytest's totals."""
+    """One row of the final table.
+
+    Attributes:
+        detail: A reason, or pytest's totals.
+        excerpt: The lines of the log that show why the suite failed.
+    """
 
     verdict: Verdict
     detail: str = ""
     seconds: float | None = None
+    excerpt: str = ""
 
 
 def run_suite(suite: Suite, root: Path, limit_seconds: float) -> Result:
@@ -58,7 +68,8 @@ def run_suite(suite: Suite, root: Path, limit_seconds: float) -> Result:
     if seconds >= limit_seconds:
         return Result(Verdict.FAILED, f"ran out of time after {limit_seconds / 60:.0f} min", seconds)
     if code:
-        return Result(Verdict.FAILED, f"{totals or f'exit code {code}'}; see {log.relative_to(root)}", seconds)
+        detail = f"{totals or f'exit code {code}'}; see {log.relative_to(root)}"
+        return Result(Verdict.FAILED, detail, seconds, _excerpt(lines))
     if not is_clean:
         return Result(Verdict.FAILED, "left processes, namespaces or files behind", seconds)
     if lines and lines[-1].startswith(SKIPPED):
@@ -89,6 +100,12 @@ def _execute(script: str, root: Path, log: Path, limit_seconds: float) -> int:
             process.send_signal(signal.SIGINT)
             process.wait()
             raise
+
+
+def _excerpt(lines: Sequence[str]) -> str:
+    """Return the first failures that pytest reported in a log, or else the log's last lines."""
+    chosen = [*filter(_PYTEST_FAILURE.match, lines)][:EXCERPT_LINES] or lines[-EXCERPT_LINES:]
+    return "\n".join(line[:EXCERPT_COLUMNS] for line in chosen)
 
 
 def _totals(lines: Sequence[str]) -> str:

@@ -64,6 +64,18 @@ def test_a_suite_that_fails_once_is_not_run_again_and_fails_ci(run, root):
     assert (root / "runs").read_text() == "run\n"
 
 
+@pytest.mark.parametrize(
+    ("script", "excerpt"),
+    [
+        ("printf '__ test_a __\\n>  assert a\\nE  no\\n'; seq 100", ["__ test_a __", ">  assert a", "E  no"]),
+        ("seq 100", [str(number) for number in range(81, 101)]),
+    ],
+)
+def test_the_cause_of_a_failure_is_repeated_above_the_table(root, capfd, script, excerpt):
+    assert command.main([], [long(f"{script}; false"), FAST], root) == 1
+    assert capfd.readouterr().out.partition("== why long failed ==\n")[2].partition("\n\n")[0].split("\n") == excerpt
+
+
 def test_later_suites_run_after_a_failure(run):
     code, table = run("", replace(FAST, command="false"), long("true"))
     assert (code, table[1:]) == (1, ["long passed", "suites: 1 passed, 1 failed"])
