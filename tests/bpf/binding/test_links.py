@@ -85,26 +85,25 @@ def test_a_program_is_replaced_under_traffic_without_losing_a_packet(
         sender.sendto(b"first", ("10.9.9.2", 4242))
         receiver.recv(16)
         before = sum(pair.packets for _, pair in counts.items())
-        stop = threading.Event()
+        stop, swaps = threading.Event(), 0
 
-        def swap() -> int:
-            swaps = 0
+        def swap() -> None:
+            nonlocal swaps
             while not stop.is_set():
                 link.update(new if swaps % 2 == 0 else old)
                 swaps += 1
-            return swaps
 
         with ThreadPoolExecutor(1) as pool:
             swapping = pool.submit(swap)
             sent, end = 0, time.monotonic() + 1
             try:
-                while time.monotonic() < end:
+                while not swapping.done() and (time.monotonic() < end or min(sent, swaps) <= 100):
                     sender.sendto(sent.to_bytes(4), ("10.9.9.2", 4242))
                     assert receiver.recv(16) == sent.to_bytes(4)
                     sent += 1
             finally:
                 stop.set()
-            swaps = swapping.result()
+            swapping.result()
         seen = sum(pair.packets for _, pair in counts.items()) - before
         both = dict(counts.items())
     assert swaps > 100
