@@ -93,13 +93,14 @@ def counts_of(records: list[Flow], node: str) -> Counts:
 
 def sums_of(frames: list[TrafficFrame], peer: str) -> list[int]:
     rows = [
-        (frame.seconds, row) for frame in frames for row in frame.rows if (row.name, row.peer) == ("shop/web", peer)
+        (frame.seconds, row) for frame in frames for row in frame.rows if (row.name, row.peer) == ("shop/metered", peer)
     ]
     return [round(sum(seconds * getattr(row, name) for seconds, row in rows)) for name in ("flows", "drops", "bytes")]
 
 
 def test_records_and_top_tell_exactly_what_was_sent(cluster: LocalCluster, policies: Policies, tmp_path: Path) -> None:
-    web, near = (cluster.pod("node1", "shop", name, {"app": name}) for name in ("web-1", "near"))
+    # No other test uses this name: their connections may end, and be recorded, during this one.
+    web, near = (cluster.pod("node1", "shop", name, {"app": name}) for name in ("metered-1", "near"))
     far, vault = (cluster.pod("node2", "shop", name, {"app": name}) for name in ("far", "vault"))
     policies.apply(isolate("vault"))
     servers = {address: pod for pod in (near, far) for address in pod.addresses}
@@ -107,7 +108,7 @@ def test_records_and_top_tell_exactly_what_was_sent(cluster: LocalCluster, polic
     capture = Capture(web, [*servers])
     with (
         following(
-            cluster, "observe --type record --from-pod shop/web --not --pod shop/vault", Flow, tmp_path
+            cluster, "observe --type record --from-pod shop/metered --not --pod shop/vault", Flow, tmp_path
         ) as records,
         following(cluster, "top --by pair --interval 1 -n shop", TrafficFrame, tmp_path) as top,
     ):
