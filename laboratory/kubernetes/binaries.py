@@ -1,16 +1,26 @@
-"""Kubernetes' programs and helm, from conda-forge, in a cache outside of the tree."""
+"""Kubernetes and helm from conda-forge, and containerd from Debian, in a cache outside the tree."""
 
 import os
 import shutil
 import subprocess
+from functools import cache
 from pathlib import Path
 from typing import Final
 
 from cilia.errors import Failure
+from laboratory.debian import NoPackages, unpack_unstable
 
 VERSION: Final = "1.34.3"
 PACKAGES: Final = (f"kubernetes={VERSION}", "kubernetes-helm=4.2.0")
-PROGRAMS: Final = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kubectl", "helm")
+PROGRAMS: Final = (
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kube-scheduler",
+    "kubelet",
+    "kube-proxy",
+    "kubectl",
+    "helm",
+)
 CACHE: Final = Path(os.environ.get("LABORATORY_CACHE", "/var/cache/cilia"))
 """Directory of what takes long to fetch or to build; all checkouts share it."""
 PREFIX: Final = CACHE / f"kubernetes-{VERSION}"
@@ -48,3 +58,18 @@ def program(name: str) -> str:
         NoKubernetes: It is neither here nor to be had.
     """
     return str(find_binaries() / name)
+
+
+@cache
+def find_containerd() -> Path:
+    """Return the directory of containerd 2, its shim and ctr, or ``$LABORATORY_CONTAINERD``.
+
+    Raises:
+        NoKubernetes: They are not cached and cannot be downloaded.
+    """
+    if named := os.environ.get("LABORATORY_CONTAINERD"):
+        return Path(named)
+    try:
+        return unpack_unstable(("containerd",), CACHE / "containerd", program="containerd")
+    except NoPackages as error:
+        raise NoKubernetes(f"{error}; or name containerd's directory in LABORATORY_CONTAINERD") from error

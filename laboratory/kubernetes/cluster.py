@@ -15,7 +15,7 @@ from typing import Final
 
 from cilia.errors import Failure
 from laboratory.external_host import create_external_host, route_by_hub
-from laboratory.kubernetes.binaries import CACHE, NoKubernetes, find_binaries
+from laboratory.kubernetes.binaries import CACHE, NoKubernetes, find_binaries, find_containerd
 from laboratory.kubernetes.clients import Clients
 from laboratory.kubernetes.control_plane import ControlPlane
 from laboratory.kubernetes.node import Node
@@ -45,7 +45,8 @@ def check_machine() -> None:
         NoKubernetes: It can't; says why.
     """
     find_binaries()
-    for name in ("containerd", "ctr", "runc", "etcd", "etcdctl", "/usr/lib/cni/loopback"):
+    find_containerd()
+    for name in ("runc", "etcd", "etcdctl", "/usr/lib/cni/loopback"):
         if shutil.which(name) is None:
             raise NoKubernetes(f"{name} is not installed; 'tools/bootstrap runtimes' installs it")
     if not (CGROUPS / "unified").is_dir():

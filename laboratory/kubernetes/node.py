@@ -4,14 +4,18 @@ Its first process is node.sh; all others end with that, and so do its mounts and
 """
 
 import json
+import os
 import shutil
 import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import command_line
+from laboratory.kubernetes.binaries import find_containerd
 from laboratory.kubernetes.daemon import Daemon
 from laboratory.layout import Layout, netns_path
 from laboratory.namespaces import ip
@@ -99,7 +103,7 @@ class Node:
             "node-ip": f"{self.underlay.ipv4},{self.underlay.ipv6}",
         }
         network = ("nsenter", f"--net={netns_path(self.network)}")
-        boot = (str(BOOT), self.name, str(self.disk), *command_line("kubelet", options))
+        boot = (*_with_containerd(), str(BOOT), self.name, str(self.disk), *command_line("kubelet", options))
         self._daemon.start([*self._join_cgroups(), *network, *UNSHARE.split(), *boot])
         block_until(lambda: self.path("/run/booted").exists())
 
@@ -112,9 +116,27 @@ class Node:
         """Kill kubelet, which starts again."""
         self.run("sh", "-c", "kill -KILL $(cat /run/kubelet.pid)")
 
+    @contextmanager
+    def kube_proxy(self, mode: str, pod_networks: Sequence[str]) -> Iterator[None]:
+        """Run kube-proxy with its default rules during the block, and remove them afterwards."""
+        options = {
+            "kubeconfig": "/etc/kubernetes/kubelet.conf",
+            "proxy-mode": mode,
+            "cluster-cidr": ",".join(pod_networks),
+            "conntrack-max-per-core": 0,  # It would set these two for the whole machine.
+            "oom-score-adj": 0,
+        }
+        script = '"$@" >>/var/log/kube-proxy.log 2>&1 & echo $!'
+        pid = self.run("sh", "-c", script, "sh", *command_line("kube-proxy", options)).strip()
+        try:
+            yield
+        finally:
+            self.run("kill", "-KILL", pid)
+            self.run("nft", "flush", "ruleset")
+
     def enter(self) -> list[str]:
         """Return the prefix of a command that runs on the node."""
-        return [*self._join_cgroups(), "nsenter", f"--target={self._first_process()}", "--all"]
+        return [*self._join_cgroups(), "nsenter", f"--target={self._first_process()}", "--all", *_with_containerd()]
 
     def run(self, *command: str, source: Path = Path("/dev/null")) -> str:
         """Run a command on the node, with a file of this machine as input; return its output.
@@ -163,6 +185,11 @@ class Node:
     def _remove_cgroups(self) -> bool:
         remove_empty(self.network)
         return not any((hierarchy / self.network).exists() for hierarchy in _hierarchies())
+
+
+def _with_containerd() -> list[str]:
+    """Return the prefix that makes a command find the nodes' containerd before the machine's."""
+    return ["env", f"PATH={find_containerd()}:{os.environ['PATH']}"]
 
 
 def _hierarchies() -> list[Path]:

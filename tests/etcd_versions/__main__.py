@@ -11,10 +11,12 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from tests.etcd_versions.packages import unpack_newest_etcd
+from laboratory.debian import NoPackages, unpack_unstable
 from tools.kernels.images import CannotPrepare, run
 from tools.tree import ROOT
 
+PACKAGES: Final = ("etcd-server", "etcd-client")
+CACHE: Final = ROOT / "build/etcd/sid"
 TESTS: Final = (
     "tests/unit/kvstore",
     "tests/unit/laboratory/simulation/servers/test_etcd.py",
@@ -35,9 +37,9 @@ def main() -> int:
     parser.add_argument("--allow-skip", action="store_true", help="succeed if etcd cannot be fetched, and say why")
     options = parser.parse_args()
     try:
-        programs = (options.programs or unpack_newest_etcd()).resolve()
+        programs = (options.programs or unpack_unstable(PACKAGES, CACHE, program="etcd")).resolve()
         print(run([str(programs / "etcd"), "--version"]).splitlines()[0], flush=True)
-    except CannotPrepare as problem:
+    except (CannotPrepare, NoPackages) as problem:
         print(f"{'skipped' if options.allow_skip else 'etcd'}: {problem}", file=sys.stderr)
         return 0 if options.allow_skip else 1
     environment = os.environ | {"PATH": f"{programs}:{os.environ['PATH']}"}

@@ -1,7 +1,11 @@
 """Cilia's own bus and etcd, as the chart installs them."""
 
+import time
+from contextlib import suppress
+
 import pytest
 
+from laboratory.errors import CommandFailed
 from laboratory.machine import Machine
 from laboratory.wait import block_until
 from tests.kubernetes.scenarios.installation import COMPONENT, Installation
@@ -13,6 +17,7 @@ from tests.kubernetes.scenarios.traffic import connects
 pytestmark = pytest.mark.timeout(900)
 GUARDED = {"node1": (4222, 4223, 4225, 4379, 4380), "node2": (4222, 4223, 4225)}
 AGENTS_METRICS = 9962
+OUTAGE_SECONDS = 120
 
 
 def test_no_pod_reaches_the_bus_or_etcd_whatever_its_own_policy_allows(namespace: Namespace, world: Machine) -> None:
@@ -32,6 +37,27 @@ def test_policies_change_while_one_nats_server_hangs(installation: Installation,
         with shop.undisturbed(), installation.frozen("nats", node.name):
             shop.check_changes()
         installation.settle()
+
+
+def test_nodes_stay_ready_and_services_work_without_agents_and_bus(installation: Installation, shop: Shop) -> None:
+    """containerd 2 asks the CNI plugin for its status, and the kubelet passes that on."""
+
+    def ready_since() -> list[tuple[str, str]]:
+        conditions = (each for node in installation.get("nodes")["items"] for each in node["status"]["conditions"])
+        return [(each["status"], each["lastTransitionTime"]) for each in conditions if each["type"] == "Ready"]
+
+    before = ready_since()
+    assert [status for status, _ in before] == ["True", "True"]
+    with shop.undisturbed(), installation.frozen("nats"):
+        until = time.monotonic() + OUTAGE_SECONDS
+        while time.monotonic() < until:
+            with suppress(CommandFailed):  # It has just ended.
+                installation.signal("KILL", "agent")
+            assert ready_since() == before
+            time.sleep(5)
+    installation.settle()
+    assert ready_since() == before
+    shop.check_changes()
 
 
 def test_a_node_that_has_lost_its_certificate_gets_another(installation: Installation, shop: Shop) -> None:

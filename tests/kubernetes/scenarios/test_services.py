@@ -1,14 +1,10 @@
 """Services without kube-proxy, from pods, nodes and outside."""
 
-import json
-import socket
-import ssl
 from collections.abc import Callable, Iterator
 
 import pytest
 
 from laboratory.kubernetes.cluster import KubernetesCluster
-from laboratory.kubernetes.control_plane import SERVICE_ADDRESS
 from laboratory.machine import Machine
 from laboratory.wait import block_until
 from tests.kubernetes.scenarios.manifests import (
@@ -22,7 +18,7 @@ from tests.kubernetes.scenarios.manifests import (
     service,
 )
 from tests.kubernetes.scenarios.namespace import TIMEOUT, Namespace
-from tests.kubernetes.scenarios.traffic import ask_on, fetch, steady_requests, wait_for_answers
+from tests.kubernetes.scenarios.traffic import api_version, ask_on, fetch, steady_requests, wait_for_answers
 
 WEB = (pod("web1", "node1", app="web"), pod("web2", "node2", app="web"))
 BOTH = {"web1", "web2"}
@@ -77,13 +73,7 @@ def test_a_load_balancer_answers_at_the_addresses_of_its_status(namespace: Names
 
 def test_a_pod_reaches_the_api_server_by_its_service(cluster: KubernetesCluster, namespace: Namespace) -> None:
     (client,) = namespace.start(pod("client", "node2"))
-    trust = ssl.create_default_context(cafile=cluster.control_plane.credentials.authority)
-    with client.open_socket(socket.SOCK_STREAM, to=SERVICE_ADDRESS) as plain:
-        plain.settimeout(30)
-        plain.connect((SERVICE_ADDRESS, 443))
-        with trust.wrap_socket(plain, server_hostname=SERVICE_ADDRESS) as secured, secured.makefile("rb") as answer:
-            secured.sendall(b"GET /version HTTP/1.0\r\n\r\n")
-            assert json.loads(answer.read().partition(b"\r\n\r\n")[2])["major"] == "1"
+    assert api_version(cluster, client)["major"] == "1"
 
 
 def test_a_roll_out_loses_no_request(namespace: Namespace, report: Callable[[str], None]) -> None:

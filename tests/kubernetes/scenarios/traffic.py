@@ -1,7 +1,9 @@
 """Requests from pods and hosts, by sockets that this process opens in their namespaces."""
 
 import asyncio
+import json
 import socket
+import ssl
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +11,8 @@ from contextlib import contextmanager
 from typing import Final
 
 from laboratory.attempts import get
+from laboratory.kubernetes.cluster import KubernetesCluster
+from laboratory.kubernetes.control_plane import SERVICE_ADDRESS
 from laboratory.kubernetes.node import Node
 from laboratory.machine import Machine
 from laboratory.wait import block_until
@@ -36,6 +40,17 @@ def ask_on(node: Node, address: str, port: int, path: str = "/") -> str:
     """Return all of the answer that a process of a node gets; only its sockets are balanced."""
     request = f"exec 3<>/dev/tcp/{address}/{port} && printf 'GET {path} HTTP/1.0\\r\\n\\r\\n' >&3 && cat <&3"
     return node.run("sh", "-c", f'timeout {ANSWER_SECONDS} bash -c "{request}" || true')
+
+
+def api_version(cluster: KubernetesCluster, client: Machine) -> dict[str, str]:
+    """Return the API server's version, which a pod requests over TLS at the Service's address."""
+    trust = ssl.create_default_context(cafile=cluster.control_plane.credentials.authority)
+    with client.open_socket(socket.SOCK_STREAM, to=SERVICE_ADDRESS) as plain:
+        plain.settimeout(30)
+        plain.connect((SERVICE_ADDRESS, 443))
+        with trust.wrap_socket(plain, server_hostname=SERVICE_ADDRESS) as secured, secured.makefile("rb") as answer:
+            secured.sendall(b"GET /version HTTP/1.0\r\n\r\n")
+            return dict(json.loads(answer.read().partition(b"\r\n\r\n")[2]))
 
 
 def reaches(client: Machine, server: Machine) -> bool:
