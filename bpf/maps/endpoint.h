@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /* Local endpoints, by address.
  *
- * Writer: the agent, when an endpoint is created, changes its identity or is deleted. Readers:
- * every program, on the first packet of a flow, to check the source address (anti-spoofing) and to
- * find the destination's device. Lifetime: pinned; outlives the agent. */
+ * Writers: the agent, when an endpoint is created, changes its identity or is deleted; from_pod,
+ * when a pod's MAC address changes. Readers: every program, on the first packet of a flow, to check
+ * the source address (anti-spoofing) and to find the destination's device. Lifetime: pinned;
+ * outlives the agent. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -18,6 +19,8 @@ struct endpoint_key {
 enum endpoint_flag {
 	ENDPOINT_AUDIT = 1,  /* audit mode: denied packets are reported and forwarded */
 	ENDPOINT_QUEUED = 2, /* rate-limited: packets to it pass the qdisc of its veth's host end */
+	/* Not 0: from_pod has replaced `mac`, and the bits say in which second. */
+	ENDPOINT_MAC_LEARNT = 0xf0,
 };
 
 struct endpoint {

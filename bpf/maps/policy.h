@@ -128,8 +128,8 @@ enum change_part {
  * progress, so each store of the change takes effect immediately. The counter repeats a value after
  * 2^28 changes, and no entry stays idle for that long.
  *
- * Writer: the agent. At startup it completes any change that the previous agent left in
- * progress. */
+ * Writers: the agent, and learn_mac(). At startup the agent completes any change that the previous
+ * agent left in progress. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, 1);

@@ -108,6 +108,7 @@ class EndpointFlag(IntEnum):
 
     AUDIT = 1
     QUEUED = 2
+    MAC_LEARNT = 240
 
 
 class EventKind(IntEnum):

@@ -14,6 +14,7 @@
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/lookup/locate.h"
+#include "lib/lookup/pod_mac.h"
 #include "lib/parse/cursor.h"
 #include "maps/address.h"
 
@@ -55,8 +56,23 @@ static __always_inline void turn_into_reply(struct arp_ipv4 *arp)
 	arp->sender = target;
 }
 
-/* Pass a pod's ARP reply to the host if it has the pod's own IP and MAC addresses; returns a
- * verdict. */
+/* Learn the MAC address of an ARP frame's sender; returns 0 or a verdict. */
+static __noinline int learn_from_arp(struct __sk_buff *ctx)
+{
+	const struct arp_ipv4 *arp = frame_bytes(ctx, sizeof(*arp));
+	__u8 mac[ETH_ALEN] __attribute__((aligned(4)));
+	struct address sender;
+
+	if (!arp || !is_ipv4_over_ethernet(arp) ||
+	    (arp->operation != bpf_htons(ARP_REQUEST) && arp->operation != bpf_htons(ARP_REPLY)))
+		return -DROP_INVALID_PACKET;
+	map_ipv4(&sender, arp->sender);
+	__builtin_memcpy(mac, arp->sender_mac, ETH_ALEN);
+	return learn_mac(ctx, &sender, mac);
+}
+
+/* Pass a pod's ARP reply or announcement to the host if it has the pod's own IP and MAC addresses;
+ * returns a verdict. */
 static __noinline int handle_arp_reply(struct __sk_buff *ctx)
 {
 	struct arp_ipv4 *arp = frame_bytes(ctx, sizeof(*arp));
@@ -78,15 +94,14 @@ static __noinline int handle_arp_reply(struct __sk_buff *ctx)
  * host; returns a verdict. */
 static __always_inline int handle_arp(struct __sk_buff *ctx)
 {
+	int verdict = learn_from_arp(ctx);
 	struct arp_ipv4 *arp = frame_bytes(ctx, sizeof(*arp));
 	struct address target;
 
-	if (!arp || !is_ipv4_over_ethernet(arp))
-		return -DROP_INVALID_PACKET;
-	if (arp->operation == bpf_htons(ARP_REPLY))
+	if (verdict || !arp)
+		return verdict ?: -DROP_INVALID_PACKET;
+	if (arp->operation == bpf_htons(ARP_REPLY) || arp->sender == arp->target)
 		return handle_arp_reply(ctx);
-	if (arp->operation != bpf_htons(ARP_REQUEST))
-		return -DROP_INVALID_PACKET;
 	map_ipv4(&target, arp->target);
 	if (!is_gateway(&target))
 		return -DROP_UNKNOWN_TARGET;

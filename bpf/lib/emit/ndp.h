@@ -18,10 +18,12 @@
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
 #include "lib/lookup/locate.h"
+#include "lib/lookup/pod_mac.h"
 #include "lib/parse/cursor.h"
 #include "lib/parse/icmp.h"
 #include "maps/address.h"
 
+#define ND_SOURCE_MAC                     1
 #define ND_TARGET_MAC                     2
 #define ND_FROM_ROUTER_SOLICITED_OVERRIDE 0xe0000000
 #define ND_HOP_LIMIT                      255
@@ -150,17 +152,35 @@ static __noinline bool is_solicitation_for_pod(struct __sk_buff *ctx, const stru
 	return is_own_address(&packet->source) && is_local_at(&target, ctx->ifindex);
 }
 
+/* Learn the MAC address in a solicitation's or advertisement's option; returns 0 or a verdict. */
+static __noinline int learn_from_ndp(struct __sk_buff *ctx, const struct packet *packet)
+{
+	const struct neighbour_message *message = frame_bytes(ctx, sizeof(*message));
+	__u8 mac[ETH_ALEN] __attribute__((aligned(4)));
+	bool is_advertisement = packet->icmp_type == ND_NEIGHBOUR_ADVERT;
+
+	if (!message || !message_of(ctx, packet) || bpf_ntohs(message->ip.payload_len) < ND_BYTES ||
+	    message->option != (is_advertisement ? ND_TARGET_MAC : ND_SOURCE_MAC))
+		return 0;
+	__builtin_memcpy(mac, message->mac, ETH_ALEN);
+	return learn_mac(ctx, &packet->source, mac);
+}
+
 /* Reply to a pod's solicitation for the gateway, or check the pod's own advertisement and pass it
  * to the host; returns a verdict. */
 static __always_inline int handle_ndp(struct __sk_buff *ctx, const struct packet *packet)
 {
 	struct neighbour_message *message;
 	struct address target;
+	int verdict;
 
+	if (packet->icmp_type != ND_NEIGHBOUR_SOLICIT && packet->icmp_type != ND_NEIGHBOUR_ADVERT)
+		return -DROP_UNKNOWN_ICMP_TYPE;
+	verdict = learn_from_ndp(ctx, packet);
+	if (verdict)
+		return verdict;
 	if (packet->icmp_type == ND_NEIGHBOUR_ADVERT)
 		return handle_advertisement(ctx, packet);
-	if (packet->icmp_type != ND_NEIGHBOUR_SOLICIT)
-		return -DROP_UNKNOWN_ICMP_TYPE;
 	message = message_of(ctx, packet);
 	if (!message)
 		return -DROP_INVALID_PACKET;
@@ -173,5 +193,5 @@ static __always_inline int handle_ndp(struct __sk_buff *ctx, const struct packet
 	if (!message)
 		return -DROP_INVALID_PACKET;
 	write_advertisement(message);
-	return bpf_redirect(ctx->ifindex, 0);
+	return bpf_redirect_peer(ctx->ifindex, 0); /* to_pod would drop it */
 }

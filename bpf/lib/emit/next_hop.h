@@ -22,14 +22,20 @@
 #include "maps/next_hop.h"
 
 /* Redirect a packet into a pod, with the gateway's MAC address as the source. The packet skips the
- * host end of the veth pair, unless that device has the queue of a rate limit. */
-static __always_inline int deliver_to_pod(struct __sk_buff *ctx, const struct next_hop *hop)
+ * host end of the veth pair, unless that device has the queue of a rate limit.
+ *
+ * At HOOK_TO_POD the host's stack has already routed the packet to the pod's device, but its
+ * neighbour entry has the MAC address that the pod was created with. */
+static __always_inline int deliver_to_pod(struct __sk_buff *ctx, const struct next_hop *hop,
+					  __u32 hook)
 {
 	struct ethhdr *ethernet = (void *)(long)ctx->data;
 
 	if (!is_in_frame(ctx, ethernet + 1))
 		return -DROP_INVALID_PACKET;
 	copy_mac(ethernet->h_dest, hop->mac);
+	if (hook == HOOK_TO_POD)
+		return TC_ACT_OK;
 	write_gateway_mac(ethernet->h_source);
 	if (unlikely(hop->is_queued)) {
 		ctx->mark = MARK_QUEUED;
@@ -39,13 +45,12 @@ static __always_inline int deliver_to_pod(struct __sk_buff *ctx, const struct ne
 }
 
 /* Send a packet to its next hop; returns a verdict. `identity` is the source's, for the tunnel key.
- * NEXT_HOP_ROUTE needs `route`. At HOOK_TO_POD the host's stack has already routed the packet to
- * the pod's device. */
+ * NEXT_HOP_ROUTE needs `route`. */
 static __always_inline int send_to_next_hop(struct __sk_buff *ctx, const struct next_hop *hop,
 					    const struct route *route, __u32 identity, __u32 hook)
 {
 	if (likely(hop->kind == NEXT_HOP_POD))
-		return hook == HOOK_TO_POD ? TC_ACT_OK : deliver_to_pod(ctx, hop);
+		return deliver_to_pod(ctx, hop, hook);
 	if (hop->kind == NEXT_HOP_TUNNEL)
 		return send_by_tunnel(ctx, identity, hop->tunnel);
 	if (hop->kind == NEXT_HOP_HOST)

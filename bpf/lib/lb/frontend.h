@@ -122,6 +122,12 @@ __noinline bool is_service_address(const struct address *address)
 	return bpf_map_lookup_elem(&cilia_frontends, &key);
 }
 
+/* Return true if an address is a ClusterIP, which has no meaning outside the cluster's nodes. */
+__noinline bool is_cluster_ip(const struct address *address)
+{
+	return address && is_service_address(address) && !is_public_address(address);
+}
+
 /* Return the flags of a backend (enum backend_flag), or 0 if the backend does not exist. */
 static __always_inline __u32 backend_flags(const struct backend *backend)
 {

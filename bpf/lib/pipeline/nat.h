@@ -139,11 +139,14 @@ __noinline bool remove_rerouted(struct __sk_buff *ctx, struct pipeline *state)
 	return true;
 }
 
-/* Leave a packet alone that no local pod sent. The node's own packets claim their ports. */
+/* Leave a packet alone that no local pod sent. The node's own packets claim their ports. A packet
+ * that is still addressed to a ClusterIP found no frontend, and must not leave the cluster. */
 static __always_inline enum stage leave_alone(struct __sk_buff *ctx, struct pipeline *state)
 {
 	const struct address *source = &state->packet.source;
 
+	if (is_cluster_ip(&state->packet.destination))
+		return conclude(ctx, state, -DROP_NO_FRONTEND);
 	if (!state->parse_verdict && (is_node_address(source) || is_own_address(source)))
 		yield_to_node(&state->packet, ctx->ingress_ifindex);
 	return done(state, TC_ACT_UNSPEC);

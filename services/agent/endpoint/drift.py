@@ -9,6 +9,7 @@ from cilia.contracts.ids import EndpointId
 from services.agent.address import text
 from services.agent.drift.loop import differences, read_undisturbed
 from services.agent.drift.reporter import Drift
+from services.agent.endpoint.macs import with_learnt_mac
 from services.agent.endpoint.store import Endpoints, Pod
 
 
@@ -57,7 +58,7 @@ class EndpointDrift:
         """Compare once; return what was wrong."""
         table = self._table
         found = await read_undisturbed(lambda: self._in_thread(table.read), lambda: table.writes)
-        wrong = {} if found is None else differences(found, table.entries)
+        wrong = {} if found is None else differences(found, _expected(table.entries, found))
         for address, (_, written) in wrong.items():
             if written is None:
                 table.remove(address)
@@ -101,6 +102,10 @@ class LinkDrift:
         ]
         told = [f"{pod.full_name} had lost {pod.host_interface}" for pod in missing if await self._recover(pod.id)]
         return [Drift("links", tuple(told))]
+
+
+def _expected(written: dict[int, EndpointValue], found: dict[int, EndpointValue]) -> dict[int, EndpointValue]:
+    return {address: with_learnt_mac(value, found.get(address)) for address, value in written.items()}
 
 
 def is_linked(pod: Pod) -> bool:

@@ -12,6 +12,7 @@ from cilia.abi.structs import Endpoint as EndpointValue
 from cilia.abi.structs import EndpointKey
 from cilia.datapath.objects import LoadedObject
 from services.agent.address import Prefix, packed, unpacked
+from services.agent.endpoint.macs import with_learnt_mac
 from services.agent.endpoint.store import Pod
 from services.agent.ipcache.revisions import AddressRevisions
 
@@ -50,13 +51,14 @@ class EndpointMap:
 
     def put(self, address: int, value: EndpointValue) -> None:
         """Write the entry of an address of a pod. With another link its flows are decided anew, as
-        they remember where packets go.
+        they remember where packets go. A MAC address that the programs have learnt is kept.
 
         Raises:
             MapFull: No room.
         """
-        former = self.entries.get(address)
-        self._map.update(EndpointKey(packed(address)), value)
+        former, key = self.entries.get(address), EndpointKey(packed(address))
+        value = with_learnt_mac(value, self._map.lookup(key))
+        self._map.update(key, value)
         self._revisions.note_change()
         if former is not None and (former.ifindex, former.mac) != (value.ifindex, value.mac):
             self._revisions.renew(Prefix(address))

@@ -18,6 +18,7 @@ Everything here blocks on RTNL and belongs in the worker thread.
 import errno
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -151,6 +152,8 @@ class PodLinks:
         if errno.EEXIST in (errors := pod.call_many([add_default_route(pod_index, each) for _, each in link.gateways])):
             raise DefaultRouteTaken(link.interface, link.netns)
         _raise_first(errors, "default route", link.interface, link.netns)
+        with inside(link.netns):
+            _announce_mac_changes(link)
         _carry_out(self._host, "configuration", link.host_interface, "", [sync_link_state(host_index)])
         return host_index
 
@@ -193,6 +196,17 @@ def _prepare_ipv6(link: PodLink) -> None:
             Path("/proc/sys/net/ipv6/conf", link.interface, switch).write_text("0")
         except OSError as error:
             raise LinkFailed("configuration", link.interface, link.netns, f"{switch}: {error.strerror}") from error
+
+
+def _announce_mac_changes(link: PodLink) -> None:
+    """Make the pod's device announce a new MAC address at once. The thread is in its namespace.
+
+    This is optional: without it, the programs learn the address when the pod first sends.
+    """
+    for address, _ in link.gateways:
+        family, switch = ("ipv6", "ndisc_notify") if ":" in address else ("ipv4", "arp_notify")
+        with suppress(OSError):
+            Path("/proc/sys/net", family, "conf", link.interface, switch).write_text("1")
 
 
 def _carry_out(netlink: RtNetlink, step: str, interface: str, netns: str, requests: Sequence[Request]) -> None:

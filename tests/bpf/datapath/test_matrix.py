@@ -111,6 +111,8 @@ def test_a_first_packet(here: Node, family: str, way: Way, protocol: str, verdic
         assert flows == []
         return
     head = target.mac + GATEWAY_MAC if way.delivered else frame[:12]
+    if way.program == "to_pod":
+        head = target.mac + frame[6:12]
     assert (ran.retval, ran.packet) == (way.action, head + frame[12:])
     assert (event.kind, event.reason, bool(event.audited)) == (EventKind.VERDICT, 0, verdict.audited)
     assert event.identity == (source.identity, target.identity)

@@ -1,4 +1,7 @@
-"""ARP and neighbour discovery as the model has them: the gateway is every pod's only neighbour."""
+"""ARP and neighbour discovery as the model has them: the gateway is every pod's only neighbour.
+
+The frames never announce a new MAC address, so the model learns none.
+"""
 
 import struct
 from typing import Final, Protocol
@@ -78,7 +81,7 @@ def answer(node: Neighbourhood, frame: bytes, ifindex: int) -> Outcome:
     operation, sender = frame[20:22], MAPPED | int.from_bytes(frame[28:32], "big")
     if frame[14:18] != b"\0\1\x08\0" or operation not in (b"\0\1", b"\0\2"):
         raise Unreadable(DropReason.INVALID_PACKET)
-    if operation == b"\0\2":
+    if operation == b"\0\2" or frame[28:32] == frame[38:42]:
         if not is_at(node, sender, ifindex):
             raise Unreadable(DropReason.INVALID_SOURCE)
         if frame[22:28] != node.pods[sender].mac:

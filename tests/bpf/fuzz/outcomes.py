@@ -45,7 +45,9 @@ def forwarded(frame: bytes, hook: Hook, target: End) -> Outcome:
     """Into a pod with the gateway as the sender, into the tunnel unchanged, or to this host's
     stack.
     """
-    if hook == Hook.TO_POD or not (target.tunnel or target.ifindex):
+    if hook == Hook.TO_POD:
+        return Outcome(TC_ACT_OK, target.mac + frame[6:])
+    if not (target.tunnel or target.ifindex):
         return Outcome(TC_ACT_OK, frame)
     if target.tunnel:
         return Outcome(TC_ACT_REDIRECT, frame)

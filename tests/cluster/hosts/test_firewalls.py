@@ -155,7 +155,7 @@ def test_the_hosts_rules_still_apply_to_its_own_containers(site, container, fire
     assert sources(ways) == set(site.client.addresses)
 
 
-def test_a_pods_packet_to_another_port_of_a_service_address_does_not_leave_the_node(site, undo):
+def test_a_packet_to_another_port_of_a_service_address_does_not_leave_the_node(site, container, undo):
     row = site.expose()
     addresses = row.cluster_ips + row.balancer_ips
     server = new_machine(site, undo, "neighbour", "192.0.2.1", "2001:db8:2::1")
@@ -164,8 +164,9 @@ def test_a_pods_packet_to_another_port_of_a_service_address_does_not_leave_the_n
     add_addresses(site.node, "eth1", "192.0.2.2/24", "2001:db8:2::2/64")
     run(site.node, *(f"route add {each} via {server.addresses[':' in each]}" for each in addresses))
     wait_for_role(site.cluster, site.node, "eth1", DeviceRole.UPLINK)
-    ways = ways_to(site.client, *addresses)
-    assert len(failures(ways, seconds=0.3)) == len(ways)
+    ways = ways_to(site.client, *addresses) + ways_to(site.node, *row.cluster_ips)
+    unanswered = ways + ways_to(container, *addresses)  # the server has no route back to it
+    assert len(failures(unanswered, seconds=0.3)) == len(unanswered)
     assert site.backends.heard(server) == 0
     site.services.delete_all()
     assert failures(ways) == {}

@@ -1,0 +1,19 @@
+"""A pod keeps working when its MAC address changes."""
+
+import pytest
+
+from tests.cluster.hosts.checks import ailment, failures, ways_to
+from tests.cluster.hosts.layouts import run
+
+pytestmark = pytest.mark.cluster
+
+
+def test_a_pod_with_a_new_mac_address_is_reachable_before_it_sends_and_after_a_restart(site):
+    pod, remote = site.web
+    ways = [way for client in (site.node, site.client, remote) for way in ways_to(client, *pod.addresses)]
+    ways += ways_to(pod, *remote.addresses)
+    run(pod, "link set eth0 address 02:cc:00:00:00:01")
+    assert failures(ways) == {}
+    site.cluster.restart("agent/node1")
+    assert failures(ways) == {}
+    assert ailment(site) == ""
