@@ -28,6 +28,10 @@ EXTENSION = "cilia.datapath._libbpf"
 CLANG_FLAGS = ("-O2", "-g", "-target", "bpf", "-mcpu=v3", "-fno-strict-aliasing", "-Wall", "-Wextra", "-Werror")
 CC_FLAGS = ("-O2", "-Wall", "-Wextra", "-Werror", "-Wno-unused-parameter", "-Wno-missing-field-initializers")
 
+MACHINE = os.uname().machine
+TARGETS = {"x86_64": "-D__TARGET_ARCH_x86", "aarch64": "-D__TARGET_ARCH_arm64"}
+"""Machine -> its name for the programs. Only x86 drops the barriers of bpf/lib/base/barrier.h."""
+
 
 def is_stale(target: Path, sources: Iterable[Path]) -> bool:
     """Tell whether ``target`` is missing or older than any of ``sources``."""
@@ -45,8 +49,11 @@ def include_flags(root: Path) -> list[str]:
     return [f"-I{root / 'bpf'}", *([f"-I{asm}"] if asm else [])]
 
 
-def compile_bpf(source: Path, target: Path, root: Path = ROOT) -> None:
+def compile_bpf(source: Path, target: Path, root: Path = ROOT, *, machine: str = MACHINE) -> None:
     """Compile one program to an object that carries BTF but no DWARF.
+
+    Args:
+        machine: The processor that will run it, as ``uname -m`` names it.
 
     Raises:
         subprocess.CalledProcessError: The compiler refused it, for a warning too; its words are on
@@ -54,19 +61,20 @@ def compile_bpf(source: Path, target: Path, root: Path = ROOT) -> None:
     """
     target.parent.mkdir(parents=True, exist_ok=True)
     fresh = target.with_suffix(".o.new")
-    subprocess.run(["clang", *CLANG_FLAGS, *include_flags(root), "-c", str(source), "-o", str(fresh)], check=True)
+    flags = [*CLANG_FLAGS, *include_flags(root), *([TARGETS[machine]] if machine in TARGETS else [])]
+    subprocess.run(["clang", *flags, "-c", str(source), "-o", str(fresh)], check=True)
     subprocess.run(["llvm-strip", "-g", str(fresh)], check=True)
     fresh.replace(target)  # a reader sees the old object or the new one
 
 
-def build_objects(root: Path = ROOT, *, force: bool = False) -> list[Path]:
+def build_objects(root: Path = ROOT, *, force: bool = False, machine: str = MACHINE) -> list[Path]:
     """Bring cilia/datapath/objects up to date with bpf/*.c; return what was compiled."""
     headers = [*root.glob("bpf/**/*.h"), root / "tools/build.py"]
     built = []
     for source in sorted(root.glob("bpf/*.c")):
         target = root / OBJECTS / source.with_suffix(".o").name
         if force or is_stale(target, [source, *headers]):
-            compile_bpf(source, target, root)
+            compile_bpf(source, target, root, machine=machine)
             built.append(target)
     return built
 

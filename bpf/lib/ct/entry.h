@@ -11,6 +11,7 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/likely.h"
@@ -50,11 +51,14 @@ static __always_inline int replace_flow(const struct packet *packet, const struc
 	return store_entry(packet->family, key, entry, STORE_REPLACES | STORE_EVICTS);
 }
 
+/* Read the change counter of an address, before any state that the caller reads next. */
 static __always_inline __u32 address_changes(__u32 bucket)
 {
 	__u32 *changes = bpf_map_lookup_elem(&cilia_addresses, &bucket);
+	__u32 count = changes ? *(volatile __u32 *)changes : 0;
 
-	return changes ? *(volatile __u32 *)changes : 0;
+	cpu_barrier();
+	return count;
 }
 
 /* Compute the generation of a flow: the policy revisions of its local sides plus `changes`, the
@@ -87,6 +91,16 @@ static __always_inline __u32 read_change_counter(void)
 	__u32 zero = 0, *counter = bpf_map_lookup_elem(&cilia_change, &zero);
 
 	return counter ? *(volatile __u32 *)counter : CHANGE_UNDER_WAY;
+}
+
+/* Read the change counter for make_stamp(), before any state that the caller validates next. A
+ * caller that only compares a stamp needs no such order. */
+static __always_inline __u32 begin_validation(void)
+{
+	__u32 counter = read_change_counter();
+
+	cpu_barrier();
+	return counter;
 }
 
 /* Return the stamp for an entry that was validated at change counter `counter`. `tag` is the tag of

@@ -13,6 +13,7 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/count.h"
@@ -62,7 +63,7 @@ static __always_inline int forward_fast(struct __sk_buff *ctx, const struct fast
 	__u32 identity = hop.kind == NEXT_HOP_TUNNEL ? identity_of(entry, fast->from) : 0;
 	int verdict;
 
-	barrier();
+	memory_barrier();
 	if (entry->stamp != stamp || !is_fast_next_hop(ctx, &hop))
 		return FAST_MISS;
 	verdict = send_to_next_hop(ctx, &hop, NULL, identity, hook);

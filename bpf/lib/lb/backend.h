@@ -9,6 +9,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/address.h"
+#include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
@@ -134,6 +135,7 @@ static __noinline bool take_by_affinity(struct lb_selection *selection)
 	/* Read this before the clock. Otherwise another CPU may store a time that is later than the
 	 * clock value used here. */
 	used = known->used;
+	cpu_barrier();
 	if (!selection->is_provisional)
 		known->used = coarse_now();
 	if (coarse_now() - used >= selection->frontend.affinity_seconds * ticks_per_second)

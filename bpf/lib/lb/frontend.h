@@ -8,6 +8,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/address.h"
+#include "lib/base/barrier.h"
 #include "lib/lookup/locate.h"
 #include "maps/address.h"
 #include "maps/service.h"
@@ -35,6 +36,7 @@ static __always_inline bool read_frontend(const struct frontend_key *key, struct
 	for (int i = 0; i < 3 && found; i++) {
 		*copy = *found;
 		copied = found;
+		cpu_barrier();
 		found = bpf_map_lookup_elem(&cilia_frontends, key);
 		if (found == copied)
 			return true;

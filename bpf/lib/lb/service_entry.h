@@ -7,6 +7,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/packet.h"
@@ -81,7 +82,7 @@ __noinline bool load_service_entry(const struct packet *packet, const struct ct_
 	lb->selection.backend.port = entry->twin.port;
 	lb->client_port = entry->twin.client_port;
 	lb->is_valid = is_stamp_valid(entry->stamp, lookup->change_counter, tag);
-	barrier(); /* the tag is checked last, in case the slot was reused meanwhile */
+	memory_barrier(); /* the tag is checked last, in case the slot was reused meanwhile */
 	lb->has_service_entry = entry->generation == tag;
 	return lb->has_service_entry;
 }
@@ -171,6 +172,7 @@ static __always_inline void update_service_entry(const struct packet *packet,
 	struct ct_twin tuple = frontend_tuple(packet);
 	__u32 tag = tag_of(packet->family, key);
 
+	cpu_barrier(); /* `generation` is read before the members that it validates */
 	if (!is_paired_with(backend, CT_BACKEND, &tuple)) {
 		delete_flow(packet, key, service);
 		return;
@@ -187,7 +189,7 @@ static __always_inline void update_service_entry(const struct packet *packet,
 	fill_service_entry(packet, fresh, backend, lb->service.from);
 	refresh_service_entry(packet, fresh, backend, make_stamp(lb->service.change_counter, tag));
 	fresh->generation = tag;
-	barrier();
+	memory_barrier();
 	/* If the backend entry was replaced meanwhile, the copy must not forward any packet. */
 	if (backend->generation != generation)
 		fresh->started -= ticks_per_second;

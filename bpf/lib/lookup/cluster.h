@@ -7,6 +7,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "maps/identity.h"
 #include "maps/numbering.h"
 
@@ -22,8 +23,10 @@ static __always_inline __u32 unknown_pod_of(__u32 identity)
 	union {
 		__u32 word;
 		struct numbering is;
-	} own = {.word = word ? *word : 0};
+	} own;
 
+	cpu_barrier(); /* the agent stores the numbering before the ipcache entry of `identity` */
+	own.word = word ? *word : 0;
 	shift = own.is.shift & 31;
 	cluster_id = identity >> shift;
 	if (!shift || cluster_id == own.is.cluster_id)

@@ -7,6 +7,7 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/lookup/cluster.h"
 #include "maps/identity.h"
@@ -50,7 +51,9 @@ static __always_inline bool version_at(__u32 index, __u32 epoch, struct policy_v
 
 	if (!slot || !index)
 		return false;
+	cpu_barrier(); /* the agent stores the slot's members before cilia_policy_epoch */
 	due = *(const volatile __u32 *)&slot->epoch;
+	cpu_barrier();
 	*(__u64 *)version =
 	    *(const volatile __u64 *)(due && epoch >= due ? &slot->next : &slot->current);
 	return version->revision;

@@ -10,6 +10,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/address.h"
+#include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/packet.h"
@@ -87,13 +88,18 @@ static __always_inline bool is_nat_port(__be16 port)
 	return port && bpf_ntohs(port) >= ports.lowest && bpf_ntohs(port) <= ports.highest;
 }
 
-/* Copy the target of an entry; returns false if the entry was reused for another key meanwhile. */
+/* Copy the target of an entry; returns false if the entry was reused for another key meanwhile.
+ *
+ * The kernel fills a reused entry without barriers, so with weak ordering the new target can be
+ * visible before the new tag. It unlinks the entry first, which a second lookup detects. */
 static __always_inline bool read_target(const struct nat_entry *entry, const struct nat_key *key,
 					struct nat_target *target)
 {
 	target->address = entry->address;
 	target->port = entry->port;
-	barrier();
+	memory_barrier();
+	if (HAS_WEAK_ORDER && bpf_map_lookup_elem(&cilia_nat, key) != entry)
+		return false;
 	return is_entry_of(entry, key);
 }
 

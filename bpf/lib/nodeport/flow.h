@@ -11,6 +11,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/ct/teardown.h"
@@ -60,7 +61,7 @@ static __always_inline bool is_same_key(const struct nat_key *one, const struct 
 {
 	__u64 difference = 0;
 
-	barrier();
+	memory_barrier();
 	for (int i = 0; i < (int)(sizeof(*one) / sizeof(__u64)); i++)
 		difference |= ((const __u64 *)one)[i] ^ ((const __u64 *)other)[i];
 	barrier_var(difference);
@@ -115,9 +116,14 @@ static __always_inline bool may_be_unknown(const struct external_flow *flow)
 	return flow->outer.protocol == IPPROTO_UDP || priority_of(flow) == PRIORITY_LOW;
 }
 
+/* Return true if a cached route may be used. Its other members are read after this check. */
 static __always_inline bool is_route_fresh(const struct hop *hop)
 {
-	return hop->is_resolved && coarse_now() - hop->checked < ROUTE_SECONDS * ticks_per_second;
+	bool is_fresh =
+	    hop->is_resolved && coarse_now() - hop->checked < ROUTE_SECONDS * ticks_per_second;
+
+	cpu_barrier();
+	return is_fresh;
 }
 
 static __always_inline void track_backend_packet(struct external_flow *flow,

@@ -10,6 +10,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/address.h"
+#include "lib/base/barrier.h"
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
@@ -204,7 +205,7 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
  * updated. */
 __noinline int keeps_backend(struct nodeport_context *np, struct external_flow *flow)
 {
-	__u32 change_counter = read_change_counter();
+	__u32 change_counter = begin_validation();
 
 	if (!np || !flow || !find_external_frontend(&np->selection, &flow->outer))
 		return false;
@@ -214,6 +215,7 @@ __noinline int keeps_backend(struct nodeport_context *np, struct external_flow *
 	    is_relayed(&np->fresh) != is_relayed(flow) || np->fresh.is_to_pod != flow->is_to_pod)
 		return false;
 	flow->tunnel = np->fresh.tunnel;
+	cpu_barrier();
 	flow->stamp = make_stamp(change_counter, 0);
 	return true;
 }

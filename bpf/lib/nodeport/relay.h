@@ -11,6 +11,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/address.h"
+#include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
@@ -67,6 +68,7 @@ __noinline int lookup_route(struct __sk_buff *ctx, struct hop *hop, const struct
 	__builtin_memcpy(hop->macs + ETH_ALEN, route.smac, ETH_ALEN);
 	hop->ifindex = !found || found == BPF_FIB_LKUP_RET_NO_NEIGH ? route.ifindex : 0;
 	hop->mtu = mtu < MAX_PACKET_BYTES ? mtu : MAX_PACKET_BYTES;
+	cpu_barrier(); /* for is_route_fresh() */
 	hop->is_resolved = !found;
 	hop->checked = coarse_now();
 	return !found;

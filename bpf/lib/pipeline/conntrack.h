@@ -7,6 +7,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
@@ -169,7 +170,7 @@ __noinline enum stage pass_known(struct __sk_buff *ctx, struct pipeline *state,
 	if (ct_account(entry, side_of(entry, from), packet->tcp_flags, packet->acknowledged,
 		       ctx->len))
 		emit_event(ctx, packet, &state->info, EVENT_TRACE, 0);
-	barrier();
+	memory_barrier();
 	if (*(volatile __u32 *)&entry->generation != generation)
 		return done(state, drop(ctx, packet, &state->info, -DROP_CT_REUSED));
 	return STAGE_FORWARD;
@@ -188,7 +189,7 @@ __noinline enum stage stage_conntrack(struct __sk_buff *ctx, struct pipeline *st
 		return STAGE_DONE;
 	packet = &state->packet;
 	lookup = &state->ct;
-	lookup->change_counter = read_change_counter();
+	lookup->change_counter = begin_validation();
 	if (!state->is_service_flow) /* else the service stage has set the backend entry's key */
 		lookup->from = ct_key_of(packet, &lookup->key);
 	if (is_syn(packet))
@@ -202,6 +203,7 @@ __noinline enum stage stage_conntrack(struct __sk_buff *ctx, struct pipeline *st
 							   : evaluate_again(state);
 	from = lookup->from;
 	generation = *(volatile __u32 *)&entry->generation;
+	cpu_barrier();
 	tag = tag_of(packet->family, &lookup->key);
 	is_valid = is_stamp_valid(entry->stamp, lookup->change_counter, tag);
 	if (!is_valid && !entry->role && !packet->translation &&

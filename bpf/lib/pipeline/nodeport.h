@@ -149,7 +149,7 @@ __noinline enum stage stage_nodeport(struct __sk_buff *ctx, struct pipeline *sta
 /* Open an external flow, if the packet is for a frontend. */
 __noinline enum stage stage_nodeport_new(struct __sk_buff *ctx, struct pipeline *state)
 {
-	__u32 change_counter = read_change_counter();
+	__u32 change_counter = begin_validation();
 	struct nodeport_context *np;
 	struct external_flow *flow;
 	struct packet *packet;

@@ -18,6 +18,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
@@ -152,6 +153,8 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 		set_quota_owner(entry, state->info.endpoint);
 	if (!old || old->state & CT_DENIED || !is_same_generation(old, entry))
 		state->event = EVENT_VERDICT;
+	if (old)
+		cpu_barrier(); /* `old` is read before the lookup that shows it was not reused */
 	if (old && lookup_flow(packet, &lookup->key) != old)
 		return -DROP_CT_REUSED;
 	decision->store = known ? ENTRY_REPLACE : ENTRY_INSERT;

@@ -7,6 +7,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
@@ -57,6 +58,7 @@ __noinline int evaluate_direction(const struct packet *packet, struct decision *
 	query.port = is_reply ? packet->source_port : packet->destination_port;
 	decision->generation =
 	    generation_of(slot, initiator->changes + responder->changes, &query.version, &ingress);
+	cpu_barrier();
 	info->direction = POLICY_EGRESS;
 	if (initiator->ifindex && !query.version.revision)
 		return -DROP_POLICY_NOT_READY;

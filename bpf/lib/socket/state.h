@@ -11,6 +11,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/address.h"
+#include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/lb/frontend.h"
@@ -148,6 +149,7 @@ static __always_inline bool take_previous_backend(struct bpf_sock_addr *ctx,
 	/* Read this before the clock. Otherwise another CPU may store a time that is later than the
 	 * clock value used here. */
 	used = known->used;
+	cpu_barrier();
 	backend->address = known->peer.address;
 	backend->port = known->peer.port;
 	return coarse_now() - used < DATAGRAM_IDLE_SECONDS * ticks_per_second &&

@@ -14,6 +14,7 @@
 #include <stddef.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "lib/base/likely.h"
 #include "maps/conntrack.h"
 #include "maps/table.h"
@@ -141,6 +142,7 @@ static __always_inline __u32 search_cells(__u32 family, const struct ct_key *key
 			continue;
 		if (is_slot_of(family, number, key))
 			return number;
+		cpu_barrier();
 		number = table_slot(cell_at(set, i), mark);
 		if (is_slot_of(family, number, key))
 			return number;

@@ -7,6 +7,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "lib/base/likely.h"
 #include "lib/table/search.h"
 #include "maps/table.h"
@@ -25,11 +26,13 @@ static __always_inline struct table_hand *cpu_slots(__u32 family)
 	return line_at(family, header_of(family)->first_hand + bpf_get_smp_processor_id());
 }
 
-/* Free a slot. No cell may point to it. */
+/* Free a slot. No cell may point to it. The barrier keeps this CPU's writes to the slot from
+ * overwriting those of its next owner. */
 __noinline int release_slot(__u32 family, __u32 slot)
 {
 	__u64 *bits = bits_at(family, slot / 64);
 
+	cpu_barrier();
 	if (bits)
 		__sync_fetch_and_and(bits, ~(1ULL << slot % 64));
 	return 0;

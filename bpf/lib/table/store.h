@@ -7,6 +7,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/likely.h"
 #include "lib/table/search.h"
@@ -22,7 +23,7 @@ enum {
 	STORE_EVICTS = 2,   /* if there is no space, evict the longest-idle flow of a sample */
 };
 
-/* Compare and swap; returns true if the word was swapped. */
+/* Compare and swap; returns true if the word was swapped. A swap is a full memory barrier. */
 static __always_inline bool swap_word(__u32 *word, __u32 old, __u32 next)
 {
 	return __sync_val_compare_and_swap(word, old, next) == old;
@@ -123,17 +124,20 @@ __noinline int publish_slot(__u32 family, const struct ct_key *key, __u32 slot, 
 	return error;
 }
 
-/* Write a slot that no cell points to. The words are written in ascending order, so a program that
- * still reads the old entry sees its tag change before any other member. `family` must be a
- * constant. */
+/* Write a slot that no cell points to. The entry's first word has the tag and is written before the
+ * others, so a program that still reads the old entry sees its tag change before any other member.
+ * `family` must be a constant. */
 static __always_inline void write_slot(__u32 family, __u64 *slot, const struct ct_key *key,
 				       const struct ct_entry *entry)
 {
 	for (int i = 0; i < key_words(family); i++)
 		((volatile __u64 *)slot)[i] = key->word[i];
 #pragma unroll
-	for (__u32 i = 0; i < sizeof(*entry) / 8; i++)
+	for (__u32 i = 0; i < sizeof(*entry) / 8; i++) {
 		((volatile __u64 *)entry_in(family, slot))[i] = ((const __u64 *)entry)[i];
+		if (!i)
+			cpu_barrier();
+	}
 }
 
 /* Publish a slot like publish_slot(), at a known position. Nearly every new key finds its home cell

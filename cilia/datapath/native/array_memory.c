@@ -3,7 +3,8 @@
  *
  * A store releases: a program that sees the word also sees every map element written before it,
  * since bpf(2) and the lookup order their accesses, and the word is written after the call has
- * returned.
+ * returned. An add is a full barrier, so it also precedes every later write: the change counter
+ * announces a change before the change begins.
  */
 #include <sys/mman.h>
 
@@ -43,7 +44,7 @@ void cilia_store_u64(void *word, uint64_t value)
 
 uint32_t cilia_add_u32(void *word, uint32_t value)
 {
-	return __atomic_add_fetch((uint32_t *)word, value, __ATOMIC_ACQ_REL);
+	return __sync_add_and_fetch((uint32_t *)word, value);
 }
 
 void cilia_add_each_u32(void *first, size_t stride, size_t count, uint32_t value)

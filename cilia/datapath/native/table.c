@@ -7,12 +7,14 @@
  */
 #include <errno.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "../../../bpf/maps/table.h"
 #include "native.h"
 
 #define NO_SLOT      TABLE_MOST_SLOTS
 #define SETS_AT_ONCE 32768 /* that a read goes through, however few flows they have: 0.2 ms */
+#define TAG_BYTES    8U    /* `generation` and `stamp` of struct ct_entry */
 
 struct place {
 	__u32 *set;
@@ -52,6 +54,7 @@ static __u32 read_cell(const struct cilia_table *table, const __u32 *word, void 
 		slot = cell % TABLE_MOST_SLOTS;
 		if (!cell || bpf_map_lookup_elem(table->slots, &slot, copy))
 			return 0;
+		__atomic_thread_fence(__ATOMIC_ACQUIRE); /* the copy precedes the second load */
 	} while (__atomic_load_n(word, __ATOMIC_SEQ_CST) != cell);
 	return cell;
 }
@@ -103,6 +106,27 @@ static int release_slot(const struct cilia_table *table, __u32 cell)
 	return 0;
 }
 
+/* Write a slot that no cell points to; `copy` is working memory. A program may still read the old
+ * entry, and must see its tag change first (write_slot() in bpf/lib/table/store.h). The kernel
+ * copies without barriers, so with weak ordering the key and the tag get an update of their own. */
+static int write_slot(const struct cilia_table *table, __u32 slot, const void *key,
+		      const void *value, char *copy)
+{
+#ifndef __x86_64__
+	int error = bpf_map_lookup_elem(table->slots, &slot, copy);
+
+	memcpy(copy, key, table->key_size);
+	memcpy(copy + table->key_size, value, MIN(table->value_size, TAG_BYTES));
+	error = error ?: bpf_map_update_elem(table->slots, &slot, copy, BPF_ANY);
+	if (error)
+		return error;
+	__atomic_thread_fence(__ATOMIC_SEQ_CST);
+#endif
+	memcpy(copy, key, table->key_size);
+	memcpy(copy + table->key_size, value, table->value_size);
+	return bpf_map_update_elem(table->slots, &slot, copy, BPF_ANY);
+}
+
 int cilia_table_lookup(const struct cilia_table *table, const void *key, void *value)
 {
 	char copy[table->key_size + table->value_size];
@@ -122,9 +146,7 @@ int cilia_table_update(struct cilia_table *table, const void *key, const void *v
 
 	if (slot == NO_SLOT)
 		return -ENOSPC;
-	memcpy(copy, key, table->key_size);
-	memcpy(copy + table->key_size, value, table->value_size);
-	error = bpf_map_update_elem(table->slots, &slot, copy, BPF_ANY);
+	error = write_slot(table, slot, key, value, copy);
 	while (!error) {
 		other = search(table, place, key, 0, copy);
 		if (other) {
