@@ -9,6 +9,7 @@ DatapathError
 |- MapMismatch           a map isn't laid out as wanted
 |- CannotMigrate         its entries can't be converted to another layout
 |- UnsupportedType       a type that can't stand in a map
+|- WrongArchitecture     an object was built for another processor
 |- UnknownName           an object has no such variable, map or program
 `- VariableMismatch      a value doesn't fit its variable
 """
@@ -130,6 +131,18 @@ class CannotMigrate(DatapathError):
 
 class UnsupportedType(DatapathError):
     """A type that can't stand in a map or an event, such as a pointer or a union."""
+
+
+class WrongArchitecture(DatapathError):
+    """An object lacks the memory barriers that this processor needs (bpf/lib/base/barrier.h)."""
+
+    def __init__(self, object_file: Path, machine: str) -> None:
+        super().__init__(
+            f"{object_file.name} was built for x86_64 and lacks the memory barriers that {machine} needs; "
+            f"install a package for {machine}, or in a checkout run `python tools/build.py --force`"
+        )
+        self.object = object_file
+        self.machine = machine
 
 
 class UnknownName(DatapathError):

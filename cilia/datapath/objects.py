@@ -20,7 +20,7 @@ from cilia.abi.structs import TableHeader
 from cilia.datapath.array_memory import ArrayMemory
 from cilia.datapath.btf import Btf
 from cilia.datapath.descriptor import Descriptor, checked, ffi, lib
-from cilia.datapath.errors import LoadFailed, MapMismatch, NotPinned, UnknownName, VariableMismatch
+from cilia.datapath.errors import LoadFailed, MapMismatch, NotPinned, UnknownName, VariableMismatch, WrongArchitecture
 from cilia.datapath.map_info import MapInfo, map_info, open_map_info
 from cilia.datapath.map_types import btf_of_object, is_same_types, types_in_object, types_of_pinned
 from cilia.datapath.maps import Map
@@ -133,10 +133,12 @@ def load(file: Path, options: LoadOptions | None = None) -> LoadedObject:
             fit.
         MapMismatch: A pinned map has another layout, and ``options`` don't migrate. Nothing was
             changed.
+        WrongArchitecture: The object is for x86-64, and this processor is not.
         LoadFailed: With the end of the verifier's log. Maps pinned by this call are unpinned again.
     """
     options = options or LoadOptions()
     with _opened(file) as handle:
+        _check_architecture(handle, file)
         for name, value in options.variables.items():
             _set_variable(handle, file, name, value)
         _choose_programs(handle, file, options.programs)
@@ -160,6 +162,13 @@ def _opened(file: Path) -> Iterator[Any]:
         yield handle
     finally:
         lib.bpf_object__close(handle)
+
+
+def _check_architecture(handle: Any, file: Path) -> None:
+    """Refuse an object without memory barriers where they are needed; the kernel would load it."""
+    machine = os.uname().machine
+    if machine != "x86_64" and "needs_x86_memory_order" in _variable_names(handle):
+        raise WrongArchitecture(file, machine)
 
 
 def _load_failed(file: Path, errno: int) -> LoadFailed:
