@@ -13,6 +13,7 @@ from tools.tree import ROOT
 
 CACHE: Final = ROOT / "build/compose"
 PROGRAMS: Final = CACHE / "root"
+MULTIARCH: Final = f"{os.uname().machine}-linux-gnu"
 ARCHIVE: Final = "http://deb.debian.org/debian"
 KEYS: Final = "/usr/share/keyrings/debian-archive-keyring.gpg"
 ENGINE: Final = ("containerd", "docker-cli", "docker-compose", "docker.io")
@@ -28,11 +29,11 @@ TOOLS: Final = (
 
 def environment() -> dict[str, str]:
     """Return the environment in which the programs run."""
-    libraries = PROGRAMS / "usr/lib/x86_64-linux-gnu"
+    libraries = PROGRAMS / "usr/lib" / MULTIARCH
     return os.environ | {
         "DOCKER_CONFIG": str(CACHE),
         "PATH": f"{PROGRAMS}/bin:{PROGRAMS}/usr/bin:{PROGRAMS}/usr/sbin:{os.environ['PATH']}",
-        "LD_LIBRARY_PATH": f"{libraries}:{PROGRAMS}/lib/x86_64-linux-gnu",
+        "LD_LIBRARY_PATH": f"{libraries}:{PROGRAMS}/lib/{MULTIARCH}",
         "XTABLES_LIBDIR": str(libraries / "xtables"),
     }
 
