@@ -9,10 +9,10 @@ unexport PYTHONDONTWRITEBYTECODE
 # Tests mostly wait, for processes and for the kernel: more of them at a time than processors.
 PARALLEL := -n 4 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help setup build demo test test-all suites test-cluster test-page pictures compose kubernetes scan simulation screens abi complexity kernels format figures check bench proofs clean
+.PHONY: help setup build demo test test-all suites test-cluster test-page pictures compose kubernetes scan simulation screens abi complexity kernels kernels-arm64 format figures check bench proofs clean
 
 help: ## this list
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /  \1\t/'
+	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /  \1\t/'
 
 setup: ## install what is missing: packages, .venv, compiled parts
 	@tools/bootstrap
@@ -68,6 +68,10 @@ complexity: setup ## record what the programs cost the verifier, after a change 
 kernels: ## the data plane on Debian's kernels 6.1 and 6.12, in QEMU
 	@tools/bootstrap qemu
 	@$(PYTHON) -m tools.kernels
+
+kernels-arm64: ## the same in emulated arm64 guests; takes hours
+	@tools/bootstrap qemu-arm64
+	@$(PYTHON) -m tools.kernels --arch arm64
 
 format: setup ## format Python, C and the page
 	@.venv/bin/ruff format $(SOURCES)

@@ -58,9 +58,15 @@ Records = Mapping[Row, Complexity]
 
 
 def kernel_version() -> str:
-    """Return the version whose stable releases share a verifier: 6.18 of 6.18.44."""
-    found = re.match(r"\d+\.\d+", os.uname().release)
-    return found[0] if found else os.uname().release
+    """Return the version whose stable releases share a verifier: 6.18 of 6.18.44.
+
+    Other processors than x86-64 have other programs and machine code, so their name is appended:
+    6.18-aarch64.
+    """
+    system = os.uname()
+    found = re.match(r"\d+\.\d+", system.release)
+    version = found[0] if found else system.release
+    return version if system.machine == "x86_64" else f"{version}-{system.machine}"
 
 
 def measure(file: Path = OBJECTS / "cilia.o") -> dict[Row, Complexity]:

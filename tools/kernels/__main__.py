@@ -3,16 +3,18 @@
 ``python -m tools.kernels`` runs all kernels side by side, prints kernel x step and exits 1 if a
 step failed or wasn't reached. Follow a run in build/kernels/*.console.
 ``--record`` writes what the programs cost each verifier into bpf/complexity.txt.
+``--arch arm64`` boots arm64 kernels instead, one after the other, over an arm64 root of their own.
 """
 
 import argparse
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from tools import complexity
 from tools.build import build_extension, build_objects
+from tools.kernels import arm64
 from tools.kernels.guest import STEPS
 from tools.kernels.images import PACKAGES, CannotPrepare, prepare
 from tools.kernels.machine import Outcome, Report, boot, snapshot
@@ -49,9 +51,25 @@ def replace_records(records: complexity.Records, reports: Sequence[Report]) -> c
     return records
 
 
+def run_amd64(versions: Iterable[str], steps: Sequence[str], *, accept: bool) -> list[Report]:
+    """Run the steps on x86-64 kernels, side by side; raises CannotPrepare."""
+    build_objects()
+    build_extension()
+    images, tree = [prepare(version) for version in versions], snapshot()
+    with ThreadPoolExecutor() as guests:
+        return list(guests.map(lambda one: boot(one, tree, steps, LIMIT_SECONDS, accept=accept), images))
+
+
+def run_arm64(versions: Iterable[str], steps: Sequence[str], *, accept: bool) -> list[Report]:
+    """Run the steps on arm64 kernels, one after the other; raises CannotPrepare."""
+    images, tree = arm64.prepare(versions), arm64.install_project()
+    return [boot(image, tree, steps, LIMIT_SECONDS, accept=accept) for image in images]
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description="The data plane on Debian's kernels, in QEMU.")
     parser.add_argument("kernels", nargs="*", metavar="KERNEL", help=f"of {', '.join(PACKAGES)}; all by default")
+    parser.add_argument("--arch", choices=("amd64", "arm64"), default="amd64", help="of the guests; amd64 by default")
     parser.add_argument("--steps", default=",".join(STEPS), help="separated by commas; all by default")
     parser.add_argument("--record", action="store_true", help="write what the programs cost to bpf/complexity.txt")
     parser.add_argument("--allow-skip", action="store_true", help="succeed where QEMU cannot run, and say why")
@@ -62,12 +80,9 @@ def main() -> int:
     steps = [step for step in options.steps.split(",") if step]
     if set(steps) - STEPS.keys():
         parser.error(f"--steps: {', '.join(sorted(set(steps) - STEPS.keys()))} is none of {', '.join(STEPS)}")
-    build_objects()
-    build_extension()
+    run = run_arm64 if options.arch == "arm64" else run_amd64
     try:
-        images, tree = [prepare(version) for version in options.kernels or PACKAGES], snapshot()
-        with ThreadPoolExecutor() as guests:
-            reports = list(guests.map(lambda one: boot(one, tree, steps, LIMIT_SECONDS, accept=options.record), images))
+        reports = run(options.kernels or PACKAGES, steps, accept=options.record)
     except CannotPrepare as problem:
         print(f"{'skipped' if options.allow_skip else 'kernels'}: {problem}", file=sys.stderr)
         return 0 if options.allow_skip else 1

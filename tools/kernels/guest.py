@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Final
 
-RESULTS: Final = Path("/dev/ttyS1")
+RESULTS: Final = Path("/dev", os.environ.get("CILIA_RESULTS", "ttyS1"))
 POWER_OFF: Final = 0x4321FEDC
 """LINUX_REBOOT_CMD_POWER_OFF of reboot(2)."""
 TEST_SECONDS: Final = 2400
@@ -70,8 +70,22 @@ def attachment() -> str:
     return "clsact" if any("TCX" in missing for missing in missing_features()) else "TCX"
 
 
+def prepare_arm64() -> None:
+    """Compile the native parts, which the host cannot, and let pytest use both CPUs.
+
+    An arm64 guest runs alone and for long, so its console names each test that ends.
+    """
+    from tools.build import build_extension, build_plugin
+
+    build_extension()
+    build_plugin()
+    os.environ["PYTEST_ADDOPTS"] = "-n 2 --dist loadfile -o verbosity_test_cases=1"
+
+
 def main() -> None:
     os.environ.update(PATH="/usr/sbin:/usr/bin:/sbin:/bin", HOME="/tmp", PYTHONDONTWRITEBYTECODE="1")
+    if os.uname().machine == "aarch64":
+        prepare_arm64()
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     report(step="boot", passed=True, seconds=time.monotonic(), detail=attachment())
     wanted = os.environ.get("CILIA_STEPS", "").split(",")

@@ -9,8 +9,9 @@ import lzma
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -33,6 +34,32 @@ class CannotPrepare(Exception):
 
 
 @dataclass(frozen=True, slots=True)
+class Board:
+    """Machine that QEMU emulates."""
+
+    qemu: str
+    package: str
+    """Debian's package of that program."""
+    options: tuple[str, ...]
+    console: str
+    """The guest's name for the first serial port."""
+    results: str
+    """The guest's name for the port on which it reports."""
+    results_device: str
+    """QEMU's device for that port."""
+
+
+PC: Final = Board(
+    qemu="qemu-system-x86_64",
+    package="qemu-system-x86",
+    options=("-cpu", "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt"),
+    console="ttyS0",
+    results="ttyS1",
+    results_device="isa-serial,index=1",
+)
+
+
+@dataclass(frozen=True, slots=True)
 class Image:
     """Kernel and first root that QEMU boots."""
 
@@ -40,6 +67,11 @@ class Image:
     """Release of the kernel, as ``uname -r`` says it."""
     kernel: Path
     initramfs: Path
+    board: Board = PC
+    root: Path = Path("/")
+    """Directory of this machine that the guest has as its root."""
+    python: str = sys.executable
+    """Python's path in the guest."""
 
 
 def prepare(version: str) -> Image:
@@ -48,12 +80,18 @@ def prepare(version: str) -> Image:
     Raises:
         CannotPrepare: Without network, or without a static busybox.
     """
-    package = _package_of(PACKAGES[version])
+    image = fetch(PACKAGES[version])
+    pack(image, BUSYBOX)
+    return image
+
+
+def fetch(meta_package: str, apt_options: Sequence[str] = ()) -> Image:
+    """Fetch the kernel behind ``meta_package`` and its modules, unless they are here."""
+    package = kernel_package(meta_package, run(["apt-cache", *apt_options, "depends", meta_package]))
     release = package.removeprefix("linux-image-")
     image = Image(release, CACHE / f"{release}.vmlinuz", CACHE / f"{release}.cpio")
     if not image.kernel.exists() or not _modules(release).exists():
-        _unpack(package, image)
-    _pack(image)
+        _unpack(package, image, apt_options)
     return image
 
 
@@ -72,10 +110,6 @@ def run(command: list[str], directory: Path | None = None) -> str:
     return done.stdout
 
 
-def _package_of(meta_package: str) -> str:
-    return kernel_package(meta_package, run(["apt-cache", "depends", meta_package]))
-
-
 def kernel_package(meta_package: str, dependencies: str) -> str:
     """Return the package of the newest kernel: the one on which ``meta_package`` depends.
 
@@ -88,11 +122,11 @@ def kernel_package(meta_package: str, dependencies: str) -> str:
     return found[1]
 
 
-def _unpack(package: str, image: Image) -> None:
+def _unpack(package: str, image: Image, apt_options: Sequence[str]) -> None:
     CACHE.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CACHE) as scratch:
         root = Path(scratch)
-        run(["apt-get", "download", "-o", "APT::Sandbox::User=root", package], root)
+        run(["apt-get", *apt_options, "download", "-o", "APT::Sandbox::User=root", package], root)
         (archive,) = root.glob("*.deb")
         run(["dpkg-deb", "-x", str(archive), scratch])
         files = {path.name.split(".ko")[0]: path for path in root.glob("lib/modules/**/*.ko*")}
@@ -123,13 +157,14 @@ def dependencies_first(wanted: Iterable[str], files: Mapping[str, Path]) -> dict
     return ordered
 
 
-def _pack(image: Image) -> None:
+def pack(image: Image, busybox: Path) -> None:
+    """Write the initramfs of an image, with a static ``busybox`` for the guest's processor."""
     if not BUSYBOX.exists() or "dynamically" in run(["file", "-L", str(BUSYBOX)]):
         raise CannotPrepare("a static busybox is needed: apt-get install busybox-static")
     with tempfile.TemporaryDirectory(dir=CACHE) as scratch:
         root = Path(scratch)
         shutil.copytree(_modules(image.release), root / "modules")
-        shutil.copy(BUSYBOX, root / "busybox")
+        shutil.copy(busybox, root / "busybox")
         shutil.copy(INIT, root / "init")
         names = "\n".join(str(path.relative_to(root)) for path in sorted(root.rglob("*")))
         with image.initramfs.open("wb") as out:

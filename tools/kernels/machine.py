@@ -3,7 +3,6 @@
 import json
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,8 +10,6 @@ from typing import Any, Final
 
 from tools.kernels.images import CACHE, ROOT, CannotPrepare, Image
 
-QEMU: Final = "qemu-system-x86_64"
-PROCESSOR: Final = "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt"
 MEMORY_MIB: Final = 3072
 
 
@@ -35,9 +32,8 @@ class Report:
     complexity: str = ""
 
 
-def snapshot() -> Path:
+def snapshot(tree: Path = CACHE / "tree") -> Path:
     """Copy the project, as it is built now, so that no change reaches a guest; return the copy."""
-    tree = CACHE / "tree"
     shutil.rmtree(tree, ignore_errors=True)
     shutil.copytree(ROOT, tree, ignore=shutil.ignore_patterns(".git", ".venv", "build", ".*_cache"))
     return tree
@@ -47,42 +43,45 @@ def boot(image: Image, tree: Path, steps: Iterable[str], limit_seconds: int, *, 
     """Boot, wait until the guest has gone, return its report.
 
     Args:
-        tree: The project, by ``snapshot``.
+        tree: The project, by ``snapshot``, as a path in the guest.
         accept: Costs of programs are measured, and growth beyond the records is no failure.
     """
     console, results = CACHE / f"{image.release}.console", CACHE / f"{image.release}.results"
     results.unlink(missing_ok=True)
-    parameters = kernel_parameters(tree, steps, accept=accept)
+    parameters = kernel_parameters(image, tree, steps, accept=accept)
     command = qemu_command(image, parameters, console=console, results=results)
     try:
         ended = subprocess.run(command, timeout=limit_seconds, capture_output=True, text=True, check=False)
     except FileNotFoundError as missing:
-        raise CannotPrepare("qemu is needed: apt-get install qemu-system-x86") from missing
+        raise CannotPrepare(f"qemu is needed: apt-get install {image.board.package}") from missing
     except subprocess.TimeoutExpired:
         return read_report(image.release, console, results)
     if ended.returncode:
-        raise CannotPrepare(f"{QEMU}: {ended.stderr.strip()}")
+        raise CannotPrepare(f"{image.board.qemu}: {ended.stderr.strip()}")
     return read_report(image.release, console, results)
 
 
-def kernel_parameters(tree: Path, steps: Iterable[str], *, accept: bool) -> str:
+def kernel_parameters(image: Image, tree: Path, steps: Iterable[str], *, accept: bool) -> str:
     """Return the kernel's command line; unknown words become the guest's environment."""
-    words = ["console=ttyS0", "loglevel=4", "panic=-1", "mitigations=off"]
-    words += [f"CILIA_TREE={tree}", f"CILIA_PYTHON={sys.executable}", f"CILIA_STEPS={','.join(steps)}"]
+    words = [f"console={image.board.console}", "loglevel=4", "panic=-1", "mitigations=off"]
+    words += [f"CILIA_RESULTS={image.board.results}"]
+    words += [f"CILIA_TREE={tree}", f"CILIA_PYTHON={image.python}", f"CILIA_STEPS={','.join(steps)}"]
     return " ".join([*words, *(["CILIA_ACCEPT=1"] if accept else [])])
 
 
 def qemu_command(image: Image, parameters: str, *, console: Path, results: Path) -> list[str]:
-    """Return the command that boots an image over this machine's root, which it only reads.
+    """Return the command that boots an image over its root, which it only reads.
 
     The processor is emulated: KVM isn't everywhere, and what is tested doesn't depend on speed.
     """
+    board = image.board
     return [
-        *(QEMU, "-accel", "tcg,thread=multi", "-cpu", PROCESSOR, "-smp", "2", "-m", str(MEMORY_MIB)),
+        *(board.qemu, "-accel", "tcg,thread=multi", *board.options, "-smp", "2", "-m", str(MEMORY_MIB)),
         *("-kernel", str(image.kernel), "-initrd", str(image.initramfs), "-append", parameters),
         *("-nodefaults", "-nographic", "-no-reboot"),
-        *("-serial", f"file:{console}", "-serial", f"file:{results}"),
-        *("-virtfs", "local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap"),
+        *("-serial", f"file:{console}", "-chardev", f"file,id=results,path={results}"),
+        *("-device", f"{board.results_device},chardev=results"),
+        *("-virtfs", f"local,path={image.root},mount_tag=host,security_model=none,readonly=on,multidevs=remap"),
     ]
 
 

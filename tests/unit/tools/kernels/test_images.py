@@ -125,7 +125,7 @@ def test_a_kernel_is_fetched_once_with_the_modules_that_the_tests_need(
 ) -> None:
     machine, packed = Machine(), list[images.Image]()
     monkeypatch.setattr(images, "run", machine.run)
-    monkeypatch.setattr(images, "_pack", packed.append)
+    monkeypatch.setattr(images, "pack", lambda image, _busybox: packed.append(image))
     first, again = prepare("6.1"), prepare("6.1")
     assert first == again == packed[0]
     assert first.release == "6.1.0-9-amd64"

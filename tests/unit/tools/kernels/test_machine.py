@@ -46,7 +46,9 @@ def test_a_guest_that_never_spoke_reached_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("accept", "last"), [(False, "CILIA_STEPS=load,fuzz"), (True, "CILIA_ACCEPT=1")])
 def test_the_guest_is_told_tree_python_and_steps(accept: bool, last: str) -> None:
-    words = kernel_parameters(Path("/tree"), ["load", "fuzz"], accept=accept).split()
+    words = kernel_parameters(
+        Image(RELEASE, Path("/k"), Path("/i")), Path("/tree"), ["load", "fuzz"], accept=accept
+    ).split()
     assert words[0] == "console=ttyS0"
     assert "CILIA_TREE=/tree" in words
     assert any(word.startswith("CILIA_PYTHON=/") for word in words)
@@ -59,5 +61,7 @@ def test_the_guest_sees_this_root_read_only_and_reports_on_the_second_port() -> 
     assert command[command.index("-kernel") + 1] == "/k"
     assert command[command.index("-initrd") + 1] == "/i"
     assert command[command.index("-append") + 1] == "a b"
-    assert [command[at + 1] for at, word in enumerate(command) if word == "-serial"] == ["file:/c", "file:/r"]
-    assert "readonly=on" in command[command.index("-virtfs") + 1]
+    assert [command[at + 1] for at, word in enumerate(command) if word == "-serial"] == ["file:/c"]
+    assert command[command.index("-chardev") + 1] == "file,id=results,path=/r"
+    assert command[command.index("-device") + 1] == "isa-serial,index=1,chardev=results"
+    assert {"path=/", "readonly=on"} <= set(command[command.index("-virtfs") + 1].split(","))
