@@ -26,7 +26,7 @@ enum endpoint_flag {
 struct endpoint {
 	__u32 ifindex;     /* host end of the veth pair */
 	__u32 identity;    /* security identity */
-	__u16 id;          /* endpoint ID, unique on this node */
+	__u16 id;          /* endpoint ID, unique on this node; 0: the health endpoint */
 	__u16 policy_slot; /* index into cilia_policy_slots; 0: no policy yet, so deny */
 	__u8 mac[6];       /* MAC address of the pod's end of the veth pair */
 	__u8 flags;        /* enum endpoint_flag */

@@ -12,6 +12,7 @@ enum identity {
 	IDENTITY_UNKNOWN = 0,
 	IDENTITY_HOST = 1,
 	IDENTITY_WORLD = 2,
+	IDENTITY_HEALTH = 4, /* the endpoint that sends and answers a node's health probes */
 	IDENTITY_REMOTE_NODE = 6,
 	IDENTITY_POD = 255,       /* a pod of another node whose identity no local policy selects */
 	IDENTITY_ALLOCATED = 256, /* first identity that is not reserved */

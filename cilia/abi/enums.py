@@ -209,6 +209,7 @@ class Identity(IntEnum):
     UNKNOWN = 0
     HOST = 1
     WORLD = 2
+    HEALTH = 4
     REMOTE_NODE = 6
     POD = 255
     ALLOCATED = 256

@@ -26,7 +26,9 @@ class Reachability(StrEnum):
     IMPAIRED = "impaired"
     """Some probes fail, but the pod network path responds in every IP family."""
     UNREACHABLE = "unreachable"
-    """No probe gets a reply on the pod network path in at least one IP family."""
+    """In at least one IP family, no probe gets a reply on the pod network path, or the health
+    endpoint's TCP fails where no firewall for the node's own traffic explains it.
+    """
 
 
 class PeerHealth(Message, frozen=True):
@@ -35,13 +37,17 @@ class PeerHealth(Message, frozen=True):
     node: NodeName
     state: Reachability = Reachability.PENDING
     failing: tuple[str, ...] = ()
-    """Probes without a reply, as ``pods|node/icmp|tcp/ipv4|ipv6``, such as ``pods/tcp/ipv6``."""
+    """Probes without a reply, as ``path/icmp|tcp/ipv4|ipv6``, such as ``pods/tcp/ipv6``. The paths
+    are ``node``, ``pods``, ``pod-to-pod``, ``pod-to-node`` and ``node-port``.
+    """
     detail: str = ""
     """The failing probes as readable text, such as ``no answer on the pods' path``."""
     round_trip_ms: float = 0.0
     """Fastest round trip, on the pod network path if that replied; 0 if there was no reply."""
     probed_ns: int = 0
     """Unix time in ns of the latest probes."""
+    endpoint_probed: bool = False
+    """The latest probes included those between the two nodes' health endpoints."""
 
 
 class NodeHealth(Message, frozen=True):
@@ -52,3 +58,5 @@ class NodeHealth(Message, frozen=True):
     counts: dict[str, Count]
     """:class:`Reachability` -> number of peers, including those that are not listed."""
     peers: tuple[PeerHealth, ...]
+    endpoint_error: str = ""
+    """Reason why this node's health endpoint does not work; empty if it does."""

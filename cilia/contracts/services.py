@@ -20,6 +20,8 @@ MOST_BACKENDS: Final = 0xFFFF
 """Maximum backends per service and IP family, because Maglev tables index them in 16 bits."""
 HOST_PORT_IDS: Final = 0xFFFF_0000
 """First ID that no service gets. A pod's host ports use this value plus its endpoint ID."""
+HEALTH_PORT_ID: Final = HOST_PORT_IDS
+"""ID of the health endpoint's host port. No pod has the endpoint ID 0."""
 ZONE_LABEL: Final = "topology.kubernetes.io/zone"
 
 

@@ -33,8 +33,14 @@ def open_socket(netns: Path, kind: socket.SocketKind, protocol: int = 0, *, to: 
     return opened
 
 
-def listen(client: Client, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:
-    """Open a socket bound to a port on all addresses of both families, listening if it is TCP."""
+def listen(
+    client: Client, port: int, kind: socket.SocketKind = socket.SOCK_STREAM, *, shares_port: bool = False
+) -> socket.socket:
+    """Open a socket bound to a port on all addresses of both families, listening if it is TCP.
+
+    Args:
+        shares_port: Set SO_REUSEPORT.
+    """
     try:
         opened = client.open_socket(kind, to="::")
     except OSError as error:
@@ -43,6 +49,8 @@ def listen(client: Client, port: int, kind: socket.SocketKind = socket.SOCK_STRE
         opened = client.open_socket(kind)  # The kernel was started with ipv6.disable=1.
     try:
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if shares_port:
+            opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         if opened.family == socket.AF_INET6:
             opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         opened.bind(("", port))

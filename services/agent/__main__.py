@@ -29,6 +29,8 @@ from services.agent.endpoint.room import EndpointRoom, PodStore
 from services.agent.events.room import EventRoom
 from services.agent.events.sources import note_drift, note_endpoint, note_peer, note_policy
 from services.agent.flows.room import FlowRoom
+from services.agent.health.endpoint import HealthEndpoint
+from services.agent.health.link import HealthLink
 from services.agent.health.room import HealthRoom
 from services.agent.host.room import HostRoom
 from services.agent.ipcache.room import IpcacheRoom
@@ -105,14 +107,17 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     gc, services = conntrack.gc, balancer.directory
     mesh = opened(MeshRoom(config, kernel, node, ipcache, routes, conntrack=gc, services=services, sinks=flows.sinks))
     addresses = ipcache.looks() | host.looks() | endpoints.looks() | node.looks() | nat.looks() | balancer.looks()
-    looks = _group_looks(config, kernel, policy, endpoints, routes, addresses | sockets.looks() | mesh.looks())
+    addresses |= sockets.looks() | mesh.looks()
+    health_link = HealthLink(kernel, endpoints.links, endpoints.table)
+    looks = _group_looks(config, kernel, policy, endpoints, health_link, routes, addresses)
     drift = opened(DriftRoom(DriftReporter(bus, config.node), looks))
-    health = HealthRoom(config, partial(note_peer, events.log))
+    health_endpoint = HealthEndpoint(config, health_link, balancer.reconciler.keep_unlisted)
+    health = HealthRoom(config, partial(note_peer, events.log), health_endpoint)
 
     policy.acknowledgements.listeners.append(partial(note_policy, events.log))
     drift.reporter.listeners.append(partial(note_drift, events.log))
     node.feeds += [ipcache.feed_nodes, routes.reconciler.feed, nat.reconciler.feed, health.feed]
-    node.registered += [ipcache.registered, routes.registered, host.registered]
+    node.registered += [ipcache.registered, routes.registered, host.registered, health_endpoint.registered]
     node.comparisons.append(endpoints.compare)
     workloads = WorkloadRoom(config, node, endpoints, host, balancer) if config.kubernetes.enabled else None
     cni = opened(CniRoom(config, kernel, node, endpoints, deletions, workloads.pods if workloads else None))
@@ -170,6 +175,7 @@ def _group_looks(
     kernel: Kernel,
     policy: PolicyRoom,
     pods: EndpointRoom,
+    health: HealthLink,
     routes: RouteRoom,
     addresses: dict[str, Look],
 ) -> dict[str, LookGroup]:
@@ -177,7 +183,7 @@ def _group_looks(
         "policy": LookGroup(policy.looks(), config.drift_seconds),
         "address": LookGroup(addresses, config.drift_seconds),
         "link": LookGroup(pods.link_watch.looks(), config.drift_seconds, pods.link_watch.pause),
-        "program": LookGroup(kernel.looks(pods.endpoints.devices), config.drift_seconds),
+        "program": LookGroup(kernel.looks(lambda: pods.endpoints.devices() | health.devices()), config.drift_seconds),
         "route": LookGroup(routes.looks(), config.routes_refresh_seconds, routes.pause),
     }
 

@@ -135,7 +135,13 @@ class HealthConfig(Struct, frozen=True, kw_only=True):
     """Time in which up to ten nodes are probed, and more take longer; 0: no probes."""
     timeout_seconds: float = 1.0
     port: int = 4240
-    """TCP port of the other nodes that is tried; nobody has to listen there."""
+    """TCP port of the other nodes and of their health endpoints. Equal on all nodes."""
+    endpoint: bool = False
+    """Run a health endpoint, and probe the forwarding path to the other nodes that run one."""
+    node_port: int = 4241
+    """TCP port of the node's address that leads to its health endpoint, as a NodePort does. Equal
+    on all nodes. 0: NodePorts are not probed.
+    """
 
     def __post_init__(self) -> None:
         if self.period_seconds and not 0.1 <= self.period_seconds <= LONGEST_PAUSE_SECONDS:
@@ -144,6 +150,8 @@ class HealthConfig(Struct, frozen=True, kw_only=True):
             _refuse("health.timeout_seconds", self.timeout_seconds, "seconds, 0.01 to 60")
         if not 0 < self.port <= 65_535:
             _refuse("health.port", self.port, "a port, 1 to 65535")
+        if not 0 <= self.node_port <= 65_535 or self.node_port == self.port:
+            _refuse("health.node_port", self.node_port, "a port other than health.port, 1 to 65535, or 0")
 
 
 class FlowMetricsConfig(Struct, frozen=True, kw_only=True):

@@ -27,6 +27,7 @@ from services.agent.cni.installation import uninstall
 from services.agent.config import Config
 from services.agent.endpoint.records import PodRecords
 from services.agent.endpoint.stages import host_interface
+from services.agent.health.link import HEALTH_DEVICE
 from services.agent.loader.attachments import drop_all_links, drop_filters
 from services.agent.loader.devices import HOST, VXLAN
 from services.agent.loader.socket_hooks import OWN_MAPS
@@ -90,7 +91,7 @@ def _tear_down(config: Config) -> None:
     with TrafficControl() as control:
         drop_filters(control)
     _remove_routes()
-    _remove_devices(*links, *DEVICES)
+    _remove_devices(*links, HEALTH_DEVICE, *DEVICES)
     _remove_pins(Path(config.pin_directory))
     shutil.rmtree(endpoints, ignore_errors=True)
     endpoints.with_name(RELEASES_FILE).unlink(missing_ok=True)

@@ -205,7 +205,9 @@ def _endpoints(cluster: LocalCluster, node: Node, endpoints: list[Endpoint]) -> 
         address: (each.id, each.identity) for each in endpoints if each.node == node.name for address in _both(each)
     }
     held = {
-        str(key["address"]): (value["id"], value["identity"]) for key, value in _map(cluster, node, "cilia_endpoints")
+        str(key["address"]): (value["id"], value["identity"])
+        for key, value in _map(cluster, node, "cilia_endpoints")
+        if (value["id"], value["identity"]) != (0, Reserved.HEALTH)
     }
     return compare(f"{node.name} endpoints", wanted, held)
 

@@ -179,17 +179,21 @@ static __always_inline bool is_remote_node(__u32 identity)
 /* Return true if an identity is outside the cluster: neither a pod nor a node. */
 static __always_inline bool is_external_identity(__u32 identity)
 {
-	return identity > IDENTITY_HOST && !is_remote_node(identity) && !is_pod(identity);
+	return identity > IDENTITY_HOST && identity != IDENTITY_HEALTH &&
+	       !is_remote_node(identity) && !is_pod(identity);
 }
 
 /* Return true if the identity that a tunnel packet claims agrees with the ipcache's identity for
  * its source address. A node's identity is valid only for a node's own addresses. A node learns the
  * identities of its pods before the ipcache does, so any allocated identity is accepted for a pod.
- * It must, however, belong to the cluster that owns the address block. */
+ * It must, however, belong to the cluster that owns the address block. A health endpoint has no
+ * ipcache entry of its own. */
 static __always_inline bool is_valid_identity(__u32 claimed, __u32 known)
 {
 	if (claimed == IDENTITY_REMOTE_NODE)
 		return is_remote_node(known);
+	if (claimed == IDENTITY_HEALTH)
+		return known == IDENTITY_POD;
 	return is_allocated(claimed) && !is_remote_node(known) && is_same_cluster(claimed, known);
 }
 

@@ -10,6 +10,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/address.h"
+#include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
@@ -35,11 +36,10 @@ static __always_inline void renew_flows(const struct address *address)
 
 	if (!changes || !counter)
 		return;
-	/* The results are used, because only an atomic operation that fetches is a barrier. */
-	zero = __sync_fetch_and_add(changes, 1);
-	barrier_var(zero);
-	zero = __sync_fetch_and_add(counter, CHANGE_DONE);
-	barrier_var(zero);
+	memory_barrier();
+	__sync_fetch_and_add(changes, 1);
+	memory_barrier();
+	__sync_fetch_and_add(counter, CHANGE_DONE);
 }
 
 /* Learn that `address` is at `mac`, as a message from a pod says; returns 0 or a verdict.

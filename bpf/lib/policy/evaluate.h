@@ -17,7 +17,15 @@
 #include "lib/trace/event.h"
 #include "maps/conntrack.h"
 #include "maps/endpoint.h"
+#include "maps/identity.h"
 #include "maps/policy.h"
+
+/* Return true if an end is this node's health endpoint, the only local end without an ID. It has no
+ * policy. The policy of a pod at the other end still applies. */
+static __always_inline bool is_health_endpoint(const struct location *end)
+{
+	return end->identity == IDENTITY_HEALTH && end->ifindex && !end->endpoint;
+}
 
 /* Look up the policy of one local end about the other end; returns 0 or a verdict. */
 static __always_inline int evaluate_end(struct policy_query *query, const struct location *local,
@@ -25,6 +33,8 @@ static __always_inline int evaluate_end(struct policy_query *query, const struct
 {
 	struct policy_result result = {};
 
+	if (is_health_endpoint(local))
+		return 0;
 	query->slot = local->policy_slot;
 	query->identity = peer->identity;
 	query->is_audited = local->flags & ENDPOINT_AUDIT;
@@ -60,10 +70,10 @@ __noinline int evaluate_direction(const struct packet *packet, struct decision *
 	    generation_of(slot, initiator->changes + responder->changes, &query.version, &ingress);
 	cpu_barrier();
 	info->direction = POLICY_EGRESS;
-	if (initiator->ifindex && !query.version.revision)
+	if (initiator->ifindex && !query.version.revision && !is_health_endpoint(initiator))
 		return -DROP_POLICY_NOT_READY;
 	info->direction = POLICY_INGRESS;
-	if (responder->ifindex && !ingress.revision)
+	if (responder->ifindex && !ingress.revision && !is_health_endpoint(responder))
 		return -DROP_POLICY_NOT_READY;
 	if (packet->translation & CT_HAIRPIN) /* a pod talks to itself, as through loopback */
 		return 0;

@@ -14,6 +14,7 @@
 #include "lib/base/packet.h"
 #include "lib/trace/budget.h"
 #include "maps/event.h"
+#include "maps/identity.h"
 #include "maps/metrics.h"
 
 /* The reader is woken each time the pending bytes cross a multiple of WAKE_BYTES, a power of two.
@@ -125,14 +126,24 @@ static __always_inline void fill_event_info(struct event *event, const struct ev
 	event->cookie = info->cookie;
 }
 
+/* Return true if a flow is a health probe: it has a health endpoint at one end, and no user's pod
+ * at the other. */
+static __always_inline bool is_health_probe(const struct event_info *info)
+{
+	return (info->identity[0] == IDENTITY_HEALTH && !is_allocated(info->identity[1])) ||
+	       (info->identity[1] == IDENTITY_HEALTH && !is_allocated(info->identity[0]));
+}
+
 /* Emit an event for a packet. If the event is over budget or the ring buffer is full, the event is
- * only counted. */
+ * only counted. A health probe has an event only if it is dropped. */
 static __always_inline void emit_event(struct __sk_buff *ctx, const struct packet *packet,
 				       const struct event_info *info, __u32 kind, __u32 reason)
 {
 	struct event *event;
 	__u64 flags;
 
+	if (kind != EVENT_DROP && is_health_probe(info))
+		return;
 	if (!take_event_budget(budget_ifindex(ctx, packet->hook, info->ifindex), packet->hook))
 		return;
 	flags = wake_flags();

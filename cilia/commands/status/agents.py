@@ -62,6 +62,8 @@ def _remarks(agent: AgentStatus) -> Iterator[str]:
         yield f"{count(agent.endpoints - agent.endpoints_ready, 'endpoint')} not ready"
     if agent.endpoints_audited:
         yield f"{count(agent.endpoints_audited, 'endpoint')} under audit: nothing is denied there"
+    if agent.health and agent.health.endpoint_error:
+        yield agent.health.endpoint_error
     yield from (f"defence off: {defence}" for defence in agent.defences_off)
     yield from (f"not protected: {each}, a network of somebody else's" for each in agent.unprotected_containers)
 

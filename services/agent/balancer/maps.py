@@ -11,6 +11,7 @@ from typing import Final
 
 from cilia.abi import structs
 from cilia.abi.codec import U32
+from cilia.contracts.services import HEALTH_PORT_ID
 from cilia.datapath.errors import MapError
 from cilia.datapath.objects import LoadedObject
 from cilia.reconcile.plan import WriteResult
@@ -82,6 +83,11 @@ class ServiceMaps:
         self._claims.clear()
         self.held.clear()
         self.held.update((service, tuple(parts)) for service, parts in found.items())
+
+    @property
+    def services(self) -> int:
+        """Number of services in the maps, without the health endpoint's port."""
+        return len(self.held) - (HEALTH_PORT_ID in self.held)
 
     def is_contested(self, frontend: bytes) -> bool:
         """Tell whether several services have an entry of cilia_frontends."""

@@ -13,7 +13,7 @@ from typing import Final
 
 from cilia.abi.maps import BACKENDS as BACKENDS_MAP
 from cilia.backoff import Backoff
-from cilia.contracts.services import shard_of
+from cilia.contracts.services import HEALTH_PORT_ID, shard_of
 from cilia.reconcile.plan import Plan, Status
 from cilia.reconcile.reconciler import Reconciler
 from services.agent.balancer.desired import entries_of
@@ -67,6 +67,11 @@ class ServiceReconciler(Reconciler[int, Entries]):
         )
         directory.listeners.append(self._follow)
 
+    @property
+    def services(self) -> int:
+        """Number of desired services, without the health endpoint's port."""
+        return self.desired - (HEALTH_PORT_ID in self._wanted)
+
     async def step(self) -> bool:
         """Write one batch; tell whether there may be another."""
         failures = self.failures
@@ -98,6 +103,20 @@ class ServiceReconciler(Reconciler[int, Entries]):
             self._here = here
             self._directory.changed.update(dict.fromkeys(self._directory.views))
             self.wake()
+
+    def keep_unlisted(self, view: ServiceView) -> bool:
+        """Write a service of the agent's own now; return true if the kernel has it.
+
+        It stays out of the directory, so no other part of the agent takes it for a user's service.
+        """
+        service, entries = view.service.id, entries_of(view, self._here)
+        self._inherited.discard(service)
+        if self._wanted.get(service) != entries:
+            self._wanted[service] = entries
+            self.plan.touch([service])
+            self.write_now([service])
+            self.wake()
+        return self.plan.applied.get(service) == entries
 
     def touch_all(self) -> None:
         """Compare every service anew with what the maps hold."""

@@ -107,7 +107,7 @@ class BalancerRoom(Room):
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the state of the maps."""
         each = self.reconciler
-        yield LoopStatus(LoopName.SERVICES, each.desired, len(each.unrealised()), each.failures, each.last_error)
+        yield LoopStatus(LoopName.SERVICES, each.services, len(each.unrealised()), each.failures, each.last_error)
 
     def errors(self) -> Iterable[str]:
         """Return why services are missing."""
@@ -117,7 +117,7 @@ class BalancerRoom(Room):
 
     def measure(self, metrics: Metrics) -> None:
         """Show how many services there are."""
-        metrics.gauge("services_in_force", "services in the node's maps", lambda: len(self.maps.held))
+        metrics.gauge("services_in_force", "services in the node's maps", lambda: self.maps.services)
 
     def map_entries(self) -> Entries:
         """Return the entries that were written."""

@@ -18,7 +18,7 @@ from services.agent.checks.probe import probe
 from services.agent.config import Config
 from services.agent.events.log import EventLog
 from services.agent.health.paths import Probe
-from services.agent.health.sockets import send_probe
+from services.agent.health.sockets import ProbeSockets
 from services.agent.node.room import NodeRoom
 from services.agent.room import Room
 
@@ -57,7 +57,7 @@ class CheckRoom(Room):
         if (row := self._nodes.rows(ONE_SHARD).get(NodeName(node))) is None:
             return False
         asked = Probe("node", "tcp", "ipv4", self._config.ipv4, row.ipv4)
-        return await send_probe(self._config.health, asked) is not None
+        return await ProbeSockets(self._config.health).send(asked) is not None
 
     def _note_finding(self, target: Target, failure: str) -> None:
         kind = AgentEventKind.BACKEND_FAILING if failure else AgentEventKind.BACKEND_PASSING

@@ -18,7 +18,7 @@ from cilia.abi import maps
 from cilia.abi.codec import Buffer, K
 from cilia.abi.enums import CtRole, CtState, TcpFlag
 from cilia.abi.structs import Backend, Ct4Key, Ct6Key, CtEntry
-from cilia.contracts.identities import is_pod
+from cilia.contracts.identities import Reserved, is_pod
 from cilia.contracts.ids import Identity
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from cilia.datapath.errors import MapError
@@ -76,8 +76,15 @@ def is_query(key: Ct4Key | Ct6Key) -> bool:
     return key.protocol == UDP and DNS_PORT in key.port
 
 
+def is_health_probe(entry: CtEntry) -> bool:
+    """Return true if a flow has a health endpoint at one end, and no local pod at the other."""
+    return not any(entry.policy_slot) and Reserved.HEALTH in entry.identity
+
+
 def remote_pods(entry: CtEntry) -> list[int]:
     """Return the sides of a flow that are pods of other nodes."""
+    if is_health_probe(entry):
+        return []
     return [side for side in (0, 1) if not entry.policy_slot[side] and is_pod(Identity(entry.identity[side]))]
 
 

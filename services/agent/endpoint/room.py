@@ -68,10 +68,10 @@ class EndpointRoom(Room):
     ) -> None:
         self.endpoints = store.endpoints
         self._records = store.records
-        self._table = table
+        self.table = table
         self._drift = drift
         self._policy = policy
-        self._links = links
+        self.links = links
         self._rows = rows
         self.lifecycle = lifecycle
         self.removals = Removals(lifecycle.finish)
@@ -183,5 +183,5 @@ class EndpointRoom(Room):
     def close(self) -> None:
         """Give the map and the sockets of links back; links stay."""
         self.link_watch.close()
-        self._table.close()
-        self._links.close()
+        self.table.close()
+        self.links.close()

@@ -41,6 +41,7 @@ from services.agent.netlink.requests import (
     set_neighbour,
     set_up,
     sync_link_state,
+    without_arp,
     without_link_local,
 )
 from services.agent.netlink.rtnetlink import Request, RtNetlink
@@ -67,6 +68,8 @@ class PodLink:
     ingress_rate: int = 0
     egress_rate: int = 0
     """Most that the pod gets, and sends, in bits per second; 0: no limit."""
+    is_silent: bool = False
+    """The pod's end does no neighbour discovery, so it sends no multicast reports either."""
 
 
 class PodLinks:
@@ -109,6 +112,14 @@ class PodLinks:
                 raise
             finally:
                 pod.close()
+
+    def restore_host_end(self, link: PodLink, ifindex: int) -> None:
+        """Bring the host's end of a link up, and give it its routes and neighbours again.
+
+        Raises:
+            LinkFailed: The kernel refused a step, for example because the link is gone.
+        """
+        _carry_out(self._host, "configuration", link.host_interface, "", _requests_outside(link, ifindex))
 
     def disconnect(self, *host_interfaces: str) -> None:
         """Remove pods' links with all that hangs on them, if they are there.
@@ -167,6 +178,7 @@ def random_mac() -> str:
 def _requests_inside(link: PodLink, ifindex: int) -> list[Request]:
     """Return what gives the pod's device its addresses, and the pod its ways out."""
     requests = [without_link_local(ifindex), set_up(LOOPBACK)]
+    requests += [without_arp(ifindex)] * link.is_silent
     requests += [add_address(ifindex, address) for address, _ in link.gateways]
     if link.egress_rate:
         requests.append(limit_rate(ifindex, link.egress_rate))

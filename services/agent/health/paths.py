@@ -3,9 +3,13 @@
 The *node* path joins their own addresses. The *pods* path joins their pods' gateways, which the
 tunnel or the native routes carry as they do pods. No pod is concerned, so the programs keep no flow
 of a probe and report none (bpf/lib/pipeline/policy.h).
+
+The other three paths start at this node's health endpoint (:mod:`~.endpoint`), so their packets
+pass the same programs, conntrack and NAT as those of a pod.
 """
 
 from collections.abc import Collection, Mapping
+from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from cilia.contracts.ids import NodeName
@@ -20,6 +24,13 @@ _WORDS: Final = {
     "pods": "on the pods' path",
     "node": "at the node's address",
 }
+POD_TO_POD, POD_TO_NODE, NODE_PORT = "pod-to-pod", "pod-to-node", "node-port"
+ENDPOINT_PATHS: Final = {
+    POD_TO_POD: "from pod to pod",
+    POD_TO_NODE: "from a pod to the node's address",
+    NODE_PORT: "at a NodePort",
+}
+"""Paths that need the health endpoints, with their words in a verdict."""
 
 
 class Probe(NamedTuple):
@@ -52,6 +63,37 @@ def plan_probes(own: Node, peer: Node) -> list[Probe]:
     ]
 
 
+def plan_endpoint_probes(own: Node, peer: Node, *, node_port_from: str) -> list[Probe]:
+    """Return the probes that need the health endpoints of both nodes.
+
+    Args:
+        node_port_from: Client of the NodePort, ``pods`` or ``node``; empty: it is not probed.
+    """
+    sources, destinations = _addresses(own), _addresses(peer)
+    probes = []
+    for family in ("ipv4", "ipv6"):
+        pods, nodes = ("pods", family), ("node", family)
+        if pods not in sources or pods not in destinations:
+            continue
+        source = endpoint_address(sources[pods])
+        targets = {POD_TO_POD: endpoint_address(destinations[pods])}
+        if nodes in sources and nodes in destinations:
+            targets[POD_TO_NODE] = destinations[nodes]
+        probes += [Probe(path, each, family, source, to) for path, to in targets.items() for each in ("icmp", "tcp")]
+        if node_port_from and POD_TO_NODE in targets:
+            client = source if node_port_from == "pods" else sources[nodes]
+            probes.append(Probe(NODE_PORT, "tcp", family, client, destinations[nodes]))
+    return probes
+
+
+def endpoint_address(gateway: str) -> str:
+    """Return the address of a node's health endpoint: the first of the block that has its gateway.
+
+    No pod ever gets that address, so the endpoint takes none from the pool.
+    """
+    return str(ip_address(gateway) - 1)
+
+
 def _addresses(node: Node) -> dict[tuple[str, str], str]:
     paths = {"pods": node.gateways, "node": (node.ipv4, node.ipv6)}
     return {(path, "ipv6" if ":" in each else "ipv4"): each for path in paths for each in paths[path] if each}
@@ -66,21 +108,48 @@ def judge(node: NodeName, answers: Answers, now_ns: int) -> PeerHealth:
     answered = {probe: seconds for probe, seconds in answers.items() if seconds is not None}
     failing = answers.keys() - answered.keys()
     by_pods = {probe: seconds for probe, seconds in answered.items() if probe.path == "pods"}
-    if {probe.family for probe in failing if probe.path == "pods"} - {probe.family for probe in by_pods}:
+    silent = {probe.family for probe in failing if probe.path == "pods"} - {probe.family for probe in by_pods}
+    if silent or _is_forwarding_broken(failing):
         state = Reachability.UNREACHABLE
     else:
         state = Reachability.IMPAIRED if failing else Reachability.REACHABLE
     fastest_ms = round(1000 * min((by_pods or answered).values(), default=0.0), 3)
     names = tuple(sorted(probe.name for probe in failing))
-    return PeerHealth(node, state, names, _describe(failing, answers), fastest_ms, now_ns)
+    endpoint_probed = any(probe.path in ENDPOINT_PATHS for probe in answers)
+    return PeerHealth(node, state, names, _describe(failing, answers), fastest_ms, now_ns, endpoint_probed)
+
+
+def _is_forwarding_broken(failing: Collection[Probe]) -> bool:
+    """Return true if TCP fails between the endpoints, or if it leaves the node only from the host.
+
+    A firewall may close the health port to pod addresses, or close the probes' NodePort, without
+    harm to pods. So neither of these two paths counts alone.
+    """
+    for family in ("ipv4", "ipv6"):
+        paths = {probe.path for probe in failing if (probe.protocol, probe.family) == ("tcp", family)}
+        if POD_TO_POD in paths or ({POD_TO_NODE, NODE_PORT} <= paths and "node" not in paths):
+            return True
+    return False
 
 
 def _describe(failing: set[Probe], probes: Collection[Probe]) -> str:
+    """Return the failing probes in words: those between the hosts, then each endpoint path."""
+    parts = []
+    of_hosts = {probe for probe in probes if probe.path not in ENDPOINT_PATHS}
+    if failing & of_hosts:
+        parts.append(_set_apart(failing & of_hosts, of_hosts) or "at all")
+    for path, words in ENDPOINT_PATHS.items():
+        of_path = {probe for probe in probes if probe.path == path}
+        if failing & of_path:
+            traits = _set_apart(failing & of_path, of_path)
+            parts.append(traits if path in traits else f"{words} {traits}".rstrip())
+    return f"no answer {', nor '.join(parts)}" if parts else ""
+
+
+def _set_apart(failing: set[Probe], probes: Collection[Probe]) -> str:
     """Return what sets the failing probes apart from the others; if nothing does, their names."""
-    if not failing:
-        return ""
     having = {trait: {probe for probe in probes if trait in probe} for trait in _WORDS}
     shared = {trait: some for trait, some in having.items() if failing <= some < set(probes)}
     if set(probes).intersection(*shared.values()) != failing:
-        return f"no answer to {', '.join(sorted(probe.name for probe in failing))}"
-    return f"no answer {' '.join(_WORDS[trait] for trait in shared) or 'at all'}"
+        return f"to {', '.join(sorted(probe.name for probe in failing))}"
+    return " ".join(_WORDS[trait] for trait in shared)

@@ -8,16 +8,16 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
 from cilia.contracts.node_health import PeerHealth
 from cilia.metrics import counter
-from services.agent.config import HealthConfig
-from services.agent.health.paths import Probe, judge, plan_probes
+from services.agent.config import Config, RoutingMode
+from services.agent.health.paths import Answers, Probe, judge, plan_endpoint_probes, plan_probes
 from services.agent.health.peers import Member, Peers
 
 log = logging.getLogger(__name__)
@@ -34,8 +34,22 @@ LONGEST_RECHECK_SECONDS: Final = 30.0
 """Longest pause between two rounds of the ailing. It grows with the cluster, since in the end all
 agents recheck the same node.
 """
-Send = Callable[[Probe], Awaitable[float | None]]
-"""Sender of a probe, like :func:`~.sockets.send_probe`."""
+
+
+class Sender(Protocol):
+    """Sends probes, like :class:`~.sockets.ProbeSockets`."""
+
+    async def send(self, probe: Probe, /) -> float | None:
+        """Return the seconds until a probe's answer; None if none comes."""
+        ...
+
+    async def have_endpoints(self, gateways: Probe, /, *, after_loss: bool) -> bool:
+        """Return true if the health endpoints behind the two gateways of a probe are in service."""
+        ...
+
+
+class _EndpointGone(Exception):
+    """A probe was lost because a health endpoint went out of service."""
 
 
 @dataclass(slots=True)
@@ -54,10 +68,11 @@ class Prober:
         tell: Listener to a peer of which other probes fail than before.
     """
 
-    def __init__(self, config: HealthConfig, peers: Peers, send: Send, tell: Callable[[PeerHealth], None]) -> None:
-        self._config = config
+    def __init__(self, config: Config, peers: Peers, sender: Sender, tell: Callable[[PeerHealth], None]) -> None:
+        self._config = config.health
+        self._node_port_from = _node_port_client(config)
         self._peers = peers
-        self._send = send
+        self._sender = sender
         self._tell = tell
         self._unsendable: set[str] = set()
         self.counters = ProbeCounters()
@@ -88,33 +103,71 @@ class Prober:
         settled = asyncio.get_running_loop().time() - self._config.period_seconds / 2
         if own is None or max(own.known_since, peer.known_since) > settled:
             return  # the other's programs may not know this node yet, and would report a stranger
-        answers: dict[Probe, float | None] = {}
         probes = plan_probes(own.row, peer.row)
-
-        async def ask(probe: Probe) -> None:
-            await asyncio.sleep(0 if probe is probes[0] else HEAD_START_SECONDS)
-            try:
-                answers[probe] = await self._confirm(probe, was_failing=probe.name in before.failing)
-            except OSError as error:
-                self._note_unsent(probe, error)
-                if probe.name in before.failing:
-                    answers[probe] = None
-
-        await asyncio.gather(*map(ask, probes))
+        answers = await self._ask(probes, before)
+        further = plan_endpoint_probes(own.row, peer.row, node_port_from=self._node_port_from)
+        gateways = [each for each in probes if (each.path, each.protocol) == ("pods", "tcp")]
+        for some in await asyncio.gather(*(self._ask_endpoints(each, answers, further, before) for each in gateways)):
+            answers |= some
         if answers and peer in self._peers and own in self._peers:
             peer.health = after = judge(before.node, answers, time.time_ns())
             if after.failing != before.failing:
                 level = logging.WARNING if after.failing else logging.INFO
                 log.log(level, "node %s is %s: %s", after.node, after.state, after.detail or "all probes are answered")
                 self._tell(after)
-            elif after.failing and len(answers) < len(probes):  # those that prove a path may be unsent
+            elif after.failing and not answers.keys() >= {*probes}:  # those that prove a path may be unsent
                 peer.health = replace(after, state=before.state, detail=before.detail)
 
-    async def _confirm(self, probe: Probe, *, was_failing: bool) -> float | None:
-        """Return the first outcome that is as before, or else the last of all attempts."""
+    async def _ask(
+        self, probes: Sequence[Probe], before: PeerHealth, gateways: Probe | None = None
+    ) -> dict[Probe, float | None]:
+        """Send probes side by side. An unsent probe has an outcome only if it was failing."""
+        answers: dict[Probe, float | None] = {}
+
+        async def ask(probe: Probe) -> None:
+            await asyncio.sleep(0 if gateways or probe is probes[0] else HEAD_START_SECONDS)
+            try:
+                answers[probe] = await self._confirm(probe, gateways, was_failing=probe.name in before.failing)
+            except _EndpointGone:
+                pass
+            except OSError as error:
+                self._note_unsent(probe, error)
+                if probe.name in before.failing:
+                    answers[probe] = None
+
+        await asyncio.gather(*map(ask, probes))
+        return answers
+
+    async def _ask_endpoints(
+        self, gateways: Probe, answers: Answers, probes: Sequence[Probe], before: PeerHealth
+    ) -> Answers:
+        """Send the endpoint probes of one family, if its gateways and both endpoints answer."""
+        probes = [probe for probe in probes if probe.family == gateways.family]
+        if gateways in answers and answers[gateways] is None:
+            return {}
+        try:
+            if not await self._sender.have_endpoints(gateways, after_loss=False):
+                return {}
+        except OSError as error:
+            self._note_unsent(gateways, error)
+            return {probe: None for probe in probes if probe.name in before.failing}
+        return await self._ask(probes, before, gateways)
+
+    async def _confirm(self, probe: Probe, gateways: Probe | None, *, was_failing: bool) -> float | None:
+        """Return the first outcome that is as before, or else the last of all attempts.
+
+        Args:
+            gateways: For an endpoint probe, the probe between the gateways of its family.
+
+        Raises:
+            _EndpointGone: This is checked after every loss, because an agent can restart between
+                the first attempt and the last.
+        """
         clock = asyncio.get_running_loop().time
         for _ in range(ATTEMPTS):
-            started, seconds = clock(), await self._send(probe)
+            started, seconds = clock(), await self._sender.send(probe)
+            if seconds is None and gateways and not await self._sender.have_endpoints(gateways, after_loss=True):
+                raise _EndpointGone
             self.counters.answered += seconds is not None
             self.counters.unanswered += seconds is None
             if (seconds is None) == was_failing:
@@ -128,3 +181,15 @@ class Prober:
         if probe.name not in self._unsendable:
             self._unsendable.add(probe.name)
             log.warning("probe %s can't be sent from %s: %s", probe.name, probe.source, error)
+
+
+def _node_port_client(config: Config) -> str:
+    """Return the argument ``node_port_from`` of :func:`~.paths.plan_endpoint_probes`.
+
+    Under an overlay, an uplink drops a NodePort's client that has a pod's address as forged. So the
+    host is the client if pods' packets might not be masqueraded.
+    """
+    if not config.health.node_port:
+        return ""
+    is_masqueraded = config.masquerade and not config.masquerade_exclude
+    return "pods" if is_masqueraded or config.routing is RoutingMode.NATIVE else "node"

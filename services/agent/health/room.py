@@ -3,7 +3,8 @@
 import asyncio
 import random
 from collections.abc import Callable, Iterable, Mapping
-from functools import partial
+
+from msgspec.structs import replace
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.node_health import NodeHealth, PeerHealth
@@ -11,9 +12,10 @@ from cilia.contracts.tables import Node
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics, Series
 from services.agent.config import Config
+from services.agent.health.endpoint import HealthEndpoint
 from services.agent.health.peers import Peers
-from services.agent.health.prober import Prober, Send
-from services.agent.health.sockets import send_probe
+from services.agent.health.prober import Prober, Sender
+from services.agent.health.sockets import ProbeSockets
 from services.agent.room import Room
 
 
@@ -24,10 +26,14 @@ class HealthRoom(Room):
         tell: Listener to a peer of which other probes fail than before.
     """
 
-    def __init__(self, config: Config, tell: Callable[[PeerHealth], None], send: Send | None = None) -> None:
+    def __init__(
+        self, config: Config, tell: Callable[[PeerHealth], None], endpoint: HealthEndpoint, sender: Sender | None = None
+    ) -> None:
+        self._endpoint = endpoint
         self._is_on = config.health.period_seconds > 0
+        self._has_endpoint = config.health.endpoint
         self._peers = Peers(config.node, random.Random(config.node))
-        self._prober = Prober(config.health, self._peers, send or partial(send_probe, config.health), tell)
+        self._prober = Prober(config, self._peers, sender or ProbeSockets(config.health, endpoint), tell)
 
     def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
         """Take changes of the table of nodes."""
@@ -36,13 +42,16 @@ class HealthRoom(Room):
 
     def summarize(self) -> NodeHealth | None:
         """Return the row; None if probes are off."""
-        return self._peers.summarize(self._prober.round_seconds) if self._is_on else None
+        if not self._is_on:
+            return None
+        return replace(self._peers.summarize(self._prober.round_seconds), endpoint_error=self._endpoint.error)
 
     def loops(self) -> dict[str, Loop]:
-        """Return the loops that probe."""
-        return (
-            {"peer rounds": self._prober.run_rounds, "peer rechecks": self._prober.run_rechecks} if self._is_on else {}
-        )
+        """Return the loops that probe, and the loop that keeps the health endpoint."""
+        loops: dict[str, Loop] = {"peer rounds": self._prober.run_rounds, "peer rechecks": self._prober.run_rechecks}
+        if self._has_endpoint:
+            loops["health endpoint"] = self._endpoint.run
+        return loops if self._is_on else {}
 
     def measure(self, metrics: Metrics) -> None:
         """Show the counters, and how many peers are in each state; no series names one."""

@@ -56,6 +56,8 @@ class PolicyDrift:
         self._in_thread = in_thread
         self._well: tuple[int, int] | None = None
         """Our writes, and the digest of the entries, as of a look that found nothing wrong."""
+        self.error = ""
+        """Why the latest look could not repair a slot; empty if it repaired all."""
 
     async def look(self) -> list[Drift]:
         """Compare once; return what was wrong, by slot."""
@@ -67,7 +69,7 @@ class PolicyDrift:
         sets: Sets = await self._in_thread(self._maps.read_sets)
         after, busy = reconciler.slot_policies(), busy | reconciler.cleanups.busy
         owners = reconciler.owners()
-        found = []
+        found, self.error = [], ""
         for slot in sorted((after.keys() | owners.keys() | {slot for slot, _ in sets}) - busy):
             realised = after.get(slot, UNREALISED)
             if before.get(slot, UNREALISED) is realised:
@@ -75,7 +77,7 @@ class PolicyDrift:
                     slot, realised, self._maps.read_slot(slot), sets, owner=owners.get(slot, Identity(0))
                 )
                 found += self._repair(slot, repair)
-        self._well = state if not (found or busy) and self._maps.writes == state[0] else None
+        self._well = state if not (found or busy or self.error) and self._maps.writes == state[0] else None
         return found
 
     def _slots_are_well(self) -> bool:
@@ -94,6 +96,7 @@ class PolicyDrift:
             self._maps.perform(repair.instructions)
         except MapFull as full:  # foreign entries fill it; those of the next slots go first then
             log.error("the policy of slot %d can't be repaired yet: %s", slot, full)
+            self.error = f"failed to repair the policy of slot {slot}, will retry: {full}"
             return []
         self._reconciler.repaired(slot, repair.realised)
         return [Drift(f"policy of slot {slot}", repair.differences)]

@@ -62,8 +62,8 @@ class PolicyRoom(Room):
         return (LoopStatus(LoopName.POLICY, policy.wanted, len(policy.refused), policy.counters.refused, refused),)
 
     def errors(self) -> Iterable[str]:
-        """Return which policies find no room."""
-        return map(str, self.reconciler.refused.values())
+        """Return which policies find no room, or cannot be repaired."""
+        return *map(str, self.reconciler.refused.values()), self._drift.error
 
     def measure(self, metrics: Metrics) -> None:
         """Show counters, delays, the revision in force and the entries of cilia_policy."""

@@ -72,7 +72,8 @@ class NodeEcho:
         """Start listening; return the port, or 0 if another program has it."""
         if self._server is None:
             try:
-                self._server = await echo_tcp(listen(Host(), self._port), seconds=NODE_CONNECTION_SECONDS)
+                listener = listen(Host(), self._port, shares_port=True)  # with the health beacon
+                self._server = await echo_tcp(listener, seconds=NODE_CONNECTION_SECONDS)
             except OSError as error:
                 log.warning("cannot listen on TCP port %d for the connectivity test: %s", self._port, error)
                 return 0

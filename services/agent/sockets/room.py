@@ -54,13 +54,13 @@ class SocketRoom(Room):
         self._pods.close()
 
     async def _hook(self) -> None:
-        await self._balancer.reconciler.written.wait_until(lambda: bool(self._balancer.maps.held))
+        await self._balancer.reconciler.written.wait_until(lambda: self._balancer.maps.services > 0)
         await self._kernel.hook_sockets()
         self._hooked.set()
         await asyncio.Event().wait()
 
     async def _wait_hooked(self) -> None:
-        if self._balancer.maps.held:
+        if self._balancer.maps.services:
             await self._hooked.wait()
 
     async def _destroy(self, gone: Mapping[Backend, int]) -> int:

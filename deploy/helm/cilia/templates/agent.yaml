@@ -48,20 +48,18 @@ spec:
       containers:
         - name: agent
           {{- include "cilia.image" (list . "cilia") | nindent 10 }}
-          {{- if .Values.ipam.ipv6 }}
           command:
             - sh
             - -ec
             - |
-              # It turns IPv6 on in pods, and runtimes mount /proc/sys read-only.
+              # The agent sets sysctls of the host and of pods, and runtimes mount /proc/sys read-only.
               mount --bind /proc/sys/net /proc/sys/net
               mount -o remount,bind,rw /proc/sys/net
+              {{- if .Values.ipam.ipv6 }}
               # A node of both families has its IPv6 address second.
               case $NODE_ADDRESSES in *,*) export CILIA_IPV6="${NODE_ADDRESSES#*,}" ;; esac
+              {{- end }}
               exec cilia-agent
-          {{- else }}
-          command: [cilia-agent]
-          {{- end }}
           env: {{- include "cilia.agentEnvironment" . | nindent 12 }}
             - {name: NODE_ADDRESSES, valueFrom: {fieldRef: {fieldPath: status.hostIPs}}}
           {{- include "cilia.probes" .Values.agent.port | nindent 10 }}

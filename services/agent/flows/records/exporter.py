@@ -11,9 +11,10 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from cilia.abi.codec import Buffer
+from cilia.abi.structs import CtEntry
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.errors import MapError
-from services.agent.conntrack.gc import STEP
+from services.agent.conntrack.gc import STEP, is_health_probe
 from services.agent.flows.observers import Observers
 from services.agent.flows.records.backlog import Backlog
 from services.agent.flows.records.meter import Meter, Reading
@@ -86,8 +87,9 @@ class RecordExporter:
 
     async def _scan(self, meter: Meter) -> None:
         try:
-            for readings in meter.scan(self._batches(), self._clock_ticks()):
+            for scanned in meter.scan(self._batches(), self._clock_ticks()):
                 lost, meter.lost = meter.lost, 0
+                readings = [each for each in scanned if not is_health_probe(CtEntry.unpack(each.entry))]
                 for stream, backlog in self._backlogs.items():
                     stream.skip(lost)
                     backlog.add(readings)

@@ -14,10 +14,12 @@ from cilia.contracts.ids import NodeName
 from cilia.errors import BadConfig
 from cilia.metrics import Metrics
 from services.agent.config import Config, HealthConfig
-from services.agent.health.paths import Probe, plan_probes
+from services.agent.health.endpoint import HealthEndpoint
+from services.agent.health.paths import ENDPOINT_PATHS, Probe, plan_probes
 from services.agent.health.room import HealthRoom
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.agent.health.nodes import node, table
+from tests.unit.agent.health.test_endpoint import FakeLink
 from tests.unit.agent.loops import running
 
 
@@ -31,9 +33,14 @@ class Network:
         self.times: list[float] = []
         self.told: list[str] = []
         config = Config(node=NodeName("n1"), ipv4=node(1).ipv4, health=HealthConfig(**settings))
-        self.room = HealthRoom(config, lambda peer: self.told.append(f"{peer.node} {peer.state}"), self._send)
+        self.has_endpoints: Callable[[], bool] = lambda: False
+        endpoint = HealthEndpoint(config, FakeLink(), lambda _: True)
+        self.room = HealthRoom(config, lambda peer: self.told.append(f"{peer.node} {peer.state}"), endpoint, self)
 
-    async def _send(self, probe: Probe) -> float | None:
+    async def have_endpoints(self, _: Probe, *, after_loss: bool) -> bool:
+        return self.has_endpoints()
+
+    async def send(self, probe: Probe) -> float | None:
         self.sent[probe] += 1
         self.times.append(now())
         if not self.loses(probe):
@@ -178,3 +185,33 @@ async def test_want_of_sockets_makes_no_outage_of_a_firewall() -> None:
         network.loses = refuse
         await sleep(30)
     assert (network.told, network.counts) == (["n2 impaired"], {"impaired": 1})
+
+
+@in_fake_time
+async def test_endpoint_paths_fail_only_while_both_nodes_have_an_endpoint() -> None:
+    async with cluster_of(2) as network:
+        network.loses = lambda probe: probe.path in ENDPOINT_PATHS
+        await sleep(30)
+        assert {probe.path for probe in network.sent} == {"node", "pods"}
+        network.has_endpoints = lambda: True
+        await sleep(30)
+        assert network.told == ["n2 unreachable"]
+        network.has_endpoints = lambda: False
+        await sleep(30)
+    assert network.told == ["n2 unreachable", "n2 reachable"]
+
+
+@in_fake_time
+async def test_an_agent_that_restarts_between_the_first_and_the_last_attempt_raises_no_alarm() -> None:
+    first: list[float] = []
+
+    def loses(probe: Probe) -> bool:
+        if probe.path not in ENDPOINT_PATHS:
+            return False
+        first.append(now())
+        return now() < first[0] + 2.5
+
+    async with cluster_of(2) as network:
+        network.loses, network.has_endpoints = loses, lambda: not first or now() > first[0] + 2.5
+        await sleep(60)
+    assert (network.told, network.counts, now() > first[0] + 2.5) == ([], {"reachable": 1}, True)

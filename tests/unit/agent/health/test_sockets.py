@@ -11,7 +11,7 @@ import uvloop
 
 from services.agent.config import HealthConfig
 from services.agent.health.paths import Probe
-from services.agent.health.sockets import send_probe
+from services.agent.health.sockets import ProbeSockets
 from tests.bpf.datapath.namespace import Namespace
 from tests.unit.agent.netlink.iproute import ip
 
@@ -38,19 +38,19 @@ def firewall(rule: str) -> None:
 
 @every_probe
 def test_a_kernel_answers_without_a_listener_unless_a_firewall_drops(probe: Probe) -> None:
-    assert uvloop.run(send_probe(PATIENT, probe))
+    assert uvloop.run(ProbeSockets(PATIENT).send(probe))
     firewall("drop")
-    assert uvloop.run(send_probe(HASTY, probe)) is None
+    assert uvloop.run(ProbeSockets(HASTY).send(probe)) is None
 
 
 def test_a_listener_of_somebody_elses_is_an_answer_too() -> None:
     with socket.create_server(("127.0.0.1", PATIENT.port)):
-        assert uvloop.run(send_probe(PATIENT, PROBES[0]))
+        assert uvloop.run(ProbeSockets(PATIENT).send(PROBES[0]))
 
 
 def test_a_firewall_that_rejects_is_no_answer() -> None:
     async def both() -> list[float | None]:
-        return await asyncio.gather(*(send_probe(PATIENT, probe) for probe in PROBES[:2]))
+        return await asyncio.gather(*(ProbeSockets(PATIENT).send(probe) for probe in PROBES[:2]))
 
     firewall(f"tcp dport {PATIENT.port} reject")
     assert uvloop.run(both()) == [None, None]
@@ -59,15 +59,15 @@ def test_a_firewall_that_rejects_is_no_answer() -> None:
 @every_probe
 def test_no_route_is_no_answer_and_no_source_is_an_error(probe: Probe) -> None:
     elsewhere = {"ipv4": "192.0.2.1", "ipv6": "2001:db8::1"}[probe.family]
-    assert uvloop.run(send_probe(PATIENT, probe._replace(destination=elsewhere))) is None
+    assert uvloop.run(ProbeSockets(PATIENT).send(probe._replace(destination=elsewhere))) is None
     with pytest.raises(OSError, match="assign"):
-        uvloop.run(send_probe(PATIENT, probe._replace(source=elsewhere)))
+        uvloop.run(ProbeSockets(PATIENT).send(probe._replace(source=elsewhere)))
 
 
 @every_probe
 def test_an_answer_counts_that_came_while_the_agent_did_not_run(probe: Probe) -> None:
     async def stalled() -> float | None:
         asyncio.get_running_loop().call_soon(time.sleep, 2 * HASTY.timeout_seconds)
-        return await send_probe(HASTY, probe)
+        return await ProbeSockets(HASTY).send(probe)
 
     assert uvloop.run(stalled())

@@ -180,6 +180,9 @@ async def test_a_repair_without_room_is_said_and_others_go_on(
     monkeypatch.setattr(maps, "perform", refuse_entries)
     assert [drift.part for drift in await looker.drift.look()] == ["policy of slot 5"]
     assert "the policy of slot 1 can't be repaired yet" in caplog.text
+    assert await looker.drift.look() == []
+    assert looker.drift.error.startswith("failed to repair the policy of slot 1, will retry: ")
     monkeypatch.setattr(maps, "perform", perform)
     (drift,) = await looker.drift.look()
+    assert looker.drift.error == ""
     assert drift == Drift("policy of slot 1", (f"{port()} was missing, not {ALLOW}",))

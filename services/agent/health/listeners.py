@@ -1,0 +1,77 @@
+"""Listening sockets of the health endpoint: its echo server, and the beacon that announces it.
+
+The endpoint ends with the agent, and older agents have none. Other nodes must not take that for a
+fault, so they first try the *beacon*: a listener on the pods' gateway address, which is open only
+while the endpoint is in service. The kernel closes it when the agent dies.
+
+Both listeners use TCP_DEFER_ACCEPT. A connection that is reset without data never enters the accept
+queue, so the beacon of a frozen agent answers for any length of time.
+"""
+
+import asyncio
+import socket
+from contextlib import ExitStack, suppress
+from typing import Final
+
+from cilia.reach.sockets import Client
+
+BEACON_MSS_BYTES: Final = 600
+"""Segment size that tells the beacon from another program's listener on the same port. Some
+firewalls drop handshakes that offer 536 bytes or less.
+"""
+MESSAGE: Final = b"cilia health probe"
+BACKLOG: Final = 128
+DEFER_SECONDS: Final = 3
+PAUSE_SECONDS: Final = 0.002
+"""Pause after each connection, which bounds the time that a flood of them takes from the agent."""
+
+
+def open_listener(client: Client, address: str, port: int) -> socket.socket:
+    """Open a non-blocking listener. It shares its port with the connectivity test's echo server.
+
+    Raises:
+        OSError: Another program has the port.
+    """
+    with ExitStack() as stack:
+        opened = stack.enter_context(client.open_socket(socket.SOCK_STREAM, to=address))
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, DEFER_SECONDS)
+        opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, BEACON_MSS_BYTES)
+        opened.bind((address, port))
+        opened.listen(BACKLOG)
+        stack.pop_all()
+    return opened
+
+
+def is_beacon(connected: socket.socket) -> bool:
+    """Return true if a connection's other end is a listener from :func:`open_listener`."""
+    return connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= BEACON_MSS_BYTES
+
+
+class Echo:
+    """Server that returns the first data of each connection and closes it, so it holds none.
+
+    Args:
+        listener: Closed with this object.
+    """
+
+    def __init__(self, listener: socket.socket) -> None:
+        self._listener = listener
+        self._loop = asyncio.get_running_loop()
+        self._resumption = self._loop.call_later(0, self._resume)
+
+    def close(self) -> None:
+        """Stop listening."""
+        self._resumption.cancel()
+        self._loop.remove_reader(self._listener.fileno())
+        self._listener.close()
+
+    def _resume(self) -> None:
+        self._loop.add_reader(self._listener.fileno(), self._answer)
+
+    def _answer(self) -> None:
+        self._loop.remove_reader(self._listener.fileno())
+        self._resumption = self._loop.call_later(PAUSE_SECONDS, self._resume)
+        with suppress(OSError), self._listener.accept()[0] as connection:  # the client may have left
+            connection.send(connection.recv(len(MESSAGE), socket.MSG_DONTWAIT), socket.MSG_DONTWAIT)

@@ -1,0 +1,44 @@
+"""The health endpoint has no policy and no events, and lifts neither for a pod."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from cilia.abi.enums import DropReason, EventKind, Identity
+from tests.bpf.datapath.packets import udp
+from tests.bpf.datapath.rig import INGRESS, TC_ACT_SHOT, A, B, Node, W, node, populate, reset
+
+HEALTH = A._replace(identity=Identity.HEALTH, id=0, slot=0)
+
+
+@pytest.fixture(scope="module")
+def loaded() -> Iterator[Node]:
+    with node() as made:
+        yield made
+
+
+@pytest.fixture
+def here(loaded: Node) -> Node:
+    reset(loaded)
+    populate(loaded)
+    loaded.add_pod(HEALTH)
+    return loaded
+
+
+def test_a_probe_passes_without_a_policy_and_without_an_event(here: Node) -> None:
+    assert here.run("from_pod", udp(HEALTH, W), "lxc1").retval != TC_ACT_SHOT
+    assert here.events() == []
+
+
+def test_a_pods_policy_applies_to_the_health_endpoint_and_is_reported(here: Node) -> None:
+    assert here.run("from_pod", udp(HEALTH, B), "lxc1").retval == TC_ACT_SHOT
+    assert here.run("from_pod", udp(B, HEALTH), "lxc2").retval == TC_ACT_SHOT
+    assert [event.reason for event in here.events()] == [DropReason.POLICY_DENIED] * 2
+    here.allow(B, INGRESS)
+    assert here.run("from_pod", udp(HEALTH, B), "lxc1").retval != TC_ACT_SHOT
+    assert [event.kind for event in here.events()] == [EventKind.VERDICT]
+
+
+def test_a_pod_with_the_health_identity_is_not_exempt(here: Node) -> None:
+    here.add_pod(HEALTH._replace(id=A.id))
+    assert here.run("from_pod", udp(HEALTH, W), "lxc1").retval == TC_ACT_SHOT
