@@ -6,21 +6,10 @@ name=$1 disk=$2
 shift 2
 hostname "$name"
 
-hierarchies=$(findmnt -rn -t cgroup,cgroup2 -o TARGET,FSTYPE,FS-OPTIONS)
 umount -l /sys
 mount -t sysfs sysfs /sys
 mount -t bpf bpf /sys/fs/bpf
-mount -t tmpfs tmpfs /sys/fs/cgroup
-while read -r target type options; do # anew, so that their roots are the node's cgroup
-	mkdir -p "$target"
-	mount -t "$type" -o "$(sed 's/,release_agent=[^,]*//' <<<"$options")" "$type" "$target"
-done <<<"$hierarchies"
-
-# As with systemd's slices: containerd, its shims and kubelet together weigh less than the pods together.
-cpu=$(findmnt -n -t cgroup -O cpu -o TARGET)
-mkdir -p $cpu/system $cpu/k8s.io
-echo 2048 >$cpu/k8s.io/cpu.shares
-echo $$ >$cpu/system/cgroup.procs
+mount -t cgroup2 cgroup2 /sys/fs/cgroup # alone, as on current distributions; its root is the node's cgroup
 
 for directory in /opt /var/lib /var/log /etc /cni /work; do
 	mkdir -p "$disk$directory"

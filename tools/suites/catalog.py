@@ -45,7 +45,7 @@ class Suite:
 _PYTEST: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
 _BY_CLUSTER: Final = "--dist loadgroup --no-loadscope-reorder"
 """Options of pytest-xdist that keep the tests of one cluster on one worker."""
-_OWN_SUITES: Final = ("tests/cluster/balancing", "tests/cluster/cni", "tests/cluster/mesh")
+_OWN_SUITES: Final = ("tests/cluster/balancing", "tests/cluster/cni", "tests/cluster/mesh", "tests/cluster/programs")
 
 SUITES: Final = (
     Suite(
@@ -81,6 +81,14 @@ SUITES: Final = (
         minutes=3,
         tests=("tests/cluster/cni",),
         packages=("runtimes",),
+    ),
+    Suite(
+        "programs",
+        "nginx, curl and iperf3 on three nodes with two NICs and kube-proxy's rule",
+        "pytest tests/cluster/programs",
+        minutes=1.5,
+        tests=("tests/cluster/programs",),
+        packages=("programs",),
     ),
     Suite(
         "mesh",

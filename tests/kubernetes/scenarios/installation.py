@@ -17,7 +17,6 @@ VALUES: Final = {
     "ipam.mode": "kubernetes",
     "ipam.ipv4": f"{POD_CIDRS[0]}/24",
     "ipam.ipv6": f"{POD_CIDRS[1]}/64",
-    "agent.paths.cgroup": "/sys/fs/cgroup/unified",
     "services.kubernetes.settings.retaint": "true",
     "services.kubernetes.settings.exports": "true",
     "services.kubernetes.settings.flow_events": "true",

@@ -39,7 +39,7 @@ def test_uninstalling_leaves_only_the_users_objects(cluster: KubernetesCluster, 
         assert TAINT not in installation.taints(node.name)
         assert "NetworkUnavailable" not in cluster.kubectl("get", "node", node.name, "-o", "jsonpath={..type}")
         assert not node.run("find", "/sys/fs/bpf", "/etc/cni", "/opt/cni", "-iname", "*cilia*")
-        assert not node.run("bpftool", "cgroup", "show", "/sys/fs/cgroup/unified").strip()
+        assert not node.run("bpftool", "cgroup", "show", "/sys/fs/cgroup").strip()
         assert [line.split()[0].partition("@")[0] for line in node.run("ip", "-br", "link").splitlines()] == [
             "lo",
             "eth0",
