@@ -20,6 +20,16 @@ class Client(Protocol):
         ...
 
 
+class Host:
+    """This process's own network namespace, as a client."""
+
+    def open_socket(self, kind: socket.SocketKind, protocol: int = 0, *, to: str = "") -> socket.socket:
+        """Open a non-blocking socket; the caller closes it."""
+        opened = socket.socket(socket.AF_INET6 if ":" in to else socket.AF_INET, kind, protocol)
+        opened.setblocking(False)
+        return opened
+
+
 def open_socket(netns: Path, kind: socket.SocketKind, protocol: int = 0, *, to: str = "") -> socket.socket:
     """Open a non-blocking socket in a namespace, of the family of the address ``to``.
 

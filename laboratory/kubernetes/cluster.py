@@ -50,7 +50,7 @@ def check_machine() -> None:
         if shutil.which(name) is None:
             raise NoKubernetes(f"{name} is not installed; 'tools/bootstrap runtimes' installs it")
     if not (CGROUPS / "unified").is_dir():
-        raise NoKubernetes(f"nodes are made for cgroup v1 with v2 at {CGROUPS}/unified")
+        raise NoKubernetes(f"the machine needs cgroup v1, with v2 at {CGROUPS}/unified")
 
 
 class KubernetesCluster(Clients):

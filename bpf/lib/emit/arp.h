@@ -13,8 +13,8 @@
 #include "lib/base/address.h"
 #include "lib/base/config.h"
 #include "lib/base/drop_reasons.h"
+#include "lib/emit/pod_mac.h"
 #include "lib/lookup/locate.h"
-#include "lib/lookup/pod_mac.h"
 #include "lib/parse/cursor.h"
 #include "maps/address.h"
 

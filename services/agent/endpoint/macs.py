@@ -1,4 +1,4 @@
-"""MAC addresses that the programs have learnt from pods (bpf/lib/lookup/pod_mac.h)."""
+"""MAC addresses that the programs have learnt from pods (bpf/lib/emit/pod_mac.h)."""
 
 from cilia.abi.enums import EndpointFlag
 from cilia.abi.structs import Endpoint

@@ -14,14 +14,13 @@ from cilia.contracts.services import HEALTH_PORT_ID, Backend, BackendKey, Servic
 from cilia.datapath.errors import DatapathError
 from cilia.netns import NoNetworkNamespace
 from cilia.notify import Wakeup
-from cilia.reach.sockets import Client, open_socket
+from cilia.reach.sockets import Client, Host, open_socket
 from services.agent.balancer.directory import ServiceView
 from services.agent.config import Config
 from services.agent.errors import AgentError
 from services.agent.health.listeners import Echo, open_listener
 from services.agent.health.paths import endpoint_address
 from services.agent.node.pool import Addresses
-from services.agent.probes.probe import Host
 
 log = logging.getLogger(__name__)
 

@@ -15,11 +15,10 @@ from typing import Final, NamedTuple, Protocol
 
 from cilia.reach.attempts import try_icmp
 from cilia.reach.patience import patience
-from cilia.reach.sockets import Client
+from cilia.reach.sockets import Client, Host
 from services.agent.config import HealthConfig
 from services.agent.health.listeners import MESSAGE, is_beacon
 from services.agent.health.paths import NODE_PORT, POD_TO_POD, Probe, endpoint_address
-from services.agent.probes.probe import Host
 
 ECHO_IDENTIFIERS: Final = range(1, 1024)
 """These are below the NAT ports, so they take no entry of cilia_nat (see yield_to_node)."""

@@ -63,6 +63,8 @@ def check_cni(config: Config) -> Iterator[HostFinding]:
     if not is_ours(ours):
         advice = "remove it, or change cni.configuration"
         yield HostFinding.problem("cni", f"{ours} configures another CNI plugin", advice)
+    elif "multus" in first.name:
+        yield HostFinding.ok("cni", f"Multus comes first ({first}); its default network must be {ours.name}")
     elif first != ours:
         found = f"containerd and CRI-O use {first}, which sorts before {ours.name}"
         yield HostFinding.warning("cni", found, "remove it, or give cni.configuration a name that sorts first")

@@ -9,7 +9,7 @@ from typing import Final
 
 from cilia.contracts.probes import TCP_PORTS, UDP_PORTS
 from cilia.reach.echo import UdpEcho, echo_tcp
-from cilia.reach.sockets import listen, open_socket
+from cilia.reach.sockets import Host, listen, open_socket
 
 log = logging.getLogger(__name__)
 
@@ -49,16 +49,6 @@ class ProbePod:
         for server in self._servers:
             server.close()
         os.close(self._netns)
-
-
-class Host:
-    """The node itself, as a client."""
-
-    def open_socket(self, kind: socket.SocketKind, protocol: int = 0, *, to: str = "") -> socket.socket:
-        """Open a non-blocking socket in the node's namespace; the caller closes it."""
-        opened = socket.socket(socket.AF_INET6 if ":" in to else socket.AF_INET, kind, protocol)
-        opened.setblocking(False)
-        return opened
 
 
 class NodeEcho:

@@ -18,13 +18,14 @@ from cilia.lifecycle import Loop
 from cilia.netns import new_netns
 from cilia.notify import Wakeup
 from cilia.reach.attempts import Outcome, try_icmp, try_tcp, try_tcp_request, try_udp
+from cilia.reach.sockets import Host
 from services.agent.api.problems import refusing
 from services.agent.api.validation import check_endpoint
 from services.agent.endpoint.room import EndpointRoom
 from services.agent.endpoint.store import Pod
 from services.agent.errors import BadField, UnknownEndpoint
 from services.agent.kernel import Kernel
-from services.agent.probes.probe import Host, NodeEcho, ProbePod
+from services.agent.probes.probe import NodeEcho, ProbePod
 from services.agent.room import Room
 
 MOST: Final = 16

@@ -34,6 +34,7 @@ def test_runtimes_are_judged_by_their_version(program, output, verdict):
         ("00-notes.txt", "ok"),
         ("00-multus.conf", "warning"),
         ("05-cilia.conflist", "problem"),
+        ("00-multus.conf", "ok"),
     ],
 )
 def test_another_cni_configuration_matters_if_runtimes_would_take_it(tmp_path, other, verdict):
