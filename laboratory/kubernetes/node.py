@@ -37,7 +37,6 @@ version = 2
   sandbox_image = "{PAUSE}"
   restrict_oom_score_adj = true
   disable_apparmor = true
-  disable_cgroup = true  # The machine's controllers belong to cgroup v1.
 [plugins."io.containerd.grpc.v1.cri".cni]
   bin_dir = "/opt/cni/bin"
   conf_dir = "/etc/cni/net.d"

@@ -31,6 +31,19 @@ for setting in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on
 done
 mount --make-rshared /
 
+# The machine's controllers belong to cgroup v1, so runc must not be asked for resource limits.
+mkdir /run/bin
+cat >/run/bin/runc <<END
+#!/bin/sh
+for word; do
+	[ "\$before" = --bundle ] && sed -Ei 's/"(cpu|memory|unified|hugepageLimits)":/"ignored-\\1":/g' "\$word/config.json"
+	before=\$word
+done
+exec $(command -v runc) "\$@"
+END
+chmod +x /run/bin/runc
+PATH=/run/bin:$PATH
+
 keep() {
 	while :; do
 		"$@" >>"/var/log/${1##*/}.log" 2>&1 &
