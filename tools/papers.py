@@ -17,7 +17,7 @@ _CODE: Final = re.compile(r"```.*?```|`([^`\n]+)`", re.S)
 _LINK: Final = re.compile(r"\]\(([^)#\s]+)")
 _FILE: Final = re.compile(r"[\w./*-]+\.(?:py|c|h|md|txt|toml|svg|jsonl)")
 _MODULE: Final = re.compile(r"-m ([\w.]+)")
-_TARGET: Final = re.compile(r"\bmake ([a-z][a-z-]*)")
+_TARGET: Final = re.compile(r"\bmake ([a-z][a-z0-9-]*)")
 _BRACES: Final = re.compile(r"\{([^{}]*,[^{}]*)\}")
 
 
@@ -45,7 +45,7 @@ def read_names(root: Path) -> Tree:
     """Return the names of a checkout, new files included."""
     command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "-z"]
     listed = subprocess.run(command, cwd=root, check=True, capture_output=True, text=True).stdout.split("\0")
-    targets = re.findall(r"^([a-z-]+):", (root / "Makefile").read_text(), re.M)
+    targets = re.findall(r"^([a-z0-9-]+):", (root / "Makefile").read_text(), re.M)
     return Tree(frozenset(path for path in listed if path and (root / path).exists()), frozenset(targets))
 
 

@@ -117,6 +117,7 @@ def test_programs_are_attached_before_the_pod_can_send_and_the_pods_end_comes_up
         "pod: set",
         "pod: neighbour",
         "pod: route",
+        "pod: arp_notify=1",
         "node: sync",
         "pod: close",
     ]
@@ -132,9 +133,11 @@ def test_a_pod_of_both_families_gets_an_address_a_neighbour_and_a_route_of_each(
 def test_ipv6_is_switched_on_only_where_the_pod_has_it(kernel: Kernel) -> None:
     made = links(kernel)
     made.connect(LINK)
-    assert not any("=" in step for step in kernel.journal)
+    assert [step for step in kernel.journal if "=" in step] == ["pod: arp_notify=1"]
+    kernel.journal.clear()
     made.connect(DUAL)
-    assert [step for step in kernel.journal if "=" in step] == ["pod: disable_ipv6=0", "pod: accept_ra=0"]
+    switches = ["pod: disable_ipv6=0", "pod: accept_ra=0", "pod: arp_notify=1", "pod: ndisc_notify=1"]
+    assert [step for step in kernel.journal if "=" in step] == switches
 
 
 def test_the_pods_end_of_a_link_whose_node_is_gone_is_replaced(kernel: Kernel) -> None:

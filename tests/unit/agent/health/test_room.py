@@ -168,7 +168,7 @@ async def test_a_period_of_zero_is_off() -> None:
 
 
 @pytest.mark.parametrize("value", [-1, float("nan"), 10**6])
-@pytest.mark.parametrize("name", HealthConfig.__struct_fields__)
+@pytest.mark.parametrize("name", [name for name in HealthConfig.__struct_fields__ if name != "endpoint"])
 def test_a_bad_setting_is_named(name: str, value: Any) -> None:
     with pytest.raises(BadConfig, match=f"health.{name}.*{value}"):
         HealthConfig(**{name: value})

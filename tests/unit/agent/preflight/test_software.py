@@ -32,7 +32,7 @@ def test_runtimes_are_judged_by_their_version(program, output, verdict):
     [
         ("10-flannel.conflist", "ok"),
         ("00-notes.txt", "ok"),
-        ("00-multus.conf", "warning"),
+        ("00-calico.conf", "warning"),
         ("05-cilia.conflist", "problem"),
         ("00-multus.conf", "ok"),
     ],

@@ -26,7 +26,7 @@ class Agent:
             objects=MemoryObjects().loaded, hook_sockets=self._work, readers=SimpleNamespace(run=self._work)
         )
         self.balancer = SimpleNamespace(
-            barriers=[], maps=SimpleNamespace(held={}, listeners=[]), reconciler=SimpleNamespace(written=Broadcast())
+            barriers=[], maps=SimpleNamespace(services=0, listeners=[]), reconciler=SimpleNamespace(written=Broadcast())
         )
         self.room = SocketRoom(
             Config(node=NodeName("here"), ipv4="192.0.2.1"),
@@ -63,7 +63,7 @@ async def test_without_a_service_nothing_is_hooked(agent: Agent) -> None:
 
 
 async def test_the_first_service_waits_for_the_hooks_and_a_removal_for_its_sockets(agent: Agent) -> None:
-    agent.balancer.maps.held[1] = ()
+    agent.balancer.maps.services = 1
     agent.kernel.objects.map(maps.CONNECTED).update(ONE, 1)
     for gone in ([], [ONE]):
         agent.free.clear()
