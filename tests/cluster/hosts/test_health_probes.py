@@ -102,7 +102,7 @@ def await_health(cluster: LocalCluster) -> None:
 
 
 def await_visits(cluster: LocalCluster, visits: int) -> None:
-    """Wait until node1 has probed node2 so many more times."""
+    """Wait until node1 has probed node2 the given number of times."""
     seen: set[int] = set()
 
     def are_done() -> bool:
