@@ -31,6 +31,7 @@ from services.agent.events.sources import note_drift, note_endpoint, note_peer, 
 from services.agent.flows.room import FlowRoom
 from services.agent.health.endpoint import HealthEndpoint
 from services.agent.health.link import HealthLink
+from services.agent.health.node_port import HealthPort
 from services.agent.health.room import HealthRoom
 from services.agent.host.room import HostRoom
 from services.agent.ipcache.room import IpcacheRoom
@@ -111,7 +112,8 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     health_link = HealthLink(kernel, endpoints.links, endpoints.table)
     looks = _group_looks(config, kernel, policy, endpoints, health_link, routes, addresses)
     drift = opened(DriftRoom(DriftReporter(bus, config.node), looks))
-    health_endpoint = HealthEndpoint(config, health_link, balancer.reconciler.keep_unlisted)
+    health_port = HealthPort(config, balancer.reconciler.keep_unlisted, endpoints.endpoints)
+    health_endpoint = HealthEndpoint(config, health_link, health_port.keep)
     health = HealthRoom(config, partial(note_peer, events.log), health_endpoint)
 
     policy.acknowledgements.listeners.append(partial(note_policy, events.log))

@@ -136,7 +136,7 @@ class HealthConfig(Struct, frozen=True, kw_only=True):
     timeout_seconds: float = 1.0
     port: int = 4240
     """TCP port of the other nodes and of their health endpoints. Equal on all nodes."""
-    endpoint: bool = False
+    endpoint: bool = True
     """Run a health endpoint, and probe the forwarding path to the other nodes that run one."""
     node_port: int = 4241
     """TCP port of the node's address that leads to its health endpoint, as a NodePort does. Equal

@@ -8,14 +8,12 @@ import socket
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Protocol
 
-from cilia.contracts.services import HEALTH_PORT_ID, Backend, BackendKey, Service, ServicePort, ServiceType
 from cilia.datapath.errors import DatapathError
 from cilia.netns import NoNetworkNamespace
 from cilia.notify import Wakeup
 from cilia.reach.sockets import Client, Host, open_socket
-from services.agent.balancer.directory import ServiceView
 from services.agent.config import Config
 from services.agent.errors import AgentError
 from services.agent.health.listeners import Echo, open_listener
@@ -23,8 +21,6 @@ from services.agent.health.paths import endpoint_address
 from services.agent.node.pool import Addresses
 
 log = logging.getLogger(__name__)
-
-NAME: Final = "health.endpoint"
 
 
 class Link(Protocol):
@@ -47,17 +43,17 @@ class HealthEndpoint:
     """Keeps the endpoint, its NodePort and its beacon. ``run`` goes to the supervisor.
 
     Args:
-        serve: Writes a service into the maps, and returns true if it is in force.
+        keep_port: Leads the NodePort to the given addresses; returns the problem if it cannot.
 
     Attributes:
         addresses: The endpoint's addresses; empty while it cannot send.
         error: Why the endpoint is not in service, if that has been so twice in a row.
     """
 
-    def __init__(self, config: Config, link: Link, serve: Callable[[ServiceView], bool]) -> None:
+    def __init__(self, config: Config, link: Link, keep_port: Callable[[Sequence[str]], str]) -> None:
         self._config = config
         self._link = link
-        self._serve = serve
+        self._keep_port = keep_port
         self._gateways: tuple[str, ...] = ()
         self._changed = Wakeup()
         self._netns = Path()
@@ -108,13 +104,14 @@ class HealthEndpoint:
         except (AgentError, DatapathError, NoNetworkNamespace, OSError) as error:
             self._leave_service()
             return f"failed to set up the health endpoint: {error}"
+        if problem := self._keep_port(addresses):
+            self._close_beacon()
+            return problem
         return "" if self._is_announced else self._announce(gateways)
 
     def _announce(self, gateways: Sequence[str]) -> str:
-        """Open the NodePort and then the beacon; return the problem if that fails."""
+        """Open the beacon; return the problem if that fails."""
         health = self._config.health
-        if health.node_port and not self._serve(node_port_view(self._config, self.addresses)):
-            return f"failed to add TCP port {health.node_port} (setting 'health.node_port') to the maps of services"
         try:
             self._listen(self._beacons, Host(), gateways)
         except OSError as error:
@@ -127,22 +124,11 @@ class HealthEndpoint:
         for address in addresses:
             servers.enter_context(closing(Echo(open_listener(client, address, self._config.health.port))))
 
-    def _leave_service(self) -> None:
+    def _close_beacon(self) -> None:
         self._beacons.close()
+        self._is_announced = False
+
+    def _leave_service(self) -> None:
+        self._close_beacon()
         self._servers.close()
-        self._is_announced, self.addresses = False, ()
-
-
-def node_port_view(config: Config, addresses: Sequence[str]) -> ServiceView:
-    """Return the service that leads from a port of the node's addresses to the endpoint.
-
-    It is a host port, because a pod's flow to a real NodePort is balanced on the pod's own node and
-    would never reach the other node's uplink.
-    """
-    families = {":" in address for address in addresses}
-    frontends = tuple(each for each in (config.ipv4, config.ipv6) if each and (":" in each) in families)
-    port = ServicePort("", socket.IPPROTO_TCP, config.health.port, host_port=config.health.node_port)
-    service = Service(HEALTH_PORT_ID, 0, ServiceType.CLUSTER_IP, (port,) * len(frontends), (), has_backends=True)
-    targets = (config.health.port,) * len(frontends)
-    backends = {BackendKey(NAME, address, targets): Backend(0, node=config.node) for address in addresses}
-    return ServiceView(service, backends, frontends)
+        self.addresses = ()

@@ -22,6 +22,8 @@ ENTRY_OVERHEAD_BYTES: Final = 72
 """``struct htab_elem`` and a bucket (kernel/bpf/hashtab.c)."""
 INDEX_BYTES: Final = TABLE_LINE.size // TableLimit.SLOTS_PER_SET
 """Part of a table's index that each slot has."""
+HEALTH_ENTRIES: Final = 2
+"""Entries of cilia_endpoints for the health endpoint, in addition to those of the setting."""
 STEP: Final = 1024
 """Sizes are multiples of it, so that a kernel that keeps some pages more for itself changes none.
 """
@@ -55,7 +57,7 @@ def max_entries(sizes: MapSizes, total_bytes: int) -> dict[str, int]:
         maps.EXTERNAL.name: sizes.external,
         maps.EXTERNAL_KEYS.name: 2 * sizes.external,
         maps.NON_MASQUERADE.name: sizes.non_masquerade,
-        maps.ENDPOINTS.name: sizes.endpoints,
+        maps.ENDPOINTS.name: sizes.endpoints and sizes.endpoints + HEALTH_ENTRIES,
         maps.IPCACHE.name: sizes.ipcache,
         maps.POLICY.name: sizes.policy,
     }

@@ -91,6 +91,7 @@ class Node:
             "socket": self.socket,
             "pin-directory": self.pins,
             "nats-urls": self.nats.url,
+            "health-endpoint": "false",  # tests count links and map entries
             **{name.replace("_", "-"): value for name, value in others.items()},
         }
         return [text for name, value in settings.items() for text in (f"--{name}", str(value))]

@@ -4,6 +4,8 @@ room.
 
 import pytest
 
+from laboratory.wait import wait_until
+from services.agent.health.link import HEALTH_DEVICE
 from tests.cluster.agent.node import Node, until
 from tests.cluster.agent.test_agent import answered, devices, ping
 
@@ -11,7 +13,8 @@ pytestmark = pytest.mark.cluster
 
 
 async def test_a_pod_for_which_there_is_no_room_is_refused_and_leaves_nothing(node: Node) -> None:
-    await node.start(maps_endpoints=2)
+    await node.start(maps_endpoints=1, health_endpoint="true")  # and two for the health endpoint
+    await wait_until(lambda: HEALTH_DEVICE in devices())
     web, db = await node.add_pod("web"), await node.add_pod("db")
     before = devices()
     problem = await node.add_pod("late")

@@ -10,6 +10,7 @@ import pytest
 
 from laboratory.command_line import cilia
 from laboratory.wait import wait_until
+from services.agent.health.link import HEALTH_DEVICE
 from tests.cluster.agent.node import Node, command
 from tests.cluster.agent.test_agent import devices
 from tests.cluster.agent.test_routes import A, publish, routes, row
@@ -27,8 +28,9 @@ def tear_down(node: Node) -> "subprocess.CompletedProcess[str]":
 
 
 async def test_teardown_removes_what_the_agent_left_and_nothing_else(node: Node) -> None:
-    await node.start()
-    before = set(devices())
+    await node.start(health_endpoint="true")
+    await wait_until(lambda: HEALTH_DEVICE in devices())
+    before = set(devices()) - {HEALTH_DEVICE}
     await node.add_pod("web")
     publish(node, row(A, "192.0.2.2", "10.80.0.0/24"))
     await wait_until(lambda: len(routes()) == 1)

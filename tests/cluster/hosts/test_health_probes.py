@@ -27,7 +27,6 @@ pytestmark = pytest.mark.cluster
 
 NODES = ("node1", "node2")
 SETTINGS = {
-    "health-endpoint": "true",
     "health-period-seconds": "0.2",
     "health-timeout-seconds": "0.2",
     "drift-seconds": "0.5",
@@ -250,6 +249,20 @@ def test_a_frozen_killed_or_probeless_agent_raises_no_alarm(cluster: LocalCluste
     undo.callback(cluster.restart, "agent/node2")
     await_visits(cluster, 2)
     assert ([cell.endpoint_probed for cell in cells(cluster, "node1")], alarms(cluster)) == ([False], before)
+
+
+def test_a_server_of_the_host_gets_the_probes_port_and_status_says_so(cluster: LocalCluster) -> None:
+    address = cluster.state.nodes[0].ipv4
+    with closing(cluster.host("node1").open_socket(socket.SOCK_STREAM)) as server:
+        server.bind((address, 4241))
+        server.listen()
+        server.settimeout(10)
+        block_until(lambda: "a server of the host uses TCP port 4241" in status(cluster).health.endpoint_error)
+        with closing(cluster.host("node2").open_socket(socket.SOCK_STREAM)) as client:
+            client.settimeout(10)
+            client.connect((address, 4241))
+            server.accept()[0].close()
+    await_health(cluster)
 
 
 def test_a_deleted_health_link_is_created_again(cluster: LocalCluster) -> None:

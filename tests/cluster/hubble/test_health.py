@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from cilia.contracts.agent import AgentStatus, MapContents, MapQuery
+from cilia.contracts.agent import AgentStatus
 from cilia.contracts.agent_events import AgentEvents
 from cilia.contracts.messages import Empty
 from cilia.contracts.node_health import PeerHealth
@@ -44,7 +44,8 @@ def cluster(routing: str) -> Iterator[LocalCluster]:
 
 @pytest.fixture(autouse=True)
 def well(cluster: LocalCluster) -> None:
-    block_until(lambda: [cell.state for cell in cells(cluster).values()] == ["reachable"] * 6)
+    well = [("reachable", True)] * 6
+    block_until(lambda: [(cell.state, cell.endpoint_probed) for cell in cells(cluster).values()] == well)
 
 
 def cells(cluster: LocalCluster, *nodes: str) -> dict[tuple[str, str], PeerHealth]:
@@ -68,16 +69,15 @@ def events(cluster: LocalCluster) -> list[tuple[str, str]]:
     return [(each.kind, each.subject) for each in cluster.agent_call("node1", "events", Empty(), AgentEvents).events]
 
 
-def test_probes_leave_no_flow_no_mapping_no_report_and_no_drop(cluster: LocalCluster) -> None:
+def test_probes_cause_no_flow_event_and_no_drop(cluster: LocalCluster) -> None:
     def counted() -> list[str]:
         metrics = cluster.agent_call("node1", "report", Empty(), Report).metrics.splitlines()
-        return [line for line in metrics if line.startswith(("cilia_flows_events_total", "cilium_drop_count_total"))]
+        lines = [line for line in metrics if line.startswith(("cilia_flows_events_total", "cilium_drop_count_total"))]
+        return [line for line in lines if "Unknown ICMP" not in line]  # multicast reports of a new link
 
     before = counted()
     await_visits(cluster)
     assert counted() == before != []
-    for name in ("ct4", "ct6", "nat"):
-        assert not cluster.agent_call("node1", "map-get", MapQuery(f"cilia_{name}"), MapContents).entries
 
 
 @pytest.mark.parametrize("way", [Way.BOTH, Way.THERE])

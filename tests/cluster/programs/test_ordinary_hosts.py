@@ -73,7 +73,7 @@ def add_public_network(cluster):
 
 @pytest.fixture(params=["overlay", "native"])
 def cluster(request):
-    settings = {"routing": request.param, "health-endpoint": "true", "health-period-seconds": "1"}
+    settings = {"routing": request.param, "health-period-seconds": "1"}
     started = LocalCluster.up(f"programs-{os.getpid()}", nodes=len(NODES), agent_settings=settings, forks=True)
     yield started
     started.down()

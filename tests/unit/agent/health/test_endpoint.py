@@ -48,7 +48,7 @@ def loopback() -> Iterator[None]:
 
 
 def endpoint_at(gateway: str, link: FakeLink) -> HealthEndpoint:
-    endpoint = HealthEndpoint(CONFIG, link, lambda _: True)
+    endpoint = HealthEndpoint(CONFIG, link, lambda _: "")
     endpoint.registered(Addresses(gateway))
     return endpoint
 

@@ -34,7 +34,7 @@ class Network:
         self.told: list[str] = []
         config = Config(node=NodeName("n1"), ipv4=node(1).ipv4, health=HealthConfig(**settings))
         self.has_endpoints: Callable[[], bool] = lambda: False
-        endpoint = HealthEndpoint(config, FakeLink(), lambda _: True)
+        endpoint = HealthEndpoint(config, FakeLink(), lambda _: "")
         self.room = HealthRoom(config, lambda peer: self.told.append(f"{peer.node} {peer.state}"), endpoint, self)
 
     async def have_endpoints(self, _: Probe, *, after_loss: bool) -> bool:

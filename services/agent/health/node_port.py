@@ -1,0 +1,68 @@
+"""The port of the node's address that leads to its health endpoint, as a NodePort does.
+
+It is a host port, because a pod's flow to a real NodePort is balanced on the pod's own node and
+would never reach the other node's uplink. It gives way to any server or pod that uses the port.
+"""
+
+import errno
+import socket
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+from cilia.contracts.services import HEALTH_PORT_ID, Backend, BackendKey, Service, ServicePort, ServiceType
+from services.agent.balancer.directory import ServiceView
+from services.agent.config import Config
+from services.agent.endpoint.store import Pod
+
+NAME: Final = "health.endpoint"
+
+
+class HealthPort:
+    """Keeps the port in the maps of services while nothing else needs it.
+
+    Args:
+        serve: Writes a service into the maps, and returns true if it is in force.
+        pods: The node's pods; iterated again for each check.
+    """
+
+    def __init__(self, config: Config, serve: Callable[[ServiceView], bool], pods: Iterable[Pod]) -> None:
+        self._config = config
+        self._serve = serve
+        self._pods = pods
+        self._port = config.health.node_port
+
+    def keep(self, addresses: Sequence[str]) -> str:
+        """Lead the port to the endpoint's addresses; return the problem if that is not possible."""
+        if not self._port:
+            return ""
+        families = {":" in address for address in addresses}
+        frontends = tuple(each for each in (self._config.ipv4, self._config.ipv6) if each and (":" in each) in families)
+        port = f"TCP port {self._port} (setting 'health.node_port')"
+        if user := self._other_user(frontends):
+            self._serve(self._view((), ()))
+            return f"{user} uses {port}"
+        return "" if self._serve(self._view(frontends, addresses)) else f"failed to add {port} to the maps of services"
+
+    def _other_user(self, frontends: Sequence[str]) -> str:
+        for pod in self._pods:
+            if any((each.protocol, each.port) == ("TCP", self._port) for each in pod.host_ports):
+                return f"pod {pod.full_name}"
+        return "a server of the host" if any(_has_listener(each, self._port) for each in frontends) else ""
+
+    def _view(self, frontends: tuple[str, ...], addresses: Sequence[str]) -> ServiceView:
+        target = self._config.health.port
+        port = ServicePort("", socket.IPPROTO_TCP, target, host_port=self._port)
+        service = Service(HEALTH_PORT_ID, 0, ServiceType.CLUSTER_IP, (port,) * len(frontends), (), has_backends=True)
+        targets = (target,) * len(frontends)
+        backends = {BackendKey(NAME, address, targets): Backend(0, node=self._config.node) for address in addresses}
+        return ServiceView(service, backends, frontends)
+
+
+def _has_listener(address: str, port: int) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as trial:
+            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            trial.bind((address, port))
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
+    return False
