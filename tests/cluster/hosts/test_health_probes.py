@@ -254,6 +254,7 @@ def test_a_frozen_killed_or_probeless_agent_raises_no_alarm(cluster: LocalCluste
 def test_a_server_of_the_host_gets_the_probes_port_and_status_says_so(cluster: LocalCluster) -> None:
     address = cluster.state.nodes[0].ipv4
     with closing(cluster.host("node1").open_socket(socket.SOCK_STREAM)) as server:
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         server.bind((address, 4241))
         server.listen()
         server.settimeout(10)
