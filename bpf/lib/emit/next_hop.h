@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Execution of a next hop. Every packet of a conntrack flow leaves through send_to_next_hop(), on
- * the fast path and on the general path. */
+/* Execution of a next hop. Every packet of a conntrack flow leaves through send_to_next_hop(),
+ * except that the fast path calls send_along_route() itself. */
 #pragma once
 
 #include <linux/bpf.h>

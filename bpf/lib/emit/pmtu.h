@@ -26,18 +26,23 @@
 #define ICMP_FRAGMENTATION 4
 
 /* Return the length of a packet on the wire, without the Ethernet header. For a GSO packet, this is
- * the length of its longest segment. */
-static __always_inline __u32 wire_bytes(struct __sk_buff *ctx, const struct packet *packet)
+ * the length of its longest segment. `offset` is that of the L4 header. */
+static __always_inline __u32 wire_bytes_at(struct __sk_buff *ctx, __u32 offset, __u32 protocol)
 {
-	__u32 header = packet->offset - ETH_HLEN;
+	__u32 header = offset - ETH_HLEN;
 	__u8 tcp_words = 0;
 
 	if (!ctx->gso_size)
 		return ctx->len - ETH_HLEN;
-	if (packet->protocol != IPPROTO_TCP)
+	if (protocol != IPPROTO_TCP)
 		return header + L4_PORTS_BYTES + ctx->gso_size;
-	bpf_skb_load_bytes(ctx, packet->offset + TCP_LENGTH_OFFSET, &tcp_words, sizeof(tcp_words));
+	bpf_skb_load_bytes(ctx, offset + TCP_LENGTH_OFFSET, &tcp_words, sizeof(tcp_words));
 	return header + (tcp_words >> 4) * 4 + ctx->gso_size;
+}
+
+static __always_inline __u32 wire_bytes(struct __sk_buff *ctx, const struct packet *packet)
+{
+	return wire_bytes_at(ctx, packet->offset, packet->protocol);
 }
 
 static __always_inline bool may_fragment(struct __sk_buff *ctx, const struct packet *packet)

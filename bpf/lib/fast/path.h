@@ -28,6 +28,7 @@
 #include "lib/emit/rewrite_in_place.h"
 #include "lib/fast/denials.h"
 #include "lib/fast/parse.h"
+#include "lib/fast/route.h"
 #include "lib/lb/pair.h"
 #include "lib/parse/cursor.h"
 #include "lib/parse/l4.h"
@@ -52,6 +53,16 @@ static __always_inline bool is_fast_next_hop(struct __sk_buff *ctx, const struct
 	return hop->kind == NEXT_HOP_HOST;
 }
 
+/* Return true if route_fast() may send a packet. The route of a service flow depends on addresses
+ * that the packet does not have yet, and so may that of a reply; see route_packet(). */
+static __always_inline bool is_fast_route(const struct fast_packet *fast,
+					  const struct ct_entry *entry, const struct next_hop *hop,
+					  __u32 hook)
+{
+	return hook == HOOK_FROM_POD && routes_in_bpf && hop->kind == NEXT_HOP_ROUTE &&
+	       !entry->role && entry->initiator == fast->from;
+}
+
 /* Forward a packet by its side of an entry, and count it; returns a TC action or FAST_MISS. The
  * stamp is compared after the next hop is copied: if the slot was reused meanwhile, the stamp
  * differs. */
@@ -64,9 +75,14 @@ static __always_inline int forward_fast(struct __sk_buff *ctx, const struct fast
 	int verdict;
 
 	memory_barrier();
-	if (entry->stamp != stamp || !is_fast_next_hop(ctx, &hop))
+	if (entry->stamp != stamp)
 		return FAST_MISS;
-	verdict = send_to_next_hop(ctx, &hop, NULL, identity, hook);
+	if (likely(is_fast_next_hop(ctx, &hop)))
+		verdict = send_to_next_hop(ctx, &hop, NULL, identity, hook);
+	else if (is_fast_route(fast, entry, &hop, hook))
+		verdict = route_fast(ctx);
+	else
+		return FAST_MISS;
 	if (verdict < 0)
 		return FAST_MISS;
 	ct_add(entry, side, fast->tcp_flags, fast->acknowledged, ctx->len, now);

@@ -4,14 +4,16 @@ import struct
 from contextlib import closing
 
 import pytest
+from scapy.layers.inet import UDP
 
 from cilia.abi import maps
 from cilia.abi.enums import DropReason, EndpointFlag, Hook, NextHopKind
 from cilia.datapath.clock import CoarseClock
 from cilia.datapath.programs import skb_context
 from services.agent.conntrack.quota import FlowQuota
-from tests.bpf.datapath.packets import tcp, udp
+from tests.bpf.datapath.packets import sent, tcp, udp
 from tests.bpf.datapath.rig import (
+    A6,
     EGRESS,
     INGRESS,
     NODE,
@@ -20,6 +22,7 @@ from tests.bpf.datapath.rig import (
     TC_ACT_REDIRECT,
     TC_ACT_SHOT,
     TC_ACT_UNSPEC,
+    W6,
     A,
     B,
     Pod,
@@ -31,6 +34,7 @@ from tests.bpf.datapath.rig import (
     reset,
 )
 from tests.bpf.datapath.test_queued import run_marked
+from tests.bpf.external.edge import wire_up
 from tools.build import ROOT, compile_bpf
 
 MISS = 2**32 - 2
@@ -92,10 +96,28 @@ def test_the_fast_path_forwards_every_listed_kind_of_next_hop(fast, peer, kind, 
     assert fast.run("fast_only", udp(A, peer), "lxc1").retval == action
 
 
-def test_a_routed_flow_takes_the_general_path(fast):
+def test_a_routed_flow_without_a_route_takes_the_general_path(fast):
     fast.run("from_pod", udp(A, W), "lxc1")
     assert [side.kind for side in fast.flow()[1].side] == [NextHopKind.ROUTE, NextHopKind.POD]
     assert fast.run("fast_only", udp(A, W), "lxc1").retval == MISS
+
+
+def test_the_fast_path_routes_as_the_general_path_does_and_leaves_it_what_does_not_fit(tmp_path_factory):
+    with variant(tmp_path_factory, "fast") as here:
+        populate(here)
+        allow_all(here)
+        wire_up(here)
+        flows = udp(A, W), udp(A6, W6)
+        for frame in flows:
+            general = here.run("from_pod", frame, "lxc1")
+            assert general.retval == TC_ACT_REDIRECT
+            assert here.run("fast_only", frame, "lxc1")[:2] == general[:2] != (TC_ACT_REDIRECT, frame)
+        for ends in ((A, W), (A6, W6)):
+            too_big = sent(*ends, UDP(sport=40000, dport=53) / bytes(1600))
+            here.run("from_pod", sent(*ends, UDP(sport=40000, dport=53)), "lxc1")
+            assert here.run("fast_only", too_big, "lxc1")[:2] == (MISS, too_big)
+        here.namespace.netlink.link("set", index=here.devices["uplink"], state="down")
+        assert [here.run("fast_only", frame, "lxc1")[:2] for frame in flows] == [(MISS, frame) for frame in flows]
 
 
 @pytest.mark.parametrize("kind", [NextHopKind.UNKNOWN, NextHopKind.KINDS, 127])

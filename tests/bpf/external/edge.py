@@ -172,7 +172,7 @@ def _unwrapped(packet: bytes) -> bytes:
     return inner
 
 
-def _wire_up(here: Node) -> None:
+def wire_up(here: Node) -> None:
     netlink, uplink = here.namespace.netlink, here.devices["uplink"]
     with here.namespace.inside():
         for name in (
@@ -211,5 +211,5 @@ def wired(*, has_overlay: bool, objects: Path = OBJECTS) -> Iterator[Edge]:
         here = stack.enter_context(
             rig.node(objects / "cilia.o", has_overlay=has_overlay, variables=variables, max_entries=SIZES, pins=pins)
         )
-        _wire_up(here)
+        wire_up(here)
         yield Edge(here, pins, stack, objects)
