@@ -1,4 +1,4 @@
-# A cluster of three nodes on one machine; README.md says how to use it, and how your containers join.
+# A cluster of three nodes on one machine; docs/getting-started.md says how to use it, and how containers join.
 name: cilia
 
 x-container: &container

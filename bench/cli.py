@@ -1,8 +1,8 @@
 """The command line as people wait for it: from the start of its process to its end.
 
-The cluster is the README's: three nodes, TLS, the shop's policies; first with a dozen real pods,
-then with 1,000. Commands take turns with an empty Python, and with the bare import of those
-libraries for command lines that are installed (``pip install click typer``).
+The cluster is that of docs/getting-started.md: three nodes, TLS, the shop's policies; first with a
+dozen real pods, then with 1,000. Commands take turns with an empty Python, and with the bare import
+of those libraries for command lines that are installed (``pip install click typer``).
 """
 
 import argparse

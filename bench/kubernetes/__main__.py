@@ -1,6 +1,6 @@
 """Cost of Kubernetes' watcher, to itself and to the API server.
 
-``python -m bench.kubernetes [PART ...] [--quick] [--json]``; docs/kubernetes.md says what each
+``python -m bench.kubernetes [PART ...] [--quick] [--json]``; docs/performance.md says what each
 figure is.
 """
 

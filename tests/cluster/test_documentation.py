@@ -16,7 +16,7 @@ from laboratory.terminal import ROOT, shell_environment, type_in
 
 pytestmark = pytest.mark.cluster
 
-README = (ROOT / "README.md").read_text()
+GUIDE = (ROOT / "docs" / "getting-started.md").read_text()
 PAGE = (ROOT / "docs" / "integration.md").read_text()
 APART = "timeout --signal=KILL 280 unshare --mount --pid --fork --mount-proc --kill-child bash -eo pipefail -c"
 FRESH = "mount -t tmpfs run /run; mount -t bpf bpf /sys/fs/bpf"
@@ -34,8 +34,8 @@ def paste(*lines: str) -> str:
     return shown
 
 
-def test_the_readmes_cluster_does_what_is_shown_and_serves_the_examples_of_integration(tmp_path: Path) -> None:
-    typed, promised = blocks(README.partition("## A cluster to play with")[2])[:2]
+def test_the_first_policy_does_what_is_shown_and_serves_the_examples_of_integration(tmp_path: Path) -> None:
+    typed, promised = blocks(GUIDE.partition("## A first policy")[2])[:2]
     *play, clean_up = typed.splitlines()
     issue, run = blocks(PAGE, "sh")[0].splitlines()
     for name, source in zip(("flows", "policies", "table"), blocks(PAGE, "python"), strict=True):

@@ -53,7 +53,7 @@ def test_the_page_works_as_it_stands(shared_cluster: LocalCluster, tmp_path: Pat
     for name in [name for name in cluster.state.processes if name not in ("etcd", "nats")]:
         cluster.kill(name)
     node, hub = cluster.host("node1"), str(HUB_ADDRESS)
-    addresses = {"10.0.0.11": node.ipv4, "10.0.0.1:": f"{hub}:", "--etcd 127.0.0.1:": f"--etcd {hub}:"}
+    addresses = {"192.0.2.11": node.ipv4, "192.0.2.1:": f"{hub}:", "--etcd 127.0.0.1:": f"--etcd {hub}:"}
     try:
         with boot(f"cilia-page-{os.getpid()}", node.network, log) as machine:
             machine.run("mkdir", "-p", "/var/backups", "/var/lib/etcd")

@@ -27,8 +27,8 @@ NODES: Final = (1, 2, 3)
 SERVICES: Final = {"hubble", "identity", "ipam", "loadbalancer", "operator", "policy", "recorder"}
 RESTARTS: Final = (("etcd",), ("nats",), ("node1", "node2", "node3"), ("frontend", "catalog"))
 """Containers that are restarted together; the others are replaced by other steps."""
-README_COMMANDS: Final = (
-    (ROOT / "README.md").read_text().partition("## With Docker")[2].split("```")[1].splitlines()[1:]
+GUIDE_COMMANDS: Final = (
+    (ROOT / "docs/getting-started.md").read_text().partition("## With Docker")[2].split("```")[1].splitlines()[1:]
 )
 """Commands by which users start a cluster, use it and remove it."""
 PKI_COMMANDS: Final = [
@@ -58,16 +58,16 @@ def scan(cluster: ComposeCluster) -> None:
 
 
 def start(cluster: ComposeCluster) -> None:
-    """all is healthy after the README's first command"""
-    cluster.engine.run("sh", "-c", README_COMMANDS[0])
+    """all is healthy after the guide's first command"""
+    cluster.engine.run("sh", "-c", GUIDE_COMMANDS[0])
     cluster.cilia("status", "--wait", "--timeout", "60")
 
 
 def enforce(cluster: ComposeCluster) -> None:
-    """containers have joined by their labels, and talk as policy says after the README's others"""
+    """containers have joined by their labels, and talk as policy says after the guide's others"""
     block_until(lambda: cluster.reached("frontend", "catalog") == FAMILIES)
     block_until(lambda: cluster.reached("catalog", "frontend") == FAMILIES)
-    cluster.engine.run("sh", "-ec", "\n".join(README_COMMANDS[1:-1]))
+    cluster.engine.run("sh", "-ec", "\n".join(GUIDE_COMMANDS[1:-1]))
     check_policy(cluster)
 
 
@@ -225,7 +225,7 @@ def join_mesh(cluster: ComposeCluster) -> None:
 def leave_nothing(cluster: ComposeCluster) -> None:
     """down -v leaves no container, network, volume, interface or map"""
     maps = [number for node in NODES for number in cluster.maps(node).values()]
-    cluster.engine.run("sh", "-c", README_COMMANDS[-1])
+    cluster.engine.run("sh", "-c", GUIDE_COMMANDS[-1])
     for kind in (("ps", "-aq"), ("volume", "ls", "-q"), ("network", "ls", "-q", "--filter", "type=custom")):
         assert not cluster.engine.run("docker", *kind)
     links = cluster.engine.run("ip", "-o", "link")

@@ -6,7 +6,8 @@ from typing import Any
 
 from cilia.balancing.parse import parse_objects
 
-REFERENCE = re.findall(r"```yaml\n(.*?)```", (Path(__file__).parents[3] / "docs" / "services.md").read_text(), re.S)
+PAGE = (Path(__file__).parents[3] / "docs" / "services.md").read_text()
+REFERENCE = re.findall(r"```yaml\n(.*?)```", PAGE.partition("## Reference")[2], re.S)
 """A service, a slice and a pool with every field."""
 
 

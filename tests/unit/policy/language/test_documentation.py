@@ -11,7 +11,7 @@ from cilia.policy.simulate.verdicts import judge_all
 from laboratory.command_line import cilia
 
 PAGE = (Path(__file__).parents[4] / "docs" / "policy.md").read_text()
-EXAMPLE = re.findall(r"```yaml\n(.*?)```", PAGE, re.DOTALL)[0]
+EXAMPLE = re.findall(r"```yaml\n(.*?)```", PAGE.partition("## Policies as code")[2], re.DOTALL)[0]
 
 
 def test_the_example_of_policies_as_code_holds_and_covers_every_rule() -> None:

@@ -32,24 +32,24 @@ REFUSED_CLUSTERS = ("port/hex", "port/octal", "port/range-reversed", "port/range
 TYPE_0 = ("icmp-type-0",)
 
 STRICTER = {
-    "shape/empty-specs": "an object that says nothing",
-    "shape/unknown-field": "a misspelt field would be passed over in silence",
-    "port/hex": "0x50 is port 80 or a name, by version",
-    "port/octal": "010 is 8 or 10, by version",
-    "port-egressDeny/range-reversed": "an endPort below its port is passed over",
-    "port/range-name": "the endPort of a named port is passed over",
+    "shape/empty-specs": "the object has no rules",
+    "shape/unknown-field": "Cilium ignores a misspelt field",
+    "port/hex": "Cilium reads 0x50 as port 80 or as a name, depending on its version",
+    "port/octal": "Cilium reads 010 as 8 or 10, depending on its version",
+    "port-egressDeny/range-reversed": "Cilium ignores an endPort below its port",
+    "port/range-name": "Cilium ignores the endPort of a named port",
     "icmp/minus": "no ICMP type is negative",
-    "icmp/40/ingress": "type 0 turns into every type",
-    "icmp/40/ingressDeny": "type 0 turns into every type",
-    "l7/bad-host": "the host is no regular expression",
-    "l7/deny-with-rules": "rules in a deny section are passed over",
+    "icmp/40/ingress": "Cilium reads type 0 as every type",
+    "icmp/40/ingressDeny": "Cilium reads type 0 as every type",
+    "l7/bad-host": "the host is not a valid regular expression",
+    "l7/deny-with-rules": "Cilium ignores rules in a deny section",
     "services/bad-empty": "a service without name or selector",
 }
 SCHEMA_ONLY = {
-    "entity/from/world-ipv4": "its agent takes the entity, only its schema doesn't",
-    "cidr/from/10.0.0.1": "its agent takes a lone address, only its schema doesn't",
-    "cidr/from/2001:DB8::1": "its agent takes capital digits, only its schema doesn't",
-    "l7/none": "its agent takes rules that say nothing, only its schema doesn't",
+    "entity/from/world-ipv4": "only Cilium's schema rejects the entity",
+    "cidr/from/10.0.0.1": "only Cilium's schema rejects an address without a length",
+    "cidr/from/2001:DB8::1": "only Cilium's schema rejects upper-case digits",
+    "l7/none": "only Cilium's schema rejects empty rules",
 }
 """Cilium's agent takes them, only its schema doesn't; they are harmless and clear."""
 NUMBERS = {"port/number": 'a port may be 80 or "80", as in a NetworkPolicy'}
@@ -134,7 +134,7 @@ def test_policies_are_accepted_and_refused_as_by_the_peer_but_for_those_that_are
 
 
 def test_every_difference_is_documented_with_its_reason() -> None:
-    page = (Path(__file__).parents[4] / "docs" / "policy.md").read_text()
+    page = (Path(__file__).parents[4] / "docs" / "internals" / "corpus.md").read_text()
     for effect, cases in (("refused", STRICTER), ("accepted", SCHEMA_ONLY | NUMBERS | BEHIND_FLAGS)):
         listed = re.findall(rf"^\| `([^`]+)` \| {effect} \| (.+) \|$", page, re.MULTILINE)
         assert dict(listed) == cases
