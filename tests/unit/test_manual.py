@@ -1,0 +1,83 @@
+"""The manual's anchors resolve, its index is complete, and its commands and YAML are accepted.
+
+tests/unit/tools/test_papers.py checks that linked and named files exist.
+"""
+
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+import yaml
+
+from cilia.abi.enums import DropReason
+from cilia.balancing.parse import KINDS, parse_objects
+from cilia.commands.cli import build_parser
+from cilia.commands.grammar import arrange
+from cilia.policy.language.parse import parse_policies
+from services.agent.flows.naming import reason_name
+from tools.papers import PAPERS
+from tools.tree import ROOT
+
+PAGES = sorted(str(path.relative_to(ROOT)) for pattern in PAPERS for path in ROOT.glob(pattern))
+FENCED = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
+COMMAND = re.compile(r"(?:^|\| |&& )cilia ([^|&>\n]*)", re.MULTILINE)
+
+
+def prose(path: Path) -> str:
+    return FENCED.sub("", path.read_text())
+
+
+def blocks(page: str, *languages: str) -> list[str]:
+    return [text for language, text in FENCED.findall((ROOT / page).read_text()) if language in languages]
+
+
+def links(path: Path) -> list[tuple[Path, str]]:
+    """Return the target file and the anchor of each relative link."""
+    found = re.findall(r"\]\(([^)#\s:]*)(?:#([^)\s]*))?\)", prose(path))
+    return [((path.parent / target).resolve() if target else path, anchor) for target, anchor in found]
+
+
+def anchors(path: Path) -> set[str]:
+    """Return the anchors that GitHub gives to a page's headings."""
+    headings = re.findall(r"^#+ (.+)$", prose(path), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_every_anchor_names_a_heading(page: str) -> None:
+    broken = [(path.name, anchor) for path, anchor in links(ROOT / page) if anchor and anchor not in anchors(path)]
+    assert broken == []
+
+
+def test_every_page_is_at_most_two_links_from_the_index() -> None:
+    index = ROOT / "docs/README.md"
+    listed = {path for path, _ in links(index) if path.suffix == ".md" and path.exists()}
+    reached = {index, *listed, *(path for page in listed for path, _ in links(page))}
+    assert set((ROOT / "docs").rglob("*.md")) - reached == set()
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_every_yaml_object_is_accepted_by_its_parser(page: str) -> None:
+    for block in blocks(page, "yaml"):
+        for text in block.split("\n---\n"):
+            document = yaml.safe_load(text)
+            if "kind" in document:  # other blocks are fragments, or files of another format
+                assert (parse_objects if document["kind"] in KINDS else parse_policies)(text)
+
+
+def test_every_command_in_a_code_block_parses() -> None:
+    parser = build_parser()
+    commands = [(page, line) for page in PAGES for text in blocks(page, "", "sh") for line in COMMAND.findall(text)]
+    assert len(commands) > 100
+    for page, line in commands:
+        try:
+            parser.parse_args(arrange(shlex.split(line, comments=True)).words)
+        except SystemExit:
+            pytest.fail(f"{page}: cilia {line}")
+
+
+def test_troubleshooting_lists_exactly_the_drop_reasons_of_the_data_plane() -> None:
+    tables = (ROOT / "docs/troubleshooting.md").read_text().partition("## Drop reasons")[2]
+    cells = " ".join(re.findall(r"^\| (`[^|]+) \|", tables, re.MULTILINE))
+    assert set(re.findall(r"`([\w-]+)`", cells)) == {reason_name(reason) for reason in DropReason}
