@@ -19,6 +19,7 @@ from typing import NewType, NoReturn, TypeVar, get_origin
 import msgspec
 from msgspec import NODEFAULT, Struct
 
+from cilia.encoding import BadEncoding, decode_text
 from cilia.errors import BadConfig
 
 C = TypeVar("C")
@@ -141,8 +142,8 @@ def _parse_flags(settings: Iterable[Setting], argv: Sequence[str], program: str)
 
 def _from_file(path: str, settings: Mapping[tuple[str, ...], Setting]) -> Iterator[tuple[tuple[str, ...], _Value]]:
     try:
-        document = tomllib.loads(Path(path).read_text())
-    except (OSError, tomllib.TOMLDecodeError) as error:
+        document = tomllib.loads(decode_text(Path(path).read_bytes()))
+    except (OSError, BadEncoding, tomllib.TOMLDecodeError) as error:
         raise BadConfig("config", path, source="file", reason=str(error)) from error
     groups = {setting[:depth] for setting in settings for depth in range(1, len(setting))}
     yield from _walk(document, (), path, settings, groups)

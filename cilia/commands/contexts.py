@@ -23,6 +23,7 @@ from msgspec import Struct
 from cilia.commands.kubernetes.choice import KUBERNETES
 from cilia.commands.local_clusters import cluster_names
 from cilia.commands.session import Session, open_session
+from cilia.encoding import BadEncoding, decode_text
 from cilia.errors import BadInput
 
 
@@ -69,8 +70,8 @@ async def open_other(name: str) -> AsyncIterator[Session]:
 
 def _read_contexts(file: Path) -> dict[str, Context]:
     try:
-        return msgspec.toml.decode(file.read_bytes(), type=dict[str, Context])
+        return msgspec.toml.decode(decode_text(file.read_bytes()), type=dict[str, Context])
     except FileNotFoundError:
         return {}
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, BadEncoding) as error:
         raise BadInput(str(file), str(error)) from None

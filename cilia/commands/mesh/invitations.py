@@ -14,6 +14,7 @@ from cilia.commands.remotes import remotes_of, survey
 from cilia.commands.session import Session, with_session
 from cilia.contracts.mesh import Membership
 from cilia.contracts.mesh_service import MeshReport, PeerCredentials
+from cilia.encoding import BadEncoding, decode_text
 from cilia.errors import BadInput, Failure
 
 
@@ -54,10 +55,11 @@ async def fit_report(session: Session) -> MeshReport:
 def read_invitation(file: str) -> Invitation:
     """Return the invitation in a file; ``-`` is standard input."""
     try:
-        return msgspec.json.decode(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes(), type=Invitation)
+        data = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+        return msgspec.json.decode(decode_text(data), type=Invitation)
     except OSError as error:
         raise BadInput(file, error.strerror or str(error)) from None
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, BadEncoding) as error:
         raise BadInput(file, f"it is no invitation: {error}") from None
 
 

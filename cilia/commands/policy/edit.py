@@ -35,7 +35,7 @@ def add_verbs(verbs: Nouns) -> None:
 def edit(arguments: argparse.Namespace) -> int:
     """Have a policy edited, and store it."""
     key, row = asyncio.run(_fetch(arguments))
-    with tempfile.NamedTemporaryFile("w", prefix="cilia-edit-", suffix=".yaml", delete=False) as file:
+    with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="cilia-edit-", suffix=".yaml", delete=False) as file:
         file.write(as_yaml(row.document))
     try:
         _run_editor(file.name)

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from cilia.commands.output import count, note, note_if_slow, warn
+from cilia.encoding import BadEncoding, decode_text
 from cilia.errors import BadInput, Failure
 from cilia.policy.language.manifests import Manifests, PolicyManifests
 from cilia.policy.language.parse import ParsedPolicy
@@ -75,6 +76,8 @@ def read_manifests(paths: Sequence[str], manifests: Manifests[T], *, recursive: 
     for skipped in manifests.skipped:
         hint = "; 'cilia service apply' takes it" if skipped.endswith(": Service") else ""
         warn(f"{skipped} is no {manifests.noun}, and is skipped{hint}")
+    for text in manifests.warnings:
+        warn(text)
     if errors := [*unreadable, *manifests.errors]:
         note("\n".join(map(str, errors)))
         raise WrongFiles(len(errors))
@@ -112,9 +115,8 @@ def read_file(path: str) -> str:
         BadInput: It can't be read, or is no text.
     """
     try:
-        data = sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes()
-        return data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig")
+        return decode_text(sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes())
     except OSError as error:
         raise BadInput(path, error.strerror or str(error)) from error
-    except UnicodeDecodeError as error:
+    except BadEncoding as error:
         raise BadInput(_source(path), f"is no text: {error}") from error

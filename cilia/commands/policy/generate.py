@@ -52,7 +52,7 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
     if arguments.output.is_data and arguments.output.form != "yaml":  # YAML is what can be applied
         arguments.output.data(proposal)
     else:
-        print(yaml.safe_dump_all(proposal.policies, sort_keys=False), end="")
+        print(yaml.safe_dump_all(proposal.policies, sort_keys=False, allow_unicode=True), end="")
     _note(proposal.proof)
     return int(not proposal.proof.is_exact)
 

@@ -41,4 +41,7 @@ def dump_yaml(data: Any) -> str:
     import yaml  # takes 20 ms of a command that may print none
 
     # libyaml's writer gives the same text ten times as fast: a plan may have a thousand documents
-    return str(yaml.dump(data, Dumper=yaml.CSafeDumper, sort_keys=False))
+    text = str(yaml.dump(data, Dumper=yaml.CSafeDumper, sort_keys=False, allow_unicode=True))
+    if "\\U" in text:  # libyaml escapes characters above U+FFFF
+        return yaml.safe_dump(data, sort_keys=False, allow_unicode=True)
+    return text

@@ -12,6 +12,8 @@ import textwrap
 from typing import Final, TextIO
 
 _SPELLED: Final = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160)) if chr(code) not in "\n\t"}
+# These characters reorder a line on the screen (CVE-2021-42574).
+_SPELLED.update({code: f"\\u{code:04x}" for code in (*range(0x202A, 0x202F), *range(0x2066, 0x206A))})
 _COLOURS: Final = {
     **dict.fromkeys(("OK", "ALLOWED", "FORWARDED"), "32"),
     **dict.fromkeys(("WARNING", "warning", "AUDIT"), "33"),

@@ -45,7 +45,7 @@ def allow_policy(subject: Party, peer: Party, packet: Packet, *, egress: bool, h
         "metadata": metadata,
         "spec": spec,
     }
-    return str(yaml.dump(document, Dumper=yaml.CSafeDumper, sort_keys=False))
+    return str(yaml.dump(document, Dumper=yaml.CSafeDumper, sort_keys=False, allow_unicode=True))
 
 
 def _peers(subject: Party, peer: Party, home: Home) -> tuple[str, list[Any]] | None:

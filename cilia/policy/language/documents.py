@@ -40,6 +40,8 @@ class Document:
     """Some version has accepted it already, so admission limits do not apply."""
     unenforced: list[str] = field(default_factory=list)
     """Paths of accepted fields that have no effect yet."""
+    warnings: list[str] = field(default_factory=list)
+    """Warnings about accepted fields that are left out of the stored object."""
 
     def place(self, path: str) -> tuple[int, int]:
         """Return line and column of a field; of one that is missing, those of what lacks it."""
@@ -63,6 +65,10 @@ class Field(Struct, frozen=True):
             BadPolicy: Always.
         """
         raise self._error(BadPolicy, reason)
+
+    def warn(self, reason: str) -> None:
+        """Record a warning about the value, with its place in the text."""
+        self.document.warnings.append(str(self._error(BadPolicy, reason)))
 
     def mark_unenforced(self) -> None:
         """Note that a valid value has no effect yet; whoever builds rules of it sees to it that

@@ -29,6 +29,7 @@ class Manifests(ABC, Generic[T]):
         strict: Objects of foreign kinds are errors.
         objects: By key; to be used only if there are no ``errors``.
         skipped: Objects of foreign kinds, as ``file:line:column: kind``.
+        warnings: Fields that have no effect and are not stored.
     """
 
     noun: ClassVar[str]
@@ -39,6 +40,7 @@ class Manifests(ABC, Generic[T]):
     objects: dict[str, T] = field(default_factory=dict)
     errors: list[BadPolicy] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
     _sources: dict[str, str] = field(default_factory=dict)
 
     @abstractmethod
@@ -58,6 +60,7 @@ class Manifests(ABC, Generic[T]):
                     for at in self._objects_in(document):
                         with self._noting_errors():
                             self._read_object(at)
+                self.warnings += document.document.warnings
 
     def _objects_in(self, document: Field) -> Iterable[Field]:
         """Return the objects of a document, which may be what ``cilia ... -o yaml`` printed."""

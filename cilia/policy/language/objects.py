@@ -62,7 +62,8 @@ def read_name(body: Mapping, default_namespace: str) -> tuple[str, str]:
     """Check an object's metadata; return name and namespace, which errors tell from now on.
 
     Args:
-        default_namespace: Empty for a kind that has none.
+        default_namespace: Empty for a cluster-wide kind. Its namespace is ignored, as in
+            Kubernetes, because kustomize adds one to every custom resource.
     """
     fields = body.require("metadata").mapping().only(*_METADATA)
     name, namespace = fields.require("name"), default_namespace
@@ -72,10 +73,11 @@ def read_name(body: Mapping, default_namespace: str) -> tuple[str, str]:
         for _, item in texts.mapping() if texts is not None else ():
             item.text()
     if (given := fields.get("namespace")) is not None and given.text():
-        namespace = given.text()
         if not default_namespace:
-            given.refuse(f"a {body.require('kind').text()} has no namespace")
-        if not is_label(namespace) and not given.document.is_stored:
+            given.warn(f"has no effect, because a {body.require('kind').text()} applies to the whole cluster")
+        elif is_label(given.text()) or given.document.is_stored:
+            namespace = given.text()
+        else:
             given.refuse(f"is no namespace: {LABEL_IN_WORDS}")
     body.at.document.name = f"{namespace}/{name.text()}" if namespace else name.text()
     return name.text(), namespace

@@ -7,6 +7,7 @@ nesting beyond what any object needs ends the reading where it begins.
 
 import json
 import re
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, NoReturn
@@ -37,6 +38,7 @@ def read_documents(text: str, source: str, *, is_stored: bool = False) -> list[F
     Raises:
         BadPolicy: The text is neither, a key is given twice, or a limit is exceeded.
     """
+    text = text.removeprefix("\ufeff")
     if text.lstrip()[:1] in ("{", "["):
         try:
             return [_read_json(text, source, is_stored=is_stored)]
@@ -63,7 +65,7 @@ def _read_json(text: str, source: str, *, is_stored: bool) -> Field:
     def pairs(items: list[tuple[str, Value]]) -> dict[str, Value]:
         result = dict(items)
         if len(result) < len(items):
-            twice = next(key for i, (key, _) in enumerate(items) if key in dict(items[:i]))
+            twice = next(key for key, count in Counter(key for key, _ in items).items() if count > 1)
             Field(document, twice, result[twice]).refuse("the key is given twice")
         return result
 
@@ -114,6 +116,16 @@ def _read_yaml(text: str, source: str) -> Iterator[Field]:
         loader.dispose()
 
 
+def _merge(at: Field) -> dict[str, Value]:
+    """Return the fields that a merge key (``<<``) adds. Of several mappings, the first wins."""
+    merged: dict[str, Value] = {}
+    for each in reversed(at.items()) if isinstance(at.value, list) else (at,):
+        if not isinstance(each.value, dict):
+            each.refuse("a merge key takes a mapping, or a list of mappings")
+        merged |= each.value
+    return merged
+
+
 @dataclass(slots=True)
 class _Builder:
     """Builder of one document's values, which notes the place of each field."""
@@ -149,6 +161,7 @@ class _Builder:
 
     def _mapping(self, path: str, depth: int) -> tuple[Value, int]:
         result: dict[str, Value] = {}
+        merged: dict[str, Value] | None = None
         size = 1
         while not self.loader.check_event(yaml.MappingEndEvent):
             event: Any = self.loader.get_event()
@@ -157,12 +170,16 @@ class _Builder:
             inner = join(path, event.value)
             self.document.places[inner] = _place(event.start_mark)
             value, characters = self.build(inner, depth + 1)
-            if event.value in result:
+            is_merge = event.value == "<<" and self._kind(event) == "merge"
+            if (merged is not None) if is_merge else (event.value in result):
                 Field(self.document, inner, value).refuse("the key is given twice")
-            result[event.value] = value
+            if is_merge:
+                merged = _merge(Field(self.document, inner, value))
+            else:
+                result[event.value] = value
             size += characters + len(event.value) + 1
         self.loader.get_event()
-        return result, size
+        return (merged | result if merged else result), size
 
     def _sequence(self, path: str, depth: int) -> tuple[Value, int]:
         result: list[Value] = []
@@ -180,10 +197,14 @@ class _Builder:
             self._refuse(path, f"is too big: aliases stand for more than {MOST_UNFOLDED:,} characters")
         return value, characters
 
+    def _kind(self, event: Any) -> str:
+        """Return the last word of a scalar's tag, such as ``int`` or ``merge``."""
+        tag: str = event.tag or self.loader.resolve(yaml.ScalarNode, event.value, event.implicit)
+        return tag.rpartition(":")[2]
+
     def _scalar(self, event: Any, path: str) -> Value:
         text: str = event.value
-        tag = event.tag or self.loader.resolve(yaml.ScalarNode, text, event.implicit)
-        kind = tag.rpartition(":")[2]
+        kind = self._kind(event)
         if kind == "binary":
             Field(self.document, path, text).refuse("has a type that Kubernetes doesn't have")
         if kind == "null":

@@ -10,11 +10,11 @@ from enum import StrEnum
 from typing import Any, Literal
 
 import msgspec
-import yaml
 from msgspec import Struct
 
 from cilia.policy.engine.options import Mode
-from cilia.policy.errors import PolicyError
+from cilia.policy.errors import BadPolicy, PolicyError
+from cilia.policy.language.texts import read_documents
 
 Protocol = Literal["TCP", "UDP", "SCTP"]
 
@@ -147,7 +147,11 @@ def read_description(text: str, source: str) -> Description:
         BadDescription: It is neither, or a field is unknown, missing or of another type.
     """
     try:
-        value = json.loads(text) if text.lstrip().startswith("{") else yaml.load(text, Loader=yaml.CSafeLoader)
-        return msgspec.convert(value, Description)
-    except (yaml.YAMLError, ValueError) as error:
+        documents = read_documents(text, source)
+        if len(documents) != 1:
+            raise BadDescription(source, f"has {len(documents)} documents; a description is exactly one")
+        return msgspec.convert(documents[0].value, Description)
+    except BadPolicy as error:
+        raise BadDescription(source, f"line {error.line}: {error.without_place}") from error
+    except ValueError as error:
         raise BadDescription(source, str(error)) from error

@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from cilia.contracts.principals import HUBBLE_HOST
+from cilia.encoding import BadEncoding, decode_text
 from cilia.errors import BadConfig
 from services.hubble.clients import Clients
 from services.hubble.web.config import WebConfig
@@ -32,7 +33,8 @@ HEADERS: Final = {
     "Cache-Control": "no-store",
     "Server": "cilia",
 }
-_TOKEN: Final = re.compile(rb"[!-~]{16,512}")
+_TOKEN: Final = re.compile(r"[!-~]{16,512}")
+_TOKEN_IN_WORDS: Final = "a token is 16 to 512 characters of ASCII, without spaces"
 
 
 def read_token(file: Path) -> str:
@@ -44,11 +46,13 @@ def read_token(file: Path) -> str:
     try:
         with suppress(FileExistsError), open(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as new:
             print(secrets.token_urlsafe(24), file=new)
-        if found := _TOKEN.fullmatch(file.read_bytes().strip()):
-            return found[0].decode()
-        reason = "a token is 16 to 512 characters of ASCII, without spaces"
+        if found := _TOKEN.fullmatch(decode_text(file.read_bytes()).strip()):
+            return found[0]
+        reason = _TOKEN_IN_WORDS
     except OSError as error:
         reason = error.strerror or str(error)
+    except BadEncoding:  # its message would show a byte of the token
+        reason = _TOKEN_IN_WORDS
     raise BadConfig("web.token_file", str(file), source="file", reason=reason)
 
 

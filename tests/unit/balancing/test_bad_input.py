@@ -150,7 +150,6 @@ POOLS = [
     (pool("{start: 192.0.2.255}, {cidr: 192.0.2.0/24}"), "blocks[0]: overlaps blocks[1] at 192.0.2.255"),
     (pool(spec="allowFirstLastIPs: Never"), "allowFirstLastIPs: 'Never'"),
     (pool(spec="serviceSelector: {app: web}"), "serviceSelector.app: 'web': unknown field"),
-    (pool().replace("public", "public, namespace: shop"), "'shop': a CiliumLoadBalancerIPPool has no namespace"),
 ]
 BAD = [*OBJECTS, *PORTS, *ADDRESSES, *CHOICES, *BACKENDS, *POOLS]
 

@@ -1,5 +1,6 @@
 """Screens: tables fit and lose nothing, folded commands can be pasted, terminals get colour."""
 
+import io
 import shlex
 from collections import Counter
 
@@ -8,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cilia.commands.screen.tables import lay_out
-from cilia.commands.screen.terminal import NARROWEST, fold
+from cilia.commands.screen.terminal import NARROWEST, Terminal, fold
 from laboratory.terminal import shell_environment, type_in
 
 CELLS = st.text("ab/, ", max_size=70)
@@ -42,3 +43,9 @@ def test_only_terminals_that_want_it_get_colour(shape: str, is_coloured: bool) -
     _, shown = type_in(line, 80, shell_environment())
     assert ("\x1b[33mwarning\x1b[0m: " if is_coloured else "warning: ") in shown
     assert ("\x1b" in shown) is is_coloured
+
+
+def test_a_terminal_spells_out_characters_that_reorder_a_line() -> None:
+    terminal = Terminal(written := io.BytesIO(), "utf-8", write_through=True)
+    terminal.write("Köln\u202e")
+    assert written.getvalue().decode() == "Köln\\u202e"

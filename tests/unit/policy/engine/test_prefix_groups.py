@@ -129,7 +129,6 @@ SET = "spec.egress[0].toCIDRSet[0]"
         (GROUP % ("", "{externalCIDRs: [nowhere]}"), "spec.externalCIDRs[0]", "is no CIDR"),
         (GROUP % ("", "{externalCIDRs: ['fe80::1%eth0']}"), "spec.externalCIDRs[0]", "zone"),
         (GROUP % ("", "{externalCIDRs: [], more: 1}"), "spec.more", "unknown field"),
-        (GROUP % (", namespace: x", "{externalCIDRs: []}"), "metadata.namespace", "has no namespace"),
         (GROUP % (", labels: {a: 1}", "{externalCIDRs: []}"), "metadata.labels.a", "must be a string"),
         (peer("toCIDRSet: [{cidrGroupRef: 7}]"), f"{SET}.cidrGroupRef", "must be a string"),
         (peer("toCIDRSet: [{cidrGroupRef: g, except: [10.0.0.1]}]"), f"{SET}.except[0]", "is no CIDR"),

@@ -28,7 +28,6 @@ BAD = [
     (NP, "spec", "is required"),
     (CNP.replace("namespace: x", "namespace: x}\nmetadata: {name: q"), "metadata", "given twice"),
     ('{"kind": "NetworkPolicy", "kind": "NetworkPolicy"}', "kind", "given twice"),
-    (CNP.replace("CiliumNetworkPolicy", "CiliumClusterwideNetworkPolicy"), "metadata.namespace", "has no namespace"),
     ("{kind: List, items: {}}", "items", "must be a list"),
     ("{kind: List, items: [{kind: Pod}]}", "items[0].kind", "must be one of"),
     # shape
