@@ -27,6 +27,7 @@ log = logging.getLogger(__name__)
 
 M = TypeVar("M", bound=Message)
 Answer = Callable[[Any], Awaitable[Message]]
+_Decode = Callable[[Msg], Any]
 Calls = Mapping[str, tuple[type[Any], Answer]]
 """Name of a call -> type of its request and the function that answers it, or raises Refused."""
 
@@ -34,6 +35,8 @@ LATE_SECONDS: Final = 0.1
 """Least time before the end of a caller's patience in which a request is still begun."""
 WAITING: Final = 8192
 """Requests that wait for their turn, some 3 KB each: a burst is not refused."""
+_ALWAYS_SIGNED: Final = ("register", "heartbeat", "grow", "publish")
+"""Calls whose unsigned form carried a lease. Nodes no longer have leases."""
 BUSY = Problem(ProblemCode.BUSY, "too many requests are under way; try again")
 
 
@@ -54,7 +57,7 @@ async def serve(
     Args:
         pauses: Detector of the bus's pauses that runs already; None: there is none yet.
     """
-    subjects = {_subject(bus, service, call, typed[0]): (call, *typed) for call, typed in calls.items()}
+    subjects = _by_subject(bus, service, calls)
     await _serve(bus, subjects, queue=service, concurrency=concurrency, waiting=waiting, pauses=pauses)
 
 
@@ -65,7 +68,7 @@ async def serve_alone(
 
     There is no queue group, so that a former one that hangs takes no request away.
     """
-    subjects = {_subject(bus, service, call, typed[0]): (call, *typed) for call, typed in calls.items()}
+    subjects = _by_subject(bus, service, calls)
     await _serve(bus, subjects, queue="", concurrency=concurrency, pauses=pauses)
 
 
@@ -75,9 +78,23 @@ async def serve_node(bus: Bus, node: NodeName, calls: Calls, *, concurrency: int
     await _serve(bus, subjects, queue="", concurrency=concurrency)
 
 
-def _subject(bus: Bus, service: str, call: str, kind: type[Any]) -> str:
-    subject = bus.subjects.request(service, call)
-    return f"{subject}.*" if issubclass(kind, SignedMessage) else subject
+def subjects_of_call(call: str, kind: type[Any], *, has_tls: bool) -> tuple[str, ...]:
+    """Return the last tokens of the subjects on which a service serves a call.
+
+    A signed request ends with the caller's name, which NATS checks against the certificate. Without
+    TLS there is no certificate, so the name may be left out.
+    """
+    if not issubclass(kind, SignedMessage):
+        return (call,)
+    return (f"{call}.*",) if has_tls or call in _ALWAYS_SIGNED else (f"{call}.*", call)
+
+
+def _by_subject(bus: Bus, service: str, calls: Calls) -> dict[str, tuple[str, type[Any], Answer]]:
+    return {
+        bus.subjects.request(service, tokens): (call, kind, answer)
+        for call, (kind, answer) in calls.items()
+        for tokens in subjects_of_call(call, kind, has_tls=bus.has_tls)
+    }
 
 
 async def _serve(
@@ -96,7 +113,7 @@ async def _serve(
     detector = pauses or Pauses(bus, clock)
     async with asyncio.TaskGroup() as group:
 
-        def start(call: str, decoder: "msgspec.json.Decoder[Any]", answer: Answer) -> Callable[[Msg], Awaitable[None]]:
+        def start(call: str, decode: _Decode, answer: Answer) -> Callable[[Msg], Awaitable[None]]:
             async def deliver(message: Msg) -> None:
                 patience = patience_of(message.headers) - detector.longest_wait()
                 if patience <= LATE_SECONDS:
@@ -118,7 +135,7 @@ async def _serve(
                     log.debug("a request %r waited for its turn for longer than its caller", call)
                     return
                 try:
-                    await _handle(bus, message, call, decoder, answer)
+                    await _handle(bus, message, call, decode, answer)
                 finally:
                     turns.give_back()
 
@@ -126,7 +143,7 @@ async def _serve(
 
         try:
             for subject, (call, kind, answer) in subjects.items():
-                deliver = start(call, msgspec.json.Decoder(kind), answer)
+                deliver = start(call, _decoder(kind, is_signed=subject.endswith(".*")), answer)
                 subscriptions.append(await bus.subscribe(subject, deliver, queue=queue))
             await (detector.run() if pauses is None else asyncio.Event().wait())
         finally:
@@ -170,12 +187,23 @@ class Turns:
         self._free += 1
 
 
-async def _handle(bus: Bus, message: Msg, call: str, decoder: "msgspec.json.Decoder[Any]", answer: Answer) -> None:
+def _decoder(kind: type[Any], *, is_signed: bool) -> _Decode:
+    """Return the function that reads the requests of one subscription and checks their signer."""
+    decoder = msgspec.json.Decoder(kind)
+
+    def decode(message: Msg) -> Any:
+        request = decoder.decode(message.data)
+        if is_signed:
+            check_asker(message.subject, request)
+        return request
+
+    return decode
+
+
+async def _handle(bus: Bus, message: Msg, call: str, decode: _Decode, answer: Answer) -> None:
     with span(call, parent=(message.headers or {}).get(TRACEPARENT, "")):
         try:
-            request = decoder.decode(message.data)
-            check_asker(message.subject, request)
-            reply: Reply[Message] = Reply(ok=await answer(request))
+            reply: Reply[Message] = Reply(ok=await answer(decode(message)))
         except msgspec.DecodeError as error:
             reply = Reply(problem=invalid(error))
         except Refused as refused:

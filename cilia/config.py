@@ -5,13 +5,15 @@ A setting's name follows from the Struct: field ``urls`` of the nested Struct un
 ``[nats] urls`` in the file, ``CILIA_NATS_URLS`` in the environment and ``--nats-urls`` as a flag.
 Sequences are separated by commas there. A Struct with a field of the type :class:`Sources` tells
 there where its settings are from.
+
+A Struct lists the old names of its renamed settings in the class variable ``OLD_NAMES``.
 """
 
 import argparse
 import os
 import tomllib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import reduce
 from pathlib import Path
 from typing import NewType, NoReturn, TypeVar, get_origin
@@ -41,6 +43,8 @@ class Setting:
     path: tuple[str, ...]
     type: object
     default: object
+    renamed_to: tuple[str, ...] = ()
+    """Path of the current setting, if this is an old name."""
 
     @property
     def name(self) -> str:
@@ -83,16 +87,35 @@ def load(
             and its source.
     """
     environment = os.environ if environment is None else environment
-    settings = {setting.path: setting for setting in settings_of(config_type)}
+    settings = {setting.path: setting for setting in (*settings_of(config_type), *old_settings_of(config_type))}
     flags = _parse_flags(settings.values(), argv, program)
     path = flags.pop("config", None) or environment.get("CILIA_CONFIG")
-    values = dict(_from_file(path, settings)) if path else {}
+    from_file = dict(_from_file(path, settings)) if path else {}
+    from_environment: _Values = {}
+    from_flags: _Values = {}
     for setting in settings.values():
         if setting.variable in environment:
-            values[setting.path] = _Value(environment[setting.variable], f"environment {setting.variable}")
+            from_environment[setting.path] = _Value(environment[setting.variable], f"environment {setting.variable}")
         if setting.name in flags:
-            values[setting.path] = _Value(flags[setting.name], f"flag {setting.flag}")
+            from_flags[setting.path] = _Value(flags[setting.name], f"flag {setting.flag}")
+    values: _Values = {}
+    for layer in (from_file, from_environment, from_flags):
+        values |= _rename(layer, settings)
     return _build(config_type, (), values)
+
+
+def _rename(values: _Values, settings: Mapping[tuple[str, ...], Setting]) -> _Values:
+    """Return the values under their current names.
+
+    Raises:
+        BadConfig: The old and the current name of a setting have different values.
+    """
+    renamed = {path: value for path, value in values.items() if not settings[path].renamed_to}
+    for path, value in values.items():
+        if (current := settings[path].renamed_to) and (other := renamed.setdefault(current, value)).raw != value.raw:
+            reason = f"is the old name of {settings[current].name}, which is set to {other.raw!r}; remove one of them"
+            raise BadConfig(settings[path].name, value.raw, source=value.source, reason=reason)
+    return renamed
 
 
 def change(config: C, changes: Mapping[str, str], source: str) -> C:
@@ -125,6 +148,13 @@ def settings_of(config_type: object, path: tuple[str, ...] = ()) -> Iterator[Set
             yield Setting(here, field.type, field.default)
 
 
+def old_settings_of(config_type: object) -> Iterator[Setting]:
+    """Yield the renamed settings of a Struct under their old names."""
+    current = {setting.name: setting for setting in settings_of(config_type)}
+    for old, new in getattr(config_type, "OLD_NAMES", {}).items():
+        yield replace(current[new], path=tuple(old.split(".")), renamed_to=current[new].path)
+
+
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         raise BadConfig("flags", "", source="command line", reason=message)
@@ -135,7 +165,8 @@ def _parse_flags(settings: Iterable[Setting], argv: Sequence[str], program: str)
     parser.add_argument("--config", metavar="FILE", help="TOML file with the settings below (CILIA_CONFIG)")
     for setting in settings:
         default = "required" if setting.default is NODEFAULT else f"default {setting.default!r}"
-        text = f"{setting.variable}; {default}".replace("%", "%%")
+        meaning = f"old name of {'.'.join(setting.renamed_to)}" if setting.renamed_to else default
+        text = f"{setting.variable}; {meaning}".replace("%", "%%")
         parser.add_argument(setting.flag, dest=setting.name, metavar="VALUE", help=text)
     return vars(parser.parse_args(argv))
 

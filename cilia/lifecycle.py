@@ -17,7 +17,7 @@ from typing import NoReturn, Protocol, TypeVar
 import uvloop
 
 from cilia.cancellation import CLEANUP_SECONDS, end
-from cilia.config import load, settings_of
+from cilia.config import load, old_settings_of, settings_of
 from cilia.errors import Failure
 from cilia.logs import LogConfig, open_logs
 from cilia.variables import SETTINGS, describe_unknown_variables
@@ -148,7 +148,7 @@ def run_service(
 
 def _log_foreign_variables(service: str, config_type: object) -> None:
     """Log the variables of other services. They are no mistake in a shared environment."""
-    own = {setting.variable for setting in settings_of(config_type)}
+    own = {setting.variable for setting in (*settings_of(config_type), *old_settings_of(config_type))}
     if foreign := sorted(SETTINGS.intersection(os.environ) - own):
         log.info(
             "these variables are settings of other services, and cilia-%s ignores them: %s", service, ", ".join(foreign)

@@ -96,6 +96,7 @@ class LocalCluster:
         otlp: str = "",
         families: Families = Families.DUAL,
         external_host: bool = False,
+        world: bool = False,
         secure: bool = False,
         bars_hub: bool = False,
         agent_settings: Mapping[str, str] = NO_SETTINGS,
@@ -115,6 +116,7 @@ class LocalCluster:
             secure: Have mutual TLS and permissions on the bus and in etcd.
             bars_hub: Have the data plane keep pods from etcd, NATS and the services.
             external_host: Have a host beyond the nodes, behind a router without routes to pods.
+            world: The old name of ``external_host``.
             agent_settings: Flag without its dashes -> value, for every agent
                 (services/agent/config.py).
             service_settings: Likewise for the replicas of services, by service.
@@ -138,7 +140,8 @@ class LocalCluster:
             cluster.state.save()
             pki = cluster._make_credentials() if secure else None
             processes.write_nats_config(layout, pki)
-            cluster._wire(has_xdp=agent_settings.get("balancer-xdp") == "true", external_host=external_host)
+            has_xdp = agent_settings.get("balancer-xdp") == "true"
+            cluster._wire(has_xdp=has_xdp, external_host=external_host or world)
             commands = processes.commands(layout, members, replicas, otlp, agent_settings, service_settings, pki)
             cluster._start(commands, progress, timeout_seconds)
         except BaseException:
@@ -332,6 +335,8 @@ class LocalCluster:
     def external_host(self) -> Machine:
         """Return the machine beyond the nodes of a cluster that was started with it."""
         return external_host_of(self.layout)
+
+    ailments, world = problems, external_host  # their old names
 
     def serve_http(self, *pods: Pod, port: int) -> None:
         """Run a small HTTP server in each pod, as processes of the cluster, and wait until they

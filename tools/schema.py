@@ -31,6 +31,7 @@ _PLAIN: Final[dict[type, Schema]] = {
 _COMMON: Final[Schema] = {
     "Integer": {"type": "integer", "maximum": EXACT},
     "Time": {"type": ["string", "null"], "pattern": r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}Z$"},
+    "Nanoseconds": {"type": "integer", "description": "Unix time, or 0. jq and JavaScript round it."},
     "Document": {"type": ["object", "null"]},
 }
 
@@ -63,7 +64,7 @@ def build_schema() -> Schema:
 def _describe(kind: inspect.Type, types: Schema) -> Schema:
     match kind:
         case inspect.StructType() | inspect.TypedDictType():
-            fields = dict(_field(field, types) for field in kind.fields)
+            fields = dict(pair for field in kind.fields for pair in _fields(field, types))
             schema = {"type": "object", "properties": fields, "required": [*fields], "additionalProperties": False}
             assert types.setdefault(kind.cls.__name__, schema) == schema, f"two types are called {kind.cls.__name__}"
             return {"$ref": f"#/$defs/{kind.cls.__name__}"}
@@ -80,10 +81,12 @@ def _describe(kind: inspect.Type, types: Schema) -> Schema:
     return _PLAIN[type(kind)]
 
 
-def _field(field: inspect.Field, types: Schema) -> tuple[str, Schema]:
+def _fields(field: inspect.Field, types: Schema) -> Iterator[tuple[str, Schema]]:
     if field.name.endswith(TIME):
-        return field.name.removesuffix(TIME), {"$ref": "#/$defs/Time"}
-    return field.name, {"$ref": "#/$defs/Document"} if field.name in DOCUMENTS else _describe(field.type, types)
+        yield field.name.removesuffix(TIME), {"$ref": "#/$defs/Time"}
+        yield field.name, {"$ref": "#/$defs/Nanoseconds"}
+    else:
+        yield field.name, {"$ref": "#/$defs/Document"} if field.name in DOCUMENTS else _describe(field.type, types)
 
 
 def render(value: Any, margin: str = "") -> str:

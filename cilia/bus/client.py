@@ -42,8 +42,9 @@ class BusCounters:
 class Bus:
     """A connection to the bus of one cluster. Made by :func:`connect_bus`."""
 
-    def __init__(self, client: Link, subjects: Subjects) -> None:
+    def __init__(self, client: Link, subjects: Subjects, *, has_tls: bool = True) -> None:
         self._client = client
+        self.has_tls = has_tls
         self.subjects = subjects
         self.counters = BusCounters()
         self.refusals = Refusals()

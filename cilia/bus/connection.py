@@ -36,7 +36,7 @@ async def connect_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIte
         Unavailable: No server accepted the client within ``config.connect_seconds``.
     """
     client = Link(config.credentials)
-    bus = Bus(client, _subjects(cluster))
+    bus = Bus(client, _subjects(cluster), has_tls=config.has_tls)
     try:
         await _connect_in_time(client, bus, config, name)
     except (TimeoutError, nats.errors.Error, OSError) as error:
@@ -56,7 +56,7 @@ async def open_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIterat
     Until it stands, requests and publications raise Unavailable, and subscriptions wait.
     """
     client = Link(config.credentials)
-    bus = Bus(client, _subjects(cluster))
+    bus = Bus(client, _subjects(cluster), has_tls=config.has_tls)
     connecting = asyncio.create_task(_connect_in_the_end(client, bus, config, name), name="first connection")
     try:
         yield bus

@@ -50,6 +50,7 @@ def add_parser(nouns: Nouns) -> None:
     )
     start.add_argument(
         "--external-host",
+        "--world",
         action="store_true",
         help="with a host beyond the nodes, behind a router without routes to pods",
     )

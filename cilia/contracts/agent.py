@@ -58,6 +58,15 @@ class Call(Message, frozen=True):
     traceparent: str = ""
 
 
+class MonitorFilter(Message, frozen=True):
+    """``monitor``, on the socket only: stream flows, one per line. Empty fields match all."""
+
+    kinds: tuple[str, ...] = ()
+    """``verdict``, ``drop`` or ``trace``."""
+    endpoint: str = ""
+    """``namespace/name`` of the source or the destination."""
+
+
 class HostPort(Message, frozen=True):
     """A port on the node that is forwarded to one of its pods."""
 

@@ -2,6 +2,9 @@
 
 from enum import StrEnum
 
+from msgspec.structs import force_setattr
+
+from cilia.aliases import keep_old_names
 from cilia.contracts.direction import Direction
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Message
@@ -73,6 +76,13 @@ class Mismatch(Message, frozen=True):
     kind: MismatchKind
     wanted: str
     found: str
+    end: str = ""
+    what: str = ""
+    """Copies of ``criterion`` and ``kind`` under their old names."""
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "end", str(self.criterion))
+        force_setattr(self, "what", str(self.kind))
 
 
 class NearRule(Message, frozen=True):
@@ -126,6 +136,12 @@ class Side(Message, frozen=True):
     """The flow is denied for the given reason, but audit mode forwards and reports it."""
     services: tuple[str, ...] = ()
     """Services that the rules refer to and that have the peer as a backend."""
+    remedy: str = ""
+    """Copy of ``suggestion`` under its old name."""
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "suggestion", self.suggestion or self.remedy)
+        force_setattr(self, "remedy", self.suggestion)
 
 
 class BackendVerdict(Message, frozen=True):
@@ -154,3 +170,6 @@ class Explained(Message, frozen=True):
     backends, a denied one if there is one.
     """
     backends: tuple[BackendVerdict, ...] = ()
+
+
+keep_old_names(__name__)

@@ -7,6 +7,7 @@ it was seen. Agents count locally and send new flows and increased counts. The r
 
 from enum import StrEnum
 
+from cilia.aliases import keep_old_names
 from cilia.contracts.ids import NamedPort
 from cilia.contracts.messages import Message, NodeMessage
 
@@ -160,3 +161,6 @@ class ShadowVerdicts(Message, frozen=True):
 
     node: str
     verdicts: tuple[ShadowVerdict, ...]
+
+
+keep_old_names(__name__)

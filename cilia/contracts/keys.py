@@ -71,6 +71,7 @@ key                                                         value
 
 from msgspec import Struct
 
+from cilia.aliases import keep_old_names
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 
 
@@ -188,6 +189,8 @@ class Keys:
         """Key of the blocks last granted to a node."""
         return self.former_grants + node
 
+    held = former_grant  # its old name
+
     def stale_node(self, node: NodeName) -> str:
         """Key that marks a node as stale."""
         return self.stale + node
@@ -224,6 +227,10 @@ class Keys:
         """Key of a policy object (:func:`~.tables.policy_object_key`)."""
         return self.policies + object_key
 
+    def policy_revision(self, name: str) -> str:
+        """Key of one revision of the policies."""
+        return self.policy_revisions + name
+
     def history(self, service: str) -> str:
         """Key of the latest etcd history for which a component has written all its rows."""
         return self.histories + service
@@ -239,3 +246,6 @@ class Keys:
     def leader(self, service: str) -> str:
         """Key of a component's leader, which is the replica that publishes its tables."""
         return self.leaders + service
+
+
+keep_old_names(__name__)

@@ -149,6 +149,7 @@ def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
             *(subjects.snapshot(table, node) for table in _BY_NODE),
             subjects.ack(node),
             subjects.flow("*", node),
+            subjects.flow(node=node),
             subjects.drift(node),
             subjects.events(node),
             answers_of(node),
@@ -275,6 +276,7 @@ def _seen(subjects: Subjects, person: Principal) -> tuple[str, ...]:
     return (
         *tables,
         subjects.flow("*"),
+        subjects.flow(),
         subjects.drift(),
         subjects.events(),
         subjects.shadow(),

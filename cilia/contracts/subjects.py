@@ -18,6 +18,7 @@ subject                               payload                                   
 ``<root>.observe``                    JSON :class:`~.flow_events.ObserveFlows`     observers
 ``<root>.flow.<node>.<stream>``       JSON :class:`~.flow_events.FlowBatch`, or    agents
                                       compressed by zlib
+``<root>.flow.<node>``                JSON :class:`~.flow_events.FlowBatch`        agents, if set
 ``<root>.drift.<node>``               JSON :class:`~.drift.ForeignChange`          agents
 ``<root>.events.<node>``              JSON :class:`~.agent_events.AgentEvents`     agents
 ``<root>.shadow``                     JSON :class:`~.flows.ShadowVerdicts`         recorder
@@ -79,6 +80,10 @@ class Subjects:
         """Subject of the drift events of a node's agent."""
         return f"{self._prefix}.drift.{node}"
 
+    def audit(self, node: str = "*") -> str:
+        """Old subject of drift events. It carries a copy of each on a bus without TLS."""
+        return f"{self._prefix}.audit.{node}"
+
     def events(self, node: str = "*") -> str:
         """Subject of the events of a node's agent."""
         return f"{self._prefix}.events.{node}"
@@ -87,9 +92,12 @@ class Subjects:
         """Subject on which observers announce which flows they want."""
         return f"{self._prefix}.observe"
 
-    def flow(self, stream: str, node: str = "*") -> str:
-        """Subject of a node's flows in the stream that an observer announced."""
-        return f"{self._prefix}.flow.{node}.{stream}"
+    def flow(self, stream: str = "", node: str = "*") -> str:
+        """Subject of a node's flows in the stream that an observer announced.
+
+        Without a stream, it is the subject of all flows of an agent with the setting ``flows``.
+        """
+        return f"{self._prefix}.flow.{node}.{stream}" if stream else f"{self._prefix}.flow.{node}"
 
     def shadow(self) -> str:
         """Subject of the verdicts that shadow policies would give."""

@@ -13,6 +13,7 @@ from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
 
+from cilia.aliases import keep_old_names
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName, Revision
 
 K = TypeVar("K")
@@ -338,3 +339,6 @@ RESOLVED: Final = Table[SubjectKey, PolicyEntry](
 """Resolved policy, one shard per subject identity. An agent subscribes to the identities of its
 local pods.
 """
+
+
+keep_old_names(__name__)

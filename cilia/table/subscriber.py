@@ -68,6 +68,8 @@ class TableSubscriber(Generic[K, V]):
         is_optional: bool = False,
         random: Random | None = None,
         clock: Callable[[], float] = time.monotonic,
+        holder: str = "",
+        gather_seconds: float = 0.0,
     ) -> None:
         """Make a subscriber.
 
@@ -77,9 +79,10 @@ class TableSubscriber(Generic[K, V]):
             assembly_seconds: See :meth:`changes`.
             is_optional: A cluster may lack its owner: when nobody is there to answer, it asks
                 again only after a beacon.
+            holder, gather_seconds: The old names of ``name`` and ``assembly_seconds``.
         """
         self._bus = bus
-        self._name = name
+        self._name = name or holder
         self._table = table
         self._is_optional = is_optional
         self._awaits_beacon = False
@@ -93,7 +96,7 @@ class TableSubscriber(Generic[K, V]):
         self.counters = SubscriberCounters()
         self._dropped = 0  # messages that were dropped before the last beacon
         self._requests = SnapshotRequests[K, V](random or Random(), self.counters)
-        self._changes = PendingChanges[K, V](assembly_seconds, self.counters)
+        self._changes = PendingChanges[K, V](assembly_seconds or gather_seconds, self.counters)
         self._decode_delta = msgspec.msgpack.Decoder(Delta[table.key, table.row]).decode  # type: ignore[name-defined]
         self._decode_batch = msgspec.msgpack.Decoder(DeltaBatch[table.key, table.row]).decode  # type: ignore[name-defined]
         self._decode_chunk = msgspec.msgpack.Decoder(SnapshotChunk[table.key, table.row]).decode  # type: ignore[name-defined]

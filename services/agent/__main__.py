@@ -130,7 +130,7 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     status = _status(config, kernel, node, endpoints, cni, health, rooms)
     _measure(metrics, kernel, status, rooms)
     calls = {name: call for room in rooms for name, call in room.calls().items()}
-    return [*rooms, ApiRoom(config, kernel, node, endpoints, policy, ipcache, status, metrics, calls)]
+    return [*rooms, ApiRoom(config, kernel, node, endpoints, policy, ipcache, status, metrics, calls, flows.sinks)]
 
 
 def _status(

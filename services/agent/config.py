@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
-from typing import Final, NoReturn
+from typing import ClassVar, Final, NoReturn
 
 from msgspec import Struct
 from msgspec.structs import force_setattr
@@ -244,6 +244,12 @@ class KubernetesConfig(Struct, frozen=True, kw_only=True):
 class Config(Struct, frozen=True, kw_only=True):
     """An agent runs in its node's network namespace."""
 
+    OLD_NAMES: ClassVar[dict[str, str]] = {
+        "audit_seconds": "drift_seconds",
+        "maps.unmasqueraded": "maps.non_masquerade",
+        "routes_repair_seconds": "routes_refresh_seconds",
+    }
+
     node: NodeName
     """The node's name; with ``kubernetes.enabled`` it may be given as Kubernetes has it."""
     ipv4: str
@@ -314,6 +320,8 @@ class Config(Struct, frozen=True, kw_only=True):
     """Reports per second of all pods that have spent half of what they may save up; 0: no limit."""
     event_share: float = 0.1
     """Part of a core that events may take in a flood; what that doesn't do is counted as lost."""
+    flows: bool = False
+    """Publish every flow on ``flow.<node>``, also while no observer requests it."""
     distinct_flows: int = 8192
     """Most distinct flows that are remembered and exported to the recorder; 0: none."""
     recent_flows: int = 4096

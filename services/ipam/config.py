@@ -1,11 +1,15 @@
 """Settings of ipam."""
 
+from typing import ClassVar
+
 from cilia.errors import BadConfig
 from cilia.owner.config import OwnerConfig
 
 
 class Config(OwnerConfig, frozen=True, kw_only=True):
     """Settings of ipam, beside those of every owner."""
+
+    OLD_NAMES: ClassVar[dict[str, str]] = {"lease_seconds": "stale_seconds"}
 
     pools: tuple[str, ...] = ("default=10.0.0.0/8/24",)
     """Pools, each ``name=network/length/block-length``: nodes get blocks of that length. A pool

@@ -8,7 +8,7 @@ import pytest
 from msgspec import Struct
 
 from cilia.commands.cli import main
-from cilia.config import settings_of
+from cilia.config import old_settings_of, settings_of
 from cilia.lifecycle import run_service
 from cilia.logs import LogConfig
 from cilia.variables import KNOWN, SETTINGS, describe_unknown_variables
@@ -23,7 +23,8 @@ class Config(Struct, frozen=True):
 def test_the_list_has_exactly_the_settings_of_all_services():
     programs = (path for path in (ROOT / "services").rglob("*.py") if "run_service(" in path.read_text())
     modules = (import_module(".".join(path.relative_to(ROOT).with_suffix("").parts)) for path in programs)
-    variables = {setting.variable for module in modules for setting in settings_of(module.Config)}
+    configs = [module.Config for module in modules]
+    variables = {setting.variable for each in configs for setting in (*settings_of(each), *old_settings_of(each))}
     assert variables == SETTINGS, "update cilia/variables.py"
 
 

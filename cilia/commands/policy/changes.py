@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from difflib import unified_diff
 from types import MappingProxyType
 
-from msgspec.structs import replace
+from msgspec.structs import force_setattr, replace
 
 from cilia.commands.arguments import add_dry_run, add_output, add_seconds
 from cilia.commands.output import count, format_time, name_some, note, warn
@@ -17,7 +17,7 @@ from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.inspection import Condition, IdlePolicies, InspectPolicies
 from cilia.contracts.loadbalancer import ServicesChanged
 from cilia.contracts.policies import ApplyPolicies, ChangeAction, NodeForecast, PoliciesChanged, PolicyChange
-from cilia.contracts.realisation import Realised, WaitRealised
+from cilia.contracts.realisation import NodeRealised, Realised, WaitRealised
 from cilia.contracts.tables import PolicyObject, Staleness, policy_name
 from cilia.errors import Unavailable
 from cilia.metrics import percentile
@@ -36,7 +36,16 @@ class ChangeReport(PoliciesChanged, frozen=True):
     dry_run: bool = False
     warnings: tuple[str, ...] = ()
     realisation: Realised | None = None
-    """Outcome of ``--wait``."""
+    """Outcome of ``--wait``. The following fields repeat it in its old place."""
+    complete: bool | None = None
+    nodes: tuple[NodeRealised, ...] = ()
+    stragglers: tuple[NodeName, ...] = ()
+    storing_milliseconds: float = 0.0
+
+    def __post_init__(self) -> None:
+        if self.realisation is not None:
+            for name in ("complete", "nodes", "stragglers", "storing_milliseconds"):
+                force_setattr(self, name, getattr(self.realisation, name))
 
 
 def add_change(parser: argparse.ArgumentParser, result: object = ChangeReport) -> None:

@@ -47,6 +47,8 @@ class PolicyView(PolicyState, frozen=True, kw_only=True):
     owner: str
     file: str
     document: str
+    traceparent: str
+    prefixes: tuple[str, ...]
 
 
 def add_verbs(verbs: Nouns) -> None:

@@ -1,9 +1,10 @@
 """Results as plain data, which JSON, YAML and JSONPath are made of (docs/cli.schema.json).
 
-Messages are made to travel. For programs, rows get the names of their fields, times become texts
-and lose the ``_ns`` of their names, and policies' documents become objects.
+Messages are made to travel. For programs, rows get the names of their fields, each time is also
+given as text under its name without ``_ns``, and policies' documents become objects.
 """
 
+from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
@@ -19,7 +20,7 @@ def as_data(value: Any) -> Any:
     """Return a value as dictionaries, lists, texts and numbers."""
     match value:
         case msgspec.Struct():
-            return dict(_field(name, getattr(value, name)) for name in value.__struct_fields__)
+            return dict(pair for name in value.__struct_fields__ for pair in _fields(name, getattr(value, name)))
         case dict():
             return {str(key): as_data(item) for key, item in value.items()}
         case list() | tuple():
@@ -28,12 +29,13 @@ def as_data(value: Any) -> Any:
             return msgspec.to_builtins(value)
 
 
-def _field(name: str, value: Any) -> tuple[str, Any]:
+def _fields(name: str, value: Any) -> Iterator[tuple[str, Any]]:
     if name.endswith(TIME):
-        return name.removesuffix(TIME), format_rfc3339(value) if value else None
+        yield name.removesuffix(TIME), format_rfc3339(value) if value else None
     if name in DOCUMENTS:
-        return name, msgspec.json.decode(value) if value else None
-    return name, as_data(value)
+        yield name, msgspec.json.decode(value) if value else None
+    else:
+        yield name, as_data(value)
 
 
 def dump_yaml(data: Any) -> str:

@@ -12,6 +12,7 @@ from services.agent.api.socket import Socket
 from services.agent.api.status import Status
 from services.agent.config import Config
 from services.agent.endpoint.room import EndpointRoom
+from services.agent.flows.reader import Sink
 from services.agent.ipcache.room import IpcacheRoom
 from services.agent.kernel import Kernel
 from services.agent.node.room import NodeRoom
@@ -33,11 +34,13 @@ class ApiRoom(Room):
         status: Status,
         metrics: Metrics,
         others: Calls,
+        sinks: list[Sink],
     ) -> None:
         """Open the ways.
 
         Args:
             others: Calls of rooms above this one.
+            sinks: The receivers of the node's flows.
         """
         self._config = config
         self._bus = node.bus
@@ -54,7 +57,7 @@ class ApiRoom(Room):
         )
         reports = report_calls(config.node, status.settings, metrics)
         self._calls = {**api.calls(), **reports, **status.settings.calls(), **others}
-        self._socket = Socket(Path(config.socket), self._calls)
+        self._socket = Socket(Path(config.socket), self._calls, sinks)
 
     def loops(self) -> dict[str, Loop]:
         """Return the loops that serve."""

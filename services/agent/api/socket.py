@@ -8,11 +8,13 @@ from typing import Any, Final
 import msgspec
 
 from cilia.calls import BUSY, Calls, invalid
-from cilia.contracts.agent import Call
+from cilia.contracts.agent import Call, MonitorFilter
 from cilia.contracts.messages import Message, Problem, ProblemCode, Reply
 from cilia.errors import Refused, Unavailable
 from cilia.telemetry import span
 from services.agent.api.listener import Listener
+from services.agent.api.monitor import stream_flows
+from services.agent.flows.reader import Sink
 
 log = logging.getLogger(__name__)
 
@@ -21,9 +23,14 @@ CALLERS: Final = 128
 
 
 class Socket:
-    """Server of the calls. ``run`` goes to the supervisor."""
+    """Server of the calls. ``run`` goes to the supervisor.
 
-    def __init__(self, path: Path, calls: Calls) -> None:
+    Args:
+        sinks: The receivers of the node's flows. Each caller of ``monitor`` joins this list.
+    """
+
+    def __init__(self, path: Path, calls: Calls, sinks: list[Sink]) -> None:
+        self._sinks = sinks
         self._calls = {name: (msgspec.json.Decoder(kind), answer) for name, (kind, answer) in calls.items()}
         self._decode = msgspec.json.Decoder(Call).decode
         self._listener = Listener(path, self._serve, LINE_LIMIT)
@@ -35,14 +42,21 @@ class Socket:
             return
         try:
             while line := await reader.readline():
-                writer.write(_line(await self._reply_to(line)))
+                reply = await self._reply_to(line)
+                if isinstance(reply, MonitorFilter):
+                    await stream_flows(self._sinks, reply, reader, writer)
+                    return
+                writer.write(_line(reply))
                 await writer.drain()
         except (OSError, ValueError) as error:  # ValueError: a line beyond the limit
             log.debug("a caller of the socket is gone: %s", error)
 
-    async def _reply_to(self, line: bytes) -> Reply[Message]:
+    async def _reply_to(self, line: bytes) -> Reply[Message] | MonitorFilter:
+        """Return the response to a line, or the filter of a request for a stream of flows."""
         try:
             call = self._decode(line)
+            if call.call == "monitor":
+                return msgspec.json.decode(call.arguments, type=MonitorFilter)
             with span(call.call, parent=call.traceparent):
                 return Reply(ok=await self._answer(call))
         except msgspec.DecodeError as error:

@@ -15,13 +15,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
+import msgspec
+
 from cilia.abi.structs import Event
 from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus
-from cilia.contracts.flow_events import Flow
+from cilia.contracts.flow_events import Flow, FlowBatch
 from cilia.contracts.ids import NodeName
 from cilia.datapath.ring import Drained
-from cilia.errors import Unavailable
+from cilia.errors import TooLarge, Unavailable
 from cilia.metrics import counter
 from cilia.notify import Broadcast
 from cilia.observation import encode_batch
@@ -83,6 +85,7 @@ class EventReader:
     Args:
         unreported: Gives how many events have not come into the ring so far.
         share: Part of the loop's time in which events are named and sent while more of them wait.
+        publishes_all: Send every flow on ``flow.<node>``, without an observer's request.
     """
 
     def __init__(
@@ -94,6 +97,7 @@ class EventReader:
         unreported: Unreported,
         *,
         share: float,
+        publishes_all: bool = False,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._ring = ring
@@ -103,6 +107,8 @@ class EventReader:
         self._sequences = itertools.count(1)
         self._unreported = unreported
         self._share = share
+        self._publishes_all = publishes_all
+        self._reported = (unreported.lost(), unreported.limited()) if publishes_all else (0, 0)
         self.sinks: list[Sink] = []
         self.observers = Observers(bus, node, self._unshown, clock)
         self._queue: deque[bytes] = deque()
@@ -141,7 +147,7 @@ class EventReader:
 
     @property
     def _wanted(self) -> bool:
-        return bool(self.sinks or self.observers.streams())
+        return bool(self._publishes_all or self.sinks or self.observers.streams())
 
     def drain(self) -> int:
         """Take events from the ring, at most DRAIN; return how many they were."""
@@ -163,6 +169,8 @@ class EventReader:
             self._queue.popleft()
             for sink in self.sinks:
                 sink(events, flows)
+            if self._publishes_all:
+                await self._publish_all(flows)
             await in_steps(self.observers.offer(flows))
             await self._send_batches()
             rest = (time.thread_time() - began) * (1 / self._share - 1)
@@ -187,6 +195,22 @@ class EventReader:
         why = ", ".join(f"{count} {reason}" for reason, count in counts.items() if count)
         waiting = len(self._queue) * DRAIN
         return LoopStatus(LoopName.FLOWS, desired=0, pending=waiting, failures=sum(counts.values()), last_error=why)
+
+    async def _publish_all(self, flows: Sequence[Flow]) -> None:
+        """Send flows as uncompressed JSON, with the events not shown since the last such batch."""
+        if not self._bus.connected:
+            return
+        lost, limited = unshown = self._unshown()
+        batch = FlowBatch(self._node, tuple(flows), lost - self._reported[0], limited - self._reported[1])
+        payload = msgspec.json.encode(batch)
+        try:
+            await self._bus.publish(self._bus.subjects.flow(node=self._node), payload)
+        except (TooLarge, Unavailable) as error:
+            log.debug("flows are lost: %s", error)
+            return
+        self._reported = unshown
+        self.counters.published += len(flows)
+        self.counters.published_bytes += len(payload)
 
     async def _send_batches(self) -> None:
         for stream, batch in self.observers.batches():

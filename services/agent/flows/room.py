@@ -68,6 +68,7 @@ class FlowRoom(Room):
             lookup,
             Unreported(kernel.packets.lost_events, kernel.packets.limited_events),
             share=config.event_share,
+            publishes_all=config.flows,
         )
         self.sinks = self._reader.sinks
         self.observers = self._reader.observers

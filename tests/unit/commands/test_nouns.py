@@ -43,6 +43,7 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
             "in_kubernetes": "",
             "routing": "",
             "stale_since": None,
+            "stale_since_ns": 0,
         },
         {
             "name": "node2",
@@ -55,6 +56,7 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
             "in_kubernetes": "",
             "routing": "",
             "stale_since": None,
+            "stale_since_ns": 0,
         },
     ]
 

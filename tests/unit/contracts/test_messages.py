@@ -16,6 +16,8 @@ from cilia.contracts.services import ServiceType
 from tests.unit.contracts.drawing import MESSAGES, enum_in, fields_where, is_required, sample_of, structs_of
 
 every_message = pytest.mark.parametrize("kind", MESSAGES, ids=lambda kind: kind.__name__)
+COPIES = {("Mismatch", "end"): "criterion", ("Mismatch", "what"): "kind"}
+"""Fields that repeat a required field under its old name."""
 CHOICES = [
     (kind, name, choice)
     for kind in MESSAGES
@@ -79,6 +81,8 @@ def test_fields_that_a_writer_does_not_know_take_their_default(kind: type[Struct
     for field in fields(kind):
         if field.name in required:
             assert getattr(found, field.name) == getattr(message, field.name)
+        elif original := COPIES.get((kind.__name__, field.name)):
+            assert getattr(found, field.name) == getattr(message, original)
         elif field.default is not msgspec.NODEFAULT:
             assert getattr(found, field.name) == field.default
         else:

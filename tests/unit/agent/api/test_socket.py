@@ -52,7 +52,7 @@ class Service:
 async def served(directory: Path) -> AsyncIterator[Path]:
     """Serve the calls; give the socket's path."""
     path = directory / "run" / "agent.sock"
-    async with running(Socket(path, Service().calls()).run):
+    async with running(Socket(path, Service().calls(), []).run):
         await until(path.exists)
         yield path
 
@@ -151,7 +151,7 @@ async def test_one_caller_too_many_hears_that_the_agent_is_busy(tmp_path: Path, 
 async def test_only_root_may_open_it_and_a_former_agents_socket_is_replaced(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     (tmp_path / "run" / "agent.sock").write_text("left by a former agent")
-    async with running(Socket(tmp_path / "run" / "agent.sock", Service().calls()).run):
+    async with running(Socket(tmp_path / "run" / "agent.sock", Service().calls(), []).run):
         path = tmp_path / "run" / "agent.sock"
         await until(path.is_socket)
         await until(lambda: stat.S_IMODE(path.stat().st_mode) == 0o600)

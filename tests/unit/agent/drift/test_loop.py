@@ -27,6 +27,7 @@ class ScriptedBus:
         self.subjects = Subjects("test")
         self.published: list[tuple[str, ForeignChange]] = []
         self.refusals = 0
+        self.has_tls = True
 
     async def publish(self, subject: str, payload: bytes) -> None:
         if self.refusals:
@@ -55,6 +56,17 @@ async def test_a_finding_is_counted_kept_for_the_status_and_published(caplog: py
     ((subject, change),) = bus.published
     assert subject == "cilia.v1.test.drift.node1"
     assert change == ForeignChange(NODE, 1_000, "ipcache", ("a was 1, not 2", "b was missing, not 3"), 2)
+
+
+async def test_a_finding_is_also_published_on_its_old_subject_without_tls() -> None:
+    bus = ScriptedBus()
+    bus.has_tls = False
+    reporter = reporter_on(bus)
+    reporter.report(Drift("ipcache", ("a was 1, not 2",)))
+    async with running(reporter.run):
+        await until(lambda: len(bus.published) == 2)
+    assert [subject for subject, _ in bus.published] == ["cilia.v1.test.drift.node1", "cilia.v1.test.audit.node1"]
+    assert bus.published[0][1] == bus.published[1][1]
 
 
 async def test_of_many_differences_all_are_counted_and_some_are_told() -> None:

@@ -1,6 +1,7 @@
 """Reading of events: nothing is lost without being counted, nothing is decoded for nobody."""
 
 import asyncio
+import json
 import os
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -63,7 +64,13 @@ class Setting:
         self.now = 0.0
         self.aggregated: list[tuple[Event, Flow]] = []
 
-    def reader(self, *, observed: bool = True, aggregate: Callable[[Event, Flow], None] | None = None) -> EventReader:
+    def reader(
+        self,
+        *,
+        observed: bool = True,
+        aggregate: Callable[[Event, Flow], None] | None = None,
+        publishes_all: bool = False,
+    ) -> EventReader:
         reader = EventReader(
             self.ring,
             self.bus.as_bus(),
@@ -71,6 +78,7 @@ class Setting:
             NAMES,
             Unreported(lambda: self.lost_in_kernel, lambda: self.limited),
             share=SHARE,
+            publishes_all=publishes_all,
             clock=lambda: self.now,
         )
 
@@ -245,3 +253,16 @@ async def test_all_that_is_in_the_ring_is_taken_in_one_round(setting: Setting, m
     await asyncio.sleep(1.5 * PUBLISH_SECONDS)
     assert reader.counters.published == 5 * DRAIN
     running.cancel()
+
+
+@in_fake_time
+async def test_the_setting_flows_publishes_plain_json_without_an_observer(setting: Setting) -> None:
+    setting.lost_in_kernel = 5
+    reader = setting.reader(observed=False, publishes_all=True)
+    setting.lost_in_kernel += 2
+    setting.ring.events.extend(events(*range(1, DRAIN + 2)))
+    while reader.drain():
+        await reader.hand_on()
+    assert {subject for subject, _ in setting.bus.published} == {"cilia.v1.test.flow.node1"}
+    batches = [json.loads(payload) for _, payload in setting.bus.published]
+    assert [(len(batch["flows"]), batch["lost"]) for batch in batches] == [(DRAIN, 2), (1, 0)]

@@ -133,6 +133,7 @@ def test_a_program_that_waits_gets_changes_and_realisation(cluster: FakeCluster)
     run = cluster.run("policy", "apply", "-f", "-", "--wait", "-o", "json", text=TEXT)
     assert (run.json["changes"][0]["key"], run.json["realisation"]["complete"]) == (DB, True)
     assert [node["node"] for node in run.json["realisation"]["nodes"]] == ["node1", "node2"]
+    assert run.json["realisation"].items() <= run.json.items()
     assert run.err == ""
 
 

@@ -217,7 +217,7 @@ def test_a_broken_file_is_said_once_and_again_when_its_error_changes(cluster: Fa
     said = [line for line in run.err.splitlines() if "web.yaml: " in line]
     assert len(said) == 2
     assert "not a policy" in said[0]
-    assert "can't decode byte" in said[1]
+    assert "not valid UTF-8" in said[1]
 
 
 def test_a_file_that_can_not_be_read_keeps_its_policies(cluster: FakeCluster, directory: Path) -> None:

@@ -1,0 +1,1 @@
+"""The former place of the local cluster, which is now in the package ``laboratory``."""

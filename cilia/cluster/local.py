@@ -1,0 +1,5 @@
+"""The former module of ``LocalCluster``, which is now in :mod:`laboratory.cluster`."""
+
+from cilia.aliases import keep_old_names
+
+keep_old_names(__name__)

@@ -1,0 +1,37 @@
+"""The socket's call ``monitor``: the node's flows, one JSON line each, until the caller leaves."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from cilia.abi.structs import Event
+from cilia.contracts.agent import MonitorFilter
+from cilia.contracts.flow_events import Flow
+from services.agent.flows.reader import Sink
+
+MAX_UNREAD_BYTES: Final = 1 << 20
+"""A caller that has more than this unread misses flows. ``Flow.sequence`` shows the gap."""
+
+
+async def stream_flows(
+    sinks: list[Sink], wanted: MonitorFilter, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """Write the matching flows until the caller closes its end or sends anything."""
+
+    def send(_: Sequence[Event], flows: Sequence[Flow]) -> None:
+        if not writer.is_closing() and writer.transport.get_write_buffer_size() < MAX_UNREAD_BYTES:
+            writer.write(b"".join(msgspec.json.encode(flow) + b"\n" for flow in flows if _matches(wanted, flow)))
+
+    sinks.append(send)
+    try:
+        await reader.read(1)
+    finally:
+        sinks.remove(send)
+
+
+def _matches(wanted: MonitorFilter, flow: Flow) -> bool:
+    if wanted.kinds and flow.kind not in wanted.kinds:
+        return False
+    return not wanted.endpoint or wanted.endpoint in (flow.source_endpoint, flow.destination_endpoint)

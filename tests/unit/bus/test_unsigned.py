@@ -1,0 +1,62 @@
+"""Requests without the caller's name in the subject: served only on a bus without TLS."""
+
+import asyncio
+import json
+
+import nats
+import pytest
+
+from cilia.bus import BusConfig, connect_bus
+from cilia.calls import serve
+from cilia.contracts.messages import Problem, ProblemCode
+from cilia.contracts.policies import ApplyPolicies
+from laboratory.secured import as_client_of, make_credentials, start_secure_nats
+from laboratory.servers import start_nats
+from tests.fakes.clock import end
+
+SUBJECT = "cilia.v1.test.request.policy.apply"
+
+
+async def apply(request):
+    return Problem(ProblemCode.BUSY, request.author)
+
+
+async def ask(client, subject, **request):
+    """Send a request as soon as the service has subscribed."""
+    async with asyncio.timeout(30):
+        while True:
+            try:
+                return json.loads((await client.request(subject, json.dumps(request).encode(), timeout=30)).data)
+            except nats.errors.NoRespondersError:
+                await asyncio.sleep(0.02)
+
+
+async def test_without_tls_the_subject_needs_no_author_but_a_given_one_must_match(tmp_path):
+    with start_nats(tmp_path) as server:
+        async with (
+            connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="policy.a") as bus,
+            await nats.connect(server.url) as client,
+        ):
+            serving = asyncio.create_task(serve(bus, "policy", {"apply": (ApplyPolicies, apply)}))
+            try:
+                assert (await ask(client, SUBJECT, text="", author="Ann Lee"))["ok"]["message"] == "Ann Lee"
+                assert (await ask(client, SUBJECT, text=""))["ok"]["message"] == ""
+                assert (await ask(client, f"{SUBJECT}.bob", text="", author="ann"))["problem"]["code"] == "forbidden"
+            finally:
+                await end(serving)
+
+
+async def test_with_tls_an_admin_cannot_name_another_author_by_leaving_the_name_out(tmp_path):
+    pki = make_credentials(tmp_path / "pki", "test", "admin.ann")
+    with start_secure_nats(tmp_path, pki) as server:
+        async with (
+            connect_bus(as_client_of(server, pki, "policy"), cluster="test", name="policy.a") as bus,
+            connect_bus(as_client_of(server, pki, "admin.ann"), cluster="test", name="admin.ann") as admin,
+        ):
+            serving = asyncio.create_task(serve(bus, "policy", {"apply": (ApplyPolicies, apply)}))
+            try:
+                assert "ok" in await ask(admin._client, f"{SUBJECT}.ann", text="", author="ann")
+                with pytest.raises(nats.errors.NoRespondersError):
+                    await admin._client.request(SUBJECT, b'{"text": "", "author": "bob"}', timeout=30)
+            finally:
+                await end(serving)
