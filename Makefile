@@ -81,7 +81,7 @@ format: setup ## format Python, C and the page
 figures: ## sizes, layers, prose, tests and copies, beside those of a revision (BASE=REV)
 	@$(PYTHON) -m tools.figures $(if $(BASE),--base $(BASE))
 
-check: setup ## lint, types, layers, generated files, what the programs cost the verifier
+check: setup ## lint, types, layers, generated files, the released interface, what the programs cost the verifier
 	.venv/bin/ruff check $(SOURCES)
 	.venv/bin/ruff format --check $(SOURCES)
 	.venv/bin/mypy
@@ -95,6 +95,7 @@ check: setup ## lint, types, layers, generated files, what the programs cost the
 	$(PYTHON) -m tools.complexity --check
 	$(PYTHON) -m tools.figures --check
 	$(PYTHON) -m tools.suites --check
+	$(PYTHON) -m tools.interface
 
 bench: setup ## every benchmark, as tables
 	@for name in kvstore table identity datapath noisy_neighbour endpoint policy scale cli flows kubernetes mesh; do $(PYTHON) -m bench.$$name || exit 1; done

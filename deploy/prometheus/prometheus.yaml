@@ -2,7 +2,7 @@
 # each kind, named cilia-*. Exemplars are kept with --enable-feature=exemplar-storage.
 global:
   scrape_interval: 15s
-rule_files: [alerts.yaml]
+rule_files: [alerts.yaml, compatibility.yaml]
 scrape_configs:
   - {job_name: cilia-agent, static_configs: [targets: ["node1:9099", "node2:9099"]]}
   - {job_name: cilia-ipam, static_configs: [targets: ["hub:9100"]]}

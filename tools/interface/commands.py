@@ -1,0 +1,120 @@
+"""Inventory of the command line: commands, flags, choices, and the fields of JSON results."""
+
+import argparse
+from collections.abc import Iterator
+from importlib import import_module
+from pathlib import Path
+from pkgutil import resolve_name
+from typing import Any, Final
+
+from msgspec import inspect
+
+from tools.interface import Facts
+
+_MANY: Final = 3
+"""Number of positional arguments that are recorded for one that takes any number."""
+_CHANGE: Final = ("contracts.messages:PoliciesChanged", "contracts.messages:Realised")
+_UNDECLARED_RESULTS: Final = {
+    **{f"policy {verb}": _CHANGE for verb in ("apply", "delete", "rollback", "promote", "audit")},
+    **{f"endpoint {verb}": ("contracts.agent:LocalEndpoint",) for verb in ("get", "create", "relabel", "audit")},
+    **{f"identity {verb}": ("[] identity,labels,reserved",) for verb in ("list", "get")},
+    "cluster status": ("[] cluster,process,pid,state",),
+    "endpoint list": ("[] contracts.tables:Endpoint",),
+    "flows": ("[] contracts.flows:RecordedFlow",),
+    "ip list": ("[] address,owner,kind,identity,node",),
+    "map get": ("[] key,value",),
+    "map list": ("[] contracts.agent:MapSummary",),
+    "monitor": ("contracts.messages:Flow",),
+    "node list": ("[] contracts.tables:Node",),
+    "policy blame": ("contracts.history:Blamed",),
+    "policy diff": ("policy.whatif:PolicyDiff",),
+    "policy explain": ("contracts.explanations:Explained",),
+    "policy generate": ("policy.proof:Proposal",),
+    "policy get": ("contracts.agent:EndpointPolicy",),
+    "policy history": ("contracts.history:PolicyHistory",),
+    "policy list": ("[] contracts.tables:PolicyObject",),
+    "policy mode": (*_CHANGE, "mode,audit"),
+    "policy shadow": (".* policy.whatif:PolicyDiff", "contracts.flows:ShadowVerdict"),
+    "policy test": (
+        "flows,coverage_percent,missed,broken",
+        ".broken[] case,source,destination,port,expected,explained",
+        ".broken[].explained contracts.explanations:Explained",
+    ),
+    "policy unused": ("used,unused", ".used[] policy.usage:RuleUse", ".unused[] policy.usage:RuleUse"),
+    "policy verdicts": ("verdicts", ".verdicts[] policy.verdicts:VerdictRow"),
+    "policy watch": ("commands.watch:Synced",),
+    "status": (".* contracts.agent:AgentStatus",),
+    "version": ("cilia",),
+}
+"""JSON results of 12a859c, whose commands do not declare their types."""
+
+
+def collect_commands() -> Facts:
+    """Yield the subcommands, flags and choices of each command, and the fields of its result."""
+    has_schema = Path("tools/schema.py").exists()
+    definitions = import_module("tools.schema").build_schema()["$defs"] if has_schema else {}
+    for name, parser in _walk("cilia", import_module("cilia.commands.cli").build_parser()):
+        yield from ((f"command {name}", each) for each in _words(parser))
+        owner = f"json {name.removeprefix('cilia ')} $"
+        if schema := definitions.get(name.replace(" ", ".")):
+            yield from _schema_fields(owner, schema, definitions)
+        elif not has_schema:
+            for result in _UNDECLARED_RESULTS.get(name.removeprefix("cilia "), ()):
+                yield from _undeclared_fields(owner, result)
+
+
+def _walk(name: str, parser: argparse.ArgumentParser) -> Iterator[tuple[str, argparse.ArgumentParser]]:
+    yield name, parser
+    for action in parser._actions:
+        if isinstance(action.choices, dict):
+            first_names = {inner: word for word, inner in reversed(action.choices.items())}
+            for inner, word in first_names.items():
+                yield from _walk(f"{name} {word}", inner)
+
+
+def _words(parser: argparse.ArgumentParser) -> Iterator[str]:
+    positionals = sum(_MANY if each.nargs in ("*", "+") else 1 for each in parser._actions if not each.option_strings)
+    yield from (f"<{number + 1}>" for number in range(positionals))
+    yield from (f"--output={form}" for form in parser.get_default("forms") or ())
+    for action in parser._actions:
+        yield from (flag for flag in action.option_strings if flag not in ("-h", "--help"))
+        for prefix in [f"{flag}=" for flag in action.option_strings if flag.startswith("--")] or [""]:
+            yield from (f"{prefix}{choice}" for choice in action.choices or ())
+
+
+def _schema_fields(owner: str, schema: dict[str, Any], definitions: dict[str, Any]) -> Facts:
+    if "$ref" in schema:
+        schema = definitions[schema["$ref"].rpartition("/")[2]]
+    for each in schema.get("anyOf", ()):
+        yield from _schema_fields(owner, each, definitions)
+    if "items" in schema:
+        yield from _schema_fields(f"{owner}[]", schema["items"], definitions)
+    if schema.get("additionalProperties"):
+        yield from _schema_fields(f"{owner}.*", schema["additionalProperties"], definitions)
+    for name, each in schema.get("properties", {}).items():
+        yield owner, name
+        yield from _schema_fields(f"{owner}.{name}", each, definitions)
+
+
+def _undeclared_fields(owner: str, result: str) -> Facts:
+    """Yield the fields of ``PATH MODULE:TYPE``, or of ``PATH NAME,NAME``. The path is optional."""
+    path, _, content = result.rpartition(" ")
+    if ":" in content:
+        yield from _type_fields(owner + path, inspect.type_info(resolve_name(f"cilia.{content}")))
+    else:
+        yield from ((owner + path, name) for name in content.split(","))
+
+
+def _type_fields(owner: str, kind: inspect.Type) -> Facts:
+    match kind:
+        case inspect.StructType():
+            for field in kind.fields:
+                yield owner, field.name
+                yield from _type_fields(f"{owner}.{field.name}", field.type)
+        case inspect.CollectionType():
+            yield from _type_fields(f"{owner}[]", kind.item_type)
+        case inspect.DictType():
+            yield from _type_fields(f"{owner}.*", kind.value_type)
+        case inspect.UnionType():
+            for each in kind.types:
+                yield from _type_fields(owner, each)
