@@ -1,9 +1,10 @@
 """Node of Kubernetes, as far as any room cares for it."""
 
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
+from services.kubernetes.annotations import warn_of_annotations
 from services.kubernetes.api.objects import Metadata, Part
 
 
@@ -42,4 +43,19 @@ class Node(Part, frozen=True):
     status: NodeStatus = NodeStatus()
 
 
-read_node = msgspec.json.Decoder(Node).decode
+class _Annotations(Part, frozen=True):
+    annotations: dict[str, msgspec.Raw] | None = None
+
+
+class _Annotated(Part, frozen=True):
+    metadata: _Annotations
+
+
+_NODE: Final = msgspec.json.Decoder(Node)
+_ANNOTATED: Final = msgspec.json.Decoder(_Annotated)
+
+
+def read_node(text: msgspec.Raw) -> Node:
+    """Read a node. Its annotations are not kept, because they change often and have no effect."""
+    warn_of_annotations("Node", _ANNOTATED.decode(text).metadata.annotations)
+    return _NODE.decode(text)

@@ -4,7 +4,6 @@ A pod is some 5 kB of JSON that changes with each of its containers' states; wha
 changes with its labels, and shares them with the other pods of its workload.
 """
 
-import logging
 import sys
 from functools import lru_cache
 from typing import Final, TypeVar
@@ -16,14 +15,12 @@ from cilia.contracts.ids import NamedPort, NodeName
 from cilia.contracts.labels import is_platform_key
 from cilia.contracts.names import node_name
 from cilia.contracts.workloads import Pairs
-from cilia.policy.language.warnings import is_cilium_annotation
+from services.kubernetes.annotations import warn_of_annotations
 from services.kubernetes.api.objects import Part
 
 T = TypeVar("T")
 
 ENDED: Final = ("Succeeded", "Failed")
-
-log = logging.getLogger(__name__)
 
 
 class Pod(Struct, frozen=True, gc=False):
@@ -91,7 +88,7 @@ def read_pod(text: Raw) -> Pod | None:
     metadata, spec = found.metadata, found.spec
     if not spec.node_name or spec.host_network or found.status.phase in ENDED:
         return None
-    _warn_of_annotations("Pod", metadata)
+    warn_of_annotations("Pod", metadata.annotations)
     labels = sorted(pair for pair in (metadata.labels or {}).items() if not is_platform_key(pair[0]))
     return Pod(
         node=NodeName(sys.intern(node_name(spec.node_name))),
@@ -106,18 +103,8 @@ def read_pod(text: Raw) -> Pod | None:
 def read_namespace(text: Raw) -> Pairs:
     """Return a namespace's labels."""
     metadata = _NAMESPACE.decode(text).metadata
-    _warn_of_annotations("Namespace", metadata)
+    warn_of_annotations("Namespace", metadata.annotations)
     return tuple(sorted((metadata.labels or {}).items()))
-
-
-def _warn_of_annotations(kind: str, metadata: _Metadata) -> None:
-    for key in filter(is_cilium_annotation, metadata.annotations or ()):
-        _warn_once(kind, key)
-
-
-@lru_cache(maxsize=1024)
-def _warn_once(kind: str, key: str) -> None:
-    log.warning("a %s has the annotation %s, which has no effect in Cilia", kind, key)
 
 
 def _named_ports(spec: _Spec) -> tuple[NamedPort, ...]:
