@@ -1,14 +1,19 @@
 """Readers of etcd's values. Each raises ValueError for what would fail later, here or in agents."""
 
+import logging
 from typing import NamedTuple
 
 from msgspec.json import decode
+from msgspec.structs import replace
 
 from cilia.contracts.service_objects import PoolSpec, ServiceObject
 from cilia.contracts.tables import Endpoint, Pool
+from cilia.policy.stored.recovery import decode_document, lenient_mapping
 from cilia.spans import Span, number_of
 from services.loadbalancer.state.catalog import BalancerPool
 from services.loadbalancer.state.records import Allocation
+
+log = logging.getLogger(__name__)
 
 
 class PodPool(NamedTuple):
@@ -36,9 +41,21 @@ def read_object(key: str, value: bytes) -> ServiceObject:
         raise ValueError(f"it is {found.spec.key}")
     if isinstance(found.spec, PoolSpec):
         BalancerPool.of(found.spec)
+        if label := _find_null_label(found.document):
+            log.warning("%s is disabled until it is applied again: its selector's label %r has no value", key, label)
+            return replace(found, spec=replace(found.spec, is_disabled=True))
     else:
         _check(*(each.address for each in found.spec.backends))
     return found
+
+
+def _find_null_label(document: str) -> str:
+    """Return a label without a value in a pool's selector; empty if there is none.
+
+    Release 36902125 left such a label out, so the stored selector matches too many services.
+    """
+    labels = lenient_mapping(decode_document(document), "spec", "serviceSelector", "matchLabels")
+    return next((label for label, value in labels.items() if value is None), "")
 
 
 def read_allocation(value: bytes) -> Allocation:

@@ -1,0 +1,22 @@
+"""Reading of stored pools."""
+
+import msgspec
+from msgspec.structs import replace
+
+from cilia.balancing.parse import parse_objects
+from services.loadbalancer.state.readers import read_object
+
+POOL = """
+apiVersion: cilium.io/v2
+kind: CiliumLoadBalancerIPPool
+metadata: {name: public}
+spec: {blocks: [{cidr: 203.0.113.0/24}], serviceSelector: {matchLabels: {}}}
+"""
+
+
+def test_a_stored_pool_with_a_null_label_is_disabled_and_keeps_its_ranges(caplog):
+    (pool,) = parse_objects(POOL)
+    assert read_object(pool.spec.key, msgspec.json.encode(pool)) == pool
+    stored = replace(pool, document=pool.document.replace('"matchLabels":{}', '"matchLabels":{"team":null}'))
+    assert read_object(pool.spec.key, msgspec.json.encode(stored)).spec == replace(pool.spec, is_disabled=True)
+    assert "label 'team' has no value" in caplog.text
