@@ -30,7 +30,7 @@ from services.policy.changes.store import Store
 from services.policy.history.blame import blame
 from services.policy.realisation.waiter import RevisionWaiter
 
-Parse = Callable[[ApplyPolicies], Sequence[PolicyObject]]
+Parse = Callable[[ApplyPolicies, Sequence[PolicyObject]], Sequence[PolicyObject]]
 """Reads all policies of a request; raises Refused for the first that is wrong, with field and
 value.
 """
@@ -99,7 +99,8 @@ class Requests:
 
     async def _read(self, request: ApplyPolicies) -> Sequence[PolicyObject]:
         """Read policies beside the loop: a megabyte of YAML takes seconds."""
-        return await asyncio.to_thread(self.parse, request)
+        edited = [self.store.known[key].row for key in request.based_on if key in self.store.known]
+        return await asyncio.to_thread(self.parse, request, edited)
 
     async def delete(self, request: DeletePolicies) -> PoliciesChanged:
         """Remove policies, all or none."""

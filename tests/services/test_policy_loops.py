@@ -96,7 +96,7 @@ class OneRule:
 
 @asynccontextmanager
 async def policy_service(stage: Stage) -> AsyncIterator[None]:
-    def parse(request: ApplyPolicies) -> list[PolicyObject]:
+    def parse(request: ApplyPolicies, _edited: object) -> list[PolicyObject]:
         return [PolicyObject("CiliumNetworkPolicy", "default", "web", request.text, applied_ns=time.time_ns())]
 
     config = Config(

@@ -18,6 +18,7 @@ from cilia.commands.session import open_session, with_session
 from cilia.contracts.tables import POLICIES, PolicyObject
 from cilia.errors import BadInput
 from cilia.policy.language.manifests import PolicyManifests
+from cilia.policy.language.parse import find_oversized
 
 EDITORS = ("KUBE_EDITOR", "VISUAL", "EDITOR")
 
@@ -39,9 +40,9 @@ def edit(arguments: argparse.Namespace) -> int:
         file.write(as_yaml(row.document))
     try:
         _run_editor(file.name)
-        edited = read_manifests(
-            [file.name], PolicyManifests(row.namespace or "default", arguments.allow_unenforced, True)
-        )
+        namespace, oversized = row.namespace or "default", find_oversized([row])
+        manifests = PolicyManifests(namespace, arguments.allow_unenforced, strict=True, oversized=oversized)
+        edited = read_manifests([file.name], manifests)
         if [*edited] != [key]:
             raise BadInput(key, "an edit keeps kind, namespace and name; nothing was changed")
         change = partial(store, documents=[edited[key].document], cause="edit", based_on={key: row})

@@ -13,7 +13,7 @@ from cilia.contracts.names import suggest
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field
 from cilia.policy.language.objects import list_objects, name_field
-from cilia.policy.language.parse import KINDS, ParsedPolicy, parse_object
+from cilia.policy.language.parse import KINDS, ParsedPolicy, parse_edited
 from cilia.policy.language.texts import read_documents
 
 T = TypeVar("T")
@@ -88,15 +88,21 @@ class Manifests(ABC, Generic[T]):
             self.errors += sorted((error, *error.others), key=lambda each: (each.line, each.column))
 
 
+@dataclass(slots=True)
 class PolicyManifests(Manifests[ParsedPolicy]):
-    """Policies in files."""
+    """Policies in files.
+
+    Attributes:
+        oversized: Keys of stored policies to which admission limits do not apply.
+    """
 
     noun = "policy"
     kinds = KINDS
+    oversized: Collection[str] = ()
 
     def parse(self, at: Field) -> tuple[str, ParsedPolicy]:
         """Read a policy."""
-        policy = parse_object(at, self.namespace)
+        policy = parse_edited(at, self.namespace, self.oversized)
         return policy.key, policy
 
     def is_foreign(self, kind: str) -> bool:

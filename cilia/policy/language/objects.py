@@ -99,9 +99,7 @@ def write_object(at: Field, namespace: str, *, keeps_status: bool = False) -> st
     if namespace:
         kept["namespace"] = namespace
     text = write_json(body | {"metadata": kept})
-    if at.document.is_stored:
-        return text
-    if len(text) > MOST_CHARACTERS:
+    if len(text) > MOST_CHARACTERS and not at.document.is_stored:
         name_field(at).refuse(f"the object has {len(text):,} characters; at most {MOST_CHARACTERS:,} are stored")
     if not text.isascii() and _SURROGATE.search(text):
         name_field(at).refuse("the object has a lone surrogate, which is no character")

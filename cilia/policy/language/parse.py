@@ -1,7 +1,8 @@
 """Texts of policies, as users write them, to typed policies."""
 
 import json
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -65,6 +66,7 @@ def parse_policies(
     source: str = "",
     namespace: str = "default",
     allow_unenforced: bool = False,
+    oversized: Collection[str] = (),
 ) -> list[ParsedPolicy]:
     """Read YAML or JSON: one or many documents, each an object or a List of them.
 
@@ -72,6 +74,7 @@ def parse_policies(
         source: Where the text is from, for messages.
         namespace: Of namespaced objects that name none.
         allow_unenforced: Accept fields that have no effect yet. What they would allow stays closed.
+        oversized: Keys to which admission limits do not apply (:func:`find_oversized`).
 
     Raises:
         BadPolicy: Something is wrong, or an object comes twice; nothing of the text should be
@@ -82,11 +85,39 @@ def parse_policies(
     for document in read_documents(text, source):
         document.document.allow_unenforced = allow_unenforced
         for at in list_objects(document, KINDS):
-            policy = parse_object(at, namespace)
+            policy = parse_edited(at, namespace, oversized)
             if policy.key in parsed:
                 name_field(at).refuse(f"{policy.key} comes twice in the text")
             parsed[policy.key] = policy
     return list(parsed.values())
+
+
+def parse_edited(at: Field, default_namespace: str, oversized: Collection[str]) -> ParsedPolicy:
+    """Read one object; without admission limits if its key is in ``oversized``."""
+    if oversized:
+        at.document.is_stored = True
+        try:
+            parsed = parse_object(at, default_namespace)
+        finally:
+            at.document.is_stored = False
+        if parsed.key in oversized:
+            return parsed
+    return parse_object(at, default_namespace)
+
+
+def find_oversized(rows: Iterable[PolicyObject]) -> set[str]:
+    """Return the keys of the stored objects that are readable but exceed an admission limit.
+
+    An earlier release accepted them, so they must remain editable.
+    """
+    found = set()
+    for row in rows:
+        try:
+            parse_policies(row.document, allow_unenforced=True)
+        except BadPolicy:
+            with suppress(BadPolicy):
+                found.add(decode_object(row).key)
+    return found
 
 
 def decode_object(row: PolicyObject) -> ParsedPolicy:

@@ -1,6 +1,7 @@
 """Reading of requests: users' texts become policy objects, or are refused by field."""
 
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from cilia.contracts.messages import Problem, ProblemCode
@@ -9,7 +10,7 @@ from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
 from cilia.owner.history import check_text
 from cilia.policy.errors import BadPolicy
-from cilia.policy.language.parse import parse_policies, put_in_shadow
+from cilia.policy.language.parse import find_oversized, parse_policies, put_in_shadow
 from cilia.telemetry import traceparent
 from services.policy.changes.plan import ChangeCause, prefixes_of
 from services.policy.resolution.parse_cache import ParseCache
@@ -32,8 +33,11 @@ class PolicyReader:
 
     cache: ParseCache
 
-    def read(self, request: ApplyPolicies) -> list[PolicyObject]:
+    def read(self, request: ApplyPolicies, edited: Sequence[PolicyObject] = ()) -> list[PolicyObject]:
         """Read all policies of a request.
+
+        Args:
+            edited: The stored policies that the request is based on.
 
         Raises:
             Refused: One is wrong; names document, field and value.
@@ -46,6 +50,7 @@ class PolicyReader:
                 source=request.source,
                 namespace=request.namespace,
                 allow_unenforced=request.allow_unenforced,
+                oversized=find_oversized(edited),
             )
         except BadPolicy as error:
             raise Refused(Problem(ProblemCode.INVALID, str(error), error.path, error.value)) from error

@@ -1,6 +1,8 @@
 """Calls of the policy service, over a store in memory."""
 
 import json
+from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -152,3 +154,24 @@ async def test_the_history_has_cause_and_message_and_takes_only_lines() -> None:
         await calls.delete(DeletePolicies((f"{KEY}a",), message="a\nb"))
     (row,) = await calls.history.read()
     assert (row.change.cause, row.change.message) == ("promote", "tried for a week")
+
+
+async def test_limits_are_waived_only_for_an_edit_of_a_stored_policy_that_exceeds_them(monkeypatch) -> None:
+    calls, rules = requests(FakeEtcd()), {"ingress": [{"fromEntities": ["world"]}] * 3}
+    rows = {}
+    for document in (text("big", **rules), text("small")):
+        (row,) = calls.parse(ApplyPolicies(document), ())
+        await calls.store.apply([row], ApplyPolicies(document))
+        rows[KEY + row.name] = row
+    calls = replace(calls, store=replace(calls.store, known={key: SimpleNamespace(row=rows[key]) for key in rows}))
+    based_on = {key: row.applied_ns for key, row in rows.items()}
+    monkeypatch.setattr("cilia.policy.language.parse.MOST_RULES", 2)
+    edited = text("big", description="edited", **rules)
+    for refused in (
+        ApplyPolicies(edited),
+        ApplyPolicies(f"{edited}\n---\n{text('small', **rules)}", based_on=based_on),
+    ):
+        with pytest.raises(Refused, match="at most 2 are stored"):
+            await calls.apply(refused)
+    changed = await calls.apply(ApplyPolicies(edited, based_on={f"{KEY}big": based_on[f"{KEY}big"]}))
+    assert [each.action for each in changed.changes] == [ChangeAction.CHANGED]
