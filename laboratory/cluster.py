@@ -140,8 +140,7 @@ class LocalCluster:
             cluster.state.save()
             pki = cluster._make_credentials() if secure else None
             processes.write_nats_config(layout, pki)
-            has_xdp = agent_settings.get("balancer-xdp") == "true"
-            cluster._wire(has_xdp=has_xdp, external_host=external_host or world)
+            cluster._wire(has_xdp=agent_settings.get("balancer-xdp") == "true", external_host=external_host or world)
             commands = processes.commands(layout, members, replicas, otlp, agent_settings, service_settings, pki)
             cluster._start(commands, progress, timeout_seconds)
         except BaseException:
