@@ -13,7 +13,7 @@ from cilia.contracts.names import suggest
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field
 from cilia.policy.language.objects import list_objects, name_field
-from cilia.policy.language.parse import KINDS, ParsedPolicy, parse_object
+from cilia.policy.language.parse import KINDS, ParsedPolicy, parse_edited
 from cilia.policy.language.texts import read_documents
 
 T = TypeVar("T")
@@ -29,6 +29,7 @@ class Manifests(ABC, Generic[T]):
         strict: Objects of foreign kinds are errors.
         objects: By key; to be used only if there are no ``errors``.
         skipped: Objects of foreign kinds, as ``file:line:column: kind``.
+        warnings: Fields that have no effect and are not stored.
     """
 
     noun: ClassVar[str]
@@ -39,6 +40,7 @@ class Manifests(ABC, Generic[T]):
     objects: dict[str, T] = field(default_factory=dict)
     errors: list[BadPolicy] = field(default_factory=list)
     skipped: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
     _sources: dict[str, str] = field(default_factory=dict)
 
     @abstractmethod
@@ -58,6 +60,7 @@ class Manifests(ABC, Generic[T]):
                     for at in self._objects_in(document):
                         with self._noting_errors():
                             self._read_object(at)
+                self.warnings += document.document.warnings
 
     def _objects_in(self, document: Field) -> Iterable[Field]:
         """Return the objects of a document, which may be what ``cilia ... -o yaml`` printed."""
@@ -85,15 +88,21 @@ class Manifests(ABC, Generic[T]):
             self.errors += sorted((error, *error.others), key=lambda each: (each.line, each.column))
 
 
+@dataclass(slots=True)
 class PolicyManifests(Manifests[ParsedPolicy]):
-    """Policies in files."""
+    """Policies in files.
+
+    Attributes:
+        oversized: Keys of stored policies to which admission limits do not apply.
+    """
 
     noun = "policy"
     kinds = KINDS
+    oversized: Collection[str] = ()
 
     def parse(self, at: Field) -> tuple[str, ParsedPolicy]:
         """Read a policy."""
-        policy = parse_object(at, self.namespace)
+        policy = parse_edited(at, self.namespace, self.oversized)
         return policy.key, policy
 
     def is_foreign(self, kind: str) -> bool:
