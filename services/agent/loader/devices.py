@@ -66,6 +66,8 @@ class NodeDevices:
     has_ipsec: bool = False
     """The host has IPsec policies. This is checked only if ``host_routing`` is ``auto``."""
     problems: tuple[str, ...] = ()
+    repairs: int = 0
+    """How often one of Cilia's own devices was found deleted or down."""
 
     @property
     def hooked(self) -> tuple[int, ...]:
@@ -120,20 +122,28 @@ def _ensure(netlink: RtNetlink, config: Config, blocks: TcBlocks, before: NodeDe
             raise LinkFailed("lookup", f"uplink {name!r}", "", "no device of this name (setting 'uplinks')")
     names = tuple(links[index].name for index in _hooked(entries))
     problems += _set_sysctls(config, names)
-    if before is None or before.mtu_bytes != mtu:
-        host, net, vxlan = _own_devices(netlink, config, blocks, mtu)
-    else:
-        host, net, vxlan = before.host, before.net, before.vxlan
+    host, net, vxlan = (before.host, before.net, before.vxlan) if before else (0, 0, 0)
+    is_damaged = any(index and not (index in links and links[index].is_up) for index in (host, net, vxlan))
+    if is_damaged:
+        log.warning("%s, %s or %s was deleted or set down; restoring it", HOST, NET, VXLAN)
+    if before is None or before.mtu_bytes != mtu or is_damaged:
+        host, net, vxlan = _own_devices(netlink, config, blocks, mtu, (host, net, vxlan))
     entries |= dict.fromkeys(filter(None, (host, net, vxlan)), Device(bytes(16), bytes(16), DeviceRole.IGNORED, 0))
-    return NodeDevices(host, net, vxlan, uplinks, mtu, entries, names, _has_ipsec(config), problems)
+    repairs = before.repairs + is_damaged if before else 0
+    return NodeDevices(host, net, vxlan, uplinks, mtu, entries, names, _has_ipsec(config), problems, repairs)
 
 
-def _own_devices(netlink: RtNetlink, config: Config, blocks: TcBlocks, mtu: int) -> tuple[int, int, int]:
-    """Create or update Cilia's devices; return the indexes of HOST, NET and VXLAN."""
+def _own_devices(
+    netlink: RtNetlink, config: Config, blocks: TcBlocks, mtu: int, former: tuple[int, int, int]
+) -> tuple[int, int, int]:
+    """Create or update Cilia's devices; return the indexes of HOST, NET and VXLAN.
+
+    A deleted device gets its ``former`` index again, because programs and routes refer to it.
+    """
     if not ifindex(HOST):
-        netlink.call(*new_local_veth(HOST, peer=NET, mtu_bytes=mtu))
+        netlink.call(*new_local_veth(HOST, peer=NET, mtu_bytes=mtu, indexes=former[:2]))
     port = config.vxlan_port if config.routing is RoutingMode.OVERLAY else None
-    host, net, vxlan = ifindex(HOST), ifindex(NET), _overlay(netlink, port)
+    host, net, vxlan = ifindex(HOST), ifindex(NET), _overlay(netlink, port, former[2])
     with suppress(FileExistsError):
         netlink.call(*bind_to_blocks(net, blocks))
     netlink.call(*without_arp(net))
@@ -148,7 +158,7 @@ def _own_devices(netlink: RtNetlink, config: Config, blocks: TcBlocks, mtu: int)
     return host, net, vxlan
 
 
-def _overlay(netlink: RtNetlink, vxlan_port: int | None) -> int:
+def _overlay(netlink: RtNetlink, vxlan_port: int | None, former: int) -> int:
     """Have the VXLAN device if it is wanted; return its index."""
     vxlan = ifindex(VXLAN)
     if vxlan_port is None:
@@ -156,7 +166,7 @@ def _overlay(netlink: RtNetlink, vxlan_port: int | None) -> int:
             netlink.call(*delete_link(VXLAN))
         return 0
     if not vxlan:
-        netlink.call(*new_vxlan(VXLAN, vxlan_port))
+        netlink.call(*new_vxlan(VXLAN, vxlan_port, former))
         vxlan = ifindex(VXLAN)
     netlink.call(*without_arp(vxlan))
     return vxlan

@@ -6,14 +6,14 @@ costs a few system calls and does not depend on the number of pods or nodes.
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from cilia.datapath.errors import DatapathError
 from cilia.notify import Wakeup
 from services.agent.config import Config
 from services.agent.errors import AgentError
-from services.agent.loader.devices import NodeDevices, ensure_devices, keep_host_ready
+from services.agent.loader.devices import NodeDevices, ensure_devices, keep_host_ready, set_gateways
 from services.agent.loader.programs import Programs
 from services.agent.loader.uplinks import POD_DEVICE
 from services.agent.netlink.notices import Notices, Subject, link_name
@@ -30,6 +30,7 @@ class HostWatch:
     """The node's current devices.
 
     Attributes:
+        gateways: Addresses that ``cilia_host`` must keep.
         listeners: Called after each update. The kernel may have deleted routes meanwhile, even if
             the devices look the same.
     """
@@ -38,6 +39,7 @@ class HostWatch:
         self, config: Config, devices: NodeDevices, *, blocks: TcBlocks, programs: Programs, links: Worker
     ) -> None:
         self.devices = devices
+        self.gateways: Sequence[str] = ()
         self.listeners: list[Callable[[], None]] = []
         self._config, self._blocks, self._programs, self._links = config, blocks, programs, links
         self._changed = Wakeup()
@@ -76,5 +78,7 @@ class HostWatch:
         if devices != before or self._failure:
             await self._links.run(self._programs.set_devices, devices)
             log.info("the host's devices changed", extra={"uplinks": devices.hooked_names, "mtu": devices.mtu_bytes})
+        if self.gateways:
+            await self._links.run(set_gateways, devices.host, self.gateways)
         for listener in self.listeners:
             listener()

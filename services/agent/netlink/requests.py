@@ -49,16 +49,16 @@ def new_veth(name: str, mac: str, *, peer: str, peer_mac: str, peer_netns: int, 
     return _veth(_named(name, mtu_bytes, mac), other)
 
 
-def new_local_veth(name: str, *, peer: str, mtu_bytes: int) -> Request:
-    """Make a pair whose ends are both here; the kernel gives the MAC addresses."""
-    return _veth(_named(name, mtu_bytes), _named(peer, mtu_bytes))
+def new_local_veth(name: str, *, peer: str, mtu_bytes: int, indexes: tuple[int, int] = (0, 0)) -> Request:
+    """Make a pair whose ends are both here. The kernel chooses the MAC addresses, and an index of 0."""
+    return _veth(_named(name, mtu_bytes), _named(peer, mtu_bytes), indexes)
 
 
-def new_vxlan(name: str, port: int) -> Request:
+def new_vxlan(name: str, port: int, ifindex: int = 0) -> Request:
     """Make a VXLAN device that gets its peer with each packet, and learns none."""
     options = attribute(IFLA_VXLAN_COLLECT_METADATA, b"\1") + attribute(IFLA_VXLAN_LEARNING, b"\0")
     options += attribute(IFLA_VXLAN_PORT, struct.pack("!H", port))
-    return _new_link("vxlan", attribute(IFLA_IFNAME, name.encode() + b"\0"), options)
+    return _new_link("vxlan", attribute(IFLA_IFNAME, name.encode() + b"\0"), options, ifindex)
 
 
 def delete_link(name: str) -> Request:
@@ -145,13 +145,13 @@ def _link(ifindex: int = 0, flags: int = 0, change: int = 0) -> bytes:
     return IFINFOMSG.pack(socket.AF_UNSPEC, 0, ifindex, flags, change)
 
 
-def _veth(end: bytes, other: bytes) -> Request:
-    return _new_link("veth", end, attribute(VETH_INFO_PEER, _link() + other))
+def _veth(end: bytes, other: bytes, indexes: tuple[int, int] = (0, 0)) -> Request:
+    return _new_link("veth", end, attribute(VETH_INFO_PEER, _link(indexes[1]) + other), indexes[0])
 
 
-def _new_link(kind: str, given: bytes, options: bytes) -> Request:
+def _new_link(kind: str, given: bytes, options: bytes, ifindex: int) -> Request:
     info = attribute(IFLA_INFO_KIND, kind.encode() + b"\0") + attribute(IFLA_INFO_DATA, options)
-    return Request(RTM_NEWLINK, _NEW, _link() + given + attribute(IFLA_LINKINFO, info))
+    return Request(RTM_NEWLINK, _NEW, _link(ifindex) + given + attribute(IFLA_LINKINFO, info))
 
 
 def _named(name: str, mtu_bytes: int, mac: str = "") -> bytes:

@@ -75,7 +75,8 @@ class NodeRoom(Room):
     async def _on_registered(self, revision: Revision) -> None:
         await self._await_pools()
         gateways = self.pool.gateways
-        await self._kernel.links.run(set_gateways, self._kernel.devices.host, [*filter(None, gateways)])
+        self._kernel.host.gateways = [*filter(None, gateways)]
+        await self._kernel.links.run(set_gateways, self._kernel.devices.host, self._kernel.host.gateways)
         self.gateways.write(number(gateway) for gateway in gateways if gateway)
         for listener in self.registered:
             listener(gateways)

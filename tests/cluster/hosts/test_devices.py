@@ -174,6 +174,19 @@ def test_everything_works_again_after_the_uplink_is_created_anew(site):
     assert failed(connectivity_test(site)) == []
 
 
+@pytest.mark.parametrize(
+    "damage", ["link del cilia_vxlan", "link del cilia_host", "link set cilia_host down", "addr flush cilia_host"]
+)
+def test_cilias_own_devices_are_restored(site, damage):
+    if damage.split()[2] not in subprocess.check_output(["ip", "-n", site.node.network, "link"], text=True):
+        pytest.skip("native routing has no tunnel")
+    ways = usual_ways(site)
+    run(site.node, damage)
+    wait_until_working(ways)
+    block_until(lambda: not ailment(site))
+    assert failed(connectivity_test(site)) == []
+
+
 def test_new_pods_get_the_uplinks_new_mtu_and_old_pods_keep_working(site, undo):
     before = mtu_of(site.client)
     undo.callback(lambda: block_until(lambda: mtu_of(site.node, "cilia_host") == before))

@@ -36,7 +36,7 @@ class FakeKernel:
         self.devices = NodeDevices(host=2, net=3, vxlan=4, uplinks=(5,), mtu_bytes=1450)
         self.fake_objects = FakeObjects()
         self.objects = self.fake_objects.loaded
-        self.links = self.readers = self
+        self.links = self.readers = self.host = self
 
     async def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         return function(*arguments)
