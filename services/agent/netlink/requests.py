@@ -50,7 +50,7 @@ def new_veth(name: str, mac: str, *, peer: str, peer_mac: str, peer_netns: int, 
 
 
 def new_local_veth(name: str, *, peer: str, mtu_bytes: int, indexes: tuple[int, int] = (0, 0)) -> Request:
-    """Make a pair whose ends are both here. The kernel chooses the MAC addresses, and an index of 0."""
+    """Make a pair whose ends are both here. For an index of 0, the kernel chooses one."""
     return _veth(_named(name, mtu_bytes), _named(peer, mtu_bytes), indexes)
 
 
