@@ -37,6 +37,7 @@ key                                            value                      lease 
                                                a :class:`~.origins.
                                                Fence`'s token
 ``<root>/progress/<service>``                  empty: forces a revision   none       each service
+``<root>/progress/<service>/format``           format version (text)      none       each service
 ``<root>/leaders/<service>``                   replica's name             replica    each service
 ``cilia/history/v1/<cluster>/policies/         zlib of a                  none       policy
 <time>-<random>``                              :class:`~.history.
@@ -170,7 +171,7 @@ class Keys:
         self.export = ExportKeys(cluster)
         self.leaders = self.root + "leaders/"
         self.fences = self.root + "fences/"
-        self._progress = self.root + "progress/"
+        self.all_progress = self.root + "progress/"
 
     def node(self, node: NodeName) -> str:
         """Key of a node."""
@@ -230,7 +231,14 @@ class Keys:
 
     def progress(self, service: str) -> str:
         """Key that a component writes in order to create a newer revision under the root."""
-        return self._progress + service
+        return self.all_progress + service
+
+    def format_version(self, service: str) -> str:
+        """Key of the format version of a component's keys (:mod:`cilia.formats`).
+
+        It is below the progress key, because the etcd roles of format version 2 permit that prefix.
+        """
+        return f"{self.progress(service)}/format"
 
     def fence(self, owner: str) -> str:
         """Key with which the Kubernetes watcher cancels its earlier requests to a component."""

@@ -20,7 +20,8 @@ from cilia.contracts.ids import history_of
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import Role
 from cilia.errors import Unavailable
-from cilia.kvstore import Changes, Etcd, Reset, Restored, Witnesses, replicate
+from cilia.kvstore import Changes, Etcd, Record, Reset, Restored, Witnesses, replicate
+from cilia.owner.formats import check_formats, format_keys, upgrade_format
 from cilia.owner.survivors import Survivors, write_survivors
 
 log = logging.getLogger(__name__)
@@ -88,15 +89,19 @@ class Mirror:
 
         Raises:
             Unavailable: etcd doesn't answer the first read.
+            UnsupportedFormat: A newer release has written to etcd. That step is not yielded.
         """
         keys, backoff = self._keys, Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         while True:
             try:
                 await self._enter_newest_history()
                 self._witnesses = Witnesses()
-                told = replicate(self._etcd, keys.root, (*prefixes, keys.histories), self._witnesses)
+                told = replicate(
+                    self._etcd, keys.root, (*prefixes, keys.histories, *format_keys(keys)), self._witnesses
+                )
                 async with aclosing(told) as steps:
                     async for step in steps:
+                        check_formats(keys, _written(step))
                         if self._begins_history(step):
                             break
                         self._taking_in = self._heard > -inf
@@ -120,8 +125,7 @@ class Mirror:
         """Tell whether a step has the number of a newer history; the first may, too, if that was
         written since we looked.
         """
-        records = step.records if isinstance(step, Reset) else (each.record for each in step.events if not each.removed)
-        numbers = (int(record.value) for record in records if record.key.startswith(self._keys.histories))
+        numbers = (int(record.value) for record in _written(step) if record.key.startswith(self._keys.histories))
         return any(number > self._etcd.history for number in numbers)
 
     async def _look_for_expected(self) -> None:
@@ -167,6 +171,7 @@ class Mirror:
                 await self._enter_newest_history()
                 begun, owners, history = await self._histories(), await self._owners(), self._etcd.history
                 if begun.get(self._service, 0) < history:  # else another replica did it
+                    await upgrade_format(self._etcd, self._keys, self._service)  # of the backup
                     if survivors is not None:
                         await write_survivors(self._etcd, survivors)
                     await self._etcd.put(self._keys.history(self._service), str(history).encode())
@@ -177,3 +182,7 @@ class Mirror:
             except Unavailable as error:
                 log.warning("what survives the restore is written later: %s", error)
             await backoff.pause()
+
+
+def _written(step: Reset | Changes) -> Sequence[Record]:
+    return step.records if isinstance(step, Reset) else [each.record for each in step.events if not each.removed]

@@ -12,6 +12,7 @@ from cilia.kvstore import Election, Etcd, connect_kvstore
 from cilia.kvstore.election import fit
 from cilia.lifecycle import stop_on_signals
 from cilia.owner.config import OwnerConfig
+from cilia.owner.formats import upgrade_format
 from cilia.owner.mirror import Mirror
 from cilia.owner.vitals import Vitals
 from cilia.pauses import Pauses
@@ -37,13 +38,14 @@ class Resources:
 async def open_resources(
     service: str, config: OwnerConfig, *, unfit: Callable[[], str] = fit
 ) -> AsyncIterator[Resources]:
-    """Connect to the bus and to etcd.
+    """Connect to the bus and to etcd, and migrate the keys that an earlier release left there.
 
     Args:
         unfit: Returns why the replica must not lead, beside its vital signs, or an empty text.
 
     Raises:
         Unavailable: One of them doesn't answer.
+        UnsupportedFormat: A newer release has written to etcd.
     """
     async with (
         stop_on_signals(SIGTERM, SIGINT) as stop,
@@ -51,6 +53,7 @@ async def open_resources(
         connect_kvstore(config.etcd, patience_seconds=config.nats.connect_seconds) as etcd,
     ):
         keys, clock = Keys(config.cluster), asyncio.get_running_loop().time
+        await upgrade_format(etcd, keys, service)
         mirror = Mirror(etcd, keys, service, clock=clock)
         vitals = Vitals(mirror, Pauses(bus, clock))
         election = Election(

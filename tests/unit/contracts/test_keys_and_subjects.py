@@ -24,6 +24,7 @@ names = st.from_regex(r"[a-z0-9]([a-z0-9-]{0,20}[a-z0-9])?", fullmatch=True)
 
 EVERY_KEY = {
     KEYS.history("ipam"): "cilia/v1/shop/histories/ipam",
+    KEYS.format_version("ipam"): "cilia/v1/shop/progress/ipam/format",
     KEYS.progress("ipam"): "cilia/v1/shop/progress/ipam",
     KEYS.node(NODE): "cilia/v1/shop/nodes/node1",
     KEYS.pool("default"): "cilia/v1/shop/ipam/pools/default",

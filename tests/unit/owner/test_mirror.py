@@ -51,8 +51,8 @@ class Follower:
 
 
 @asynccontextmanager
-async def following(etcd: FakeEtcd) -> AsyncIterator[Follower]:
-    follower = Follower(etcd)
+async def following(etcd: FakeEtcd, service: str = "identity") -> AsyncIterator[Follower]:
+    follower = Follower(etcd, service)
     running = asyncio.create_task(follower.run())
     try:
         await asyncio.sleep(0.1)
