@@ -17,7 +17,7 @@ from typing import Final
 from cilia.commands.arguments import Nouns, sole_command
 from cilia.commands.output import note, note_if_slow
 from cilia.errors import Failure
-from cilia.kvstore.snapshot import BadSnapshot, check_snapshot
+from cilia.kvstore.snapshot import BadSnapshot, check_snapshot, check_snapshot_format
 
 PROGRAMS: Final = ("etcdutl", "etcdctl")
 """Programs that can do it, the one of etcd 3.5 and later first."""
@@ -64,6 +64,7 @@ def restore(arguments: argparse.Namespace) -> None:
         raise NoRestore(f"neither {' nor '.join(PROGRAMS)} is installed")
     try:
         check_snapshot(arguments.file)
+        check_snapshot_format(arguments.file)
     except OSError as error:
         raise BadSnapshot(arguments.file, error.strerror or str(error)) from error
     _require_stopped(data)

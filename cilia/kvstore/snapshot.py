@@ -2,13 +2,16 @@
 
 import asyncio
 import hashlib
+import mmap
 import os
+import re
 import tempfile
 from contextlib import aclosing
 from pathlib import Path
 from typing import Final
 
 from cilia.errors import Failure
+from cilia.formats import check_format
 from cilia.kvstore.channel import Channel
 from cilia.kvstore.config import EtcdConfig
 from cilia.kvstore.schema import message
@@ -18,6 +21,14 @@ PAGE_BYTES: Final = 512
 CHECKSUM_BYTES: Final = 32
 OUR_KEYS: Final = b"cilia/"
 """Begin of all keys of Cilia, as they are in the database's pages."""
+_VARINT: Final = rb"[\x80-\xff]*[\x00-\x7f]"
+_FORMAT_RECORD: Final = re.compile(
+    rb"(cilia/v1/[\w-]+/progress/\w+/format)\x10%b\x18%b\x20%b\x2a([\x01-\x7f])" % ((_VARINT,) * 3)
+)
+"""A format key (:meth:`~cilia.contracts.keys.Keys.format_version`) in etcd's ``mvccpb.KeyValue``:
+the key, three numbers, and the length of the value. No stored JSON text can contain these control
+characters.
+"""
 
 
 class BadSnapshot(Failure):
@@ -87,3 +98,16 @@ def check_snapshot(path: Path) -> None:
             raise BadSnapshot(path, "its checksum is wrong: the file is damaged")
         if not ours:
             raise BadSnapshot(path, "a snapshot of an etcd that has nothing of Cilia")
+
+
+def check_snapshot_format(path: Path) -> None:
+    """Check every format version in a snapshot that :func:`check_snapshot` has accepted.
+
+    Raises:
+        UnsupportedFormat: A newer release has written to that etcd.
+        OSError: The file cannot be read.
+    """
+    with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as pages:
+        found = {(each[1], pages[each.end() : each.end() + each[2][0]]) for each in _FORMAT_RECORD.finditer(pages)}
+    for key, value in sorted(found):
+        check_format(f"the backup {path} (key {key.decode()})", value)

@@ -7,17 +7,19 @@ from pathlib import Path
 import pytest
 
 from cilia.commands.cli import main
+from cilia.contracts.keys import Keys
+from cilia.formats import FORMAT_VERSION
 from cilia.kvstore import EtcdConfig, Txn, connect_kvstore, put
 from cilia.kvstore.snapshot import BadSnapshot, save_snapshot
 from laboratory.servers import start_etcd
 
 
-async def save(directory: Path, key: str, name: str = "backup.db") -> Path:
+async def save(directory: Path, key: str, name: str = "backup.db", value: bytes = b"value") -> Path:
     """Return a backup of an etcd that has one key."""
     with start_etcd(directory) as server:
         config = EtcdConfig(endpoints=(server.address,))
         async with connect_kvstore(config) as etcd:
-            await etcd.txn(Txn((), (put(key, b"value"),)))
+            await etcd.txn(Txn((), (put(key, value),)))
         await save_snapshot(config, directory / name)
     return directory / name
 
@@ -97,3 +99,14 @@ def test_what_is_no_directory_is_refused(
     monkeypatch.chdir(here)
     assert restore(backup, Path()) == 0
     assert (here / "member").exists()
+
+
+@pytest.mark.parametrize(("version", "code"), [(FORMAT_VERSION, 0), (FORMAT_VERSION + 1, 1), (100, 1)])
+async def test_a_backup_is_restored_unless_a_newer_release_wrote_to_its_etcd(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], version: int, code: int
+) -> None:
+    key, data = Keys("my-test").format_version("policy"), tmp_path / "data"
+    backup = await save(tmp_path, key, value=b"%d" % version)
+    assert (restore(backup, data), data.exists()) == (code, not code)
+    refusal = f"the backup {backup} (key {key}) has format version {version},"
+    assert (refusal in capsys.readouterr().err) == bool(code)
