@@ -26,6 +26,7 @@ from typing import Final
 
 from cilia.abi.kinds import INDEX
 from cilia.datapath.errors import CannotMigrate
+from cilia.datapath.format_1 import with_current_names
 from cilia.datapath.objects import NEXT, LoadedObject
 from cilia.datapath.table import open_raw
 from cilia.datapath.transfer import Transfer
@@ -110,4 +111,5 @@ def _transfer(old: Path, new: Path, stack: ExitStack) -> Transfer:
     types = [one.types for one in maps]
     if types[0] is None or types[1] is None:
         raise CannotMigrate(old.name, "it was made without BTF, so its fields are unknown")
-    return Transfer(maps[0], maps[1], types[0], types[1])
+    key, value = map(with_current_names, types[0])
+    return Transfer(maps[0], maps[1], (key, value), types[1])

@@ -38,7 +38,7 @@ class Transfer:
             raise CannotMigrate(self.name, f"kind {old.info.kind} can't become kind {new.info.kind}")
         self._key = conversion(old_types[0], new_types[0])
         self._value = conversion(old_types[1], new_types[1])
-        self._is_lossy = new.info.kind in LRU
+        self._is_lossy = new.info.kind in LRU or old.info.kind in LRU
         self._is_transient = new.info.kind in TRANSIENT
         fields = tuple(fields_of(new_types[1]))
         self._added = tuple(field for field in fields if _last_name(field) in COUNTERS)

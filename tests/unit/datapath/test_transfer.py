@@ -191,3 +191,9 @@ def test_no_packet_is_lost_however_old_and_new_programs_take_turns(
     for flow, (by_old, by_new) in during.items():
         if by_old or by_new:
             assert move.new.entries[key(flow)] == new_value(before.get(flow, 0) + by_old + by_new)
+
+
+def test_entries_of_an_lru_map_that_do_not_fit_into_a_hash_map_are_left_out() -> None:
+    move = Move(MapKind.LRU_HASH, MapKind.HASH, room=3)
+    move.old.entries = {key(n): old_value(n) for n in range(5)}
+    assert move.transfer.copy() == len(move.new.entries) == 3

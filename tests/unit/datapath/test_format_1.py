@@ -1,0 +1,22 @@
+"""Members of pinned maps that had other names in format version 1."""
+
+from dataclasses import replace
+
+import pytest
+
+from cilia.datapath.conversion import conversion
+from cilia.datapath.format_1 import with_current_names
+from tests.unit.datapath.layouts import U16, U32, struct
+
+
+@pytest.mark.parametrize(
+    ("name", "member"), [("policy_key", "slot"), ("endpoint", "policy_slot"), ("ct_entry", "policy_slot")]
+)
+def test_the_policy_slot_survives_the_conversion_from_its_old_name(name: str, member: str) -> None:
+    old, new = replace(struct(2, ("subject", U16, 0)), name=name), struct(4, (member, U16, 16))
+    assert conversion(with_current_names(old), new)(b"\x07\x00") == b"\x00\x00\x07\x00"
+
+
+def test_other_types_keep_their_names() -> None:
+    other = struct(2, ("subject", U16, 0))
+    assert (with_current_names(other), with_current_names(U32)) == (other, U32)
