@@ -17,6 +17,7 @@ from cilia.datapath.errors import DatapathError
 from cilia.datapath.features import ensure_bpffs
 from services.agent.config import Config
 from services.agent.errors import AgentRuns, CannotStart
+from services.agent.pin_format import check_pin_format, record_pin_format
 from services.agent.state_owner import claim_state
 
 _LOCKS: Final = Path("/proc/locks")
@@ -31,6 +32,7 @@ def lock_node(config: Config) -> Iterator[None]:
     Raises:
         AgentRuns: Another has one of them, or answers at our socket; says who.
         ForeignState: The records are another node's; nothing is changed.
+        UnsupportedFormat: A newer release wrote one of the directories; nothing is changed.
         CannotStart: A directory can't be had.
     """
     with ExitStack() as locked:
@@ -42,7 +44,12 @@ def lock_node(config: Config) -> Iterator[None]:
             raise CannotStart(str(error)) from error
         if _is_answered(config.socket):
             raise AgentRuns(config.socket, 0)
+        check_pin_format(Path(config.pin_directory))
         claim_state(config)
+        try:
+            record_pin_format(Path(config.pin_directory))
+        except OSError as error:
+            raise CannotStart(str(error)) from error
         yield
 
 

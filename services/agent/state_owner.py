@@ -1,4 +1,4 @@
-"""Owner of the state directory: the node whose agent wrote it.
+"""Owner of the state directory: the node whose agent wrote it, and in which format version.
 
 A machine that was renamed, or a disk that was copied, brings the records of another node. An agent
 that took them for its own would have that node's pods removed from the cluster.
@@ -13,12 +13,15 @@ from msgspec import Struct
 
 from cilia.contracts.ids import NodeName
 from cilia.disk import replace_file, set_aside
+from cilia.formats import FORMAT_VERSION, UNVERSIONED, check_json_format
 from services.agent.config import Config
 from services.agent.errors import ForeignState
 
 log = logging.getLogger(__name__)
 
 OWNER_FILE: Final = "node.json"
+LEASE_FILE: Final = "lease"
+"""Format version 1 kept the node's etcd lease here. Nodes have no leases any more."""
 
 
 class StateOwner(Struct, frozen=True):
@@ -26,6 +29,8 @@ class StateOwner(Struct, frozen=True):
 
     cluster: str
     node: NodeName
+    format_version: int = UNVERSIONED
+    """Format version of all files in the directory."""
 
     def __str__(self) -> str:
         return f"node {self.node!r} of cluster {self.cluster!r}"
@@ -41,23 +46,31 @@ def claim_state(config: Config) -> None:
 
     Raises:
         ForeignState: It is another's.
+        UnsupportedFormat: A newer release wrote it.
     """
-    path, own = owner_file(config), StateOwner(config.cluster, config.node)
+    path, own = owner_file(config), StateOwner(config.cluster, config.node, FORMAT_VERSION)
     owner = read_owner(path)
     if owner == own:
         return
-    if owner is not None:
+    if owner is not None and (owner.cluster, owner.node) != (own.cluster, own.node):
         raise ForeignState(config.state_directory, str(owner), str(own))
     try:
         replace_file(path, msgspec.json.encode(own))
+        path.with_name(LEASE_FILE).unlink(missing_ok=True)
     except OSError as error:  # a full disk keeps no agent from starting; the next start tries again
         log.warning("%s can't be written: %s", path, error)
 
 
 def read_owner(path: Path) -> StateOwner | None:
-    """Return the owner that a file names; None if nobody is known."""
+    """Return the owner that a file names; None if nobody is known.
+
+    Raises:
+        UnsupportedFormat: A newer release wrote the file.
+    """
     try:
-        return msgspec.json.decode(path.read_bytes(), type=StateOwner)
+        data = path.read_bytes()
+        check_json_format(f"the state directory {path.parent}", data)
+        return msgspec.json.decode(data, type=StateOwner)
     except FileNotFoundError:
         return None
     except (OSError, msgspec.DecodeError) as error:

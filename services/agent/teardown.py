@@ -36,8 +36,9 @@ from services.agent.netlink.tc import TrafficControl
 from services.agent.netlink.worker import open_worker
 from services.agent.node.registration import MEMBERSHIP_FILE, read_membership
 from services.agent.node.releases import RELEASES_FILE
+from services.agent.pin_format import FORMAT_LINK
 from services.agent.routes.table import RouteTable
-from services.agent.state_owner import owner_file
+from services.agent.state_owner import owner_file, read_owner
 from services.agent.workloads.machine import MACHINE_FILE
 
 log = logging.getLogger(__name__)
@@ -50,6 +51,7 @@ LEAVE_SECONDS: Final = 5.0
 async def run(config: Config) -> None:
     """Do it in a thread, as netlink wants it, and then leave the cluster."""
     membership = Path(config.state_directory) / MEMBERSHIP_FILE
+    read_owner(owner_file(config))  # refuses a newer format before its files are taken as damaged
     kept = read_membership(membership)
     async with open_worker("links") as worker:
         await worker.run(tear_down, config)
@@ -104,6 +106,7 @@ def _remove_pins(directory: Path) -> None:
         shutil.rmtree(directory / unfinished, ignore_errors=True)
     for pin in (*directory.glob(f"{OURS}*"), *directory.glob(f"{OWN_MAPS}*")):
         pin.unlink()
+    (directory / FORMAT_LINK).unlink(missing_ok=True)
     with suppress(OSError):
         directory.rmdir()
 

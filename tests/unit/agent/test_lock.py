@@ -10,10 +10,12 @@ from pathlib import Path
 import pytest
 
 from cilia.contracts.ids import NodeName
+from cilia.formats import FORMAT_VERSION, UnsupportedFormat, check_json_format
 from services.agent import lock as module
 from services.agent.config import Config
 from services.agent.errors import AgentRuns, CannotStart
 from services.agent.lock import lock_node
+from services.agent.pin_format import FORMAT_LINK, check_pin_format
 
 HOLDER = """
 import sys
@@ -86,3 +88,29 @@ def test_a_directory_that_cannot_be_had_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(CannotStart, match="file"):
         lock_node(config(tmp_path / "file" / "state", tmp_path / "pins", tmp_path / "agent.sock")).__enter__()
+
+
+def test_directories_of_an_earlier_release_get_the_current_format_version(tmp_path: Path) -> None:
+    state, pins = tmp_path / "state", tmp_path / "pins"
+    state.mkdir()
+    (state / "node.json").write_text('{"cluster":"local","node":"node1"}')
+    (state / "lease").write_text("1f\n")
+    with lock_node(config(state, pins, tmp_path / "agent.sock")):
+        assert check_pin_format(pins) == FORMAT_VERSION
+        assert check_json_format("state", (state / "node.json").read_bytes()) == FORMAT_VERSION
+        assert not (state / "lease").exists()
+
+
+@pytest.mark.parametrize("newer", ["state", "pins"])
+def test_a_directory_of_a_newer_release_is_refused_and_neither_is_changed(tmp_path: Path, newer: str) -> None:
+    state, pins = tmp_path / "state", tmp_path / "pins"
+    for directory in (state, pins):
+        directory.mkdir()
+    if newer == "state":
+        (state / "node.json").write_text('{"format_version":99,"owner":{}}')
+    else:
+        (pins / FORMAT_LINK).symlink_to("99")
+    before = {path: path.lstat().st_mtime_ns for path in tmp_path.rglob("*")}
+    with pytest.raises(UnsupportedFormat, match=f"directory {tmp_path / newer} has format version 99"):
+        lock_node(config(state, pins, tmp_path / "agent.sock")).__enter__()
+    assert {path: path.lstat().st_mtime_ns for path in tmp_path.rglob("*")} == before

@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.ids import NodeName
+from cilia.formats import FORMAT_VERSION
 from services.agent.config import Config
 from services.agent.errors import ForeignState
 from services.agent.state_owner import StateOwner, claim_state, owner_file, read_owner
@@ -23,7 +24,7 @@ def test_a_claimed_directory_stays_its_nodes_and_refuses_others(tmp_path: Path) 
     for other in (replace(own, node=NodeName("node2")), replace(own, cluster="other")):
         with pytest.raises(ForeignState, match="has the state of node 'node1' of cluster 'local', and this is node"):
             claim_state(other)
-    assert read_owner(owner_file(own)) == StateOwner("local", NodeName("node1"))
+    assert read_owner(owner_file(own)) == StateOwner("local", NodeName("node1"), FORMAT_VERSION)
 
 
 @pytest.mark.parametrize("content", [b"", b"{}", b"\xff", b'{"cluster":"local","node":7}'])
@@ -31,7 +32,7 @@ def test_a_damaged_file_is_set_aside_and_written_anew(tmp_path: Path, content: b
     own = config(tmp_path)
     owner_file(own).write_bytes(content)
     claim_state(own)
-    assert read_owner(owner_file(own)) == StateOwner("local", NodeName("node1"))
+    assert read_owner(owner_file(own)) == StateOwner("local", NodeName("node1"), FORMAT_VERSION)
     assert (tmp_path / "node.json.damaged").read_bytes() == content
 
 
