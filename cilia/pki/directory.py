@@ -6,6 +6,7 @@
     authority/next/      in a change of the authority: trusted, signs nothing yet
     authority/former/    likewise: trusted while its key is there, signs nothing any more
     authority/issued     serial number and principal of each certificate that was ever issued
+    authority/format     format version of the directory (cilia.formats)
     authority/peers/     the certificate that each remote cluster was given last, without its key
     <principal>/         ca.crt, tls.crt, tls.key: all that a process needs (cilia.tls)
     nats/nats.conf       for nats-server to include: TLS, and what each principal may do
@@ -32,6 +33,7 @@ from cilia.contracts.mesh_service import PeerCredentials
 from cilia.contracts.permissions import on_the_bus
 from cilia.contracts.principals import ELECTED, SERVERS, Principal, Role, read_principal
 from cilia.contracts.subjects import Subjects
+from cilia.formats import FORMAT_VERSION, UNVERSIONED, check_format
 from cilia.pki.authority import (
     Holder,
     Issued,
@@ -54,11 +56,16 @@ _JUDGES: Final = (Role.HUBBLE, Role.MESH, Role.ETCD)
 """Servers that go by the list of what is revoked."""
 NATS_CONFIG: Final = "nats.conf"
 REVOKED: Final = "revoked.crl"
+FORMAT_FILE: Final = "format"
 HANDSHAKE_SECONDS: Final = 10
 
 
 class PkiDirectory:
-    """Directory of the credentials of one cluster."""
+    """Directory of the credentials of one cluster.
+
+    Raises:
+        UnsupportedFormat: A newer release wrote the directory.
+    """
 
     def __init__(self, path: Path, cluster: str) -> None:
         self.path = path.absolute()
@@ -69,6 +76,13 @@ class PkiDirectory:
         )
         self._issued = self.path / "authority" / "issued"
         self._peers = self.path / "authority" / "peers"
+        self._format = self.path / "authority" / FORMAT_FILE
+        self._check_format()
+
+    def _check_format(self) -> int:
+        # os.path also says no if the user may not look: such a user cannot change the authority.
+        recorded = self._format.read_bytes() if os.path.isfile(self._format) else UNVERSIONED
+        return check_format(f"the certificate directory {self.path}", recorded)
 
     def of(self, principal: Principal) -> Path:
         """Return the directory of a principal's credentials."""
@@ -259,6 +273,8 @@ class PkiDirectory:
             _write(self.of(Principal(role)), {REVOKED: revoke(self._read_authority(now, self._current), revoked, now)})
 
     def _write_permissions(self) -> None:
+        if self._check_format() != FORMAT_VERSION:
+            _write(self._format.parent, {FORMAT_FILE: b"%d\n" % FORMAT_VERSION})
         generations = {principal: holder.generation for principal, holder in self.holders().items()}
         config = nats_config(self.of(_NATS), self._subjects, generations)
         _write(self.of(_NATS), {NATS_CONFIG: json.dumps(config, indent=1).encode()})

@@ -10,6 +10,7 @@ import pytest
 
 from cilia.commands.cli import main
 from cilia.contracts.principals import Principal, Role, read_principal
+from cilia.formats import FORMAT_VERSION
 from cilia.pki.authority import AUTHORITY_LIFE, read_certificate, read_revoked
 from cilia.pki.directory import PkiDirectory
 from cilia.pki.errors import AuthorityExpired, DamagedCertificate, NoAuthority, NotRevocable, WrongPhase
@@ -205,3 +206,21 @@ def test_a_peer_is_behind_a_new_authority_until_credentials_have_reached_it(pki:
     for step in (pki.switch_authority, pki.retire_authority):
         step(NOW)
         assert pki.peers_behind() == []
+
+
+def test_a_directory_without_a_format_version_works_and_gets_one_at_its_next_change(pki: PkiDirectory) -> None:
+    (pki.path / "authority/format").unlink()
+    authorities = pki.authorities()
+    assert main(["--cluster", "test", "pki", "issue", "agent.n2", "--directory", str(pki.path)]) == 0
+    assert (int((pki.path / "authority/format").read_text()), pki.authorities()) == (FORMAT_VERSION, authorities)
+
+
+@pytest.mark.parametrize("words", ["init", "issue agent.n2", "rotate", "revoke agent.n1", "status"])
+def test_a_directory_of_a_newer_release_is_refused_and_left_unchanged(
+    pki: PkiDirectory, words: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (pki.path / "authority/format").write_text("99\n")
+    before = {file: file.read_bytes() for file in pki.path.rglob("*") if file.is_file()}
+    assert main(["--cluster", "test", "pki", *words.split(), "--directory", str(pki.path)]) == 1
+    assert f"the certificate directory {pki.path} has format version 99" in capsys.readouterr().err
+    assert {file: file.read_bytes() for file in pki.path.rglob("*") if file.is_file()} == before
