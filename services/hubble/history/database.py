@@ -2,6 +2,9 @@
 
 Many rows pass as one JSON value (``json_each``, ``json_group_array``): sqlite3 gives the GIL away
 for each row, and beside a busy loop it takes 5 ms to get it back.
+
+The format version is the file's ``user_version``. The names of the files never change, because a
+new name would start an empty history.
 """
 
 import asyncio
@@ -20,6 +23,7 @@ import msgspec
 from cilia.deadline import require_time
 from cilia.disk import set_aside
 from cilia.errors import Unavailable
+from cilia.formats import FORMAT_VERSION, UnsupportedFormat, check_format
 from cilia.metrics import counter
 
 log = logging.getLogger(__name__)
@@ -33,7 +37,6 @@ PAGE_BYTES: Final = 256 << 10
 LOG_BYTES: Final = 8 << 20
 """Room that is left on the disk for the write-ahead log: deletions need it too."""
 _SETTINGS: Final = f"""
-PRAGMA locking_mode = EXCLUSIVE;
 PRAGMA journal_mode = WAL;
 PRAGMA journal_size_limit = {LOG_BYTES};
 PRAGMA synchronous = FULL;
@@ -90,7 +93,7 @@ class Database:
                 changes = sql.total_changes
                 result = work(sql)
             self.used_bytes = used_bytes(sql)
-        except (OSError, sqlite3.DatabaseError, msgspec.DecodeError) as error:
+        except (OSError, sqlite3.DatabaseError, msgspec.DecodeError, UnsupportedFormat) as error:
             self._fail(error)
             raise Unavailable("history", f"{self._path.name}: {error}") from error
         if self._trouble and sql.total_changes > changes:
@@ -119,11 +122,18 @@ class Database:
             self._connection = sqlite3.connect(self._path, timeout=0)
             try:
                 self._inode = self._path.stat().st_ino
-                self._connection.executescript(f"{_SETTINGS} BEGIN; {self._schema} COMMIT;")
-            except (OSError, sqlite3.DatabaseError):
+                self._prepare(self._connection)
+            except (OSError, sqlite3.DatabaseError, UnsupportedFormat):
                 self._disconnect()
                 raise
         return self._connection
+
+    def _prepare(self, sql: Connection) -> None:
+        """Check the format version before the first write, and create the missing tables."""
+        sql.execute("PRAGMA locking_mode = EXCLUSIVE")
+        recorded = check_format("the file", scalar(sql, "PRAGMA user_version"))
+        record = "" if recorded == FORMAT_VERSION else f"PRAGMA user_version = {FORMAT_VERSION};"
+        sql.executescript(f"{_SETTINGS} BEGIN; {self._schema} {record} COMMIT;")
 
     def _disconnect(self) -> None:
         if self._connection is not None:
