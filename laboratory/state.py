@@ -7,12 +7,14 @@ from msgspec import Struct
 
 from cilia.commands.local_clusters import (
     STATE_DIRECTORY,
+    DamagedStateFile,
     LocalClusterAddress,
     NoSuchCluster,
     cluster_names,
-    read_state_file,
+    read_state,
 )
 from cilia.contracts.ids import NodeName
+from cilia.formats import UnsupportedFormat
 from laboratory.layout import Layout
 
 
@@ -64,15 +66,17 @@ def load_state(name: str) -> ClusterState:
 
     Raises:
         BadClusterName, NoSuchCluster: The name is none, or no cluster's.
+        UnsupportedFormat, DamagedStateFile: The state file cannot be read.
     """
-    return msgspec.json.decode(read_state_file(name), type=ClusterState)
+    return read_state(name, ClusterState)
 
 
 def states_on(underlay: str) -> list[ClusterState]:
     """Read what is known of the clusters of an underlay."""
     found = []
     for name in cluster_names():
-        with suppress(NoSuchCluster):  # it has just gone
+        # A cluster that has just gone, or that this release cannot read, is not a neighbour.
+        with suppress(NoSuchCluster, DamagedStateFile, UnsupportedFormat):
             found.append(load_state(name))
     return [state for state in found if underlay and state.underlay == underlay]
 

@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from cilia.commands.arguments import Nouns, add_output, command, noun, parse_count
 from cilia.commands.local_clusters import (
+    DamagedStateFile,
     LaboratoryMissing,
     NoSuchCluster,
     cluster_names,
@@ -200,16 +201,17 @@ def down(arguments: argparse.Namespace) -> None:
         from laboratory.state import names_on_disk
     names = names_on_disk() if arguments.all else (arguments.name or arguments.cluster or "local",)
     for name in names:
-        if name in cluster_names():
+        try:
+            cluster = LocalCluster.open(name)
+        except (NoSuchCluster, DamagedStateFile):
+            if name not in names_on_disk() and not namespaces_of(Layout(name)):
+                raise
+            remove(Layout(name))  # its record is lost
+        else:
             with note_if_slow(f"ending cluster {name!r}"):
-                cluster = LocalCluster.open(name)
                 for problem in () if arguments.all else leave(cluster):
                     warn(problem)
                 cluster.down()
-        elif name in names_on_disk() or namespaces_of(Layout(name)):
-            remove(Layout(name))  # its record is lost
-        else:
-            raise NoSuchCluster(name, cluster_names())
         note(f"cluster {name!r} is gone")
 
 

@@ -9,12 +9,13 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec import Struct
 
 from cilia.errors import Failure
+from cilia.formats import FORMAT_VERSION, check_json_format
 from cilia.netns import DIRECTORY as NAMESPACES
 
 STATE_DIRECTORY: Final = Path("/run/cilia")
@@ -39,6 +40,14 @@ class NoSuchCluster(Failure):
     def __init__(self, name: str, known: tuple[str, ...]) -> None:
         there = f"there are: {', '.join(known)}" if known else "none is running; start one with 'cilia cluster up'"
         super().__init__(f"no cluster {name!r}; {there}")
+
+
+class DamagedStateFile(Failure):
+    """A local cluster's state file cannot be read."""
+
+    def __init__(self, name: str, reason: str) -> None:
+        path = state_directory(name) / STATE_FILE
+        super().__init__(f"{path} is damaged: {reason}; 'cilia cluster down --name {name}' removes the cluster")
 
 
 class Ambiguous(Failure):
@@ -80,6 +89,7 @@ def require_root(what: str = "a local cluster") -> None:
 class _Guarded(Struct, frozen=True, kw_only=True):
     credentials: str = ""
     """Directory of the credentials of whoever started it; empty: it has no TLS."""
+    format_version: int = FORMAT_VERSION
 
 
 class LocalClusterAddress(_Guarded, frozen=True):
@@ -96,6 +106,9 @@ class LocalClusterAddress(_Guarded, frozen=True):
     def hub_path(self) -> Path:
         """Path of the network namespace of the bus."""
         return NAMESPACES / self.hub
+
+
+State = TypeVar("State", bound=LocalClusterAddress)
 
 
 def state_directory(name: str) -> Path:
@@ -140,6 +153,23 @@ def read_state_file(name: str) -> bytes:
         raise NoSuchCluster(name, cluster_names()) from None
 
 
+def read_state(name: str, kind: type[State]) -> State:
+    """Return a cluster's state, which any release may have written.
+
+    Raises:
+        BadClusterName, NoSuchCluster: The name is none, or no cluster's.
+        UnsupportedFormat, DamagedStateFile: The state file cannot be read.
+    """
+    data = read_state_file(name)
+    try:
+        check_json_format(str(state_directory(name) / STATE_FILE), data)
+        fields = msgspec.json.decode(data, type=dict[str, Any])
+        fields.setdefault("hub", f"cilia-{name}.hub")  # format version 1 did not store it
+        return msgspec.convert(fields | {"format_version": FORMAT_VERSION}, kind)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise DamagedStateFile(name, str(error)) from error
+
+
 def find_cluster(name: str | None) -> LocalClusterAddress:
     """Return the cluster that is meant: the named one, ``$CILIA_CLUSTER``, or the only one.
 
@@ -153,7 +183,7 @@ def find_cluster(name: str | None) -> LocalClusterAddress:
     if not wanted and len(names) > 1:
         raise Ambiguous(names)
     found = wanted or (names[0] if names else "local")
-    return msgspec.json.decode(read_state_file(found), type=LocalClusterAddress)
+    return read_state(found, LocalClusterAddress)
 
 
 @contextmanager

@@ -9,8 +9,9 @@ import msgspec
 import pytest
 
 from cilia.commands import local_clusters
-from cilia.commands.local_clusters import NoSuchCluster, find_cluster
+from cilia.commands.local_clusters import DamagedStateFile, NoSuchCluster, find_cluster
 from cilia.contracts.ids import NodeName
+from cilia.formats import FORMAT_VERSION, UnsupportedFormat
 from laboratory import procfs, state
 from laboratory.procfs import cluster_mark, is_running, marked_pids, start_time
 from laboratory.state import ClusterState, StartedProcess, UnderlayNode, load_state, names_on_disk
@@ -53,6 +54,33 @@ def test_a_cluster_without_a_state_file_is_none_but_left_something(directory: Pa
     assert names_on_disk() == ("begun", "one")
     with pytest.raises(NoSuchCluster, match="there are: one"):
         load_state("begun")
+
+
+def write_state_file(directory: Path, content: bytes) -> Path:
+    (directory / "one").mkdir()
+    (directory / "one/cluster.json").write_bytes(content)
+    return directory / "one/cluster.json"
+
+
+def test_a_state_file_of_format_1_is_loaded_and_saved_with_the_current_version(directory: Path) -> None:
+    fields = {"name": "one", "nats": ONE.nats, "etcd": ONE.etcd, "nodes": ONE.nodes, "processes": {}}
+    file = write_state_file(directory, msgspec.json.encode(fields))
+    assert (load_state("one"), find_cluster("one").hub) == (ONE, ONE.layout.hub)
+    load_state("one").save()
+    assert msgspec.json.decode(file.read_bytes())["format_version"] == FORMAT_VERSION
+
+
+def test_a_state_file_of_a_newer_release_is_refused_by_name(directory: Path) -> None:
+    file = write_state_file(directory, b'{"format_version": 99}')
+    with pytest.raises(UnsupportedFormat, match=f"{file} has format version 99"):
+        find_cluster("one")
+
+
+@pytest.mark.parametrize("content", [b"", b"[]", b'{"name": "one"}', b'{"name": "\xff"}'])
+def test_a_damaged_state_file_is_named_with_the_command_that_removes_it(directory: Path, content: bytes) -> None:
+    file = write_state_file(directory, content)
+    with pytest.raises(DamagedStateFile, match=f"{file} is damaged: .*cilia cluster down --name one"):
+        load_state("one")
 
 
 def started(pid: int) -> StartedProcess:
