@@ -9,15 +9,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from cilia.datapath.descriptor import Descriptor, get_pinned
 from cilia.datapath.layout import Struct, Type
 
-RENAMED_MAPS: Final[Mapping[str, str]] = {
-    "cilia_subjects": "cilia_policy_slots",
-    "cilia_epoch": "cilia_policy_epoch",
-    "cilia_unmasqueraded": "cilia_non_masquerade",
+OLD_MAP_NAMES: Final[Mapping[str, str]] = {
+    "cilia_policy_slots": "cilia_subjects",
+    "cilia_policy_epoch": "cilia_epoch",
+    "cilia_non_masquerade": "cilia_unmasqueraded",
 }
-"""Old name -> current name."""
+"""Current name -> old name. These maps are copied, because the kernel cannot rename a map."""
 RENAMED_MEMBERS: Final[Mapping[tuple[str, str], str]] = {
     ("policy_key", "subject"): "slot",
     ("endpoint", "subject"): "policy_slot",
@@ -26,16 +25,10 @@ RENAMED_MEMBERS: Final[Mapping[tuple[str, str], str]] = {
 """Struct and the old name of its member -> current name."""
 
 
-def pin_renamed_maps(pins: Path) -> None:
-    """Pin each renamed map under its current name too.
-
-    The old pin stays until the migration has finished, so the old agent can still start if the new
-    one fails.
-    """
-    for old, new in RENAMED_MAPS.items():
-        if (pins / old).exists() and not (pins / new).exists():
-            with Descriptor(get_pinned(pins / old)) as pinned:
-                pinned.pin(pins / new)
+def find_pin(pins: Path, name: str) -> Path:
+    """Return where a map is pinned: under its name, unless only its old name is pinned."""
+    old = pins / OLD_MAP_NAMES.get(name, name)
+    return old if old.exists() and not (pins / name).exists() else pins / name
 
 
 def with_current_names(kind: Type) -> Type:

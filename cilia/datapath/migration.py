@@ -26,7 +26,7 @@ from typing import Final
 
 from cilia.abi.kinds import INDEX
 from cilia.datapath.errors import CannotMigrate
-from cilia.datapath.format_1 import with_current_names
+from cilia.datapath.format_1 import find_pin, with_current_names
 from cilia.datapath.objects import NEXT, LoadedObject
 from cilia.datapath.table import open_raw
 from cilia.datapath.transfer import Transfer
@@ -71,7 +71,7 @@ class Migration:
         """
         try:
             for name in (name for name in self._objects.remade if not name.endswith(INDEX)):
-                transfer = _transfer(self._pins / name, self._pins / NEXT / name, self._stack)
+                transfer = _transfer(find_pin(self._pins, name), self._pins / NEXT / name, self._stack)
                 copied = transfer.copy()
                 self._transfers.append(transfer)
                 log.info("map %s has another layout or size: %d entries copied", name, copied)

@@ -21,6 +21,7 @@ from cilia.datapath.array_memory import ArrayMemory
 from cilia.datapath.btf import Btf
 from cilia.datapath.descriptor import Descriptor, checked, ffi, lib
 from cilia.datapath.errors import LoadFailed, MapMismatch, NotPinned, UnknownName, VariableMismatch, WrongArchitecture
+from cilia.datapath.format_1 import find_pin
 from cilia.datapath.map_info import MapInfo, map_info, open_map_info
 from cilia.datapath.map_types import btf_of_object, is_same_types, types_in_object, types_of_pinned
 from cilia.datapath.maps import Map
@@ -276,7 +277,8 @@ def _pin_maps(handle: Any, pins: Path, *, migrate: bool) -> tuple[str, ...]:
         _unpin_half([pins / name for name in halves])
     remade = set()
     for name, one in present.items():
-        if differences := _differences(pins / name, one, btf):
+        pin = find_pin(pins, name)
+        if differences := _differences(pin, one, btf) if pin.name == name else {"name": (pin.name, name)}:
             if not migrate:
                 raise MapMismatch(name, differences)
             remade.add(name)

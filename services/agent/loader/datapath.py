@@ -13,7 +13,6 @@ from typing import Final
 from cilia.abi import maps
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.datapath.features import ensure_bpffs, kernel_version, reads_kernel_context
-from cilia.datapath.format_1 import pin_renamed_maps
 from cilia.datapath.migration import Migration, recover
 from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load, read_map_names, read_variables
 from cilia.netns import own_netns_cookie
@@ -49,7 +48,6 @@ def install_datapath(config: Config, devices: NodeDevices, attach: Callable[[Loa
     ensure_bpffs()
     pins = Path(config.pin_directory)
     recover(pins)
-    pin_renamed_maps(pins)
     objects = load_datapath(config, devices)
     migration = Migration(objects, pins)
     try:

@@ -12,6 +12,7 @@ from cilia.abi import maps
 from cilia.abi.enums import EventKind, Hook, NextHopKind, Outcome
 from cilia.datapath.conversion import fields_of
 from cilia.datapath.errors import CannotMigrate, MapFull, MapMismatch
+from cilia.datapath.format_1 import OLD_MAP_NAMES
 from cilia.datapath.map_info import open_map_info
 from cilia.datapath.maps import Map
 from cilia.datapath.migration import SWITCHING, Migration, recover
@@ -128,6 +129,16 @@ def test_the_policy_in_force_is_the_same(here: Node, later: Path, pins: Path) ->
         assert run(here, objects, tcp(B, A, 46000), "lxc2") == TC_ACT_SHOT
         assert [event.kind for event in here.events()] == [EventKind.VERDICT, EventKind.DROP, EventKind.DROP]
         assert here.counted(Outcome.FORWARDED, Hook.FROM_POD) == 3
+
+
+def test_maps_that_format_1_pinned_under_other_names_keep_enforcing_policy(here: Node, pins: Path) -> None:
+    for new, old in OLD_MAP_NAMES.items():
+        (pins / new).rename(pins / old)
+    with load_later(here, OBJECTS / "cilia.o", pins) as objects:
+        migrate(objects, pins)
+        for port, verdict in ((80, TC_ACT_REDIRECT), (81, TC_ACT_SHOT)):
+            assert run(here, objects, tcp(A, B, 45000, port), "lxc1") == verdict
+        assert {pin.name for pin in pins.iterdir()} == objects.maps.keys()
 
 
 def test_the_new_pins_take_the_place_of_the_old(here: Node, later: Path, pins: Path) -> None:
