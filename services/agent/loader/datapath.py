@@ -19,6 +19,7 @@ from cilia.netns import own_netns_cookie
 from services.agent.address import ipv4_number, number, packed
 from services.agent.config import Config, HostRouting, RoutingMode
 from services.agent.loader.devices import NodeDevices
+from services.agent.loader.format_1 import seed_host_addresses
 from services.agent.loader.nat_ports import NatPortsWord, local_ports, masquerade_ports
 from services.agent.loader.sizes import max_entries, memory_bytes
 
@@ -51,6 +52,7 @@ def install_datapath(config: Config, devices: NodeDevices, attach: Callable[[Loa
     objects = load_datapath(config, devices)
     migration = Migration(objects, pins)
     try:
+        seed_host_addresses(objects, pins)
         migration.copy()
         with closing(NatPortsWord(objects)) as ports:
             ports.follow(*masquerade_ports(*local_ports()))
