@@ -9,7 +9,8 @@ A round swaps every agent and service for the former revision's, and then for to
 its successor, each is ended in order or killed, and one that has just been started may be killed
 midway. In every other round the former agents want another size of the maps of flows. After each
 half, policy changes, a pod comes, and all kernels are compared with etcd. Before the rounds,
-lossless.py checks the upgrade from the latest release packet by packet.
+whole.py upgrades a cluster of each release with all its stored data, and lossless.py checks the
+upgrade from the latest release packet by packet.
 """
 
 import argparse
@@ -35,8 +36,11 @@ from services.agent.conntrack.quota import FAMILIES
 from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, watched_traffic
 from tests.cluster.upgrade.lossless import run_lossless
+from tests.cluster.upgrade.releases import REVISIONS
+from tests.cluster.upgrade.whole import run_whole
 
-REVISION: Final = "36902125"
+LATEST: Final = max(REVISIONS)
+REVISION: Final = REVISIONS[LATEST]
 """The latest release."""
 ALTERED: Final = frozenset(
     {"cilia_ct4", "cilia_ct4_index", "cilia_ct6", "cilia_ct6_index", "cilia_precedents", "cilia_scratch"}
@@ -147,6 +151,15 @@ async def run(former: Path, rounds: int, seed: int) -> list[str]:
         cluster.down()
 
 
+def run_releases(latest: Path) -> list[str]:
+    """Upgrade from every release, given the built tree of the latest; return what went wrong."""
+    problems: list[str] = []
+    for version in sorted(REVISIONS.keys() - {LATEST}):
+        with former_tree(REVISIONS[version]) as tree:
+            problems += asyncio.run(run_whole(version, tree))
+    return problems + asyncio.run(run_whole(LATEST, latest)) + asyncio.run(run_lossless(latest))
+
+
 def main() -> int:
     """Run it."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n\n")[0])
@@ -164,7 +177,7 @@ def main() -> int:
         print(f"skipped: {text}")
         return 0
     with former_tree(arguments.revision) as former:
-        problems = asyncio.run(run_lossless(former)) if arguments.revision == REVISION else []
+        problems = run_releases(former) if arguments.revision == REVISION else []
         problems += asyncio.run(run(former, arguments.rounds, arguments.seed))
     for problem in problems:
         print(problem)

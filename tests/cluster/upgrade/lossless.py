@@ -44,7 +44,7 @@ specs:
 
 
 @asynccontextmanager
-async def new_flows(client: Machine, address: str, port: int) -> AsyncIterator[Tally]:
+async def new_flows(client: Machine, address: str, port: int, *, pause_seconds: float = 0.005) -> AsyncIterator[Tally]:
     """Send one datagram from each new socket, and wait for its echo, for the block."""
     loop, tally, stop = asyncio.get_running_loop(), Tally(), asyncio.Event()
 
@@ -59,7 +59,7 @@ async def new_flows(client: Machine, address: str, port: int) -> AsyncIterator[T
                 except OSError:
                     continue
                 tally.received += 1
-            await asyncio.sleep(0.005)
+            await asyncio.sleep(pause_seconds)
 
     task = asyncio.create_task(exchange())
     try:

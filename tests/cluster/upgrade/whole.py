@@ -1,0 +1,210 @@
+"""Everything that a release stored opens whole after an upgrade under traffic.
+
+The release's own code starts the cluster and stores the data. This tree then replaces the services,
+and the agents node by node, without ``cilia pki init``. Last, the release's backup is restored.
+"""
+
+import asyncio
+import os
+import re
+import socket
+import subprocess
+import time
+from contextlib import closing
+from pathlib import Path
+from typing import Final
+
+from cilia.contracts.agent import AgentStatus
+from cilia.contracts.keys import Keys
+from cilia.contracts.messages import Empty
+from cilia.contracts.times import format_rfc3339
+from cilia.errors import Failure
+from cilia.formats import FORMAT_VERSION
+from laboratory.cluster import STARTUP_SECONDS, LocalCluster, remove
+from laboratory.etcd_backups import restore_snapshot
+from laboratory.former_tree import ROOT
+from laboratory.health import wait_until_healthy
+from laboratory.layout import Layout
+from laboratory.processes import authorize
+from laboratory.wait import block_until
+from tests.cluster.convergence import converge, etcdctl
+from tests.cluster.test_faults import OTHER, Watched
+from tests.cluster.upgrade.releases import NODES, Release, upgrade_services
+from tests.cluster.upgrade.stored import Inventory, find_missing, read_keys, read_permissions, take_inventory
+from tests.cluster.upgrade.traffic import POLICIES, SERVICES, Machines, create_machines, run_traffic
+
+MARKED_PORT: Final = 4711
+"""Port of one datagram, which the flow history must still show after the upgrade."""
+MAX_LOST_FROM_FORMAT_1: Final = 25
+"""Datagrams per stream: 0.5 s of an established flow. The conntrack and NAT maps are copied, and a
+flow that starts during the switch may lose its reply.
+"""
+OPTIONAL_PERMISSION: Final = re.compile(r"\.flow\.[^.]+$")
+"""``flow.<node>``, which is used only with the agent's setting ``flows``; format 2 lacked that."""
+ALARMS: Final = ("Traceback", "somebody else changed", "the bus refuses", "is damaged", "can't be read")
+"""Log messages that an upgrade must not cause."""
+
+
+class Scenario:
+    """A cluster of one release, and the steps of its upgrade. Each step blocks."""
+
+    def __init__(self, old: Release, cluster: LocalCluster) -> None:
+        self.old, self.new = old, Release(FORMAT_VERSION, ROOT, old.cluster)
+        self.cluster = cluster
+        self.has_services = self.has_history = self.has_tls = old.format_version > 1
+        self._backup = cluster.layout.directory / "backup.db"
+        self._before: Inventory = {}
+        self._stored_at = ""
+
+    def store_objects(self) -> Machines:
+        """Store pods, services, and policies with a history of creations and a deletion."""
+        machines = create_machines(self.cluster)
+        for text in (OTHER % (1, 8001), OTHER % (2, 8002), POLICIES):
+            self.old.cilia("policy", "apply", "-f", "-", "--wait", text=text)
+        self.old.cilia("policy", "delete", "--wait", "shop/other-2")
+        if self.has_services:
+            self.old.cilia("service", "apply", "-f", "-", "--wait", text=SERVICES)
+        with closing(machines["near"].open_socket(socket.SOCK_DGRAM)) as marked:
+            marked.sendto(b"marked", (machines["web"].ipv4, MARKED_PORT))
+        self._stored_at = format_rfc3339(time.time_ns())
+        return machines
+
+    def back_up(self) -> None:
+        """Take the inventory once flows are recorded, and then a backup."""
+        block_until(lambda: len(read_keys(self.cluster, Keys(self.old.cluster).flows)) > 1)
+        self._before = self._take_inventory(self.old)
+        if self.old.format_version == 1:  # it had no command for backups
+            save = [*etcdctl(self.cluster), "snapshot", "save", str(self._backup)]
+            subprocess.run(save, check=True, capture_output=True)
+        else:
+            self.old.cilia("backup", "--file", str(self._backup))
+
+    def upgrade_agent_without_bus(self, node: str) -> None:
+        """Replace an agent while NATS is down, so that its programs have only the migrated maps."""
+        name = f"agent/{node}"
+        for process in ("nats", name):
+            self.cluster.kill(process)
+        self.cluster.start(name, wait=False)
+        block_until(lambda: _responds(self.cluster, node))
+
+    def start_bus(self) -> None:
+        """Start NATS again, and wait for the services and the upgraded agent."""
+        self.cluster.start("nats")
+        names = [name for name in self.cluster.state.processes if name.startswith("service/")]
+        started = {name: self.cluster.process(name) for name in (*names, f"agent/{NODES[0]}")}
+        wait_until_healthy(self.cluster.layout, started, timeout_seconds=STARTUP_SECONDS)
+
+    def check_stored(self, when: str) -> list[str]:
+        """Return what this tree does not show as the release did, and keys that would expire."""
+        problems = find_missing(self._before, self._take_inventory(self.new))
+        leaders = Keys(self.new.cluster).leaders
+        leased = [key for key, record in read_keys(self.cluster).items() if record.get("lease")]
+        problems += [f"{key} still has a lease" for key in leased if not key.startswith(leaders)]
+        return [f"{when}: {problem}" for problem in problems]
+
+    def use_stored(self) -> None:
+        """Build on the old data: undo a deletion of a policy, and add a pod."""
+        before_deletion = sorted(self._before["policy revision"], key=int)[-2]
+        self.new.cilia("policy", "rollback", before_deletion, "--wait")
+        self.new.cilia("policy", "get", "shop/other-2")
+        self.cluster.pod("node2", "shop", "late", {"app": "monitor"})
+        self.new.cilia("status", "--wait", "--timeout", "1m")
+
+    def check_certificates(self) -> list[str]:
+        """Return the permissions that only a manual ``cilia pki init`` would grant."""
+        if not self.has_tls:
+            return []
+        before = read_permissions(self.cluster)
+        self.new.cilia("pki", "init")
+        authorize(self.cluster.layout)
+        self.new.cilia("pki", "status")
+        added = sorted(read_permissions(self.cluster) - before)
+        return [f"needs 'cilia pki init': {each}" for each in added if not OPTIONAL_PERMISSION.search(each)]
+
+    def read_alarms(self) -> list[str]:
+        """Return the first alarming line of each log."""
+        lines = {name: self.cluster.layout.log(name).read_text().splitlines() for name in self.cluster.state.processes}
+        alarming = {name: [line for line in its if any(map(line.__contains__, ALARMS))] for name, its in lines.items()}
+        return [f"{name} logged: {found[0]}" for name, found in alarming.items() if found]
+
+    def restore(self) -> None:
+        """Restore the release's backup, and wait until the later rollback of policies is undone."""
+        restore_snapshot(self.cluster, self._backup)
+        keys = Keys(self.new.cluster)
+        services = {name.removeprefix("service/").removesuffix("-1") for name in self.cluster.state.processes}
+        wanted = {keys.format_version(each) for each in services & {"ipam", "identity", "policy", "recorder"}}
+        block_until(lambda: wanted <= read_keys(self.cluster, keys.all_progress).keys())
+        block_until(lambda: "other-2" not in self.new.cilia("policy", "list"))
+        self.new.cilia("status", "--wait", "--timeout", "1m")
+
+    def _take_inventory(self, release: Release) -> Inventory:
+        found = take_inventory(self.cluster, release, has_services=self.has_services)
+        if self.has_history:
+            marked = release.cilia(
+                "observe", "--since", "1h", "--to-port", str(MARKED_PORT), "--first", "1", "-o", "json"
+            )
+            found["flow history"] = {"marked datagram": marked} if marked else {}
+            found["timeline"] = {"endpoints": release.cilia("at", self._stored_at, "endpoints", "-A", "-o", "json")}
+        return found
+
+
+def _responds(cluster: LocalCluster, node: str) -> bool:
+    try:
+        cluster.agent_call(node, "status", Empty(), AgentStatus)
+    except Failure:
+        return False
+    return True
+
+
+async def run_whole(format_version: int, tree: Path) -> list[str]:
+    """Upgrade a cluster of the release in ``tree``; return what went wrong."""
+    old = Release(format_version, tree, f"whole-{os.getpid()}")
+    try:
+        scenario = Scenario(old, old.start_cluster())
+        try:
+            return [f"from format {format_version}: {problem}" for problem in await _play(scenario)]
+        finally:
+            scenario.cluster.down()
+    finally:
+        remove(Layout(old.cluster))
+
+
+async def _play(scenario: Scenario) -> list[str]:
+    machines, cluster, problems = scenario.store_objects(), scenario.cluster, list[str]()
+    async with run_traffic(cluster, machines, has_services=scenario.has_services) as watched:
+        await asyncio.to_thread(scenario.back_up)
+        await asyncio.to_thread(upgrade_services, cluster, scenario.old)
+        await _send_more(watched)
+        await asyncio.to_thread(scenario.upgrade_agent_without_bus, NODES[0])
+        await _send_more(watched)
+        await asyncio.to_thread(scenario.start_bus)
+        await _send_more(watched)
+        await asyncio.to_thread(cluster.restart_gently, [f"agent/{NODES[1]}"], lambda _: None)
+        await converge(cluster)
+        problems += await asyncio.to_thread(scenario.check_stored, "after the upgrade")
+        await asyncio.to_thread(scenario.use_stored)
+        await converge(cluster)
+        await _send_more(watched)
+    problems += _check_traffic(watched, scenario.old.format_version) + scenario.read_alarms()
+    await asyncio.to_thread(scenario.restore)
+    await converge(cluster)
+    problems += await asyncio.to_thread(scenario.check_stored, "after the restore")
+    return problems + await asyncio.to_thread(scenario.check_certificates)
+
+
+async def _send_more(watched: Watched) -> None:
+    """Let about two seconds of traffic pass on the established flows."""
+    await next(iter(watched.allowed.values())).wait_for_more(100)
+
+
+def _check_traffic(watched: Watched, format_version: int) -> list[str]:
+    tallies = watched.allowed.values()
+    print(
+        f"from format {format_version}: {sum(each.lost for each in tallies)} of {sum(each.sent for each in tallies)} "
+        f"allowed datagrams lost, {watched.leaked} of {watched.denied} denied ones passed",
+        flush=True,
+    )
+    limit = MAX_LOST_FROM_FORMAT_1 if format_version == 1 else 0
+    problems = watched.losses() if any(each.lost > limit for each in tallies) else []
+    problems += [f"{watched.leaked} denied datagrams passed"] if watched.leaked else []
+    return problems + ([] if watched.is_telling() else ["too little traffic to conclude anything"])
