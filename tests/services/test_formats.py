@@ -1,0 +1,34 @@
+"""Services refuse an etcd that a newer release has written to."""
+
+import pytest
+
+from cilia.contracts.keys import Keys
+from cilia.formats import FORMAT_VERSION, UnsupportedFormat
+from laboratory.processes import SERVICES
+from laboratory.services import Stage
+from laboratory.wait import wait_until
+
+NEWER = FORMAT_VERSION + 1
+
+
+@pytest.mark.parametrize("name", SERVICES)
+async def test_a_service_does_not_start_and_writes_nothing(stage: Stage, name: str) -> None:
+    keys = Keys(stage.cluster)
+    await stage.kvstore.put(keys.format_version("policy"), b"%d" % NEWER)
+    before, _ = await stage.kvstore.range(keys.root)
+    with pytest.raises(UnsupportedFormat, match=f"has format version {NEWER}"):
+        await stage.run_inside(name)
+    assert (await stage.kvstore.range(keys.root))[0] == before
+
+
+@pytest.mark.parametrize("name", ["ipam", "policy"])
+async def test_a_running_service_exits_with_a_message_that_names_the_key(stage: Stage, name: str) -> None:
+    keys = Keys(stage.cluster)
+    key = keys.format_version("identity")
+    async with stage.service(name) as service:
+        await wait_until(lambda: stage.kvstore.get(keys.leader(name)))
+        await stage.kvstore.put(key, b"%d" % NEWER)
+        assert await service.wait() == 1
+    said = service.log.read_text()
+    assert f"etcd (key {key}) has format version {NEWER}" in said.splitlines()[-1]
+    assert "Traceback" not in said
