@@ -9,10 +9,11 @@ import msgspec
 import pytest
 
 from cilia.commands import local_clusters
+from cilia.commands.cli import main
 from cilia.commands.local_clusters import DamagedStateFile, NoSuchCluster, find_cluster
 from cilia.contracts.ids import NodeName
 from cilia.formats import FORMAT_VERSION, UnsupportedFormat
-from laboratory import procfs, state
+from laboratory import layout, procfs, state
 from laboratory.procfs import cluster_mark, is_running, marked_pids, start_time
 from laboratory.state import ClusterState, StartedProcess, UnderlayNode, load_state, names_on_disk
 from laboratory.wait import block_until
@@ -81,6 +82,18 @@ def test_a_damaged_state_file_is_named_with_the_command_that_removes_it(director
     file = write_state_file(directory, content)
     with pytest.raises(DamagedStateFile, match=f"{file} is damaged: .*cilia cluster down --name one"):
         load_state("one")
+
+
+@pytest.mark.parametrize(("content", "is_removed"), [(b"{", True), (b'{"format_version": 99}', False)])
+def test_cluster_down_removes_a_damaged_cluster_but_not_a_newer_one(
+    directory: Path, monkeypatch: pytest.MonkeyPatch, content: bytes, is_removed: bool
+) -> None:
+    monkeypatch.setattr(layout, "PINS", directory / "pins")
+    file = directory / f"state-{os.getpid()}" / "cluster.json"
+    file.parent.mkdir()
+    file.write_bytes(content)
+    assert main(["cluster", "down", "--name", file.parent.name]) == int(not is_removed)
+    assert file.exists() != is_removed
 
 
 def started(pid: int) -> StartedProcess:
