@@ -26,6 +26,7 @@ from typing import Final
 
 from cilia.abi.kinds import INDEX
 from cilia.datapath.errors import CannotMigrate
+from cilia.datapath.format_1 import find_pin, with_current_names
 from cilia.datapath.objects import NEXT, LoadedObject
 from cilia.datapath.table import open_raw
 from cilia.datapath.transfer import Transfer
@@ -70,7 +71,7 @@ class Migration:
         """
         try:
             for name in (name for name in self._objects.remade if not name.endswith(INDEX)):
-                transfer = _transfer(self._pins / name, self._pins / NEXT / name, self._stack)
+                transfer = _transfer(find_pin(self._pins, name), self._pins / NEXT / name, self._stack)
                 copied = transfer.copy()
                 self._transfers.append(transfer)
                 log.info("map %s has another layout or size: %d entries copied", name, copied)
@@ -110,4 +111,5 @@ def _transfer(old: Path, new: Path, stack: ExitStack) -> Transfer:
     types = [one.types for one in maps]
     if types[0] is None or types[1] is None:
         raise CannotMigrate(old.name, "it was made without BTF, so its fields are unknown")
-    return Transfer(maps[0], maps[1], types[0], types[1])
+    key, value = map(with_current_names, types[0])
+    return Transfer(maps[0], maps[1], (key, value), types[1])

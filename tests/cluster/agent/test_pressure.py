@@ -36,7 +36,7 @@ async def pressures(**wanted: float) -> dict[str, float]:
 
 
 async def test_each_map_that_can_fill_tells_how_full_it_is(node: Node) -> None:
-    await node.start(telemetry_listen=LISTEN, maps_endpoints=8, maps_policy=64)
+    await node.start(telemetry_listen=LISTEN, maps_endpoints=6, maps_policy=64)  # and 2 for health
     seen = await pressures(cilia_endpoints=0, cilia_policy=0)
     assert seen.keys() == {layout.name for layout in LAYOUTS} | {"cilia_policy_slots"}
     web = await node.add_pod("web", app="web")
