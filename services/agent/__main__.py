@@ -112,8 +112,7 @@ async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics,
     health_link = HealthLink(kernel, endpoints.links, endpoints.table)
     looks = _group_looks(config, kernel, policy, endpoints, health_link, routes, addresses)
     drift = opened(DriftRoom(DriftReporter(bus, config.node), looks))
-    health_port = HealthPort(config, balancer.reconciler.keep_unlisted, endpoints.endpoints)
-    health_endpoint = HealthEndpoint(config, health_link, health_port.keep)
+    health_endpoint = _health_endpoint(config, health_link, balancer, store)
     health = HealthRoom(config, partial(note_peer, events.log), health_endpoint)
 
     policy.acknowledgements.listeners.append(partial(note_policy, events.log))
@@ -170,6 +169,10 @@ def _optional_rooms(config: Config, flows: FlowRoom, events: EventRoom) -> Itera
         from services.agent.hubble.room import HubbleRoom
 
         yield HubbleRoom(config, flows, events)
+
+
+def _health_endpoint(config: Config, link: HealthLink, balancer: BalancerRoom, store: PodStore) -> HealthEndpoint:
+    return HealthEndpoint(config, link, HealthPort(config, balancer.reconciler.keep_unlisted, store.endpoints).keep)
 
 
 def _group_looks(
