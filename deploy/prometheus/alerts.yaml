@@ -150,7 +150,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} asks for more than its credentials permit."
-          description: Its log names the subject. After an upgrade, run 'cilia pki init' and 'cilia pki authorize' again.
+          description: Its log names the subject. If you have turned on a new feature, run 'cilia pki init' again.
       - alert: CiliaRecordsDamaged
         expr: cilia_records_damaged_total > 0
         labels: {severity: warning}
