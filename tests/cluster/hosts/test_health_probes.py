@@ -192,16 +192,15 @@ def test_a_sysctl_that_cannot_be_set_again_degrades_the_status(
 
 
 def test_a_route_that_cannot_be_written_again_degrades_the_status(cluster: LocalCluster, routing: str) -> None:
-    """The kernel refuses a route whose source address the node does not have."""
+    """The kernel refuses an IPv6 route through a device on which IPv6 is off."""
     if routing == "native":
-        pytest.skip("the source of a native route is the node's own address")
-    address = status(cluster).pod_cidrs[0].replace(".0/", ".1/").partition("/")[0]
-    on_node1(cluster, f"ip address del {address}/32 dev cilia_host")
+        pytest.skip("native routing has no tunnel")
+    on_node1(cluster, "sysctl -q net.ipv6.conf.cilia_vxlan.disable_ipv6=1")
     try:
         block_until(lambda: status(cluster).ailment.startswith("route to "))
         block_until(lambda: status(cluster).state == "degraded")
     finally:
-        on_node1(cluster, f"ip address replace {address}/32 dev cilia_host")
+        on_node1(cluster, "sysctl -q net.ipv6.conf.cilia_vxlan.disable_ipv6=0")
     block_until(lambda: status(cluster).state == "ready")
     await_visits(cluster, 2)
 
