@@ -6,6 +6,7 @@ import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -213,7 +214,10 @@ def test_a_missing_server_is_named(tmp_path: Path, service: str, missing: str) -
 
 def start(service: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
     """Run a service that is expected to end by itself."""
-    return run_program(f"services.{service}.__main__", *arguments)
+    with TemporaryDirectory() as scratch:
+        if service == "agent":  # it writes its format version there before it looks at the devices
+            arguments += ("--state-directory", f"{scratch}/state", "--pin-directory", f"{scratch}/pins")
+        return run_program(f"services.{service}.__main__", *arguments)
 
 
 def refusal(cluster: LocalCluster, call: str, arguments: Message, reply: type) -> str:
