@@ -5,6 +5,7 @@ and the agents node by node, without ``cilia pki init``. Last, the release's bac
 """
 
 import asyncio
+import json
 import os
 import re
 import socket
@@ -143,7 +144,7 @@ class Scenario:
             marked = release.cilia(
                 "observe", "--since", "1h", "--to-port", str(MARKED_PORT), "--first", "1", "-o", "json"
             )
-            found["flow history"] = {"marked datagram": marked} if marked else {}
+            found["flow history"] = json.loads(marked or "{}")  # field by field, since fields may be added
             found["timeline"] = {"endpoints": release.cilia("at", self._stored_at, "endpoints", "-A", "-o", "json")}
         return found
 
