@@ -36,7 +36,7 @@ LATE_SECONDS: Final = 0.1
 WAITING: Final = 8192
 """Requests that wait for their turn, some 3 KB each: a burst is not refused."""
 _ALWAYS_SIGNED: Final = ("register", "heartbeat", "grow", "publish")
-"""Calls whose unsigned form carried a lease. Nodes no longer have leases."""
+"""Calls without an unsigned form, because that form needs a lease, which nodes do not have."""
 BUSY = Problem(ProblemCode.BUSY, "too many requests are under way; try again")
 
 

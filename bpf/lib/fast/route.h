@@ -29,8 +29,7 @@ struct {
 } cilia_fast_route SEC(".maps");
 
 /* Send a pod's packet to the uplink that the host's routes select; returns a TC action, or
- * FAST_MISS if the route has no known neighbour, leads elsewhere, or is too narrow for the packet.
- */
+ * FAST_MISS if the route has no known neighbour, leads elsewhere, or has too small an MTU. */
 __noinline int route_fast(struct __sk_buff *ctx)
 {
 	const struct ethhdr *ethernet = (void *)(long)ctx->data;
