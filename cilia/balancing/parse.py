@@ -22,7 +22,12 @@ KINDS: Final[dict[str, tuple[tuple[str, ...], Callable[[Mapping, str, str], AnyS
 
 
 def parse_objects(
-    text: str, source: str = "", namespace: str = "default", *, is_imported: bool = False
+    text: str,
+    source: str = "",
+    namespace: str = "default",
+    *,
+    is_imported: bool = False,
+    warn: Callable[[str], None] = lambda _: None,
 ) -> list[ServiceObject]:
     """Read YAML or JSON: one or many documents, each an object or a List of them.
 
@@ -30,6 +35,7 @@ def parse_objects(
         source: Origin of the text, for messages.
         namespace: Namespace of objects that name none.
         is_imported: They come from an API server of Kubernetes.
+        warn: Receives a warning for each field that has no effect and is not stored.
 
     Raises:
         BadPolicy: Something is wrong, or an object comes twice; nothing should be applied.
@@ -42,6 +48,8 @@ def parse_objects(
             found = parse_object(at, namespace)
             if parsed.setdefault(found.spec.key, found) is not found:
                 name_field(at).refuse(f"{found.spec.key} comes twice in the text")
+        for warning in document.document.warnings:
+            warn(warning)
     return list(parsed.values())
 
 

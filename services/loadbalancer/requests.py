@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -35,6 +35,7 @@ from cilia.policy.errors import BadPolicy
 from services.loadbalancer.changes.marks import is_stand_in, judge_health, plan_mark, plan_quarantines
 from services.loadbalancer.changes.plan import OVERHEAD, plan_objects
 from services.loadbalancer.changes.store import Store
+from services.loadbalancer.changes.warnings import MOST_WARNINGS
 from services.loadbalancer.config import Config
 from services.loadbalancer.errors import Missing
 from services.loadbalancer.informer import Informer
@@ -68,11 +69,13 @@ class Requests:
     async def apply(self, request: ApplyServices) -> ServicesChanged:
         """Store the objects of a text, all or none."""
         cause = _cause("apply", request.author, request.message)
-        read = partial(_read, request, cause.applied_ns)
+        warnings: list[str] = []
+        read = partial(_read, request, cause.applied_ns, warnings.append)
         objects = read() if len(request.text) <= SHORT_TEXT else await asyncio.to_thread(read)
         cause = replace(cause, applied_ns=time.time_ns())
         planner = partial(plan_objects, self.config, objects, author=request.author)
-        return await self.store.change(planner, cause, dry_run=request.dry_run, fence=request.fence)
+        changed = await self.store.change(planner, cause, dry_run=request.dry_run, fence=request.fence)
+        return replace(changed, warnings=(*warnings[:MOST_WARNINGS], *changed.warnings))
 
     async def delete(self, request: DeleteServices) -> ServicesChanged:
         """Remove objects, all or none."""
@@ -121,11 +124,11 @@ def _cause(call: str, author: str, message: str) -> PolicyRevision:
     return PolicyRevision(author, time.time_ns(), call, (), message)
 
 
-def _read(request: ApplyServices, now_ns: int) -> Mapping[str, ServiceObject]:
+def _read(request: ApplyServices, now_ns: int, warn: Callable[[str], None]) -> Mapping[str, ServiceObject]:
     check_text("source", request.source)
     try:
         objects = parse_objects(
-            request.text, request.source, request.namespace, is_imported=is_imported(request.author)
+            request.text, request.source, request.namespace, is_imported=is_imported(request.author), warn=warn
         )
     except BadPolicy as error:
         raise Refused(Problem(ProblemCode.INVALID, str(error), error.path, error.value)) from error

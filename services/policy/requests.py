@@ -1,7 +1,7 @@
 """Calls of the policy service: policies applied and removed, explained, and waited for."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from msgspec import structs
@@ -22,15 +22,14 @@ from cilia.contracts.realisation import WaitKnown, WaitRealised
 from cilia.contracts.tables import PolicyObject, policy_cookie
 from cilia.errors import Refused
 from cilia.owner.history import History, check_text
-from cilia.pace import Pace
 from cilia.policy.language.parse import decode_object
-from cilia.policy.language.warnings import policy_warnings
 from services.policy.changes.plan import object_key
+from services.policy.changes.reading import ReadPolicies
 from services.policy.changes.store import Store
 from services.policy.history.blame import blame
 from services.policy.realisation.waiter import RevisionWaiter
 
-Parse = Callable[[ApplyPolicies, Sequence[PolicyObject]], Sequence[PolicyObject]]
+Parse = Callable[[ApplyPolicies, Sequence[PolicyObject]], ReadPolicies]
 """Reads all policies of a request; raises Refused for the first that is wrong, with field and
 value.
 """
@@ -70,9 +69,9 @@ class Requests:
 
     async def apply(self, request: ApplyPolicies) -> PoliciesChanged:
         """Store policies: all of the text or none of it; they are in etcd before the answer."""
-        objects = await self._read(request)
-        changed = await with_warnings(await self.store.apply(objects, request), objects)
-        return with_unenforced(changed, objects) if request.allow_unenforced else changed
+        read = await self._read(request)
+        changed = with_warnings(await self.store.apply(read.rows, request), read.warnings)
+        return with_unenforced(changed, read.rows) if request.allow_unenforced else changed
 
     async def sync(self, request: SyncPolicies) -> PoliciesChanged:
         """Make an owner's policies what its files say."""
@@ -81,6 +80,7 @@ class Requests:
         check_text("owner", request.owner)
         check_text("author", request.author)
         rows: dict[str, PolicyObject] = {}
+        warnings: dict[str, tuple[str, ...]] = {}
         for file in request.files:
             text = ApplyPolicies(
                 file.text,
@@ -89,15 +89,17 @@ class Requests:
                 author=request.author,
                 allow_unenforced=request.allow_unenforced,
             )
-            for row in await self._read(text):
+            read = await self._read(text)
+            warnings |= read.warnings
+            for row in read.rows:
                 key = object_key(row)
                 if key in rows:
                     reason = f"{file.name}: {key} is in {rows[key].file}, too"
                     raise Refused(Problem(ProblemCode.INVALID, reason, "metadata.name", row.name))
                 rows[key] = structs.replace(row, owner=request.owner, file=file.name)
-        return await with_warnings(await self.store.sync(request, rows), rows.values())
+        return with_warnings(await self.store.sync(request, rows), warnings)
 
-    async def _read(self, request: ApplyPolicies) -> Sequence[PolicyObject]:
+    async def _read(self, request: ApplyPolicies) -> ReadPolicies:
         """Read policies beside the loop: a megabyte of YAML takes seconds."""
         edited = [self.store.known[key].row for key in request.based_on if key in self.store.known]
         return await asyncio.to_thread(self.parse, request, edited)
@@ -117,13 +119,9 @@ class Requests:
         return await blame(self.history, self.explain, request)
 
 
-async def with_warnings(changed: PoliciesChanged, objects: Iterable[PolicyObject]) -> PoliciesChanged:
-    """Add to each change the warnings about its policy's null fields and annotations."""
-    found, pace = {}, Pace()
-    for row in objects:
-        found[object_key(row)] = policy_warnings(row.kind, row.document)
-        await pace.keep()
-    changes = tuple(structs.replace(change, warnings=found.get(change.key, ())) for change in changed.changes)
+def with_warnings(changed: PoliciesChanged, warnings: Mapping[str, tuple[str, ...]]) -> PoliciesChanged:
+    """Add to each change the warnings about its policy."""
+    changes = tuple(structs.replace(change, warnings=warnings.get(change.key, ())) for change in changed.changes)
     return structs.replace(changed, changes=changes)
 
 

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from cilia.contracts.tables import PolicyObject, policy_object_key
@@ -43,6 +43,7 @@ class ParsedPolicy:
         unenforced: Paths of its fields that have no effect yet; empty unless that was allowed.
         enforcement: What the object of the enforcement mode says; its policy is empty.
         problem: Why a stored object is unreadable; its policy then fails closed. Empty otherwise.
+        warnings: Fields of the input that have no effect and are left out of ``document``.
     """
 
     kind: str
@@ -53,6 +54,7 @@ class ParsedPolicy:
     unenforced: tuple[str, ...] = ()
     enforcement: Enforcement | None = None
     problem: str = ""
+    warnings: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def key(self) -> str:
@@ -165,7 +167,7 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
         BadPolicy: It is wrong; the error has all others that could be found.
     """
     at.document.name = ""
-    body = at.mapping()
+    body, warned = at.mapping(), len(at.document.warnings)
     kind, namespace, name = read_header(body, default_namespace)
     shadow = is_shadow(body)
     marked = len(at.document.unenforced)
@@ -184,6 +186,7 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
         Policy(key, specs, shadow, _prefix_group(body, name) if kind == CIDR_GROUP else None),
         tuple(dict.fromkeys(at.document.unenforced[marked:])),
         read_enforcement(body) if kind == ENFORCEMENT else None,
+        warnings=tuple(at.document.warnings[warned:]),
     )
 
 

@@ -11,6 +11,7 @@ from cilia.errors import Refused
 from cilia.owner.history import check_text
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.parse import find_oversized, parse_policies, put_in_shadow
+from cilia.policy.language.warnings import policy_warnings
 from cilia.telemetry import traceparent
 from services.policy.changes.plan import ChangeCause, prefixes_of
 from services.policy.resolution.parse_cache import ParseCache
@@ -28,12 +29,20 @@ def read_cause(request: ChangeOfPolicies, call: str, author: str) -> ChangeCause
 
 
 @dataclass(frozen=True, slots=True)
+class ReadPolicies:
+    """The policies of a request as rows to store, and the warnings about each policy by its key."""
+
+    rows: list[PolicyObject]
+    warnings: dict[str, tuple[str, ...]]
+
+
+@dataclass(frozen=True, slots=True)
 class PolicyReader:
     """Reader of policies; what it reads is kept, so that it isn't read again from etcd."""
 
     cache: ParseCache
 
-    def read(self, request: ApplyPolicies, edited: Sequence[PolicyObject] = ()) -> list[PolicyObject]:
+    def read(self, request: ApplyPolicies, edited: Sequence[PolicyObject] = ()) -> ReadPolicies:
         """Read all policies of a request.
 
         Args:
@@ -73,4 +82,5 @@ class PolicyReader:
             )
             self.cache.put(row, each)
             rows.append(row)
-        return rows
+        warnings = {each.key: each.warnings + policy_warnings(each.kind, each.document) for each in parsed}
+        return ReadPolicies(rows, warnings)

@@ -185,3 +185,11 @@ async def test_stand_ins_that_report_at_once_leave_a_service_its_last_backend() 
         await asyncio.gather(one.requests.health(first), other.requests.health(second))
         await one.rows()
         assert sorted(row.state for row in backends.values()) == [BackendState.ACTIVE, BackendState.QUARANTINED]
+
+
+@in_fake_time
+async def test_apply_warns_about_the_namespace_of_a_pool() -> None:
+    async with running(FakeEtcd()) as replica:
+        changed = await replica.apply(pool() | {"metadata": {"name": "public", "namespace": "shop"}})
+        assert "metadata.namespace: 'shop': has no effect" in changed.warnings[0]
+        assert not (await replica.apply(pool())).warnings

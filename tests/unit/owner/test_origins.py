@@ -45,7 +45,7 @@ def elect(etcd: FakeEtcd, owner: str = "policy") -> Fence:
 
 async def apply_policy(store: Store, port: int, author: str, fence: Fence | None = None, name: str = "db") -> Revision:
     request = ApplyPolicies(json.dumps(cnp(name, port)), author=author, fence=fence)
-    return (await store.apply(PolicyReader(ParseCache()).read(request), request)).revision
+    return (await store.apply(PolicyReader(ParseCache()).read(request).rows, request)).revision
 
 
 @asynccontextmanager
@@ -125,7 +125,7 @@ async def test_a_rollback_leaves_kubernetes_policies_alone() -> None:
 async def test_a_directory_neither_adopts_nor_prunes_them() -> None:
     store = store_in(etcd := FakeEtcd(), KEYS)
     await apply_policy(store, 1, WATCHER, elect(etcd))
-    rows = PolicyReader(ParseCache()).read(ApplyPolicies(json.dumps(cnp()), author="ann"))
+    rows = PolicyReader(ParseCache()).read(ApplyPolicies(json.dumps(cnp()), author="ann")).rows
     request = SyncPolicies("git", (), adopt=True, author="ann")
     with pytest.raises(Refused, match="with kubectl"):
         await store.sync(request, by_key([replace(row, owner="git") for row in rows]))
@@ -134,6 +134,6 @@ async def test_a_directory_neither_adopts_nor_prunes_them() -> None:
 
 @in_fake_time
 async def test_a_replica_that_is_behind_refuses_no_name_that_is_free() -> None:
-    (row,) = PolicyReader(ParseCache()).read(ApplyPolicies(json.dumps(cnp()), author=WATCHER))
+    (row,) = PolicyReader(ParseCache()).read(ApplyPolicies(json.dumps(cnp()), author=WATCHER)).rows
     store = store_in(FakeEtcd(), KEYS, {f"{CNP}/shop/db": StoredPolicy(row, Revision(1))})
     assert await apply_policy(store, 1, "ann")

@@ -62,6 +62,18 @@ async def test_a_wrong_text_is_refused_by_document_and_field(wrong: str, field: 
     assert etcd.keys() == []
 
 
+async def test_apply_and_sync_warn_only_about_the_cluster_wide_policy_that_has_a_namespace() -> None:
+    wide = json.loads(text("a")) | {"kind": "CiliumClusterwideNetworkPolicy"}
+    items = [wide | {"metadata": {"name": "a", "namespace": "shop"}}, wide | {"metadata": {"name": "b"}}]
+    listed = json.dumps({"kind": "List", "items": items})
+    applied = await requests(FakeEtcd()).apply(ApplyPolicies(listed, "all.json"))
+    synced = await requests(FakeEtcd()).sync(SyncPolicies("git", (PolicyFile("all.json", listed),)))
+    for changed in (applied, synced):
+        (warning,), others = (change.warnings for change in changed.changes)
+        assert "metadata.namespace: 'shop': has no effect" in warning
+        assert not others
+
+
 async def test_policies_are_named_by_their_cookies() -> None:
     cookie = policy_cookie(f"{KEY}b")
     answer = await requests(FakeEtcd()).names(NamePolicies((cookie, cookie ^ 1)))
@@ -80,15 +92,15 @@ async def test_what_has_no_effect_yet_is_named_where_it_is_allowed() -> None:
 async def test_a_policy_in_shadow_names_no_prefix_that_needs_an_identity() -> None:
     cache = ParseCache()
     world = text("a", egress=[{"toCIDR": ["192.0.2.0/24"]}])
-    (row,) = PolicyReader(cache).read(ApplyPolicies(world, shadow=True))
+    (row,) = PolicyReader(cache).read(ApplyPolicies(world, shadow=True)).rows
     assert (row.prefixes, cache.read(row).policy.shadow) == ((), True)
-    (row,) = PolicyReader(cache).read(ApplyPolicies(world))
+    (row,) = PolicyReader(cache).read(ApplyPolicies(world)).rows
     assert row.prefixes == ("192.0.2.0/24",)
 
 
 async def test_what_was_read_from_a_user_is_not_read_again() -> None:
     cache = ParseCache()
-    (row,) = PolicyReader(cache).read(ApplyPolicies(text("a")))
+    (row,) = PolicyReader(cache).read(ApplyPolicies(text("a"))).rows
     assert cache.read(row) is cache.read(row)
     assert cache.read(row).document == row.document
 
@@ -160,7 +172,7 @@ async def test_limits_are_waived_only_for_an_edit_of_a_stored_policy_that_exceed
     calls, rules = requests(FakeEtcd()), {"ingress": [{"fromEntities": ["world"]}] * 3}
     rows = {}
     for document in (text("big", **rules), text("small")):
-        (row,) = calls.parse(ApplyPolicies(document), ())
+        (row,) = calls.parse(ApplyPolicies(document), ()).rows
         await calls.store.apply([row], ApplyPolicies(document))
         rows[KEY + row.name] = row
     calls = replace(calls, store=replace(calls.store, known={key: SimpleNamespace(row=rows[key]) for key in rows}))
