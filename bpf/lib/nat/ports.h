@@ -100,6 +100,21 @@ static __always_inline bool is_port_free(struct __sk_buff *ctx, const struct nat
 	       !has_socket(ctx, reply);
 }
 
+/* Return the port that a TCP connection should get, as an offset into a range of `ports` ports.
+ *
+ * A server in TIME_WAIT accepts a SYN for the same tuple only if its timestamp or sequence number
+ * has advanced, and a client ensures that only for each of its own ports. A random NAT port would
+ * often cost a retransmission, so each client port has its own NAT port. The factor is prime, so no
+ * two of `ports` consecutive client ports get the same one. It also scatters them, because a long
+ * run of used ports would defeat the linear search. */
+static __always_inline __u32 preferred_offset(const struct nat_key *key, __be16 client_port,
+					      __u32 ports)
+{
+	__u32 addresses = word_of(&key->local, 3) * 0x85ebca6b + word_of(&key->remote, 3);
+
+	return (bpf_ntohs(client_port) * 0x9e3779b1ULL + addresses) % ports;
+}
+
 static __always_inline __be16 port_at(const struct nat_request *request, __u32 number)
 {
 	return bpf_htons(request->first_port + (request->start + number) % request->ports);
@@ -162,7 +177,14 @@ static __always_inline bool take_over_port(struct __sk_buff *ctx, struct nat_req
 /* Find a port and store the reply entry of a request under it; returns 0 or a verdict. */
 static __always_inline int search_port(struct __sk_buff *ctx, struct nat_request *request)
 {
+	const struct nat_key *key = &request->forward;
+	__u32 preferred =
+	    request->first_port + preferred_offset(key, key->local_port, request->ports);
+
 	request->is_full = false;
+	/* UDP ports stay random, which protects DNS clients against forged replies. */
+	if (key->protocol == IPPROTO_TCP && take_port(ctx, request, bpf_htons(preferred)))
+		return 0;
 	for (int i = 0; i < NAT_TRIES; i++) {
 		if (take_port(ctx, request, port_at(request, i)))
 			return 0;

@@ -90,6 +90,7 @@ static __always_inline bool free_key(const struct nat_key *key, bool is_needed)
 __noinline int try_external_port(struct __sk_buff *ctx, struct nodeport_context *np, __u32 attempt)
 {
 	struct nat_ports ports = nat_ports();
+	__u32 count = ports.last - ports.first + 1;
 	__u32 drawn = bpf_get_prandom_u32();
 	struct nat_key *inner;
 
@@ -101,7 +102,9 @@ __noinline int try_external_port(struct __sk_buff *ctx, struct nodeport_context 
 			inner->remote_port = bpf_htons(drawn | FIRST_CLIENT_PORT);
 		return free_key(inner, true);
 	}
-	drawn %= ports.last - ports.first + 1;
+	if (!attempt && inner->protocol == IPPROTO_TCP)
+		drawn = preferred_offset(&np->key, np->key.remote_port, count);
+	drawn %= count;
 	inner->local_port = bpf_htons(ports.first + (np->fresh.is_to_pod ? drawn : drawn & ~1));
 	np->ends = *inner;
 	np->ends.is_reply = 1;

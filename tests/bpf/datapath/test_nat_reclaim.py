@@ -23,7 +23,7 @@ from tests.bpf.datapath.masquerading import (
     send,
 )
 from tests.bpf.datapath.packets import echo, tcp, udp
-from tests.bpf.datapath.rig import HOST, NODE, SIZES, A, B, Node, Pod, W, mapped, node
+from tests.bpf.datapath.rig import HOST, NODE, SIZES, A, B, Node, Pod, W, empty, mapped, node
 
 EACH_FAMILY = pytest.mark.parametrize(("pod", "world", "host"), FAMILIES, ids=IDS)
 QUOTA = 8
@@ -96,6 +96,29 @@ def test_an_established_connection_keeps_its_port_whatever_it_idles(
     idle(here, HOUR)
     assert send(here, tcp(pod, world, 9)) == 0
     assert {key.local_port for key in mappings(here)} == {1, 2, 3, 4}
+
+
+def port_after_reclaim(here: Node, frame: bytes) -> int:
+    empty(here.nat)
+    return send(here, frame)
+
+
+@EACH_FAMILY
+def test_each_tcp_port_of_a_pod_gets_its_own_nat_port_again(here: Node, pod: Pod, world: Pod, host: Pod) -> None:
+    """A server in TIME_WAIT rejects a SYN whose timestamp is that of another client port."""
+    here.set_ports(FIRST, FIRST + 15)
+    first, again = ([port_after_reclaim(here, tcp(pod, world, 40000 + n)) for n in range(16)] for _ in range(2))
+    assert first == again
+    assert sorted(first) == list(range(FIRST, FIRST + 16))
+
+
+def test_a_connection_gets_another_port_if_its_preferred_port_is_in_use(here: Node) -> None:
+    assert {send(here, tcp(A, W, 40000 + n * len(PORTS))) for n in range(len(PORTS))} == PORTS
+
+
+def test_the_nat_port_of_a_udp_flow_is_random(here: Node) -> None:
+    here.set_ports(FIRST, LAST_OF_MANY)
+    assert len({port_after_reclaim(here, udp(A, W, 40000)) for _ in range(8)}) > 2
 
 
 def test_an_echo_leaves_its_identifier(here: Node) -> None:

@@ -67,6 +67,19 @@ def test_a_backend_outside_of_the_cluster_gets_the_nodes_address_and_no_note(edg
     assert edge.by_xdp() - before == 2
 
 
+@pytest.mark.parametrize("talk", TCPS, ids=str)
+def test_each_tcp_port_of_a_client_gets_its_own_nat_port_again(edge: Edge, talk: Talk) -> None:
+    def relayed(port: int) -> bytes:
+        edge.renew()
+        edge.here.set_ports(5000, 5007)
+        edge.serve(talk.remote)
+        return got(edge.from_world(talk.packet(talk.client.at(port), talk.frontend)), PEER)
+
+    first, again = ([relayed(40000 + n) for n in range(8)] for _ in range(2))
+    assert first == again
+    assert len(set(first)) == 8
+
+
 def test_a_flow_keeps_its_backend_until_that_goes(edge: Edge, talk: Talk) -> None:
     edge.serve(talk.remote)
     edge.connect(talk)
