@@ -100,7 +100,12 @@ def map_to_itself(here: Node) -> bytes:
         key = NatKey(mapped(W.address), mapped(A.address), PORTS[0], own, TCP, 0)
         here.nat.update(key, NatEntry(0, 0, 0, 0, outside, mapped(A.address), 0))
         here.nat.update(key._replace(local_port=outside, is_reply=1), NatEntry(0, 0, 0, 0, own, mapped(A.address), 0))
-    return tcp(A, W, CLIENT_PORT, PORTS[0])
+    here.own(A.address)  # the programs remove a mapping to an address that the node does not have
+    packet = tcp(A, W, CLIENT_PORT, PORTS[0])
+    once, twice = (here.run("to_uplink", packet, "uplink", repeat).packet for repeat in (1, 2))
+    if once == packet or twice != packet:
+        raise RuntimeError("the packet does not use the prepared NAT mappings, so another path would be measured")
+    return packet
 
 
 def subjects(tree: Path, stack: ExitStack) -> tuple[Node, Subjects]:
@@ -112,7 +117,8 @@ def subjects(tree: Path, stack: ExitStack) -> tuple[Node, Subjects]:
     limited = stack.enter_context(node(file, variables=SHIPPED | LIMITS))
     uncached = stack.enter_context(node(file, max_entries={}, variables=SHIPPED | no_cache))
     scattered = stack.enter_context(node(file, max_entries={}, variables=SHIPPED))
-    for each in (here, limited, uncached, scattered):
+    masquerading = stack.enter_context(node(file, max_entries={}, variables=SHIPPED))
+    for each in (here, limited, uncached, scattered, masquerading):
         prepare(each)
     forward, reply = tcp(A, B, CLIENT_PORT, PORTS[0]), tcp(B, A, PORTS[0], CLIENT_PORT)
     first, denied = (tcp(A, B, CLIENT_PORT, port, SYN) for port in (PORTS[0], DENIED))
@@ -128,7 +134,7 @@ def subjects(tree: Path, stack: ExitStack) -> tuple[Node, Subjects]:
         "drop": runs(here, "from_pod", "lxc1", denied),
         "drop_new": runs(here, "scattered_from_pod", "lxc1", denied),
         "drop_flood": runs(limited, "from_pod", "lxc1", denied),
-        "snat": runs(here, "to_uplink", "uplink", map_to_itself(here)),
+        "snat": runs(masquerading, "to_uplink", "uplink", map_to_itself(masquerading)),
     }
 
 
