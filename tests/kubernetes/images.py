@@ -55,8 +55,8 @@ def build_images() -> Path:
     return directory
 
 
-def load_images(cluster: KubernetesCluster, version: str = VERSION) -> None:
-    """Give the nodes the workload's image, and Cilia's as a version; pods keep what they run."""
+def load_images(cluster: KubernetesCluster, version: str = VERSION, tree: Path = ROOT) -> None:
+    """Give the nodes the workload's image, and Cilia's images with the code of a built tree."""
     built = build_images()
     for node in cluster.nodes:
         held = node.ctr("content", "list", "-q").split()
@@ -67,7 +67,7 @@ def load_images(cluster: KubernetesCluster, version: str = VERSION) -> None:
                 node.ctr("images", "tag", "--force", f"{LIBRARY}/{name}:latest", f"{LIBRARY}/{name}:{version}")
     with tempfile.TemporaryDirectory() as scratch:
         image = Path(scratch, "image.tar")
-        image.write_bytes(_put_on_top(built / "cilia.tar", _tree_layer(version), f"{LIBRARY}/cilia:{version}"))
+        image.write_bytes(_put_on_top(built / "cilia.tar", _tree_layer(version, tree), f"{LIBRARY}/cilia:{version}"))
         cluster.load(image)
         cluster.load(pack_image(image, WORKLOAD, _busybox_layer(), {"Env": ["PATH=/bin"]}))
 
@@ -79,15 +79,15 @@ def _busybox_layer() -> bytes:
     return archive({"bin/busybox": busybox.read_bytes(), "tmp/.keep": b""}, links)
 
 
-def _tree_layer(version: str) -> bytes:
+def _tree_layer(version: str, tree: Path) -> bytes:
     """Return the layer that replaces the installed packages and commands by the tree's."""
     files = {f"opt/cilia/bin/{name}": SCRIPT.format(*at.split(":")).encode() for name, at in PROJECT["scripts"].items()}
     files |= {f"{PACKAGES}/{package}/.wh..wh..opq": b"" for package in ("cilia", "services")}  # hide what is below
     layer = io.BytesIO(archive({**files, "opt/cilia/release": version.encode()}))
     with tarfile.open(fileobj=layer, mode="a", dereference=True) as packed:
         for package in ("cilia", "services"):
-            compileall.compile_dir(ROOT / package, quiet=1)
-            packed.add(ROOT / package, f"{PACKAGES}/{package}")
+            compileall.compile_dir(tree / package, quiet=1)
+            packed.add(tree / package, f"{PACKAGES}/{package}")
     return layer.getvalue()
 
 

@@ -9,8 +9,8 @@ A round swaps every agent and service for the former revision's, and then for to
 its successor, each is ended in order or killed, and one that has just been started may be killed
 midway. In every other round the former agents want another size of the maps of flows. After each
 half, policy changes, a pod comes, and all kernels are compared with etcd. Before the rounds,
-whole.py upgrades a cluster of each release with all its stored data, and lossless.py checks the
-upgrade from the latest release packet by packet.
+whole.py upgrades a cluster of each release with all its stored data, mesh.py upgrades two
+connected clusters, and lossless.py checks the upgrade from the latest release packet by packet.
 """
 
 import argparse
@@ -36,6 +36,7 @@ from services.agent.conntrack.quota import FAMILIES
 from tests.cluster.convergence import converge
 from tests.cluster.test_faults import OTHER, PORT, watched_traffic
 from tests.cluster.upgrade.lossless import run_lossless
+from tests.cluster.upgrade.mesh import run_mesh
 from tests.cluster.upgrade.releases import REVISIONS
 from tests.cluster.upgrade.whole import run_whole
 
@@ -157,7 +158,8 @@ def run_releases(latest: Path) -> list[str]:
     for version in sorted(REVISIONS.keys() - {LATEST}):
         with former_tree(REVISIONS[version]) as tree:
             problems += asyncio.run(run_whole(version, tree))
-    return problems + asyncio.run(run_whole(LATEST, latest)) + asyncio.run(run_lossless(latest))
+    problems += asyncio.run(run_whole(LATEST, latest)) + asyncio.run(run_mesh(LATEST, latest))
+    return problems + asyncio.run(run_lossless(latest))
 
 
 def main() -> int:

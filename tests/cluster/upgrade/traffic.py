@@ -5,7 +5,7 @@ Denied datagrams are counted where they would arrive, so a leak in one direction
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from typing import Final
 
@@ -76,7 +76,8 @@ def create_machines(cluster: LocalCluster) -> Machines:
     return {**pods, **hosts, "world": cluster.external_host()}
 
 
-def _allowed_paths(machines: Machines, *, has_services: bool) -> Iterator[tuple[str, str, int]]:
+def allowed_paths(machines: Machines, *, has_services: bool) -> Iterator[tuple[str, str, int]]:
+    """Yield clients, and the addresses and ports that they may reach."""
     web = machines["web"]
     for client in ("near", "far"):
         yield from ((client, address, TARGET_PORT) for address in web.addresses)
@@ -87,7 +88,7 @@ def _allowed_paths(machines: Machines, *, has_services: bool) -> Iterator[tuple[
         yield "world", machines["node2"].ipv4, NODE_PORT
 
 
-def _denied_paths(machines: Machines) -> Iterator[tuple[str, str]]:
+def denied_paths(machines: Machines) -> Iterator[tuple[str, str]]:
     """Yield clients and the addresses whose CLOSED_PORT they may not reach."""
     for client in ("near", "far", "near-stranger", "far-stranger"):
         yield from ((client, address) for address in machines["web"].addresses)
@@ -96,33 +97,37 @@ def _denied_paths(machines: Machines) -> Iterator[tuple[str, str]]:
 
 
 @asynccontextmanager
-async def run_traffic(cluster: LocalCluster, machines: Machines, *, has_services: bool) -> AsyncIterator[Watched]:
+async def run_traffic(
+    cluster: LocalCluster,
+    machines: Machines,
+    allowed: Iterable[tuple[str, str, int]],
+    denied: Iterable[tuple[str, str]],
+) -> AsyncIterator[Watched]:
     """Send on every allowed path and every denied path for the block."""
     watched = Watched(cluster, count_drops(cluster), {})
     async with AsyncExitStack() as stack:
-        for name in ("web", "world"):
+        for name in machines.keys() & {"web", "world"}:
             stack.callback((await serve_udp(machines[name], TARGET_PORT)).close)
-        for client, address, port in _allowed_paths(machines, has_services=has_services):
+        for client, address, port in allowed:
             established = steady_udp(machines[client], address, port, per_second=50)
             watched.allowed[f"{client} to {address}, established"] = await stack.enter_async_context(established)
             fresh = new_flows(machines[client], address, port, pause_seconds=0.05)
             watched.allowed[f"{client} to {address}, new"] = await stack.enter_async_context(fresh)
-        denied = asyncio.create_task(_send_denied(watched, machines))
+        sender = asyncio.create_task(_send_denied(watched, machines, list(denied)))
         try:
             yield watched
         finally:
-            denied.cancel()
+            sender.cancel()
             with suppress(asyncio.CancelledError):
-                await denied
+                await sender
 
 
-async def _send_denied(watched: Watched, machines: Machines) -> None:
+async def _send_denied(watched: Watched, machines: Machines, paths: list[tuple[str, str]]) -> None:
     async with AsyncExitStack() as stack:
 
         def open_socket(machine: Machine, address: str) -> socket.socket:
             return stack.enter_context(closing(machine.open_socket(socket.SOCK_DGRAM, to=address)))
 
-        paths = list(_denied_paths(machines))
         owners = {address: machine for machine in machines.values() for address in machine.addresses}
         receivers = {address: open_socket(owners[address], address) for address in {address for _, address in paths}}
         for address, receiver in receivers.items():

@@ -32,7 +32,15 @@ from tests.cluster.convergence import converge, etcdctl
 from tests.cluster.test_faults import OTHER, Watched
 from tests.cluster.upgrade.releases import NODES, Release, upgrade_services
 from tests.cluster.upgrade.stored import Inventory, find_missing, read_keys, read_permissions, take_inventory
-from tests.cluster.upgrade.traffic import POLICIES, SERVICES, Machines, create_machines, run_traffic
+from tests.cluster.upgrade.traffic import (
+    POLICIES,
+    SERVICES,
+    Machines,
+    allowed_paths,
+    create_machines,
+    denied_paths,
+    run_traffic,
+)
 
 MARKED_PORT: Final = 4711
 """Port of one datagram, which the flow history must still show after the upgrade."""
@@ -172,7 +180,8 @@ async def run_whole(format_version: int, tree: Path) -> list[str]:
 
 async def _play(scenario: Scenario) -> list[str]:
     machines, cluster, problems = scenario.store_objects(), scenario.cluster, list[str]()
-    async with run_traffic(cluster, machines, has_services=scenario.has_services) as watched:
+    allowed = allowed_paths(machines, has_services=scenario.has_services)
+    async with run_traffic(cluster, machines, allowed, denied_paths(machines)) as watched:
         await asyncio.to_thread(scenario.back_up)
         await asyncio.to_thread(upgrade_services, cluster, scenario.old)
         await _send_more(watched)
@@ -186,7 +195,7 @@ async def _play(scenario: Scenario) -> list[str]:
         await asyncio.to_thread(scenario.use_stored)
         await converge(cluster)
         await _send_more(watched)
-    problems += _check_traffic(watched, scenario.old.format_version) + scenario.read_alarms()
+    problems += check_traffic(watched, scenario.old.format_version) + scenario.read_alarms()
     await asyncio.to_thread(scenario.restore)
     await converge(cluster)
     problems += await asyncio.to_thread(scenario.check_stored, "after the restore")
@@ -198,10 +207,12 @@ async def _send_more(watched: Watched) -> None:
     await next(iter(watched.allowed.values())).wait_for_more(100)
 
 
-def _check_traffic(watched: Watched, format_version: int) -> list[str]:
+def check_traffic(watched: Watched, format_version: int, where: str = "") -> list[str]:
+    """Print the totals of the traffic, and return its losses and leaks."""
     tallies = watched.allowed.values()
     print(
-        f"from format {format_version}: {sum(each.lost for each in tallies)} of {sum(each.sent for each in tallies)} "
+        f"from format {format_version}{where}: "
+        f"{sum(each.lost for each in tallies)} of {sum(each.sent for each in tallies)} "
         f"allowed datagrams lost, {watched.leaked} of {watched.denied} denied ones passed",
         flush=True,
     )

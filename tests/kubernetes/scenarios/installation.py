@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Final
 
 from laboratory.kubernetes.cluster import KubernetesCluster
@@ -9,6 +10,7 @@ from laboratory.kubernetes.control_plane import POD_CIDRS
 from laboratory.wait import block_until
 from tests.kubernetes.scenarios.manifests import Manifest
 from tests.kubernetes.scenarios.namespace import SECONDS, TIMEOUT, Namespace
+from tools.tree import ROOT
 
 NAMESPACE: Final = "cilia-system"
 TAINT: Final = "node.cilium.io/agent-not-ready"
@@ -29,12 +31,16 @@ class Installation(Namespace):
     def __init__(self, cluster: KubernetesCluster) -> None:
         super().__init__(cluster, NAMESPACE)
 
-    def install(self) -> None:
-        """Install Cilia, with its services on all nodes."""
+    def install(self, *options: str, tree: Path = ROOT) -> None:
+        """Install Cilia by the command and chart of a tree, with its components on all nodes."""
         nodes = ",".join(node.name for node in self.cluster.nodes)
         values = (f"--set={name}={value}" for name, value in VALUES.items())
-        self.cluster.cilia("install", "--control-plane", nodes, "--wait", *values)
+        self.cilia_of(tree, "install", "--control-plane", nodes, "--wait", *values, *options)
         self.settle()
+
+    def cilia_of(self, tree: Path, *arguments: str) -> str:
+        """Run the ``cilia`` command of a built tree."""
+        return self.cluster.run("env", f"PYTHONPATH={tree}", "cilia", "--cluster", "k8s", *arguments)
 
     def settle(self) -> None:
         """Wait until all of it runs, and says that it is well."""

@@ -1,22 +1,30 @@
-"""Cilia is upgraded, and in the end removed."""
+"""Cilia is upgraded and removed. Then the latest release is installed, upgraded and rolled back."""
 
 import pytest
 
+from laboratory.former_tree import former_tree
 from laboratory.kubernetes.cluster import KubernetesCluster
-from tests.kubernetes.images import load_images
+from laboratory.wait import block_until
+from tests.cluster.upgrade.releases import REVISIONS
+from tests.kubernetes.images import VERSION, load_images
 from tests.kubernetes.scenarios.installation import NAMESPACE, TAINT, Installation
-from tests.kubernetes.scenarios.manifests import manifest
+from tests.kubernetes.scenarios.manifests import manifest, pod
+from tests.kubernetes.scenarios.namespace import Namespace
 from tests.kubernetes.scenarios.shop import Shop
+from tests.kubernetes.scenarios.traffic import reaches
 
 pytestmark = pytest.mark.timeout(1800)
 IMAGES = {"cilia": "cilia", "etcd": "cilia-etcd", "nats": "cilia-nats"}
 
 
+def image_options(tag: str) -> list[str]:
+    return [f"--set=images.{part}={name}:{tag}" for part, name in IMAGES.items()]
+
+
 def test_an_upgrade_takes_one_node_at_a_time_and_loses_no_request(installation: Installation, shop: Shop) -> None:
     load_images(installation.cluster, "next")
-    images = (f"--set=images.{part}={name}:next" for part, name in IMAGES.items())
     with shop.undisturbed():
-        installation.cluster.cilia("upgrade", "--wait", *images)
+        installation.cluster.cilia("upgrade", "--wait", *image_options("next"))
         installation.settle()
         shop.check_changes()
     pods = [each for each in installation.get("pods")["items"] if "deletionTimestamp" not in each["metadata"]]
@@ -44,3 +52,32 @@ def test_uninstalling_leaves_only_the_users_objects(cluster: KubernetesCluster, 
             "lo",
             "eth0",
         ]
+
+
+def test_the_latest_release_is_upgraded_and_rolled_back_without_losing_a_request(
+    installation: Installation, namespace: Namespace
+) -> None:
+    """The release's own command, chart and code create the Secrets, etcd's data and the maps."""
+    cluster = installation.cluster
+
+    def nodes_with_health_endpoint() -> int:
+        return sum("lxc0@" in node.run("ip", "-br", "link") for node in cluster.nodes)
+
+    def check_new_pod(name: str) -> None:
+        installation.settle()
+        shop.check_changes()
+        (late,) = namespace.start(pod(name, "node2"))
+        block_until(lambda: reaches(shop.client, late))
+
+    with former_tree(REVISIONS[2]) as release:
+        load_images(cluster, "release", release)
+        installation.install(*image_options("release"), tree=release)
+        shop = Shop(namespace)
+        assert nodes_with_health_endpoint() == 0, "the release has none, so other code is running"
+        with shop.undisturbed():
+            cluster.cilia("upgrade", "--wait", *image_options(VERSION))
+            check_new_pod("upgraded")
+            block_until(lambda: nodes_with_health_endpoint() == len(cluster.nodes))
+            installation.cilia_of(release, "upgrade", "--wait", *image_options("release"))
+            check_new_pod("rolled-back")
+            assert nodes_with_health_endpoint() == 0
