@@ -1,5 +1,5 @@
-"""One frozen Struct per service, read once: defaults, then a TOML file, then ``CILIA_*``, then
-flags.
+"""Reads a component's settings into a frozen Struct: defaults, then a TOML file, then ``CILIA_*``
+variables, then flags.
 
 A setting's name follows from the Struct: field ``urls`` of the nested Struct under ``nats`` is
 ``[nats] urls`` in the file, ``CILIA_NATS_URLS`` in the environment and ``--nats-urls`` as a flag.
@@ -7,10 +7,14 @@ Sequences are separated by commas there. A Struct with a field of the type :clas
 there where its settings are from.
 
 A Struct lists the old names of its renamed settings in the class variable ``OLD_NAMES``.
+
+Users read the docstrings of a Struct and of its fields in ``--help`` (:mod:`cilia.descriptions`).
 """
 
 import argparse
 import os
+import shutil
+import textwrap
 import tomllib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -21,6 +25,7 @@ from typing import NewType, NoReturn, TypeVar, get_origin
 import msgspec
 from msgspec import NODEFAULT, Struct
 
+from cilia.descriptions import describe_choices, describe_class, describe_default, describe_field, describe_value
 from cilia.encoding import BadEncoding, decode_text
 from cilia.errors import BadConfig
 
@@ -67,6 +72,22 @@ class Setting:
 
 
 @dataclass(frozen=True, slots=True)
+class Group:
+    """The settings that one Struct contains directly: a section of the TOML file."""
+
+    name: str
+    """Name of the section; empty for the top level."""
+    struct: type
+    description: str
+    settings: tuple[Setting, ...]
+
+    def describe(self, setting: Setting) -> str:
+        """Return the description of one of the settings, followed by those of its choices."""
+        choices = (f"`{value}`: {text}" for value, text in describe_choices(setting.type).items() if text)
+        return " ".join((describe_field(self.struct, setting.path[-1]), *choices))
+
+
+@dataclass(frozen=True, slots=True)
 class _Value:
     raw: object
     source: str
@@ -88,7 +109,7 @@ def load(
     """
     environment = os.environ if environment is None else environment
     settings = {setting.path: setting for setting in (*settings_of(config_type), *old_settings_of(config_type))}
-    flags = _parse_flags(settings.values(), argv, program)
+    flags = _parse_flags(_Parser(config_type, program), settings.values(), argv)
     path = flags.pop("config", None) or environment.get("CILIA_CONFIG")
     from_file = dict(_from_file(path, settings)) if path else {}
     from_environment: _Values = {}
@@ -155,19 +176,58 @@ def old_settings_of(config_type: object) -> Iterator[Setting]:
         yield replace(current[new], path=tuple(old.split(".")), renamed_to=current[new].path)
 
 
+def groups_of(config_type: type, path: tuple[str, ...] = (), description: str = "") -> Iterator[Group]:
+    """Yield the top level of a Struct, and then its nested groups. This reads source files."""
+    own = tuple(setting for setting in settings_of(config_type, path) if setting.path[:-1] == path)
+    yield Group(".".join(path), config_type, description or describe_class(config_type), own)
+    for field in msgspec.structs.fields(config_type):
+        if _is_group(field.type) and field.type is not Sources:
+            yield from groups_of(field.type, (*path, field.name), describe_field(config_type, field.name))
+
+
+def _help_paragraphs(config_type: type, program: str) -> Iterator[tuple[int, str]]:
+    """Yield the paragraphs of ``--help``, each with its indentation."""
+    yield 0, f"usage: {program} [-h] [--config FILE] [--SETTING VALUE ...]"
+    for group in groups_of(config_type):
+        yield from ((0, ""), (0, f"[{group.name}] {group.description}" if group.name else group.description), (0, ""))
+        if not group.name:
+            yield 2, "--config FILE"
+            yield 6, "TOML file with the settings below. Variables override the file, and flags override both."
+            yield 6, "(CILIA_CONFIG)"
+        for each in group.settings:
+            default = (
+                "required" if each.default is NODEFAULT else f"default: {describe_default(each.default) or 'empty'}"
+            )
+            yield 2, f"{each.flag} {describe_value(each.path[-1], each.type)}"
+            yield 6, group.describe(each)
+            yield 6, f"({each.variable}; {default})"
+    if renamed := [*old_settings_of(config_type)]:
+        yield from ((0, ""), (0, "Old names that still work:"))
+        yield from ((2, f"{old.flag} ({old.variable}): {'.'.join(old.renamed_to)}") for old in renamed)
+
+
 class _Parser(argparse.ArgumentParser):
+    def __init__(self, config_type: type, program: str) -> None:
+        super().__init__(prog=program, argument_default=argparse.SUPPRESS, allow_abbrev=False)
+        self._config_type = config_type
+
+    def format_help(self) -> str:
+        """Build the help on request only, so that a normal start reads no descriptions."""
+        width = min(shutil.get_terminal_size().columns, 100)
+        wrapper, text = textwrap.TextWrapper(width, break_long_words=False, break_on_hyphens=False), ""
+        for indent, paragraph in _help_paragraphs(self._config_type, self.prog):
+            wrapper.initial_indent = wrapper.subsequent_indent = " " * indent
+            text += wrapper.fill(paragraph) + "\n"
+        return text
+
     def error(self, message: str) -> NoReturn:
         raise BadConfig("flags", "", source="command line", reason=message)
 
 
-def _parse_flags(settings: Iterable[Setting], argv: Sequence[str], program: str) -> dict[str, str]:
-    parser = _Parser(prog=program, argument_default=argparse.SUPPRESS, allow_abbrev=False)
-    parser.add_argument("--config", metavar="FILE", help="TOML file with the settings below (CILIA_CONFIG)")
+def _parse_flags(parser: _Parser, settings: Iterable[Setting], argv: Sequence[str]) -> dict[str, str]:
+    parser.add_argument("--config")
     for setting in settings:
-        default = "required" if setting.default is NODEFAULT else f"default {setting.default!r}"
-        meaning = f"old name of {'.'.join(setting.renamed_to)}" if setting.renamed_to else default
-        text = f"{setting.variable}; {meaning}".replace("%", "%%")
-        parser.add_argument(setting.flag, dest=setting.name, metavar="VALUE", help=text)
+        parser.add_argument(setting.flag, dest=setting.name)
     return vars(parser.parse_args(argv))
 
 

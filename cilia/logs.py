@@ -1,5 +1,4 @@
-"""Structured logs on the standard library's logging: text for people, one JSON object a line for
-machines.
+"""Structured logs on the standard library's logging: plain text, or one JSON object per line.
 
 Fields are passed as ``extra=``: ``log.info("node registered", extra={"node": node})``.
 """
@@ -19,10 +18,12 @@ _latest: deque[str] = deque(maxlen=REMEMBERED)
 
 
 class LogConfig(Struct, frozen=True, kw_only=True):
-    """Settings of a process's log."""
+    """The log, which is written to standard error."""
 
     level: Literal["debug", "info", "warning", "error"] = "info"
+    """Lowest severity that is logged."""
     format: Literal["text", "json"] = "text"
+    """Format of the log: plain text, or one JSON object per line."""
 
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}

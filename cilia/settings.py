@@ -1,7 +1,7 @@
-"""Settings of a running process: shown to whoever asks, and changed until it ends.
+"""Shows and changes the settings of a running process, for ``cilia config``.
 
-A restart takes the values of file, environment and flags again: nothing that is changed here is
-kept, so that these go on saying what a process starts with.
+A change is not stored, so the file, the environment and the flags always determine the settings
+after a restart.
 """
 
 import asyncio

@@ -1,8 +1,7 @@
-"""Tracing: spans per request and batch, their context as W3C ``traceparent`` on the bus.
+"""OpenTelemetry tracing. Trace context travels over NATS as a W3C ``traceparent``.
 
-Off unless an OTLP endpoint is configured; then nothing of OpenTelemetry is imported and a span
-costs a flag's test. A span costs some 20 us when on, so there is one per request or batch, never
-one per row or packet.
+Without an OTLP endpoint, OpenTelemetry is not imported, and a span costs only the test of a flag.
+With one, a span costs about 20 us, so there is one per request or batch, never per row or packet.
 """
 
 from collections.abc import Iterator, Mapping
@@ -24,17 +23,22 @@ EXPORT_SECONDS: Final = 5.0
 
 
 class TelemetryConfig(Struct, frozen=True, kw_only=True):
-    """Settings of traces and metrics: which collector gets them, and how often."""
+    """Metrics, traces and the health check."""
 
     otlp_endpoint: str = ""
-    """Base URL of an OTLP/HTTP collector, such as ``http://127.0.0.1:4318``; empty: traces are off.
+    """Base URL of an OTLP/HTTP collector for traces and metrics, such as ``http://127.0.0.1:4318``.
+    If empty, neither is exported.
     """
     sample_ratio: float = 1.0
-    """Share of new traces that are recorded, 0..1; a caller's decision is followed."""
+    """Fraction of new traces that are recorded, 0 to 1. A trace that a caller started follows the
+    caller's decision.
+    """
     metrics_seconds: float = 15.0
-    """Time between two exports of metrics to the collector."""
+    """Interval at which metrics are exported to the collector."""
     listen: str = ""
-    """``host:port`` of /metrics and /healthz; empty: none."""
+    """Address that serves ``/metrics`` and ``/healthz`` without authentication, as ``host:port``.
+    If empty, they are not served.
+    """
 
     def __post_init__(self) -> None:
         if not self.metrics_seconds > 0:

@@ -8,28 +8,36 @@ from cilia.tls import TlsFiles, choose_credentials
 
 
 class BusConfig(Struct, frozen=True, kw_only=True):
-    """Servers of the bus, and the credentials to show them."""
+    """The connection to NATS."""
 
     urls: tuple[str, ...] = ("nats://127.0.0.1:4222",)
+    """URLs of the NATS servers."""
     tls: Path | None = None
-    """Directory of credentials for mutual TLS (:mod:`cilia.tls`).
-
-    The server must have ``handshake_first``: nothing is said before TLS stands.
+    """Directory with ``ca.crt``, ``tls.crt`` and ``tls.key`` for mutual TLS. The server must have
+    the option ``handshake_first``, because the client starts with the TLS handshake.
     """
     ca_file: str = ""
-    """PEM file of the authority that signed the server. It turns TLS on, in place of ``tls``."""
+    """PEM file of the authority that signed the server's certificate. It turns on TLS, and cannot
+    be combined with ``nats.tls``.
+    """
     certificate_file: str = ""
+    """PEM file of the client certificate for mutual TLS. It needs ``nats.ca_file`` and
+    ``nats.key_file``.
+    """
     key_file: str = ""
-    """PEM files of this client's certificate and key, for mutual TLS with ``ca_file``."""
+    """PEM file of the private key for ``nats.certificate_file``."""
     nkey_seed_file: str = ""
+    """File with an NKey seed, for authentication to NATS."""
     credentials_file: str = ""
-    """A NATS ``.creds`` file (JWT and seed)."""
+    """A ``.creds`` file with a user JWT and its seed, for authentication to NATS."""
     connect_seconds: float = 30.0
-    """Time for the first connection; who doesn't wait for it tries for ever."""
+    """How long a starting component waits for NATS, and then for etcd, before it exits. The agent
+    starts without NATS and keeps trying.
+    """
     ping_seconds: float = 2.0
-    """Pause between pings of the server; after two without an answer it is taken to be gone.
-
-    The server's own ``ping_interval`` should be as short: a replica that hangs is asked until then.
+    """Interval of pings to the server. The client reconnects after two unanswered pings. Make the
+    server's ``ping_interval`` as short, because a hung replica receives requests until the server
+    drops it.
     """
 
     def __post_init__(self) -> None:

@@ -1,4 +1,4 @@
-"""``cilia config``: settings of running agents and services."""
+"""``cilia config``: view, compare and change the settings of running components."""
 
 import argparse
 from collections import defaultdict

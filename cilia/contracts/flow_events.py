@@ -170,13 +170,19 @@ class PeerFilter(Message, frozen=True, omit_defaults=True):
     """Filter on one end of a flow. Fields are ANDed; the values of one field are ORed."""
 
     pods: tuple[str, ...] = ()
-    """``namespace/name``. A trailing ``*`` matches a prefix; ``/name`` matches any namespace."""
+    """Pods, each as ``namespace/name``. A trailing ``*`` matches a prefix, and ``/name`` matches in
+    any namespace.
+    """
     identities: tuple[int, ...] = ()
+    """Numeric security identities."""
     prefixes: tuple[str, ...] = ()
-    """Networks such as ``10.0.0.0/8``, or addresses."""
+    """IP addresses, or networks such as ``10.0.0.0/8``."""
     ports: tuple[int, ...] = ()
+    """Layer 4 port numbers."""
     workloads: tuple[str, ...] = ()
-    """``namespace/name``, without the suffix that a controller adds to each pod's name."""
+    """Workloads, each as ``namespace/name``, without the suffix that a controller adds to each
+    pod's name.
+    """
     labels: tuple[str, ...] = ()
     """Label selectors in the syntax of ``kubectl -l``."""
     services: tuple[str, ...] = ()
@@ -190,20 +196,31 @@ class FlowFilter(Message, frozen=True, omit_defaults=True):
     """Filter on flows. Fields are ANDed; the values of one field are ORed."""
 
     source: PeerFilter = ANY_PEER
+    """Conditions that the packet's source must meet."""
     destination: PeerFilter = ANY_PEER
+    """Conditions that the packet's destination must meet."""
     either: PeerFilter = ANY_PEER
-    """Matches the source or the destination."""
+    """Conditions that the packet's source or its destination must meet."""
     verdicts: tuple[FlowVerdict, ...] = ()
+    """What happened to the packet."""
     kinds: tuple[FlowKind, ...] = ()
+    """Types of flow event."""
     protocols: tuple[int, ...] = ()
-    """IP protocol numbers."""
+    """IP protocol numbers of the flow, such as 6 for TCP."""
     direction: Direction | None = None
+    """Direction of the policy that decided on the packet."""
     is_reply: bool | None = None
+    """If true, only replies match. If false, only packets of the flow's initiator match."""
     nodes: tuple[str, ...] = ()
+    """Names of the nodes that observed the packet."""
     reasons: tuple[str, ...] = ()
+    """Drop reasons, such as ``policy-denied``."""
     families: tuple[int, ...] = ()
+    """IP versions: 4 or 6."""
     headers: tuple[str, ...] = ()
-    """Protocols as :attr:`Flow.header` returns them."""
+    """Protocols of the packet itself, such as ``tcp``, ``icmpv4`` or ``icmpv6``. For an ICMP error,
+    this differs from the protocol of the flow.
+    """
     tcp_flags: tuple[int, ...] = ()
     """Bit masks of TCP flags. A packet matches if it has at least the flags of one mask."""
 

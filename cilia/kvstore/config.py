@@ -11,28 +11,40 @@ from cilia.tls import TlsFiles, choose_credentials
 
 
 class EtcdConfig(Struct, frozen=True, kw_only=True):
-    """Endpoints as ``host:port``, and who connects: a user with a password, or a certificate."""
+    """The connection to etcd."""
 
     endpoints: tuple[str, ...] = ("127.0.0.1:2379",)
+    """Addresses of the etcd members, each as ``host:port``."""
     user: str = ""
+    """User name for password authentication. If empty, no password is sent."""
     password: Secret = Secret("")
+    """Password of ``etcd.user``."""
     tls: Path | None = None
-    """Directory of credentials for mutual TLS (:mod:`cilia.tls`)."""
+    """Directory with ``ca.crt``, ``tls.crt`` and ``tls.key`` for mutual TLS."""
     ca: Path | None = None
-    """PEM file of the authority that signed the server. It turns TLS on, in place of ``tls``."""
+    """PEM file of the authority that signed the server's certificate. It turns on TLS, and cannot
+    be combined with ``etcd.tls``.
+    """
     certificate: Path | None = None
+    """PEM file of the client certificate for mutual TLS. It needs ``etcd.ca`` and ``etcd.key``."""
     key: Path | None = None
-    """PEM files of this client's certificate and key, for mutual TLS with ``ca``."""
+    """PEM file of the private key for ``etcd.certificate``."""
     server_name: str = ""
-    """Name that the server's certificate must have; empty: the endpoint's host."""
+    """Name that the server's certificate must have. If empty, it must have the endpoint's host."""
     timeout_seconds: float = 3.0
-    """Limit of one call, its retries on other endpoints included."""
+    """Timeout of one request, including its retries on other endpoints."""
     max_txn_ops: int = 128
-    """Operations of one transaction: etcd's --max-txn-ops, which it doesn't tell. At least 16."""
+    """Maximum number of operations in one transaction, at least 16. Set it to etcd's
+    ``--max-txn-ops``, which etcd does not report.
+    """
     max_request_bytes: int = 1_572_864
-    """Size of one transaction: etcd's --max-request-bytes. At least 64 KiB."""
+    """Maximum size of one transaction, at least 65,536. Set it to etcd's
+    ``--max-request-bytes``.
+    """
     quota_bytes: int = 2 << 30
-    """Size at which etcd is full: its --quota-backend-bytes, which it tells from 3.6 on."""
+    """Database size at which etcd is full. Set it to etcd's ``--quota-backend-bytes``. It is
+    ignored with etcd 3.6 and later, which report their quota.
+    """
 
     def __post_init__(self) -> None:
         _ = self.credentials  # refuses contradictory settings

@@ -1,4 +1,4 @@
-"""Settings that every service with state in etcd has."""
+"""Settings that every component with state in etcd has."""
 
 import os
 import socket
@@ -18,18 +18,25 @@ OWN_SETTINGS: Final = frozenset({"replica", "telemetry.listen"})
 
 
 class OwnerConfig(Struct, frozen=True, kw_only=True):
-    """Base of the services' settings; read by :func:`cilia.config.load`."""
+    """Settings that all components with state in etcd share."""
 
     cluster: str = "local"
+    """Name of the cluster, as used in NATS subjects and etcd keys. It must be equal in all
+    components.
+    """
     replica: str = f"{socket.gethostname()}-{os.getpid()}"
-    """Name of this process among the service's replicas."""
+    """Name of this process, which must be unique among the component's replicas."""
     expected_replicas: int = 1
-    """Replicas that the service should have; ``cilia status`` misses those that don't answer."""
+    """Number of replicas that this component should have. ``cilia status`` reports it if fewer
+    respond.
+    """
     concurrency: int = 256
-    """Requests under way at once; beyond, callers hear ``busy``."""
+    """Maximum number of requests in progress, including those that wait for etcd or for agents.
+    Further requests are refused as ``busy``.
+    """
     election_seconds: int = 2
-    """Time after which an elected replica that died or hangs is succeeded by another; etcd makes it
-    2 at least.
+    """Lifetime of the leader's lease. If the leader dies or hangs, another replica takes over after
+    this time. etcd raises it to at least 2.
     """
     nats: BusConfig = BusConfig()
     etcd: EtcdConfig = EtcdConfig()

@@ -47,12 +47,12 @@ OWN_SETTINGS: Final = frozenset(
 
 
 class RoutingMode(StrEnum):
-    """Way between pods of different nodes; the same on all nodes of a cluster."""
+    """How packets travel between pods of different nodes."""
 
     OVERLAY = "overlay"
-    """Packets travel in VXLAN between the nodes' underlay addresses."""
+    """Packets are tunnelled in VXLAN between the nodes' addresses."""
     NATIVE = "native"
-    """Packets travel as they are, by way of the other node's underlay address, on a shared link."""
+    """Packets are routed to the other node without a tunnel, so the nodes must share a link."""
 
 
 class HostRouting(StrEnum):
@@ -67,31 +67,50 @@ class HostRouting(StrEnum):
 
 
 class MapSizes(Struct, frozen=True, kw_only=True):
-    """Capacities of maps, in entries; 0 keeps the object's own, or takes what the share of memory
-    gives.
-    """
+    """Capacities of the BPF maps."""
 
     memory_share: float = 0.0025
-    """Part of the node's memory that flows and mappings may take together, where no size is given
-    for them.
+    """Fraction of the node's memory for both conntrack tables and the NAT map together, 0 to 0.5.
+    It determines the size of each of them that has no explicit size.
     """
     least_entries: int = 131072
-    """Smallest size of each of these maps, however little the share is."""
+    """Minimum number of entries in a map that is sized by ``maps.memory_share``."""
     most_entries: int = 1 << 24
+    """Maximum number of entries in a map that is sized by ``maps.memory_share``, up to
+    16,777,216.
+    """
     conntrack: int = 0
-    """Size of each family's map of flows; 0: from memory."""
+    """Number of entries in the conntrack table of each address family, up to 16,777,216. If 0,
+    ``maps.memory_share`` determines the size.
+    """
     nat: int = 0
-    """Size of the map of NAT mappings; 0: from memory."""
+    """Number of entries in the NAT map. A masqueraded flow takes two. If 0, ``maps.memory_share``
+    determines the size.
+    """
     external: int = 131072
-    """Flows from outside to services; they take memory only while they last."""
+    """Maximum number of tracked flows from outside clients to Services. Their memory is allocated
+    on demand.
+    """
     flow_share: float = 0.5
-    """Part of the free entries of each family's map of flows that one endpoint may hold of what it
-    begins, and of what comes to it.
+    """Conntrack quota of one endpoint, as a fraction of the table's free entries, above 0 and up to
+    1. Inbound and outbound flows have separate quotas.
     """
     endpoints: int = 0
+    """Number of entries in the map of local pods. Each pod address takes one. If 0, the map has
+    4,096 entries.
+    """
     ipcache: int = 0
+    """Number of entries in the ipcache, which maps addresses and prefixes to identities. If 0, the
+    map has 512,000 entries.
+    """
     policy: int = 0
+    """Number of entries in the policy map, which all pods of the node share. If 0, the map has
+    262,144 entries.
+    """
     non_masquerade: int = 0
+    """Number of entries in the map of destination networks that are not masqueraded. If 0, the map
+    has 16,384 entries.
+    """
 
     def __post_init__(self) -> None:
         if not 0 <= self.memory_share <= 0.5:
@@ -111,16 +130,29 @@ class MapSizes(Struct, frozen=True, kw_only=True):
 
 
 class TimeoutConfig(Struct, frozen=True, kw_only=True):
-    """Idle times after which flows are forgotten."""
+    """Idle times after which conntrack entries expire. Each is at least one second."""
 
     tcp_seconds: int = 8000
+    """Idle timeout of an established TCP connection. It also applies to a tracked flow of any
+    protocol that policy now denies.
+    """
     tcp_ample_seconds: int = 86_400
-    """Idle time of an established connection while less than half of the table is taken."""
+    """Idle timeout of an established TCP connection while the conntrack table is less than half
+    full, and of one from outside to a Service. It applies only if it exceeds
+    ``timeouts.tcp_seconds``.
+    """
     syn_seconds: int = 60
+    """Idle timeout of a TCP connection that is not established yet."""
     closing_seconds: int = 10
+    """Idle timeout of a TCP connection that was closed or reset. A closed connection from outside
+    to a Service uses ``timeouts.other_seconds`` instead.
+    """
     other_seconds: int = 60
+    """Idle timeout of UDP, ICMP and all other flows that are not TCP."""
     crowded_seconds: int = 5
-    """Idle time of a flow that nobody has answered, of an endpoint that holds its share."""
+    """Idle timeout of unanswered flows and DNS queries of an endpoint that has reached its
+    conntrack quota.
+    """
 
     def __post_init__(self) -> None:
         for name in self.__struct_fields__:
@@ -129,18 +161,23 @@ class TimeoutConfig(Struct, frozen=True, kw_only=True):
 
 
 class HealthConfig(Struct, frozen=True, kw_only=True):
-    """Probes of the other nodes (docs/health.md)."""
+    """Health probes between nodes."""
 
     period_seconds: float = 10.0
-    """Time in which up to ten nodes are probed, and more take longer; 0: no probes."""
+    """Time in which the agent probes up to ten nodes, 0.1 to 86,400. A round over more nodes takes
+    longer. 0 turns off the probes and the health endpoint.
+    """
     timeout_seconds: float = 1.0
+    """Timeout of one probe, 0.01 to 60. A stall of the agent does not count."""
     port: int = 4240
-    """TCP port of the other nodes and of their health endpoints. Equal on all nodes."""
+    """TCP port that is probed on other nodes and on their health endpoints. It must be equal on all
+    nodes.
+    """
     endpoint: bool = True
     """Run a health endpoint, and probe the forwarding path to the other nodes that run one."""
     node_port: int = 4241
-    """TCP port of the node's address that leads to its health endpoint, as a NodePort does. Equal
-    on all nodes. 0: NodePorts are not probed.
+    """TCP port of the node's address that leads to its health endpoint, as a NodePort does. It must
+    be equal on all nodes, and differ from ``health.port``. If 0, NodePorts are not probed.
     """
 
     def __post_init__(self) -> None:
@@ -155,16 +192,21 @@ class HealthConfig(Struct, frozen=True, kw_only=True):
 
 
 class FlowMetricsConfig(Struct, frozen=True, kw_only=True):
-    """Hubble's metrics of flows (docs/metrics.md)."""
+    """The ``hubble_*`` metrics, which count flow events."""
 
     enabled: bool = True
-    """Count flows, if ``telemetry`` names a listener or a collector."""
+    """Count flow events. This takes effect only with ``telemetry.listen`` or
+    ``telemetry.otlp_endpoint``.
+    """
     context: tuple[str, ...] = ()
-    """Labels that tell the ends of flows, such as ``source_workload``."""
+    """Additional metric labels that identify the ends of a flow. The choices are
+    ``source_namespace``, ``source_workload``, ``source_pod``, ``destination_namespace``,
+    ``destination_workload`` and ``destination_pod``.
+    """
     most_series: int = 2048
-    """Most series that have such labels."""
+    """Maximum number of series with context labels, 0 to 16,384."""
     sweep_seconds: float = 60.0
-    """Pause between two looks for series whose pods have gone."""
+    """Interval at which the series of deleted pods are removed."""
 
     def __post_init__(self) -> None:
         for label in self.context:
@@ -177,41 +219,52 @@ class FlowMetricsConfig(Struct, frozen=True, kw_only=True):
 
 
 class SocketScope(StrEnum):
-    """Owners of the sockets that are balanced by hooks of a cgroup."""
+    """Sockets whose connections to Services are load-balanced by cgroup hooks."""
 
     OFF = "off"
-    """Nobody: the node's own processes reach no service."""
+    """No sockets, so the node's own processes cannot reach Services."""
     NODE = "node"
+    """The sockets of the node's own processes."""
     PODS = "pods"
-    """The node and its pods."""
+    """The sockets of the node and of its pods."""
 
 
 class BalancerConfig(Struct, frozen=True, kw_only=True):
-    """Places where services are balanced, beside the links (docs/services/sockets.md)."""
+    """Load balancing at sockets and in XDP, in addition to that on the pods' links and
+    the uplinks.
+    """
 
     sockets: SocketScope = SocketScope.NODE
+    """Which sockets have their connections to Services load-balanced by cgroup hooks."""
     cgroup: str = ""
-    """Directory of the cgroup (v2) with all processes of the node; empty: the machine's root."""
+    """Directory of the cgroup (v2) that contains all processes of the node. If empty, the machine's
+    root cgroup is used.
+    """
     xdp: bool = False
-    """Balance in the drivers of the uplinks, where they can."""
+    """Load-balance in XDP on the uplinks whose drivers support it."""
 
 
 class CniConfig(Struct, frozen=True, kw_only=True):
-    """Installation of the CNI plugin, by which runtimes have their containers connected."""
+    """Installation of the CNI plugin, which container runtimes call to connect containers."""
 
     configuration: str = ""
-    """File for the plugin's configuration, such as ``/etc/cni/net.d/05-cilia.conflist``; empty:
-    nothing is installed.
+    """File to which the agent writes the CNI configuration, such as
+    ``/etc/cni/net.d/05-cilia.conflist``. If empty, no configuration is written.
     """
     programs: str = "/opt/cni/bin"
-    """Directory in which the runtime looks for plugins."""
+    """Directory in which the runtime looks for CNI plugins. The agent installs ``cilia-cni`` there
+    if ``cni.configuration`` or ``cni.hooks`` is set.
+    """
     network: str = "cilia"
-    """Name of the network."""
+    """Name of the network in the CNI configuration."""
     chained: tuple[str, ...] = ()
-    """Plugins that follow ours, such as ``portmap``."""
+    """CNI plugins that run after ``cilia-cni``, such as ``portmap``. ``bandwidth`` is refused,
+    because ``cilia-cni`` limits rates itself.
+    """
     hooks: str = ""
-    """Directory for the hook by which podman tells its containers' annotations, such as
-    ``/usr/share/containers/oci/hooks.d``; empty: there is none.
+    """Directory for the OCI hook through which podman passes its containers' annotations, such as
+    ``/usr/share/containers/oci/hooks.d``. If empty, no hook is installed. It cannot be combined
+    with ``kubernetes.enabled``.
     """
 
     def __post_init__(self) -> None:
@@ -220,19 +273,24 @@ class CniConfig(Struct, frozen=True, kw_only=True):
 
 
 class KubernetesConfig(Struct, frozen=True, kw_only=True):
-    """Pods and node as Kubernetes describes them (docs/kubernetes/pods.md)."""
+    """How the agent uses Kubernetes' Pod and Node objects."""
 
     enabled: bool = False
-    """Runtimes' containers are Kubernetes' pods, and have the labels that it tells, and no others.
+    """Treat the runtime's containers as Kubernetes pods, and take their labels only from
+    Kubernetes. The Helm chart turns this on.
     """
     pod_cidrs: bool = False
-    """The node's blocks are its Node's ``podCIDRs``."""
+    """Use the Node's ``podCIDRs`` as the node's address blocks. This needs
+    ``kubernetes.enabled``.
+    """
     node_labels: tuple[str, ...] = ("topology.kubernetes.io/region", "node-role.kubernetes.io/*")
-    """Keys of the Node's labels that the node takes besides its zone; ``*`` is any text. Nodes that
-    differ in one have different identities.
+    """Keys of the Node labels that policies can select, in addition to the zone. ``*`` matches any
+    text. Nodes that differ in one of these labels have different identities.
     """
     wait_seconds: float = 10.0
-    """Longest wait of a new pod for what Kubernetes says of it."""
+    """How long a new pod waits for its data from Kubernetes before the runtime gets an error, up to
+    60.
+    """
 
     def __post_init__(self) -> None:
         if self.pod_cidrs and not self.enabled:
@@ -242,7 +300,7 @@ class KubernetesConfig(Struct, frozen=True, kw_only=True):
 
 
 class Config(Struct, frozen=True, kw_only=True):
-    """An agent runs in its node's network namespace."""
+    """Settings of the agent, which connects a node's pods and programs its data plane."""
 
     OLD_NAMES: ClassVar[dict[str, str]] = {
         "audit_seconds": "drift_seconds",
@@ -251,83 +309,127 @@ class Config(Struct, frozen=True, kw_only=True):
     }
 
     node: NodeName
-    """The node's name; with ``kubernetes.enabled`` it may be given as Kubernetes has it."""
+    """Name of this node, as a DNS label. With ``kubernetes.enabled``, it may be a Node name with
+    dots.
+    """
     ipv4: str
-    """The node's address on the underlay, and the end of its tunnels."""
+    """IPv4 address at which other nodes reach this node, and at which its tunnels end. A device of
+    the node must have it.
+    """
     ipv6: str = ""
-    """IPv6 address of the node, if it has one; tunnels carry both families over IPv4."""
+    """IPv6 address of this node, if it has one. Tunnels carry both address families over IPv4."""
     cluster: str = "local"
+    """Name of the cluster, as used in NATS subjects and etcd keys. It must be equal in all
+    components.
+    """
     pool: str = "default"
-    """Pool of the pods' IPv4 addresses; empty: they have none."""
+    """Name of the pool from which pods get their IPv4 addresses. If empty, pods get none, and
+    ``pool6`` must be set.
+    """
     pool6: str = ""
-    """Pool of the pods' IPv6 addresses; empty: they have none."""
+    """Name of the pool from which pods get their IPv6 addresses. If empty, pods get none."""
     labels: tuple[str, ...] = ()
-    """``key=value`` of the node, by which ``fromNodes`` and ``toNodes`` of policies select it."""
+    """Labels of this node, each as ``key=value``. Policies select them with ``fromNodes`` and
+    ``toNodes``.
+    """
     state_directory: str = "/var/lib/cilia"
-    """Directory of the endpoints' records and the node's membership."""
+    """Directory in which the agent keeps its endpoints and the node's registration across
+    restarts.
+    """
     socket: str = "/run/cilia/agent.sock"
+    """Path of the Unix socket for the agent's local API. The CNI plugin's socket has the same path,
+    with ``.cni`` in place of ``.sock``.
+    """
     pin_directory: str = "/sys/fs/bpf/cilia"
+    """Directory on a BPF file system in which the agent pins its maps and links, so that they
+    outlive the process.
+    """
     object_file: str = ""
-    """The data plane's object; empty: the one that was shipped."""
+    """Path of the data plane's BPF object file. If empty, the agent loads the one that ships with
+    Cilia.
+    """
     routing: RoutingMode = RoutingMode.OVERLAY
+    """How packets travel between pods of different nodes. It must be equal on all nodes."""
     uplinks: tuple[str, ...] = ()
-    """Devices that masquerade and serve NodePorts; a final ``+`` matches any rest of a name. Empty:
-    all devices that lead out of the host.
+    """Devices that masquerade and serve NodePorts. A final ``+`` matches any suffix, as in
+    ``bond+``. If empty, all devices that lead out of the host are uplinks.
     """
     mtu: int = 0
-    """MTU of the network between the nodes, in bytes; 0: that of the device with the address
-    ``ipv4``. With an overlay, pods get 50 bytes less.
+    """MTU of the network between the nodes, 576 to 65,535 bytes. If 0, the agent uses the MTU of
+    the device with the address ``ipv4``. With an overlay, pods get 50 bytes less.
     """
     host_routing: HostRouting = HostRouting.AUTO
+    """Whether flows between pods and the uplinks pass through the host's network stack."""
     masquerade: bool = True
-    """Give pods' packets to the world the source address that the node itself would use."""
+    """Masquerade pods' packets that leave the cluster, with the source address that the node itself
+    would use.
+    """
     masquerade_exclude: tuple[str, ...] = ()
-    """Networks, such as ``192.0.2.0/24``, where pods are known by their own addresses; the pods'
-    own always are.
+    """Destination networks that are not masqueraded, such as ``192.0.2.0/24``. The pod networks are
+    always excluded.
     """
     barred: tuple[str, ...] = ()
-    """Addresses of machines that are no nodes, such as etcd's, with which no pod talks, whatever
-    policy says.
+    """IP addresses that are blocked for all pods in both directions, regardless of policy. Use it
+    for machines that are not nodes, such as those of etcd.
     """
     nat_quota: int = 8192
-    """Most masqueraded flows of one pod at a time; 0: an eighth of those that ``maps.nat`` has room
-    for, which is the most in any case.
+    """Maximum number of concurrent masqueraded flows of one pod. A pod never gets more than an
+    eighth of the NAT map, and 0 selects that limit.
     """
     routes_refresh_seconds: float = 30.0
-    """Pause between two comparisons of the kernel's routes with the desired ones, if none go."""
+    """Interval at which the agent checks and repairs its routes. A deleted route triggers an
+    earlier check.
+    """
     mesh_nodes: int = 2048
-    """Most nodes of other clusters at which it hears of all; beyond that, of the clusters that it
-    has a use for. Those of each cluster count as the next power of two. Under native routing
-    it hears of all.
+    """Maximum number of nodes in remote clusters up to which the agent subscribes to all of them.
+    In a larger mesh, it subscribes only to the clusters that it needs. Each cluster's node count is
+    rounded up to a power of two. Native routing ignores this limit.
     """
     vxlan_port: int = 8472
+    """UDP port of the VXLAN overlay. It must be equal on all nodes."""
     block: int = 0xC111A
-    """Number of the pods' ingress tc block; the next is the egress block."""
+    """Index of the shared tc block for the ingress hook of the pods' devices. The egress block has
+    the next index. Change it only if other software uses these blocks.
+    """
     conntrack_sweep_seconds: float = 30.0
+    """Interval of the garbage collection that removes expired conntrack and NAT entries."""
     drift_seconds: float = 5.0
-    """Pause between two looks for drift of the kernel's maps and programs."""
+    """Interval at which the agent checks whether another process has changed its maps, programs or
+    devices, and repairs them.
+    """
     trace_seconds: float = 5.0
-    """Pause between two reports of an established flow; TCP's first and last come at once.
-
-    0: only verdicts.
+    """Minimum interval between trace events of an established flow. The opening and closing of a
+    TCP connection are reported immediately. 0 turns off trace events, but not verdicts and drops.
     """
     event_limit: int = 500
-    """Reports per second of one pod's packets at one hook; it may save up four seconds' worth.
-
-    0: no limit, and none of the node's.
+    """Maximum number of flow events per second for one pod at one hook, up to 1,000,000. A burst
+    may be four times as large. 0 turns off this limit and ``node_event_limit``.
     """
     node_event_limit: int = 4000
-    """Reports per second of all pods that have spent half of what they may save up; 0: no limit."""
+    """Maximum number of flow events per second for the node, up to 1,000,000. It restricts only
+    pods that have used half of their own burst. 0 turns off this limit.
+    """
     event_share: float = 0.1
-    """Part of a core that events may take in a flood; what that doesn't do is counted as lost."""
+    """Maximum fraction of one CPU core for processing flow events, above 0 and up to 1. Events that
+    the agent cannot process in that time are counted as lost.
+    """
     flows: bool = False
-    """Publish every flow on ``flow.<node>``, also while no observer requests it."""
+    """Publish every flow event on the NATS subject ``flow.<node>``, even if no observer requests
+    it.
+    """
     distinct_flows: int = 8192
-    """Most distinct flows that are remembered and exported to the recorder; 0: none."""
+    """Maximum number of distinct flows that the agent keeps and sends to the recorder. 0 turns off
+    recording on this node.
+    """
     recent_flows: int = 4096
-    """Latest flow events that are kept for ``cilia monitor --last``, some 0.5 kB each."""
+    """Number of recent flow events that the agent keeps for ``cilia monitor --last``. Each takes
+    about 0.5 kB of memory.
+    """
     hubble_socket: str = ""
-    """Unix socket for Hubble's API, such as ``hubble.sock`` beside ``socket``; empty: none."""
+    """Unix socket that serves Hubble's API for this node only, even without NATS. A relative path
+    starts in the directory of ``socket``. Cilium uses ``/var/run/cilium/hubble.sock``. If empty,
+    the API is off.
+    """
     nats: BusConfig = BusConfig()
     balancer: BalancerConfig = BalancerConfig()
     cni: CniConfig = CniConfig()

@@ -1,4 +1,4 @@
-"""Listener of Hubble's API (:mod:`cilia.hubble`), for all nodes."""
+"""Serves Hubble's gRPC API (:mod:`cilia.hubble`) with the flows of all nodes."""
 
 from ipaddress import ip_address
 from pathlib import Path
@@ -18,16 +18,21 @@ UNIX: Final = "unix:"
 
 
 class ApiConfig(Struct, frozen=True, kw_only=True):
-    """Settings of Hubble's API."""
+    """Hubble's gRPC API."""
 
     listen: str = "127.0.0.1:4245"
-    """``address:port`` or ``unix:PATH``; empty: there is none."""
+    """Address of the API, as ``address:port`` or ``unix:PATH``. An IP address other than loopback
+    needs ``api.tls`` or ``api.anonymous``. If empty, the API is off.
+    """
     tls: Path | None = None
-    """Directory of its credentials, and of the authorities of clients; None: plain text."""
+    """Directory with ``tls.crt``, ``tls.key`` and the clients' ``ca.crt``, such as ``pki/hubble``.
+    It turns on TLS 1.3 without resumption, and is read for each handshake. Only admins and
+    observers are admitted, unless ``api.anonymous`` is set.
+    """
     anonymous: bool = False
-    """Serve clients without a certificate, as plain text on the loopback does anyway."""
+    """Serve clients without a certificate. Every client that can connect then sees all flows."""
     keepalive_seconds: float = 30.0
-    """Pause between pings; a client that has vanished is forgotten after two."""
+    """Interval of pings to clients. An unresponsive client is dropped after twice this time."""
 
     def __post_init__(self) -> None:
         if self.keepalive_seconds <= 0:

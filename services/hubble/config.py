@@ -16,11 +16,16 @@ from services.hubble.web.config import WebConfig
 
 
 class Config(Struct, frozen=True, kw_only=True):
-    """Settings of hubble; read by :func:`cilia.config.load`."""
+    """Hubble serves the flows of all nodes through an API and a web page, and keeps their
+    history.
+    """
 
     cluster: str = "local"
+    """Name of the cluster, as used in NATS subjects and etcd keys. It must be equal in all
+    components.
+    """
     replica: str = f"{socket.gethostname()}-{os.getpid()}"
-    """Name of this process among the service's replicas."""
+    """Name of this process, which must be unique among the component's replicas."""
     history: HistoryConfig = HistoryConfig()
     api: ApiConfig = ApiConfig()
     nats: BusConfig = BusConfig()

@@ -1,30 +1,43 @@
-"""Settings of the identity service."""
+"""Settings of the identity component."""
 
 from cilia.contracts.identities import Numbering
 from cilia.owner.config import OwnerConfig
 
 
 class Config(OwnerConfig, frozen=True, kw_only=True):
-    """Settings of the identity service, beside those of every owner."""
+    """The identity component allocates security identities and publishes the cluster's
+    endpoints.
+    """
 
     cluster_id: int = 0
-    """Number of the cluster in a mesh, the upper bits of its identities; 0: it is part of none."""
+    """ID of the cluster in a mesh. It forms the upper bits of the cluster's identities. A cluster
+    with ID 0 cannot join a mesh.
+    """
     cluster_id_bits: int = 8
-    """Bits of an identity's 24 that hold the cluster's id, 2 to 12; the same in all of a mesh."""
+    """How many of an identity's 24 bits contain the cluster ID, 2 to 12. It must be equal in all
+    clusters of a mesh.
+    """
     former_cluster_id: int = 0
-    """Id that the cluster has had until now, if it is to get another."""
+    """Previous value of ``cluster_id``. Set it to confirm a change of the cluster's ID."""
     former_cluster_id_bits: int = 8
-    """Bits that its id has had until now, likewise."""
+    """Previous value of ``cluster_id_bits``. Set it to confirm a change of the cluster's ID or of
+    its width.
+    """
     renumber_seconds: float = 3.0
-    """Time between rounds in which pods are moved from identities of a former range."""
+    """Interval of the rounds that move pods to new identities after a change of the cluster ID."""
     identities: str = ""
-    """``first-last`` to allocate only a part of the cluster's range."""
+    """Range of identities to allocate, as ``first-last``, within the cluster's range. If empty, the
+    cluster's entire range is used.
+    """
     labels: tuple[str, ...] = ()
-    """Rules on which labels count for an identity, beside the defaults: ``[!][source:]regex``."""
+    """Rules that select the labels that determine an identity, in addition to the default rules.
+    Each has the form ``[!][source:]regex`` and matches from the start of a label's key. ``!``
+    excludes a label. If you give a rule without ``!``, labels that match no rule are excluded too.
+    """
     gc_seconds: float = 300.0
-    """Time between rounds of garbage collection; the third deletes what it finds unused."""
+    """Interval of garbage collection rounds. An unused identity is deleted in the third round."""
     gc_per_second: float = 100.0
-    """Transactions of garbage collection in a second, at most."""
+    """Maximum number of etcd transactions per second for garbage collection."""
     concurrency: int = 512
 
     def __post_init__(self) -> None:

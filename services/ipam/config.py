@@ -7,25 +7,27 @@ from cilia.owner.config import OwnerConfig
 
 
 class Config(OwnerConfig, frozen=True, kw_only=True):
-    """Settings of ipam, beside those of every owner."""
+    """The ipam component registers nodes and grants them blocks of pod addresses."""
 
     OLD_NAMES: ClassVar[dict[str, str]] = {"lease_seconds": "stale_seconds"}
 
     pools: tuple[str, ...] = ("default=10.0.0.0/8/24",)
-    """Pools, each ``name=network/length/block-length``: nodes get blocks of that length. A pool
-    grows into further networks: ``default=10.0.0.0/16+10.9.0.0/16/24``.
+    """Pools of pod addresses, each as ``name=network/length/block-length``. Nodes get blocks with
+    the prefix length ``block-length``. Add networks to a pool with ``+``, as in
+    ``default=10.0.0.0/16+10.9.0.0/16/24``.
     """
     reserved: tuple[str, ...] = ()
-    """Addresses or networks in the pools that pods get only if they ask for such an address."""
+    """Addresses or networks in the pools that a pod gets only if it requests such an address."""
     excluded: tuple[str, ...] = ()
-    """Addresses or networks in the pools that no pod gets."""
+    """Addresses or networks in the pools that are never given to a pod."""
     stale_seconds: float = 30.0
-    """Silence of its agent after which a node is said to be stale; nothing of it goes."""
+    """Time without a heartbeat from its agent after which a node is marked stale. A stale node
+    keeps its blocks and endpoints.
+    """
     dead_seconds: float = 7200.0
-    """Silence after which a node is declared dead, and removed with its blocks and endpoints; 0:
-    never.
-
-    Only time in which at least half of the nodes are heard counts.
+    """Time without a heartbeat after which a node is removed with its blocks and endpoints. Time
+    counts only while at least half of the nodes send heartbeats. It must exceed ``stale_seconds``.
+    If 0, silent nodes are never removed.
     """
 
     def __post_init__(self) -> None:

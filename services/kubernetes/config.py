@@ -1,21 +1,23 @@
-"""Settings of Kubernetes' watcher."""
+"""Settings of the kubernetes component."""
 
 from cilia.owner.config import OwnerConfig
 from services.kubernetes.api.config import ApiConfig
 
 
 class Config(OwnerConfig, frozen=True, kw_only=True):
-    """Settings of the watcher, beside those of every owner."""
+    """The kubernetes component imports objects from the API server and writes their status back."""
 
     api: ApiConfig = ApiConfig()
     retaint: bool = False
-    """A node whose agent has fallen silent gets the taint ``agent-not-ready`` again."""
+    """Give a node the taint ``node.cilium.io/agent-not-ready`` again when its agent stops
+    responding.
+    """
     exports: bool = False
-    """CiliumEndpoints, CiliumIdentities and CiliumNodes are written."""
+    """Write CiliumEndpoints, CiliumIdentities and CiliumNodes to the API server."""
     exports_per_second: float = 20.0
-    """Most writes of them."""
+    """Maximum number of writes per second for ``exports``, for all kinds together."""
     flow_events: bool = False
-    """Pods get Events about flows that policy denies."""
+    """Give pods Kubernetes Events about flows that policy denies."""
 
     def __post_init__(self) -> None:
         OwnerConfig.__post_init__(self)

@@ -7,16 +7,22 @@ from cilia.owner.config import OwnerConfig
 
 
 class Config(OwnerConfig, frozen=True, kw_only=True):
-    """Settings of the loadbalancer, beside those of every owner."""
+    """The loadbalancer component stores Services, allocates their addresses and publishes their
+    backends.
+    """
 
     cluster_networks: tuple[str, ...] = ("10.96.0.0/16", "172.30.0.0/16", "fd00:96::/112")
-    """Networks for ClusterIPs; of each family the first is used in which no pod may live."""
+    """Networks for ClusterIPs. Cilia uses the first network of each address family that overlaps no
+    pod pool.
+    """
     kubernetes_networks: tuple[str, ...] = ()
-    """Networks of which Kubernetes allocates ClusterIPs; services have no other address there."""
+    """Networks from which Kubernetes allocates ClusterIPs. Cilia allows no pool, external IP or
+    ClusterIP of its own there.
+    """
     external_networks: tuple[str, ...] = ("0.0.0.0/0", "::/0")
-    """Networks in which services may have external addresses."""
+    """Networks in which Services may have external IPs."""
     reserved_ports: tuple[int, ...] = (22, 2379, 2380, 4222, 4240, 6443, 8472, 10_250)
-    """Ports that nodes need for themselves, and that are no service's host port."""
+    """Ports that cannot be host ports, because the nodes need them."""
 
     def __post_init__(self) -> None:
         super().__post_init__()

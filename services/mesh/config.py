@@ -1,4 +1,4 @@
-"""Settings of the mesh service."""
+"""Settings of the mesh component."""
 
 from collections.abc import Callable
 from ipaddress import ip_network
@@ -11,40 +11,55 @@ from services.mesh.validation import is_endpoint
 
 
 class Config(OwnerConfig, frozen=True, kw_only=True):
-    """Settings of the mesh service, beside those of every owner."""
+    """The mesh component exports this cluster's state and imports that of remote clusters."""
 
     listen: str = "0.0.0.0:2378"
-    """``host:port`` of the gateway, at which remote clusters read our export; only with TLS."""
+    """Address of the gateway from which remote clusters read the export, as ``host:port``. The
+    gateway runs only with ``etcd.tls``.
+    """
     advertise: tuple[str, ...] = ()
-    """``host:port`` at which remote clusters reach the gateways; none: that port at the hosts of
-    the bus. Without TLS they read etcd itself, by default where this service does.
+    """Addresses at which remote clusters reach the gateways, each as ``host:port``. If empty, the
+    hosts of ``nats.urls`` are used with the port of ``listen``. Without ``etcd.tls``, remote
+    clusters read etcd directly, by default at ``etcd.endpoints``.
     """
     node_networks: tuple[str, ...] = ()
-    """Networks that our nodes' addresses are in; none: the /16 and /48 around each."""
+    """Networks of this cluster's nodes. Node addresses outside them are not exported. If empty, the
+    /16 and /48 around each node's addresses are used.
+    """
     export_namespaces: tuple[str, ...] = ()
-    """Namespaces whose pods and global services remote clusters learn of; none: all."""
+    """Export only the pods and global Services of these namespaces. If empty, all namespaces are
+    exported.
+    """
     export_selector: str = ""
-    """Labels of the pods that remote clusters learn of, such as ``tier!=db``; empty: all."""
+    """Export only the pods whose identity labels match this selector, such as ``tier!=db``.
+    Services share only these pods as backends. If empty, all pods match.
+    """
     pulse_seconds: float = 1.0
-    """Pause between two marks that our export is whole."""
+    """Interval of the pulse, a heartbeat that marks the export as complete."""
     restore_seconds: float = 15.0
-    """Time after a restore of our etcd without such a mark: agents write what the backup lacked."""
+    """How long the pulse stops after a restore of etcd, so that agents can publish what the backup
+    lacked.
+    """
     silent_seconds: float = 10.0
-    """Time without such a mark of a remote cluster after which it is called silent."""
+    """Time without a pulse from a remote cluster after which that cluster is reported as silent."""
     most_nodes: int = 5_000
-    """Nodes that are imported of one remote cluster; further ones are refused."""
+    """Maximum number of nodes that are imported from one remote cluster."""
     most_blocks: int = 40_000
-    """Blocks of these nodes, likewise."""
+    """Maximum number of address blocks that are imported from one remote cluster."""
     most_identities: int = 30_000
-    """Identities that are imported of one remote cluster."""
+    """Maximum number of identities that are imported from one remote cluster."""
     most_endpoints: int = 200_000
-    """Pods that are imported of one remote cluster."""
+    """Maximum number of pods that are imported from one remote cluster."""
     most_backends: int = 50_000
-    """Backends that are imported of one remote cluster."""
+    """Maximum number of Service backends that are imported from one remote cluster."""
     most_bytes: int = 64 << 20
-    """Bytes of one remote cluster's rows in our etcd; in memory it may take four times as many."""
+    """Maximum size of one remote cluster's rows in the local etcd. An export that needs more than
+    four times as much memory is not read at all.
+    """
     most_bytes_per_second: int = 128 << 10
-    """Changes of one remote cluster that are written in the long run; further ones wait."""
+    """Maximum sustained rate at which one remote cluster's changes are written to the local etcd.
+    Further changes wait.
+    """
 
     def __post_init__(self) -> None:
         OwnerConfig.__post_init__(self)

@@ -5,16 +5,18 @@ from cilia.owner.config import OwnerConfig
 
 
 class Config(OwnerConfig, frozen=True, kw_only=True):
-    """Settings of the operator, beside those of every owner."""
+    """The operator checks the cluster periodically and reports warnings in ``cilia status``."""
 
     round_seconds: float = 30.0
-    """Pause between two looks at the cluster."""
+    """Interval between checks of the cluster."""
     pool_share: float = 0.9
-    """Part of a pool's blocks that nodes may have before somebody is told."""
+    """Warn if more than this fraction of a pool's blocks is granted to nodes. It is above 0 and up
+    to 1.
+    """
     certificate_days: float = 14.0
-    """Time before the end of a certificate at which somebody is told."""
+    """Warn if a certificate expires within this time."""
     compaction_hours: float = 2.0
-    """Time without a compaction of etcd after which ``cilia status`` warns."""
+    """Warn if etcd has not been compacted for this long."""
 
     def __post_init__(self) -> None:
         OwnerConfig.__post_init__(self)

@@ -1,4 +1,4 @@
-"""Settings of the policy service."""
+"""Settings of the policy component."""
 
 from ipaddress import ip_address
 
@@ -7,16 +7,15 @@ from cilia.owner.config import OwnerConfig
 
 
 class Config(OwnerConfig, frozen=True, kw_only=True):
-    """Settings of the policy service: those of every owner.
-
-    Its requests under way include those that wait for agents.
-    """
+    """The policy component stores network policies and resolves them for the agents."""
 
     barred: tuple[str, ...] = ()
-    """Addresses that agents keep from all pods, by their setting of this name; for explanations."""
+    """IP addresses that are blocked for all pods. Set this to the agents' ``barred``, so that
+    ``cilia policy explain`` includes it.
+    """
     probes_pass: bool = False
-    """A node reaches its own pods whatever a rule denies, so that no policy fails a probe of
-    Kubernetes; the same for all replicas.
+    """Let a node reach its own pods even if a rule denies it, so that no policy fails a kubelet
+    probe. It must be equal on all replicas.
     """
 
     def __post_init__(self) -> None:

@@ -4,15 +4,19 @@ from cilia.owner.config import OwnerConfig
 
 
 class Config(OwnerConfig, frozen=True, kw_only=True):
-    """Settings of the recorder, beside those of every owner."""
+    """The recorder stores the cluster's distinct flows, against which policy changes can
+    be tested.
+    """
 
     concurrency: int = 1024
-    """Requests under way at once, those that wait for etcd included; beyond, callers hear ``busy``.
-    """
     distinct_flows: int = 100_000
-    """Flows kept for the cluster; beyond, those not seen for longest make room."""
+    """Maximum number of distinct flows that are kept for the cluster. The least recently seen are
+    evicted, external flows first.
+    """
     counts_seconds: float = 60.0
-    """Time between two writings of what known flows have counted; new flows are written at once."""
+    """Interval at which the counters of known flows are written to etcd. New flows are written
+    immediately.
+    """
 
     def __post_init__(self) -> None:
         OwnerConfig.__post_init__(self)

@@ -106,8 +106,8 @@ def test_help_names_flag_variable_and_default(capsys: pytest.CaptureFixture[str]
         load(Config, ["--help"], {}, program="cilia-test")
     assert exit_.value.code == 0
     text = " ".join(capsys.readouterr().out.split())
-    assert "--bus-connect-seconds VALUE CILIA_BUS_CONNECT_SECONDS; default 1.0" in text
-    assert "--node VALUE CILIA_NODE; required" in text
+    assert "--bus-connect-seconds SECONDS (CILIA_BUS_CONNECT_SECONDS; default: 1.0)" in text
+    assert "--node TEXT (CILIA_NODE; required)" in text
 
 
 def test_a_path_can_be_given_by_every_way(tmp_path: Path) -> None:

@@ -16,20 +16,28 @@ class Retention(NamedTuple):
 
 
 class HistoryConfig(Struct, frozen=True, kw_only=True):
-    """Settings of history."""
+    """The history of flows and of the cluster's state."""
 
     directory: str = ""
-    """Directory of this replica's files; empty: no history is kept."""
+    """Directory for the history's databases. Each replica needs its own. If empty, no history is
+    kept.
+    """
     hours: Annotated[float, Meta(gt=0, le=1e5)] = 168.0
-    """Age beyond which flows and changes are forgotten."""
+    """Maximum age of stored flows and state changes, up to 100,000."""
     flows_mebibytes: Annotated[int, Meta(gt=0)] = 1024
+    """Maximum size of the database of flows. The default holds about 14 million flows."""
     timeline_mebibytes: Annotated[int, Meta(gt=0)] = 512
+    """Maximum size of the database of past state. Current objects are kept even beyond it."""
     rate: Annotated[int, Meta(gt=0)] = 1000
-    """Most flows a second that each node sends for it."""
+    """Maximum number of flows per second that each node sends to the history."""
     records_seconds: Annotated[float, Meta(ge=0, le=86_400)] = 60.0
-    """Time between two records of a connection; 0: none are kept."""
+    """Interval at which the packet and byte counts of an open connection are recorded, up to
+    86,400. 0 turns off these connection records.
+    """
     barred: tuple[str, ...] = ()
-    """Addresses that agents keep from all pods, by their setting of this name; for verdicts."""
+    """IP addresses that are blocked for all pods. Set this to the agents' ``barred``, so that past
+    verdicts include it.
+    """
 
     def __post_init__(self) -> None:
         for address in self.barred:

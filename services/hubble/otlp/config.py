@@ -13,20 +13,26 @@ from cilia.selection import Selection, too_costly
 
 
 class OtlpConfig(Struct, frozen=True, kw_only=True):
-    """Collector of flows, and the flows that it gets. Each replica that has one sends them all."""
+    """Export of flows as OpenTelemetry logs."""
 
     endpoint: str = ""
-    """Base URL of an OTLP/HTTP collector, such as ``http://127.0.0.1:4318``; empty: no export."""
+    """Base URL of an OTLP/HTTP collector, such as ``http://127.0.0.1:4318``. Set it on one replica
+    only, because each replica would send all flows. If empty, no flows are exported.
+    """
     authorization: Secret = Secret("")
-    """Value of the header ``Authorization``."""
+    """Value of the ``Authorization`` header in requests to the collector."""
     filter: FlowFilter = FlowFilter()
-    """Flows that are exported; agents send no others."""
+    """Only flows that match this filter are exported. Its settings are ANDed, and the values of one
+    setting are ORed. An empty filter matches all flows.
+    """
     exclude: FlowFilter = FlowFilter()
-    """Flows that are not, if any of its fields is set."""
+    """Flows that match this filter are not exported. Its settings are ANDed, and the values of one
+    setting are ORed. An empty filter excludes nothing.
+    """
     rate: int = 1000
-    """Most flows a second of each node."""
+    """Maximum number of flows per second that each node sends for the export."""
     timeout_seconds: float = 5.0
-    """Longest wait for one answer of the collector."""
+    """Timeout of one request to the collector."""
 
     def __post_init__(self) -> None:
         if self.endpoint and not _is_url(self.endpoint):

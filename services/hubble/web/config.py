@@ -6,18 +6,27 @@ from msgspec import Struct
 
 
 class WebConfig(Struct, frozen=True, kw_only=True):
-    """Settings of the web page; it is never open without a token or a certificate."""
+    """The web page. A viewer always needs the token or a certificate."""
 
     listen: str = "127.0.0.1:12000"
-    """``host:port``; empty: no page."""
+    """Address of the web page, as ``host:port``. If empty, the page is off."""
     token_file: Path | None = None
-    """File of the token, made if it is missing; None: a temporary one, which the log names."""
+    """File with the access token. It is read at startup, and created with mode 0600 if it is
+    missing. If not set, hubble uses a temporary file and logs its path.
+    """
     hosts: tuple[str, ...] = ()
-    """Names by which browsers reach it, beside addresses and ``localhost``."""
+    """Host names under which browsers may open the page, in addition to IP addresses, ``localhost``
+    and ``hubble.localhost``.
+    """
     tls: Path | None = None
-    """Directory of credentials for HTTPS, whose certificate has the name that browsers use."""
+    """Directory with ``tls.crt``, ``tls.key`` and the clients' ``ca.crt``. It turns on HTTPS with
+    TLS 1.3, and the certificate must have the name that browsers use. An admin's or observer's
+    certificate then replaces the token.
+    """
     viewers: int = 16
-    """Streams of flows at once; each filter is one of the few that an agent serves."""
+    """Maximum number of concurrent live streams of flows. A hidden browser tab releases its stream.
+    Each distinct filter also counts against the agents' limit of streams.
+    """
 
     def __post_init__(self) -> None:
         host, _, port = self.listen.rpartition(":")

@@ -1,4 +1,4 @@
-"""Settings of the way to the API server."""
+"""Settings of the connection to the Kubernetes API server."""
 
 from urllib.parse import urlsplit
 
@@ -8,17 +8,22 @@ from cilia.errors import BadConfig
 
 
 class ApiConfig(Struct, frozen=True, kw_only=True):
-    """Place of the API server, and our patience with it."""
+    """The connection to the Kubernetes API server."""
 
     kubeconfig: str = ""
-    """File with credentials; empty: those of the pod's service account."""
+    """Path of a kubeconfig file. If empty, the pod's service account is used. Tokens, certificates
+    and exec plugins are read again after five minutes, or when they are rejected.
+    """
     servers: tuple[str, ...] = ()
-    """URLs of the API servers, tried in turn; empty: the one that the credentials name."""
+    """URLs of the API servers, tried in order. If empty, the server in the credentials is used."""
     request_seconds: float = 15.0
-    """Longest wait for an answer, and for a watch to end once its time is up."""
+    """Timeout of a request. It is also the grace period for a watch to end after its lifetime."""
     watch_seconds: float = 60.0
-    """Longest life of a watch; one that went quiet is replaced within this and the former."""
+    """Maximum lifetime of a watch. A hung watch is replaced within this time plus
+    ``api.request_seconds``.
+    """
     page_objects: int = 500
+    """Number of objects per page of a list request."""
 
     def __post_init__(self) -> None:
         for name in ("request_seconds", "watch_seconds", "page_objects"):

@@ -1,7 +1,7 @@
-"""Applicant: the process beside an agent that keeps the node's certificate.
+"""The applicant runs beside an agent and keeps the node's certificate current.
 
-It shows an issuer the one that it has, and writes what it gets back; the agent reads that at its
-next handshake. The files are on the node, so an agent starts again while no issuer answers.
+It sends the certificate to an issuer and stores any replacement, which the agent reads at its next
+TLS handshake. The files stay on the node, so an agent can restart while no issuer is available.
 """
 
 import asyncio
@@ -33,15 +33,22 @@ _FILES: Final = (AUTHORITIES, CERTIFICATE, KEY)
 
 
 class Config(Struct, frozen=True, kw_only=True):
-    """Settings of an applicant."""
+    """The applicant fetches and renews a node's certificate on Kubernetes. The Helm chart
+    runs it.
+    """
 
     issuers: tuple[str, ...]
-    """``host:port`` of each."""
+    """Addresses of the issuers, each as ``host:port``."""
     proof: Path = Path("/enrolment")
-    """Directory with the pod's ``token``, and ``ca.crt`` by which issuers are known."""
+    """Directory with the pod's service account ``token``, and the ``ca.crt`` that verifies the
+    issuers.
+    """
     directory: Path = Path("/var/lib/cilia/tls")
+    """Directory to which the node's ``ca.crt``, ``tls.crt`` and ``tls.key`` are written."""
     period_seconds: float = 120.0
-    """Longest pause between two requests: a Node that was made anew needs another certificate."""
+    """Maximum interval at which an issuer is asked whether the node needs a new certificate, for
+    example because its Node was recreated.
+    """
     log: LogConfig = LogConfig()
 
 

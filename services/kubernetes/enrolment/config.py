@@ -9,23 +9,33 @@ from services.kubernetes.api.config import ApiConfig
 
 
 class Config(Struct, frozen=True, kw_only=True):
-    """Settings of an issuer; the chart gives them."""
+    """The issuer creates and renews Cilia's certificates on Kubernetes. The Helm chart runs it."""
 
     namespace: str
-    """Namespace of the Secrets, and of the agents' service account."""
+    """Namespace of Cilia's Secrets and of the agents' service account."""
     hosts: tuple[str, ...]
-    """Addresses of NATS, etcd and the issuers."""
+    """Addresses of NATS, etcd and the issuers. They are written into the server certificates."""
     listen: str
-    """``host:port`` at which nodes ask."""
+    """Address at which nodes request their certificates, as ``host:port``."""
     nats_urls: str
-    """URLs of the bus, for the command line to find beside its credentials."""
+    """URLs of NATS, separated by commas. They are stored with the command line's credentials, so
+    that it can find the cluster.
+    """
     etcd_endpoints: tuple[str, ...]
+    """Addresses of the etcd members, each as ``host:port``. The issuer maintains their users and
+    roles.
+    """
     cluster: str = "local"
+    """Name of the cluster, as used in NATS subjects and etcd keys. It must be equal in all
+    components.
+    """
     health: str = ""
-    """``host:port`` of ``/healthz``."""
+    """Address that serves ``/healthz``, as ``host:port``. If empty, it is not served."""
     directory: Path = Path("/pki")
-    """Directory with ``nats``, which nats-server reads, and ``keeper``."""
+    """Directory to which the issuer writes credentials: those of nats-server into ``nats``, and
+    those of the etcd admin into ``keeper``.
+    """
     refresh_seconds: float = 60.0
-    """Pause between two looks at the Secrets, and at etcd's users."""
+    """Interval at which the issuer checks and updates the Secrets and etcd's users."""
     api: ApiConfig = ApiConfig()
     log: LogConfig = LogConfig()
