@@ -9,7 +9,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Tests mostly wait, for processes and for the kernel: more of them at a time than processors.
 PARALLEL := -n 4 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help setup build demo test test-all suites test-cluster test-page pictures compose kubernetes scan simulation screens abi complexity kernels kernels-arm64 format figures check bench proofs clean
+.PHONY: help setup build demo test test-all suites test-cluster test-page pictures compose kubernetes scan simulation screens reference abi complexity kernels kernels-arm64 format figures check bench proofs clean
 
 help: ## this list
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /  \1\t/'
@@ -58,6 +58,9 @@ simulation: setup ## 200 random histories with faults on the whole control plane
 screens: setup ## take docs/screens from a real cluster, and write docs/cli.schema.json
 	@$(PYTHON) -m tools.schema
 	@$(PYTHON) -m tools.screens
+
+reference: setup ## generate docs/reference from the settings, the commands and the drop reasons
+	@$(PYTHON) -m tools.reference
 
 abi: setup ## generate cilia/abi from the C objects' BTF
 	@$(PYTHON) -m tools.abi

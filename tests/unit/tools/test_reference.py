@@ -1,0 +1,59 @@
+"""Every setting is described, and the generated pages in docs/reference are current."""
+
+import re
+import tomllib
+
+import pytest
+
+from cilia.abi import maps
+from cilia.abi.enums import DropReason
+from cilia.config import groups_of, load, old_settings_of, settings_of
+from cilia.descriptions import describe_field
+from services.agent.config import CONTEXT_LABELS, FlowMetricsConfig, MapSizes
+from tools.reference import DIRECTORY, find_components, render_pages
+from tools.tree import ROOT
+
+COMPONENTS = find_components()
+
+
+def test_the_pages_are_current() -> None:
+    written, pages = {path.name: path.read_text() for path in DIRECTORY.iterdir()}, render_pages()
+    assert [name for name in written | pages if written.get(name) != pages.get(name)] == [], "run `make reference`"
+
+
+def test_every_installed_program_is_found() -> None:
+    scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
+    assert scripts.keys() - COMPONENTS.keys() == {"cilia"}
+
+
+@pytest.mark.parametrize("program", COMPONENTS)
+def test_every_setting_and_group_has_a_description_without_sphinx_roles(program: str) -> None:
+    for group in groups_of(COMPONENTS[program]):
+        texts = {each.name: describe_field(group.struct, each.path[-1]) for each in group.settings}
+        for name, text in {group.name or program: group.description, **texts}.items():
+            assert text.endswith("."), f"{name} needs a docstring that ends with a full stop"
+            assert not re.search(r":\w+:`", text), name
+
+
+@pytest.mark.parametrize("program", COMPONENTS)
+def test_help_names_every_flag_and_variable(program: str, capsys: pytest.CaptureFixture[str]) -> None:
+    config = COMPONENTS[program]
+    with pytest.raises(SystemExit, match="0"):
+        load(config, ["--help"], {}, program=program)
+    words = set(re.findall(r"[\w-]+", capsys.readouterr().out))
+    for each in (*settings_of(config), *old_settings_of(config)):
+        assert {each.flag, each.variable} <= words
+
+
+@pytest.mark.parametrize("name", ["endpoints", "ipcache", "policy", "non_masquerade"])
+def test_the_described_default_size_of_a_map_is_that_of_the_data_plane(name: str) -> None:
+    assert f" {getattr(maps, name.upper()).max_entries:,} entries" in describe_field(MapSizes, name)
+
+
+def test_the_described_context_labels_are_those_that_the_agent_accepts() -> None:
+    assert tuple(re.findall(r"`(\w+)`", describe_field(FlowMetricsConfig, "context"))) == CONTEXT_LABELS
+
+
+def test_every_drop_reason_has_a_cause() -> None:
+    numbers = re.findall(r"\| (\d+) \| \w", (DIRECTORY / "drop-reasons.md").read_text())
+    assert sorted(map(int, numbers)) == sorted(DropReason)
