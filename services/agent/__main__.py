@@ -1,4 +1,7 @@
-"""Agent of one node: opens the kernel, the bus and the rooms, and supervises their loops."""
+"""Entry point of the node agent: sets up the data plane, the bus and the agent's subsystems.
+
+It then supervises the loops of those subsystems (:mod:`services.agent.room`).
+"""
 
 import asyncio
 from collections.abc import Iterator

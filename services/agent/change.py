@@ -1,8 +1,8 @@
-"""Word of all changes that may alter a verdict, cilia_change: what a program has found to hold at a
-word holds while it stays the same, and nothing is stamped with it while a change is under way.
+"""The change counter cilia_change, which invalidates cached verdicts in the data plane.
 
-Writers may overlap, in any threads: each adds to the word, atomically, when it begins and when it
-is done.
+A cached result is valid while the counter keeps its value. The BPF programs mark no result as valid
+while a change is in progress. Writers may overlap, in any thread, because each one adds to the
+counter atomically when it starts and when it finishes.
 """
 
 from collections.abc import Iterator

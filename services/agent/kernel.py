@@ -1,4 +1,4 @@
-"""Kernel of the node, opened: devices, programs attached, and the threads for calls that block."""
+"""Sets up the node's devices and BPF programs, and the threads for blocking kernel calls."""
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager

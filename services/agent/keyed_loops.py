@@ -1,4 +1,4 @@
-"""Loops that come and go with the things that they are for, under one loop of the supervisor."""
+"""Runs one loop per key under a single supervised task, as keys are added and removed."""
 
 import asyncio
 from collections.abc import Callable, Coroutine

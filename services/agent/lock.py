@@ -1,7 +1,7 @@
-"""Lock of the node: one agent at a time has its records and its pinned maps, and it is the node's.
+"""Gives one agent exclusive use of the node's state directory and pinned maps.
 
-Two would take each other's pods for leftovers and remove them. The kernel releases the lock with
-the process, however that ends; one that is stopped keeps it, and goes on as if nothing had been.
+Two agents would remove each other's pods as leftovers. The kernel releases the lock when the
+process exits for any reason. A suspended process keeps the lock, so it can resume safely.
 """
 
 import fcntl

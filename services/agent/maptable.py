@@ -1,4 +1,4 @@
-"""Map of the data plane as the table of a reconciler: objects to entries, and back."""
+"""Adapts a BPF map to a reconciler's table interface, converting objects to and from entries."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Generic, TypeVar

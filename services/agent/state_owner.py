@@ -1,7 +1,7 @@
-"""Owner of the state directory: the node whose agent wrote it, and in which format version.
+"""Records and checks which node owns the state directory, and its format version.
 
-A machine that was renamed, or a disk that was copied, brings the records of another node. An agent
-that took them for its own would have that node's pods removed from the cluster.
+A renamed machine or a cloned disk has the records of another node. An agent that adopted them would
+cause that node's pods to be removed from the cluster.
 """
 
 import logging

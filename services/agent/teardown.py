@@ -1,9 +1,8 @@
-"""Remove from a node all that its agent made: programs, routes, devices, pods' links, pinned maps,
-records.
+"""Removes everything that the agent created on a node, and unregisters the node.
 
-What an agent makes outlives it on purpose, so that pods keep talking; this is for a node that
-leaves the cluster, which forgets it. The underlay's devices lose our programs only: what others
-have there stays. Pods that still run lose their network.
+BPF programs, routes, devices, pod links, pinned maps and records normally outlive the agent, so
+that pods stay connected. Teardown is for a node that leaves the cluster: running pods lose their
+network. On underlay devices, only Cilia's own programs are removed.
 """
 
 import logging

@@ -1,10 +1,10 @@
-"""Advertisements: frames in which a holder names its addresses to the link, a page in each. Pure.
+"""Encodes and tracks the frames in which a node advertises the addresses that it holds. No I/O.
 
-::
+Each frame carries one page of the sender's address list::
 
     "CIL1" | candidate (8) | standing (1) | page (2) | lifetime in ms (2) | count (1) | addresses
 
-A page replaces the sender's former one of its number; an empty one withdraws that.
+A page replaces the sender's previous page with the same number. An empty page withdraws it.
 """
 
 from collections.abc import Iterable

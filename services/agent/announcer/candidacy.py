@@ -1,4 +1,4 @@
-"""Candidacy: the announced addresses for which this node may answer. Pure."""
+"""Computes the Service addresses that this node is eligible to announce. No I/O."""
 
 from collections import Counter
 from collections.abc import Iterator

@@ -1,8 +1,9 @@
-"""Election of a holder for each address, among the nodes of one link, after VRRP (RFC 9568). Pure.
+"""Elects one node of a link to announce each address, modelled on VRRP (RFC 9568). No I/O.
 
-A candidate claims an address for which it hears nobody better, and yields when it does. Claims name
-their addresses, so nodes whose tables differ still agree; and they travel the link that they are
-about, so who can't be heard there can't be heard by clients either.
+A candidate claims an address unless it receives a claim from a better candidate, in which case it
+yields. Claims list their addresses, so nodes agree even if their Service tables differ. Claims are
+sent on the link itself, so a node that cannot reach the other candidates cannot reach clients
+either.
 """
 
 from collections.abc import Iterable, Set

@@ -1,6 +1,6 @@
-"""Frames of ARP (RFC 826, RFC 5227) and of neighbour discovery (RFC 4861) for held addresses. Pure.
+"""Builds ARP (RFC 826, RFC 5227) and NDP (RFC 4861) frames for announced addresses. No I/O.
 
-Addresses are ``struct address``; frames begin with Ethernet's header.
+Addresses are in ``struct address`` form. Frames start with the Ethernet header.
 """
 
 from collections.abc import Container

@@ -1,4 +1,7 @@
-"""Rank of a node for an address: by rendezvous hash, unless its tables are out of date. Pure."""
+"""Ranks the candidates for an announced address by rendezvous hashing. No I/O.
+
+A node that is cut off from the bus ranks below a connected one, because its tables may be stale.
+"""
 
 from enum import IntEnum
 from functools import lru_cache

@@ -1,4 +1,4 @@
-"""Room of L2 announcements: a speaker at each uplink, while the node may hold any address."""
+"""L2 announcement subsystem: runs a speaker per uplink while the node may announce an address."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable

@@ -1,6 +1,7 @@
-"""Sockets of one uplink (packet(7)): one for each kind of frame, so that no flood hides another.
+"""The packet(7) sockets of one uplink, for advertisements, ARP and neighbour discovery.
 
-Opening, closing and joining block on RTNL or RCU, and are for a worker thread.
+Each frame type has its own socket, so that a flood of one type cannot starve the others. Opening,
+closing and joining multicast groups block on RTNL or RCU, and must run in a worker thread.
 """
 
 import socket

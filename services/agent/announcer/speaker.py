@@ -1,4 +1,4 @@
-"""Speaker of one uplink: carries the election out, and answers for the addresses that it wins."""
+"""Runs the election on one uplink, and answers ARP and NDP for the addresses that it wins."""
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Set

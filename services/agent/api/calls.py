@@ -1,4 +1,4 @@
-"""Calls of the agent (cilia.contracts.agent), the same on its socket and on the bus."""
+"""Handlers of the agent's API (cilia.contracts.agent), shared by its unix socket and the bus."""
 
 import asyncio
 

@@ -1,6 +1,6 @@
-"""Unix sockets on which the agent is asked.
+"""Listens on the agent's unix sockets.
 
-Whoever may open one may do everything; its mode is 0600.
+Any process that can connect has full access, so the sockets have mode 0600.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""BPF maps as people read them: what there are, and their entries as named fields."""
+"""Lists the BPF maps and decodes their entries into named fields, for display."""
 
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address, IPv6Address

@@ -1,4 +1,4 @@
-"""The socket's call ``monitor``: the node's flows, one JSON line each, until the caller leaves."""
+"""The ``monitor`` call: streams the node's flows as JSON lines until the client disconnects."""
 
 import asyncio
 from collections.abc import Sequence

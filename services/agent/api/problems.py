@@ -1,4 +1,4 @@
-"""Problems as callers hear them: every error of a call, with the field at fault."""
+"""Converts the agent's exceptions into API errors that name the offending field."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar

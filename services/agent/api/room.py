@@ -1,4 +1,4 @@
-"""API of the agent: its calls on the socket and on the bus, its health and metrics by HTTP."""
+"""API subsystem: serves calls on the unix socket and the bus, and health and metrics over HTTP."""
 
 from pathlib import Path
 

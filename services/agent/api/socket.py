@@ -1,4 +1,4 @@
-"""Unix socket of the agent: a request a line, an answer a line."""
+"""Serves the agent's API on its unix socket, with one line per request and per response."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Status of the agent: whether it can do its work, what is pending, what it counted."""
+"""Collects the agent's status from its subsystems: readiness, pending work and counters."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""Validation of requests to create an endpoint, as far as their types say nothing."""
+"""Validates requests to create an endpoint, beyond the type checks done by decoding."""
 
 import re
 from collections.abc import Sequence

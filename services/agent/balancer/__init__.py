@@ -1,1 +1,1 @@
-"""Services in the kernel: from the tables of services and backends to frontends and their sets."""
+"""Programs the tables of Services and backends into the load balancer's BPF maps."""

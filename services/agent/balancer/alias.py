@@ -1,4 +1,4 @@
-"""Alias method (Vose, 1991): a weighted draw at the cost of two uniform ones."""
+"""Alias method (Vose, 1991): weighted random selection from two uniform random numbers."""
 
 from collections.abc import Sequence
 from typing import Final

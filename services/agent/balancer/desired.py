@@ -1,6 +1,6 @@
-"""Desired entries of a service on one node (bpf/maps/service.h): pure, and without a history.
+"""Computes a Service's desired map entries on one node (bpf/maps/service.h). Stateless, no I/O.
 
-Entries of which each backend has one are packed by their formats, which saves a sixth of the time.
+Per-backend entries are packed directly with their struct formats, which saves a sixth of the time.
 """
 
 from array import array

@@ -1,4 +1,7 @@
-"""Directory of services: the two tables joined, a service at a time and only where they agree."""
+"""Joins the tables of Services and backends into a consistent view of each Service.
+
+The tables arrive separately, so a Service keeps its previous view until both agree.
+"""
 
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice

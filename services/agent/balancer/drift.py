@@ -1,6 +1,7 @@
-"""Drift of the maps of services: a part of them at each look, since all may be a million entries.
+"""Detects drift in the Service maps, a part at a time because they can have a million entries.
 
-Sets and backends that no frontend of ours leads to are met by no packet, and aren't looked for.
+Backend sets and backends that none of Cilia's frontends refers to are not checked, because no
+packet can reach them.
 """
 
 from collections.abc import Iterator

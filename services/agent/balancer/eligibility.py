@@ -1,8 +1,8 @@
-"""Eligibility: the backends that get new flows on one node, by kube-proxy's rules.
+"""Selects the backends that may receive new flows on a node, following kube-proxy's rules.
 
 https://kubernetes.io/docs/reference/networking/virtual-ips/#traffic-policies
 
-Of a global service, the clusters that it prefers come before all that is closer.
+For a global Service, cluster affinity takes precedence over topological proximity.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""Entries of one service in the maps, packed: a node holds those of 20,000."""
+"""Stores a Service's map entries as packed bytes, because a node may have 20,000 Services."""
 
 from collections.abc import Mapping
 from struct import Struct

@@ -1,7 +1,7 @@
-"""Frontends of a service: at which addresses it is reached, by whom, and under which policy.
+"""Computes a Service's frontends, and the traffic policy for each kind of client.
 
 =========================  =====================  =====================================
-frontend                   pods and the node      what comes by an uplink
+frontend                   pods and the node      traffic from an uplink
 =========================  =====================  =====================================
 ClusterIP                  internal policy        not served
 NodePort                   all backends           external policy

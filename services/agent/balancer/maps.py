@@ -1,8 +1,8 @@
-"""Maps of services, written so that no packet meets half of one.
+"""Updates the Service maps in an order that never exposes a half-written Service to packets.
 
-Backends and sets come first, then each frontend switches by one store, then former backends go.
-Former sets are *retired*: programs may still read them, until an RCU grace period is over. A
-service for which one of the maps has no room is refused whole, and stays as it was.
+Backends and backend sets are written first. Each frontend then switches with one write, and the old
+backends are deleted. Old sets are *retired*: they remain for an RCU grace period, because BPF
+programs may still read them. If an update does not fit into a map, the Service stays unchanged.
 """
 
 from collections import defaultdict

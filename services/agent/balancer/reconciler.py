@@ -1,7 +1,7 @@
-"""Reconciler of services, by their ids.
+"""Reconciles the Service maps with the desired Services, keyed by Service ID.
 
-What a former agent left stays in force until the same service is known whole, or both tables are
-and haven't it.
+Entries left by the previous agent stay until there is a consistent view of their Service, or until
+both tables are complete and do not contain it.
 """
 
 import logging

@@ -1,7 +1,7 @@
-"""Room of services: hears both tables whole, keeps the maps, and says when they are in force.
+"""Load balancer subsystem: subscribes to all Services and backends, and programs their maps.
 
-The tables are its own: a node is ready without a loadbalancer. Acknowledgements are asked for, so
-that backends which come and go cost no message back.
+The agent's readiness does not depend on these tables, so a node can start without the loadbalancer
+component. Revisions are acknowledged only on request, so that backend churn causes no replies.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Trace of a new flow: the backend that bpf/lib/lb/backend.h would select for it, and why."""
+"""Explains which backend bpf/lib/lb/backend.h would select for a new flow, and why."""
 
 from collections import Counter
 from collections.abc import Mapping

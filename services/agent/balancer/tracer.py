@@ -1,4 +1,4 @@
-"""Answers to ``services-trace``: what the kernel has and remembers, put before the pure trace."""
+"""Handles ``services-trace``: reads the kernel's state and passes it to :mod:`~.trace`."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

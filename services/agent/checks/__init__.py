@@ -1,1 +1,1 @@
-"""Health checks of services: this node's of backends, and outside balancers' of this node."""
+"""Service health checks: probes backends, and responds to probes from external load balancers."""

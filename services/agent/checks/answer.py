@@ -1,4 +1,4 @@
-"""Answer at a ``healthCheckNodePort``, in kube-proxy's form (pkg/proxy/healthcheck). Pure."""
+"""Builds ``healthCheckNodePort`` responses as kube-proxy does (pkg/proxy/healthcheck). No I/O."""
 
 from http import HTTPStatus
 

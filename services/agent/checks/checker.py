@@ -1,4 +1,4 @@
-"""Checker: probes the backends that this node checks, and reports until the table agrees."""
+"""Probes the backends assigned to this node, and reports results until the table reflects them."""
 
 import asyncio
 import logging

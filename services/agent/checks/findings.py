@@ -1,7 +1,7 @@
-"""Findings of active checks, beside what the table says. Pure.
+"""Counts health check results and compares them with each backend's published state. No I/O.
 
-A checker that is new to a backend has no finding until it has counted ``rise`` or ``fall`` results
-itself, so neither a restart nor a change of checker changes a state.
+A node reaches no conclusion about a backend until it has counted ``rise`` or ``fall`` results
+itself. A restart, or reassigning the check to another node, therefore does not change the state.
 """
 
 from dataclasses import dataclass

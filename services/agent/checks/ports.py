@@ -1,4 +1,4 @@
-"""Ports at which balancers outside ask whether this node has backends of a service."""
+"""Serves ``healthCheckNodePort``, where external load balancers check for node-local backends."""
 
 import asyncio
 import os

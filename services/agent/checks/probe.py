@@ -1,4 +1,4 @@
-"""One check of one backend, from the node's own stack; bounded in time and in what is read."""
+"""Runs one backend health check from the host's stack, with limits on time and response size."""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""Room of health checks; idle while no service asks for any."""
+"""Health check subsystem. It is idle unless a Service uses health checks."""
 
 from collections.abc import Iterable
 from functools import partial

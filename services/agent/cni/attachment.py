@@ -1,4 +1,4 @@
-"""Attachments as endpoints: the one that a runtime wants, and the result that it hears."""
+"""Converts a CNI attachment into an endpoint request, and the endpoint into a CNI result."""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,7 @@
-"""Deletions that the plugin kept on disk while no agent answered.
+"""Replays the CNI DEL requests that the plugin saved to disk while the agent was unreachable.
 
-They are carried out before any container is added, as one may come back under its id, and every few
-seconds: also an agent that only hung finds them.
+They are replayed before every ADD, because a container ID can be reused. They are also replayed
+every few seconds, in case the agent was only hung and did not restart.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Errors as a container runtime hears them, by the codes of the CNI specification."""
+"""Maps the agent's errors to the error codes of the CNI specification."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

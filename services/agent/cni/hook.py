@@ -1,9 +1,9 @@
-"""Hook of podman: what it tells no CNI plugin, it tells here, after a container's network was made
-and before anything runs in it.
+"""OCI hook for podman, which provides the annotations that podman does not pass to CNI plugins.
 
-A container that a plugin has connected gets the labels of its annotations; one without a network is
-connected, so that no plugin is needed: podman from 5 on calls none. It is disconnected when its
-network namespace goes. The format is that of oci-hooks(5) and of the OCI runtime specification.
+The hook runs after a container's network is set up and before its process starts. A container that
+the plugin has connected gets labels from its annotations. A container without a network is
+connected by the hook, because podman 5 and later call no CNI plugins. It is disconnected when its
+network namespace is deleted. The format follows oci-hooks(5) and the OCI runtime specification.
 """
 
 import logging

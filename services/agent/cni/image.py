@@ -1,7 +1,7 @@
-"""Annotations of a container's image, in podman's store (containers/storage).
+"""Reads the annotations of a container's image from podman's store (containers/storage).
 
-Podman before 4.6 gives them to the container as if its owner had said them (podman#18542): whoever
-makes an image could say whose policy it is under.
+Podman before 4.6 copies them to the container as if the user had set them (podman#18542). Without a
+check, an image's author could choose which policy applies to the container.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,7 @@
-"""Installation of the plugin: its program, and the files by which runtimes call it.
+"""Installs the CNI plugin's binary, and the configuration files that make runtimes call it.
 
-All come once a pod would be connected, and stay when the agent ends: a runtime without them would
-take another network, one without policy. What stands there under their names is whole at any time.
+The files are written atomically, once the agent can connect pods. They remain when the agent exits,
+because a runtime would otherwise fall back to another network that enforces no policy.
 """
 
 import logging

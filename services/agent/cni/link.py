@@ -1,4 +1,4 @@
-"""Check of a pod's link, from the outside and from within, and whether anybody uses it."""
+"""Checks both ends of a pod's link, and whether any process runs in its network namespace."""
 
 import os
 from ipaddress import ip_address

@@ -1,8 +1,8 @@
-"""Commands of the CNI plugin, carried out.
+"""Executes the CNI commands that the plugin forwards to the agent.
 
-An endpoint belongs to an attachment, not to a pod's name: the new container of a pod may come
-before the old one goes. Calls for one attachment follow each other, so that a deletion finds what
-was begun before it.
+An endpoint is keyed by attachment, not by pod name, because a pod's new container can be added
+before the old one is deleted. Calls for one attachment are serialised, so that a DEL sees the
+result of an earlier ADD.
 """
 
 import logging

@@ -1,4 +1,4 @@
-"""Requests of container runtimes, read and checked: environment and configuration of the plugin.
+"""Parses and validates CNI requests: the plugin's environment and its network configuration.
 
 Fields and checks are those of the CNI specification 1.1.0 and its conventions.
 """

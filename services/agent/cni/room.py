@@ -1,4 +1,4 @@
-"""CNI: the node's container runtimes, which have their containers connected by the plugin."""
+"""CNI subsystem: installs the plugin and serves the requests of container runtimes."""
 
 import asyncio
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Socket of the CNI plugin; what travels on it stands in cilia/cni/cilia-cni.c."""
+"""Serves the CNI plugin's unix socket. cilia/cni/cilia-cni.c describes the protocol."""
 
 import asyncio
 import logging

@@ -1,9 +1,9 @@
-"""Containers of this machine on networks of others, and so without policy: older than the plugin's
-configuration, or of a runtime that calls no plugins.
+"""Finds containers that use a network other than Cilia's, and therefore have no policy.
 
-Each has a link whose other end is in another network namespace. The kernel tells when links change;
-only then there is a look, and only where there are such links are processes searched for their
-names. A container by macvlan or ipvlan has no end here, and isn't seen.
+They were started before the plugin was configured, or by a runtime that calls no plugins. Each has
+a link whose peer is in another network namespace. The scan runs only when the kernel reports a link
+change, and searches processes for names only if such links exist. Containers on macvlan or ipvlan
+have no host-side device and are not detected.
 """
 
 import asyncio

@@ -1,6 +1,7 @@
-"""Garbage collection of external flows (bpf/maps/external.h): those that idled too long.
+"""Garbage-collects idle flows of external clients (bpf/maps/external.h).
 
-The programs make room by themselves; sweeps give memory and ports back, and count what is left.
+The BPF programs evict entries themselves when they need space. Sweeps release memory and ports, and
+count the remaining entries.
 """
 
 import asyncio

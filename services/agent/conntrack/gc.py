@@ -1,7 +1,7 @@
-"""Garbage collection of conntrack: flows that idled too long, and flows of pods that are gone.
+"""Garbage-collects conntrack entries that have timed out or belong to deleted pods.
 
-The programs create and refresh entries; this loop sweeps the tables in small steps, so that neither
-the event loop nor a CPU is held for long. Lifetimes are Cilium's (pkg/maps/ctmap).
+The BPF programs create and refresh entries. This loop sweeps the tables in small batches, so that
+it never occupies the event loop or a CPU for long. The timeouts are Cilium's (pkg/maps/ctmap).
 """
 
 import asyncio

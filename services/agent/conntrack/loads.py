@@ -1,7 +1,7 @@
-"""Loads of backends: the live flows of each, which every sweep counts anew.
+"""Recounts the active flows of each backend during every conntrack sweep.
 
-The programs count what begins and what closes; what idles away or is evicted they don't see. Flows
-that come or go during a sweep may be miscounted until the next one.
+The BPF programs count flows that open and close, but miss those that time out or are evicted. A
+flow that starts or ends during a sweep may be miscounted until the next sweep.
 """
 
 import asyncio

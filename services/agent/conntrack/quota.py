@@ -1,7 +1,8 @@
-"""Quotas of flows: what each endpoint holds, as the programs count it and the sweeps find it.
+"""Maintains the per-endpoint conntrack quotas and their usage counts.
 
-The programs count what they create (bpf/maps/quota.h). A sweep finds what was there when it began,
-and what it removes; so what is held is known anew at the end of each, whatever went wrong before.
+The BPF programs count the entries that they create (bpf/maps/quota.h). A sweep counts the entries
+that existed at its start and those that it removes, so every sweep corrects earlier counting
+errors.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Flows that the programs remember: their sweeps and what those found."""
+"""Conntrack subsystem: runs garbage collection and reports its statistics."""
 
 from collections.abc import Iterable
 

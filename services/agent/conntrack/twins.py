@@ -1,7 +1,7 @@
-"""Twins: the two entries of a pod's flow to a service (bpf/lib/lb/pair.h).
+"""Pairs the two conntrack entries of a pod's flow to a Service (bpf/lib/lb/pair.h).
 
-The back is the flow. Its front lives as long as it does, and may know up to a second more of what
-the client has sent.
+The backend entry (``back``, post-DNAT) represents the flow. The Service entry (``front``, pre-DNAT)
+has the same lifetime, and its counters of the client's traffic can be up to a second newer.
 """
 
 from collections.abc import Callable

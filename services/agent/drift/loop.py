@@ -1,7 +1,7 @@
-"""Loop that looks for drift: what the kernel holds otherwise than written, mended and reported.
+"""Periodically detects, repairs and reports drift: kernel state that another process changed.
 
-Nobody else should write our maps and programs; who does, by mistake or on purpose, opens or closes
-the node. A look reads in a worker thread; one during which the agent itself wrote tells nothing.
+Such a change to Cilia's maps or programs can bypass policy or block traffic. A check reads the
+kernel in a worker thread. Its result is discarded if the agent itself wrote during the read.
 """
 
 import asyncio

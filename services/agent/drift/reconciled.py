@@ -1,4 +1,4 @@
-"""Drift of a table that a reconciler keeps: compared with its plan, object by object."""
+"""Detects drift in a reconciler's kernel table by comparing each object with the plan."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Generic

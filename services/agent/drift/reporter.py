@@ -1,4 +1,4 @@
-"""Reporter of drift: changes by others in the kernel, told by log, metric, status and bus."""
+"""Reports drift in the log, the metrics and the agent's status, and on the bus."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Drift of the kernel from what the agent wrote: the loops that look for it, and their reports."""
+"""Drift subsystem: runs the loops that detect drift, and the reporter."""
 
 import asyncio
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,4 @@
-"""Drift of pods: entries of cilia_endpoints that somebody else changed, and links that are gone."""
+"""Detects endpoint drift: modified entries of cilia_endpoints, and missing pod links."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from socket import if_nameindex

@@ -1,6 +1,7 @@
-"""Lifecycle of endpoints: calls that make a pod talk, under policy from its first packet on, and
-undo that. Each leaves the pod connected, or nothing of it (:mod:`~.stages` draws the way), and each
-step leaves kernel, records and tables in a state from which a restart finds its way.
+"""Creates, updates and deletes endpoints, enforcing policy from a pod's first packet.
+
+Each call leaves the pod either fully connected or fully removed (:mod:`~.stages` shows the steps).
+After every step, a restarted agent can recover from the state of the kernel, records and tables.
 """
 
 import asyncio

@@ -1,6 +1,4 @@
-"""Watch over pods' links: the kernel tells when a device of the node goes; for what it doesn't tell
-there is a look now and then.
-"""
+"""Checks pod links when the kernel reports a deleted device, and periodically as a fallback."""
 
 from cilia.notify import Wakeup
 from services.agent.drift.loop import Look

@@ -1,7 +1,7 @@
-"""Map of the node's pods, cilia_endpoints, as the agent reads and writes it.
+"""Reads and writes cilia_endpoints, the BPF map of local pods.
 
-Pinned, so it outlives the agent. ``read`` is for one thread at a time, which may be another than
-the writer's: it uses a descriptor of its own.
+The map is pinned, so it outlives the agent. ``read`` has its own file descriptor, so it may run
+outside the writer's thread, but only in one thread at a time.
 """
 
 from typing import Final

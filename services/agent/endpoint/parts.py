@@ -1,4 +1,4 @@
-"""Parts that the life of an endpoint works with, each as narrow as it is needed."""
+"""The minimal interfaces that the endpoint lifecycle needs from the rest of the agent."""
 
 import asyncio
 from collections import deque

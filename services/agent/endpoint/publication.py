@@ -1,6 +1,7 @@
-"""Rows of this node's pods in the table of endpoints, written by the identity service, and whether
-the nodes whose policy names a pod's identity have that in force: one that hears of it later would
-drop what the pod sends there first.
+"""Publishes local pods to the endpoints table, through the identity component.
+
+It also checks that every node whose policy selects the pod's identity has applied that identity. A
+node that has not would drop the pod's first packets.
 """
 
 import asyncio

@@ -1,11 +1,11 @@
-"""Records of this node's pods on disk, and what becomes of them where it is full or damaged.
+"""Stores the records of local pods on disk, and tolerates a full disk or a damaged file.
 
-Each record is kept twice: one file may be damaged, and the pod lives on. A write is in the files
-at once, so it outlives the agent; it is on the disk soon after, so it outlives the machine. Nobody
-waits for that, since with the machine the pods' links are gone, too.
+Each record has two copies, so that a pod survives one damaged file. Files are written immediately,
+to survive an agent crash, and synced shortly afterwards, to survive a reboot. Callers do not wait
+for the sync, because a reboot destroys the pods' links anyway.
 
-A disk that takes nothing refuses new pods, by name. What changes of the others is kept in memory
-and written once there is room.
+While the disk is not writable, new pods are rejected with an explicit error. Changes to existing
+pods are kept in memory and written when space is available.
 """
 
 import asyncio

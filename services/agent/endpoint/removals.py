@@ -1,6 +1,4 @@
-"""Removal of pods that were cut off: the kernel takes some 20 ms to let a link go, and nobody has
-to wait for that.
-"""
+"""Deletes the links of disconnected pods in the background, because each takes about 20 ms."""
 
 import asyncio
 import logging

@@ -1,11 +1,11 @@
-"""Comparison of the node's rows in the cluster with its pods, and what it takes to have them agree.
+"""Reconciles this node's rows in the endpoints table with its actual pods.
 
-It follows each registration: rows that are as they should be are not written again. Those of a node
-that was removed meanwhile are missing; pods of a block that is another node's now have to go; rows
-without a pod, of a node that lost its records, are withdrawn.
+It runs after each registration and leaves correct rows alone. It republishes rows that are missing
+because the node was removed, deletes pods whose block now belongs to another node, and withdraws
+rows that have no pod because the node lost its records.
 
-It also follows each change of the rows: a request that was given up may still be carried out, late.
-What is under way settles first, so a difference counts only if it is the same some time later.
+It also runs when the rows change, because a request that timed out can still be executed later. A
+difference counts only if it persists for a while, so that requests in flight can finish first.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Restoration of endpoints: the kernel and the records of a former agent, brought together."""
+"""Restores endpoints at startup by reconciling the records on disk with the kernel's state."""
 
 import logging
 

@@ -1,4 +1,4 @@
-"""Endpoints of the node: their records, links and rows, and the calls that change them."""
+"""Endpoint subsystem: manages the records, links and published rows of local pods."""
 
 import random
 from collections.abc import Callable, Iterable

@@ -1,13 +1,13 @@
-"""Stages of an endpoint's life, pure: what a request makes of it, and what a restart finds.
+"""Computes the stages of an endpoint's lifecycle, and what to restore after a restart. No I/O.
 
 ::
 
-    create   record -+-> link, programs ----+-> slot, cilia_endpoints, ipcache -> policy in force
+    create   record -+-> link, programs ----+-> slot, cilia_endpoints, ipcache -> policy enforced
                      +-> row, identity -----+
     delete   cilia_endpoints, ipcache -> link, flows -> row withdrawn -> address, record
 
-The record on disk brackets everything: what has one may exist in the kernel, what has none doesn't.
-A pod whose slot isn't realised has all of its packets dropped.
+The record on disk is written first and removed last, so an endpoint without a record has no kernel
+state. All packets of a pod are dropped until its policy slot is programmed.
 """
 
 from collections.abc import Mapping

@@ -1,8 +1,7 @@
-"""Store of this node's pods in memory, by id, key, name and identity, as their records have them.
+"""In-memory store of local pods, indexed by ID, key, name and identity.
 
-A record (:mod:`~.records`) is written before the kernel is touched and removed after it was
-cleaned, so that a restarted agent knows of every link that may exist. Owner: the endpoint loop;
-others read.
+A record (:mod:`~.records`) is written before the kernel is changed and removed after the cleanup,
+so that a restarted agent knows every link that may exist. Only the endpoint loop writes the store.
 """
 
 from collections.abc import Callable, Iterable, Iterator

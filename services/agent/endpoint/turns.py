@@ -1,4 +1,4 @@
-"""Turns: calls for one pod follow each other, those for different pods don't wait."""
+"""Per-pod locks: calls for one pod are serialised, and calls for other pods run concurrently."""
 
 import asyncio
 from collections.abc import AsyncIterator

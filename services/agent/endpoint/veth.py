@@ -1,4 +1,4 @@
-"""Pods' links: a veth pair, its address and route, made in one go or not at all.
+"""Creates a pod's veth pair with its addresses and routes, and rolls back on failure.
 
 ::
 
@@ -6,13 +6,14 @@
     eth0  a.b.c.d/32, default via gw --- lxc<id>  clsact on the shared blocks, route a.b.c.d/32
           gw is at GATEWAY_MAC                    (for the node's own traffic to the pod)
 
-IPv6 is the same with a /128; its addresses are there at once (no duplicate detection: the node gave
-them), and nothing speaks but for the pod: no link-local addresses, no router advertisements heard.
+IPv6 works the same way with a /128. Duplicate address detection is off, because the node allocated
+the address. Link-local addresses and router advertisements are off too, so the link carries only
+the pod's own traffic.
 
-The device inside is created in the pod's namespace at once (moving it would cost an RCU grace
-period), and comes up last, after the programs are in place and the host's end is up: so it finds a
-carrier, and sends from its first moment on. What limits a rate is the queue of the end that sends.
-Everything here blocks on RTNL and belongs in the worker thread.
+The pod's device is created directly in its namespace, because moving it would cost an RCU grace
+period. It is brought up last, after the programs are attached and the host side is up, so that it
+has a carrier and can send immediately. A rate limit is a qdisc on the sending side. All calls block
+on RTNL and must run in the worker thread.
 """
 
 import errno

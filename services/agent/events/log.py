@@ -1,6 +1,6 @@
-"""Log of the agent's events: a ring for each kind, so that a frequent kind displaces no rare one.
+"""Keeps agent events in one ring buffer per kind, so that frequent ones cannot evict rare ones.
 
-Rings are bounded in bytes, and all together fit into one message of the bus.
+The buffers have a size limit in bytes, and together they fit into one bus message.
 """
 
 import time

@@ -1,4 +1,4 @@
-"""Events of the agent: told to whoever asks, and published as they happen."""
+"""Event subsystem: publishes agent events as they happen, and returns recent ones on request."""
 
 import asyncio
 from contextlib import suppress

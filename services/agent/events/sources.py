@@ -1,4 +1,4 @@
-"""Sources of events: what other rooms tell their listeners, put into the log's words."""
+"""Converts notifications from the other subsystems into entries of the event log."""
 
 from collections.abc import Mapping
 

@@ -1,9 +1,9 @@
-"""Aggregation of events into distinct flows: ends, port, verdict and policy, with counts. Pure.
+"""Aggregates flow events into counts per source, destination, port, verdict and policy. No I/O.
 
-Events come by the million, distinct flows by the thousand: what is new goes to the recorder at
-once, what repeats only adds up, and goes along now and then. The memory is bounded; what has not
-been seen for longest makes room, flows with outsiders first, since a scan from outside must not
-push out what the cluster's own workloads do.
+Millions of events reduce to thousands of *distinct flows*. New flows go to the recorder promptly,
+and counts of known flows periodically. Memory is bounded by evicting the least recently seen flows.
+Flows with external peers are evicted first, so that a scan from outside cannot displace the
+cluster's own traffic.
 """
 
 from collections import OrderedDict

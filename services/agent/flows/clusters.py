@@ -1,4 +1,4 @@
-"""Remote clusters as flows name them: by a pod's identity, or by its address. Pure."""
+"""Finds the remote cluster of a flow's peer from its identity or address. No I/O."""
 
 from collections.abc import Iterable
 

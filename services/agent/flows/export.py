@@ -1,8 +1,8 @@
-"""Export of distinct flows to the recorder.
+"""Sends distinct flows to the recorder.
 
-What is new goes within a second, counts of the rest each ``REFRESH_SECONDS``. A batch is sent again
-until it is answered, under one name, so that the recorder counts it once; meanwhile the rest adds
-up in bounded memory.
+New flows are sent within a second, and counts of known flows every ``REFRESH_SECONDS``. A batch is
+retried under the same ID until it is acknowledged, so that the recorder counts it once. Meanwhile,
+further flows accumulate in bounded memory.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Lookups of the names behind numbers: endpoints, addresses, policies, and pods' named ports."""
+"""Resolves the IDs and addresses in flow events to endpoints, policies and named ports."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""Labels of Hubble's flow metrics, in its words. Pure."""
+"""Computes the labels of flow metrics, with Hubble's names and values. No I/O."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple

@@ -1,6 +1,7 @@
-"""Hubble's flow metrics: a sink of the reader.
+"""Counts the flows from the event reader as Hubble's flow metrics.
 
-A flow costs one count among its like; labels are made of each such tally when metrics are read.
+Each flow only increments a counter shared by similar flows. Labels are computed when the metrics
+are read.
 """
 
 import asyncio

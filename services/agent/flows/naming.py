@@ -1,4 +1,4 @@
-"""Naming of events: what the programs report by number, as a flow that people can read."""
+"""Converts the numeric events of the BPF programs into flows with readable names."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache, lru_cache

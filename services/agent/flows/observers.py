@@ -1,4 +1,4 @@
-"""Observers of the node's flows: who wants which, for as long as he says so, and their batches."""
+"""Tracks observers' flow subscriptions, which expire unless renewed, and sends their batches."""
 
 import asyncio
 import logging

@@ -1,8 +1,8 @@
-"""Reading of events: from the ring, by name, to observers and to sinks.
+"""Reads flow events from the BPF ring buffer, and passes them to observers and sinks.
 
-Events are taken from the ring in bounded drains on the event loop and queue up, packed, in bounded
-memory; they are decoded and named only if someone wants them, and in a share of the loop's time:
-policy comes first. What finds no room is counted, never waited for.
+The event loop drains the ring in bounded batches into a bounded queue of raw events. Events are
+decoded and named only if there is a consumer, and only within a fraction of the loop's time, so
+that policy updates take priority. When the queue is full, events are dropped and counted.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""Recent flows of the node, for who asks after the fact (``cilia monitor --last``).
+"""Keeps the node's most recent flows for ``cilia monitor --last``.
 
-They are kept with the names that they had: their pods may be gone by then.
+Flows are stored with their names resolved, because their pods may be gone when they are queried.
 """
 
 import time

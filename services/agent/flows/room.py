@@ -1,4 +1,4 @@
-"""Flows of the node: events read, named, sent to observers, and aggregated for the recorder."""
+"""Flow subsystem: decodes events, sends them to observers and aggregates them for the recorder."""
 
 from collections.abc import Sequence
 from functools import cache

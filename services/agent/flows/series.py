@@ -1,7 +1,7 @@
-"""Series of flow metrics: capped, and kept for as long as a pod lives that they name. Pure.
+"""Stores a limited number of flow metric series, and expires those of deleted pods. No I/O.
 
-Idle time says nothing: a silent pod keeps its counters. Those of a pod that has gone stay until
-two sweeps have found so, and its last flows have been scraped.
+An idle pod keeps its counters. The series of a deleted pod remain until two sweeps have found the
+pod missing and its last flows have been scraped.
 """
 
 from collections.abc import Set

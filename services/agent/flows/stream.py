@@ -1,4 +1,4 @@
-"""Stream: the flows that some observers want, within their rate, and counts of all others."""
+"""One flow subscription: filters and rate-limits flows, and counts those that it leaves out."""
 
 from collections.abc import Sequence
 from typing import Final

@@ -1,8 +1,8 @@
-"""Paths between two nodes: the probes that try them, and the verdict on their answers. Pure.
+"""Plans the probes of the paths between two nodes, and evaluates their results. No I/O.
 
-The *node* path joins their own addresses. The *pods* path joins their pods' gateways, which the
-tunnel or the native routes carry as they do pods. No pod is concerned, so the programs keep no flow
-of a probe and report none (bpf/lib/pipeline/policy.h).
+The *node* path connects the nodes' own addresses. The *pods* path connects their pod gateways, over
+the same tunnel or native routes as pod traffic. These probes involve no pod, so they create no
+conntrack entries or flow events (bpf/lib/pipeline/policy.h).
 
 The other three paths start at this node's health endpoint (:mod:`~.endpoint`), so their packets
 pass the same programs, conntrack and NAT as those of a pod.

@@ -1,4 +1,4 @@
-"""Peers of this node: whose turn it is, and what was found of each. No I/O."""
+"""Tracks the probe order and the latest probe results of the other nodes. No I/O."""
 
 import random
 from collections import Counter, deque

@@ -1,7 +1,7 @@
-"""Prober: two loops that visit one peer at a time, so that their cost is the same in any cluster.
+"""Probes other nodes one at a time, so that the cost does not depend on the cluster's size.
 
-One makes rounds of those that are well, the other of those that ail; a peer's health is written by
-the loop that has it. So dead nodes delay no round, and a recovery doesn't wait for one.
+One loop probes healthy nodes and another rechecks unhealthy ones. Each updates only its own nodes.
+Dead nodes therefore do not delay a round, and a recovery is detected without waiting for one.
 """
 
 import asyncio

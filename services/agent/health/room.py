@@ -1,4 +1,4 @@
-"""Health of the paths to other nodes: the loops that probe them, and what they found."""
+"""Node health subsystem: probes the paths to other nodes and reports the results."""
 
 import asyncio
 import random

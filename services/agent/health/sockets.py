@@ -1,5 +1,6 @@
-"""Sockets of probes. Kernels answer them, by an echo, a RST or an ACK, so a node whose agent is
-frozen or busy answers as its pods do.
+"""Sends health probes that the remote kernel answers with an echo reply, a RST or an ACK.
+
+A node whose agent is frozen or busy therefore still responds, just as its pods do.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
-"""Desired entries of cilia_host_addresses: at which addresses the node's own stack listens.
+"""Computes cilia_host_addresses, the addresses that the host's stack receives on. No I/O.
 
-Pure. Beside the addresses of all devices these are what the kernel adds to them: the broadcast
-addresses of IPv4 networks, and of IPv6 networks the address of any router (RFC 4291, 2.6.1), which
-a node that forwards has. Loopback addresses need no entry: the programs know them.
+These are the addresses of all devices, plus those that the kernel adds: IPv4 broadcast addresses,
+and the IPv6 subnet-router anycast addresses of a forwarding node (RFC 4291, 2.6.1). Loopback
+addresses need no entry, because the BPF programs recognise them.
 """
 
 from collections.abc import Iterable, Mapping

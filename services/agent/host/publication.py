@@ -1,6 +1,6 @@
-"""Publication of the node's addresses: other nodes are told by which they may meet this one.
+"""Publishes the node's addresses through ipam, so that other nodes recognise them.
 
-They are told in full after each registration and after each change, and again until ipam has them.
+The full list is sent after each registration and each change, with retries until ipam has it.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""Reconciler of the host's addresses: those of the kernel's devices into cilia_host_addresses.
+"""Keeps cilia_host_addresses in sync with the addresses of the host's devices.
 
-The kernel tells when one comes or goes; then all are read, and what differs is written. They are
-read again with each look for drift, should a notice have got lost.
+On each netlink notification, it reads all addresses and writes the differences. Every drift check
+reads them too, in case a notification was lost.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Addresses of the node itself: which they are, kept in cilia_host_addresses."""
+"""Host address subsystem: tracks the node's own addresses and maintains cilia_host_addresses."""
 
 from collections.abc import Callable, Iterable
 from typing import Final, Self

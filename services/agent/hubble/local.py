@@ -1,4 +1,4 @@
-"""This agent as the only one of a relay: no bus is needed to see the node's flows."""
+"""Connects a flow relay directly to this agent, so that local flows are visible without the bus."""
 
 import asyncio
 import itertools

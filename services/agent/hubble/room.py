@@ -1,4 +1,4 @@
-"""Hubble's API on a unix socket of the node, for its owner alone; imported only if it is wanted."""
+"""Serves Hubble's API on an owner-only unix socket. The module is imported only if enabled."""
 
 from pathlib import Path
 

@@ -1,7 +1,6 @@
-"""Blocks of other nodes' pods: whose each is.
+"""Tracks which remote node owns each block of pod addresses. No I/O.
 
-Pure. Where two rows claim a block (it is granted again before its former holder's row is gone), the
-newer wins.
+A block can be granted again before its previous owner's row is removed. The newer row then wins.
 """
 
 from collections import Counter

@@ -1,10 +1,10 @@
-"""Desired entries of cilia_ipcache: identity of each address, and the node behind which it lives.
+"""Computes the desired entries of cilia_ipcache: each address's identity and node. No I/O.
 
-Pure. Pods of other nodes have entries of their own only if policy here tells them apart
-(:mod:`services.agent.policy.peers`); all others are ``Reserved.POD`` by the entry of their block.
-The node's own pods come from the agent itself, not from a table, so that they are known at once and
-stay known while the bus is away. Where two nodes claim an address (a virtual one moves), the newer
-wins. Other clusters (:mod:`~.foreign`) have only what ours doesn't claim.
+A remote pod has its own entry only if local policy distinguishes it from other pods
+(:mod:`services.agent.policy.peers`). The rest match their block's entry, as ``Reserved.POD``. Local
+pods come from the agent itself, so they are known immediately and during a bus outage. If two nodes
+claim an address, as when a virtual IP moves, the newer claim wins. The local cluster takes
+precedence over remote clusters (:mod:`~.foreign`).
 """
 
 from bisect import bisect_right

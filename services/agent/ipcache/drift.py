@@ -1,4 +1,4 @@
-"""Drift of the ipcache: by digest, and if that differs, entry by entry."""
+"""Detects drift in the ipcache. It compares individual entries only if the digest differs."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

@@ -1,8 +1,8 @@
-"""Entries of other clusters: their networks, blocks and nodes, and the pods that are told apart.
+"""Computes ipcache entries for remote clusters' networks, blocks, nodes and pods. No I/O.
 
-Pure. A pod lives where the block of its address does, whatever its row says, and only if its
-identity is of that block's cluster. So it needs no row of its node, which a restarted agent lacks
-while the mesh service is away.
+A pod's node is derived from the block that contains its address, not from its row, and its identity
+must belong to that block's cluster. The node's row is therefore not needed, which matters when an
+agent restarts while the mesh component is down.
 """
 
 from collections.abc import Set

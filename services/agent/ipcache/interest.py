@@ -1,6 +1,6 @@
-"""Interest in identities: whose addresses policy here needs, counted by the subjects that do. Pure.
+"""Reference-counts the peer identities whose addresses local policy needs. No I/O.
 
-While a subject's next policy waits, its peers are needed beside those of the one in force.
+While a subject has a pending policy, the peers of both that and its current policy are needed.
 """
 
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Entry of cilia_ipcache, as the agent keeps it."""
+"""The agent's in-memory form of a cilia_ipcache entry."""
 
 from typing import NamedTuple
 

@@ -1,7 +1,7 @@
-"""Map of the ipcache, cilia_ipcache, as the agent reads and writes it.
+"""Reads and writes the BPF map cilia_ipcache.
 
-Pinned, so it outlives the agent. ``read`` and ``read_digest`` are for one thread at a time, which
-may be another than the writer's: they use a descriptor of their own.
+The map is pinned, so it outlives the agent. ``read`` and ``read_digest`` use a separate file
+descriptor, so they may run outside the writer's thread, but only in one thread at a time.
 """
 
 from collections.abc import Mapping

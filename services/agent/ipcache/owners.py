@@ -1,9 +1,9 @@
-"""Owners of the addresses that flows are with: a flow belongs to the pods that it was between.
+"""Detects reuse of a remote pod's address, so that a new pod does not inherit existing flows.
 
-Pods that policy here tells apart have a number in cilia_ipcache, by which the programs see when an
-address has another owner. Of all others a node mirrors nothing. So it asks for the numbers of those
-that its flows are with, and once in a while again. A node gives an address to another pod only
-after a rest (services/agent/node/pool.py), in which everybody has asked.
+Pods that local policy distinguishes have an endpoint generation in cilia_ipcache, from which the
+BPF programs detect a new owner. The node receives no rows for other pods, so it periodically
+requests the generations of the addresses in its flows. A freed address is reused only after a delay
+(services/agent/node/pool.py), during which every node has polled.
 """
 
 import asyncio

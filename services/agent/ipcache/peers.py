@@ -1,15 +1,15 @@
-"""Addresses of the peers that policy here tells from other pods: heard as long as somebody needs
-them, and in the kernel before the policy that names them is in force.
+"""Subscribes to the pod addresses of the identities that local policies select.
 
-::
+The addresses are written to the ipcache before the policy that needs them is activated. Each
+identity has one of these states::
 
-            announced         its rows are written         nobody needs it, for a while
+            announced         its rows are written         unused for a while
     absent -----------> asked --------------------> known -------------------------------> leaving
        ^                                                                                      |
        +-------------------------- its rows have gone; asked again if needed ------------------+
 
-A pod that changes its identity leaves one shard and enters another, and these come one after the
-other. So what leaves is known for a moment longer: no address is nobody's in between.
+A pod that changes its identity moves between two shards, whose updates arrive separately. Removals
+are therefore delayed briefly, so that the address always has an identity.
 """
 
 import asyncio

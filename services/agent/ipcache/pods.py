@@ -1,4 +1,4 @@
-"""Pods of other nodes that policy here tells apart: whose each of their addresses is. Pure."""
+"""Indexes the remote pods that local policy distinguishes, by key and by address. No I/O."""
 
 from collections.abc import Container, Iterator, Set
 

@@ -1,4 +1,4 @@
-"""Prefixes with values, found by what they hold and by what holds them. Pure."""
+"""A map keyed by IP prefix, with searches for enclosing and enclosed prefixes. No I/O."""
 
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter

@@ -1,7 +1,7 @@
-"""Reconciler of the ipcache: nodes, endpoints, prefixes and own pods into cilia_ipcache.
+"""Reconciles cilia_ipcache with the nodes, endpoints, prefixes and local pods.
 
-After a restart the kernel's entries stay until all tables are complete; then what they don't name
-goes. An entry that is already there is not written, so that no flow is decided anew for nothing.
+After a restart, leftover entries are pruned only once all tables are complete. Unchanged entries
+are not rewritten, because a write causes flows to be re-evaluated.
 """
 
 import asyncio

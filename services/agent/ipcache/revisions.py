@@ -1,4 +1,4 @@
-"""Revisions of addresses, cilia_addresses: flows of one that grows are decided anew."""
+"""Address revision counters (cilia_addresses). An increment re-evaluates the address's flows."""
 
 from cilia.abi import maps
 from cilia.abi.enums import PolicyLimit

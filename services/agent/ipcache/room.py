@@ -1,4 +1,4 @@
-"""Ipcache: the identity and the node of each address, kept in cilia_ipcache."""
+"""Ipcache subsystem: maintains the identity and node of each address in cilia_ipcache."""
 
 from collections.abc import Callable, Iterable, Mapping, Set
 

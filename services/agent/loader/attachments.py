@@ -1,9 +1,8 @@
-"""Attachments: the programs on the node's own devices, which others may use too.
+"""Attaches the BPF programs to host devices, which other software may also use.
 
-A pinned TCX link holds each program in front of whatever others have there; where the kernel has
-no TCX, a clsact filter with a handle of our own does. Both stay when the agent ends, and are
-replaced in one step when it comes back. What is wanted no more (another uplink, another routing
-mode) is detached.
+A pinned TCX link places each program ahead of third-party programs. On kernels without TCX, a
+clsact filter with Cilia's own handle is used. Both outlive the agent and are replaced atomically
+when it restarts. Attachments that a change of uplinks or routing mode made obsolete are removed.
 """
 
 import errno

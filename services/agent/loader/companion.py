@@ -1,7 +1,7 @@
-"""Companions of the data plane: objects of other kinds of programs over its pinned maps.
+"""Base class of the auxiliary BPF objects (XDP, socket hooks) that share the pinned maps.
 
-A node works without them. So what keeps one from its hooks ends nothing: it stands in the status,
-and each look for drift tries again. All of it blocks: for the worker thread of links.
+A node works without them, so a failure to attach is not fatal. It appears in the status, and every
+drift check retries. All calls block and must run in the worker thread for links.
 """
 
 import logging

@@ -1,8 +1,8 @@
-"""Loading of the data plane: its variables, the sizes of its maps, and the way from a former one.
+"""Configures and loads the data plane, and takes over from the previous agent's programs.
 
-Maps are pinned and found again; programs are loaded anew at each start and replace those of a
-former agent in one step per attach point, without a packet that meets none. Blocks on RTNL, and on
-RCU when a link is new: for the worker thread.
+Pinned maps are reused. Programs are reloaded at every start and replaced atomically at each attach
+point, so that no packet bypasses them. Calls block on RTNL, and on RCU for a new link, so they must
+run in the worker thread.
 """
 
 from collections.abc import Callable

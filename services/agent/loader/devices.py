@@ -1,15 +1,15 @@
-"""Devices of the node itself: the overlay's end, and the pair that keeps the pods' tc blocks alive.
+"""Creates Cilia's own network devices on the node.
 
 ::
 
-    cilia_host   the pods' gateway addresses, so that the node answers for them
+    cilia_host   has the pods' gateway addresses, so that the node responds on them
         |        veth pair
-    cilia_net    bound to the pods' blocks: a block dies with its last device, and this one stays;
-                 what is routed into it is dropped and reported, without a question for a neighbour
-    cilia_vxlan  VXLAN with the peer set per packet (collect metadata); no address, learning off,
-                 asks for no neighbour. Only where an overlay leads to pods of other nodes.
+    cilia_net    keeps the pods' shared tc blocks alive, which are freed with their last device;
+                 packets routed to it are dropped and reported, without neighbour resolution
+    cilia_vxlan  VXLAN with the remote end set per packet (collect metadata); no address, learning
+                 or neighbour resolution. Exists only with overlay routing.
 
-All of it is found again after a restart. Blocks on RTNL: for the worker thread.
+Existing devices are reused after a restart. Calls block on RTNL and must run in the worker thread.
 """
 
 import errno

@@ -1,4 +1,4 @@
-"""Drift of the programs: attachments that are gone, and filters of others in front of ours."""
+"""Detects missing BPF program attachments, and third-party filters that run before Cilia's."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Protocol

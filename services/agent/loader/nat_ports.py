@@ -1,5 +1,6 @@
-"""Ports of masqueraded flows: those that connections of the node itself don't get, as the node's
-settings have them at the moment, and cilia_nat_ports, which tells the programs.
+"""Chooses a masquerading port range outside the host's current ephemeral port range.
+
+The BPF programs read it from cilia_nat_ports.
 """
 
 from pathlib import Path

@@ -1,10 +1,10 @@
-"""Programs in force: installed at start, and repaired where somebody else changed them.
+"""Installs the BPF programs at startup, and repairs attachments that another process changed.
 
-A link without its tc blocks is a pod without policy, and a filter of somebody else in front of
-ours may let through what ours would drop. What is missing is put back; what stands in our blocks
-beside our filter is removed. Maps whose pins somebody removed are pinned again: programs that are
-loaded without them would get empty ones. Everything here blocks on RTNL, and on RCU when a link is
-new: for the worker thread of links.
+A pod link without its tc blocks enforces no policy, and a third-party filter that runs first could
+pass packets that Cilia would drop. Missing attachments are therefore restored, and other filters in
+Cilia's blocks are removed. Unpinned maps are pinned again, because newly loaded programs would
+otherwise get empty maps. Calls block on RTNL, and on RCU for a new link, so they must run in the
+worker thread for links.
 """
 
 import errno

@@ -1,5 +1,4 @@
-"""Sizes of the maps: as configured, or for those that take their memory at once, a share of the
-node's.
+"""Computes BPF map sizes from the settings or, for preallocated maps, from the node's memory.
 
 Cilium divides 0.25 % of the memory in the same way and gives each table at least 131,072 entries
 (its Documentation/network/ebpf/maps.rst). The other maps take memory only for the entries that they

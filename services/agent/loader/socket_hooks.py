@@ -1,7 +1,7 @@
-"""Hooks of sockets (bpf/sockets.c): at the machine's root cgroup, from the first service on.
+"""Attaches the socket programs (bpf/sockets.c) to the host's root cgroup once a Service exists.
 
-The root of a cgroup namespace looks like the machine's and takes programs as well, but processes
-outside of it never meet them. Its inode tells it apart.
+The root of a cgroup namespace looks like the host's root and also accepts programs, but they would
+not run for processes outside it. The two are distinguished by inode number.
 """
 
 import errno

@@ -1,6 +1,7 @@
-"""Hooks of XDP (bpf/xdp.c): in the drivers of the uplinks that can run it without loss.
+"""Attaches the XDP program (bpf/xdp.c) to the uplinks whose drivers run it without packet loss.
 
-The TC programs stay at every uplink and do the same, so XDP may come and go under traffic.
+The tc programs stay on every uplink and do the same work, so XDP can be attached and detached under
+traffic.
 """
 
 import errno

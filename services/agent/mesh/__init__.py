@@ -1,1 +1,1 @@
-"""Other clusters of a mesh, as a node reaches them."""
+"""Programs this node's connectivity to the remote clusters of a mesh."""

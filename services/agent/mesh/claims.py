@@ -1,12 +1,13 @@
-"""Claims of other clusters to networks, blocks and addresses, and which of them hold. Pure.
+"""Decides which claims of remote clusters to networks, blocks and addresses are valid. No I/O.
 
-The mesh service has admitted the rows, but they are a stranger's, and ours may have changed since:
+The mesh component has validated these rows, but they are untrusted, and the local cluster may have
+changed since. These rules therefore apply:
 
-- Nothing holds in a block of our cluster, or at an address of one of our nodes.
-- A block and its gateway hold only in a network of their own cluster, a node's other addresses only
-  outside of all networks of pods.
-- A node's further addresses send for it only while no other cluster has the end of its tunnel. Or
-  it would say that it is that one, and send as it from where it really is.
+- No claim is valid inside a local block, or for the address of a local node.
+- A block and its gateway must be in a pod network of their own cluster. A node's other addresses
+  must be outside all pod networks.
+- A node's secondary addresses count as its source addresses only while no other cluster claims its
+  tunnel address. Otherwise it could claim another node's tunnel address and impersonate that node.
 
 The outcome doesn't depend on the order of the rows.
 """

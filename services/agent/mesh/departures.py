@@ -1,7 +1,7 @@
-"""Networks of clusters that have left: their entries outlive their routes.
+"""Keeps the ipcache entries of a disconnected cluster's networks until their routes are gone.
 
-Routes are written in a worker thread, later than the ipcache. A native route that outlived the
-entry would carry to a former remote pod whatever policy lets go to the world, masqueraded.
+Routes are written in a worker thread, later than the ipcache. If a native route outlived its entry,
+traffic that policy allows to the world could reach that cluster's pods, masqueraded.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,7 +1,7 @@
-"""Desired entries of the ipcache and routes, from the claims of other clusters that hold. Pure.
+"""Computes ipcache entries and routes from the valid claims of remote clusters. No I/O.
 
-Each network of their pods has an entry and a route, which lead nowhere: what no block holds is
-dropped, and is never the world.
+Each remote pod network has a catch-all entry and route. Traffic to an address outside every known
+block is therefore dropped, and never treated as traffic to the world.
 """
 
 from collections.abc import Mapping

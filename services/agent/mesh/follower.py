@@ -1,12 +1,11 @@
-"""Follower of the mesh: the tables of clusters and of their nodes, into ipcache and routes.
+"""Applies the tables of remote clusters and their nodes to the ipcache and the routes.
 
-What a former agent left of other clusters is desired as it was found until both tables are
-complete, however long the mesh service is away. So the reconcilers prune what is ours meanwhile, as
-they do without a mesh.
+The previous agent's remote-cluster entries count as desired until both tables are complete, however
+long the mesh component is down. The reconcilers can thus still prune local-cluster entries.
 
-A new cluster's blocks wait until policy here knows of that cluster, as a new prefix does. Until
-then its pods are dropped: a denial of them would miss, and what its id's former owner was allowed
-would hold for them.
+Like a new prefix, a new cluster's blocks are programmed only once local policy includes that
+cluster. Until then its pods' traffic is dropped, because deny rules would not match it, and allow
+rules for the previous owner of its cluster ID would.
 """
 
 import asyncio

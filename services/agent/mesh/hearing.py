@@ -1,7 +1,7 @@
-"""Clusters whose nodes an agent hears. Pure.
+"""Chooses the remote clusters whose nodes the agent subscribes to. No I/O.
 
-All of them while the mesh is small, so that no first packet is lost; beyond that, those that the
-node has a use for. One that it had a use for stays heard until it leaves the mesh.
+In a small mesh it chooses all clusters, so that no first packet is lost. In a large mesh it chooses
+those that the node uses. Once used, a cluster stays subscribed until it leaves the mesh.
 """
 
 from collections.abc import Iterable, Mapping, Set

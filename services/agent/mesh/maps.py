@@ -1,4 +1,4 @@
-"""Map of the numbering, cilia_numbering: the programs tell by it which cluster a pod is of."""
+"""Writes cilia_numbering, which the BPF programs use to derive a cluster from a pod's identity."""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,4 +1,4 @@
-"""Mesh: the networks, blocks and nodes of other clusters, in the ipcache and the routes."""
+"""Mesh subsystem: adds remote clusters' networks, blocks and nodes to the ipcache and routes."""
 
 import math
 from collections.abc import Iterable, Set

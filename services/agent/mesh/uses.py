@@ -1,4 +1,4 @@
-"""Uses that a node has for other clusters, which count once the mesh is too large to hear whole."""
+"""Detects from policies, Services and drops which clusters of a large mesh this node uses."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Packet counters of cilia_metrics, read from the kernel on demand: all at most once a second."""
+"""Reads the packet counters of cilia_metrics on demand, in full at most once a second."""
 
 import time
 from collections.abc import Callable

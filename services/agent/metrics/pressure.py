@@ -1,6 +1,6 @@
-"""Pressure of maps: the part of each that is taken.
+"""Map pressure: the fraction of each BPF map that is in use.
 
-A room that knows a map's entries says so; the others are counted when asked for.
+Subsystems report the entry counts that they know. The other maps are counted on demand.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,4 +1,4 @@
-"""Drop reasons as Cilium's metrics word them, so that its dashboards and alerts select ours."""
+"""Maps drop reasons to Cilium's metric labels, so that its dashboards and alerts keep working."""
 
 from typing import Final
 

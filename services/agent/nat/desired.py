@@ -1,6 +1,6 @@
-"""Non-masquerade CIDRs: networks towards which pods keep their own addresses.
+"""Computes cilia_non_masquerade, the destination CIDRs exempt from masquerading. No I/O.
 
-Pure. Settings and the pods' networks of the table of nodes in, entries of cilia_non_masquerade out.
+They come from the settings, and from the pod networks in the nodes table.
 """
 
 from collections import Counter

@@ -1,11 +1,11 @@
-"""Garbage collection of NAT: mappings whose flow is forgotten, and halves without the other half.
+"""Garbage-collects NAT mappings that have no conntrack entry or lack their reverse entry.
 
-A mapping is two entries of cilia_nat, one for what the pod sends and one for what comes back
-(bpf/maps/nat.h). What is found unused goes only if the next sweep finds it so again: the programs
-enter a mapping half by half, and the port of an ended flow should rest while the remote end may
-still remember it (TIME_WAIT, a minute). A port that is needed sooner the programs take themselves.
+A mapping is two entries of cilia_nat, one per direction (bpf/maps/nat.h). It is deleted only when
+two consecutive sweeps find it unused, for two reasons. The BPF programs insert the entries one at a
+time, and a port should stay unused while the remote end may be in TIME_WAIT (one minute). The
+programs reclaim a port themselves if they need it sooner.
 
-An echo of the node itself has one entry, which goes once it has idled.
+An ICMP echo from the node itself has a single entry, which is deleted after an idle timeout.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Map of the non-masquerade CIDRs, cilia_non_masquerade, as the agent reads and writes it."""
+"""Reads and writes cilia_non_masquerade, the BPF map of CIDRs exempt from masquerading."""
 
 from collections.abc import Mapping
 

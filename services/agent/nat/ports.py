@@ -1,8 +1,8 @@
-"""Ports of masqueraded flows, kept apart from those of the node's own connections.
+"""Keeps the masquerading port range separate from the host's ephemeral ports.
 
-The kernel tells nobody when net.ipv4.ip_local_port_range changes, so it is read now and then.
-Between a change and the next look a connection of the node may get the port of a mapping: its first
-packet takes that away from the mapping (bpf/lib/nat/masquerade.h).
+It polls net.ipv4.ip_local_port_range, because the kernel does not report changes. Until the next
+poll, a host connection may get a port that a NAT mapping uses. Its first packet then takes the port
+from that mapping (bpf/lib/nat/masquerade.h).
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Reconciler of the non-masquerade CIDRs.
 
-Additions are written at once; what a former agent left and nobody wants goes once the table of
-nodes is complete.
+Additions are written immediately. Leftovers of the previous agent are pruned once the nodes table
+is complete.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping

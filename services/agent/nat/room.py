@@ -1,4 +1,4 @@
-"""Masquerading: the CIDRs that it leaves alone, its ports, and the mappings of flows that ended."""
+"""Masquerading subsystem: exempt CIDRs, the port range, and garbage collection of NAT mappings."""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,4 @@
-"""Notices of the kernel that something changed in a network namespace."""
+"""Subscribes to rtnetlink notifications about changes in a network namespace."""
 
 import errno
 import socket

@@ -1,5 +1,7 @@
-"""Limit of what a device sends: a token bucket as its queue (tc-tbf), which delays what is too fast
-and drops what waits for too long. Layouts are those of linux/pkt_sched.h.
+"""Limits a device's transmit rate with a token bucket qdisc (tc-tbf).
+
+Excess packets are delayed, or dropped if they would wait too long. Layouts follow
+linux/pkt_sched.h.
 """
 
 import struct

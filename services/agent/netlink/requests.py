@@ -1,5 +1,4 @@
-"""Requests about links, and the addresses, neighbours and routes on them, packed for
-:class:`RtNetlink`.
+"""Builds the :class:`RtNetlink` requests for links, addresses, neighbours and routes.
 
 Layouts are those of linux/if_link.h, linux/if_addr.h, linux/neighbour.h and linux/rtnetlink.h.
 """

@@ -1,7 +1,7 @@
-"""Netlink socket: packed requests, in batches, and dumps.
+"""Netlink socket that sends batches of requests and reads dumps.
 
-Layouts are those of linux/netlink.h and linux/rtnetlink.h. Every call blocks on RTNL: for the
-worker thread only.
+Layouts follow linux/netlink.h and linux/rtnetlink.h. Every call blocks on RTNL and must run in the
+worker thread.
 """
 
 import errno

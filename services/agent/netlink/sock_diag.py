@@ -1,4 +1,4 @@
-"""Connected sockets of a network namespace, found and destroyed (linux/inet_diag.h)."""
+"""Lists and destroys the connected sockets of a network namespace (linux/inet_diag.h)."""
 
 import errno
 import os

@@ -1,9 +1,8 @@
-"""Traffic control, as far as the agent needs it: clsact on shared blocks, and one BPF filter for
-each block.
+"""Manages clsact qdiscs on shared tc blocks, with one BPF filter per block.
 
-A block's filter serves every device that is bound to it, so a pod costs one qdisc and no filter,
-and one ``replace`` changes the program of all pods without a packet seeing none. Layouts are those
-of linux/rtnetlink.h and linux/pkt_cls.h. Every call blocks on RTNL: for the worker thread only.
+A block's filter serves every device bound to it. A pod therefore needs one qdisc and no filter, and
+one ``replace`` atomically changes the program of all pods. Layouts follow linux/rtnetlink.h and
+linux/pkt_cls.h. Every call blocks on RTNL and must run in the worker thread.
 """
 
 import errno

@@ -1,7 +1,7 @@
-"""Answers of services about names: asked for when somebody wants to know, remembered for a while.
+"""Expiring cache of names that the agent requests from the control plane on demand.
 
-A node mirrors only what it enforces. Names of the ends of flows, and of the policies that decided,
-are wanted by people, now and then.
+A node subscribes only to the data that it enforces. The names of a flow's peers and of the deciding
+policies are needed only occasionally, for display.
 """
 
 import logging

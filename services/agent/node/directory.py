@@ -1,4 +1,4 @@
-"""Directory of names, for who wants them: pods of other nodes by address, policies by cookie."""
+"""Looks up names on demand: remote pods by address, and policies by cookie."""
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

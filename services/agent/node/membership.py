@@ -1,14 +1,14 @@
-"""Membership of the node, pure: registered or not, and what to do next, after which pause.
+"""State machine of the node's registration: the next action, and the delay before it. No I/O.
 
 ::
 
-                   register: answered
-    +----------+ ----------------------> +----------+ --- heartbeat, three before it is stale
-    | outside  |                         | member   | --- silence, refusals: noted; it stays
+                   register: accepted
+    +----------+ ----------------------> +----------+ --- heartbeat, three per stale timeout
+    | outside  |                         | member   | --- timeout or error: recorded; still a member
     +----------+ <---------------------- +----------+
       |     ^        heartbeat: not_found (the node was removed, with its blocks and rows)
       +-----+
-    register: refused or no answer; pauses grow, and begin anew once the bus is back
+    register: rejected or timed out; retried with backoff, which resets when the bus reconnects
 """
 
 import random

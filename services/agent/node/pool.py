@@ -1,13 +1,14 @@
-"""Pod addresses of this node: handed out from the blocks that ipam granted, one of each family that
-the node has.
+"""Allocates pod addresses, one per address family, from the blocks that ipam granted this node.
 
-Pure and synchronous; the agent's endpoint loop owns the one instance. An address that comes back is
-queued behind all others and rests, until all nodes know that its former pod has gone
-(services/agent/ipcache/owners.py); rather than give it sooner the node asks for another block. A
-block that the node gives back has rested as a whole (:meth:`AddressPool.spare`), so that its next
-owner can use it at once. Nothing enumerates a block: one of IPv6 has more addresses than memory.
+The pool is synchronous, does no I/O, and belongs to the endpoint loop. A freed address goes to the
+back of the queue and is not reused until all nodes know that its pod is gone
+(services/agent/ipcache/owners.py). If necessary, the node requests another block instead. A block
+is returned only after this delay has passed for all its addresses (:meth:`AddressPool.spare`), so
+its next owner can use it immediately. Blocks are never enumerated, because IPv6 blocks are too
+large.
 
-The latest releases outlive the agent (:mod:`~.releases`), so that a restart ends no rest.
+Recent release times are stored on disk (:mod:`~.releases`), so a restart does not shorten the
+delay.
 """
 
 import time

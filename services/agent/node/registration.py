@@ -1,8 +1,7 @@
-"""Registration of the node: its incarnation, its blocks of addresses, and its heartbeats.
+"""Registers the node with ipam, sends its heartbeats, and requests and returns address blocks.
 
-While ipam or the bus is away the node keeps what it has, and so does the cluster. Only a node that
-was removed meanwhile (it was silent for very long, or somebody said so) registers anew, maybe
-without a block that it had.
+The registration remains valid while ipam or the bus is down. The node gets a new one only if it was
+removed, by an operator or after a long time without heartbeats. It may then have lost a block.
 """
 
 import asyncio

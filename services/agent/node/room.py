@@ -1,4 +1,4 @@
-"""Membership of the node: its tables, its blocks, its heartbeats, and those who hear of them."""
+"""Node subsystem: registration, heartbeats, address blocks and table subscriptions."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Tables of the cluster that an agent hears, and its interest in each."""
+"""The agent's subscriptions to the cluster's tables, and the shards that it needs from each."""
 
 from dataclasses import dataclass
 from typing import Any, Final, Self

@@ -1,4 +1,4 @@
-"""Acknowledgements of policy: tell the cluster what is in force here, once for each hand-over."""
+"""Publishes an acknowledgement for each batch of policy changes that this node has activated."""
 
 import logging
 import time

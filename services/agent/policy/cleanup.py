@@ -1,7 +1,7 @@
-"""Cleanup of a change of policy: entries in force no more go once no program can still read them.
+"""Deletes obsolete policy entries once no BPF program can still be reading them.
 
-That takes a grace period of some 15 ms, during which the slots concerned are left alone, and all
-others go on. What comes in meanwhile shares the next grace period.
+This takes an RCU grace period of about 15 ms, which blocks updates of the affected slots only.
+Cleanups that arrive in the meantime share the next grace period.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence

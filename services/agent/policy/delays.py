@@ -1,4 +1,4 @@
-"""Delay of policy on a node: from the arrival of a change until the kernel goes by it."""
+"""Measures the time from the arrival of a policy change until the kernel enforces it."""
 
 import time
 from collections.abc import Callable, Iterable

@@ -1,8 +1,8 @@
-"""Drift of the policy maps: entries and slots that are not as the reconciler wrote them.
+"""Detects and repairs policy entries and slots that differ from what the reconciler wrote.
 
-Entries are read in a worker thread; slots that change by ourselves meanwhile are left to the next
-look. While nobody has written an entry since a look that found nothing, which their digest tells,
-they aren't compared one by one again: a node may have a hundred thousand.
+Entries are read in a worker thread, and slots that the agent changes meanwhile wait for the next
+check. A node may have 100,000 entries, so they are compared individually only if their digest has
+changed since the last clean check.
 """
 
 import logging

@@ -1,7 +1,7 @@
-"""Instructions to the maps of policy, and the policy that they leave in a slot.
+"""Data types for operations on the policy maps, and for the resulting state of a policy slot.
 
-Pure data: :mod:`services.agent.policy.plan` makes them, :mod:`services.agent.policy.maps` performs
-them. The layout is described in bpf/maps/policy.h.
+:mod:`services.agent.policy.plan` produces the operations, and :mod:`services.agent.policy.maps`
+executes them. bpf/maps/policy.h describes the layout.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,7 @@
-"""Maps of policy as the agent reads and writes them: instructions in, calls of bpf(2) out.
+"""Reads the policy maps, and executes planned instructions on them with bpf(2).
 
-Every map here is pinned and outlives the agent; ``read_*`` gives back what a former agent left.
-Waiting for readers blocks for an RCU grace period and is left to the caller's worker thread.
+The maps are pinned, so ``read_*`` can recover the previous agent's state. Waiting for readers
+blocks for an RCU grace period and is left to the caller's worker thread.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,11 +1,12 @@
-"""Peers whose addresses a node has to know, since its policy tells them from other pods. Pure.
+"""Finds the peer identities whose pod addresses a policy needs in the ipcache. No I/O.
 
-Whatever policy says of every pod alike stands once, under ``EVERY_POD``, or under ``Reserved.POD``
-beside all others, and holds for pods that have no address of their own in cilia_ipcache. So a node
-needs the addresses of those pods alone for whose identity policy says something else.
+A rule for all pods is stored either once under ``EVERY_POD``, or under ``Reserved.POD`` as well as
+each identity. It also covers pods without their own cilia_ipcache entry. A node therefore needs
+addresses only for identities that policy treats differently.
 
-A remote cluster's pods have entries only where they fare otherwise than its unknown pod, which the
-entries of its networks give them; and theirs, which say that they are remote, are never any pod's.
+A remote cluster's networks map to its *unknown pod* identity. Its pods have policy entries only
+where they differ from that identity. Those entries are marked as remote, so they never equal the
+entries for all pods.
 """
 
 from collections.abc import Iterable, Set

@@ -1,4 +1,4 @@
-"""Pending changes of policy, in groups: identities that changed in one act stay together. Pure."""
+"""Queues policy changes, grouping the identities that must be updated atomically. No I/O."""
 
 from collections.abc import Callable, Iterable
 

@@ -1,16 +1,15 @@
-"""Plan of policy: from realised to desired entries of cilia_policy, no wrong verdict between.
+"""Plans updates of cilia_policy so that no intermediate state gives a wrong verdict. No I/O.
 
-Pure: given what the kernel holds, :func:`plan` returns instructions, which
-``services.agent.policy.reconciler`` performs. The layout and its lookup are described in
-bpf/maps/policy.h. There are two ways:
+:func:`plan` takes the kernel's current state and returns instructions, which
+``services.agent.policy.reconciler`` executes. bpf/maps/policy.h describes the layout and the
+lookup. There are two strategies:
 
-* *Churn*: identities enter or leave the rules of a slot, and no deny or audit entry could
-  interfere. Allow entries are only added, then only removed; every packet meets its old verdict or
-  its new one. Flows that were allowed stay allowed by an addition, so only a removal raises the
-  revision, or an entry in place of those of every pod.
-* *Switch*: anything else. The whole next state is written into the set that isn't in force, and one
-  word makes it visible. Slots that switch together are switched by one store to
-  cilia_policy_epoch.
+- *Churn* updates a slot in place, if identities enter or leave its rules and no deny or audit entry
+  can interfere. Allow entries are first added and then removed, so every packet gets its old or its
+  new verdict. An addition cannot deny an allowed flow, so the revision is incremented only for a
+  removal, or for an entry that overrides those for all pods.
+- *Switch* handles all other changes. The complete new state is written to the inactive entry set
+  and activated atomically. One write to cilia_policy_epoch switches several slots together.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

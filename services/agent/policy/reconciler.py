@@ -1,11 +1,12 @@
-"""Reconciler of policy: the one writer of cilia_policy_slots, cilia_policy_epoch and cilia_policy.
+"""Policy reconciler: the only writer of cilia_policy_slots, cilia_policy_epoch and cilia_policy.
 
-RESOLVED has one shard per identity; this loop hears those that live here. What piles up while a
-change is being written becomes one hand-over: visible at once, acknowledged, then cleaned up after
-a grace period in a worker thread. An identity is realised only once its shard is complete, and the
-kernel knows the addresses of the peers that it names; until then its slot denies all, or keeps what
-was in force, also by a former agent. Policy that found no room is tried again when entries of
-others have gone.
+It subscribes to the RESOLVED shards of the local identities. Changes that arrive during a write
+form the next batch. A batch is activated atomically, acknowledged, and cleaned up after a grace
+period in a worker thread.
+
+An identity's policy is activated only when its shard is complete and the ipcache has its peers'
+addresses. Until then, its slot keeps the previous policy, even across a restart, or denies
+everything. A policy that does not fit into the map is retried when other entries are freed.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Policy of the local identities: its maps, the loops that keep it in force, and its drift."""
+"""Policy subsystem: programs the policy maps for local identities, and checks them for drift."""
 
 from collections.abc import Callable, Iterable
 

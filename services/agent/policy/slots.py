@@ -1,7 +1,7 @@
-"""Slots of policy: index in cilia_policy_slots by identity, on this node.
+"""Assigns each local identity an index (a *slot*) in cilia_policy_slots. No I/O.
 
-Pure; owned by the reconciler of policy. A slot that is given up is used again last, and only
-after its entries are gone.
+The policy reconciler owns the assignments. A released slot is reused last, and only after its
+entries have been deleted.
 """
 
 from collections import deque

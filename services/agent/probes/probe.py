@@ -1,4 +1,4 @@
-"""A probe: a network namespace that ends with this process at the latest, with servers inside."""
+"""Test pod for connectivity checks: a network namespace with echo servers, held by the agent."""
 
 import asyncio
 import logging

@@ -1,7 +1,7 @@
-"""Probes of the node (:mod:`cilia.contracts.probes`): made on request, and gone with whoever asked.
+"""Creates test pods on request (:mod:`cilia.contracts.probes`), and removes abandoned ones.
 
-The network namespace of one is held by a descriptor alone. So nothing of it outlives the agent but
-its record, and the next agent takes that for a pod which is gone.
+Only a file descriptor holds a test pod's network namespace. When the agent exits, just the record
+remains, and the next agent treats it as that of a deleted pod.
 """
 
 import asyncio

@@ -1,18 +1,18 @@
-"""Desired routes to the pods of other nodes: the table of nodes in, changes of routes out.
+"""Computes the routes to remote pods from the nodes table. No I/O.
 
-Pure. There is one route for each block of another node, of either family:
+Each IPv4 or IPv6 block of a remote node has one route:
 
-- overlay: into the VXLAN device, where a program finds the node; the node's own packets get the
-  pods' gateway as source, which all nodes know behind its tunnel. One next hop stands for all, so
-  that the kernel keeps one neighbour.
-- native: by way of the other node's own address, with this node's own as source, by which all know
-  it, whatever else the device has.
+- Overlay: to the VXLAN device, where a BPF program looks up the node. Host traffic uses the pod
+  gateway as its source, because other nodes reach that address through the tunnel. All routes share
+  one next hop, so that the kernel needs only one neighbour entry.
+- Native: via the remote node's address. The source is this node's registered address, even if the
+  device has others, because all nodes recognise it.
 
-Each network of another cluster's pods has a route too, into a device whose program drops what no
-block holds: it must not take the default route. With an overlay that one does for all its blocks.
+Each pod network of a remote cluster also has a route, so that its traffic never takes the default
+route. It leads to a device whose program drops packets outside the known blocks. In overlay mode,
+this route also serves all blocks of that network.
 
-Where two rows claim a block (it is granted again before its former holder's row is gone), the newer
-wins.
+A block can be granted again before its previous owner's row is removed. The newer row then wins.
 """
 
 from collections.abc import Iterable, Mapping

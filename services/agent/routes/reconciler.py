@@ -1,8 +1,8 @@
-"""Reconciler of routes: the table of nodes into the kernel's routes to other nodes' pods.
+"""Keeps the kernel's routes to remote pods in sync with the nodes table.
 
-After a restart the routes of a former agent stay until the node is registered and the table is
-complete, then what it doesn't name goes. The look for drift reads the kernel's routes again, since
-a link that went down has taken its routes along without a word.
+After a restart, leftover routes are pruned only once the node is registered and the table is
+complete. The drift check rereads the routes, because the kernel deletes them without notification
+when a link goes down.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Routes to other nodes' pods: the kernel's table and the loops that keep it."""
+"""Route subsystem: maintains the kernel's routes to pods on other nodes."""
 
 import asyncio
 from collections.abc import Iterable

@@ -1,7 +1,7 @@
-"""Table of the node's routes to other nodes' pods: those of our protocol number in the kernel.
+"""Reads and writes the kernel's routes to remote pods.
 
-By that number a restarted agent finds what a former one left. Blocks on RTNL: for the worker
-thread.
+They carry Cilia's routing protocol number, so that a restarted agent can find them. Calls block on
+RTNL and must run in the worker thread.
 """
 
 import errno

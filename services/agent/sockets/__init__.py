@@ -1,1 +1,1 @@
-"""Sockets that are balanced: whose they are, and their end when their backend goes."""
+"""Socket-level load balancing: tracks its pods, and destroys sockets whose backend was removed."""

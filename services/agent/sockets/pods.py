@@ -1,4 +1,7 @@
-"""Pods whose sockets are balanced: cilia_socket_pods. One that it lacks is balanced at its link."""
+"""Maintains cilia_socket_pods, the pods that use socket-level load balancing.
+
+A pod that is not in the map is load-balanced on its link instead.
+"""
 
 import logging
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Room of sockets: has them hooked with the first service, and ended with their backends."""
+"""Socket subsystem: attaches the socket hooks once a Service exists, and destroys stale sockets."""
 
 import asyncio
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,4 @@
-"""Stale sockets, whose backends have gone: found and destroyed. Blocks, so for a worker thread."""
+"""Finds and destroys sockets connected to removed backends. Blocks, so use a worker thread."""
 
 import errno
 from collections.abc import Mapping

@@ -1,7 +1,7 @@
-"""Termination of the sockets whose backend has gone: the kernel never asks for another.
+"""Terminates sockets whose backend was removed, because they would never select a new one.
 
-A backend to which no socket was ever connected costs two lookups. Its entry in cilia_connected
-stays until its sockets have ended, so that the next agent finishes what this one doesn't.
+A backend that never had a connected socket costs two lookups. Otherwise, its cilia_connected entry
+remains until the sockets are destroyed, so that a restarted agent can finish the work.
 """
 
 import asyncio

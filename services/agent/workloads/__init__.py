@@ -1,1 +1,1 @@
-"""Pods and node as Kubernetes describes them (cilia.contracts.workloads)."""
+"""Applies Kubernetes data about this node and its pods (cilia.contracts.workloads)."""

@@ -1,7 +1,7 @@
-"""Desired labels, ports and blocks of pods and node, by the rows that Kubernetes has of them: pure.
+"""Derives the labels, ports and blocks of the node and its pods from Kubernetes data. No I/O.
 
-Whoever owns a pod chooses its labels, so those of keys by which the platform vouches count for
-nothing (CVE-2023-39347); namespace and service account come from the object's own fields.
+A pod's owner controls its labels, so keys reserved for the platform are ignored (CVE-2023-39347).
+The namespace and service account come from the object's own fields.
 """
 
 from fnmatch import fnmatchcase

@@ -1,7 +1,8 @@
-"""Host ports of pods, as services that this node alone has: one for each pod, its only backend.
+"""Implements host ports as node-local Services, each with one pod as its only backend.
 
-They come from the runtime and stand in the pod's record, so they need no control plane. A pod's
-owner chooses ``hostIP``: one that isn't the node's is not served, or he could take a ClusterIP.
+The runtime supplies the ports and the pod's record stores them, so they need no control plane. A
+``hostIP`` that is not a node address is not served, because a pod could otherwise hijack a
+ClusterIP.
 """
 
 import logging

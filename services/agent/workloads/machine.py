@@ -1,8 +1,8 @@
-"""The node's row of Kubernetes: heard, handed on, and kept on disk.
+"""Watches this node's Kubernetes data, passes it on, and caches it on disk.
 
-A restarted agent registers with what it last heard, so that it needs no publisher and changes
-nothing by its return. One that never heard waits: it would tell the cluster of a node without its
-labels, or take blocks that Kubernetes gives to others.
+A restarted agent registers with the cached data, so it does not need the kubernetes component and
+changes nothing. An agent without that data waits. Otherwise it would register without its labels,
+or take blocks that Kubernetes assigns to other nodes.
 """
 
 import asyncio

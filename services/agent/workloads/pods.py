@@ -1,7 +1,7 @@
-"""Pods of Kubernetes on this node: each one's row, by name and UID.
+"""Looks up the Kubernetes data of a local pod by name and UID.
 
-A name may come back, as a StatefulSet's does, while the former pod still has its endpoint, or
-before the new one's row has come. So a row is a pod's only if it has the pod's UID.
+A name can be reused, as in a StatefulSet, while the old pod still has its endpoint or before the
+new pod's row arrives. A row therefore applies only if its UID matches.
 """
 
 import asyncio

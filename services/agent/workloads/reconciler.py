@@ -1,7 +1,7 @@
-"""Reconciler of pods' labels: an endpoint follows the row of its pod for as long as there is one.
+"""Keeps each endpoint's labels in sync with its Kubernetes pod.
 
-Nothing counts as applied at a start, so what changed while no agent ran is found; a pod that has
-its row's labels costs a comparison. Without a row a pod stays as it is.
+All pods are compared at startup, to find changes made while the agent was down. An up-to-date pod
+costs one comparison. A pod without a row in the workloads table is left unchanged.
 """
 
 import asyncio

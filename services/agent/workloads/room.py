@@ -1,6 +1,6 @@
-"""Room of Kubernetes: hears this node's shards of its two tables, and has pods and node follow.
+"""Kubernetes subsystem: applies this node's shards of the workloads and machines tables.
 
-The tables are its own: an agent that knows its node is ready without their publisher.
+Once the agent has its node's data, its readiness does not depend on the kubernetes component.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Backlog of a stream: readings that add up until its period is over. Pure."""
+"""Accumulates a stream's connection readings until its reporting period ends. No I/O."""
 
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,7 @@
-"""Export of records: scans of conntrack for as long as a stream wants them, in a share of the time.
+"""Scans conntrack to export connection records while a stream wants them, within a time budget.
 
-Periods end at multiples of themselves on the wall clock: streams share their scans, and a reader
-who adds up whole periods gets each connection's once.
+Reporting periods are aligned to the wall clock. Streams can therefore share scans, and a consumer
+that sums complete periods counts each connection's traffic once.
 """
 
 import asyncio

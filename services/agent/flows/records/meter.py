@@ -1,7 +1,7 @@
-"""Meter of connections: what each has sent between two scans of conntrack, and which have ended.
+"""Computes each connection's traffic between two conntrack scans, and detects ended ones.
 
-It remembers entries as the kernel gave them, so that one which hasn't changed costs a comparison,
-and one which is gone can still be told. Pure but for the batches that it is given.
+Entries are kept as raw bytes, so an unchanged entry costs one comparison and a deleted entry can
+still be reported. The module does no I/O of its own; the caller supplies the batches.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""Naming of records: a connection is named as its first packet would be."""
+"""Resolves the names in a connection record in the same way as for the flow's first packet."""
 
 from collections.abc import Awaitable, Callable, Sequence
 
