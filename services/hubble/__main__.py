@@ -1,7 +1,7 @@
-"""Hubble: the relay of all nodes' flows, with Hubble's API, the web page, and the history.
+"""The hubble component: relays all nodes' flows; serves Hubble's API, the web page and history.
 
-It only looks: it has an observer's permissions and no access to etcd. Replicas know of each other
-only what history they have, and a cluster works without any.
+It is optional and read-only, with an observer's permissions and no access to etcd. Replicas know
+only which time ranges of history the others have.
 """
 
 from collections.abc import Callable

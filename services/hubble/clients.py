@@ -1,5 +1,7 @@
-"""Clients with certificates. The authority signs for every node too, and none may see others'
-flows; nor may whoever was revoked.
+"""Authorises clients by their TLS certificates.
+
+A valid signature is not enough: the CA also signs node certificates, and neither a node nor a
+revoked user may read other nodes' flows.
 """
 
 import time

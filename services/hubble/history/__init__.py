@@ -1,1 +1,1 @@
-"""History: flows, and the state behind their verdicts, in files (docs/history.md)."""
+"""Stores past flows on disk, with the state that explains their verdicts (docs/history.md)."""

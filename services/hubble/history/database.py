@@ -1,7 +1,7 @@
-"""SQLite database in a thread of its own, on a disk that may be full, slow, damaged or emptied.
+"""Runs an SQLite database in its own thread, and tolerates a full, slow, damaged or wiped disk.
 
-Many rows pass as one JSON value (``json_each``, ``json_group_array``): sqlite3 gives the GIL away
-for each row, and beside a busy loop it takes 5 ms to get it back.
+Rows are passed in bulk as one JSON value (``json_each``, ``json_group_array``), because sqlite3
+releases the GIL for each row, and reacquiring it from a busy event loop takes 5 ms.
 
 The format version is the file's ``user_version``. The names of the files never change, because a
 new name would start an empty history.

@@ -1,4 +1,4 @@
-"""History as a part of hubble: its loops, calls and metrics."""
+"""Connects the history's loops, request handlers and metrics to the hubble component."""
 
 import asyncio
 import time

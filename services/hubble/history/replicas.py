@@ -1,7 +1,7 @@
-"""Replicas of history: they record apart, and the bus gives each call, even each page, to any.
+"""Forwards a history request to a replica that covers more of the requested time range.
 
-So each announces which times it has, and passes a call on to one that has more of those in
-question. Only hubble may use the subjects for that.
+Replicas record independently, and the bus can deliver any request or page to any of them. Each
+replica therefore announces its time ranges. Only hubble may use the NATS subjects involved.
 """
 
 import logging

@@ -1,1 +1,1 @@
-"""Web page: the server of what web/ builds, and of the calls that it makes (docs/web.md)."""
+"""Serves the web page built from web/, and its HTTP API (docs/web.md)."""

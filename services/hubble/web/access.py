@@ -1,7 +1,7 @@
-"""Access to the page: who is let in, and what a browser may do with the answers.
+"""Authentication and browser security checks for the web page.
 
-A page elsewhere must not read flows through its visitor's browser: neither by asking across
-origins, nor by pointing a name of its own at our address.
+Another site must not be able to read flows through a visitor's browser, either by cross-origin
+requests or by DNS rebinding.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Calls of the page, below ``/api``: each reads its request, and takes one of a few places."""
+"""Handlers of the web page's API under ``/api``, with a limit on concurrent requests."""
 
 import asyncio
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Choice of flows in the page's address: the filters of ``cilia observe``, and a time."""
+"""Parses the flow selection in the page's URL: ``cilia observe`` filters and a time."""
 
 import argparse
 import shlex

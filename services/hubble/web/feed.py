@@ -1,4 +1,4 @@
-"""Feed of a viewer: the recorder gives the first picture, the relay rows, volumes and all news."""
+"""Feeds a viewer: initial state from the recorder, then live flows and volumes from the relay."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

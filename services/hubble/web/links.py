@@ -1,4 +1,4 @@
-"""Links of one viewer's service map, added up from recorded and from single flows. Pure."""
+"""Aggregates recorded and individual flows into the edges of a viewer's service map. No I/O."""
 
 import time
 from collections import Counter

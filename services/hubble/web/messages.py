@@ -1,6 +1,6 @@
-"""Messages to the page, as web/src/messages.ts has them too.
+"""Messages sent to the web page. web/src/messages.ts defines the same types.
 
-Times are Unix time in ms, since JavaScript's numbers hold no nanoseconds.
+Times are Unix time in ms, because JavaScript numbers lack the precision for nanoseconds.
 """
 
 from msgspec import Raw

@@ -1,4 +1,4 @@
-"""Overview of the cluster: the survey of ``cilia status``, taken once for all viewers."""
+"""Collects the cluster status that ``cilia status`` shows, once for all viewers."""
 
 import asyncio
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Flows as rows of the table, in the words of the command line. Pure."""
+"""Formats flows as rows of the page's table, with the same wording as the CLI. No I/O."""
 
 from typing import Final
 

@@ -1,4 +1,7 @@
-"""Server of the page. Its files say nothing of a cluster, and are for all; calls are not."""
+"""HTTP server of the web page.
+
+Static files contain no cluster data and are public. API calls are subject to access checks.
+"""
 
 import asyncio
 import logging

@@ -1,6 +1,6 @@
-"""View of one viewer: what has come since his last update. Pure.
+"""Accumulates the changes for one viewer since its last update. No I/O.
 
-A viewer who reads slowly gets fewer updates, and nothing piles up for him.
+A slow viewer gets fewer updates, so no backlog builds up.
 """
 
 import itertools

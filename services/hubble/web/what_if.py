@@ -1,7 +1,7 @@
-"""Trial of policies: ``cilia policy diff`` on a pasted text, as a process of its own.
+"""Runs ``cilia policy diff`` in a subprocess on policies pasted into the web page.
 
-It reads all recorded flows, policies and endpoints, and resolves a stranger's rules against them.
-A thread would share the interpreter with Hubble's API, and could be neither bounded nor ended.
+The command evaluates untrusted rules against all recorded flows, policies and endpoints. A thread
+would share the interpreter with Hubble's API, and could be neither limited nor killed.
 """
 
 import asyncio

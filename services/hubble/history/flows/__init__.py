@@ -1,1 +1,1 @@
-"""Archive of flows: what the rings of agents have forgotten."""
+"""Flow archive: keeps flows for longer than the agents' ring buffers do."""

@@ -1,4 +1,4 @@
-"""Archive of flows: it takes them as they come, writes each second, and answers ``flows``."""
+"""Buffers incoming flows, writes them to the archive every second, and serves ``flows``."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""Backlog of flows that wait for the disk: bounded, and fair to nodes. Pure."""
+"""Bounded queue of flows waiting to be written, shared fairly between nodes. No I/O."""
 
 from collections import Counter
 from dataclasses import dataclass

@@ -1,8 +1,8 @@
-"""Predicate pushdown: a condition in SQL that every wanted flow meets, and few others.
+"""Translates flow filters into an SQL condition that preselects the candidate flows. No I/O.
 
-What a filter means is :mod:`cilia.selection`'s to say. It is asked here about each distinct end
-and context, and afterwards about each flow that is left; so a field that isn't named here is
-slow, and never wrong. Pure.
+:mod:`cilia.selection` defines what a filter matches. It is evaluated here for each distinct peer
+and context, and later for each candidate flow. A field that this module does not handle therefore
+makes a query slower, but never wrong.
 """
 
 from collections.abc import Callable, Iterable, Mapping

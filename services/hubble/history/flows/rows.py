@@ -1,4 +1,4 @@
-"""Flows as rows: what repeats, both ends and the context, stands once in a dictionary. Pure."""
+"""Encodes flows as database rows, storing each peer and context once in a dictionary. No I/O."""
 
 from typing import Final, NamedTuple
 

@@ -1,4 +1,4 @@
-"""Search of the archive for one page of flows, window by window: bounded in time and memory."""
+"""Searches the archive for a page of flows, in windows that bound the time and memory used."""
 
 import time
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""Transactions that add flows to the archive, and that make room in it."""
+"""Transactions that append flows to the archive and trim it by age and size."""
 
 from collections import Counter
 from collections.abc import Collection, Sequence

@@ -1,1 +1,1 @@
-"""Timeline: every version of the rows that verdicts depend on, and when it held."""
+"""Timeline: every version of the rows that verdicts depend on, with its period of validity."""

@@ -1,7 +1,7 @@
-"""Journal of the changes that wait for the disk, and of how long the record is whole. Pure.
+"""Buffers timeline changes before they are written, and tracks gap-free time spans. No I/O.
 
-A span begins with a checkpoint, which is all rows, and lasts while the tables are seen to be
-current. Whatever may have cost a change ends it: a gap is better than a wrong answer.
+A span starts with a checkpoint of all rows and lasts while the tables are known to be current. It
+ends whenever a change may have been missed, because a gap is better than a wrong answer.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,4 +1,4 @@
-"""Queries of the timeline: what it covers, and the rows of a time."""
+"""Queries the timeline for the time spans that it covers, and for the rows at a given time."""
 
 from sqlite3 import Connection
 from typing import Any, Final, TypeVar
