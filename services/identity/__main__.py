@@ -1,7 +1,7 @@
-"""The identity service: numbers for label sets, and the rows of endpoints that bear them.
+"""The identity component: assigns numeric identities to label sets, and records endpoints.
 
-Owner of the tables identities, endpoints and prefixes. Its state is etcd's; a replica may be killed
-at any moment, and any number of them may run.
+It writes the tables identities, endpoints and prefixes. All state is in etcd, so any number of
+replicas can run, and each can be killed at any time.
 """
 
 from random import Random

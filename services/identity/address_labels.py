@@ -1,7 +1,7 @@
-"""The label sets of what has an identity by its address, as in Cilium.
+"""Builds the label sets of CIDR and node identities, as Cilium does.
 
-A prefix outside of the cluster: itself, and the world of its family. A node: its labels, and that
-it is one.
+An external prefix has its CIDR label and the world label of its address family. A node has its own
+labels and one that marks it as a node.
 """
 
 from functools import lru_cache

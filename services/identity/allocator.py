@@ -1,19 +1,18 @@
-"""Numbers for label sets, unique in the cluster: every allocation is one transaction in etcd.
+"""Allocates cluster-wide unique identities for label sets, each in one etcd transaction.
 
-Any number of replicas allocate at once. The cache of a replica, which may lag, only proposes::
+Replicas allocate concurrently. A replica's cache may be stale, so the transaction verifies it::
 
-    labels known as n   if value/<labels> = n:          put the use
-    labels unknown      if no value/<labels>, no id/n:  put id/n, value/<labels>, the use
-                        else the value that is there tells the number, or another has taken n
+    labels cached as n  if value/<labels> = n:          put the use
+    labels not cached   if no value/<labels>, no id/n:  put id/n, value/<labels>, the use
+                        else the existing value gives the identity, or n is already taken
 
-A number of a former range counts as none: the labels get a twin, on condition that the value is
-still the former one (renumbering.py). No identity is made by a numbering that has been replaced.
+An identity from a previous range counts as missing. Its labels get a replacement, provided that the
+value key is unchanged (renumbering.py). Nothing is allocated under a superseded numbering.
 
-Whoever begins to use an identity removes the mark of garbage collection in the same transaction
-(gc_plan.py).
+The transaction that starts using an identity also removes its garbage collection mark (gc_plan.py).
 
-All pods of a new Deployment come at once. One of them makes the identity; the others wait for it,
-and then go together (cilia.kvstore.group_commit), as they only read what it wrote.
+The pods of a new Deployment arrive together. One request creates the identity while the others
+wait. They only read its keys, so they can then commit as a batch (cilia.kvstore.group_commit).
 """
 
 import asyncio

@@ -1,9 +1,8 @@
-"""Identities for what ought to have one and has none: nodes with labels, and prefixes that policies
-name.
+"""Allocates missing identities for labelled nodes and for the prefixes that policies use.
 
-Whoever applies a policy asks for its prefixes' before; this loop makes good what that missed, after
-a restore, or for a policy that was written otherwise. Backends that a named service gains get
-theirs here, at once. On the elected replica only.
+Prefix identities are normally allocated before a policy is stored. This loop covers etcd restores
+and policies that were stored another way. It also immediately allocates identities for new backends
+of a Service that a policy names. It runs only on the leader.
 """
 
 import asyncio

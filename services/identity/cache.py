@@ -1,7 +1,6 @@
-"""Cache of the identity service: etcd's keys folded into its tables. Pure; one loop writes it.
+"""Builds the identity component's tables from etcd's keys. It has one writer and does no I/O.
 
-The cache may lag behind etcd. Nothing is decided from it alone: it proposes, a transaction
-decides.
+The cache may lag behind etcd, so a transaction verifies every decision based on it.
 """
 
 from collections import Counter

@@ -1,6 +1,6 @@
-"""Endpoints as etcd has them, ours and those of remote clusters, by key and by address. Pure.
+"""Indexes the endpoints of the local and remote clusters by key and by address. No I/O.
 
-An address that a pod of ours has is no remote pod's, whichever came later.
+If a local-cluster pod and a remote one have the same address, the local pod always wins.
 """
 
 from collections.abc import Iterable, Iterator

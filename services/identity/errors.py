@@ -1,13 +1,13 @@
-"""Refusals of the identity service.
+"""Errors with which the identity component rejects a request.
 
 ::
 
     Refused                     (cilia.errors)
-    +-- IdentitiesExhausted     every number of the cluster is in use
-    +-- NotMember               the node was removed meanwhile: register again
-    +-- ForeignAddress          an endpoint's address is of none of its node's blocks
-    +-- BadField                a field of the request makes no sense
-    +-- TooContended            others were faster, time and again
+    +-- IdentitiesExhausted     every identity in the cluster's range is in use
+    +-- NotMember               the node was removed and must register again
+    +-- ForeignAddress          an endpoint's address is outside its node's blocks
+    +-- BadField                a field of the request is invalid
+    +-- TooContended            the transaction repeatedly conflicted with other writers
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Garbage collection of identities: carries out the rounds, on the elected replica only."""
+"""Runs the rounds of identity garbage collection, on the leader only."""
 
 import asyncio
 import logging

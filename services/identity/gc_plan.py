@@ -1,16 +1,15 @@
-"""Plan of a round of garbage collection, without I/O: which identities to mark and to delete.
+"""Plans which identities a round of garbage collection marks and deletes. No I/O.
 
-An identity that nobody uses is deleted in three rounds, and no use that begins meanwhile can be
-lost::
+Deleting an unused identity takes three rounds, so that a concurrent new use is never lost::
 
     round n      put unused/<n>                 (if the identity is still the one that was seen)
                  allocate or publish of it: delete unused/<n>, in the transaction of the use
     round n+1    the mark is seen
     round n+2    delete id, value and mark      (if the mark is still that one, and no ref exists)
 
-A use that committed before the mark is in the cache once that has seen the mark, which is newer. A
-use that commits after the mark removes it, and then the deletion's comparison fails. So neither
-references of endpoints nor a touch of the master key are needed to make the two exclude each other.
+A use that committed before the mark reaches the cache before the mark does. A use that commits
+later removes the mark, so the delete transaction fails. Use and deletion therefore exclude each
+other without per-endpoint references or a write to the master key.
 """
 
 from collections.abc import Mapping

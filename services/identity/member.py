@@ -1,7 +1,6 @@
-"""Fence of what a node writes: it holds only while the node's membership is the one that is meant,
-and for addresses of its own blocks.
+"""Fences a node's writes: its registration must be current, and addresses must be in its blocks.
 
-A node that was declared dead may not know it yet, while another has its addresses.
+A node that was declared dead may not know it yet, while another node already has its addresses.
 """
 
 from collections.abc import Sequence

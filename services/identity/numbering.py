@@ -1,8 +1,8 @@
-"""Numbering of the cluster: the settings propose it, and etcd's key is what all replicas go by.
+"""Stores the cluster's identity numbering in etcd, so that all replicas use the same range.
 
-A replica settles it once, when it starts. One whose settings name another numbering than the stored
-one is refused, unless they also name the stored one as the former, and no remote is connected. So
-a replica that was forgotten can't change it back.
+Each replica compares its settings with the stored numbering at startup. A different numbering is
+accepted only if the settings name the stored one as the previous numbering and no remote cluster is
+connected. A replica with outdated settings therefore cannot change it back.
 """
 
 import logging

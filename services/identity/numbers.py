@@ -1,7 +1,4 @@
-"""Numbers of identities: which one a new label set may try.
-
-Pure; the kvstore's transaction decides who gets it.
-"""
+"""Picks a candidate identity for a new label set. No I/O; an etcd transaction allocates it."""
 
 import re
 from collections.abc import Container, Mapping

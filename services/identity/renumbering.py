@@ -1,15 +1,15 @@
-"""Renumbering of a running cluster: its pods leave the *strays*, the identities of a former range.
+"""Moves the pods of a running cluster from legacy identities (*strays*) to a new identity range.
 
 ::
 
-    a twin      the same labels get a number of the new range; new pods take it at once
-    known       all nodes whose policy names the twin have it in force, beside the stray
-    the move    each pod's agent publishes it again, and switches as for other labels
-    the end     a stray that nothing uses is collected, in rounds of seconds
+    allocate    the same labels get an identity in the new range, which new pods use immediately
+    wait        all nodes whose policy selects the new identity program it next to the old one
+    move        each agent republishes its pods and switches them, as for a change of labels
+    collect     unused legacy identities are garbage-collected, in rounds of a few seconds
 
-Between the steps both numbers mean the same everywhere, so none of them is in a hurry: a pod whose
-agent is away keeps its stray until that is back. All is read from the cache anew in each round, so
-any leader goes on where another stopped.
+Both identities are equivalent between the steps, so no step has a deadline. A pod whose agent is
+down keeps its old identity until the agent returns. Each round starts from the cache, so a new
+leader can continue the work.
 """
 
 import asyncio

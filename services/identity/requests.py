@@ -1,7 +1,4 @@
-"""The calls of the identity service: validate, carry out in etcd, answer.
-
-Nothing is kept between two calls.
-"""
+"""Stateless request handlers of the identity component: validate, execute in etcd, and reply."""
 
 import asyncio
 from collections.abc import Callable, Iterable

@@ -1,7 +1,7 @@
-"""Rows of the identity service that exist by themselves: endpoints, and the identities they bear.
+"""Lists the rows to write again after an etcd restore (:mod:`cilia.owner.survivors`).
 
-A restore of etcd must not undo them (:mod:`cilia.owner.survivors`), nor the numbering that they are
-of. Rows of remote clusters are not ours to write: mesh reads them again.
+These are the endpoints, their identities and the numbering, because the pods are still running.
+Rows of remote clusters are left out, because the mesh component imports them again.
 """
 
 import msgspec
