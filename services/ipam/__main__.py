@@ -1,7 +1,7 @@
-"""IP address management: nodes, whether they live, and the blocks of their pods' addresses.
+"""The ipam component: registers nodes, tracks their liveness, and grants pod address blocks.
 
-Owner of the tables nodes, stale and pools. Its state is etcd's; a replica may be killed at
-any moment, and any number of them may run.
+It writes the tables nodes, stale and pools. All state is in etcd, so any number of replicas can
+run, and each can be killed at any time.
 """
 
 from random import Random

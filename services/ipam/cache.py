@@ -1,6 +1,6 @@
-"""Cache of ipam: etcd's keys folded into nodes, blocks and pools. Pure; one loop writes it.
+"""Cache of the nodes, blocks and pools in etcd. It has one writer and does no I/O.
 
-The cache may lag behind etcd. It proposes which block to grant; a transaction decides.
+The cache may lag behind etcd, so a transaction verifies every grant chosen from it.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,8 +1,7 @@
-"""Collection of what ipam remembers of nodes that are gone: their last grants, which are theirs
-again if they return.
+"""Expires the last-grant records that let a removed node get its blocks back when it returns.
 
-A memory is dated in one round and removed in a later one, each on condition that nobody has written
-it since, as its node does when it returns.
+A record is timestamped in one round and deleted in a later one. Both writes require the record to
+be unchanged, because a returning node rewrites it.
 """
 
 import asyncio

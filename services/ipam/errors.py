@@ -1,22 +1,22 @@
-"""Refusals of ipam.
+"""Errors with which ipam rejects a request.
 
 ::
 
     Refused                 (cilia.errors)
     +-- PoolExhausted       no free block
-    +-- ShareExhausted      the node has as much of a pool as one gets
+    +-- ShareExhausted      the node has reached its quota of the pool
     +-- NoSuchPool
-    +-- WrongFamily         a pool of IPv4 where one of IPv6 is meant, or the other way round
+    +-- WrongFamily         the pool has the wrong address family
     +-- NodeConflict        the name belongs to another machine
-    +-- NotRegistered       the node was removed meanwhile: register again
+    +-- NotRegistered       the node was removed and must register again
     +-- NoSuchNode
-    +-- NodeLives           the node is not stale, so it isn't removed by mistake
-    +-- BlockNotHeld        the node gives back what it doesn't have
-    +-- BlockInUse          the node gives back what a pod has an address of
-    +-- BlockTaken          the block that Kubernetes gave a node is still another's
-    +-- AddressNotFree      nobody may have an address, or its block is another node's
-    +-- BadField            a field of the request makes no sense
-    +-- TooContended        others were faster, time and again
+    +-- NodeLives           the node is not stale, which guards it against accidental removal
+    +-- BlockNotHeld        the node returns a block that it does not own
+    +-- BlockInUse          the node returns a block that a pod still uses
+    +-- BlockTaken          the block that Kubernetes assigned still belongs to another node
+    +-- AddressNotFree      the address is not allocatable, or is in another node's block
+    +-- BadField            a field of the request is invalid
+    +-- TooContended        the transaction repeatedly conflicted with other writers
 """
 
 from collections.abc import Iterable

@@ -1,9 +1,8 @@
-"""Blocks of nodes: each grant is one transaction in etcd, so no block is granted twice.
+"""Registers nodes and grants blocks in etcd transactions, so that no block is granted twice.
 
-A node keeps what it has until it is removed (:mod:`services.ipam.removal`). Its incarnation, which
-etcd remembers as the revision that made its key, tells one membership from the next: whoever asks
-in the name of a former one is refused. A node's last grant stays under a key of its own, and is its
-first choice when it returns.
+A node keeps its blocks until it is removed (:mod:`services.ipam.removal`). Its *incarnation*, the
+etcd revision that created its key, identifies the registration. Requests with an old incarnation
+are rejected. A node's last grant is kept under a separate key, and is preferred when it returns.
 """
 
 import time

@@ -1,6 +1,6 @@
-"""Heartbeats of the nodes' agents, heard by the elected replica in memory.
+"""Receives the agents' heartbeats on the leader, and tracks them in memory.
 
-A heartbeat writes nothing; etcd hears only of a node that falls silent or is heard again.
+etcd is written only when a node's heartbeats stop or resume.
 """
 
 import asyncio

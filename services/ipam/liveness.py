@@ -1,10 +1,10 @@
-"""Liveness of nodes, pure: who is silent, for how long, and what follows from it.
+"""Decides from missed heartbeats when a node is stale or dead. No I/O.
 
-A silent node becomes stale, which is only said. It is declared dead after much longer, and only by
-silence that can't be ours. So its clock
+The stale state is only informational. A node is declared dead much later, and a control-plane fault
+must not cause that. The node's timer therefore:
 
-- begins anew with each term of a leader, after a pause of this process and after the bus was away,
-- stands while fewer than half of the nodes are heard.
+- restarts after a leader change, a stall of this process, or a bus outage;
+- pauses while heartbeats arrive from fewer than half of the nodes.
 """
 
 from collections.abc import Collection, Set

@@ -1,9 +1,8 @@
-"""Orphans: endpoints and blocks under the name of a node that there isn't.
+"""Cleans up endpoints and blocks whose node does not exist.
 
-Transactions leave none. One comes of a damaged etcd, or of a write past the services, and would
-keep its addresses for good. To people it is a node whose agent is silent: marked as stale, which
-``cilia status`` tells, and removed once it has been that for ``dead_seconds``, or by ``cilia node
-delete``.
+Only etcd corruption or a direct write to etcd creates such orphans, which would leak addresses. The
+missing node is shown as stale in ``cilia status``. Its data is removed after ``dead_seconds``, or
+by ``cilia node delete``.
 """
 
 import asyncio

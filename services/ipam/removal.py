@@ -1,5 +1,6 @@
-"""Removal of nodes: row, blocks and endpoints go in one transaction, so that nobody is granted a
-block of which endpoints still say that it is the former owner's.
+"""Removes a node's row, blocks and endpoints in one transaction.
+
+A block is therefore never granted again while endpoints of its previous owner remain.
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""The calls of ipam: validate, carry out in etcd, answer. Nothing is kept between two calls."""
+"""Stateless request handlers of ipam: validate, execute in etcd, and reply."""
 
 import re
 import time

@@ -1,7 +1,6 @@
-"""Use of the pools: how many blocks nodes have, and when there will be none left. Pure.
+"""Computes each pool's usage, and forecasts when it will be exhausted. No I/O.
 
-Each block says when it was granted, so that every replica foresees the same, also one that has
-just started.
+Each block stores its grant time, so all replicas give the same forecast, even just after a start.
 """
 
 from typing import Final
