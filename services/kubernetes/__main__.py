@@ -1,7 +1,8 @@
-"""The watcher of Kubernetes' API server: one for the cluster, so that no node needs one.
+"""The kubernetes component: watches the API server on behalf of all nodes.
 
-Every replica lists and watches. The elected one turns objects into Cilia's own, tells agents of
-their pods, and writes status back. It keeps nothing: etcd only elects it.
+Every replica lists and watches. The leader imports objects into Cilia, publishes pod data to the
+agents, and writes status back. The component stores no state of its own in etcd, apart from the
+leader election.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Events, as ``kubectl describe`` shows them beside an object: each once, and few at a time."""
+"""Emits the Kubernetes Events that ``kubectl describe`` shows, deduplicated and rate-limited."""
 
 import asyncio
 import hashlib

@@ -1,6 +1,6 @@
-"""Fitness to lead: a replica that is cut off from the API server yields to one that isn't.
+"""Makes a leader that cannot reach the API server step down for a replica that can.
 
-When all are, the leader stays: agents still need to hear what was known last.
+If no replica can reach it, the leader stays, because agents still need the last known state.
 """
 
 import asyncio

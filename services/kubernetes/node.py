@@ -1,4 +1,4 @@
-"""Node of Kubernetes, as far as any room cares for it."""
+"""Decodes the fields of a Kubernetes Node that this component uses."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""Tables of Cilia as stores, under the keys by which Kubernetes knows what their rows are about."""
+"""Mirrors Cilia's tables into stores that are keyed like the corresponding Kubernetes objects."""
 
 import asyncio
 from collections.abc import Callable, Iterable

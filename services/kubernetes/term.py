@@ -1,4 +1,4 @@
-"""Term of the elected replica: the time in which it acts, and all that it acts with."""
+"""Runs leader-only work for the duration of a leadership term, with that term's resources."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

@@ -1,5 +1,6 @@
-"""Watches of a replica: one for each kind, whatever the number of nodes. Both replicas keep them,
-so that a new leader has nothing to list.
+"""Keeps one API server watch per resource kind, regardless of the number of nodes.
+
+Standby replicas watch too, so that a new leader does not have to list anything.
 """
 
 from collections.abc import Callable

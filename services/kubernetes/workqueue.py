@@ -1,4 +1,4 @@
-"""Work queue, as client-go calls it: keys of objects that need a look, by one worker each."""
+"""Work queue of object keys, as in client-go. Only one worker processes a key at a time."""
 
 import asyncio
 import logging

@@ -1,14 +1,14 @@
-"""Kubernetes' API server, as far as we speak to it. Nothing here knows what the objects mean.
+"""Minimal client library for the Kubernetes API server. It does not interpret the objects.
 
 ===========  =====================================================================================
-config       where it is, and how long it is waited for
-resources    kinds of objects, and their paths
-objects      what all objects, lists and events of a watch have in common
-errors       its refusals
-credentials  who we are, from a kubeconfig or the pod's service account
-client       one request: servers in turn, new credentials, ``Retry-After``
-writer       requests that change something, as long as we lead
-store        objects of one kind as we know them, and who wants to hear of changes; pure
+config       server addresses and timeouts
+resources    resource kinds and their URL paths
+objects      fields common to all objects, lists and watch events
+errors       request errors
+credentials  credentials from a kubeconfig or the pod's service account
+client       single requests, with failover, credential refresh and ``Retry-After``
+writer       write requests, sent only while this replica is the leader
+store        cache of one kind's objects, with change listeners; no I/O
 reflector    the loop that lists and watches one kind into a store
 ===========  =====================================================================================
 """

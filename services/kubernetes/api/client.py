@@ -1,4 +1,4 @@
-"""Client of the API servers: one request, whichever of them answers it."""
+"""Sends requests to the Kubernetes API, with failover between API servers."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping

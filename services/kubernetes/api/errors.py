@@ -1,15 +1,15 @@
-"""Refusals of the API server. Any may pass, so that all are tried again, by whoever has a loop.
+"""Errors of API server requests. Any of them can be transient, so the calling loop retries all.
 
 ::
 
     Unavailable
-    +-- Away          no server answered, or none in its own words
-    |   +-- Cut       an answer broke off
-    +-- Deposed       this replica doesn't lead any more, and has sent nothing
-    +-- Rejected      a server said no: 401, 403, 422, 429, ...
+    +-- Away          no response, an unreadable response, or a 5xx status
+    |   +-- Cut       the response was truncated
+    +-- Deposed       this replica is no longer the leader, and sent nothing
+    +-- Rejected      the server returned an error: 401, 403, 422, 429, ...
         +-- NotFound  404
-        +-- Conflict  409: it exists already, or has changed since it was read
-        +-- Expired   410: what happened since a version is forgotten
+        +-- Conflict  409: the object already exists, or has changed since it was read
+        +-- Expired   410: the resource version is too old
 """
 
 from http import HTTPStatus

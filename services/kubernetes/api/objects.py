@@ -1,4 +1,4 @@
-"""Shapes that all kinds share. Fields that no struct names are passed by, and cost no memory."""
+"""Structs common to all Kubernetes kinds. Undeclared fields are skipped and use no memory."""
 
 from msgspec import Raw, Struct
 

@@ -1,9 +1,9 @@
-"""Reflector, as client-go calls it: the loop that lists one kind, and watches it from there on.
+"""Lists and then watches one resource kind, like client-go's reflector.
 
-A watch is resumed from the last version heard of, a bookmark's too. The kind is listed again when
-the server has forgotten that version, and when it may be another server: one that was away may have
-been restored from a backup, and would keep quiet about versions that it is yet to reach. A list is
-taken as a difference: what is the same causes nothing, and what is missing goes after the last
+A watch resumes from the last resource version received, including bookmarks. The kind is listed
+again if that version has expired, or if the server may have changed. A server that was unreachable
+may have been restored from a backup, and would send no events until it reached that version. A list
+is applied as a diff: unchanged objects trigger nothing, and missing ones are removed after the last
 page.
 """
 

@@ -1,4 +1,4 @@
-"""Kinds of objects, and their paths."""
+"""Kubernetes resource kinds and their URL paths."""
 
 from dataclasses import dataclass
 from typing import Final

@@ -1,4 +1,4 @@
-"""Store of the objects of one kind, as far as we care for them. Pure."""
+"""Caches the relevant fields of one kind's objects, and notifies listeners of changes. No I/O."""
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,8 +1,8 @@
-"""Writer of objects, for as long as a term lasts.
+"""Writes Kubernetes objects while this replica is the leader.
 
-The API server knows nothing of our election. So a write is sent only while the lease holds by our
-own clock, and one that builds on an object names its ``resourceVersion``: should it be held up on
-its way, it lands on nothing that a successor wrote.
+The API server cannot check Cilia's election, so a write is sent only while the lease is valid by
+the local clock. A write that depends on an object's content includes its ``resourceVersion``, so
+that a delayed request cannot overwrite a later leader's change.
 """
 
 from collections.abc import Callable

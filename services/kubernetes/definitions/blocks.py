@@ -1,12 +1,12 @@
-"""Building blocks of structural schemas that lose no field.
+"""Helpers for building structural CRD schemas that never drop a field silently.
 
-The API server prunes what a schema doesn't name, and tells only a client that asks: ``egres:``
-would leave a policy that says something else. So every mapping here preserves unknown fields, and
-refuses them by counting: it has no more fields than known ones. What isn't refused so reaches the
-parser as it was written.
+The API server prunes unknown fields, and reports that only on request. A typo such as ``egres:``
+would thus change a policy's meaning. Every mapping here therefore preserves unknown fields, and
+rejects them by limiting the field count to that of the known fields. Anything that passes this
+check reaches Cilia's parser unchanged.
 
-Rules in CEL say in words what is wrong, but the server takes them only where lists above them are
-short. Checks of OpenAPI go anywhere.
+CEL rules give readable errors, but the server accepts them only where the enclosing lists are
+short. OpenAPI checks work anywhere.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,7 @@
-"""Registration of the definitions, by the elected replica.
+"""Creates and upgrades the CRDs, on the leader. It never deletes them.
 
-Helm never upgrades a chart's definitions, and deletes those among its templates with all their
-objects; so the chart has none. Here they are created and upgraded, and never deleted.
+The Helm chart contains no CRDs, because Helm never upgrades a chart's CRDs, and deletes templated
+ones together with all their objects.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Upgrade of a registered definition: ours of an earlier edition, or Cilium's. Pure."""
+"""Computes the upgrade of a CRD that Cilium or an older Cilia installed. No I/O."""
 
 from typing import Any, Final
 

@@ -1,13 +1,13 @@
-"""Credentials of a cluster in Kubernetes. An issuer runs beside each NATS server.
+"""Issues the credentials of a Kubernetes installation. An issuer runs next to each NATS server.
 
-All that an issuer knows is in the API server, so any number of them agree without an election.
+Issuers keep all their state in the API server, so they need no leader election.
 
 ============  ====================================================================================
-certificates  when a certificate is due, and its successor; pure
-secrets       the authorities, and the credentials of etcd, the services and the admin
+certificates  decides when to renew a certificate, and issues the new one; no I/O
+secrets       the CAs, and the credentials of etcd, the components and the admin
 roster        the nodes that may have a certificate
-issuer        the loops that keep them, and tell nats-server and etcd who may do what
-requests      a node's request for its certificate
-applicant     the process beside each agent that sends it
+issuer        the loops that maintain these, and configure permissions in nats-server and etcd
+requests      handles a node's certificate request
+applicant     the process next to each agent that sends this request
 ============  ====================================================================================
 """

@@ -1,4 +1,4 @@
-"""An issuer: opens its resources, builds the parts, supervises the loops."""
+"""Entry point of the certificate issuer."""
 
 from signal import SIGINT, SIGTERM
 

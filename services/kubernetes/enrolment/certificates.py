@@ -1,4 +1,4 @@
-"""Renewal of certificates: when one is due, and what follows it. Pure."""
+"""Decides when a certificate needs renewal, and issues its replacement. No I/O."""
 
 import secrets
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Issuer's state, and what the servers are told of it: who may do what."""
+"""The issuer's loops, which maintain credentials and the users and permissions of NATS and etcd."""
 
 import asyncio
 import logging

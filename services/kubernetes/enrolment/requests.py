@@ -1,7 +1,7 @@
-"""Requests of nodes for their certificates.
+"""Handles certificate requests from nodes.
 
-A node names nobody: the API server says on which node the pod runs whose token it shows. Who shows
-a certificate that needs no successor is told so, which costs the API server nothing.
+A request does not name its node. The API server reports which node runs the pod whose token is
+presented. If the client's certificate needs no renewal, the API server is not contacted.
 """
 
 import asyncio

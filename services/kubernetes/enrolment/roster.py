@@ -1,7 +1,7 @@
-"""Roster of the nodes that may have a certificate: the Nodes that there are.
+"""Tracks the existing Kubernetes Nodes, which are the only nodes that may have a certificate.
 
-A certificate's generation follows from its Node's UID. So deleting a Node revokes its certificates,
-and a later Node of that name doesn't make them good again.
+A certificate's generation is derived from its Node's UID. Deleting a Node therefore revokes its
+certificates, even if a Node with the same name is created later.
 """
 
 import hashlib

@@ -1,6 +1,7 @@
-"""Secrets of the installation: what is missing is made, what is due is renewed.
+"""Creates the installation's missing Secrets, and renews those that are about to expire.
 
-Issuers race for it. A write names the version that was read, so one wins and the others read again.
+Issuers may do this concurrently. Each write includes the resource version that was read, so one
+issuer succeeds and the others read again.
 """
 
 import logging

@@ -1,7 +1,7 @@
-"""Denied flows of a round, added up by pod, in words that its namespace may read. Pure.
+"""Summarises a round's denied flows per pod, as text for Kubernetes Events. No I/O.
 
-Whoever reads a namespace's Events learns nothing of other namespaces from them: neither names nor
-addresses of their pods, nor names of policies that aren't its own.
+The text reveals nothing about other namespaces: no pod names or addresses, and no names of policies
+outside the pod's namespace.
 """
 
 from collections import Counter, defaultdict

@@ -1,4 +1,4 @@
-"""Objects that stand for our rows, in the shapes that Cilium's tools read. Pure."""
+"""Converts table rows into CiliumEndpoint, CiliumIdentity and CiliumNode objects. No I/O."""
 
 from collections.abc import Mapping
 from hashlib import blake2b

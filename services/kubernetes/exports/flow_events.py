@@ -1,8 +1,8 @@
-"""Events on pods whose flows policy denies: a hint for ``kubectl describe``, and no record.
+"""Emits Events on pods with denied flows, as a hint in ``kubectl describe``, not a complete log.
 
-The elected replica is an observer like any other, in rounds. A round takes only so many flows;
-once it has them it stops listening until the next, so a flood on 5,000 nodes costs what one on 50
-does. It writes only so many Events, and a pod has one in ten minutes, whichever replica leads.
+The leader samples flows in rounds, as an ordinary observer. It unsubscribes when it reaches a
+round's flow limit, so a flood costs the same on 5,000 nodes as on 50. Events per round are limited
+too, and a pod gets at most one in ten minutes, even across leader changes.
 """
 
 import asyncio

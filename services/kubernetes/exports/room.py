@@ -1,7 +1,7 @@
-"""CiliumEndpoints, CiliumIdentities and CiliumNodes, kept as our tables say by the elected replica.
+"""Keeps CiliumEndpoints, CiliumIdentities and CiliumNodes in sync with the tables, if enabled.
 
-Every replica watches what there is, so a new leader writes only what differs. Nothing is written
-before all tables and lists are whole. The room exists only where it is asked for.
+Only the leader writes, and only once all tables and lists are complete. Every replica watches the
+existing objects, so a new leader writes only differences.
 """
 
 import asyncio

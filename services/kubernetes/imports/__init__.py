@@ -1,16 +1,18 @@
-"""Imports: Kubernetes' policies, services, slices and pools become Cilia's, and status goes back.
+"""Imports policies, Services, EndpointSlices and pools from Kubernetes, and writes status back.
+
+An object's *owner* is the component that stores it: policy or loadbalancer.
 
 ============  =====================================================================================
-objects       pure: an object as we keep it, with the document that its owner shall store
-services      pure: the same for Service, of which a part may have to be left out
-slices        pure: the same for EndpointSlice
-sources       desired: the reflectors of all kinds, by the owners' keys
-inventory     present: what the owners have stored for us, as etcd says
-owners        the two owners, and fenced requests to them
-importer      loop: sends an owner the difference
-survey        loop: asks on how many nodes policies are in force
-conditions    pure: the status that an object should have
-status        loop: writes that, and Events
-rounds        keys that wait for a loop which takes many together
+objects       converts an object into the document that its owner stores; no I/O
+services      converts a Service, leaving out unsupported parts; no I/O
+slices        converts an EndpointSlice; no I/O
+sources       desired state: the reflectors of all kinds, indexed by the owners' keys
+inventory     actual state: the imported objects in etcd
+owners        fenced requests to the two owners
+importer      loop that sends the differences to an owner
+survey        loop that polls how many nodes enforce each policy
+conditions    computes an object's desired status; no I/O
+status        loop that writes status and Events
+rounds        queue of keys that a loop processes in batches
 ============  =====================================================================================
 """

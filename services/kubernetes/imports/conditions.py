@@ -1,4 +1,4 @@
-"""Conditions that objects should have, and the patch that gives them those. Pure."""
+"""Computes an object's desired status conditions, and the patch that sets them. No I/O."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final

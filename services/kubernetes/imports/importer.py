@@ -1,7 +1,7 @@
-"""Importer: the loop that makes what an owner has stored in our name what Kubernetes has.
+"""Syncs Kubernetes objects to the policy or loadbalancer component.
 
-It sends differences, many in one request. An object that is refused stays what it was, holds up no
-other, and is tried again unless it is wrong in itself.
+Differences are sent in batches. A rejected object keeps its stored version and does not block the
+others. It is retried unless the object itself is invalid.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""Inventory: what the owners have stored in our name, as etcd says.
+"""Watches etcd for the objects that have been imported from Kubernetes.
 
-The importer goes by this and by no memory of what it has sent. So a new leader sends nothing, and
-what a restore of etcd has undone is sent again.
+The importer compares against this inventory instead of remembering what it sent. A new leader
+therefore resends nothing, and changes lost in an etcd restore are sent again.
 """
 
 import asyncio

@@ -1,8 +1,7 @@
-"""Objects of Kubernetes as we keep them: the document for their owner, and their status. Pure.
+"""Reduces a Kubernetes object to its status and the document that Cilia stores. No I/O.
 
-A document is the very text that the owner stores, and has nothing that doesn't concern it. So two
-texts tell whether anything is to be sent, and a write of status or of a foreign annotation changes
-none.
+The document is exactly the stored text and has only relevant fields. A text comparison therefore
+shows whether an update is needed, and changes to status or third-party annotations cause none.
 """
 
 import json

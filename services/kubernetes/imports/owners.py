@@ -1,4 +1,4 @@
-"""The owners of what we import, and fenced requests to them (:mod:`cilia.contracts.origins`)."""
+"""Sends fenced import requests to policy and loadbalancer (:mod:`cilia.contracts.origins`)."""
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass

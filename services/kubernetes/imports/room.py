@@ -1,4 +1,4 @@
-"""The room of imports: its parts, joined for each term."""
+"""Assembles and runs the import loops for each leadership term."""
 
 import asyncio
 import logging

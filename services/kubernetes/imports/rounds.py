@@ -1,4 +1,4 @@
-"""Rounds of a loop that takes many keys together: each waits once, now or after a pause."""
+"""Deduplicating queue of keys that a loop processes in batches, with delayed retries."""
 
 import asyncio
 import heapq

@@ -1,7 +1,7 @@
-"""Services as an API server gives them, to documents of the loadbalancer. Pure.
+"""Converts Kubernetes Services into documents for the loadbalancer component. No I/O.
 
-The API server has accepted them, and pods count on their ClusterIPs. So what Cilia can't do is left
-out and said, where ``cilia service apply`` would refuse the whole.
+The API server has already accepted them, and pods depend on their ClusterIPs. Unsupported parts are
+therefore omitted and reported, whereas ``cilia service apply`` would reject the entire Service.
 """
 
 import json

@@ -1,6 +1,6 @@
-"""EndpointSlices as an API server gives them, to documents of the loadbalancer. Pure.
+"""Converts EndpointSlices into documents for the loadbalancer component. No I/O.
 
-Every pod is in one, and both replicas keep all of them: what is usual is left out.
+Default values are omitted to save memory, because each replica keeps the slices of all pods.
 """
 
 from typing import Final

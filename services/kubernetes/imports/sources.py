@@ -1,4 +1,4 @@
-"""Sources of what is desired: the reflectors of our kinds, by the keys that the owners use."""
+"""The desired state of imports: all watched Kubernetes objects, indexed by their keys in Cilia."""
 
 import asyncio
 from collections.abc import Callable, Collection

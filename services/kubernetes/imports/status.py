@@ -1,7 +1,7 @@
-"""Status: the loop that tells Kubernetes what became of its objects, by conditions and Events.
+"""Reports the result of each import to Kubernetes, as status conditions and Events.
 
-It compares with the status that an object has, so that it writes once for each change of state, and
-nothing after a fail-over.
+It compares against the object's current status, so it writes once per state change and repeats
+nothing after a failover.
 """
 
 from collections.abc import Mapping

@@ -1,8 +1,8 @@
-"""Survey: the loop that asks the policy service on how many nodes policies are in force.
+"""Polls the policy component for the number of nodes that enforce each policy.
 
-A new generation is asked about at once, and after growing pauses while nodes lack it. The others
-are looked at in turn at a fixed rate, since their pods come and go. So neither a node nor a pod
-causes a write of status by itself.
+A new generation is polled immediately, and then with backoff until all nodes have it. Other
+policies are polled round-robin at a fixed rate, because their pods change. A node or pod event
+therefore never triggers a status write directly.
 """
 
 import asyncio

@@ -1,1 +1,1 @@
-"""Nodes of Kubernetes as Cilia finds them: their taint, their condition, and their end."""
+"""Manages the taint and network condition of Kubernetes Nodes, and handles their deletion."""

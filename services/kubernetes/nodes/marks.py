@@ -1,4 +1,4 @@
-"""Marks on a Node by which pods are kept away until they can be connected. Pure."""
+"""The Node taint and condition that keep pods off a node until its network is ready. No I/O."""
 
 from datetime import datetime
 from typing import Final

@@ -1,12 +1,14 @@
-"""Upkeep of nodes by the elected replica.
+"""Reconciles Kubernetes Nodes with Cilia's registered nodes, on the leader.
+
+A Node is *marked* if its taint or condition keeps pods off it (:mod:`~.marks`).
 
 =========  ========  ============================================================================
-Node       member    what is done
+Node       in Cilia  action
 =========  ========  ============================================================================
-marked     heard     its agent is asked until it is ready; then the marks go
-unmarked   heard     nothing, and nobody is asked
-any        stale     the taint comes back, with ``retaint``
-deleted    stale     the member is removed, so that its podCIDRs are free for the next node
+marked     alive     poll the agent until it is ready, then remove the marks
+unmarked   alive     none; the agent is not polled
+any        stale     restore the taint, if ``retaint`` is set
+deleted    stale     unregister the node, so that its podCIDRs are free for the next node
 =========  ========  ============================================================================
 """
 

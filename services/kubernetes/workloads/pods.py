@@ -1,7 +1,7 @@
-"""Pods and namespaces, as far as they make an identity. Pure.
+"""Extracts the fields of pods and namespaces that determine an identity. No I/O.
 
-A pod is some 5 kB of JSON that changes with each of its containers' states; what is kept of it
-changes with its labels, and shares them with the other pods of its workload.
+A pod is about 5 kB of JSON that changes with every container state. The extracted data changes with
+the labels, which the pods of one workload share in memory.
 """
 
 import sys

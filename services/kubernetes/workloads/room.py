@@ -1,4 +1,4 @@
-"""Publication of workloads and machines by the elected replica."""
+"""Publishes the workloads and machines tables, on the leader."""
 
 import asyncio
 from collections.abc import Callable, Mapping

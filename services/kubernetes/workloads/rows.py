@@ -1,4 +1,4 @@
-"""Rows of the table of workloads, and which of them a change concerns. Pure."""
+"""Derives the rows of the workloads table, and finds those that a change affects. No I/O."""
 
 import sys
 from collections.abc import Iterable, Mapping
