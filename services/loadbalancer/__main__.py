@@ -1,7 +1,7 @@
-"""Load balancing: services, what is allocated to them, and their backends.
+"""The loadbalancer component: stores Services, allocates their addresses, and computes backends.
 
-Owner of the tables services and backends. Its state is etcd's; a replica may be killed at any
-moment, and any number of them may run.
+It writes the tables services and backends. All state is in etcd, so any number of replicas can run,
+and each can be killed at any time.
 """
 
 from typing import NoReturn

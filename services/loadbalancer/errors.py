@@ -1,12 +1,12 @@
-"""Refusals of the loadbalancer; each names an object, a field and its value.
+"""Errors with which the loadbalancer rejects a request. Each names an object, field and value.
 
 ::
 
     Refused
-    +-- BadObject          it makes no sense in this cluster
-        +-- Taken          another object has what it asks for
-        +-- Missing        it, or what it names, isn't there
-        +-- NoRoom         addresses, ports or the nodes' maps are used up
+    +-- BadObject          the object is invalid in this cluster
+        +-- Taken          another object has the requested value
+        +-- Missing        the object, or one that it refers to, does not exist
+        +-- NoRoom         addresses, ports or the nodes' map capacity are exhausted
 """
 
 from typing import ClassVar

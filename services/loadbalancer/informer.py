@@ -1,6 +1,7 @@
-"""Informer of the loadbalancer: the loop that follows etcd, the only writer of cache and tables.
+"""Watches etcd, as the only writer of the loadbalancer's cache and tables.
 
-It pauses within a large step, and so do those who plan a large change; so they take turns.
+Both the informer and the planning of a change yield to the event loop during large steps, so they
+run under mutual exclusion.
 """
 
 import asyncio

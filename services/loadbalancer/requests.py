@@ -1,4 +1,4 @@
-"""Calls of the loadbalancer that change and show objects and marks."""
+"""Request handlers that change and return load-balancing objects and backend state overrides."""
 
 import asyncio
 import time

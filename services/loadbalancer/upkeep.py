@@ -1,6 +1,6 @@
-"""Upkeep by the elected replica: marks go with their backends, and pending services are served.
+"""Leader maintenance: deletes the marks of removed backends, and allocates for pending Services.
 
-Two at once do no harm: each write is on condition of what it was planned on.
+Concurrent runs are safe, because each write is conditional on the state that it was planned from.
 """
 
 import asyncio

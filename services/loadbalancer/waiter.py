@@ -1,7 +1,7 @@
-"""Waits of clients until a revision of services is in force on every node.
+"""Lets clients wait until every node has programmed a revision of the Services.
 
-Nodes are asked, and only while somebody waits. Each has one question under way at most, whose
-answer serves all who wait.
+Nodes are polled only while a client waits. At most one request per node is in flight, and all
+waiting clients share its response.
 """
 
 import asyncio

@@ -1,1 +1,1 @@
-"""Allocation of numbers, addresses and ports, on a draft above the state. Pure."""
+"""Allocates Service IDs, addresses and ports in an uncommitted draft of the state. No I/O."""

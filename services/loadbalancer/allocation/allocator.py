@@ -1,5 +1,7 @@
-"""Allocator of a change. First all services get what they ask for or have, and then the rest, so
-that none is given what another of the same change asks for.
+"""Allocates the addresses and ports for one change, in two passes.
+
+Requested and existing values are reserved first, so that automatic allocation cannot take a value
+that another Service in the same change requests.
 """
 
 import zlib

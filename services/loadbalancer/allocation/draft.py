@@ -1,4 +1,4 @@
-"""Draft of a change: claims, pools and cursors as they will be, above those that are."""
+"""The uncommitted claims, pools and cursors of a change, layered over the current state."""
 
 from collections.abc import Callable, Mapping
 

@@ -1,4 +1,4 @@
-"""Networks of the cluster: where ClusterIPs come from, and which addresses are spoken for."""
+"""The cluster's ClusterIP ranges, and the addresses that are already used for other purposes."""
 
 from collections.abc import Mapping
 

@@ -1,7 +1,7 @@
-"""LB-IPAM: pools, and the LoadBalancer addresses that services get of them.
+"""LB-IPAM: allocates LoadBalancer addresses to Services from pools.
 
-An address stays with its service until the service changes: a pool that is disabled, or selects it
-no more, only gives no new ones, and one that would lose an address in use isn't changed.
+A Service keeps its address until the Service changes, even if the pool is disabled or no longer
+selects it. A pool update that would remove an address in use is rejected.
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Ports of a service at the nodes: node ports, host ports, and the port of its health."""
+"""Allocates a Service's NodePorts, host ports and health check NodePort."""
 
 from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Final

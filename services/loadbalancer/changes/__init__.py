@@ -1,1 +1,1 @@
-"""Changes: planned, admitted, and stored in one transaction each."""
+"""Plans and validates changes to Services, and stores each in one etcd transaction."""

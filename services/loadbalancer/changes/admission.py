@@ -1,4 +1,4 @@
-"""Admission of a change by the room that it needs in every node's maps. Pure."""
+"""Checks that a change fits into the Service maps of every node. No I/O."""
 
 from collections import Counter
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""Marks of backends: those of people, those of checkers, and those that are left over. Pure."""
+"""Plans *marks*, the backend states that users or health checks set, and their cleanup. No I/O."""
 
 from collections.abc import Collection
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Plans of changes: what a request writes, given the cache. Pure."""
+"""Computes the etcd writes for a request from the cached state. No I/O."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

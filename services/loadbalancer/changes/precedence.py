@@ -1,6 +1,7 @@
-"""Precedence among replicas: a large change would lose to a stream of small ones for ever.
+"""Prevents a stream of small changes on other replicas from starving a large change.
 
-So one that has lost asks the others to wait, by a key. It is a courtesy: no allocation rests on it.
+After a transaction conflict, a replica writes a key that asks the others to wait. The key is
+advisory: correct allocation does not depend on it.
 """
 
 import asyncio

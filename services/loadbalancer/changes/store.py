@@ -1,4 +1,4 @@
-"""Store of changes in etcd: one after the other, each whole or not at all."""
+"""Writes changes to etcd one at a time, each atomically."""
 
 import asyncio
 from collections.abc import Callable

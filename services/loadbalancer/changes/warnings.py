@@ -1,4 +1,4 @@
-"""Warnings of what is accepted and may not be meant. Pure."""
+"""Produces warnings about objects that are valid but may be mistakes. No I/O."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -1,4 +1,4 @@
-"""Catalog of what people applied, and of what was allocated to it."""
+"""Indexes the objects that users have applied, and their allocations."""
 
 from collections.abc import Iterable
 from typing import NamedTuple

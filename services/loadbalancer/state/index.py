@@ -1,4 +1,4 @@
-"""Indexes from one key to many, which keep no key that has nothing."""
+"""One-to-many indexes that drop a key when its last value is removed."""
 
 from collections.abc import Mapping
 from typing import Generic, TypeVar

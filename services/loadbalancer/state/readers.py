@@ -1,4 +1,4 @@
-"""Readers of etcd's values. Each raises ValueError for what would fail later, here or in agents."""
+"""Decodes etcd values, raising ValueError for data that would later fail here or in an agent."""
 
 import logging
 from typing import NamedTuple

@@ -1,6 +1,6 @@
-"""Remote clusters, as the service mesh stores them: the backends that they share, and who drains.
+"""Indexes the backends that remote clusters share, and tracks which clusters are draining.
 
-Whether an address is a cluster's to share was decided when its row was stored.
+The mesh component has already checked that each cluster may share those addresses.
 """
 
 from typing import Final

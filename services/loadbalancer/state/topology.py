@@ -1,7 +1,8 @@
-"""Topology: which node has an address, in which zone it is, and which node checks a backend.
+"""Tracks each address's node, each node's zone, and which node health-checks a backend.
 
-All that a backend may depend on is a point on one line: its address, the hash of its node's name,
-its place on the ring of checkers. A node's change tells the spans of the line that it concerns.
+A backend depends on its address, the hash of its node's name, and its position on the hash ring of
+checkers. All three are points in one integer space. A node change yields the affected ranges of
+that space.
 """
 
 from bisect import bisect_left, insort

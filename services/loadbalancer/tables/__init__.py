@@ -1,1 +1,1 @@
-"""Tables of services and backends: a function of the state, kept up change by change. Pure."""
+"""Incrementally derives the services and backends tables from the stored state. No I/O."""

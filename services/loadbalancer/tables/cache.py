@@ -1,7 +1,8 @@
-"""Cache of the loadbalancer: etcd's keys folded into its state, and from that into its tables.
+"""Applies etcd's keys to the loadbalancer's state, and derives the tables from that state.
 
-A value that can't be read counts as absent, also where a readable one was before it: replicas must
-agree, whenever each has started. Its service is frozen then: nodes remember what replicas may not.
+An undecodable value counts as absent even if an earlier version was valid, because replicas must
+agree regardless of when they started. Its Service is then frozen: nodes keep their last state,
+which a replica may not know.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,4 +1,4 @@
-"""Demand of a service for entries of a node's maps (bpf/maps/service.h), at most."""
+"""Computes an upper bound on the map entries that a Service needs per node (bpf/maps/service.h)."""
 
 from math import ceil
 from operator import add, sub

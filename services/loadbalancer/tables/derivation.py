@@ -1,5 +1,7 @@
-"""Derivation of both tables. Events say what is out of date, and ``settle`` derives that anew: a
-service if its objects or marks changed, single addresses for a pod, a node or a remote backend.
+"""Updates the services and backends tables incrementally.
+
+Events mark data as outdated, and ``settle`` recomputes it. A changed object or mark invalidates the
+entire Service. A changed pod, node or remote backend invalidates only individual addresses.
 """
 
 from bisect import bisect_left, insort

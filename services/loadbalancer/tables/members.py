@@ -1,5 +1,6 @@
-"""Members of a service: its backends as pods, its own list, its slices and remote clusters
-name them.
+"""Collects a Service's candidate backends, called *members*.
+
+They come from selected pods, the Service's own list, its EndpointSlices and remote clusters.
 """
 
 from collections.abc import Iterable, Iterator

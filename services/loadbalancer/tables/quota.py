@@ -1,9 +1,9 @@
-"""Quota of remote backends: nobody here admits them, so they get the room that is left.
+"""Limits remote-cluster backends to the spare map capacity, because they bypass admission.
 
-Together with ours they fill half of each map at most; the other half is for changes. While they
-don't fit, every cluster has the same *limit* for each service and family, the greatest power of two
-with which they do. So the cluster that shares most loses first, and one that shares a flood takes
-nothing from a modest one. The limit depends on the state alone, since replicas must agree.
+Together with local backends they fill at most half of each map, which leaves the rest for updates.
+If they do not fit, all clusters get the same *limit* per Service and address family: the largest
+power of two that fits. The cluster with the most backends is thus cut first, and cannot displace a
+smaller one. The limit depends only on the current state, because replicas must agree.
 """
 
 from bisect import bisect_left, insort

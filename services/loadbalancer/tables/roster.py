@@ -1,4 +1,4 @@
-"""Roster of one service: its members and the rows that they give, address by address."""
+"""Groups one Service's candidate backends by address, and derives the table row for each."""
 
 from collections.abc import Container, Iterator, Mapping
 from operator import attrgetter
