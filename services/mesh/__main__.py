@@ -1,7 +1,7 @@
-"""The mesh: exports this cluster to others, and keeps what they export (docs/mesh.md).
+"""The mesh component: exports this cluster's state and imports that of others (docs/mesh.md).
 
-Owner of the tables clusters and remote-nodes. Its state is etcd's; a replica may be killed at any
-moment, and any number of them may run.
+It writes the tables clusters and remote-nodes. All state is in etcd, so any number of replicas can
+run, and each can be killed at any time.
 """
 
 from typing import NoReturn

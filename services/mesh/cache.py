@@ -1,4 +1,4 @@
-"""Cache of the mesh service: our own cluster, its connections, and what is stored of the others."""
+"""The mesh component's etcd cache: the local cluster, its connections, and the imported rows."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, TypeVar

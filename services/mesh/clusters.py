@@ -1,6 +1,6 @@
-"""Rows of the tables clusters and remote-nodes. Pure.
+"""Maintains the rows of the clusters and remote-nodes tables. No I/O.
 
-Every agent hears each change of a cluster's row, so one is told only if it differs.
+A cluster's row is published only if it has changed, because every agent receives the update.
 """
 
 from collections import Counter

@@ -1,7 +1,7 @@
-"""Connections to remote clusters, made and ended by any replica.
+"""Handles requests to connect and disconnect remote clusters, on any replica.
 
-Each is written on condition that no other connection, no pool and not the numbering has changed
-since it was judged: of two that conflict, one is refused, whoever is asked.
+A connection is written only if the other connections, the pools and the numbering are unchanged
+since validation. One of two conflicting requests is therefore rejected, even on different replicas.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Membership of our own cluster, as it follows from its numbering, pools and nodes. Pure."""
+"""Derives the local cluster's mesh membership from its numbering, pools and nodes. No I/O."""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence

@@ -1,4 +1,4 @@
-"""Removal of a remote cluster: all that is kept of it goes at one revision."""
+"""Deletes all stored data of a remote cluster in one etcd revision."""
 
 from cilia.contracts.keys import Keys
 from cilia.kvstore import Op, delete, delete_prefix

@@ -1,4 +1,4 @@
-"""Reporter: how the mesh is, as the elected replica sees it; it alone follows the remotes."""
+"""Reports the mesh status from the leader, the only replica that watches remote clusters."""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Validation of the requests that connect and disconnect. Pure; no refusal repeats a secret."""
+"""Validates connect and disconnect requests. No I/O. Error messages never include secrets."""
 
 import re
 from typing import Final

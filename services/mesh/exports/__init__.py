@@ -1,10 +1,10 @@
-"""Our export: what remote clusters may read in our etcd (docs/mesh/exports.md).
+"""The export: the part of the local etcd that remote clusters may read (docs/mesh/exports.md).
 
 ========  ========================================================================================
-choice    which of our nodes, identities, pods and backends are exported: pure
-shares    backends of global services, from the loadbalancer's two tables: pure
-backlog   what etcd lacks of that, in an order that readers can follow: pure
-services  the loop that follows these tables, in every replica
-exporter  the loop that writes the export and its pulse, in the elected one
+choice    selects the nodes, identities, pods and backends to export; no I/O
+shares    finds the backends of global Services in the loadbalancer's two tables; no I/O
+backlog   orders the pending etcd writes so that readers can follow them; no I/O
+services  subscribes to the loadbalancer's tables, on every replica
+exporter  writes the export and its sync marker (the *pulse*), on the leader
 ========  ========================================================================================
 """

@@ -1,4 +1,4 @@
-"""Backlog of the export: the difference between what is wanted and what etcd has. Pure."""
+"""Computes the writes that bring the export in etcd to its desired state. No I/O."""
 
 from collections import Counter
 from collections.abc import Callable, Mapping

@@ -1,7 +1,7 @@
-"""Choice of what is exported: nodes, and of the chosen pods identities, endpoints and backends.
+"""Selects the nodes, identities, endpoints and backends to export. No I/O.
 
-Pure. A pod is chosen by its identity's labels, so that no endpoint is exported without its
-identity. Each change costs in proportion to the rows that it concerns.
+Pods are selected by their identity's labels, so an endpoint is never exported without its identity.
+The cost of a change is proportional to the number of affected rows.
 """
 
 from collections import Counter

@@ -1,17 +1,17 @@
-"""Exporter: the elected replica's loop that keeps the export as it is wanted, and says so.
+"""Writes the export and its sync marker (the *pulse*) to etcd, on the leader.
 
-A change is written at once; those that come while a transaction is under way go in the next. Each
-transaction is on three conditions, so that what the backlog believes of etcd is true:
+A change is written immediately, or in the next transaction if one is in flight. Each transaction
+has three conditions, which ensure that the backlog's view of etcd is correct:
 
-- the replica leads;
-- the membership is the one that this run wrote first, which voids whatever a former run still has
-  under way;
-- the last write and the last pulse of this run are there, which no earlier backup has. A removal
-  alone wouldn't tell: a backup may be older than the row.
+- This replica is the leader.
+- The membership key is the one that this run wrote first. This fences writes of earlier runs.
+- This run's last write and last pulse are present, which detects a restore from a backup. Checking
+  a deletion would not be enough, because the backup may predate the deleted row.
 
-The pulse goes with a transaction that leaves no backlog. It lies outside of the root, so it wakes
-nobody in this cluster. But it raises etcd's revision, which services learn at different times, and
-agents wait for one to reach another's. So now and then a write below the root brings all level.
+The pulse is written with a transaction that empties the backlog. It is outside the cluster's root
+prefix, so it triggers no local watch. It does advance etcd's revision, which components learn at
+different times, and agents wait for one component to reach another's revision. An occasional write
+under the root therefore brings all components to the same revision.
 """
 
 import asyncio

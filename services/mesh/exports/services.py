@@ -1,4 +1,4 @@
-"""Follower of the loadbalancer's tables, in every replica: a new leader waits for no snapshot."""
+"""Subscribes to the loadbalancer's tables on every replica, so a new leader needs no snapshot."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping

@@ -1,7 +1,7 @@
-"""Shares of global services: their own backends, from the loadbalancer's two tables. Pure.
+"""Finds the local backends of global Services in the services and backends tables. No I/O.
 
-A service is decided only while both tables are complete and agree on it. Until then it shares what
-it did before, so that no absence here takes backends from others.
+A Service is updated only while both tables are complete and consistent for it. Until then it keeps
+its previous export, so that a local outage does not remove backends from other clusters.
 """
 
 from collections.abc import Iterable, Mapping

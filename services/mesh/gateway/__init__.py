@@ -1,7 +1,7 @@
-"""Gateway at which remote clusters read our export, by etcd's protocol and with mutual TLS.
+"""Gateway through which remote clusters read the export, using etcd's protocol over mutual TLS.
 
-They never reach etcd itself, whose roles are no defence against a user who means harm: before its
-fixes of 2026 a nested transaction reads and writes every key (GHSA-rfx7-8w68-q57q), and any user
-compacts, or raises the alarm that stops all writes (GHSA-q8m4-xhhv-38mg). Nor does it end the
-watches of somebody who was revoked.
+They get no direct access, because etcd's roles do not stop a malicious user. Before etcd's 2026
+fixes, a nested transaction could read and write any key (GHSA-rfx7-8w68-q57q), and any user could
+compact or raise the alarm that blocks all writes (GHSA-q8m4-xhhv-38mg). etcd also does not close
+the watches of a revoked user.
 """

@@ -1,4 +1,4 @@
-"""Peers: the remote clusters that may read. The authority signs for many others."""
+"""Authorises remote clusters by certificate, because the CA also signs for other principals."""
 
 import ssl
 import time

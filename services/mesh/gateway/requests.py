@@ -1,6 +1,6 @@
-"""Requests that etcd gets for those of a remote cluster. Pure.
+"""Rewrites a remote cluster's requests before they are passed to etcd. No I/O.
 
-Each is made anew of the fields that a follower needs, so nothing unknown passes.
+Each request is rebuilt from the fields needed to list and watch, so no unknown field reaches etcd.
 """
 
 from typing import Any

@@ -1,4 +1,4 @@
-"""Gateway of a replica, and the addresses by which remote clusters find one."""
+"""Runs a replica's gateway, and determines the addresses advertised to remote clusters."""
 
 import asyncio
 from collections.abc import Callable

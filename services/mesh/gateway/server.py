@@ -1,4 +1,4 @@
-"""Server of the three calls that a follower needs; of all others it says that there is none."""
+"""Serves the three etcd RPCs that a remote cluster needs. All others are unimplemented."""
 
 import asyncio
 import logging

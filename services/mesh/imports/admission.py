@@ -1,8 +1,8 @@
-"""Admission of one remote cluster's rows: those that it offers go in, changes to store come out.
+"""Decides which of a remote cluster's rows to accept, and returns the changes to store. No I/O.
 
-Pure. A row that is right by itself (:mod:`.rows`) may still depend on others: an endpoint on its
-node's blocks and its identity, a node on nobody else having its addresses, all on room. Whenever
-one of these changes, the rows that depend on it are judged again, and no others.
+A row that is valid on its own (:mod:`.rows`) can still depend on other state. An endpoint needs its
+identity and its node's blocks, a node needs unique addresses, and every row needs quota. When that
+state changes, only the dependent rows are re-evaluated.
 """
 
 from collections import Counter, OrderedDict

@@ -1,4 +1,4 @@
-"""Bounds of a remote cluster's rows: the claims that it was connected with, less what is ours."""
+"""The ranges that a remote cluster may use: its claims at connection time, minus local ranges."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass

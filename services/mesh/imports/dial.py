@@ -1,4 +1,4 @@
-"""Connections to a remote cluster's export, by credentials that are on no disk."""
+"""Connects to a remote cluster's export without writing its credentials to disk."""
 
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass

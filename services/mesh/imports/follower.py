@@ -1,7 +1,7 @@
-"""Follower of one remote cluster's export: lists it, watches it, and goes on where it was.
+"""Lists and watches one remote cluster's export, and resumes after a disconnection.
 
-Each attempt has a connection of its own, so that the pauses between them are the only ones. It
-goes on at a revision only with an etcd that knows what happened last; else it lists again.
+Each attempt opens a new connection, so that only this module's backoff applies. A watch resumes
+only if the remote etcd still has the last events received. Otherwise the export is listed again.
 """
 
 import asyncio

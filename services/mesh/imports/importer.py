@@ -1,7 +1,8 @@
-"""Importer of one connection: its follower, the loop that writes its rows, and its timers.
+"""Runs the import of one remote cluster: its watch, its timers and the loop that stores rows.
 
-It begins with what our etcd has, as if the remote cluster had offered that. So a new leader writes
-only differences, and holds the rows against bounds and timers without reaching anybody.
+It starts from the rows in the local etcd, as if the remote cluster had sent them. A new leader
+therefore writes only differences, and enforces bounds and timers even if the cluster is
+unreachable.
 """
 
 import asyncio

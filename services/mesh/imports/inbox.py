@@ -1,4 +1,4 @@
-"""Inbox of one remote cluster: steps that wait while our etcd takes those before them."""
+"""Bounded queue of a remote cluster's updates that are waiting to be written to the local etcd."""
 
 from collections import deque
 

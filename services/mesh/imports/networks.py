@@ -1,4 +1,4 @@
-"""Addresses and networks of remote clusters as numbers: a million rows are held against them."""
+"""Represents remote addresses and networks as integers, to check a million rows quickly."""
 
 from bisect import bisect_right
 from collections.abc import Iterable

@@ -1,6 +1,6 @@
-"""Addresses of the nodes of all clusters, which may share a network: each is one cluster's. Pure.
+"""Assigns each node address to one cluster, because clusters may share a network. No I/O.
 
-Ours always wins; of two remote clusters, that which had it first.
+The local cluster always wins a conflict. Between remote clusters, the first claim wins.
 """
 
 from collections import Counter

@@ -1,8 +1,9 @@
-"""Proof of an export: nothing of it counts until a pulse says that it is whole. Pure.
+"""Holds back a listed export until a new sync marker (*pulse*) shows it to be complete. No I/O.
 
-A list may be of an etcd that was emptied or restored, and whose exporter isn't done yet; the pulse
-in it may be the backup's. So all is held back until a pulse is *written*, and then passes as one
-step: no valid row vanishes meanwhile, and none of a backup overrides a newer one.
+The remote etcd may have been wiped or restored, and its exporter may still be rewriting it. A pulse
+in the list could come from the backup. All rows therefore wait until a pulse is *written*, and are
+then applied in one step. No valid row disappears meanwhile, and no restored row replaces a newer
+one.
 """
 
 from dataclasses import dataclass, field

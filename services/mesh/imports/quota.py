@@ -1,4 +1,4 @@
-"""Room that one remote cluster may take here: in etcd, in memory, in the agents' maps."""
+"""Limits how much of etcd, memory and the agents' maps one remote cluster may use."""
 
 import asyncio
 from collections import Counter

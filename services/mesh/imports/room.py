@@ -1,7 +1,7 @@
-"""Imports of the elected replica: one importer for each connection, begun and ended with it.
+"""Runs one importer for each connected cluster, on the leader.
 
-A connection that is written anew has a new importer. So has each after a restore of our etcd, since
-all revisions are others then: it finds out what was lost, as a new leader does.
+An importer restarts when its connection is rewritten. A restore of the local etcd changes all
+revisions, so every importer restarts and finds the lost rows, as it would on a new leader.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""Rows of an export, each checked by itself and rewritten to our names. Pure.
+"""Validates each row of a remote export on its own, and translates it to local names. No I/O.
 
-What is stored is encoded anew from the fields that were checked: none of a stranger's bytes pass.
+Stored rows are re-encoded from the validated fields, so untrusted bytes are never copied through.
 """
 
 import re

@@ -1,8 +1,8 @@
-"""Store of one remote cluster's rows and standing in our etcd.
+"""Stores one remote cluster's rows and status (its *standing*) in the local etcd.
 
-Each write is on three conditions: this replica leads, the connection is still the same, and the
-standing is. The last is a fence. After a write without an answer the standing is written again
-with the next, so that the lost one can't arrive later and undo what came after it.
+Each write requires that this replica is the leader, and that the connection and the status are
+unchanged. The status acts as a fence. If a write gets no response, the next one rewrites the
+status, so that the lost write cannot arrive late and undo newer changes.
 """
 
 import logging

@@ -1,7 +1,7 @@
-"""Timers of a remote cluster, and the standing that follows from them. Pure.
+"""Derives a remote cluster's status from how long it has been silent or disconnected. No I/O.
 
-They count seconds that an elected replica has watched pass, and compare no clocks. The count is
-stored now and then, so that the next leader goes on from it: he is a little late, and never early.
+The timers count the seconds that a leader has observed, and never compare clocks. The count is
+stored periodically for the next leader, so a timer can expire slightly late but never early.
 """
 
 from typing import Final

@@ -1,5 +1,7 @@
-"""Turns at the processor. If each of 255 importers kept a pace of its own, one round of the loop
-would take seconds, and the replica would lose its office over it.
+"""Schedules the importers' CPU-heavy work, one piece per iteration of the event loop.
+
+If 255 importers paced themselves independently, an iteration would take seconds and the replica
+would lose its leadership.
 """
 
 import asyncio
