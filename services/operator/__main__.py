@@ -1,8 +1,8 @@
-"""The operator: what concerns several services, and is nobody's own.
+"""The operator component: detects cluster-wide problems that no single component can see.
 
-Each service collects what it owns. The operator compares what they have and what they show, and
-tells of what needs somebody: the table findings, which ``cilia status`` prints. It changes nothing
-else. Its state is etcd's; any number of replicas may run.
+It compares the other components' state and writes warnings to the findings table, which
+``cilia status`` prints. It changes nothing else, because each component garbage-collects its own
+data. All state is in etcd, so any number of replicas can run.
 """
 
 import asyncio

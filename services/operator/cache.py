@@ -1,6 +1,4 @@
-"""Cache of the operator: what it compares, and what it has found so far. Pure; one loop writes
-it.
-"""
+"""Cache of the rows that the operator checks, and of its findings. One writer, no I/O."""
 
 from collections.abc import Iterable
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""Ends of all certificates that are in use: services, agents and servers show theirs."""
+"""Collects the expiry times of the certificates that components, agents and servers use."""
 
 import asyncio
 import logging

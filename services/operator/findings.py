@@ -1,7 +1,7 @@
-"""Findings: what somebody should know of the cluster, from facts of several services. Pure.
+"""Computes the operator's warnings (*findings*) from the state of several components. No I/O.
 
-A text holds nothing that changes by itself, such as the time left, so that a finding that stays is
-written once.
+The text contains no values that change over time, such as the time left, so that a lasting finding
+is written only once.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping

@@ -1,4 +1,4 @@
-"""Rounds of the elected operator: it looks at the cluster, and writes down what it finds."""
+"""Periodically checks the cluster and stores the findings, on the operator's leader."""
 
 import asyncio
 import logging
