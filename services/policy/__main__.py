@@ -1,4 +1,4 @@
-"""The policy service: what may talk to what, resolved once for the cluster."""
+"""The policy component: stores network policies and resolves them once for the whole cluster."""
 
 from ipaddress import ip_network
 from typing import NoReturn

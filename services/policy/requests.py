@@ -1,4 +1,4 @@
-"""Calls of the policy service: policies applied and removed, explained, and waited for."""
+"""Request handlers that apply, delete and explain policies, and wait for their enforcement."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence

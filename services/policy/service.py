@@ -1,7 +1,7 @@
-"""Parts of the policy service, joined around an engine and a reader of policies.
+"""Assembles the policy component around a policy engine and a policy parser.
 
-Owner of the tables policies and resolved. Its state is etcd's; a replica may be killed at any
-moment, and any number of them may run.
+It writes the tables policies and resolved. All state is in etcd, so any number of replicas can run,
+and each can be killed at any time.
 """
 
 from cilia.bus import Bus

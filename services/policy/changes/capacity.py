@@ -1,12 +1,13 @@
-"""Room of the nodes' policy maps for a change of policies, forecast before it is stored.
+"""Checks that a policy change fits into every node's policy map before it is stored.
 
-An agent writes a subject's next entries beside those in force, and removes the old ones afterwards;
-subjects that change together do so at once. So a change needs room for all that a node has and all
-that the changed subjects will have. What doesn't fit is refused by name; should the state move
-between forecast and change, the agent refuses the same whole.
+An agent writes the new entries of all changed subjects before it removes their old ones. The peak
+is therefore the node's current entries plus those new entries. A change that does not fit is
+rejected with an error that names the node. If it stops fitting after this check, the agent rejects
+the entire update.
 
-Identities may outgrow a map by themselves, above all those of a remote cluster. The agent then
-holds less than is resolved, and a change after which all fits again is admitted whatever its peak.
+New identities alone, especially from a remote cluster, can overflow a map. The agent then has fewer
+entries than were resolved. A change after which everything fits again is accepted regardless of its
+peak.
 """
 
 import asyncio

@@ -1,13 +1,13 @@
-"""Refusals of changes of policies; nothing was changed where one is raised.
+"""Errors that reject a policy change. When one is raised, nothing has been changed.
 
 ``Refused``
-    ``TooManyPolicies``, ``ChangeTooLarge``   it doesn't fit one transaction of etcd
-    ``TooManyStored``                         there would be more policies than agents can hear of
-    ``TooManyEntries``                        it doesn't fit the policy map of a node
-    ``NoSuchPolicies``                        it deletes what isn't there
-    ``OwnedByOthers``                         it changes what somebody else keeps
-    ``ChangedMeanwhile``                      it is an edit of what is stored no more
-    ``PoliciesContended``                     others changed the same at the same time
+    ``TooManyPolicies``, ``ChangeTooLarge``   the change does not fit into one etcd transaction
+    ``TooManyStored``                         there would be more policies than agents can receive
+    ``TooManyEntries``                        the change does not fit into a node's policy map
+    ``NoSuchPolicies``                        a policy to delete does not exist
+    ``OwnedByOthers``                         a policy belongs to another owner
+    ``ChangedMeanwhile``                      the edit is based on an outdated version
+    ``PoliciesContended``                     concurrent requests changed the same policies
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Plans of changes: what becomes of each policy that a request names. Pure."""
+"""Decides whether a request creates, updates, deletes or keeps each policy. No I/O."""
 
 import time
 from collections.abc import Mapping, Sequence

@@ -1,11 +1,10 @@
-"""Identities of the prefixes that policies name: there, and told apart by every node, before a
-policy is stored.
+"""Allocates and distributes the identities of a policy's new CIDRs before the policy is stored.
 
-A node that met the policy first would take the prefix's addresses for the world at large: what the
-policy denies to them and allows to the rest would pass for a moment. So whoever stores a policy
-that names new prefixes asks for their identities, waits until the policies in force are resolved
-with them, and then until the nodes tell them apart. A node that doesn't say so in time is not
-waited for: it is cut off, or starts.
+A node that received the policy first would classify those addresses as the world. Traffic that the
+policy denies for the CIDR but allows for the world would briefly pass. This module therefore
+requests the identities, waits until the current policies are resolved with them, and then waits for
+the nodes' ipcaches. A node that does not confirm in time is skipped, because it is disconnected or
+starting.
 """
 
 import asyncio

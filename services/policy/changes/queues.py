@@ -1,5 +1,6 @@
-"""Queues of requests that change the same policies on this replica: one after the other they all
-succeed, where at once all but one would begin again.
+"""Serialises the requests on this replica that change the same policies.
+
+If they ran concurrently, all but one would conflict and have to retry.
 """
 
 import asyncio

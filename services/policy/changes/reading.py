@@ -1,4 +1,4 @@
-"""Reading of requests: users' texts become policy objects, or are refused by field."""
+"""Parses the policy text in a request. Errors name the offending field."""
 
 import time
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
-"""Store of policies in etcd: all of a request in one transaction, or nothing of it.
+"""Stores policies in etcd, with one atomic transaction per request.
 
-What is stored is what was accepted, so that every replica, now and after a restart, resolves the
-same.
+Policies are stored exactly as accepted, so every replica resolves the same result, also after a
+restart.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Transactions of changes: policies, their cause and the revision, all or none. Pure."""
+"""Builds the etcd transaction that stores a change's policies, cause and revision. No I/O."""
 
 from collections.abc import Iterable
 from typing import Final

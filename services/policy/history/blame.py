@@ -1,4 +1,4 @@
-"""Blame: the revisions that gave the rules that decide a flow their present text."""
+"""Finds the revision that last changed each of the rules that decide a flow."""
 
 from collections.abc import Awaitable, Callable, Sequence
 

@@ -1,4 +1,4 @@
-"""Revisions of policies: the state at one of them, and the one that a rule comes from. Pure."""
+"""Reconstructs the policies at a past revision, and finds a rule's last change. No I/O."""
 
 import re
 from collections.abc import Sequence

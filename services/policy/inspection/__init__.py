@@ -1,1 +1,1 @@
-"""Inspection: what stored policies do now. It reads the other rooms, and changes none."""
+"""Read-only queries about the current effect of the stored policies."""

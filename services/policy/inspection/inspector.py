@@ -1,7 +1,7 @@
-"""Inspector: the calls that tell what policies do now (:mod:`cilia.contracts.inspection`).
+"""Handles queries about the current effect of policies (:mod:`cilia.contracts.inspection`).
 
-People ask about all policies at once. They are looked at a few in each turn at the engine, so that
-a change waits for no list.
+A query can cover all policies. It releases the engine after every few policies, so that a long
+listing does not delay a change.
 """
 
 import asyncio

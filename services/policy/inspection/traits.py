@@ -1,4 +1,4 @@
-"""Traits of policies, and the conditions that follow from them. Pure."""
+"""Derives a policy's properties, and the reasons why it is not fully enforced. No I/O."""
 
 from dataclasses import dataclass
 

@@ -1,4 +1,4 @@
-"""Acknowledgements of agents, which every replica hears."""
+"""Receives the agents' policy acknowledgements, on every replica."""
 
 import asyncio
 import logging

@@ -1,9 +1,9 @@
-"""Ledger of revisions in force: acknowledgements of agents, aggregated per node. Pure.
+"""Tracks which nodes have realised each policy revision, from their acknowledgements. No I/O.
 
-A revision concerns the nodes that have endpoints of the subjects whose resolved policy it changed,
-and those that are late with an earlier one: what it says may already be resolved, and not yet be in
-force. Every replica hears every acknowledgement, so any replica can answer. One that has started
-since doesn't know what was late before; so each node has to prove once that it has that in force.
+A revision affects the nodes with endpoints whose resolved policy it changed. It also affects nodes
+that lag behind an earlier revision, which may already have resolved to the same entries. Every
+replica receives all acknowledgements, so any replica can respond. A newly started replica does not
+know which nodes were lagging, so each node has to confirm its state once.
 """
 
 from bisect import bisect_right

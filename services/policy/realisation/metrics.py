@@ -1,4 +1,4 @@
-"""Metrics of the newest revision of policies: nodes, stragglers, and times until in force."""
+"""Metrics of the latest policy revision: affected nodes, stragglers and propagation times."""
 
 import asyncio
 import time

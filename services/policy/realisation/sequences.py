@@ -1,5 +1,6 @@
-"""Numbers by subject, kept in arrays: 500,000 pairs of node and subject take megabytes, not
-hundreds of them.
+"""Stores sequence numbers per subject in compact arrays.
+
+500,000 pairs of node and subject take a few megabytes instead of hundreds.
 """
 
 from array import array

@@ -1,7 +1,7 @@
-"""Waits of clients until a revision is in force everywhere that it concerns.
+"""Lets clients wait until a policy revision is realised on all affected nodes.
 
-Acknowledgements arrive by themselves. One may have been lost, or have come before this replica
-started; so the nodes that seem late are asked what they have in force.
+Agents push acknowledgements, but one can be lost or predate this replica. Nodes that appear to be
+late are therefore polled.
 """
 
 import asyncio

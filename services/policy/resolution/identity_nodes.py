@@ -1,4 +1,4 @@
-"""Nodes of identities: on which nodes the endpoints of each identity live. Pure."""
+"""Tracks which nodes have endpoints of each identity. No I/O."""
 
 from collections.abc import Mapping, Set
 

@@ -1,11 +1,10 @@
-"""Informer of policy: follows policies, identities, endpoints and services in etcd's order, and is
-the only writer of what is resolved.
+"""Watches policies, identities, endpoints and Services in etcd, and updates resolved policy.
 
-Resolved policy is a function of etcd's state at a revision. So each revision is one commit of both
-tables, and every replica commits the same.
+It is the only writer of resolved policy, which is a function of etcd's state at a revision. Each
+revision is one commit to both tables, and is identical on every replica.
 
-Of remote clusters it follows the identities, whose labels tell all that a rule can ask. Their pods
-come and go at no cost, and their nodes are never waited for.
+For remote clusters it watches only identities, whose labels contain everything that a rule can
+match. Remote pod churn therefore costs nothing, and remote nodes are never waited for.
 """
 
 import asyncio

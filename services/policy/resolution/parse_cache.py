@@ -1,6 +1,6 @@
-"""Cache of policies as they were read, by the row that is stored.
+"""Caches parsed policies by their stored row.
 
-What a user's text gave isn't read again when etcd tells of it.
+A policy that was parsed for a request is not parsed again when the etcd watch delivers it.
 """
 
 from threading import Lock

@@ -1,4 +1,4 @@
-"""Pods and nodes of remote clusters, read from etcd when somebody asks about one."""
+"""Reads the pods and nodes of remote clusters from etcd on demand."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

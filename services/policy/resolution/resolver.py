@@ -1,12 +1,12 @@
-"""Resolver of policy: etcd's events become the engine's, and its differences rows of RESOLVED.
+"""Feeds etcd events to the policy engine, and converts its output into rows of RESOLVED.
 
-A change is tried on the engine before it is stored. What that resolved is kept: if the change is
-the next thing that etcd tells of, it is in force as it was tried, and nothing is resolved again.
-Changes that are under way at once are tried on top of each other, and each is in force as it was
-tried if they come in that order. Whatever else comes first has all trials taken back.
+Before a change is stored, the engine resolves it tentatively, as a *trial*. If that change is the
+next etcd event, the trial's result is committed without resolving again. Concurrent trials are
+stacked, and are reused if their events arrive in the same order. Any other event rolls back all
+trials.
 
-A prefix that a change names and that has no identity yet, as in a dry run, is tried with a
-provisional one, so that its entries count. Such a trial is never put in force.
+A prefix without an identity, as in a dry run, gets a provisional one so that its entries are
+counted. Such a trial is never committed.
 """
 
 import gc

@@ -1,4 +1,4 @@
-"""Services as this replica has resolved them, for changes of policies and for who judges flows."""
+"""Reads the policy engine's view of Services, for policy changes and for evaluating flows."""
 
 import asyncio
 from collections.abc import Mapping, Set

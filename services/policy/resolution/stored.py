@@ -1,4 +1,4 @@
-"""Policies as etcd has them."""
+"""A policy as stored in etcd, with the revision of its last change."""
 
 from dataclasses import dataclass
 

@@ -1,7 +1,7 @@
-"""Changes of one subject's resolved policy, encoded for all peers whose entries changed alike.
+"""Encodes changes to a subject's resolved policy in bulk, for peers with identical changes.
 
-A policy that lets thousands of identities in changes as many rows of each of its subjects. They
-differ by one number, so their bytes are written around it, thirty times as fast as row by row.
+A policy that allows thousands of identities changes as many rows per subject. The rows differ only
+in the identity, so they are built from a byte template, thirty times faster than one by one.
 """
 
 from collections.abc import Collection, Iterator, Mapping

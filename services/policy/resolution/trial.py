@@ -1,4 +1,4 @@
-"""Trials of changes: how many entries subjects would have, told before a change is stored."""
+"""Interface for dry runs that count each subject's map entries before a change is stored."""
 
 from collections import Counter
 from collections.abc import Mapping

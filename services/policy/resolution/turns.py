@@ -1,7 +1,7 @@
-"""Turns at the engine: one at a time, in a thread, so that the process's loop goes on.
+"""Serialises access to the policy engine, and runs it in a thread to keep the event loop free.
 
-Resolving may take seconds. Whoever wants the engine (the informer, trials, explanations, snapshots)
-waits for its turn, and so sees no state half way.
+Resolving can take seconds. The informer, dry runs, explanations and snapshots each wait for
+exclusive access, so none of them sees a partial update.
 """
 
 import asyncio
