@@ -1,7 +1,7 @@
-"""The recorder: distinct flows of the cluster, and the verdicts that shadow policies give them.
+"""The recorder component: stores the cluster's distinct flows, and evaluates shadow policies.
 
-Owner of the record in etcd. A replica may be killed at any moment; another goes on with what was
-written, and agents send what wasn't answered again.
+The flows are in etcd, so a replica can be killed at any time. Another replica continues from the
+stored state, and agents resend unacknowledged batches.
 """
 
 import asyncio

@@ -1,8 +1,7 @@
-"""Record of flows in etcd, in pieces: each holds what changed since the last; many are joined.
+"""Stores recorded flows in etcd as incremental chunks, which are merged when there are many.
 
-A later piece overrides an earlier one. So a write costs what changed, not what there is; and a
-crash between joining and removing the old pieces costs nothing. A joined record of 100,000 flows is
-some 4 MB.
+A later chunk overrides an earlier one. The cost of a write thus depends only on the changes, and a
+crash between merging and deleting old chunks loses nothing. 100,000 merged flows take about 4 MB.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""The record itself: distinct flows of the cluster, added up, bounded. Pure."""
+"""Bounded in-memory table of the cluster's distinct flows and their counts. No I/O."""
 
 from bisect import bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator

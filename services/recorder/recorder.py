@@ -1,7 +1,6 @@
-"""Recorder: takes the flows that agents saw, stores them, answers queries, judges shadows.
+"""Stores the flows that agents report, serves queries, and evaluates shadow policies.
 
-Only the elected replica records, so there is one writer; the others wait to take over with the
-record in etcd.
+Only the leader records, so there is one writer. A new leader loads the flows from etcd.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Policies in shadow, as the table of policies has them now, and etcd their services."""
+"""Tracks the shadow policies in the policies table, and the Services in etcd that they use."""
 
 from collections.abc import Sequence
 from functools import partial
