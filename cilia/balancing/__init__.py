@@ -1,1 +1,1 @@
-"""The language of services: objects as users write them, read and checked; pure."""
+"""Parses and validates Service, EndpointSlice and LoadBalancer pool manifests. No I/O."""

@@ -1,4 +1,4 @@
-"""Addresses that frontends and backends may have: those that mean the same on every node."""
+"""Validates frontend and backend addresses, which must have the same meaning on every node."""
 
 import re
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network

@@ -1,4 +1,4 @@
-"""Annotations: Cilium's where it has one, ours for the rest. All their values are texts."""
+"""Parses Service annotations: Cilium's where one exists, otherwise Cilia's. Values are strings."""
 
 import re
 from collections import abc

@@ -1,4 +1,4 @@
-"""Choices of a service that hold for all its ports: algorithm, affinity, ranges, checks, mesh."""
+"""Parses Service-wide options: algorithm, affinity, source ranges, health checks and mesh."""
 
 import re
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Families of a service, and the ClusterIPs that it asks for: four fields that must agree."""
+"""Parses a Service's IP families and requested ClusterIPs, and checks that they are consistent."""
 
 from typing import NamedTuple
 

@@ -1,4 +1,4 @@
-"""Texts of services, slices and pools, as users write them and kubectl prints them, to objects."""
+"""Parses Services, EndpointSlices and pools from YAML or JSON, including kubectl's output."""
 
 from collections.abc import Callable
 from typing import Final
