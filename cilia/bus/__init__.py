@@ -1,8 +1,8 @@
 """The bus: a thin layer over nats-py for publishing, subscribing, and typed requests in JSON.
 
-The bus only distributes; the truth is in the kvstore, so losing a message must cost no more than
-asking again. A :class:`Bus` reconnects for ever with short, jittered pauses. Calls are served in
-cilia.calls.
+etcd is the source of truth and the bus only distributes it, so a lost message must cost no more
+than a repeated request. A :class:`Bus` reconnects indefinitely, with short, jittered delays.
+cilia.calls implements the server side of requests.
 """
 
 from cilia.bus.client import Bus, BusCounters

@@ -1,4 +1,4 @@
-"""Bus: one connection, on which to publish, subscribe, and ask."""
+"""A NATS connection for publishing, subscribing and sending requests."""
 
 import asyncio
 import logging

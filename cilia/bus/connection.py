@@ -1,4 +1,4 @@
-"""Connections to the bus: the first one, authentication, and pauses between attempts."""
+"""Connects to NATS: the initial connection, authentication, and delays between retries."""
 
 import asyncio
 import logging

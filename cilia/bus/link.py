@@ -1,4 +1,4 @@
-"""NATS' client, with what it lacks to outlive changes of credentials and servers that hang."""
+"""Extends the NATS client so that it survives credential rotation and hung servers."""
 
 import asyncio
 import ssl

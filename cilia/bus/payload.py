@@ -1,4 +1,4 @@
-"""Messages of the bus as bytes, without I/O: their size, their trace context, replies decoded."""
+"""Bus message helpers: size checks, trace context, timeouts and reply decoding. No I/O."""
 
 from collections.abc import Hashable, Mapping
 from functools import lru_cache

@@ -1,5 +1,7 @@
-"""Refusals: what the server doesn't permit this client. It says so beside the answers, in a line
-that names the subject; whoever published there would only wait in vain.
+"""Turns NATS permission violations into errors for the calls that caused them.
+
+The server reports a violation asynchronously, in a line that names the subject. Without this
+module, the caller would just wait until its timeout.
 """
 
 import asyncio
