@@ -1,5 +1,5 @@
-"""Short-lived clients: the ``cilia`` command, one module or room a noun (docs/cli.md).
+"""The ``cilia`` CLI, with one module or package per command (docs/cli.md).
 
-Results go to stdout, everything else to stderr. Exit codes: 0 done; 1 the answer is no; 2 wrong
-usage, name, setting or file; 3 something doesn't answer, or not in time.
+Results go to stdout, everything else to stderr. Exit codes: 0 success; 1 negative result; 2 invalid
+usage, name, setting or file; 3 a dependency is unavailable or timed out.
 """

@@ -1,4 +1,4 @@
-"""Pieces of command lines that several nouns share: arguments, and how their values are read."""
+"""Command-line arguments and value parsers that several commands share."""
 
 import argparse
 import math

@@ -1,4 +1,4 @@
-"""``cilia at TIME``: what there was, and what it allowed, from hubble's history."""
+"""``cilia at TIME``: shows past endpoints, identities, policies and verdicts from the history."""
 
 import argparse
 import time

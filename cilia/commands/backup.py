@@ -1,4 +1,4 @@
-"""``cilia backup``: a snapshot of etcd, which holds all that a cluster can't find out by itself."""
+"""``cilia backup``: saves a snapshot of etcd, which has all state that cannot be rebuilt."""
 
 import argparse
 import asyncio

@@ -1,4 +1,4 @@
-"""``cilia``: the command line; a failure is a sentence on stderr and an exit code."""
+"""Entry point of the ``cilia`` CLI. A failure gives one sentence on stderr and an exit code."""
 
 import argparse
 import atexit

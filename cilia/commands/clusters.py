@@ -1,4 +1,4 @@
-"""Choice of the clusters of a mesh whose rows a command lists: ``--clusters``."""
+"""The ``--clusters`` option, which selects the mesh clusters whose objects a command lists."""
 
 import argparse
 from typing import Final, NamedTuple

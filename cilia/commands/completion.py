@@ -1,4 +1,4 @@
-"""``cilia completion``: scripts for shells, made from the parser; a tab starts no Python."""
+"""``cilia completion``: generates static shell completion, so pressing Tab starts no Python."""
 
 import argparse
 from typing import Any

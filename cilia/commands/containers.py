@@ -1,7 +1,7 @@
-"""Containers that join by their labels: each becomes an endpoint of the node that it names.
+"""Connects labelled containers as endpoints, each on the node that its labels name.
 
-An endpoint goes with its container's network namespace, which its agent notices; so all that is to
-do here is to connect those that run, again and again: that changes nothing for who is connected.
+Connecting is idempotent, so it is simply repeated for all running containers. No cleanup is needed,
+because the agent deletes an endpoint when its network namespace disappears.
 """
 
 import argparse

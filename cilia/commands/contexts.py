@@ -1,4 +1,4 @@
-"""Contexts: other clusters than the one that a command is run against, and how each is reached.
+"""Contexts: named connection settings for clusters other than the command's own.
 
 A name is that of a local cluster, ``k8s:CONTEXT``, or a table of the file ``$CILIA_CONTEXTS``::
 

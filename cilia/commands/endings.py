@@ -1,4 +1,4 @@
-"""Endings of commands: what is said of a failure, and its exit code."""
+"""Converts a command's failure into an error message and an exit code."""
 
 import argparse
 import logging

@@ -1,4 +1,4 @@
-"""``cilia events``: what has changed on the nodes, as their agents remember it, and as it comes."""
+"""``cilia events``: shows recent and live agent events."""
 
 import argparse
 from functools import partial

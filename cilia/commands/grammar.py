@@ -1,6 +1,6 @@
-"""Grammar of the command line: its nouns, and the orders of words that hands are used to.
+"""Lists the CLI's commands, and normalises kubectl-style argument orders.
 
-All of these mean ``endpoint list -n shop``, which is the one order that the parser knows::
+All of these become ``endpoint list -n shop``, the only order that the parser accepts::
 
     cilia -n shop endpoint list      cilia get ep -n shop      cilia endpoints -n shop
 """

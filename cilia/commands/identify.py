@@ -1,4 +1,4 @@
-"""Identity of whoever runs a command: his certificate says it."""
+"""Determines the user who runs a command, from the client certificate if there is one."""
 
 import _ssl
 import getpass

@@ -1,4 +1,4 @@
-"""``cilia install``: the chart, with the addresses that a cluster without a network needs."""
+"""``cilia install``: installs the Helm chart, with the addresses needed before pod networking."""
 
 import argparse
 import json

@@ -1,7 +1,7 @@
-"""Local clusters as commands find them: by the state file that the laboratory writes for each.
+"""Finds running local clusters through their state files.
 
-The laboratory makes clusters (``cilia cluster up``) and is not installed everywhere; finding one
-that runs needs only its file.
+The ``laboratory`` package creates these clusters (``cilia cluster up``), but it is not always
+installed. Finding a cluster needs only the file.
 """
 
 import os

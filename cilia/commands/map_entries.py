@@ -1,4 +1,4 @@
-"""Entries of maps as people read them: numbers with what they stand for (``bpf/maps``). Pure."""
+"""Formats BPF map entries (``bpf/maps``) for display, adding names to numeric IDs. No I/O."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,5 +1,6 @@
-"""``cilia monitor``: flow events of the nodes' kernels, chosen by the nodes: as they happen, and
-those that they, or hubble's history, remember.
+"""``cilia monitor``: shows flow events, live or from the agents' buffers and hubble's history.
+
+The nodes apply the filters before they send flows.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Parser of command lines: argparse, with short errors that suggest, and help that fits."""
+"""Extends argparse with short errors that suggest corrections, and with compact help text."""
 
 import argparse
 import re

@@ -1,7 +1,6 @@
-"""NATS and etcd, which read some of their credentials only when somebody tells them to.
+"""Makes NATS and etcd reload the credentials that they do not reread by themselves.
 
-Where the units, images and clusters of this project run them, that happens by itself
-(``deploy/on-change``).
+Cilia's own systemd units, images and clusters do this automatically (``deploy/on-change``).
 """
 
 import asyncio

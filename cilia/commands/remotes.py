@@ -1,4 +1,4 @@
-"""Calls of the mesh service, which are asked again while it changes its leader."""
+"""Sends requests to the mesh component, with retries during a leader change."""
 
 import asyncio
 from typing import Final, TypeVar

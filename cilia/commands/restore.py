@@ -1,6 +1,6 @@
-"""``cilia restore``: etcd's data directory made anew from a backup, while etcd is stopped.
+"""``cilia restore``: recreates etcd's data directory from a backup, while etcd is stopped.
 
-Everything else may go on: services find out that etcd was restored, and begin a new history
+The components can keep running. They detect the restore and start a new revision history
 (:mod:`cilia.kvstore.history`).
 """
 

@@ -1,4 +1,4 @@
-"""Names of services and their frontends, as people give them and as they are shown."""
+"""Resolves and formats the names of Services and their frontends."""
 
 from collections.abc import Sequence
 from ipaddress import ip_address

@@ -1,4 +1,4 @@
-"""Connection of a command to the cluster that it is about."""
+"""A command's connection to its target cluster."""
 
 import argparse
 import asyncio

@@ -1,4 +1,4 @@
-"""``cilia ui``: hubble's web page of a local cluster, whose network no browser reaches."""
+"""``cilia ui``: forwards a port to hubble's web page in a local cluster's isolated network."""
 
 import argparse
 import asyncio

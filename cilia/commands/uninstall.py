@@ -1,7 +1,7 @@
-"""``cilia uninstall``: removal of the release, and of what it left on nodes and in their objects.
+"""``cilia uninstall``: removes the Helm release, and cleans up the nodes and their Node objects.
 
-Definitions and their objects stay, so the next installation finds the policies. A removal that was
-interrupted is finished by running it again.
+The CRDs and their objects remain, so that the next installation finds the policies. If the command
+is interrupted, running it again completes the removal.
 """
 
 import argparse

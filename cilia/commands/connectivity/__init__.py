@@ -1,3 +1,3 @@
-"""``cilia connectivity test``: what gets through between the nodes, tried with pods of its own."""
+"""``cilia connectivity test``: tests connectivity and policy between nodes with temporary pods."""
 
 from cilia.commands.connectivity.command import add_parser as add_parser

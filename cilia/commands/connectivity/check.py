@@ -1,4 +1,4 @@
-"""The test as it runs: probes on the nodes, policies of their own, and the nodes' reports."""
+"""Runs the connectivity test: creates test pods and policies, and collects drop reports."""
 
 import asyncio
 import secrets

@@ -1,4 +1,4 @@
-"""The verb, its options, and what people see."""
+"""Options and output of ``cilia connectivity test``."""
 
 import argparse
 import asyncio

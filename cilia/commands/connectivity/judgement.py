@@ -1,7 +1,7 @@
-"""Judgement of an attempt: by what the sender's socket saw, and what the data plane said. Pure.
+"""Evaluates a connection attempt from the client's result and the reported drops. No I/O.
 
-That nothing came back proves no denial: a server that is down, or a wrong address, looks the same.
-So a way is denied only if it passed just before, and a node reports that policy dropped its packet.
+A missing reply does not prove a denial, because a dead server or a wrong address looks the same. A
+path counts as denied only if it worked just before and a node reports a policy drop.
 """
 
 from collections.abc import Iterable

@@ -1,8 +1,8 @@
-"""Steps of the test: a policy, and which ways it leaves open. Pure.
+"""The steps of the connectivity test: a policy and the paths that it should allow. No I/O.
 
-Each step turns every verdict of the one before around, so that what is denied has just passed, and
-what is closed and opened by a change of policy is all of it. A node always reaches its own pods,
-and the world.
+Each step inverts every verdict of the previous one. A denied path is thus known to have just
+worked, and policy changes both open and close every path. A node can always reach its own pods and
+the world.
 """
 
 from collections.abc import Callable

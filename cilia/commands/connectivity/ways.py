@@ -1,4 +1,4 @@
-"""Ways from one party to another that the test tries. Pure."""
+"""Lists the paths that the connectivity test tries: source, destination and protocol. No I/O."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

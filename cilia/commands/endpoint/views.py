@@ -1,6 +1,7 @@
-"""``cilia endpoint list`` and ``get``: rows of the cluster, and what nodes and policy say of them.
+"""``cilia endpoint list`` and ``get``: endpoints, with status from agents and from policy.
 
-Whoever doesn't answer leaves his columns ``unknown``. Nobody is asked about a remote cluster's pod.
+If a component does not respond, its columns show ``unknown``. No status is requested for the pods
+of remote clusters.
 """
 
 import argparse

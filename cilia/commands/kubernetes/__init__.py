@@ -1,10 +1,10 @@
-"""Installations in Kubernetes, by way of the ``kubectl`` and ``helm`` that the user has.
+"""Manages Kubernetes installations through the user's ``kubectl`` and ``helm``.
 
 ========  ========================================================================================
-choice    whether a command is about one
-programs  the two programs, and the errors that they end with
-objects   what is read of the cluster, and what follows from it; pure
-release   the chart's release: its options, and putting it in place
-access    an admin's credentials, from their Secret
+choice    decides whether a command targets a Kubernetes installation
+programs  runs kubectl and helm, and reports their errors
+objects   derives installation settings from Kubernetes objects; no I/O
+release   options and rollout of the Helm release
+access    reads the admin's credentials from their Secret
 ========  ========================================================================================
 """

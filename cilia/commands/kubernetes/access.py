@@ -1,4 +1,4 @@
-"""Access to an installation's bus, for whoever may read its admin's Secret."""
+"""Gets an installation's NATS address, and the credentials in its admin Secret."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

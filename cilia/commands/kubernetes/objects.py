@@ -1,4 +1,4 @@
-"""Objects of Kubernetes that an installation is made from, and what follows from them. Pure."""
+"""Derives installation settings, such as control-plane nodes, from Kubernetes objects. No I/O."""
 
 from collections.abc import Sequence
 from typing import Final, Generic, TypeVar

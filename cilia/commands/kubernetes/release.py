@@ -1,4 +1,4 @@
-"""Release of the chart: the options of ``install`` and ``upgrade``, and what both do."""
+"""The options and the Helm rollout that ``install`` and ``upgrade`` share."""
 
 import argparse
 import json

@@ -1,4 +1,4 @@
-"""``cilia mesh check``: all clusters that the person reaches are asked, and compared."""
+"""``cilia mesh check``: queries all clusters that the user can reach, and compares them."""
 
 import argparse
 import asyncio

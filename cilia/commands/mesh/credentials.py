@@ -1,4 +1,4 @@
-"""Credentials that a cluster gives a remote one, by whichever authority it has."""
+"""Issues and revokes the credentials with which a remote cluster reads this one."""
 
 import argparse
 from collections.abc import Iterator

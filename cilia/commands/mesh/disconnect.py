@@ -1,4 +1,4 @@
-"""``cilia mesh disconnect``: our side ends whatever has become of the other."""
+"""``cilia mesh disconnect``: disconnects the local side even if the remote side is unreachable."""
 
 import argparse
 

@@ -1,4 +1,4 @@
-"""Findings that compare the clusters of a mesh, each with what helps. Pure."""
+"""Compares the clusters of a mesh, and reports each problem with a suggested fix. No I/O."""
 
 from collections.abc import Iterator, Mapping
 

@@ -1,4 +1,7 @@
-"""``cilia mesh invite``: one way of a connection as a file, for admins who share no credentials."""
+"""``cilia mesh invite``: writes a file that sets up one direction of a connection.
+
+It is for administrators who have no credentials for each other's clusters.
+"""
 
 import argparse
 import sys

@@ -1,4 +1,4 @@
-"""Claims of clusters in words. Pure."""
+"""Formats a cluster's mesh claims, and changes to them, for display. No I/O."""
 
 from cilia.contracts.mesh import Membership
 

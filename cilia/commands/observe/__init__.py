@@ -1,1 +1,1 @@
-"""Observation of flows as ``monitor`` and ``flows`` share it: hubble's filters and outputs."""
+"""Hubble-style flow filters and output formats, shared by ``monitor`` and ``flows``."""

@@ -1,7 +1,7 @@
-"""Filters of flows in hubble's grammar.
+"""Parses flow filters in the syntax of Hubble's CLI.
 
-Different options must all hold; of an option that is given several times one value must.
-``--not`` before an option leaves out what that matches.
+Different options are combined with AND, and repeated values of one option with OR. ``--not`` before
+an option excludes the flows that it matches.
 """
 
 import argparse

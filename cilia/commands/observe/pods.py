@@ -1,4 +1,4 @@
-"""Pods that filters name: a misspelt one would be listened to for ever, or look like silence."""
+"""Checks that the pods named in filters exist, because a typo would look like a lack of traffic."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,4 +1,4 @@
-"""Printer of flows one by one, in the form that is asked for, until there are enough."""
+"""Prints flows in the requested format, until ``--count`` is reached."""
 
 import argparse
 import asyncio

@@ -1,4 +1,4 @@
-"""Record of distinct flows, as commands fetch it from the recorder."""
+"""Fetches distinct flows from the recorder."""
 
 import asyncio
 from collections import defaultdict

@@ -1,4 +1,4 @@
-"""Streams of the relay for people: flows or events to be printed, and notices in words."""
+"""Prints a relay's stream of flows or agent events, and its notices."""
 
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing

@@ -1,4 +1,4 @@
-"""Flows in words: who sent what to whom, what became of it, and why. Pure."""
+"""Formats a flow as text: source, destination, packet, verdict and reason. No I/O."""
 
 from datetime import datetime
 from typing import Final

@@ -1,3 +1,3 @@
-"""``cilia policy``: a module for each verb, or for verbs that share what they need."""
+"""``cilia policy``: one module for each subcommand or group of related subcommands."""
 
 from cilia.commands.policy.verbs import add_parser as add_parser

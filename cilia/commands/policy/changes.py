@@ -1,4 +1,4 @@
-"""Changes of policies, as the commands that make them report them: plan, revision, realisation."""
+"""Submits policy changes, and reports their plan, revision and rollout to the nodes."""
 
 import argparse
 import asyncio

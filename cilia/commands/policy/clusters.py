@@ -1,8 +1,8 @@
-"""Changes of policies in several clusters: ``--clusters``.
+"""Applies a policy change to several clusters (``--clusters``).
 
-No cluster may write to another, so the command speaks to each. It tries the change in all, makes it
-in all side by side, and reverts it where it was made if one fails after all. That is no
-transaction: for a moment some clusters have it and others don't.
+Clusters cannot write to each other, so the CLI contacts each one. It does a dry run everywhere,
+applies the change concurrently, and reverts it if any cluster fails. This is not atomic: for a
+moment, only some clusters have the change.
 """
 
 import argparse

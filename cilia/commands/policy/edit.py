@@ -1,4 +1,4 @@
-"""``cilia policy edit``: a stored policy in the user's editor. What he has typed is never lost."""
+"""``cilia policy edit``: opens a stored policy in an editor, and keeps the edits on failure."""
 
 import argparse
 import asyncio

@@ -1,4 +1,4 @@
-"""Explanations of flows to services: policy judges each backend at its own port."""
+"""Explains flows to Services. Policy is evaluated for each backend, on the backend's port."""
 
 from collections.abc import Mapping
 from typing import Final, NamedTuple

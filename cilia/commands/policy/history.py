@@ -1,6 +1,4 @@
-"""``cilia policy history``, ``wait``, ``rollback``, ``undo`` and ``blame``: revisions, their
-authors, and the way back.
-"""
+"""``cilia policy history``, ``wait``, ``rollback``, ``undo`` and ``blame``: policy revisions."""
 
 import argparse
 from collections.abc import Sequence

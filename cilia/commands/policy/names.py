@@ -1,4 +1,4 @@
-"""Names of policies, as people give them and as they are shown."""
+"""Resolves the policy names given on the command line to stored policies."""
 
 import argparse
 from collections.abc import Collection, Mapping

@@ -1,4 +1,4 @@
-"""Recorded flows and the policies in force, of a running cluster or from files."""
+"""Loads recorded flows and the current policies from a running cluster or from files."""
 
 import argparse
 import asyncio

@@ -1,4 +1,4 @@
-"""``cilia policy``: the noun with all its verbs."""
+"""Registers ``cilia policy`` and its subcommands."""
 
 from cilia.commands.arguments import Nouns, noun
 from cilia.commands.policy import (

@@ -1,9 +1,8 @@
-"""``cilia policy watch``: the policies are kept the same as the files of a directory.
+"""``cilia policy watch``: keeps the stored policies in sync with the files in a directory.
 
-Fingerprints of the files are compared again and again, which works on every file system, and for
-the links by which Kubernetes replaces a mounted volume. A change is applied once the files have
-stayed the same for a moment, so that files saved together are one revision. Policies are recorded
-with their owner and file, so a restarted watcher knows its own.
+It polls file fingerprints, which works on every file system and with the symlinks that Kubernetes
+uses to update mounted volumes. Changes are debounced, so that files saved together form one
+revision. Each policy is stored with its owner and file, so a restarted watcher recognises its own.
 """
 
 import argparse

@@ -1,1 +1,1 @@
-"""Screen: how results look to people (``terminal``, ``tables``) and to programs (``data``)."""
+"""Output formatting: human-readable (``terminal``, ``tables``) and machine-readable (``data``)."""

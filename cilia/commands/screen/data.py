@@ -1,7 +1,7 @@
-"""Results as plain data, which JSON, YAML and JSONPath are made of (docs/cli.schema.json).
+"""Converts results into plain data for JSON, YAML and JSONPath output (docs/cli.schema.json).
 
-Messages are made to travel. For programs, rows get the names of their fields, each time is also
-given as text under its name without ``_ns``, and policies' documents become objects.
+Unlike in the wire format, rows have field names and policy documents are objects. Each timestamp
+also appears as a string, under its name without ``_ns``.
 """
 
 from collections.abc import Iterator

@@ -1,7 +1,7 @@
-"""Terminals: text is folded to their width, verdicts have colours, and nothing else controls them.
+"""Terminal output: wraps text, colours verdicts, and escapes control characters.
 
-Names and messages of other machines may have control characters (CVE-2021-25743 was that in
-kubectl). So those are spelled out, and colours are added behind that, by the word.
+Names and messages from other machines may contain control characters (as in kubectl's
+CVE-2021-25743). These are escaped first, and colours are then added word by word.
 """
 
 import io

@@ -1,4 +1,4 @@
-"""``cilia service``: services, their backends and pools; files and revisions as of policies."""
+"""``cilia service``: Services, backends and pools. Files and revisions work as for policies."""
 
 from cilia.commands.arguments import Nouns, noun
 from cilia.commands.service import changes, history, pools, trace, views

@@ -1,4 +1,4 @@
-"""``cilia service apply``, ``delete`` and ``mark``: changes, and when they are in force."""
+"""``cilia service apply``, ``delete`` and ``mark``: make changes and report their rollout."""
 
 import argparse
 from functools import partial

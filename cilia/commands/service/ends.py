@@ -1,4 +1,4 @@
-"""Ends of a traced flow: from what a person names to addresses, and the node that decides. Pure."""
+"""Resolves a traced flow's source and destination, and the node that picks the backend. No I/O."""
 
 import re
 from collections.abc import Iterable, Sequence

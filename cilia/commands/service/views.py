@@ -1,4 +1,4 @@
-"""``cilia service list`` and ``get``: services with their backends, as the nodes hear them."""
+"""``cilia service list`` and ``get``: Services and their backends, as published to the nodes."""
 
 import argparse
 import asyncio

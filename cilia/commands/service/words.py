@@ -1,4 +1,4 @@
-"""A service in words for people: its frontends, and how it balances. Pure."""
+"""Formats a Service's frontends and load-balancing options for display. No I/O."""
 
 from collections.abc import Collection, Iterator, Sequence
 

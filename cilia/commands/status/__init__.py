@@ -1,3 +1,3 @@
-"""``cilia status``: all parts are asked (``survey``) and judged (``checks``, ``agents``)."""
+"""``cilia status``: collects (``survey``) and evaluates (``checks``, ``agents``) cluster status."""
 
 from cilia.commands.status.command import add_parser as add_parser

@@ -1,4 +1,4 @@
-"""Checks of the agents: all together, and each that has something to tell. Pure."""
+"""Status checks of the agents: a summary, and details for each agent with a problem. No I/O."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Checks of the control plane: etcd, the services, and whether policies are enforced. Pure."""
+"""Status checks of the control plane: etcd, the components and policy enforcement. No I/O."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final

@@ -1,4 +1,4 @@
-"""The command, its options, and what people see."""
+"""Options and output of ``cilia status``."""
 
 import argparse
 import asyncio

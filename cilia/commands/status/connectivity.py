@@ -1,4 +1,4 @@
-"""Connectivity between the nodes, from the agents' rows: one check, and the matrix. Pure."""
+"""Builds the node connectivity check and matrix from the agents' probe results. No I/O."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence

@@ -1,6 +1,6 @@
-"""Checks of the mesh, where there is one. Pure.
+"""Status checks of the cluster mesh, if there is one. No I/O.
 
-A fault of another cluster is a warning: this one works.
+A fault in a remote cluster is only a warning, because the local cluster still works.
 """
 
 from collections.abc import Iterator

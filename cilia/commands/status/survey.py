@@ -1,4 +1,4 @@
-"""Survey of a cluster: every part is asked beside the others, and within a time of its own."""
+"""Requests the status of all components concurrently, each with its own timeout."""
 
 import asyncio
 from collections.abc import Awaitable, Mapping, Sequence

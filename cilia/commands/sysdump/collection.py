@@ -1,4 +1,4 @@
-"""Collection of the files of an archive: each has its time, and a dead part holds no other."""
+"""Collects a sysdump's files with separate timeouts, so that a dead component blocks no other."""
 
 import asyncio
 import io

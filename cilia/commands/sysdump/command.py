@@ -1,4 +1,4 @@
-"""The command: where the archive goes, and what it lacks."""
+"""``cilia sysdump``: writes the archive, and reports what could not be collected."""
 
 import argparse
 import asyncio

@@ -1,7 +1,7 @@
-"""Sources of a sysdump: an explicit list, in which no file of credentials is, and nothing of etcd.
+"""The explicit list of what a sysdump contains. It excludes credential files and raw etcd data.
 
-What people and other programs wrote may hold secrets all the same: of policies only what Cilia
-reads is taken, and logs are redacted.
+Text from users or other programs can still contain secrets. Policies are therefore reduced to the
+fields that Cilia reads, and logs are redacted.
 """
 
 import asyncio

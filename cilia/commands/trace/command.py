@@ -1,4 +1,4 @@
-"""``cilia trace``: where in the kernel the packets of a pod are dropped, by whomever."""
+"""``cilia trace``: shows where the kernel drops a pod's packets, inside or outside Cilia."""
 
 import argparse
 import asyncio

@@ -1,4 +1,4 @@
-"""Facts of the running kernel that the probe needs, from its BTF: they change with each version."""
+"""Reads the version-dependent kernel details that the drop probe needs from the kernel's BTF."""
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path

@@ -1,6 +1,7 @@
-"""Tracer of a pod's drops: starts the process that has bcc, and reads what that tells.
+"""Starts the bcc subprocess that traces a pod's drops, and parses its output.
 
-bcc comes with a distribution, outside of any virtual environment; PyPI's is another thing.
+bcc is a distribution package, outside any virtual environment. The PyPI package of that name is
+unrelated.
 """
 
 import asyncio
