@@ -1,8 +1,7 @@
-"""Memory of an array map, shared with the programs: words are read and written without a call into
-the kernel.
+"""Memory-maps a BPF array (BPF_F_MMAPABLE), to read and write its values without system calls.
 
-For arrays created with BPF_F_MMAPABLE. A store is atomic and releases: a program that sees it also
-sees every map entry written before.
+A store is atomic and has release semantics: a BPF program that sees it also sees every map entry
+written before it.
 """
 
 import mmap

@@ -1,5 +1,4 @@
-"""BTF, the types that a compiler leaves in an object and the kernel keeps with a map, read from its
-raw form.
+"""Parses raw BTF, the type information of a BPF object file or map.
 
 The raw form is described in the kernel's Documentation/bpf/btf.rst; integers are in host order.
 """

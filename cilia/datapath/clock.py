@@ -1,5 +1,7 @@
-"""Clocks of the programs: that of events, bpf_ktime_get_ns(), is CLOCK_MONOTONIC, which knows no
-date; that of idle times is the kernel's jiffies, which only a program can read.
+"""Reads the two clocks that the BPF programs use.
+
+Events use bpf_ktime_get_ns(), which is CLOCK_MONOTONIC and must be converted to Unix time. Idle
+timeouts use the kernel's jiffies, which have to be read through a BPF program.
 """
 
 import time

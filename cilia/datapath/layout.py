@@ -1,4 +1,4 @@
-"""C types as they can stand in a map or an event: integers, enums, arrays and structs."""
+"""Describes the C types used in maps and events: integers, enums, arrays and structs."""
 
 from dataclasses import dataclass
 from typing import TypeAlias

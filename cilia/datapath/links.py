@@ -1,4 +1,4 @@
-"""Attachments of programs as BPF links: replaced in one step, kept by a pin, never doubled.
+"""Attaches programs through pinned BPF links, with atomic replacement and without duplicates.
 
 A link holds its program in place for as long as a descriptor or a pin refers to it. Creating or
 dropping one waits for an RCU grace period (10-15 ms); replacing its program takes microseconds and

@@ -1,9 +1,10 @@
-"""Maglev's consistent hashing: a table that depends on nothing but backends and their weights.
+"""Maglev consistent hashing: builds a lookup table from only the backends and their weights.
 
-In the paper (Eisenbud et al., NSDI 2016, section 3.4) a backend whose next place is taken searches
-on. That makes shares exact, but the loss of one backend of 100 moves 1.3 % of the others' places in
-a table of 16,381. Here it loses its turn, which alone would move none, and none takes more than
-OVERLOAD times its share (tests/property/test_maglev.py).
+In the paper (Eisenbud et al., NSDI 2016, section 3.4), a backend whose preferred slot is taken
+keeps searching. That gives exact shares, but removing one of 100 backends moves 1.3 % of the
+others' slots in a table of 16,381. Here the backend skips its turn instead, which by itself would
+move no slots. In addition, no backend gets more than OVERLOAD times its share
+(tests/property/test_maglev.py).
 """
 
 import struct

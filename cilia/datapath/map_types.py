@@ -1,4 +1,4 @@
-"""Types of a map's keys and values: asked of the kernel, or of an object that isn't loaded yet."""
+"""Reads a map's key and value types from the kernel, or from an object that is not loaded yet."""
 
 from dataclasses import replace
 from functools import lru_cache

@@ -1,21 +1,21 @@
-"""Migration of pinned maps to another layout or size, under traffic, and without a moment that lets
-a packet through.
+"""Migrates pinned maps to a new layout or size under traffic, without a gap in enforcement.
 
 ::
 
-    pins/NAME             the maps in force
+    pins/NAME             the active maps
     pins/next/NAME        maps being filled; no attached program uses them
-                          found at a start: deleted
-    pins/switching/NAME   filled; programs are being attached that use them
-                          found at a start: completed, and made the maps in force
+                          if found at startup: deleted
+    pins/switching/NAME   filled maps whose programs are being attached
+                          if found at startup: completed and made active
 
-    load        makes what differs anew, below next
-    copy        while the old programs go on writing to the old maps
-    commit      renames next to switching: from here on a start goes forward
-    (attach)    the caller replaces the programs; flows are known to the new ones already
-    finish      brings in what the old programs wrote since, moves the pins over the old ones
+    load        creates the changed maps under next
+    copy        copies the entries, while the old programs still write to the old maps
+    commit      renames next to switching; after this, a restart completes the migration
+    (attach)    the caller replaces the programs; the new ones already know the flows
+    finish      copies what the old programs wrote meanwhile, and replaces the old pins
 
-The index of a table is filled with its slots, and moved right after them, by the order of names.
+A flow table's index is filled together with its slots. Pins are moved in name order, so the index
+moves directly after the slots.
 """
 
 import logging

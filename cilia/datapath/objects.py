@@ -1,7 +1,7 @@
-"""Object files: configured, checked against what is pinned, loaded.
+"""Configures BPF object files, checks them against the pinned maps, and loads them.
 
-Configuration happens between open and load: ``const volatile`` variables become constants that the
-verifier prunes by, so one object serves every mode.
+``const volatile`` variables are set between open and load. The verifier treats them as constants
+and removes dead branches, so one object serves every mode.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Loaded programs, and runs of them on a packet given by the caller."""
+"""Handles of loaded BPF programs, and test runs on a given packet (BPF_PROG_TEST_RUN)."""
 
 import struct
 from pathlib import Path

@@ -1,5 +1,4 @@
-"""Maps of packed keys and values: single elements, and batches that get as far as they can and say
-how far.
+"""Accesses BPF maps as raw bytes, by element or in batches that report partial progress.
 
 A batched call costs 0.5-1 us an element, a single one 2-3 us. Kernels without the batched form of a
 map type answer ENOTSUPP (LPM tries before 5.19) or EINVAL; then elements go one by one.

@@ -1,4 +1,4 @@
-"""RCU grace periods: after one, no program can still hold what was removed before."""
+"""Waits for an RCU grace period, after which no BPF program can still use a removed entry."""
 
 import os
 from functools import cache

@@ -1,6 +1,6 @@
-"""Tables of flows: two arrays, NAME and NAME_index (bpf/maps/table.h), that read as one hash map.
+"""Presents a flow table's two arrays, NAME and NAME_index (bpf/maps/table.h), as one hash map.
 
-bpf/README.md says why flows aren't in one of the kernel's.
+bpf/README.md explains why flows are not stored in a kernel hash map.
 """
 
 import errno

@@ -1,8 +1,7 @@
-"""Transfer of a map's entries into another map of its name, which has another layout or size.
+"""Copies a map's entries into its replacement, which has a different layout or size.
 
-Tables, maps of kind LRU and those with a value per CPU are written by the programs, which go on
-while entries are copied; what they change meanwhile is brought in afterwards. All others are
-written by the agent alone.
+The BPF programs keep writing to flow tables, LRU maps and per-CPU maps during the copy, so a second
+pass picks up their changes. Only the agent writes the other maps.
 """
 
 from collections.abc import Iterator

@@ -1,7 +1,7 @@
-"""Process in which bcc runs probe.c: a script for the system's Python, which has nothing of ours.
+"""Standalone script that runs probe.c with bcc, under the system's Python and without Cilia.
 
-Its arguments are the compiler's. It prints a line of JSON once it is attached, and one for each
-look; it ends when its input does, which is when its parent has gone, by whatever death.
+Its arguments are compiler flags. It prints one JSON line once it is attached, and one per poll. It
+exits when its standard input closes, so it never outlives its parent.
 """
 
 import json
