@@ -1,4 +1,4 @@
-"""Hubble's API: the observer, and the two small services beside it."""
+"""Assembles the gRPC services of Hubble's API: the observer and two auxiliary services."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,6 +1,6 @@
-"""Checks at the relay: the rare parts of Hubble's FlowFilter, which agents are not troubled with.
+"""Evaluates the rarely used fields of Hubble's FlowFilter in the relay instead of the agents.
 
-They look at a flow as its client would get it. Pure.
+The checks see a flow in the form that the client would receive. No I/O.
 """
 
 from collections.abc import Callable, Iterator

@@ -1,8 +1,8 @@
-"""Connections of gRPC clients: grpclib's, but nothing of them outlives its use.
+"""Manages grpclib's server connections so that their resources are released promptly.
 
-Its own server keeps calls that have ended, with all that they held, until ten more have come; waits
-for ever to write to a client that doesn't answer pings; and answers the pings of one who never
-reads into memory.
+grpclib's own server keeps finished calls in memory until ten more arrive. It also waits
+indefinitely to write to a client that ignores pings, and buffers ping replies for a client that
+never reads.
 """
 
 import asyncio

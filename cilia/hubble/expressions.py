@@ -1,4 +1,4 @@
-"""Filters in the Common Expression Language, by Google's runtime: the extra ``cel``, of 60 MB."""
+"""Common Expression Language filters, using Google's runtime from the ``cel`` extra (60 MB)."""
 
 import re
 from collections.abc import Callable

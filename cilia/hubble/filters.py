@@ -1,6 +1,6 @@
-"""Hubble's FlowFilter as ours, which agents apply before a flow leaves its node. Pure.
+"""Translates Hubble's FlowFilter into Cilia's filters, which agents apply on the node. No I/O.
 
-What ours can't say is left to :mod:`cilia.hubble.checks`.
+:mod:`cilia.hubble.checks` handles the fields that Cilia's filters cannot express.
 """
 
 from collections.abc import Callable

@@ -1,5 +1,7 @@
-"""Field masks. Newer clients name fields that we have never heard of, and must be served; a slip
-of the pen must not give empty flows. So a path is passed over unless it is nearly one of ours.
+"""Parses the field masks of Hubble requests.
+
+Unknown paths are ignored, so that newer clients work. A path that closely resembles a known one is
+rejected, so that a typo does not produce empty flows.
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Reasons of drops as Hubble calls them; their numbers are the same."""
+"""Hubble's names for drop reasons. The numeric codes are the same as Cilia's."""
 
 from typing import Final
 

@@ -1,8 +1,8 @@
-"""Transport of gRPC calls, by grpclib.
+"""gRPC server built on grpclib.
 
-grpcio, which etcd's client uses, hands each message to a thread and back, some 100 us. Here many
-leave in one write. That, and the limit of a request's size, reach below grpclib's public names,
-which is why its version is held.
+grpcio, which the etcd client uses, passes each message through a thread at a cost of about 100 us.
+This server sends many messages in one write. That and the request size limit use grpclib's private
+API, so its version is pinned.
 """
 
 import asyncio
