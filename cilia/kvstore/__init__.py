@@ -1,7 +1,7 @@
-"""etcd, the truth: everything durable is a key here, written by its one owner in transactions.
+"""Client for etcd, the source of truth. Each key has one owner, which writes it in transactions.
 
-Our own client of the etcd v3 API on grpc.aio: every other Python client that was measured loses
-events when etcd dies.
+Cilia has its own etcd v3 client, on grpc.aio, because every other Python client that was tested
+loses events when etcd fails.
 """
 
 from cilia.kvstore.channel import Stranger

@@ -1,8 +1,8 @@
-"""Calls to whichever etcd answers: one channel per endpoint, the next one tried when one is gone.
+"""Sends calls to etcd over one gRPC channel per endpoint, with failover.
 
-A read is tried again until the time is up. A write is tried again only if it can't have been sent:
-whether a lost one was carried out is for its caller to find out. A token that etcd no longer knows
-is renewed once, however many calls met it.
+A read is retried until its timeout. A write is retried only if it cannot have been sent; otherwise
+the caller must find out whether it was applied. An invalid auth token is renewed once for all
+affected calls.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """The etcd v3 client: reads, transactions, leases, watches.
 
-Thin on purpose: etcd's semantics under typed names, and what a client must add so that nothing is
-lost: paging at one revision, group commit, resumption (:mod:`cilia.kvstore.watch`), bounded time.
+It is a thin, typed layer over etcd's semantics. It adds only pagination at a fixed revision, group
+commit, watch resumption (:mod:`cilia.kvstore.watch`) and timeouts.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
-"""Election of the one replica of a service that publishes.
+"""Leader election among the replicas of a component.
 
-The leader's key hangs on a lease; whoever creates it leads until the lease is gone, by its own
-clock if etcd is away, or until it isn't fit any more. The others wait for the key to go, which
-writes nothing. Two leaders for a moment do no harm to what is built on this: each loop says why.
+The replica that creates the leased leader key leads until it fails its health checks or the lease
+expires. If etcd is unreachable, it times the lease by its own clock. The other replicas watch the
+key and write nothing. Two leaders can overlap briefly; each leader loop documents why that is safe.
 """
 
 import asyncio

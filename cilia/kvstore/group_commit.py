@@ -1,10 +1,11 @@
-"""Group commit: transactions that arrive while one is on its way to etcd go in the next together.
+"""Group commit: batches the transactions that arrive while another one is in flight to etcd.
 
-etcd makes a raft entry and an fsync of each request, so a burst of small transactions is bound by
-the disk. Nested in one outer transaction they share both. etcd evaluates all nested conditions
-before it carries any of them out, so only those go together of which none writes what another reads
-or writes: then the outcome is that of one after the other. To read, or to delete, the same key is
-no conflict. One that touches a range of keys goes alone.
+Each etcd request costs a Raft entry and an fsync, so a burst of small transactions is disk-bound.
+Transactions nested in one outer transaction share that cost.
+
+etcd evaluates all nested conditions before it executes any operation. Transactions are therefore
+batched only if none writes a key that another reads or writes, which makes the result serialisable.
+Two reads or two deletes of a key do not conflict. A transaction on a key range is sent alone.
 """
 
 import asyncio

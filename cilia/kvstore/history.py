@@ -1,10 +1,8 @@
-"""Histories of etcd: revisions that go on where etcd's own go back.
+"""Keeps revisions increasing when etcd is restored from a backup.
 
-An etcd that was restored from a backup counts on from there, and gives numbers again that it gave
-before to something else. All that is built on it goes by revisions: the order of tables,
-incarnations, acknowledgements. So what a restored etcd tells is another *history*, and revisions
-are told with its number in front: 7 is 2,000,000,000,007 in history 2. They never go back, and none
-has two meanings.
+A restored etcd reuses revision numbers, but table sequences, incarnations and acknowledgements all
+depend on their order. Each restore therefore starts a new *history*, whose number prefixes the
+revision: revision 7 in history 2 is 2,000,000,000,007. These revisions never decrease or repeat.
 """
 
 from typing import Any

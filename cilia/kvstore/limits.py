@@ -1,7 +1,6 @@
-"""Limits of one transaction: configured on both sides, since etcd doesn't tell its own.
+"""Size limits of an etcd transaction, configured here too because etcd does not report them.
 
-Looked at before a transaction is sent, so that what etcd would refuse is refused with numbers, and
-a dry run hears it, too.
+They are checked before sending, so that the error includes the sizes and a dry run reports it too.
 """
 
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Members of etcd, each asked for itself: whether it answers, has a leader, and has room."""
+"""Checks each etcd member: whether it responds, has a leader and has free space."""
 
 import asyncio
 import re

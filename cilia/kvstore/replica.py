@@ -1,8 +1,7 @@
-"""Replication of a part of etcd, in the order in which it happened.
+"""Streams the contents of some etcd prefixes: a snapshot, then all changes in revision order.
 
-A consumer that feeds on it can compute a pure function of etcd's state at a revision: it first gets
-everything as of one revision, and then each later change in order, of all its prefixes together.
-When etcd has compacted the history away meanwhile, everything comes again.
+The order spans all the prefixes, so a consumer can compute a pure function of etcd's state at a
+revision. If etcd has compacted the needed revisions, the stream restarts with a new snapshot.
 """
 
 import logging

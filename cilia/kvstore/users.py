@@ -1,5 +1,6 @@
-"""Users of etcd: the services, known by their certificates, each with what it owns
-(:func:`cilia.contracts.permissions.in_etcd`).
+"""Creates an etcd user for each component, identified by its certificate.
+
+:func:`cilia.contracts.permissions.in_etcd` defines the permissions.
 """
 
 from collections.abc import Mapping

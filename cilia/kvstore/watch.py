@@ -1,11 +1,10 @@
-"""Watch of a prefix, through every death of etcd, without losing an event.
+"""Watches an etcd prefix, and resumes after failures without losing events.
 
-A stream that broke is resumed at the revision after the last *event*. The header's revision is no
-place to resume from: while a watch catches up it runs ahead of the events (a client that resumed
-there lost 5,000 of 6,000). Only a progress notification, which has no events, says that everything
-up to the header's revision was delivered. Before etcd 3.4.25 and 3.5.8 one that was asked for
-doesn't even say that: it may overtake events. It shows that etcd and the stream live, so a stream
-that is silent is asked, and left if it doesn't answer.
+A broken stream resumes at the revision after the last *event*. The header's revision is not safe
+for this, because it runs ahead while a watch catches up (a client that used it lost 5,000 of 6,000
+events). Only a progress notification guarantees delivery up to the header's revision. Before etcd
+3.4.25 and 3.5.8, even a requested notification can overtake events. It still proves that the stream
+is alive, so one is requested on an idle stream, which is abandoned if it does not respond.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
-"""Witnesses of etcd's history: the newest events that a replica knows of.
+"""Detects an etcd restore by remembering the most recent events that a replica received.
 
-After a broken connection etcd may be one that was restored from a backup, whose revision has
-overtaken what was known. A replica that went on there would keep what the backup doesn't have. So
-it looks first whether what happened last has happened there, too.
+After a reconnection, a restored etcd may already have passed the last known revision. Resuming the
+watch would then keep state that the backup lacks. The replica therefore first checks that etcd
+still has those events.
 """
 
 import logging
