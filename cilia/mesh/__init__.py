@@ -1,7 +1,7 @@
-"""Rules of a mesh of clusters, without I/O.
+"""Validation rules for the clusters of a mesh. No I/O.
 
 =========  =======================================================================================
-claims     what no cluster may claim, whoever the others are
-conflicts  what two clusters may not both claim
+claims     checks one cluster's claims, such as its ID and networks, on their own
+conflicts  finds conflicts between the claims of two clusters
 =========  =======================================================================================
 """

@@ -1,4 +1,4 @@
-"""Claims that no cluster may make, whoever the others are. A remote cluster is not trusted."""
+"""Validates one cluster's claims on their own, because a remote cluster is not trusted."""
 
 import re
 from collections.abc import Iterator

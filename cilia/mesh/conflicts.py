@@ -1,4 +1,4 @@
-"""Conflicts of memberships: what two clusters of one mesh may not both claim."""
+"""Finds conflicts between two clusters of a mesh, such as overlapping pod networks."""
 
 from collections.abc import Iterable, Iterator
 from itertools import product
