@@ -1,16 +1,16 @@
-"""Parts of a service that owns tables whose truth is in etcd.
+"""Shared framework of the components that store tables in etcd and publish them on the bus.
 
 =============  ==================================================================================
-config         settings that every such service has
-resources      the connections that it opens first and closes last
-mirror         etcd as the replica follows it, also through a restore
-survivors      rows that a restore must not undo
-vitals         whether the replica hears etcd and the bus
-cache          keys of etcd folded into rows of tables: the words that caches and informer share
-unreadable     values that this version can't read, left out
-informer       the loop that follows etcd: folds keys into the service's cache and its tables
-history        revisions of what people applied
-leadership     work of the elected replica only: publishing, and loops
-service        all loops of a replica, joined under the supervisor
+config         settings common to these components
+resources      connections, which are opened first and closed last
+mirror         watches etcd, and handles a restore from a backup
+survivors      rows that are written again after a restore
+vitals         checks the replica's connections to etcd and the bus
+cache          interface between the informer and a component's cache
+unreadable     skips values that this version cannot decode
+informer       the loop that applies etcd's changes to the cache and the tables
+history        revision history of the objects that users apply
+leadership     leader-only work: publishing, and other loops
+service        runs all loops of a replica under the supervisor
 =============  ==================================================================================
 """

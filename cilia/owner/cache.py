@@ -1,4 +1,4 @@
-"""Cache of etcd in a service, without I/O: keys in, changes of its tables' rows out."""
+"""Interface of a component's cache, which turns etcd key changes into row changes. No I/O."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass

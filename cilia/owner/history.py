@@ -1,7 +1,7 @@
-"""History of what people apply: each revision is written in the transaction of its change.
+"""Revision history of the objects that users apply, written in each change's own transaction.
 
-The values are compressed, since each holds what it changed before and after. The newest
-``MOST_REVISIONS`` are kept; the elected replica removes older ones now and then.
+Entries are compressed, because they contain both the old and the new objects. The leader
+periodically deletes all but the newest ``MOST_REVISIONS``.
 """
 
 import asyncio

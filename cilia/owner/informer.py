@@ -1,7 +1,7 @@
-"""Informer: the loop that follows etcd, the only writer of a service's cache and of its tables.
+"""The loop that watches etcd, and is the only writer of a component's cache and tables.
 
-It works in the order of revisions. Each step becomes one commit of each table, also where it
-changes none of its rows, so that every table knows how far it is.
+Changes are applied in revision order. Each step commits to every table, even an unchanged one, so
+that all tables advance their sequence.
 """
 
 import asyncio

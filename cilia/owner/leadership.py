@@ -1,4 +1,4 @@
-"""Work of the elected replica only."""
+"""Runs loops and publishes tables only while this replica is the leader."""
 
 import asyncio
 import logging

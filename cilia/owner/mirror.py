@@ -1,11 +1,10 @@
-"""Mirror: etcd as a replica of a service follows it, also through its restore from a backup.
+"""Watches etcd for a component's replica, and recovers when etcd is restored from a backup.
 
-A restored etcd begins a new history (:mod:`cilia.kvstore.history`). Whoever finds out that it was
-restored writes its number down, and every replica reads everything again. What people decided is
-then as the backup says. What exists by itself (nodes, identities, endpoints) isn't undone by a
-backup: its owners write it again from memory first, and the others wait for that, so that no table
-lacks a pod that lives. What memory lacks, too, agents write: their incarnations are of a former
-history, so they register and compare.
+The replica that detects a restore stores a new history number (:mod:`cilia.kvstore.history`), and
+all replicas reload. User configuration reverts to the backup. Nodes, identities and endpoints must
+not revert, so their components first rewrite them from memory. The other components wait for that,
+so that no table loses a running pod. Agents supply any rows that are still missing: their
+incarnations belong to the old history, so they register again and compare their rows.
 """
 
 import logging

@@ -1,5 +1,6 @@
-"""Origins as owners keep them apart, and the fence of Kubernetes' watcher
-(:mod:`cilia.contracts.origins`).
+"""Keeps user objects and Kubernetes objects separate, and fences the Kubernetes watcher.
+
+See :mod:`cilia.contracts.origins`.
 """
 
 from cilia.contracts.keys import Keys

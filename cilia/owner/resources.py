@@ -1,4 +1,4 @@
-"""Connections of a replica, opened first and closed last: its loops may still flush."""
+"""Opens a replica's etcd and bus connections. They close last, so that its loops can flush."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

@@ -1,4 +1,4 @@
-"""A replica of a service that owns tables: all its loops, joined under the supervisor."""
+"""Runs all loops of a table-writing component's replica under the supervisor."""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence

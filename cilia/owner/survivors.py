@@ -1,4 +1,4 @@
-"""Rows that exist by themselves and that a restore of etcd must not undo, written from memory."""
+"""Rewrites live state, such as nodes and endpoints, from memory after an etcd restore."""
 
 import asyncio
 import logging

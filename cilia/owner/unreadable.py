@@ -1,5 +1,6 @@
-"""Values of etcd that this version can't read: damaged, or another version's. Each is skipped, and
-named once in the log; the table goes on without it.
+"""Skips etcd values that cannot be decoded, because they are corrupt or from another version.
+
+Each is logged once and left out of its table.
 """
 
 import logging

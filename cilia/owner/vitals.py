@@ -1,4 +1,4 @@
-"""Vital signs of a replica: whether it hears etcd and the bus, without which it must not lead."""
+"""Checks that a replica can reach etcd and the bus, which it needs in order to be the leader."""
 
 from dataclasses import dataclass
 from typing import Final
