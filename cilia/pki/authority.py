@@ -1,11 +1,11 @@
-"""Authority of a cluster: a key that signs certificates. Pure: bytes in, bytes out.
+"""The cluster's certificate authority: issues, parses and revokes certificates. No I/O.
 
-The common name is a principal's (:mod:`cilia.contracts.principals`), and NATS and etcd go by it. So
-its role also decides what a certificate is good for: servers' show no client, and clients' serve
-nobody.
+The common name is the principal (:mod:`cilia.contracts.principals`), by which NATS and etcd
+authorise. The principal's role also sets the key usage, so that server and client certificates are
+not interchangeable.
 
-All certificates that a principal gets are of one *generation*, which stands beside its name, until
-they are revoked. NATS goes by both, and so needs no list of what is revoked; etcd has one.
+A certificate's subject includes a *generation*, which changes only when the principal is revoked.
+NATS matches both name and generation, so it needs no revocation list. etcd uses one.
 """
 
 from collections.abc import Iterable, Sequence

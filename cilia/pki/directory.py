@@ -1,20 +1,20 @@
-"""Directory of a cluster's credentials, as ``cilia pki`` keeps it.
+"""The directory in which ``cilia pki`` stores a cluster's credentials.
 
 ::
 
-    authority/current/   certificate and key that sign; stay where they were made
-    authority/next/      in a change of the authority: trusted, signs nothing yet
-    authority/former/    likewise: trusted while its key is there, signs nothing any more
+    authority/current/   the signing CA's certificate and key; they stay on this machine
+    authority/next/      during CA rotation: trusted, but not signing yet
+    authority/former/    during CA rotation: trusted while its key exists, but no longer signing
     authority/issued     serial number and principal of each certificate that was ever issued
     authority/format     format version of the directory (cilia.formats)
-    authority/peers/     the certificate that each remote cluster was given last, without its key
+    authority/peers/     the latest certificate of each remote cluster, without its key
     <principal>/         ca.crt, tls.crt, tls.key: all that a process needs (cilia.tls)
-    nats/nats.conf       for nats-server to include: TLS, and what each principal may do
-    etcd/revoked.crl     for etcd: certificates that it refuses; hubble and mesh have copies
+    nats/nats.conf       for nats-server to include: TLS, and each principal's permissions
+    etcd/revoked.crl     etcd's revocation list; hubble and mesh have copies
 
-nats-server reads all of its own when it is told to, etcd ``ca.crt`` when it starts, and the rest at
-each handshake. So ``nats.conf`` is written after everything else, and with it nats-server's
-certificate: whoever shakes hands with it sees whether it has read the newest.
+nats-server reads its files on a reload. etcd reads ``ca.crt`` at startup and its other files on
+each handshake. ``nats.conf`` is therefore written last, together with nats-server's certificate, so
+that a TLS handshake shows whether the server has loaded the latest files.
 
 Only the owner can read any of it.
 """

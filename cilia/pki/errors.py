@@ -1,4 +1,4 @@
-"""Errors of credentials' keeping."""
+"""Errors in managing certificates and the CA."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""List of revoked certificates, as our own servers follow it."""
+"""Tracks the certificate revocation list for Cilia's own servers."""
 
 import logging
 import time
