@@ -1,4 +1,4 @@
-"""The language of policies and the engine that resolves them: pure, without bus, kvstore or kernel.
+"""The policy language and the engine that resolves it, without access to bus, etcd or kernel.
 
-The policy service feeds it from etcd; the command line evaluates descriptions of clusters with it.
+The policy component feeds it from etcd. The CLI uses it to evaluate cluster descriptions offline.
 """

@@ -1,8 +1,8 @@
-"""Errors of policies and of what is asked about them.
+"""Errors in policies and in queries about them.
 
 ``PolicyError``
-    ``BadPolicy``       the text breaks the language; names file, line, column, field and value
-        ``NotEnforced``  the text is right, but the data plane can't hold to it yet
+    ``BadPolicy``       the policy is invalid; names file, line, column, field and value
+        ``NotEnforced``  the policy is valid, but the data plane cannot enforce it yet
 """
 
 import re

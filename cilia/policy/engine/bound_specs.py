@@ -1,6 +1,6 @@
-"""Specs in force, bound to the selectors that they use, and found by their subjects' selectors.
+"""Binds the active policy specs to their selectors, and indexes them by subject selector.
 
-A spec that is written again as it was keeps its binding, so its subjects stay in their groups.
+A spec that is rewritten unchanged keeps its binding, so its subjects stay in their groups.
 """
 
 from collections import defaultdict

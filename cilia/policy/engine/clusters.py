@@ -1,8 +1,8 @@
-"""Clusters of a mesh as selectors see them: whose a pod is, and which selectors reach that far.
+"""Determines which mesh cluster an identity belongs to, and which clusters a selector covers.
 
-An identity is another cluster's if it bears that cluster's label. Ours are stored without one, and
-seen with it. A remote cluster says what it likes of its pods, but for whose they are: it can't pass
-one off as a node, a prefix, or a third cluster's.
+A remote identity carries its cluster's label. Local identities are stored without that label, but
+are matched as if they had it. A remote cluster controls its pods' other labels, but cannot make a
+pod match as a node, a prefix or a pod of another cluster.
 """
 
 from collections.abc import Iterator

@@ -1,6 +1,6 @@
-"""Differences of subjects' map states: what peers had before, and have now. Pure.
+"""Represents changes to a subject's policy map as the old and new entries of its peers. No I/O.
 
-Peers that changed alike are one item, however many they are.
+All peers with the same change share one item.
 """
 
 from collections.abc import Collection, Iterator

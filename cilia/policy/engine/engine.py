@@ -1,9 +1,7 @@
-"""The policy engine: identities and policies in, map states and their differences out.
+"""The policy engine: incrementally computes policy map entries from identities and policies.
 
-Pure; no clock, no I/O.
-
-The result is a function of the state alone: whatever the order and grouping of events, it equals
-what a new engine computes from the end of them.
+It uses no clock and does no I/O. The result depends only on the current state: for any order or
+batching of events, it equals what a new engine computes from the final state.
 """
 
 from collections import defaultdict

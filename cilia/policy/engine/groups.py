@@ -1,10 +1,9 @@
 """Groups of subjects that the same specs select, and their resolved policy.
 
-Subjects with the same policy share one :class:`Group`, and peers that the same selectors of a group
-select are one class with one set of entries (cilia/policy/engine/peer_classes.py; on the bus and in
-the kernel they share it, too: cilia/policy/engine/peersets.py). So 10,000 identities cost 10,000
-references and few sets of entries, and a new identity costs one lookup for each group that it
-concerns.
+Subjects with the same policy share one :class:`Group`. Peers that match the same selectors of a
+group form one class with one set of entries (cilia/policy/engine/peer_classes.py). They also share
+those entries on the bus and in the kernel (cilia/policy/engine/peersets.py). 10,000 identities thus
+cost 10,000 references and a few entry sets, and a new identity costs one lookup per affected group.
 """
 
 from collections.abc import Collection, Iterator

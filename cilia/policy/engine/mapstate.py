@@ -1,14 +1,15 @@
-"""Entries of a policy map: which of them are needed, and what the data plane makes of them.
+"""Reduces rules to the policy map entries that the data plane's lookup needs.
 
-An entry says allow or deny for a :class:`Match`. Matches nest: two of them are disjoint, or one is
-*broader*. The data plane takes the longest match of the peer's own entries and the longest of those
-for any peer, and of the two the one of higher precedence. For that to mean "deny wins" an entry
-must not stand below a broader one of higher precedence; and below one of equal precedence it is
-redundant (Cilium's pkg/policy/mapstate.go).
+An entry allows or denies a :class:`Match`. Two matches are either disjoint, or one is *broader*.
+The data plane finds the longest match among the peer's own entries and among the wildcard-peer
+entries, and uses the one with higher precedence. For deny to win, an entry must be omitted if a
+broader one has higher precedence. With equal precedence it is redundant (Cilium's
+pkg/policy/mapstate.go).
 
-What only an audited policy denies is let through and reported. Its denials stand above allows and
-below those of the other policies, and only where something is allowed (``limit_audited_denials``).
-Its isolation is an entry for everything, below all others.
+Traffic that only an audited policy denies is forwarded and reported. Audited denials rank above
+allows and below enforced denials, and exist only where traffic is allowed
+(``limit_audited_denials``). An audited policy's default deny is a catch-all entry with the lowest
+precedence.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping

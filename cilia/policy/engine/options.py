@@ -1,4 +1,4 @@
-"""Options of the engine: when subjects are denied by default, and whom the reserved labels mean."""
+"""Options of the policy engine: when default deny applies, and what the reserved labels match."""
 
 from dataclasses import dataclass
 from enum import Enum

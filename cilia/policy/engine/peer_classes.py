@@ -1,7 +1,7 @@
-"""Classes of peers: whom the same selectors of a policy select, has the same entries under it.
+"""Groups peers into classes: peers that match the same selectors get the same entries.
 
-So a policy that lets a thousand identities in costs what one does, until its entries are written
-out. Groups of subjects that tell peers apart by the same selectors share the classes.
+A policy that allows a thousand identities thus costs the same as for one, until its entries are
+expanded. Subject groups that use the same peer selectors share the classes.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping

@@ -1,12 +1,12 @@
 """Sets of peers that share entries, which keep a subject's policy map small.
 
-10,000 peers with 200 ports each would be two million entries; as members of one set they are
-10,200, and one more peer is one entry. What holds for every pod costs nothing for each: whoever has
-no entry of its own is a member of the set EVERY_POD. Likewise a remote cluster's pod that is a
-member of no set fares as that cluster's unknown pod, so all pods of a cluster are one entry.
+10,000 peers with 200 ports each would need two million entries. As members of one set they need
+10,200, and each further peer adds one. Rules for all pods need no per-pod entries, because a pod
+without its own entry belongs to the set EVERY_POD. Similarly, a remote cluster's pod that is in no
+set is treated as that cluster's unknown pod, so one entry covers the entire cluster.
 
-The number of any other set is a hash of its entries, so that whoever resolves the same policy finds
-the same number. Where two hashes are equal, one set has the first number that is free.
+The ID of any other set is a hash of its entries, so that every replica computes the same ID. On a
+hash collision, one of the sets takes the first free ID.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping

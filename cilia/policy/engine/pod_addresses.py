@@ -1,5 +1,7 @@
-"""Addresses of the pods of one identity, sorted: whether a block holds all of them shows at the
-outermost, and at the block's exceptions, however many there are.
+"""Keeps an identity's pod addresses sorted, to check quickly whether an IP block has them all.
+
+Only the lowest and highest address and the block's exceptions need checking, for any number of
+pods.
 """
 
 from bisect import bisect_left, insort

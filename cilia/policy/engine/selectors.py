@@ -1,8 +1,7 @@
-"""Selectors and the identities that they select, found without trying all pairs.
+"""Indexes selectors and identities, to find matches without testing every pair.
 
-A selector is filed under an *anchor*: one label that whatever it selects must carry. Identities are
-filed under each of their labels. So a new identity looks up few selectors, and a new selector few
-identities.
+A selector is indexed by an *anchor*, a label that every matching identity must have. An identity is
+indexed by each of its labels. A new identity or selector is thus tested against few candidates.
 """
 
 from collections import defaultdict

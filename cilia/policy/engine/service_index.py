@@ -1,7 +1,7 @@
-"""Services and the policies that name them, found without trying all pairs.
+"""Indexes Services and the policies that refer to them, to avoid testing every pair.
 
-A reference is filed under its namespace and name, either of which may be any. So a service that
-changes looks in four places, and one that nobody names costs no more than that.
+A reference is indexed by namespace and name, either of which can be a wildcard. A change to a
+Service needs four lookups, and no further work if no policy refers to it.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Set

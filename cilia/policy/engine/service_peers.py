@@ -1,9 +1,10 @@
-"""Peers that services stand for in ``toServices`` (Cilium's pkg/policy/k8s/service.go).
+"""Expands ``toServices`` into peers (Cilium's pkg/policy/k8s/service.go).
 
-A selector stands for itself in the service's namespace, a listed backend for its address. Unlike
-in Cilium, a listed address means a pod that has it, too: a denial would miss it otherwise.
+A Service's selector matches pods in its namespace, and a listed backend matches its address. Unlike
+in Cilium, a listed address also matches a pod with that address, because a deny rule would
+otherwise miss the pod.
 
-A global service's selector means all clusters, where its backends are; any other's means ours.
+The selector of a global Service covers all clusters. Any other covers only the local cluster.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,4 +1,4 @@
-"""Verdicts: what the data plane makes of a packet under a map state (bpf/maps/policy.h)."""
+"""Models the data plane's policy map lookup, to compute a packet's verdict (bpf/maps/policy.h)."""
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping

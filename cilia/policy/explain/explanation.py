@@ -1,7 +1,7 @@
-"""Explanations of verdicts, from the rules themselves.
+"""Explains verdicts directly from the rules, without using policy map entries.
 
-This doesn't look at map states. So it can name all rules that decide, tell what is missing where
-none does, and, since it must agree with the map states always, each of the two proves the other.
+It can therefore name every deciding rule, or report what is missing if none matches. It must always
+agree with the map entries, so the two implementations cross-check each other.
 """
 
 from collections.abc import Iterator, Sequence

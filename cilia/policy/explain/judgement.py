@@ -1,8 +1,7 @@
-"""Verdicts on many flows under one set of policies, with the rules that decide them.
+"""Evaluates many flows against one set of policies, and returns the deciding rules.
 
-Reads the rules, as explanations do. What concerns a subject, and whether a selector means a peer,
-is found once and remembered, so that a hundred thousand flows between a few hundred workloads cost
-seconds.
+Like explanations, it works directly on the rules. It caches each subject's rules and each selector
+match, so 100,000 flows between a few hundred workloads take seconds.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

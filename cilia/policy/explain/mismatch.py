@@ -1,4 +1,4 @@
-"""Mismatches between a flow and what a rule wants."""
+"""Describes why a rule does not match a flow."""
 
 from collections.abc import Iterator
 from typing import Final

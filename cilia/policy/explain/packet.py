@@ -1,4 +1,4 @@
-"""Packets that are asked about: an IP protocol and a destination port or ICMP type."""
+"""The packet in a policy query: an IP protocol, and a destination port or ICMP type."""
 
 from dataclasses import dataclass
 

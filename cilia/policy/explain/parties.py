@@ -1,5 +1,6 @@
-"""The ends of a flow, as selectors see them: pods, identities, entities, addresses, and pods that
-might exist.
+"""Resolves a flow's source and destination into the form that selectors match.
+
+Each can be a pod, an identity, an entity, an address or a hypothetical pod.
 """
 
 from collections.abc import Mapping

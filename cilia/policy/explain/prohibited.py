@@ -1,6 +1,4 @@
-"""Packets that pods neither send nor get, whatever policies say: the data plane refuses them
-(bpf/lib/pipeline/policy.h).
-"""
+"""Identifies pod traffic that is dropped regardless of policy (bpf/lib/pipeline/policy.h)."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Subjects of policies: which policies isolate one, and whom a selector of nobody may mean."""
+"""Finds the policies that isolate a subject, and suggests labels for a selector with no match."""
 
 from collections.abc import Container, Iterator
 from dataclasses import replace

@@ -1,8 +1,7 @@
-"""The smallest policy that allows a flow on one side: for exactly these labels, this peer and this
-port.
+"""Suggests the smallest policy that allows one side of a flow, for its labels, peer and port.
 
-It opens and closes nothing else: without a default deny of its own, it isolates nobody that it
-happens to select.
+The policy affects no other traffic. It turns default deny off, so it does not isolate the pods that
+it selects.
 """
 
 import re

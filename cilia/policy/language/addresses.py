@@ -1,6 +1,7 @@
-"""CIDRs of rules.
+"""Parses the CIDRs in policy rules.
 
-A prefix selects the identities that stand for it or for a part of it; pods never have one.
+A CIDR selects the identities of that prefix and of the prefixes inside it. Pods never have such an
+identity.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Documents of a text as fields that know where they stand (:mod:`~.texts` reads them)."""
+"""Wraps parsed documents (:mod:`~.texts`) in fields that carry their path, for error messages."""
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence

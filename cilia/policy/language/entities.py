@@ -1,4 +1,4 @@
-"""Entities: named groups of peers that need no labels to be known."""
+"""Parses entities, the predefined groups of peers such as ``host`` and ``world``."""
 
 from typing import Final
 

@@ -1,5 +1,6 @@
-"""NetworkPolicy of Kubernetes (networking.k8s.io/v1), by its own specification where Cilium departs
-from it.
+"""Parses Kubernetes NetworkPolicy (networking.k8s.io/v1).
+
+Where Cilium deviates from the Kubernetes specification, Cilia follows the specification.
 """
 
 from cilia.policy.engine.rules import EVERYTHING, NAMESPACED, Rule, Selector, Spec, split_names

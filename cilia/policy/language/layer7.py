@@ -1,8 +1,7 @@
-"""Fields that are valid in the language and have no effect yet: layer 7, names, groups, TLS,
-authentication.
+"""Validates fields that are not enforced yet: layer 7, DNS names, groups, TLS, authentication.
 
-They are checked as far as their mistakes would be refused later anyway, then marked; none is passed
-over in silence.
+Mistakes that a later implementation would reject are rejected now. Each field is then marked as
+unenforced, so that none is silently ignored.
 """
 
 import re

@@ -1,6 +1,6 @@
-"""Manifests: files of objects as people keep them, read to the end whatever is wrong with some.
+"""Reads manifest files, and continues past invalid objects to collect all errors.
 
-Beside the kinds that are wanted they may hold Deployments and the like, which are set aside.
+Objects of unrelated kinds, such as Deployments, are skipped.
 """
 
 from abc import ABC, abstractmethod

@@ -1,4 +1,4 @@
-"""Objects in Kubernetes' manner, whatever their kind: lists, metadata, and the text to store."""
+"""Handles what all Kubernetes-style objects share: lists, metadata and the stored JSON form."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""Texts of policies, as users write them, to typed policies."""
+"""Parses YAML or JSON policy manifests into typed policies."""
 
 import json
 from collections.abc import Collection, Iterable

@@ -1,4 +1,4 @@
-"""Ports, protocols and ICMP types as both languages write them."""
+"""Parses the ports, protocols and ICMP types of Cilium and Kubernetes policies."""
 
 import re
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Label selectors of both languages, and the namespaces that they are limited to.
+"""Parses the label selectors of Cilium and Kubernetes policies, and scopes them to namespaces.
 
 Cilium's keys may name a source (``k8s:``, ``any:``, ``reserved:``, ``cidr:``); without one any
 source counts. Selectors of Kubernetes always mean labels of the source ``k8s``.

@@ -1,8 +1,8 @@
-"""YAML and JSON texts as documents, at a cost that their length bounds.
+"""Parses YAML and JSON into documents, at a cost bounded by the length of the input.
 
-Text is read once, here; keys given twice and types that Kubernetes doesn't have are refused. YAML
-is read event by event: an alias shares its value, and what all of them unfold to is limited; a
-nesting beyond what any object needs ends the reading where it begins.
+This is the only place that parses the text. It rejects duplicate keys and types that Kubernetes
+does not have. YAML is read as an event stream: aliases share their value, their total expanded size
+is limited, and excessive nesting stops the parser immediately.
 """
 
 import json

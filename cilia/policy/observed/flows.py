@@ -1,4 +1,4 @@
-"""Observed flows: what was recorded about the same ends and port, as one flow with one verdict."""
+"""Merges recorded flows with the same source, destination and port into one flow and verdict."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass

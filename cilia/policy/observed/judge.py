@@ -1,4 +1,4 @@
-"""Verdicts on recorded flows under one set of policies, in force or only proposed."""
+"""Evaluates recorded flows against a set of current or proposed policies."""
 
 from collections.abc import Iterable, Mapping
 from itertools import starmap

@@ -1,4 +1,4 @@
-"""Ends of recorded flows as parties that policies can be asked about."""
+"""Converts the sources and destinations of recorded flows into the form that policies match."""
 
 from dataclasses import replace
 from ipaddress import ip_network

@@ -1,5 +1,6 @@
-"""Proof of proposed policies by the engine: recorded allowed flows pass, and nothing else that
-could be tried does.
+"""Verifies generated policies with the policy engine.
+
+All recorded allowed flows must pass, and all other flows that can be tested must be denied.
 """
 
 import json

@@ -1,9 +1,8 @@
-"""Least-privilege policies out of recorded flows: what was allowed stays allowed, and nothing else
-is.
+"""Generates least-privilege policies that allow only the flows recorded as allowed.
 
-One policy for each set of workloads that the same meaningful labels select. Labels that differ
-between copies or versions of a workload are left out, unless two workloads that were treated
-differently can't be told apart otherwise.
+There is one policy per set of workloads with the same significant labels. Labels that vary between
+replicas or versions are omitted, unless they are needed to distinguish workloads that were treated
+differently.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Records of flows as text: read and checked before anything is judged by them."""
+"""Parses and validates recorded flows from the output of ``cilia flows -o json``."""
 
 import re
 from ipaddress import ip_address, ip_network

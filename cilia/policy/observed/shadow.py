@@ -1,4 +1,4 @@
-"""Shadow policies: verdicts on flows as if they were in force beside the others."""
+"""Computes the verdicts that flows would get if the shadow policies were also enforced."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Use of rules: how many recorded flows each decides, and when the last one."""
+"""Counts the recorded flows that each rule decides, and finds the time of the latest."""
 
 from collections.abc import Iterable
 

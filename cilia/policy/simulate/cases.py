@@ -1,6 +1,4 @@
-"""Policies tested as code: what should become of flows in a described cluster, and which rules the
-cases touch.
-"""
+"""Runs policy test cases against a cluster description, and measures their rule coverage."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass

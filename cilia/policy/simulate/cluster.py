@@ -1,4 +1,4 @@
-"""Described clusters behind the engine: parties by name, and the verdicts between them."""
+"""Loads a cluster description into the policy engine, to evaluate flows between named peers."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,8 +1,7 @@
-"""A cluster as a text describes it: namespaces, pods, outside addresses, policies, and what to ask
-about.
+"""File format that describes a cluster: namespaces, pods, external addresses, policies, queries.
 
-The form in which people without a running cluster, tests and CI put a question to the engine.
-Fields that aren't known are refused, since a misspelt one would change verdicts in silence.
+It lets users, tests and CI query the policy engine without a running cluster. Unknown fields are
+rejected, because a misspelt field would silently change verdicts.
 """
 
 import json

@@ -1,1 +1,1 @@
-"""Rows of the cluster's tables, as the engine and explanations take them."""
+"""Converts rows of the cluster's tables into input for the policy engine and for explanations."""

@@ -1,6 +1,6 @@
-"""Directory of the running cluster: whose a name or an address is. Pure.
+"""Finds the pod or node with a given name or address in the running cluster. No I/O.
 
-It looks through all endpoints and nodes: it is asked by people, not by packets.
+It scans all endpoints and nodes, which is fast enough for interactive queries.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence

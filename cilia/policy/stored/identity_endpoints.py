@@ -1,5 +1,6 @@
-"""Addresses and named ports of the pods of each identity, counted: a pod that comes or goes costs
-what it brings, however many share its identity. Pure.
+"""Reference-counts the pod addresses and named ports of each identity. No I/O.
+
+The cost of adding or removing a pod does not depend on how many pods share its identity.
 """
 
 from collections import Counter

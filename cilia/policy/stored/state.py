@@ -1,4 +1,4 @@
-"""Rows of one moment, and the verdicts that they give."""
+"""Explains verdicts from a snapshot of the cluster's tables."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
