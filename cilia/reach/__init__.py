@@ -1,4 +1,4 @@
-"""Reaching addresses: attempts, and servers that send back what comes.
+"""Clients and echo servers for checking reachability.
 
-Whether a packet gets through is asked by agents (``cilia connectivity test``) and by tests.
+Agents use them for ``cilia connectivity test``, and so do the tests.
 """

@@ -1,4 +1,4 @@
-"""Servers that send back what comes, by TCP and UDP."""
+"""TCP and UDP echo servers."""
 
 import asyncio
 import socket

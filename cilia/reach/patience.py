@@ -1,4 +1,4 @@
-"""Patience: time that a busy machine doesn't use up."""
+"""A timeout counted in short waits, so that stalls of a busy machine do not use it up."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
