@@ -1,19 +1,20 @@
-"""Plan for the objects of one kernel table: desired and applied state in, batches of writes out.
+"""Plans the batches of writes that bring a kernel table from its applied to its desired state.
 
-Pure: time comes in as ``now`` in seconds, randomness with the backoffs.
+It does no I/O. The caller supplies the time as ``now``, in seconds, and randomness via the
+backoffs.
 
 ::
 
     desired changes: touch ->+
     drift: compare --------->+--> pending --take--> writing --finish--> applied
     all is known: complete ->+      ^                  |
-                                    +--- its pause ----+ refused (one object), or full (the table)
+                                    +---- backoff -----+ refused (one object), or full (the table)
 
-An object is removed because desired state named it once and does no more. What a former process
-left and nobody names is pruned only after :meth:`Plan.complete`.
+An object is deleted when it leaves the desired state. Leftovers of a previous process are pruned
+only after :meth:`Plan.complete`.
 
-No step costs more than a batch, whatever the table holds: refused objects wait in a heap, a full
-table looks at removals alone, and what concerns the whole table goes in slices.
+No step costs more than one batch, regardless of the table's size. Rejected objects wait in a heap,
+a full table processes only deletions, and table-wide work is split into slices.
 """
 
 import operator

@@ -1,7 +1,7 @@
-"""Loop over a :class:`Plan`: wakes, takes changes, writes batches, retries, prunes, mends drift.
+"""The loop that executes a :class:`Plan`: writes batches, retries, prunes and repairs drift.
 
-The plan belongs to the event loop. A table whose calls block is written in a worker thread; others
-are written within one step of the event loop, so that nobody sees a batch half noted.
+Only the event loop accesses the plan. A table whose calls block is written in a worker thread.
+Other tables are written without yielding, so that no task sees a partly recorded batch.
 """
 
 import asyncio
