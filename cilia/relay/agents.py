@@ -1,4 +1,4 @@
-"""Agents as a relay reaches them: all of a cluster by the bus, or one from within."""
+"""The relay's interface to agents: all agents over the bus, or a single one in the same process."""
 
 import asyncio
 from collections import Counter

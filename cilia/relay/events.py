@@ -1,4 +1,4 @@
-"""Events of all agents as one stream: those that they remember, then those that come."""
+"""Merges the events of all agents into one stream: buffered events first, then live ones."""
 
 from collections.abc import AsyncGenerator, Iterator, Mapping
 from contextlib import AsyncExitStack

@@ -1,6 +1,4 @@
-"""Live flows from the bus: interest is announced, and batches wait for their reader in bounded
-memory.
-"""
+"""Subscribes to live flows on the bus, and buffers their batches in bounded memory."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Notices: what a relay says between flows, so that silence never stands for something missing."""
+"""Notices that a relay inserts between flows, so that missing data is always reported."""
 
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,7 +1,7 @@
-"""Flows of the past: the rings of all nodes and the history, merged page by page.
+"""Merges past flows from the agents' ring buffers and the history, page by page.
 
-A ring's first answer says what it holds. That is the seam on both sides: the history gives only
-what was before, and the live stream only what comes after.
+An agent's first response states the range that its buffer covers. The history supplies only earlier
+flows, and the live stream only later ones.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Query of flows: which, how many, and of when."""
+"""A flow query: its filters, count limit and time range."""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,7 @@
-"""Relay: the flows of all nodes as one stream in the order of time, past and live.
+"""The relay, which merges past and live flows of all nodes into one stream in time order.
 
-It keeps nothing between queries and no connection to a node, so none that comes back has to be
-found again. The command line, Hubble's API and the web page all read flows here.
+It keeps no state between queries and no per-node connections, so a returning node needs no
+rediscovery. The CLI, Hubble's API and the web page all read flows through it.
 """
 
 import asyncio

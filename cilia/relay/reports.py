@@ -1,4 +1,4 @@
-"""Reports beside a live stream: losses added up, and changes of nodes, each said once. Pure."""
+"""Sums a live stream's lost flows, and reports each change of a node's state once. No I/O."""
 
 from collections import Counter
 from collections.abc import Collection, Iterator

@@ -1,7 +1,7 @@
-"""Sort buffer: live flows of many nodes wait a moment, and leave in the order of time. Pure.
+"""Briefly buffers live flows from many nodes, to emit them in time order. No I/O.
 
-No clock is believed further than ``SKEW_NS``: a flow from the future leaves as if it were of now,
-and one that is late leaves at once. The order of one node's flows always stays.
+Node clocks are trusted only within ``SKEW_NS``. A flow from further in the future is treated as
+current, and a late flow is emitted immediately. Each node's flows always keep their order.
 """
 
 from bisect import bisect_right
