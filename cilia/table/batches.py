@@ -1,9 +1,8 @@
-"""Deltas of many shards in one message for a subscriber that is known by name, without I/O.
+"""Batches the deltas of many shards into one message per known subscriber. No I/O.
 
-A shard's deltas go to whoever subscribes to it. Where many shards change at once and few
-subscribers hold them, as when a policy selects a hundred identities of one node, one message for
-each subscriber is cheaper than one for each shard. The owner's list of subscribers need not be
-exact: one that holds a shard and isn't named finds in the beacon that it is behind.
+Deltas are normally published per shard. One message per subscriber is cheaper if many shards with
+few subscribers change together, as when a policy selects a hundred identities on one node. The list
+of subscribers need not be exact, because an omitted subscriber detects the gap from the beacon.
 """
 
 from collections.abc import Callable, Iterable, Sequence

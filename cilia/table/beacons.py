@@ -1,8 +1,8 @@
-"""Schedule of a table's beacons, without I/O.
+"""Schedules a table's beacons, the heartbeats that list recently changed shards. No I/O.
 
-Regular beacons reach back over the last few of them, so that who missed some still learns of every
-change; those that follow a batch reach back to the beacon before only. What they may name is
-bounded: every agent hears it, and most have none of the shards.
+A periodic beacon covers the last few intervals, so that a subscriber can miss some and still detect
+every change. A beacon after a batch covers only the time since the previous beacon. The list's size
+is limited, because every agent receives it and most subscribe to none of those shards.
 """
 
 from collections import deque

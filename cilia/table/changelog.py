@@ -1,9 +1,8 @@
-"""Changelog of a table, the owner's side, without I/O: rows by shard, recent and pending changes.
+"""The publisher's state of a table: rows by shard, and recent and unsent changes. No I/O.
 
-One loop of the service writes it (``reset``, ``commit``); the publisher's loops read it. Every
-replica keeps one, as every replica follows the kvstore, so any can answer, and the next leader
-continues the line: its first delta of a shard reaches back over its log, whatever the last leader
-still managed to send.
+One loop of the component writes it (``reset``, ``commit``), and the publisher's loops read it.
+Every replica builds one from etcd, so any replica can serve snapshots or take over as leader. A new
+leader's first delta for a shard covers its entire log, regardless of what the old leader sent.
 """
 
 from collections import deque

@@ -1,8 +1,8 @@
-"""Changes of a table on their way to their one reader.
+"""Queues a subscribed table's changes for their single reader.
 
-While the reader is busy, changes of a shard become one: what is pending is bounded by the table's
-size. Shards that one transaction of the owner changed are given at once: a delta says that there
-are others, and the beacon behind them that all have come.
+Changes to a shard are coalesced while the reader is busy, so the table's size bounds the queue.
+Shards that changed in one transaction are delivered together: a delta indicates that there are
+others, and the following beacon confirms that all have arrived.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Counters of a table's two sides."""
+"""Counters of a table's publisher and subscribers."""
 
 from dataclasses import dataclass
 

@@ -1,7 +1,7 @@
-"""Heads of a table's shards, the owner's side, without I/O: when each has changed last.
+"""Tracks the sequence of each shard's latest change (its *head*), on the publisher. No I/O.
 
-They outlive the log of changes: an act that changes more rows than the log holds must not make
-everybody doubt what they have.
+Heads are kept longer than the change log, so that a transaction that overflows the log does not
+force all subscribers to resynchronise.
 """
 
 from collections.abc import Iterator

@@ -1,7 +1,7 @@
-"""Publication of a table by its owner: deltas and beacons while its replica leads.
+"""Publishes a table's deltas and beacons while this replica is the leader.
 
-A delta leaves at once when the line is idle; while a batch is being sent and flushed, changes
-gather for the next. Snapshots are answered by every replica (cilia.table.snapshot_server).
+A delta is sent immediately if no batch is in flight. Otherwise, changes accumulate for the next
+batch. Every replica serves snapshots (cilia.table.snapshot_server).
 """
 
 import asyncio

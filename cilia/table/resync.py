@@ -1,4 +1,4 @@
-"""Schedule of snapshot requests, without I/O: jitter against herds, backoff, few in flight."""
+"""Schedules snapshot requests with jitter, backoff and limited concurrency. No I/O."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

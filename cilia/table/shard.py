@@ -1,14 +1,14 @@
-"""One shard as a subscriber knows it, without I/O: deltas, beacons and snapshots in, changes out.
+"""A subscriber's state of one shard, built from snapshots, deltas and beacons. No I/O.
 
-The state only ever moves forward: to a greater epoch, or to a greater sequence within one. What
-does not fit is kept (deltas that are ahead) or dropped (all that is behind), and ``behind`` says
-that a snapshot is needed.
+The state only advances, to a later epoch or a later sequence within an epoch. Deltas that arrive
+too early are buffered, and outdated messages are dropped. ``behind`` means that a snapshot is
+needed.
 
-Race that the buffer of deltas is for::
+The delta buffer handles this race::
 
-    owner       41 ---- 42 ---- 43 ---- 44
-    snapshot        asked        `- at 43
-    deltas                 42      43      44     come before the answer: kept, then 44 fits on 43
+    publisher   41 ---- 42 ---- 43 ---- 44
+    snapshot      requested      `- at 43
+    deltas                 42      43      44     arrive first: buffered, then 44 applies to 43
 """
 
 from typing import Final, Generic, TypeVar

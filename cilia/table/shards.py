@@ -1,8 +1,8 @@
 """All shards of a table that a subscriber is interested in, without I/O.
 
-Whoever wants every shard does not know their names beforehand. A shard without rows, the *rest*,
-stands for those that were never heard of: they are empty as of its position, and begin there when
-they are first named.
+A subscriber to all shards does not know their names in advance. An empty placeholder shard, the
+*rest*, represents those not seen yet. They are known to be empty at its position, and start from
+that position when they first appear.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Snapshot requests in flight, without I/O: due ones in, chunks in, snapshots out."""
+"""Tracks snapshot requests in flight, and assembles their chunks into snapshots. No I/O."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

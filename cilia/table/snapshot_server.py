@@ -1,4 +1,4 @@
-"""Answers to snapshot requests: a loop of every replica, bounded, once there is a state."""
+"""Serves snapshot requests, with bounded load, on every replica that has loaded its state."""
 
 import asyncio
 import logging

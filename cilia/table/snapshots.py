@@ -1,8 +1,8 @@
-"""Snapshots as chunks: whole shards, or what changed since, at one sequence.
+"""Encodes snapshots in chunks: entire shards, or their changes since a given sequence.
 
-Built without a pause, so a snapshot shows one moment. The encoded rows of a shard are kept until it
-changes, in bounded memory, and compressed for the second who asks: after a start of everything, all
-agents ask for the same.
+A snapshot is built without yielding, so it is consistent at one sequence. A shard's encoded rows
+stay in a bounded cache until it changes, and are compressed on the second request. This helps after
+a cluster-wide restart, when all agents request the same data.
 """
 
 import zlib

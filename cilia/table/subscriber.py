@@ -1,8 +1,8 @@
-"""Subscription to a table: a loop that keeps shards as the owner has them, and tells what changed.
+"""Keeps a local copy of a table's shards in sync with the publisher, and reports their changes.
 
-Subscribe first, then request a snapshot; deltas that arrive in between are kept. Whatever is lost
-on the way (by the server, by a broken connection, by the client library when we lag) shows as a gap
-or in the next beacon.
+It subscribes first and then requests a snapshot, buffering the deltas in between. The server, a
+broken connection or the client library of a slow subscriber can lose messages. A loss is detected
+as a sequence gap or from the next beacon.
 """
 
 import asyncio
