@@ -1,4 +1,4 @@
-"""Backoff: pauses between attempts that grow while they fail, with jitter against herds."""
+"""Exponential backoff between retries, with jitter to avoid a thundering herd."""
 
 import asyncio
 import random

@@ -1,6 +1,6 @@
-"""Serving typed calls on the bus: decode, bound, answer.
+"""Serves typed requests on the bus: decodes them, limits their concurrency, and sends replies.
 
-The edge of every service and of every agent.
+All components, including the agents, receive their requests through this module.
 """
 
 import asyncio

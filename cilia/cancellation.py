@@ -1,4 +1,4 @@
-"""Cancellations that aren't lost.
+"""Helpers that keep asyncio cancellations from being lost.
 
 ``asyncio.wait_for`` of Python 3.11 returns its result, and forgets the cancellation, where both
 come at once (https://github.com/python/cpython/issues/86296). nats-py waits with it, so that a

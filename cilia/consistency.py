@@ -1,7 +1,7 @@
-"""Consistency of the cluster's tables of addresses with each other: pure.
+"""Checks that the cluster's pools, blocks and endpoint addresses are consistent. No I/O.
 
-Transactions keep them so. What is found here was written past the services, or came of a bug or a
-damaged etcd, and nodes would send packets to the wrong pod.
+Transactions normally guarantee this. An inconsistency comes from a direct write to etcd, a bug or
+etcd corruption, and could make nodes send packets to the wrong pod.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence

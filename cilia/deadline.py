@@ -1,8 +1,8 @@
-"""Deadline of the request that is being served: the time at which whoever asked gives up.
+"""Tracks the deadline of the request being served: the time at which its caller times out.
 
-The opposite may then be done by another replica. So nothing of the request may be written any more,
-however far it had come when this process, the bus or the kvstore hung. The kvstore asks at the last
-moment before it sends.
+After that, the caller may have sent the opposite request to another replica. A request that was
+delayed by a stall of this process, the bus or etcd must therefore write nothing more. The etcd
+client checks the deadline just before it sends.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Small files that are whole after any crash, on a disk that may be full, slow or damaged."""
+"""Writes small files atomically and durably, on a disk that may be full, slow or damaged."""
 
 import logging
 import os

@@ -1,16 +1,15 @@
-"""Errors that a process may end with, or answer with, in one clear line; all others are bugs and
-keep their traceback.
+"""Expected errors, which are reported in one line. All others are bugs and keep their traceback.
 
 ::
 
-    Failure                what an operator can understand and act on
+    Failure                an error that an operator can understand and act on
     +-- BadConfig          a setting is wrong (exit code 2)
     +-- BadInput           a file or an argument is wrong (exit code 2)
-    +-- Unknown            nothing has a name (exit code 2)
-    +-- Unavailable        something that we need doesn't answer
-    |   +-- NoResponders   nobody serves a call
-    +-- Refused            a service said no, with a Problem
-    |   +-- TooLarge       a message has more bytes than the bus takes
+    +-- Unknown            no object has the given name (exit code 2)
+    +-- Unavailable        a dependency does not respond
+    |   +-- NoResponders   no process serves the call
+    +-- Refused            a component rejected the request, with a Problem
+    |   +-- TooLarge       a message exceeds the size limit of the bus
     +-- LoopFailed         one of the supervised loops ended (cilia.lifecycle)
 """
 

@@ -1,5 +1,6 @@
-"""``/healthz`` and ``/metrics`` over the smallest HTTP that Prometheus and a kubelet need: GET,
-answer, close.
+"""Minimal HTTP server for ``/healthz`` and ``/metrics``, for the kubelet and Prometheus.
+
+It serves one GET request per connection.
 """
 
 import asyncio

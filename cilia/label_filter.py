@@ -1,9 +1,9 @@
-"""Filter of the labels that count for an identity, so that pods share identities.
+"""Selects the labels that are relevant for an identity, so that more pods share one.
 
-The rules and the defaults, but for the last two, are Cilium's (pkg/labelsfilter): a rule is
-``[source:][!]regex`` or ``[!][source:]regex``, matched from the beginning of the key; ``!`` leaves
-a label out. Of the rules that match, the longest that takes it in stands against the shortest that
-leaves it out.
+The syntax and all but the last two default rules are Cilium's (pkg/labelsfilter). A rule is
+``[source:][!]regex`` or ``[!][source:]regex``, and matches from the start of the key. ``!``
+excludes a label. If several rules match, the longest including match is compared with the shortest
+excluding match.
 """
 
 import re

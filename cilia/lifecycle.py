@@ -1,7 +1,8 @@
-"""The life of a service: named loops under one supervisor, from the first signal to an orderly end.
+"""Runs a component's named loops under one supervisor, and shuts them down on a signal.
 
-A loop runs until it is cancelled. One that fails, or returns, ends the process under its own name:
-restart is the normal path, and state returns from etcd, the bus, pinned maps and netlink.
+A loop runs until it is cancelled. If it fails or returns, the process exits with an error that
+names the loop. Restarting is the normal recovery: state is reloaded from etcd, the bus, pinned maps
+and netlink.
 """
 
 import asyncio

@@ -1,5 +1,7 @@
-"""Listener for strangers. asyncio's own has no bound on handshakes of TLS, and shows a connection
-only after its handshake: who connects and stays silent would take all descriptors of the process.
+"""TCP listener for untrusted clients, which limits the number of pending TLS handshakes.
+
+asyncio's listener has no such limit, and exposes a connection only after its handshake. Clients
+that connect and send nothing could exhaust the process's file descriptors.
 """
 
 import asyncio

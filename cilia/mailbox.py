@@ -1,4 +1,4 @@
-"""Bounded hand-overs between loops: a full queue says no."""
+"""Bounded queue between loops. When it is full, it rejects items instead of blocking."""
 
 import asyncio
 from typing import Generic, TypeVar

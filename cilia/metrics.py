@@ -1,8 +1,8 @@
-"""Metrics: counters are plain ints in dataclasses, so that counting costs 0.06 us.
+"""Metrics registry. Counters are plain ints in dataclasses, so an increment costs 0.06 us.
 
-A part of a process counts in a dataclass of its own, made with :func:`counter`; ``Metrics`` knows
-them all and reads them when somebody asks. Names begin with ``cilia_``, but for those that mean the
-same as one of Cilium's or Hubble's: they have its name.
+Each subsystem declares its own dataclass with :func:`counter`, and ``Metrics`` reads them all on
+demand. Names start with ``cilia_``, except that a metric equivalent to one of Cilium's or Hubble's
+has the same name as there.
 """
 
 import math

@@ -1,7 +1,7 @@
-"""Network namespaces: entered by one thread, for good or while it opens a socket.
+"""Creates network namespaces, and moves a thread into one, permanently or to open a socket.
 
-A namespace belongs to the thread, a socket to the namespace in which it was opened. So a block
-inside must not await.
+The current namespace is per thread, so code must not await while it is temporarily inside one. A
+socket stays in the namespace in which it was opened.
 """
 
 import ctypes

@@ -1,7 +1,6 @@
-"""Notifications between the loops of one process: work for one loop, news for whoever waits.
+"""Wakes up one loop, or all waiting tasks, within a process.
 
-State travels by itself (the writer changes it, readers look at it); these only say that a look is
-worth it.
+Notifications carry no data. They only prompt readers to check the shared state again.
 """
 
 import asyncio

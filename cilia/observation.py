@@ -1,4 +1,4 @@
-"""Observation of single flows: announced by observers, and answered by agents in batches."""
+"""Flow subscription protocol: observers announce their filters, and agents send batches."""
 
 import asyncio
 import logging

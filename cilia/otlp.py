@@ -1,7 +1,7 @@
 """Export of metrics by OTLP; imported only where a collector is configured.
 
-The SDK's instruments are passed by: they would read the loop's state from a thread, remember every
-set of labels for ever, and have no histogram that is read on demand.
+It bypasses the SDK's instruments, because they would read the event loop's state from another
+thread, never forget a label set, and offer no histogram that is read on demand.
 """
 
 import asyncio

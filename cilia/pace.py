@@ -1,4 +1,4 @@
-"""Pace of a loop with much to do: the process's other loops get their turn in between."""
+"""Makes long-running work yield to the event loop regularly, so that other tasks can run."""
 
 import asyncio
 import time

@@ -1,9 +1,8 @@
-"""Pauses of this process (SIGSTOP, a suspended machine, a blocked loop) and of the bus, and what
-came meanwhile.
+"""Detects stalls of this process (SIGSTOP, suspend, a blocked event loop) and of the bus.
 
-Requests wait in connections until all goes on, while whoever asked has given up and may have had
-the opposite done by another replica. Such a request must not be carried out any more. An answer of
-the server that is overdue shows a pause: it comes after all that waited.
+Requests queue up in connections during a stall. Their callers may time out and send the opposite
+request to another replica, so the old requests must be discarded. An overdue reply from the NATS
+server reveals a stall, and arrives after all the queued requests.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""Redaction of text that leaves the cluster: keys, passwords and tokens that got into it.
+"""Removes keys, passwords and tokens from text that leaves the cluster.
 
-Collecting what is known to be harmless comes first; this is for text that others wrote, such as
-logs.
+The primary protection is to collect only data known to be safe. Redaction covers free-form text,
+such as logs.
 """
 
 import re

@@ -1,5 +1,6 @@
-"""Selection of flows by an observer's filters: the same at agents, for what happens and what they
-remember, and in the command line, for what was recorded. Pure.
+"""Matches flows against an observer's filters. No I/O.
+
+Agents use it for live and recent flows, and the CLI for recorded flows.
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Addresses of both families as numbers on one line, and spans of that line."""
+"""Represents IPv4 and IPv6 addresses and address ranges in a single integer space."""
 
 from ipaddress import IPv6Address, ip_network
 from socket import AF_INET, AF_INET6, inet_ntoa, inet_pton

@@ -1,8 +1,8 @@
-"""Credentials for mutual TLS: a directory with ``ca.crt``, ``tls.crt`` and ``tls.key``, the names
-that Kubernetes' secrets have.
+"""Loads mutual TLS credentials from a directory with ``ca.crt``, ``tls.crt`` and ``tls.key``.
 
-They are read again for each handshake, so a new certificate or authority needs no restart. A pair
-is two files: while they don't fit together, or can't be read, the last ones that did are used.
+These are the names that Kubernetes Secrets use. The files are reread for each handshake, so a new
+certificate or CA needs no restart. While the certificate and key do not match or cannot be read,
+the last valid pair is used.
 """
 
 import logging

@@ -1,9 +1,9 @@
-"""Traffic between workloads, added up from flows: for ``cilia top`` and the service map. Pure.
+"""Sums flows into traffic between workloads, for ``cilia top`` and the service map. No I/O.
 
-A connection between pods of two nodes is seen by both. It counts where it arrives, so that one
-which is let out here and denied there is a drop and no flow, as it is between pods of one node.
-A packet is dropped only once. One to a remote cluster counts where it leaves, since no flows of
-other clusters are heard.
+Both nodes report a connection between their pods, so it is counted only at the destination. If
+egress allows it and ingress denies it, it counts as a drop and not as a flow, just as within one
+node. Drops need no deduplication. A connection to a remote cluster is counted at the source,
+because that cluster's flows are not received.
 """
 
 from collections.abc import Collection, Iterable

@@ -1,7 +1,7 @@
 """Names of all ``CILIA_*`` environment variables, so that a misspelt one gets a warning.
 
-Services often share one environment, and no service can import the settings of another. The names
-are therefore listed here. tests/unit/test_variables.py compares the list with the settings.
+Components often share one environment, and no component can import the settings of another. The
+names are therefore listed here. tests/unit/test_variables.py compares the list with the settings.
 """
 
 from collections.abc import Iterable, Iterator
