@@ -109,7 +109,7 @@ SUITES: Final = (
         2,
     ),
     Suite("chaos", "random faults under traffic", "python -m tests.chaos --minutes 1.5 --seed 1", 2),
-    Suite("upgrade", "upgrades from every release, and rollbacks", "python -m tests.cluster.upgrade --rounds 2", 5),
+    Suite("upgrade", "upgrades from every release, and rollbacks", "python -m tests.cluster.upgrade --rounds 2", 6),
     Suite("simulation", "200 random histories with faults, in memory", "python -m bench.simulation --quick", 6),
     Suite("fuzz", "random packets against a model of the data plane", "python -m tests.bpf.fuzz --services", 1),
     Suite("agreement", "policy explain against the data plane", "python -m tests.bpf.agreement", 1.5),
