@@ -26,6 +26,7 @@ from cilia.lifecycle import supervise
 from cilia.policy.engine.engine import Engine
 from cilia.policy.stored.directory import RemoteRows
 from laboratory.services import Stage
+from services.policy.changes.reading import ReadPolicies
 from services.policy.config import Config
 from services.policy.resolution.events import Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.resolver import ResolverCounters
@@ -96,8 +97,9 @@ class OneRule:
 
 @asynccontextmanager
 async def policy_service(stage: Stage) -> AsyncIterator[None]:
-    def parse(request: ApplyPolicies, _edited: object) -> list[PolicyObject]:
-        return [PolicyObject("CiliumNetworkPolicy", "default", "web", request.text, applied_ns=time.time_ns())]
+    def parse(request: ApplyPolicies, _edited: object) -> ReadPolicies:
+        row = PolicyObject("CiliumNetworkPolicy", "default", "web", request.text, applied_ns=time.time_ns())
+        return ReadPolicies([row], {})
 
     config = Config(
         cluster=stage.cluster,
