@@ -78,7 +78,7 @@ def sole_command(nouns: Nouns, name: str, run: Run, examples: str) -> argparse.A
 def noun(nouns: Nouns, name: str) -> Nouns:
     """Add a noun; returns the collection of its verbs."""
     summary, aliases = NOUNS[name]
-    also = f"also called: {', '.join(aliases)}" if aliases else None
+    also = f"aliases: {', '.join(aliases)}" if aliases else None
     parser = nouns.add_parser(name, help=summary, description=summary[0].upper() + summary[1:] + ".", epilog=also)
     return parser.add_subparsers(title="verbs", dest="verb", required=True, metavar="VERB")
 
@@ -91,7 +91,7 @@ def add_output(parser: argparse.ArgumentParser, result: object, *more: str, defa
         more: Forms beside those that all have.
     """
     forms = (*more, *FORMS)
-    summary = f"{', '.join(forms)}=TEMPLATE (default {default})"
+    summary = f"output format: {', '.join(forms)}=TEMPLATE (default {default})"
     read = partial(parse_output, forms)
     parser.add_argument("-o", "--output", type=read, default=Output(default), metavar="FORM", help=summary)
     parser.set_defaults(result=result, forms=forms)
@@ -106,10 +106,12 @@ def add_listing(verbs: Nouns, run: Run, item: Any, summary: str, examples: str) 
     parsers = []
     for verb, text, result in (
         ("list", summary, list[item]),
-        ("get", "some by name; else the list", item | list[item]),
+        ("get", "show items by name, or list all if no name is given", item | list[item]),
     ):
         parser = command(verbs, verb, run, text, examples)
-        parser.add_argument("names", nargs="*", default=[], metavar="NAME", help="as in the list's first column")
+        parser.add_argument(
+            "names", nargs="*", default=[], metavar="NAME", help="name, as shown in the first column of the list"
+        )
         parser.set_defaults(is_get=verb == "get")
         add_output(parser, result, "name")
         parsers.append(parser)
@@ -123,7 +125,7 @@ def one_or_all(arguments: argparse.Namespace, items: Sequence[object]) -> object
 
 def add_selector(parser: argparse.ArgumentParser) -> None:
     """Add ``-l``, as a :class:`LabelSelector`."""
-    summary = "only those with such labels: app=web,tier!=db,'env in (a,b)'"
+    summary = "filter by label selector, such as app=web,tier!=db,'env in (a,b)'"
     parser.add_argument(
         "-l", "--selector", type=parse_selector, default=LabelSelector(), metavar="LABELS", help=summary
     )
@@ -131,9 +133,14 @@ def add_selector(parser: argparse.ArgumentParser) -> None:
 
 def add_scope(parser: argparse.ArgumentParser) -> None:
     """Add ``-n`` and ``-A`` of a list; ``namespace`` is None for all."""
-    parser.add_argument("-n", "--namespace", type=parse_namespace, metavar="NAME", help="only of this namespace")
+    parser.add_argument("-n", "--namespace", type=parse_namespace, metavar="NAME", help="only this namespace")
     parser.add_argument(
-        "-A", "--all-namespaces", dest="namespace", action="store_const", const=None, help="of all, as without -n"
+        "-A",
+        "--all-namespaces",
+        dest="namespace",
+        action="store_const",
+        const=None,
+        help="all namespaces (same as omitting -n)",
     )
 
 
@@ -149,7 +156,7 @@ def add_node(parser: argparse.ArgumentParser, summary: str) -> None:
 
 def add_namespace(parser: argparse.ArgumentParser) -> None:
     """Add ``-n``, the namespace of what names none."""
-    summary = "of what names none (default: default)"
+    summary = "namespace for names and objects that specify none (default: default)"
     parser.add_argument("-n", "--namespace", type=parse_namespace, default="default", metavar="NAME", help=summary)
 
 
@@ -193,7 +200,7 @@ def parse_output(forms: Sequence[str], text: str) -> Output:
     form, equals, template = text.partition("=")
     if form not in forms or bool(equals) != (form == "jsonpath"):
         near = "" if form in forms else suggest(form, forms)
-        raise argparse.ArgumentTypeError(f"{text!r} is none of {', '.join(forms)}=TEMPLATE{near}")
+        raise argparse.ArgumentTypeError(f"{text!r} is not one of {', '.join(forms)}=TEMPLATE{near}")
     if not equals:
         return Output(form)
     from cilia.commands.screen.jsonpath import parse_template  # and with it a parser of its own
@@ -215,7 +222,7 @@ def parse_selector(text: str) -> LabelSelector:
 def parse_namespace(text: str) -> str:
     """Read the name of a namespace."""
     if not is_label(text):
-        raise argparse.ArgumentTypeError(f"{text!r} is no namespace: {LABEL_IN_WORDS}")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a valid namespace: {LABEL_IN_WORDS}")
     return text
 
 

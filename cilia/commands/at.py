@@ -36,14 +36,16 @@ def add_parser(nouns: Nouns) -> None:
     verbs = parser.add_subparsers(title="verbs", dest="verb", required=True, metavar="VERB")
 
     examples = "  cilia at 2h policy\n  cilia at 2h policy shop/web | cilia policy diff -f -\n"
-    summary = "the policies of that time; named ones as they were written"
+    summary = "list the policies at that time, or print the named ones as YAML"
     policy = command(verbs, "policy", with_session(show_policies), summary, examples)
     policy.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
     examples = "  cilia at 2026-01-31T12:00 identities -l app=web\n"
-    identities = command(verbs, "identities", with_session(show_identities), "the identities of that time", examples)
+    identities = command(
+        verbs, "identities", with_session(show_identities), "list the identities at that time", examples
+    )
     identities.set_defaults(is_get=False)
     examples = "  cilia at 30m endpoints -n shop\n"
-    endpoints = command(verbs, "endpoints", with_session(show_endpoints), "the endpoints of that time", examples)
+    endpoints = command(verbs, "endpoints", with_session(show_endpoints), "list the endpoints at that time", examples)
     for verb, result in ((policy, list[PastPolicy]), (identities, list[IdentityView]), (endpoints, list[PastEndpoint])):
         add_scope(verb)
         add_output(verb, result, "name")
@@ -52,7 +54,9 @@ def add_parser(nouns: Nouns) -> None:
     add_clusters(endpoints)
 
     examples = "  cilia at 2h verdict --from shop/web --to shop/db --port 5432\n"
-    verdict = command(verbs, "verdict", with_session(show_verdict), "why a flow was allowed or denied then", examples)
+    verdict = command(
+        verbs, "verdict", with_session(show_verdict), "explain why a flow was allowed or denied at that time", examples
+    )
     add_flow(verdict)
     add_report(verdict)
 

@@ -33,11 +33,11 @@ def add_parser(nouns: Nouns) -> None:
         "  cilia backup\n  cilia backup --etcd etcd:2379 --file /var/backups/cilia.db\n",
     )
     parser.add_argument("--file", type=Path, help="name of the new file (default: cilia-TIME.db)")
-    parser.add_argument("--etcd", metavar="HOST:PORT", help="where etcd is reached (default: that of a local cluster)")
+    parser.add_argument("--etcd", metavar="HOST:PORT", help="etcd address (default: the local cluster's etcd)")
     parser.add_argument(
         "--directory",
         type=Path,
-        help="credentials as 'cilia pki' keeps them (default: $CILIA_PKI, or those of a local cluster)",
+        help="PKI directory created by 'cilia pki' (default: $CILIA_PKI, or the local cluster's)",
     )
 
 
@@ -58,4 +58,4 @@ def back_up(arguments: argparse.Namespace) -> None:
             size = asyncio.run(save_snapshot(config, path))
         except OSError as error:
             raise NotWritten(path, error) from error
-    note(f"{path}: {size:,} bytes; 'cilia restore' begins from it")
+    note(f"{path}: {size:,} bytes; restore it with 'cilia restore'")

@@ -22,7 +22,7 @@ class NotConfirmed(Failure):
     exit_code = 2
 
     def __init__(self) -> None:
-        super().__init__("nothing was removed: answer 'yes', or say --yes")
+        super().__init__("nothing was removed: answer 'yes', or pass --yes")
 
 
 class NoConfig(Failure):
@@ -31,7 +31,9 @@ class NoConfig(Failure):
     exit_code = 2
 
     def __init__(self, path: Path) -> None:
-        super().__init__(f"--config {path}: no such file; it says where the agent kept what is to go")
+        super().__init__(
+            f"--config {path}: no such file; cleanup needs the agent's configuration to find what to remove"
+        )
 
 
 def add_parser(nouns: Nouns) -> None:
@@ -42,8 +44,8 @@ def add_parser(nouns: Nouns) -> None:
         clean,
         "  cilia cleanup\n  cilia cleanup --config node.toml --yes\n",
     )
-    parser.add_argument("--config", type=Path, default=CONFIG, help="the agent's settings (default %(default)s)")
-    parser.add_argument("--yes", action="store_true", help="don't ask")
+    parser.add_argument("--config", type=Path, default=CONFIG, help="agent configuration file (default %(default)s)")
+    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
 
 
 def clean(arguments: argparse.Namespace) -> int:
@@ -52,8 +54,8 @@ def clean(arguments: argparse.Namespace) -> int:
     if not arguments.config.is_file():
         raise NoConfig(arguments.config)
     if not arguments.yes:
-        note("Pods that still run here lose their network, and the cluster forgets this node.")
-        if not sys.stdin.isatty() or input("Remove all that its agent made? ") != "yes":
+        note("Pods that still run on this node will lose their network, and the node will be removed from the cluster.")
+        if not sys.stdin.isatty() or input("Remove everything that the agent created? ") != "yes":
             raise NotConfirmed
     removal = (sys.executable, "-m", _TEARDOWN, "--config", str(arguments.config))
     return subprocess.run(removal, stdin=subprocess.DEVNULL, check=False).returncode

@@ -23,7 +23,7 @@ examples:
   cilia monitor --verdict DROPPED --last 20
   cilia policy explain --from shop/web --to shop/db --port 5432
 
-exit codes: 0 done, 1 no, 2 wrong usage or input, 3 unavailable
+exit codes: 0 success, 1 failure, 2 invalid usage or input, 3 unavailable
 """
 
 

@@ -19,7 +19,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.names import suggest
 from cilia.errors import BadInput
 
-PROCESS = "such as agent/node1 or node1, service/policy-1 or policy, nats, etcd"
+PROCESS = "process name, such as agent/node1 or node1, service/policy-1 or policy, nats, etcd"
 
 
 class ProcessView(Struct, frozen=True):
@@ -35,55 +35,61 @@ def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
     verbs = noun(nouns, "cluster")
     examples = ("--nodes 3", "--name two --replicas 2", "--name east --mesh local")
-    start = command(verbs, "up", up, "start a cluster", "".join(f"  cilia cluster up {each}\n" for each in examples))
-    start.add_argument("--name", help="its name (default: that of --cluster, or local)")
-    start.add_argument("--nodes", type=int, default=3, help="how many nodes (default %(default)s)")
-    start.add_argument("--replicas", type=int, default=1, help="of each service (default %(default)s)")
-    start.add_argument("--mesh", metavar="CLUSTER", help="connect it with this one, and with all of that one's mesh")
+    start = command(
+        verbs, "up", up, "start a local cluster", "".join(f"  cilia cluster up {each}\n" for each in examples)
+    )
+    start.add_argument("--name", help="cluster name (default: the value of --cluster, or local)")
+    start.add_argument("--nodes", type=int, default=3, help="number of nodes (default %(default)s)")
+    start.add_argument("--replicas", type=int, default=1, help="replicas of each component (default %(default)s)")
+    start.add_argument("--mesh", metavar="CLUSTER", help="connect to this cluster and to every cluster in its mesh")
     start.add_argument(
-        "--routing", choices=("overlay", "native"), help="between nodes (default: that of the mesh, or overlay)"
+        "--routing",
+        choices=("overlay", "native"),
+        help="routing mode between nodes (default: the mesh's mode, or overlay)",
     )
     start.add_argument(
         "--families",
         choices=("dual", "ipv4", "ipv6"),
         default="dual",
-        help="of the pods' addresses (default %(default)s)",
+        help="IP families of pod addresses (default %(default)s)",
     )
     start.add_argument(
         "--external-host",
         "--world",
         action="store_true",
-        help="with a host beyond the nodes, behind a router without routes to pods",
+        help="add an external host, behind a router that has no routes to pods",
     )
-    start.add_argument("--insecure", action="store_true", help="without TLS: who reaches the bus or etcd is let in")
+    start.add_argument(
+        "--insecure", action="store_true", help="disable TLS: any client that can reach NATS or etcd has full access"
+    )
     start.add_argument("--otlp", metavar="URL", default="", help="OTLP/HTTP collector for traces and metrics")
     state = command(
         verbs,
         "status",
         status,
-        "processes of a cluster, or of all",
+        "show the processes of one or all local clusters",
         "  cilia cluster status\n",
         aliases=("list", "get"),
     )
-    state.add_argument("--name", help="only this one")
+    state.add_argument("--name", help="show only this cluster")
     add_output(state, list[ProcessView])
     _add_verbs_of_processes(verbs)
-    stop = command(verbs, "down", down, "end a cluster and remove all of it", "  cilia cluster down --name two\n")
-    stop.add_argument("--name", help="its name (default: that of --cluster, or local)")
-    stop.add_argument("--all", action="store_true", help="every cluster on this machine")
+    stop = command(verbs, "down", down, "stop a cluster and delete all its state", "  cilia cluster down --name two\n")
+    stop.add_argument("--name", help="cluster name (default: the value of --cluster, or local)")
+    stop.add_argument("--all", action="store_true", help="stop every cluster on this machine")
 
 
 def _add_verbs_of_processes(verbs: Nouns) -> None:
     again = command(
-        verbs, "restart", restart, "start processes anew, be they dead or not", "  cilia cluster restart agent/node1\n"
+        verbs, "restart", restart, "restart processes, whether running or not", "  cilia cluster restart agent/node1\n"
     )
     again.add_argument("processes", nargs="+", metavar="PROCESS", help=PROCESS)
-    logs = command(verbs, "logs", show_logs, "logs of processes", "  cilia cluster logs policy node1 --tail 20 -f\n")
+    logs = command(verbs, "logs", show_logs, "print process logs", "  cilia cluster logs policy node1 --tail 20 -f\n")
     logs.add_argument("processes", nargs="*", default=[], metavar="PROCESS", help=f"{PROCESS} (default: all)")
-    logs.add_argument("-f", "--follow", action="store_true", help="go on with what they write")
-    logs.add_argument("--tail", type=parse_count, metavar="N", help="of each only the last lines")
+    logs.add_argument("-f", "--follow", action="store_true", help="keep printing new lines")
+    logs.add_argument("--tail", type=parse_count, metavar="N", help="print only the last N lines of each log")
     for parser in (again, logs):
-        parser.add_argument("--name", help="the cluster (default: that of --cluster, or the only one)")
+        parser.add_argument("--name", help="cluster name (default: the value of --cluster, or the only local cluster)")
 
 
 def up(arguments: argparse.Namespace) -> None:
@@ -96,11 +102,14 @@ def up(arguments: argparse.Namespace) -> None:
     other = LocalCluster.open(arguments.mesh) if arguments.mesh else None
     routing = routing_of(other) if other else arguments.routing or "overlay"
     if other and not other.state.mesh_commands:
-        raise BadInput("--mesh", f"{arguments.mesh!r} has no cluster id; those of 'cilia cluster up' have one")
+        raise BadInput("--mesh", f"cluster {arguments.mesh!r} has no cluster ID; create it with 'cilia cluster up'")
     if arguments.routing not in (None, routing):
-        raise BadInput("--routing", f"{arguments.routing}, but {arguments.mesh!r} has {routing}; a mesh has one mode")
+        raise BadInput(
+            "--routing",
+            f"{arguments.routing} differs from {routing} in {arguments.mesh!r}; a mesh must use one routing mode",
+        )
     if other and other.state.credentials and arguments.insecure:
-        raise BadInput("--insecure", f"{arguments.mesh!r} has TLS, and so has its mesh")
+        raise BadInput("--insecure", f"cluster {arguments.mesh!r} uses TLS, so every cluster in its mesh must use TLS")
     cluster = LocalCluster.up(
         name,
         nodes=arguments.nodes,
@@ -118,7 +127,7 @@ def up(arguments: argparse.Namespace) -> None:
     )
     if other:
         join(cluster, lambda name: note(f"  {name}"))
-    note(f"cluster {name!r} is up, with {count(len(cluster.state.nodes), 'node')}; 'cilia status' shows it")
+    note(f"cluster {name!r} is up, with {count(len(cluster.state.nodes), 'node')}; 'cilia status' shows its health")
 
 
 def status(arguments: argparse.Namespace) -> int:
@@ -126,7 +135,7 @@ def status(arguments: argparse.Namespace) -> int:
     with needs_laboratory():
         from laboratory.cluster import LocalCluster
     named = arguments.name or arguments.cluster
-    with note_if_slow("waiting for processes that don't answer"):
+    with note_if_slow("waiting for unresponsive processes"):
         views = [
             ProcessView(cluster.state.name, process, cluster.process(process).pid, problem or "healthy")
             for cluster in map(LocalCluster.open, (named,) if named else cluster_names())
@@ -136,7 +145,9 @@ def status(arguments: argparse.Namespace) -> int:
         arguments.output.data(views)
     else:
         rows = [(each.cluster, each.process, each.pid, each.state) for each in views]
-        arguments.output.table(("cluster", "process", "pid", "state"), rows, empty="no cluster runs on this machine")
+        arguments.output.table(
+            ("cluster", "process", "pid", "state"), rows, empty="no cluster is running on this machine"
+        )
     return int(any(each.state != "healthy" for each in views))
 
 
@@ -147,7 +158,7 @@ def restart(arguments: argparse.Namespace) -> None:
     cluster = LocalCluster.open(find_cluster(arguments.name or arguments.cluster).name)
     names = choose_processes(cluster.state.processes, arguments.processes)
     with note_if_slow(f"restarting {name_some(names)}"):
-        cluster.restart_gently(names, lambda name: note(f"{name} runs again"))
+        cluster.restart_gently(names, lambda name: note(f"{name} restarted"))
 
 
 def show_logs(arguments: argparse.Namespace) -> None:
@@ -175,7 +186,9 @@ def choose_processes(known: Collection[str], wanted: Sequence[str]) -> list[str]
     words = set().union(*called.values())
     for word in wanted:
         if word not in words:
-            raise BadInput(word, "is no process" + (suggest(word, words) or "; 'cilia cluster status' names them"))
+            raise BadInput(
+                word, "no such process" + (suggest(word, words) or "; 'cilia cluster status' lists the processes")
+            )
     return [name for name in known if not called[name].isdisjoint(wanted)]
 
 
@@ -209,11 +222,11 @@ def down(arguments: argparse.Namespace) -> None:
                 raise
             remove(Layout(name))  # its record is lost
         else:
-            with note_if_slow(f"ending cluster {name!r}"):
+            with note_if_slow(f"stopping cluster {name!r}"):
                 for problem in () if arguments.all else leave(cluster):
                     warn(problem)
                 cluster.down()
-        note(f"cluster {name!r} is gone")
+        note(f"cluster {name!r} removed")
 
 
 def take_credentials(name: str, *, restart_etcd: bool) -> None:

@@ -22,11 +22,11 @@ def parse_clusters(text: str) -> Clusters:
     """Read names with commas between them."""
     for name in text.split(","):
         if not is_label(name):
-            raise argparse.ArgumentTypeError(f"{name!r}: a cluster's name is {LABEL_IN_WORDS}")
+            raise argparse.ArgumentTypeError(f"{name!r}: a cluster name must be {LABEL_IN_WORDS}")
     return Clusters(tuple(text.split(",")))
 
 
 def add_clusters(parser: argparse.ArgumentParser) -> None:
     """Add ``--clusters``."""
-    summary = f"those of these clusters of the mesh, or of {EVERY} (default: of this one)"
+    summary = f"mesh clusters to include, comma-separated, or '{EVERY}' (default: this cluster)"
     parser.add_argument("--clusters", type=parse_clusters, default=Clusters(), metavar="NAMES", help=summary)

@@ -18,7 +18,7 @@ def add_parser(nouns: Nouns) -> None:
         "  cilia completion fish > ~/.config/fish/completions/cilia.fish\n"
     )
     parser = sole_command(nouns, "completion", show, examples)
-    parser.add_argument("shell", choices=("bash", "zsh", "fish"), help="the shell")
+    parser.add_argument("shell", choices=("bash", "zsh", "fish"), help="shell to generate the script for")
 
 
 def show(arguments: argparse.Namespace) -> None:
@@ -40,7 +40,7 @@ def _add_verbs_first(nouns: Nouns) -> None:
         if implied and verb != "delete":
             nouns.choices[verb] = verbs[implied][verb]
         else:
-            things = nouns.add_parser(verb, help=f"as 'cilia NOUN {verb}'").add_subparsers()
+            things = nouns.add_parser(verb, help=f"same as 'cilia COMMAND {verb}'").add_subparsers()
             things.choices.update({alias: own[verb] for alias, own in verbs.items() if verb in own})
 
 

@@ -24,7 +24,7 @@ def add_parser(nouns: Nouns) -> None:
         verbs,
         "view",
         with_session(show),
-        "settings, their values, and where these are from",
+        "show settings, their values and their sources",
         "  cilia config view --node node1\n  cilia config view --service policy\n",
         aliases=("list", "get"),
     )
@@ -32,7 +32,7 @@ def add_parser(nouns: Nouns) -> None:
         verbs,
         "diff",
         with_session(show_differences),
-        "settings in which nodes differ, or replicas of a service; exit code 1 if there are some",
+        "show settings that differ between nodes or replicas; exit code 1 if any differ",
         "  cilia config diff\n",
     )
     change = command(
@@ -42,12 +42,18 @@ def add_parser(nouns: Nouns) -> None:
         "change settings until the processes restart",
         "  cilia config set log.level=debug --node node1\n  cilia config set event_limit=2000 trace_seconds=1\n",
     )
-    change.add_argument("changes", nargs="+", metavar="NAME=VALUE", type=parse_pair, help="as 'config view' names them")
+    change.add_argument(
+        "changes",
+        nargs="+",
+        metavar="NAME=VALUE",
+        type=parse_pair,
+        help="setting, named as in 'config view', and its new value",
+    )
     for parser in (view, diff, change):
         whose = parser.add_mutually_exclusive_group()
         if parser is not diff:
-            whose.add_argument("--node", metavar="NAME", help="the agent of this node only (default: all agents)")
-        summary = "the replicas of a service, not agents: %(choices)s"
+            whose.add_argument("--node", metavar="NAME", help="only the agent on this node (default: all agents)")
+        summary = "select the replicas of this component instead of the agents: %(choices)s"
         whose.add_argument("--service", choices=sorted((*TABLES, "hubble")), metavar="NAME", help=summary)
     add_output(view, list[Settings])
     add_output(diff, list[Row])
@@ -98,12 +104,14 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
         if is_one or not row.setting.is_own
     ]
     columns = ("setting", "value", "from", "changes")
-    arguments.output.table(columns if is_one else (*columns, "on"), rows, empty="nobody answers", extra=columns[2:])
+    arguments.output.table(
+        columns if is_one else (*columns, "on"), rows, empty="no process responded", extra=columns[2:]
+    )
     return code
 
 
 def _effect(setting: Setting) -> str:
-    return "at once" if setting.is_live else "by a restart"
+    return "immediately" if setting.is_live else "on restart"
 
 
 async def show_differences(arguments: argparse.Namespace, session: Session) -> int:
@@ -129,7 +137,10 @@ async def change_settings(arguments: argparse.Namespace, session: Session) -> in
     if answers:
         where = name_some(sorted(answer.process for answer in answers))
         variables = ", ".join("CILIA_" + name.replace(".", "_").upper() for name in changes)
-        note(f"changed on {where}, until the next start there; to keep it, set {variables} or the file")
+        note(
+            f"changed on {where} until the next restart; to make it permanent, "
+            f"set {variables} or edit the configuration file"
+        )
     return code
 
 

@@ -49,7 +49,7 @@ async def join_containers(arguments: argparse.Namespace, session: Session) -> No
             with suppress(TimeoutError):
                 async with asyncio.timeout(REPEAT_SECONDS):
                     await starts.read(READ_BYTES)
-    raise Unavailable("the engine", "it has ended the connection")
+    raise Unavailable("the container engine", "it closed the connection")
 
 
 async def _join(session: Session, container_id: str, ours: Collection[str | None]) -> str:
@@ -71,7 +71,7 @@ async def _join(session: Session, container_id: str, ours: Collection[str | None
         return str(failure)
     except Failure as failure:  # it has gone, or is tried again
         return f"container {name!r}: {failure}"
-    return f"container {name!r} is {request.namespace}/{request.name} on {labels[NODE]}"
+    return f"container {name!r} is connected as {request.namespace}/{request.name} on {labels[NODE]}"
 
 
 async def _own_labels(container: Container) -> dict[str, str]:
@@ -84,7 +84,8 @@ async def _own_labels(container: Container) -> dict[str, str]:
     for key, value in (await read_image_labels(container.image)).items():
         if key.startswith(OURS) and labels.get(key) == value:
             reason = (
-                f"label {key}={value} is its image's, which can't say who its containers are; give it another value"
+                f"label {key}={value} comes from its image, which is not trusted; "
+                "set a different value on the container"
             )
             raise NotConnectable(container.name, reason)
     return labels

@@ -40,7 +40,7 @@ class NoContext(BadInput):
     """Error of a cluster that nothing says the way to."""
 
     def __init__(self, name: str, file: Path) -> None:
-        super().__init__(f"cluster {name!r}", f"it is no local one, and {file} doesn't name it")
+        super().__init__(f"cluster {name!r}", f"not a local cluster, and not defined in {file}")
 
 
 def arguments_for(name: str) -> Namespace:

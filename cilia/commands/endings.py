@@ -32,7 +32,7 @@ def run_to_end(arguments: argparse.Namespace) -> int:
     except PolicyError as error:
         return _fail(str(error), 2)
     except UnicodeEncodeError as error:
-        return _fail(f"{error.object!a} is no text in {error.encoding}", 2)
+        return _fail(f"{error.object!a} cannot be encoded as {error.encoding}", 2)
     except BrokenPipeError:
         # The reader, such as head, has enough. What is left in the buffer goes nowhere, or the exit
         # would complain.

@@ -66,7 +66,7 @@ class Container(Struct, rename="pascal"):
         if self.host_config.network_mode != "none":
             raise NotConnectable(self.name, f"its network is {self.host_config.network_mode!r}, and must be 'none'")
         if not self.state.pid:
-            raise NotConnectable(self.name, "it doesn't run")
+            raise NotConnectable(self.name, "it is not running")
         return self.network_settings.sandbox_key or f"/proc/{self.state.pid}/ns/net"
 
 
@@ -95,7 +95,7 @@ async def read_image_labels(image: str) -> dict[str, str]:
     async with _get(f"/images/{quote(image, safe=':')}/json") as (status, answer):
         body = await answer.read()
     if status != "200":
-        raise NotConnectable(image, "its labels can't be told from its image's, which is gone")
+        raise NotConnectable(image, "cannot check which labels come from its image, because the image was removed")
     found = msgspec.json.decode(body, type=_Image).config
     return (found and found.labels) or {}
 
@@ -119,18 +119,18 @@ async def _get(path: str, **filters: list[str]) -> AsyncIterator[tuple[str, Stre
     address = os.environ.get("DOCKER_HOST", DOCKER_HOST)
     if not address.startswith("unix://"):
         raise Unavailable(
-            "the engine", f"$DOCKER_HOST is {address!r}; only an engine of this machine (unix://) will do"
+            "the container engine", f"$DOCKER_HOST is {address!r}; only a local socket (unix://) is supported"
         )
     try:
         reader, writer = await open_unix_connection(address.removeprefix("unix://"))
     except OSError as error:
-        raise Unavailable("the engine", f"{address}: {error.strerror}") from error
+        raise Unavailable("the container engine", f"{address}: {error.strerror}") from error
     try:
         query = f"?{urlencode({'filters': json.dumps(filters)})}" if filters else ""
         writer.write(f"GET {path}{query} HTTP/1.0\r\nHost: engine\r\n\r\n".encode())
         head = await reader.readuntil(b"\r\n\r\n")
         yield head.split(maxsplit=2)[1].decode(), reader
     except (OSError, IncompleteReadError) as error:
-        raise Unavailable("the engine", f"{address}: {error}") from error
+        raise Unavailable("the container engine", f"{address}: {error}") from error
     finally:
         writer.close()

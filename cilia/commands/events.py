@@ -17,10 +17,14 @@ def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
     examples = "  cilia events --since 10m\n  cilia events --node node1 --last 5 -f -o json\n"
     parser = sole_command(nouns, "events", with_session(show), examples)
-    parser.add_argument("--node", action="append", default=[], metavar="NAME", help="only of this node; repeatable")
-    parser.add_argument("--last", type=parse_count, default=0, metavar="N", help="only the latest so many")
-    parser.add_argument("--since", type=parse_since, default=0, metavar="AGE", help="only of the last 10m, 24h")
-    parser.add_argument("-f", "--follow", action="store_true", help="go on with those that come")
+    parser.add_argument(
+        "--node", action="append", default=[], metavar="NAME", help="only events of this node; repeatable"
+    )
+    parser.add_argument("--last", type=parse_count, default=0, metavar="N", help="show only the last N events")
+    parser.add_argument(
+        "--since", type=parse_since, default=0, metavar="AGE", help="only events newer than this, such as 10m or 24h"
+    )
+    parser.add_argument("-f", "--follow", action="store_true", help="keep printing new events")
     add_output(parser, AgentEvent)
 
 

@@ -71,7 +71,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
     columns = ("source", "destination", "port", "side", "verdict", "count", "first seen", "last seen")
     output.table(columns, [*map(_cells, flows)], empty="no flows", extra=("count", "last seen", "first seen"))
     if command := next(filter(None, (printer.explain_command(as_event(flow)) for flow in reversed(flows))), ""):
-        note(f"the latest denial is explained by\n  {command}")
+        note(f"to explain the latest denial, run\n  {command}")
     return 0
 
 
@@ -83,9 +83,12 @@ async def _choice(arguments: argparse.Namespace, session: Session) -> Callable[[
     """
     for term in arguments.terms:
         if term.option in NOT_RECORDED or term.subject == "service":
-            raise BadInput(term.option, "is not recorded; 'cilia monitor --last' has it")
+            raise BadInput(term.option, "recorded flows lack this field; use 'cilia monitor --last N'")
         if not term.is_negated and (term.subject == "reply" or (term.subject, term.text) == ("type", "trace")):
-            note("the record has verdicts, and a reply counts as its request; 'cilia monitor --last' has packets")
+            note(
+                "recorded flows contain only verdicts, and a reply counts as its request; "
+                "use 'cilia monitor --last N' for packets"
+            )
     endpoints = await session.endpoints(of_mesh=True) if any(term.subject in BY_POD for term in arguments.terms) else []
 
     def read(term: Term, namespaces: Sequence[str]) -> list[FlowFilter]:

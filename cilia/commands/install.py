@@ -22,7 +22,7 @@ class AlreadyInstalled(Failure):
     """Error of a cluster that has our release."""
 
     def __init__(self, namespace: str) -> None:
-        super().__init__(f"Cilia is installed in the namespace {namespace} already; 'cilia upgrade' changes it")
+        super().__init__(f"Cilia is already installed in namespace {namespace}; use 'cilia upgrade' to change it")
 
 
 def add_parser(nouns: Nouns) -> None:
@@ -33,7 +33,10 @@ def add_parser(nouns: Nouns) -> None:
         "--control-plane",
         default="",
         metavar="NODE,...",
-        help="nodes that run the services and hold the keys (default: up to three of Kubernetes' control plane)",
+        help=(
+            "nodes that run Cilia's control plane and store its keys (default: "
+            "up to three Kubernetes control-plane nodes)"
+        ),
     )
     add_options(parser)
 
@@ -46,7 +49,7 @@ def install(arguments: argparse.Namespace) -> None:
     named = [name for name in arguments.control_plane.split(",") if name]
     chosen = choose_control_plane(programs.get(Items[Node], "nodes").items, named)
     if len(chosen) == 1:
-        note(f"each service gets one replica, on {chosen[0]['name']}; --control-plane names more nodes")
+        note(f"each component gets one replica, on {chosen[0]['name']}; use --control-plane to add nodes")
     if arguments.dry_run == "none":
         metadata = {"name": programs.namespace, "labels": {"pod-security.kubernetes.io/enforce": "privileged"}}
         namespace = json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})

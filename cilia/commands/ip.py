@@ -35,7 +35,7 @@ class AddressView(Struct, frozen=True):
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
     examples = "  cilia ip list -n shop\n  cilia ip get 10.244.0.7\n"
-    for parser in add_listing(noun(nouns, "ip"), with_session(show), AddressView, "addresses in use", examples):
+    for parser in add_listing(noun(nouns, "ip"), with_session(show), AddressView, "list IP addresses in use", examples):
         add_scope(parser)
         add_clusters(parser)
 
@@ -77,7 +77,7 @@ def _parse(text: str) -> IPv4Address | IPv6Address:
     try:
         return ip_address(text)
     except ValueError:
-        raise BadInput(text, "is no IPv4 or IPv6 address") from None
+        raise BadInput(text, "not an IPv4 or IPv6 address") from None
 
 
 def _in_use(nodes: Iterable[Node], endpoints: Iterable[Endpoint]) -> Iterator[AddressView]:

@@ -32,14 +32,14 @@ class ContradictionView(Struct, frozen=True):
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
     verbs = noun(nouns, "ipam")
-    summary = "use of each pool, and when it will be full"
+    summary = "show the usage of each pool, and when it will be full"
     listing = command(verbs, "show", with_session(show), summary, "  cilia ipam show\n", aliases=("list", "get"))
     add_output(listing, list[PoolView], "name")
     check = command(
         verbs,
         "check",
         with_session(check_tables),
-        "look for addresses and blocks that two have; exit code 1 if there are any",
+        "check for addresses and blocks that are allocated twice; exit code 1 if there are any",
         "  cilia ipam check\n",
     )
     add_output(check, list[ContradictionView])
@@ -96,6 +96,6 @@ async def check_tables(arguments: argparse.Namespace, session: Session) -> int:
         arguments.output.table(("address", "what is wrong"), found, empty="")
     else:
         note(
-            f"{len(endpoints)} endpoints and {len(nodes)} nodes: no address is two's, and each is of its node's blocks"
+            f"{len(endpoints)} endpoints and {len(nodes)} nodes: no address is duplicated or outside its node's blocks"
         )
     return 1 if found else 0

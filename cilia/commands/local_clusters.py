@@ -29,7 +29,9 @@ class BadClusterName(Failure):
     exit_code = 2
 
     def __init__(self, name: str) -> None:
-        super().__init__(f"cluster name {name!r}: lower case letters, digits and dashes, at most 32 characters")
+        super().__init__(
+            f"invalid cluster name {name!r}: use lower case letters, digits and dashes, at most 32 characters"
+        )
 
 
 class NoSuchCluster(Failure):
@@ -38,7 +40,7 @@ class NoSuchCluster(Failure):
     exit_code = 2
 
     def __init__(self, name: str, known: tuple[str, ...]) -> None:
-        there = f"there are: {', '.join(known)}" if known else "none is running; start one with 'cilia cluster up'"
+        there = f"local clusters: {', '.join(known)}" if known else "none is running; start one with 'cilia cluster up'"
         super().__init__(f"no cluster {name!r}; {there}")
 
 
@@ -56,7 +58,9 @@ class Ambiguous(Failure):
     exit_code = 2
 
     def __init__(self, names: tuple[str, ...]) -> None:
-        super().__init__(f"which cluster? There are {', '.join(names)}: name one by --cluster or $CILIA_CLUSTER")
+        super().__init__(
+            f"there are several local clusters ({', '.join(names)}): select one with --cluster or $CILIA_CLUSTER"
+        )
 
 
 class LaboratoryMissing(Failure):

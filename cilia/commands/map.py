@@ -30,15 +30,17 @@ class MapEntry(Struct, frozen=True):
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
     verbs = noun(nouns, "map")
-    summary = "the maps of a node, and how full they are"
+    summary = "list the BPF maps of a node and their usage"
     listing = command(verbs, "list", with_session(show), summary, "  cilia map list --node node1\n")
-    add_node(listing, "the node")
+    add_node(listing, "node name")
     add_output(listing, list[MapSummary], "name")
-    summary = "the contents of a map; else the list"
+    summary = "show the entries of a map, or list the maps if no name is given"
     get = command(verbs, "get", with_session(show_one), summary, "  cilia map get --node node1 cilia_ipcache\n")
-    add_node(get, "the node")
-    get.add_argument("name", nargs="?", metavar="NAME", help="such as cilia_ipcache, or ipcache")
-    get.add_argument("--limit", type=parse_count, default=1000, help="at most so many entries (default %(default)s)")
+    add_node(get, "node name")
+    get.add_argument("name", nargs="?", metavar="NAME", help="map name, such as cilia_ipcache or ipcache")
+    get.add_argument(
+        "--limit", type=parse_count, default=1000, help="maximum number of entries to show (default %(default)s)"
+    )
     add_output(get, list[MapEntry] | list[MapSummary], "name")
 
 
@@ -76,15 +78,15 @@ async def show_one(arguments: argparse.Namespace, session: Session) -> None:
         extra = [column for column in columns[ESSENTIAL:] if column not in ("protocol", "deny", "audit")]
         arguments.output.table(columns, rows, empty=f"{query.name} is empty", extra=extra)
     if contents.truncated:
-        note(f"only the first {len(entries)}: --limit shows more")
+        note(f"showing only the first {len(entries)} entries; raise --limit to see more")
 
 
 async def _read_legend(session: Session, contents: MapContents) -> Legend:
     has_services = any(key.get("service") or value.get("service") for key, value in contents.entries)
-    services = await if_known("what services' numbers stand for", session.read(SERVICES)) if has_services else None
+    services = await if_known("Service names", session.read(SERVICES)) if has_services else None
     identities, policies = await asyncio.gather(
-        if_known("what identities stand for", read_identities(session)),
-        if_known("what cookies stand for", session.read(POLICIES)),
+        if_known("identity labels", read_identities(session)),
+        if_known("policy names", session.read(POLICIES)),
     )
     names = {
         int(each.identity): " ".join(

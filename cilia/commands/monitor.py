@@ -27,11 +27,12 @@ def add_parser(nouns: Nouns) -> None:
         with_session(show),
         "  cilia monitor --verdict DROPPED\n  cilia monitor --last 20 -n shop --not --reply\n"
         "  cilia monitor --since 5m --follow --to-pod shop/db --port 5432 -o jsonpb\n\n"
-        "Unless it is asked for the past, it follows.\n--since and --until reach hubble's history.\n",
+        "Follows live flows unless past flows are requested.\n"
+        "--since and --until also search hubble's history.\n",
     )
     add_filters(parser)
-    parser.add_argument("--first", type=parse_count, metavar="N", help="only the oldest so many")
-    parser.add_argument("--all", action="store_true", help="all that the nodes remember")
+    parser.add_argument("--first", type=parse_count, metavar="N", help="show only the oldest N flows")
+    parser.add_argument("--all", action="store_true", help="show all flows that the nodes have buffered")
     add_output(parser, Flow, "compact", "dict", "jsonpb", default="compact")
 
 
@@ -56,12 +57,12 @@ def read_query(arguments: argparse.Namespace, cluster: str = "") -> FlowQuery:
     """
     for one, other in (("first", "last"), ("first", "follow"), ("all", "first"), ("all", "last")):
         if getattr(arguments, one) and getattr(arguments, other):
-            raise BadInput(f"--{one}", f"can't be with --{other}")
+            raise BadInput(f"--{one}", f"cannot be combined with --{other}")
     number, oldest_first = arguments.first or arguments.last or 0, bool(arguments.first or arguments.all)
     follow = arguments.follow or not (number or oldest_first or arguments.since or arguments.until)
     wanted = wanted_flows(arguments, cluster)
     if reason := too_costly(wanted):
         raise BadInput("filters", reason)
     if wanted.records_seconds and arguments.output.form == "jsonpb":
-        raise BadInput("--type record", "Hubble's flows have no records; -o json shows them")
+        raise BadInput("--type record", "not supported by -o jsonpb; use -o json")
     return FlowQuery(wanted, number, oldest_first, arguments.since, arguments.until, follow)

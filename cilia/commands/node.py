@@ -30,21 +30,23 @@ def add_parser(nouns: Nouns) -> None:
         verbs,
         "delete",
         with_session(remove),
-        "remove a node that will not return, with its blocks and endpoints",
+        "permanently remove a node, with its address blocks and endpoints",
         "  cilia node delete node3\n",
     )
     delete.add_argument("name", metavar="NODE", help="name of a stale node")
-    delete.add_argument("--force", action="store_true", help="also one whose agent is heard, which then registers anew")
+    delete.add_argument(
+        "--force", action="store_true", help="also remove a node whose agent is running; the agent then registers again"
+    )
     drain_node = command(
         verbs,
         "drain",
         with_session(drain),
-        "have a node take no new pods; those that it has stay",
+        "stop a node from accepting new pods; existing pods keep running",
         "  cilia node drain node3\n",
     )
     drain_node.add_argument("name", metavar="NODE", help="name of the node")
     undrain_node = command(
-        verbs, "undrain", with_session(drain), "have a node take new pods again", "  cilia node undrain node3\n"
+        verbs, "undrain", with_session(drain), "let a node accept new pods again", "  cilia node undrain node3\n"
     )
     drain_node.set_defaults(draining=True)
     undrain_node.set_defaults(draining=False)
@@ -80,14 +82,14 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
 
 def describe(staleness: Staleness | None, now_ns: int) -> str:
     """Return whether a node is heard, or for how long it has not been."""
-    return "heard" if staleness is None else f"stale for {format_age((now_ns - staleness.since_ns) / 1e9)}"
+    return "ok" if staleness is None else f"stale for {format_age((now_ns - staleness.since_ns) / 1e9)}"
 
 
 async def remove(arguments: argparse.Namespace, session: Session) -> None:
     """Remove a node."""
     request = UnregisterNode(NodeName(arguments.name), only_stale=not arguments.force)
     await session.request("ipam", "unregister", request, Revised)
-    note(f"node {arguments.name} is removed")
+    note(f"node {arguments.name} removed")
 
 
 async def drain(arguments: argparse.Namespace, session: Session) -> None:
@@ -95,12 +97,12 @@ async def drain(arguments: argparse.Namespace, session: Session) -> None:
     name, draining = NodeName(arguments.name), arguments.draining
     await session.request("ipam", "drain", DrainNode(name, draining), Revised)
     if not draining:
-        note(f"node {name} takes new pods")
+        note(f"node {name} accepts new pods")
         return
     left = sum(endpoint.node == name for endpoint in await session.endpoints())
     rest = (
         f"it still has {count(left, 'pod')}"
         if left
-        else "it has none, and may leave: cilia-agent-teardown on its machine"
+        else "it has no pods left; to remove it, run cilia-agent-teardown on the node"
     )
-    note(f"node {name} takes no new pods; {rest}")
+    note(f"node {name} accepts no new pods; {rest}")

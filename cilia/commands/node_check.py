@@ -39,11 +39,11 @@ def add_verb(verbs: Nouns) -> None:
         verbs,
         "check",
         check,
-        "examine this host, before or after installation, and say what to change",
+        "check this host, before or after installation, and suggest fixes",
         "  cilia node check --network 10.244.0.0/16 --network 10.96.0.0/16\n"
         "  cilia node check --config agent.toml --etcd 10.0.0.1:2379\n",
     )
-    parser.add_argument("--config", metavar="FILE", help=f"the agent's settings (default {CONFIG}, if it exists)")
+    parser.add_argument("--config", metavar="FILE", help=f"agent configuration file (default {CONFIG}, if it exists)")
     parser.add_argument(
         "--network",
         dest="networks",
@@ -85,14 +85,14 @@ def check(arguments: argparse.Namespace) -> int:
 
 async def _check_etcd(arguments: argparse.Namespace) -> HostFinding:
     if not arguments.etcd:
-        return HostFinding.skipped("etcd", "no etcd is named; agents do not need to reach it", "give --etcd")
+        return HostFinding.skipped("etcd", "no etcd address was given; agents do not need to reach etcd", "pass --etcd")
     directory = arguments.directory or os.environ.get("CILIA_PKI")
     config = EtcdConfig(endpoints=(arguments.etcd,), tls=Path(directory, Role.KEEPER) if directory else None)
     try:
         async with connect_kvstore(config) as etcd:
             version, _ = await etcd.status()
     except NotAuthorised as error:
-        return HostFinding.skipped("etcd", f"etcd responds, but hides its version: {error}", "give --directory")
+        return HostFinding.skipped("etcd", f"etcd responds, but hides its version: {error}", "pass --directory")
     except Failure as error:
         return HostFinding.problem("etcd", str(error), "check --etcd, the credentials and the firewalls")
     if not version.startswith(SUPPORTED_ETCD):

@@ -12,9 +12,9 @@ from cilia.commands.screen.terminal import fold, width_of
 from cilia.contracts.names import suggest
 
 GLOBALS: Final = (
-    ("--cluster", "NAME", "which cluster (default: $CILIA_CLUSTER, or the only local one)"),
-    ("--nats", "URL", "its bus, if it is not a local one (default: $CILIA_NATS_URLS)"),
-    ("--tls", "DIRECTORY", "your credentials (default: $CILIA_TLS, or those of the local cluster)"),
+    ("--cluster", "NAME", "cluster to use (default: $CILIA_CLUSTER, or the only local cluster)"),
+    ("--nats", "URL", "NATS URL of a cluster that is not local (default: $CILIA_NATS_URLS)"),
+    ("--tls", "DIRECTORY", "directory with your TLS credentials (default: $CILIA_TLS, or the local cluster's)"),
 )
 _NO_CHOICE: Final = re.compile(r"argument (COMMAND|VERB): invalid choice: '(.*)' \(choose from (.*)\)")
 
@@ -54,7 +54,9 @@ class Parser(argparse.ArgumentParser):
             self._is_parsing = False
         if unknown:
             near = suggest(unknown[0].partition("=")[0], self._option_string_actions)
-            self.error(f"unknown option {unknown[0]}{near}" if unknown[0][:1] == "-" else f"{unknown[0]!r} is too much")
+            self.error(
+                f"unknown option {unknown[0]}{near}" if unknown[0][:1] == "-" else f"unexpected argument {unknown[0]!r}"
+            )
         return parsed, unknown
 
     def error(self, message: str) -> NoReturn:

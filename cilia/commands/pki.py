@@ -24,8 +24,8 @@ from cilia.pki.errors import WrongPhase
 
 SOON: Final = timedelta(days=30)
 _DUE: Final = {
-    "authority (next)": "trusted; 'cilia pki rotate --authority switch' has it sign",
-    "authority (former)": "still trusted; 'cilia pki rotate --authority retire' ends that",
+    "authority (next)": "trusted; 'cilia pki rotate --authority switch' starts signing with it",
+    "authority (former)": "still trusted; 'cilia pki rotate --authority retire' removes it",
 }
 
 
@@ -43,14 +43,14 @@ def add_parser(nouns: Nouns) -> None:
     init = _command(
         verbs,
         "init",
-        "make the authority and all certificates that are missing",
+        "create the certificate authority and any missing certificates",
         "  cilia pki init --hosts nats,etcd,127.0.0.1 agent.node1 agent.node2 admin.ann\n",
         run_init,
     )
     issue = _command(
         verbs,
         "issue",
-        "give somebody a new certificate",
+        "issue new certificates for the given principals",
         "  cilia pki issue agent.node4\n  cilia pki issue observer.bob\n",
         run_issue,
     )
@@ -58,37 +58,44 @@ def add_parser(nouns: Nouns) -> None:
         parser.add_argument(
             "principals", nargs=count, metavar="PRINCIPAL", help="agent.NODE, admin.NAME, observer.NAME"
         )
-        parser.add_argument("--hosts", default="", help="where NATS and etcd are reached (default: as before, or here)")
+        parser.add_argument(
+            "--hosts",
+            default="",
+            help="host names and addresses of NATS and etcd (default: the previous ones, or this host)",
+        )
     rotate = _command(
         verbs,
         "rotate",
-        "give everybody a new certificate, or change the authority in three steps",
+        "renew all certificates, or replace the certificate authority in three steps",
         "  cilia pki rotate\n  cilia pki rotate --authority prepare\n",
         run_rotate,
     )
     rotate.add_argument(
         "--authority",
         choices=("prepare", "switch", "retire"),
-        help="have everybody trust a new one; have it sign all certificates; trust the old one no more",
+        help=(
+            "prepare: trust a new authority; switch: reissue all certificates with it; retire: "
+            "stop trusting the old one"
+        ),
     )
     revoke = _command(
         verbs,
         "revoke",
-        "shut out whoever shows a certificate of somebody's, such as a thief",
+        "revoke all certificates of the given principals, for example after a key was stolen",
         "  cilia pki revoke agent.node4 && cilia pki issue agent.node4\n",
         run_revoke,
     )
     revoke.add_argument("principals", nargs="+", metavar="PRINCIPAL", help="agent.NODE, admin.NAME, policy, ...")
-    state = _command(verbs, "status", "who has a certificate, and until when", "  cilia pki status\n", run_status)
+    state = _command(verbs, "status", "list certificates and their expiry dates", "  cilia pki status\n", run_status)
     add_output(state, list[CertificateView], "name")
     authorize = _command(
         verbs,
         "authorize",
-        "tell etcd what each service may do, and have it refuse all others",
+        "enable etcd authentication and set the permissions of each component",
         "  cilia pki authorize 127.0.0.1:2379\n",
         run_authorize,
     )
-    authorize.add_argument("etcd", metavar="HOST:PORT", help="where etcd is reached")
+    authorize.add_argument("etcd", metavar="HOST:PORT", help="etcd address")
 
 
 def _command(
@@ -98,7 +105,7 @@ def _command(
     parser.add_argument(
         "--directory",
         type=Path,
-        help="where they are kept (default: $CILIA_PKI, that of a local cluster, or pki)",
+        help="PKI directory (default: $CILIA_PKI, the local cluster's, or ./pki)",
     )
     return parser
 
@@ -149,12 +156,18 @@ def run_rotate(arguments: argparse.Namespace) -> None:
         match arguments.authority:
             case "prepare":
                 directory.prepare_authority(_now())
-                done = "a new authority is trusted; 'switch' once 'cilia pki status' says that everybody has the newest"
+                done = (
+                    "a new authority is trusted; run the 'switch' step once 'cilia pki status' "
+                    "shows no outdated certificates"
+                )
             case "switch":
-                done = f"{_issued(directory.switch_authority(_now()))}, by the new authority; 'retire' ends the former"
+                done = (
+                    f"{_issued(directory.switch_authority(_now()))}, signed by the new authority; "
+                    "the 'retire' step removes the old one"
+                )
             case "retire":
                 directory.retire_authority(_now())
-                done = "the former authority is trusted no more"
+                done = "the old authority is no longer trusted"
             case _:
                 done = _issued(directory.rotate(_now()))
     note(done)
@@ -166,7 +179,7 @@ def run_revoke(arguments: argparse.Namespace) -> None:
     directory = _open(arguments)
     with brought_into_force(directory, arguments.nats):
         directory.revoke(wanted, _now())
-    note(f"no certificate of {', '.join(map(str, wanted))} that there was is good any more")
+    note(f"revoked all previous certificates of {', '.join(map(str, wanted))}")
     if renewed := [principal for principal in wanted if principal in directory.holders()]:
         note(_issued(renewed))
 
@@ -186,7 +199,9 @@ def run_status(arguments: argparse.Namespace) -> int:
         arguments.output.data(views)
     else:
         rows = [(name, f"{end:%Y-%m-%d}", states[name] or "valid") for name, end in ends.items()]
-        arguments.output.table(("name", "expires", "state"), rows, empty="no certificates; 'cilia pki init' makes them")
+        arguments.output.table(
+            ("name", "expires", "state"), rows, empty="no certificates; 'cilia pki init' creates them"
+        )
     return int(bool(behind) or any(end - now < SOON for end in ends.values()))
 
 
@@ -194,24 +209,26 @@ def _behind(directory: PkiDirectory, nats: str | None) -> dict[str, str]:
     """Return what is to be done for each who goes by a former certificate."""
     found = {str(Role.NATS): BEHIND} if nats_has_newest(directory, nats) is False else {}
     found |= {
-        str(each): f"doesn't know the newest authority: {_renewal(str(each))}" for each in directory.peers_behind()
+        str(each): f"does not have the newest authority: {_renewal(str(each))}" for each in directory.peers_behind()
     }
     try:
-        with note_if_slow("asking everybody for his certificate"):
+        with note_if_slow("checking which certificates the components use"):
             holders = asyncio.run(compare_holders(directory, nats))
     except Unavailable as reason:
-        note(f"whether everybody has the newest is not known: {reason}")
+        note(f"failed to check which certificates the components use: {reason}")
         return found
     if silent := [str(principal) for principal, newest in holders.items() if newest is None]:
-        note(f"no answer, so it is not known whether they have the newest: {', '.join(silent)}")
+        note(f"no response, so their certificates were not checked: {', '.join(silent)}")
     outdated = [principal for principal, newest in holders.items() if newest is False]
-    return found | {str(each): f"has a former one: copy {directory.of(each)} to its machine" for each in outdated}
+    return found | {
+        str(each): f"uses an outdated certificate: copy {directory.of(each)} to its machine" for each in outdated
+    }
 
 
 def _life(name: str, left: timedelta) -> str:
     """Return what is to be done about a certificate."""
     if left < SOON:
-        return f"{'expired' if left < timedelta() else f'soon: in {left.days} days'}; {_renewal(name)}"
+        return f"{'expired' if left < timedelta() else f'expires in {left.days} days'}; {_renewal(name)}"
     return _DUE.get(name, "")
 
 
@@ -226,7 +243,7 @@ def run_authorize(arguments: argparse.Namespace) -> None:
     directory = _open(arguments)
     credentials = directory.of(Principal(Role.KEEPER))
     asyncio.run(enforce_permissions(EtcdConfig(endpoints=(arguments.etcd,), tls=credentials), directory.cluster))
-    note(f"etcd at {arguments.etcd} lets in who has a certificate, and does what that one may")
+    note(f"etcd at {arguments.etcd} now requires a client certificate and enforces its permissions")
 
 
 def _issued(principals: Sequence[Principal]) -> str:

@@ -28,8 +28,12 @@ NATS_PORT: Final = 4222
 AT_ONCE: Final = 64
 RELOAD_SECONDS: Final = 15.0
 PAUSE_SECONDS: Final = 0.1
-NOT_REACHED: Final = "nats-server isn't reached (--nats URL): it goes by this once it has read it"
-BEHIND: Final = "nats-server has not read the newest: 'systemctl reload nats-server', or SIGHUP"
+NOT_REACHED: Final = (
+    "nats-server was not reached (see --nats): the change takes effect when it reloads its certificates"
+)
+BEHIND: Final = (
+    "nats-server has not loaded the newest certificates: run 'systemctl reload nats-server', or send it SIGHUP"
+)
 
 
 @contextmanager
@@ -42,7 +46,7 @@ def brought_into_force(directory: PkiDirectory, nats: str | None) -> Iterator[No
     """
     before = _read_at_start(directory)
     yield
-    with note_if_slow("waiting for the servers to take it"):
+    with note_if_slow("waiting for the servers to reload their certificates"):
         if _is_of_local_cluster(directory):
             take_credentials(directory.cluster, restart_etcd=_read_at_start(directory) != before)
         deadline = time.monotonic() + RELOAD_SECONDS
@@ -79,7 +83,7 @@ async def compare_holders(directory: PkiDirectory, nats: str | None) -> Mapping[
     """
     if nats is None:
         if not _is_of_local_cluster(directory):
-            raise Unavailable("bus", "--nats says where it is")
+            raise Unavailable("bus", "specify its URL with --nats")
         local = find_cluster(directory.cluster)
         enter(local.hub_path)
         nats = local.nats

@@ -20,19 +20,19 @@ async def call_mesh(session: Session, call: str, message: Message, reply: type[R
     Raises:
         Refused, Unavailable: Either names the cluster.
     """
-    who, reason = f"the mesh service of {session.cluster}", ""
+    who, reason = f"the mesh component of {session.cluster}", ""
     for attempt in range(ATTEMPTS):
         await asyncio.sleep(PAUSE_SECONDS if attempt else 0)
         try:
             return await session.request("mesh", call, message, reply, timeout=ANSWER_SECONDS)
         except NoResponders:
-            reason = "none runs, or none is elected; docs/mesh/operation.md says how to start it"
+            reason = "no replica is running, or none is the leader; see docs/mesh/operation.md to start it"
         except Unavailable as error:
             reason = error.reason
         except Refused as refused:
             code, reason = refused.problem.code, refused.problem.message
             if code not in (ProblemCode.BUSY, ProblemCode.UNAVAILABLE):
-                raise Refused(Problem(code, f"{session.cluster} refuses: {reason}")) from None
+                raise Refused(Problem(code, f"{session.cluster} refused the request: {reason}")) from None
     raise Unavailable(who, reason)
 
 
@@ -44,7 +44,7 @@ async def survey(session: Session) -> MeshReport:
     """
     report = await call_mesh(session, "survey", Empty(), MeshReport)
     if report.membership.name != session.cluster:
-        raise Failure(f"{session.cluster} says that its name is {report.membership.name!r}")
+        raise Failure(f"cluster {session.cluster} reports a different name, {report.membership.name!r}")
     return report
 
 

@@ -42,13 +42,20 @@ def add_parser(nouns: Nouns) -> None:
         "  cilia restore cilia.db --data-dir /var/lib/etcd/a --name a "
         "--peers a=http://a:2380,b=http://b:2380\n",
     )
-    parser.add_argument("file", type=Path, help="as 'cilia backup' wrote it")
-    parser.add_argument("--data-dir", type=Path, required=True, help="where etcd keeps its data; kept under a new name")
-    parser.add_argument("--name", default="default", help="this member's, as etcd is started (default %(default)s)")
+    parser.add_argument("file", type=Path, help="snapshot written by 'cilia backup'")
+    parser.add_argument(
+        "--data-dir", type=Path, required=True, help="etcd data directory; the existing data is kept under a new name"
+    )
+    parser.add_argument(
+        "--name", default="default", help="name of this etcd member, as in etcd's --name (default %(default)s)"
+    )
     parser.add_argument(
         "--peers",
         default="",
-        help="all members as NAME=URL,..., as --initial-cluster (default: this one, http://localhost:2380)",
+        help=(
+            "all members as NAME=URL,..., as in etcd's --initial-cluster (default: "
+            "this member at http://localhost:2380)"
+        ),
     )
 
 
@@ -58,7 +65,7 @@ def restore(arguments: argparse.Namespace) -> None:
     peers = arguments.peers or f"{arguments.name}=http://localhost:2380"
     own = dict(peer.partition("=")[::2] for peer in peers.split(",")).get(arguments.name)
     if not own:
-        raise NoRestore(f"--peers {peers!r} has no {arguments.name!r}, which --name says this one is")
+        raise NoRestore(f"--peers {peers!r} does not include this member, {arguments.name!r} (see --name)")
     program = next(filter(None, map(shutil.which, PROGRAMS)), None)
     if program is None:
         raise NoRestore(f"neither {' nor '.join(PROGRAMS)} is installed")
@@ -80,7 +87,7 @@ def restore(arguments: argparse.Namespace) -> None:
         raise NoRestore(f"{data}: {error.strerror}") from error
     finally:
         shutil.rmtree(fresh, ignore_errors=True)
-    note(f"{data} is as the backup says{f'; what it was is {former}' if former else ''}. Start etcd")
+    note(f"restored {data} from the backup{f'; the previous data is in {former}' if former else ''}. Start etcd")
 
 
 def _run(command: Sequence[str]) -> None:
@@ -104,7 +111,7 @@ def _require_stopped(data: Path) -> None:
     except FileNotFoundError:
         return
     except BlockingIOError:
-        raise NoRestore(f"etcd runs on {data}: stop it first, on every member") from None
+        raise NoRestore(f"etcd is running on {data}: stop it first, on every member") from None
     except OSError as error:
         raise NoRestore(f"--data-dir {data}: {error.strerror}") from error
 

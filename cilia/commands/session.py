@@ -51,7 +51,7 @@ _PENDING: Final = 64
 
 async def note_listening() -> None:
     """Print that what happens from now on is shown."""
-    note("listening; ^C ends")
+    note("listening; press Ctrl-C to stop")
 
 
 async def if_known(what: str, asking: Awaitable[R]) -> R | None:
@@ -60,7 +60,7 @@ async def if_known(what: str, asking: Awaitable[R]) -> R | None:
         async with asyncio.timeout(GLANCE_SECONDS):
             return await asking
     except (TimeoutError, Unavailable, Refused) as error:
-        warn(f"{what} is not known: {str(error) or f'no answer within {GLANCE_SECONDS:g} s'}")
+        warn(f"failed to look up {what}: {str(error) or f'no response within {GLANCE_SECONDS:g} s'}")
         return None
 
 
@@ -77,7 +77,7 @@ def choose_endpoint(endpoints: Sequence[Endpoint], name: str) -> Endpoint:
     if not found:
         raise Unknown("endpoint", name.removeprefix("default/"), map(endpoint_name, endpoints))
     if len(found) > 1:
-        raise BadInput(name, f"several have this name; name one: {', '.join(f'{one.node}/{one.id}' for one in found)}")
+        raise BadInput(name, f"ambiguous name; use one of: {', '.join(f'{one.node}/{one.id}' for one in found)}")
     return found[0]
 
 
@@ -92,7 +92,7 @@ class Session:
 
     async def request(self, service: str, call: str, message: Message, reply: type[R], *, timeout: float = 10.0) -> R:
         """Ask any replica of a service."""
-        with note_if_slow(f"waiting for the {service} service"):
+        with note_if_slow(f"waiting for the {service} component"):
             return await self.bus.request(self.bus.subjects.request(service, call), message, reply, timeout=timeout)
 
     async def change(self, call: str, message: Message) -> PoliciesChanged:
@@ -212,12 +212,12 @@ class Session:
 
     async def watch_bus(self) -> None:
         """Tell people when the bus goes and returns, until cancelled."""
-        self.bus.on_reconnect(lambda: note("the bus is back; what happened meanwhile was not shown"))
+        self.bus.on_reconnect(lambda: note("reconnected to the bus; events during the outage were not shown"))
         was_connected = True
         while True:
             await asyncio.sleep(SILENCE_SECONDS)
             if was_connected and not self.bus.connected:
-                warn("the bus doesn't answer: nothing is shown until it is back")
+                warn("lost the connection to the bus: nothing is shown until it is restored")
             was_connected = self.bus.connected
 
     async def observe(
@@ -247,7 +247,7 @@ class Session:
         running = asyncio.create_task(subscriber.run(), name=f"read {table.name}")
         try:
             async with asyncio.timeout(timeout):
-                with note_if_slow(f"waiting for the table of {table.name}"):
+                with note_if_slow(f"waiting for the {table.name} table"):
                     await subscriber.wait_complete()
         except TimeoutError:
             raise Unavailable(table.owner, f"no snapshot of {table.name} within {timeout:g} s") from None

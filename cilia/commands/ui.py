@@ -19,26 +19,30 @@ PORT: Final = 12000
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
     parser = sole_command(nouns, "ui", run, "  cilia ui\n  cilia ui --port 8080\n")
-    parser.add_argument("--port", type=int, default=PORT, help="of this machine; 0: any (default %(default)s)")
+    parser.add_argument(
+        "--port", type=int, default=PORT, help="local port to listen on; 0 picks a free port (default %(default)s)"
+    )
 
 
 def run(arguments: argparse.Namespace) -> None:
     """Print the link, and forward its port until interrupted."""
     if arguments.nats:
-        raise BadInput("--nats", f"ui is for local clusters; elsewhere hubble serves the page itself, at port {PORT}")
+        raise BadInput(
+            "--nats", f"'cilia ui' is for local clusters; in other clusters, hubble serves the web UI on port {PORT}"
+        )
     cluster = find_cluster(arguments.cluster)
     if not 0 <= arguments.port < 1 << 16:
-        raise BadInput("--port", f"{arguments.port} is no number from 0 to 65535")
+        raise BadInput("--port", f"{arguments.port} is not a number from 0 to 65535")
     if not token_file(cluster.name).exists():
-        raise Unavailable("the page", f"cluster {cluster.name} has no hubble that serves it")
+        raise Unavailable("the web UI", f"cluster {cluster.name} does not run a hubble component that serves it")
     try:
         listening = socket.create_server((LOOPBACK, arguments.port))
     except OSError as error:
-        raise BadInput("--port", f"{error.strerror}; 0 takes a free one") from error
+        raise BadInput("--port", f"{error.strerror}; --port 0 picks a free port") from error
     enter(cluster.hub_path)
     token = token_file(cluster.name).read_text().strip()
     print(f"http://{LOOPBACK}:{listening.getsockname()[1]}/#token={token}", flush=True)
-    note("open this link; ^C ends")
+    note("open this link in a browser; press Ctrl-C to stop")
     asyncio.run(_serve(listening))
 
 

@@ -27,7 +27,7 @@ class NodesNotClean(Failure):
 
     def __init__(self, namespace: str) -> None:
         super().__init__(
-            f"not all nodes are clean yet: 'kubectl -n {namespace} get pods -o wide' shows which; "
+            f"cleanup has not finished on all nodes: 'kubectl -n {namespace} get pods -o wide' shows which; "
             "run this again, with --force to leave them as they are"
         )
 
@@ -35,9 +35,9 @@ class NodesNotClean(Failure):
 def add_parser(nouns: Nouns) -> None:
     """Add the noun."""
     parser = sole_command(nouns, "uninstall", uninstall, "  cilia uninstall\n  cilia uninstall --yes --force\n")
-    parser.add_argument("--yes", action="store_true", help="don't ask")
-    parser.add_argument("--force", action="store_true", help="go on if a node isn't clean in time")
-    add_seconds(parser, "--timeout", 300.0, "of waiting for the nodes (default %(default)s)")
+    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    parser.add_argument("--force", action="store_true", help="continue even if a node is not cleaned up in time")
+    add_seconds(parser, "--timeout", 300.0, "time to wait for node cleanup (default %(default)s)")
 
 
 def uninstall(arguments: argparse.Namespace) -> None:
@@ -45,7 +45,7 @@ def uninstall(arguments: argparse.Namespace) -> None:
     programs = programs_for(cluster_named(arguments))
     values = installed_values(programs)
     if not arguments.yes:
-        note("All pods of the cluster lose their network.")
+        note("All pods in the cluster will lose their network.")
         if not sys.stdin.isatty() or input("Remove Cilia? ") != "yes":
             raise NotConfirmed
     if values is not None:
@@ -54,12 +54,12 @@ def uninstall(arguments: argparse.Namespace) -> None:
     selector = ",".join(f"{key}={value}" for key, value in SECRET_LABELS.items())
     programs.kubectl("delete", "secrets", f"--selector={selector}")
     _release_nodes(programs)
-    note("Cilia is removed; its definitions and their objects are kept")
+    note("Cilia was removed; its CRDs and custom resources were kept")
 
 
 def _clean_nodes(programs: Programs, values: Values, arguments: argparse.Namespace) -> None:
     put_release(programs, {**values, "cleanup": True})
-    note("waiting for the nodes to remove what the agents made")
+    note("waiting for the nodes to be cleaned up")
     try:
         programs.kubectl("rollout", "status", "daemonset/cilia-cleanup", f"--timeout={max(1, arguments.timeout):.0f}s")
     except ProgramFailed as error:

@@ -47,7 +47,7 @@ class NotInForce(Failure):
 
     def __init__(self, step: str, stragglers: Sequence[NodeName]) -> None:
         where = ", ".join(stragglers) or "any node"
-        super().__init__(f"{step}: the policy isn't in force on {where} after {REALISATION_SECONDS:g} s")
+        super().__init__(f"{step}: the policy is not enforced on {where} after {REALISATION_SECONDS:g} s")
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +124,7 @@ class Check:
                 way.source.node, "probe-attempt", request, Attempted, timeout=seconds + 10
             )
         except (Refused, Unavailable) as error:
-            return Attempted(False, f"its node can't try it ({error})")
+            return Attempted(False, f"its node failed to run the probe ({error})")
 
     async def _explain(self, way: Way) -> Explained | None:
         """Ask what policy says, while the pods are there."""
@@ -248,11 +248,11 @@ def _host(node: Node, tcp_port: int) -> Party:
 async def clean_up(session: Session, namespace: str, nodes: Sequence[NodeName]) -> None:
     """Remove probes, policies and Services of a namespace; say what can't be."""
     for node in nodes:
-        with _noting(f"probes on {node} stay for two minutes"):
+        with _noting(f"failed to remove the test pods on {node}, which expire in two minutes"):
             await session.ask_node(node, "probe-close", CloseProbes(namespace), Empty)
-    with _noting(f"policies of the namespace {namespace} stay"):
+    with _noting(f"failed to delete the policies in namespace {namespace}"):
         await delete_policies(session, {namespace})
-    with _noting(f"Services of the namespace {namespace} may remain"):
+    with _noting(f"failed to delete the Services in namespace {namespace}"):
         await delete_services(
             session, [name for name in await list_services(session) if name.startswith(f"{namespace}/")]
         )

@@ -46,8 +46,8 @@ class NoNodes(Failure):
     """Error of a test that has no node to run on."""
 
     def __init__(self, wanted: Sequence[str], heard: Sequence[str]) -> None:
-        what = f"no node {', '.join(wanted)} is heard" if wanted else "no node is heard"
-        super().__init__(f"{what}; there are: {', '.join(heard) or 'none'}")
+        what = f"node {', '.join(wanted)} is unknown or stale" if wanted else "no live node found"
+        super().__init__(f"{what}; live nodes: {', '.join(heard) or 'none'}")
 
 
 def parse_world(text: str) -> Party:
@@ -67,14 +67,14 @@ def add_parser(nouns: Nouns) -> None:
         verbs,
         "test",
         with_session(test),
-        "try all ways between nodes, with pods of its own, without policy, under one, and after a change of it",
+        "test all paths between nodes with temporary pods: without policy, with a policy, and after a policy change",
         "  cilia connectivity test\n  cilia connectivity test --node node1 --node node2 --world 192.0.2.7:443\n",
     )
     parser.add_argument(
-        "--node", dest="nodes", action="append", default=[], metavar="NAME", help="test this one; repeatable"
+        "--node", dest="nodes", action="append", default=[], metavar="NAME", help="test this node; repeatable"
     )
     parser.add_argument(
-        "--most", type=parse_count, default=3, metavar="N", help="of all nodes test so many (default %(default)s)"
+        "--most", type=parse_count, default=3, metavar="N", help="test at most N nodes (default %(default)s)"
     )
     parser.add_argument(
         "--world",
@@ -82,9 +82,14 @@ def add_parser(nouns: Nouns) -> None:
         action="append",
         default=[],
         metavar="ADDRESS[:PORT]",
-        help="a server outside the cluster to ping, or with a port, a TCP server that speaks HTTP, TLS or SSH; repeatable",
+        help=(
+            "a server outside the cluster to ping, or with a port, a TCP server that speaks HTTP, TLS or SSH; "
+            "repeatable"
+        ),
     )
-    parser.add_argument("--keep", action="store_true", help="leave pods (for two minutes), policies and Services")
+    parser.add_argument(
+        "--keep", action="store_true", help="keep the test's pods (for two minutes), policies and Services"
+    )
     add_output(parser, list[Tried])
 
 
@@ -100,7 +105,7 @@ async def test(arguments: argparse.Namespace, session: Session) -> int:
 
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate)
     try:
-        with note_if_slow("trying; this takes some seconds"):
+        with note_if_slow("testing; this takes a few seconds"):
             return await _test(arguments, session)
     except asyncio.CancelledError:
         if terminated.is_set():
@@ -114,7 +119,7 @@ async def _test(arguments: argparse.Namespace, session: Session) -> int:
     nodes = await _choose(arguments, session)
     results: list[Result] = []
     async with open_check(session, nodes, arguments.world, keep=arguments.keep) as check:
-        note(f"{len(check.ways)} ways between {', '.join(node.name for node in nodes)}, in {check.namespace}")
+        note(f"{len(check.ways)} paths between {', '.join(node.name for node in nodes)}, in {check.namespace}")
         async for step, found in check.run():
             results += found
             if not arguments.output.is_data:
@@ -125,9 +130,9 @@ async def _test(arguments: argparse.Namespace, session: Session) -> int:
     else:
         print(f"{failures or 'none'} of {len(results)} failed, in {time.monotonic() - began:.0f} s")
         if not arguments.world:
-            note("the world was not tried: name a server with --world ADDRESS:PORT")
+            note("skipped the external paths: specify a server with --world ADDRESS:PORT")
         if failures and not arguments.keep:
-            note("the commands above need the test's pods: run it again with --keep")
+            note("the commands above need the test's pods: run the test again with --keep")
     return 1 if failures else 0
 
 
@@ -135,7 +140,7 @@ async def _choose(arguments: argparse.Namespace, session: Session) -> list[Node]
     stale = await session.stale_nodes()
     heard = [node for node in await session.nodes() if node.name not in stale]
     if stale:
-        note(f"not tested, since their agents are silent: {', '.join(sorted(stale))}")
+        note(f"not tested, because these nodes are stale: {', '.join(sorted(stale))}")
     wanted = [node for node in heard if node.name in arguments.nodes] if arguments.nodes else heard[: arguments.most]
     missing = set(arguments.nodes) - {node.name for node in wanted}
     if missing or not wanted:
@@ -152,7 +157,7 @@ def describe_step(step: Step, results: Sequence[Result]) -> Iterator[str]:
     for result in failed[:SHOWN]:
         yield from describe_failure(result)
     if len(failed) > SHOWN:
-        yield f"  and {len(failed) - SHOWN} more; -o json has all"
+        yield f"  and {len(failed) - SHOWN} more; -o json shows all"
 
 
 def describe_failure(result: Result) -> Iterator[str]:

@@ -44,7 +44,7 @@ def find_problem(*, passes: bool, passed_before: bool, outcome: Attempted, drop:
         return "should be denied, but passes"
     if drop is None or drop.reason != POLICY_DENIED:
         return f"should be denied by policy, but {outcome.reason}, and {seen}"
-    return "" if passed_before else "is denied, which shows nothing: it didn't pass before either"
+    return "" if passed_before else "is denied, but the result is inconclusive: it also failed in the previous step"
 
 
 def describe_drop(drop: Flow) -> str:

@@ -44,7 +44,9 @@ def parse_labels(text: str) -> list[tuple[str, str]]:
     pairs = [parse_pair(each) for each in text.split(",")]
     for each in text.split(","):
         if not _LABEL.fullmatch(each):
-            raise argparse.ArgumentTypeError(f"{each!r} is no label: letters, digits, '-', '_', '.', and in keys '/'")
+            raise argparse.ArgumentTypeError(
+                f"{each!r} is not a valid label: use letters, digits, '-', '_', '.', and in keys also '/'"
+            )
     return pairs
 
 
@@ -56,33 +58,44 @@ def parse_patch(text: str) -> list[tuple[str, str | None]]:
 def add_verbs(verbs: Nouns) -> None:
     """Add the verbs."""
     _add_create(verbs)
-    summary = f"connect every container with the label {NODE}, now and as they start"
+    summary = f"connect all running and future containers that have the label {NODE}"
     join = command(verbs, "join", with_session(join_containers), summary, "  cilia endpoint join\n")
-    join.add_argument("--only-named", action="store_true", help=f"only those whose label {CLUSTER} names this cluster")
+    join.add_argument(
+        "--only-named", action="store_true", help=f"only containers whose label {CLUSTER} names this cluster"
+    )
     join.set_defaults(connect_seconds=PATIENCE_SECONDS)
     relabel = command(
         verbs,
         "relabel",
         with_session(relabel_endpoint),
-        "set or remove labels of an endpoint; the others stay",
+        "set or remove labels of an endpoint, keeping its other labels",
         "  cilia endpoint relabel shop/web tier=canary old-\n  cilia endpoint relabel shop/web --replace -l app=web\n",
     )
     audit = command(
         verbs,
         "audit",
         with_session(audit_endpoint),
-        "let what policy would drop of an endpoint's packets through, and report it",
+        "set audit mode for an endpoint: report policy denials without dropping packets",
         "  cilia endpoint audit shop/web on\n  cilia monitor --audited\n",
     )
     for parser in (relabel, audit):
         parser.add_argument("name", metavar="NAME", help=NAME)
         add_namespace(parser)
         add_output(parser, LocalEndpoint, "name")
-    relabel.add_argument("more", nargs="*", default=[], type=parse_patch, metavar="LABEL", help="key=value, or key-")
+    relabel.add_argument(
+        "more",
+        nargs="*",
+        default=[],
+        type=parse_patch,
+        metavar="LABEL",
+        help="key=value to set a label, key- to remove it",
+    )
     _add_labels(relabel, parse_patch)
-    relabel.add_argument("--replace", action="store_true", help="remove its own labels that are not named")
-    relabel.add_argument("--overwrite", action="store_true", help="as in kubectl; values are overwritten in any case")
-    audit.add_argument("state", choices=("on", "off"), help="begin or end it")
+    relabel.add_argument("--replace", action="store_true", help="remove the endpoint's labels that are not given")
+    relabel.add_argument(
+        "--overwrite", action="store_true", help="accepted for kubectl compatibility; values are always overwritten"
+    )
+    audit.add_argument("state", choices=("on", "off"), help="turn audit mode on or off")
     examples = "  cilia endpoint delete shop/web\n  cilia delete ep -n shop -l app=web\n"
     delete = command(verbs, "delete", with_session(delete_endpoints), "disconnect endpoints", examples)
     delete.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
@@ -96,21 +109,23 @@ def _add_create(verbs: Nouns) -> None:
         verbs,
         "create",
         with_session(create_endpoint),
-        "connect a network namespace on a node",
+        "create an endpoint by connecting a network namespace on a node",
         "  cilia endpoint create --node node1 shop/web --netns /run/netns/web -l app=web\n"
         "  cilia endpoint create --node node1 shop/web --container web -l app=web,tier=front\n"
         "  cilia endpoint create --node node1 db --netns /run/netns/db --address 10.244.1.9\n"
         "  cilia endpoint create --node node1 db --netns /run/netns/db -l cilia.io/pool=blue\n",
     )
-    add_node(create, "node on whose machine the network namespace is")
-    create.add_argument("name", metavar="NAME", help="namespace/name, or a name in the namespace")
+    add_node(create, "node that hosts the network namespace")
+    create.add_argument("name", metavar="NAME", help="namespace/name, or a name in the -n namespace")
     netns = create.add_mutually_exclusive_group(required=True)
-    netns.add_argument("--netns", metavar="PATH", help="its network namespace")
-    netns.add_argument("--pid", type=parse_count, help="a process in its network namespace")
-    netns.add_argument("--container", metavar="NAME", help="a container of Docker's or podman's, without a network")
+    netns.add_argument("--netns", metavar="PATH", help="path of the network namespace")
+    netns.add_argument("--pid", type=parse_count, help="use the network namespace of this process")
+    netns.add_argument(
+        "--container", metavar="NAME", help="use this Docker or Podman container, whose network must be 'none'"
+    )
     add_namespace(create)
     _add_labels(create, parse_labels)
-    summary = "address that it must have, one of each family"
+    summary = "request this IP address; at most one per family"
     create.add_argument("--address", dest="addresses", action="append", default=[], metavar="ADDRESS", help=summary)
     add_output(create, LocalEndpoint, "name")
 
@@ -141,7 +156,7 @@ async def relabel_endpoint(arguments: argparse.Namespace, session: Session) -> N
     """Change an endpoint's labels."""
     labels = {key: value for some in (arguments.label, *arguments.more) for key, value in some}
     if not (labels or arguments.namespace_label or arguments.replace):
-        raise BadInput("endpoint relabel", "name a label as key=value, or one to remove as key-")
+        raise BadInput("endpoint relabel", "specify key=value to set a label, or key- to remove one")
     node, reference = await session.find_endpoint(qualify(arguments, arguments.name))
     request = LabelEndpoint(reference, labels, dict(arguments.namespace_label), arguments.replace)
     print_endpoint(arguments.output, await session.ask_node(node, "endpoint-label", request, LocalEndpoint))
@@ -163,7 +178,7 @@ async def delete_endpoints(arguments: argparse.Namespace, session: Session) -> N
         rows = await session.endpoints()
         found = [choose_endpoint(rows, qualify(arguments, name)) for name in arguments.names]
     if not found:
-        raise BadInput("endpoint delete", f"none is named, or selected by -l in the namespace {arguments.namespace}")
+        raise BadInput("endpoint delete", f"no endpoint was named, or matched by -l in namespace {arguments.namespace}")
     for each in found:
         await session.ask_node(each.node, "endpoint-delete", EndpointReference(id=each.id), Empty)
         note(f"endpoint {each.namespace}/{each.name} deleted")

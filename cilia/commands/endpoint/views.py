@@ -27,7 +27,7 @@ from cilia.errors import Failure
 UNKNOWN: Final = "unknown"
 REMOTE: Final = "remote"
 """State of a remote cluster's pod."""
-NAME: Final = "namespace/name, a name in the namespace, or node/id"
+NAME: Final = "namespace/name, a name in the -n namespace, or node/id"
 AT_ONCE: Final = 1000
 """Identities of one request."""
 
@@ -46,12 +46,14 @@ class EndpointView(Endpoint, frozen=True):
 def add_verbs(verbs: Nouns) -> None:
     """Add the verbs."""
     examples = "  cilia endpoint list -n shop -l app=web\n  cilia get ep -o jsonpath='{.items[*].ipv4}'\n"
-    listing = command(verbs, "list", with_session(show), "endpoints, with labels and enforcement", examples)
-    summary = "all that its node knows of one endpoint; else the list"
+    listing = command(
+        verbs, "list", with_session(show), "list endpoints with their labels and policy enforcement", examples
+    )
+    summary = "show the details of one endpoint, or list several"
     get = command(verbs, "get", with_session(show_one), summary, "  cilia endpoint get shop/web\n")
     for parser, result in ((listing, list[EndpointView]), (get, LocalEndpoint | list[EndpointView])):
         parser.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
-        parser.add_argument("--node", metavar="NAME", help="only this node's")
+        parser.add_argument("--node", metavar="NAME", help="only endpoints on this node")
         add_scope(parser)
         add_selector(parser)
         add_clusters(parser)
@@ -105,7 +107,7 @@ async def select_endpoints(
         if_known("enforcement", _find_isolations(session, [*{row.identity for row in ours}])),
     )
     if silent := sorted(node for node, answer in answers.items() if isinstance(answer, Failure)):
-        warn(f"no answer from {name_some(silent)}")
+        warn(f"no response from {name_some(silent)}")
     local = {
         (node, each.id): each
         for node, some in answers.items()
@@ -161,13 +163,13 @@ def print_endpoint(output: Output, endpoint: LocalEndpoint) -> None:
     own, of_namespace = split_workload(endpoint.labels)
     fields = {
         "endpoint": f"{name} ({endpoint.node}/{endpoint.id})",
-        "state": endpoint.state + (", under audit" if endpoint.audit else ""),
+        "state": endpoint.state + (", in audit mode" if endpoint.audit else ""),
         "identity": endpoint.identity,
         "labels": _pairs(own),
         "namespace labels": of_namespace and _pairs(of_namespace),
         "ipv4": endpoint.ipv4 and f"{endpoint.ipv4} via {endpoint.gateway}",
         "ipv6": endpoint.ipv6 and f"{endpoint.ipv6} via {endpoint.gateway_ipv6}",
-        "interface": f"{endpoint.interface} ({endpoint.mac}), on its node {endpoint.host_interface}",
+        "interface": f"{endpoint.interface} ({endpoint.mac}), host side {endpoint.host_interface}",
         "netns": endpoint.netns,
         "attachment": endpoint.attachment,
     }

@@ -111,7 +111,7 @@ def _address(node: Node) -> str:
     """Return the address that pods of the node are told as its ``hostIP``."""
     found = next((each.address for each in node.status.addresses if each.type == "InternalIP"), "")
     if not found or ":" in found:
-        raise BadInput(f"node {node.metadata.name}", f"its first InternalIP is {found!r}; Cilia needs one of IPv4")
+        raise BadInput(f"node {node.metadata.name}", f"its first InternalIP is {found!r}; Cilia needs an IPv4 address")
     return found
 
 

@@ -49,7 +49,7 @@ class Programs:
         try:
             ended = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
         except FileNotFoundError:
-            raise ProgramFailed(program, "there is no such program on $PATH") from None
+            raise ProgramFailed(program, "not found on $PATH") from None
         if ended.returncode:
             raise ProgramFailed(program, ended.stderr.strip() or f"exit code {ended.returncode}")
         return ended.stdout
@@ -63,5 +63,7 @@ def programs_for(cluster: str) -> Programs:
     """
     kind, _, context = cluster.partition(":")
     if kind not in ("", KUBERNETES):
-        raise BadInput(f"--cluster {cluster}", f"a cluster of Kubernetes is {KUBERNETES} or {KUBERNETES}:CONTEXT")
+        raise BadInput(
+            f"--cluster {cluster}", f"expected {KUBERNETES} or {KUBERNETES}:CONTEXT for a Kubernetes cluster"
+        )
     return Programs(context, os.environ.get("CILIA_NAMESPACE") or NAMESPACE)

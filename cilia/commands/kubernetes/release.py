@@ -27,7 +27,7 @@ class NotInstalled(Failure):
     """Error of a cluster without our release."""
 
     def __init__(self, namespace: str) -> None:
-        super().__init__(f"Cilia is not installed in the namespace {namespace}; 'cilia install' does that")
+        super().__init__(f"Cilia is not installed in namespace {namespace}; run 'cilia install'")
 
 
 def chart() -> str:
@@ -38,11 +38,18 @@ def chart() -> str:
 
 def add_options(parser: argparse.ArgumentParser) -> None:
     """Add the options of both commands."""
-    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a value of the chart")
-    parser.add_argument("-f", "--values", action="append", default=[], metavar="FILE", help="a file of values")
-    parser.add_argument("--dry-run", choices=("server", "client", "none"), default="none", help="only print it")
-    parser.add_argument("--wait", action="store_true", help="also wait for the agents of all nodes")
-    add_seconds(parser, "--timeout", 600.0, "of all waiting (default %(default)s)")
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="set a Helm value; repeatable")
+    parser.add_argument(
+        "-f", "--values", action="append", default=[], metavar="FILE", help="file of Helm values; repeatable"
+    )
+    parser.add_argument(
+        "--dry-run",
+        choices=("server", "client", "none"),
+        default="none",
+        help="print the manifests without applying them",
+    )
+    parser.add_argument("--wait", action="store_true", help="also wait until the agents on all nodes are ready")
+    add_seconds(parser, "--timeout", 600.0, "total time to wait (default %(default)s)")
 
 
 def installed_values(programs: Programs) -> Values | None:
@@ -91,7 +98,7 @@ def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) 
         programs.kubectl(*words, f"--timeout={max(1, round(deadline - time.monotonic()))}s")
 
     put_release(programs, values, *options)
-    note(f"waiting for the control plane; 'kubectl -n {programs.namespace} get pods' shows it")
+    note(f"waiting for the control plane; 'kubectl -n {programs.namespace} get pods' shows the progress")
     wait("wait", "--for=create", POLICY_KIND)
     wait("wait", NAMED, POLICY_KIND)
     wait("wait", "--for=condition=Established", POLICY_KIND)
@@ -103,4 +110,4 @@ def roll_out(programs: Programs, values: Values, arguments: argparse.Namespace) 
         note("waiting for the agents")
         wait("rollout", "status", "daemonset/cilia-agent")
     context = f":{programs.context}" if programs.context else ""
-    note(f"done; 'cilia --cluster k8s{context} status' shows how it is")
+    note(f"done; check it with 'cilia --cluster k8s{context} status'")

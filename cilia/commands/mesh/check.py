@@ -20,10 +20,14 @@ from cilia.errors import Failure
 def add_verbs(verbs: Nouns) -> None:
     """Add the verb."""
     examples = "  cilia mesh check\n  cilia mesh check north\n\nexit code: 1 if anything is not OK\n"
-    parser = command(
-        verbs, "check", with_session(check), "find what is wrong with the mesh, and say what helps", examples
+    parser = command(verbs, "check", with_session(check), "diagnose mesh problems and suggest fixes", examples)
+    parser.add_argument(
+        "others",
+        nargs="*",
+        default=[],
+        metavar="CLUSTER",
+        help="also check these clusters, which are not connected yet",
     )
-    parser.add_argument("others", nargs="*", default=[], metavar="CLUSTER", help="also these, which are to join")
     add_output(parser, list[Check])
 
 
@@ -54,6 +58,6 @@ async def _ask(name: str, named: Container[str]) -> MeshReport | Check:
     except NoContext:
         if name in named:
             raise
-        return Check(name, Level.OK, "not asked: you have no context for it")
+        return Check(name, Level.OK, "not checked: no context is configured for this cluster")
     except Failure as failure:
-        return Check(name, Level.ERROR, f"not asked: {failure}")
+        return Check(name, Level.ERROR, f"not checked: {failure}")

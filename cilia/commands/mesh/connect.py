@@ -22,8 +22,14 @@ from cilia.errors import BadInput, Failure, Unavailable
 
 POLL_SECONDS: Final = 0.2
 TIMERS: Final = {
-    "drain_seconds": ("--drain-after", "silence after which a cluster's backends are the last resort"),
-    "forget_seconds": ("--forget-after", "silence after which its pods and backends are forgotten"),
+    "drain_seconds": (
+        "--drain-after",
+        "time without contact before a remote cluster's backends are used only as a last resort",
+    ),
+    "forget_seconds": (
+        "--forget-after",
+        "time without contact before a remote cluster's pods and backends are removed",
+    ),
 }
 
 
@@ -41,23 +47,28 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia mesh connect west --wait\n  cilia mesh connect west --drain-after 30s\n"
         "  cilia mesh connect --from west.json --dry-run\n"
     )
-    summary = "connect with another cluster, both ways; done again, it accepts what that claims now"
+    summary = (
+        "connect to another cluster in both directions; run it again to accept that cluster's changed configuration"
+    )
     first = command(verbs, "connect", with_session(connect), summary, examples)
     first.set_defaults(keeps_claims=False)
     for field, (option, text) in TIMERS.items():
         first.add_argument(option, dest=field, type=_parse_timer, metavar="SECONDS", help=f"{text}, or never")
-    summary = "renew the certificates of a connection, and nothing else"
+    summary = "renew the certificates of a connection without changing its configuration"
     again = command(verbs, "rotate", with_session(connect), summary, "  cilia mesh rotate west --wait\n")
     again.set_defaults(keeps_claims=True, **dict.fromkeys(TIMERS))
     for parser in (first, again):
         parser.add_argument(
-            "other", nargs="?", metavar="CLUSTER", help="a local one, k8s:CONTEXT, or of $CILIA_CONTEXTS"
+            "other", nargs="?", metavar="CLUSTER", help="a local cluster, k8s:CONTEXT, or a context in $CILIA_CONTEXTS"
         )
         parser.add_argument(
-            "--from", dest="file", metavar="FILE", help="one way, by an invitation; - is standard input"
+            "--from",
+            dest="file",
+            metavar="FILE",
+            help="connect in one direction, using an invitation file; - is standard input",
         )
-        parser.add_argument("--wait", action="store_true", help="return when each has read the other")
-        add_seconds(parser, "--timeout", 60.0, "of --wait (default %(default)s)")
+        parser.add_argument("--wait", action="store_true", help="wait until each cluster has synced the other's state")
+        add_seconds(parser, "--timeout", 60.0, "timeout for --wait (default %(default)s)")
         add_dry_run(parser)
         add_directory(parser)
 
@@ -69,18 +80,18 @@ def _parse_timer(text: str) -> float:
 async def connect(arguments: argparse.Namespace, session: Session) -> None:
     """Connect both ways, or one by an invitation."""
     if not (arguments.other or arguments.file):
-        raise BadInput(f"mesh {arguments.verb}", "name the other cluster, or its invitation by --from")
+        raise BadInput(f"mesh {arguments.verb}", "specify the other cluster, or an invitation file with --from")
     if arguments.file:
         invitation, report = read_invitation(arguments.file), await fit_report(session)
         check_invitation(invitation, report, arguments.other)
         if session.credentials is not None and invitation.credentials is None:
-            warn(f"{invitation.membership.name} is read without TLS")
+            warn(f"the connection to {invitation.membership.name} does not use TLS")
         await _establish(arguments, [_Way(session, report, invitation)])
         return
     ours = await fit_report(session)
     async with open_other(arguments.other) as other:
         if other.cluster == session.cluster:
-            raise BadInput(arguments.other, f"its name is {other.cluster}, as is ours")
+            raise BadInput(arguments.other, f"both clusters are named {other.cluster}; names must be unique in a mesh")
         theirs = await fit_report(other)
         ways = [
             _Way(session, ours, Invitation(session.cluster, theirs.membership, theirs.endpoints, None)),
@@ -109,10 +120,11 @@ async def _establish(
             except Failure:
                 if way is not ways[0]:
                     warn(
-                        f"only {ways[0].session.cluster} has the connection; run this again, or 'cilia mesh disconnect'"
+                        f"only {ways[0].session.cluster} stored the connection; run this again, "
+                        "or undo it with 'cilia mesh disconnect'"
                     )
                 raise
-            note(f"{way.session.cluster} follows {way.invitation.membership.name}")
+            note(f"{way.session.cluster} now imports from {way.invitation.membership.name}")
     if arguments.wait:
         since = asyncio.get_running_loop().time()
         for way in ways:
@@ -125,11 +137,11 @@ def _request(arguments: argparse.Namespace, way: _Way) -> Connect:
     former = remotes_of(way.report).get(claims.name)
     if arguments.keeps_claims:  # it runs unattended, and a cluster that was taken over claims more
         if former is None or former.remote.leave_seconds:
-            raise BadInput(claims.name, f"{way.session.cluster} is not connected with it")
+            raise BadInput(claims.name, f"{way.session.cluster} is not connected to this cluster")
         return Connect(former.remote, way.invitation.credentials)
-    say(f"{claims.name}: {describe_claims(claims)}; read at {','.join(way.invitation.endpoints)}")
+    say(f"{claims.name}: {describe_claims(claims)}; exported at {','.join(way.invitation.endpoints)}")
     if former and (changed := describe_difference(former.remote.membership, claims)):
-        warn(f"{claims.name} claims {changed}")
+        warn(f"{claims.name} now has {changed}")
     timers = {field: getattr(former.remote, field) for field in TIMERS} if former else {}
     timers |= {field: seconds for field in TIMERS if (seconds := getattr(arguments, field)) is not None}
     return Connect(Remote(claims, way.invitation.endpoints, **timers), way.invitation.credentials)
@@ -138,15 +150,17 @@ def _request(arguments: argparse.Namespace, way: _Way) -> Connect:
 async def _await_ready(way: _Way, since: float, timeout_seconds: float) -> None:
     """Wait until a cluster has heard from the other after a time, and so by its new credentials."""
     clock, name = asyncio.get_running_loop().time, way.invitation.membership.name
-    with note_if_slow(f"waiting until {way.session.cluster} has read {name}"):
+    with note_if_slow(f"waiting for {way.session.cluster} to sync with {name}"):
         while True:
             waited = clock() - since
             found = remotes_of(await survey(way.session)).get(name)
             age = found.age_seconds if found and found.standing.reach is Reach.READY else None
             if age is not None and age <= waited:
-                note(f"{way.session.cluster} has read {name}")
+                note(f"{way.session.cluster} has synced with {name}")
                 return
             if waited >= timeout_seconds:
                 reason = f": {found.standing.reason}" if found and found.standing.reason else ""
-                raise Unavailable(name, f"{way.session.cluster} has not read it within {timeout_seconds:g} s{reason}")
+                raise Unavailable(
+                    name, f"{way.session.cluster} did not sync with it within {timeout_seconds:g} s{reason}"
+                )
             await asyncio.sleep(POLL_SECONDS)

@@ -27,7 +27,7 @@ class _Secret(Struct, frozen=True):
 
 def add_directory(parser: argparse.ArgumentParser) -> None:
     """Add ``--directory``."""
-    summary = "credentials as 'cilia pki' keeps them (default: $CILIA_PKI, those of a local cluster, or pki)"
+    summary = "PKI directory created by 'cilia pki' (default: $CILIA_PKI, the local cluster's, or ./pki)"
     parser.add_argument("--directory", type=Path, help=summary)
 
 
@@ -59,7 +59,7 @@ def revoke(arguments: argparse.Namespace, session: Session, name: str) -> None:
         directory = _directory(arguments, session)
         directory.revoke([principal], datetime.now(UTC))
     except BadInput as error:
-        warn(f"{principal} is not revoked: {error}; 'cilia pki revoke {principal}' does that")
+        warn(f"failed to revoke {principal}: {error}; run 'cilia pki revoke {principal}'")
     except NotRevocable:
         return
     else:
@@ -73,5 +73,8 @@ def _directory(arguments: argparse.Namespace, session: Session) -> PkiDirectory:
     assert session.credentials is not None
     directory = find_directory(arguments, session.cluster)
     if not directory.is_trusted_by(session.credentials):
-        raise BadInput(str(directory.path), f"the authority of {session.cluster} isn't there; name its directory")
+        raise BadInput(
+            str(directory.path),
+            f"does not contain the certificate authority of {session.cluster}; specify its PKI directory",
+        )
     return directory

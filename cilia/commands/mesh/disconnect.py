@@ -17,12 +17,14 @@ from cilia.errors import Failure
 def add_verbs(verbs: Nouns) -> None:
     """Add the verb."""
     examples = "  cilia mesh disconnect west\n  cilia mesh disconnect west --now\n"
-    summary = "end a connection, and revoke its certificates; in the other cluster too, if it is reached"
+    summary = "remove a connection and revoke its certificates, in both clusters if the other is reachable"
     parser = command(verbs, "disconnect", with_session(disconnect), summary, examples)
-    parser.add_argument("other", metavar="CLUSTER", help="as 'cilia mesh status' names it")
+    parser.add_argument("other", metavar="CLUSTER", help="cluster name, as shown by 'cilia mesh status'")
     when = parser.add_mutually_exclusive_group()
-    add_seconds(when, "--grace", Disconnect("").grace_seconds, "time for flows to end (default %(default)s)")  # type: ignore[arg-type]
-    when.add_argument("--now", dest="grace", action="store_const", const=0.0, help="forget it at once")
+    add_seconds(when, "--grace", Disconnect("").grace_seconds, "grace period for existing flows (default %(default)s)")  # type: ignore[arg-type]
+    when.add_argument(
+        "--now", dest="grace", action="store_const", const=0.0, help="disconnect immediately, without a grace period"
+    )
     add_directory(parser)
 
 
@@ -39,7 +41,10 @@ async def disconnect(arguments: argparse.Namespace, session: Session) -> None:
         async with open_other(arguments.other) as other:
             await _leave(arguments_for(arguments.other), other, session.cluster, arguments.grace)
     except Failure as failure:
-        warn(f"{name} may still know us; run 'cilia mesh disconnect {session.cluster}' there ({failure})")
+        warn(
+            f"failed to disconnect on the side of {name}; "
+            f"run 'cilia mesh disconnect {session.cluster}' there ({failure})"
+        )
 
 
 async def _leave(arguments: argparse.Namespace, session: Session, name: str, grace_seconds: float) -> bool:
@@ -47,9 +52,13 @@ async def _leave(arguments: argparse.Namespace, session: Session, name: str, gra
     remotes = remotes_of(await survey(session))
     if name in remotes:
         await call_mesh(session, "disconnect", Disconnect(name, grace_seconds), Empty)
-        done = f"forgets {name} in {format_age(grace_seconds)}" if grace_seconds else f"has forgotten {name}"
+        done = (
+            f"will disconnect from {name} in {format_age(grace_seconds)}"
+            if grace_seconds
+            else f"has disconnected from {name}"
+        )
         note(f"{session.cluster} {done}")
     else:
-        warn(f"{session.cluster} is not connected with {name!r}{suggest(name, remotes)}")
+        warn(f"{session.cluster} is not connected to {name!r}{suggest(name, remotes)}")
     revoke(arguments, session, name)  # an invitation may be out
     return name in remotes

@@ -29,17 +29,21 @@ def compare_clusters(reports: Mapping[str, MeshReport]) -> Iterator[Check]:
             if name in members[ours]:
                 assert known is not None
                 if theirs and (changed := _changes(known, theirs)):
-                    yield Check(part, Level.ERROR, f"{name} now has {changed}; {advice} accepts that")
+                    yield Check(part, Level.ERROR, f"{name} now has {changed}; {advice} accepts the change")
             elif ours in members.get(name, ()):
                 yield Check(part, Level.ERROR, f"one-sided: only {name} is connected; {advice} completes it")
             elif theirs is None or ours < name:
-                yield Check(f"{ours}, {name}", Level.WARNING, f"not connected, and no third hands on; {advice}")
+                yield Check(
+                    f"{ours}, {name}",
+                    Level.WARNING,
+                    f"not connected, and other clusters do not relay between them; run {advice}",
+                )
 
 
 def _changes(known: RemoteReport, theirs: MeshReport) -> str:
     moved = set(known.remote.endpoints) != set(theirs.endpoints)
     changes = (
         describe_difference(known.remote.membership, theirs.membership),
-        f"its export at {','.join(theirs.endpoints)}" * moved,
+        f"its export endpoint at {','.join(theirs.endpoints)}" * moved,
     )
     return "; ".join(filter(None, changes))

@@ -32,7 +32,7 @@ class Invitation(Struct, frozen=True):
 
 def add_verbs(verbs: Nouns) -> None:
     """Add the verb."""
-    summary = "print what another cluster's admin needs to connect; it holds a private key"
+    summary = "print an invitation for another cluster's admin; it contains a private key"
     parser = command(verbs, "invite", with_session(invite), summary, "  cilia mesh invite west > east.json\n")
     parser.add_argument("other", metavar="CLUSTER", help="the name of the other cluster")
     add_directory(parser)
@@ -44,7 +44,10 @@ async def invite(arguments: argparse.Namespace, session: Session) -> None:
     with hand_over(arguments, session, arguments.other) as credentials:
         invitation = Invitation(arguments.other, report.membership, report.endpoints, credentials)
         print(msgspec.json.format(msgspec.json.encode(invitation)).decode(), flush=True)
-    note(f"for 'cilia mesh connect --from FILE' in {arguments.other}; hand it over in secret, and get one in return")
+    note(
+        f"use this with 'cilia mesh connect --from FILE' in {arguments.other}; send it securely, "
+        "and ask for an invitation in return"
+    )
 
 
 async def fit_report(session: Session) -> MeshReport:
@@ -63,7 +66,7 @@ def read_invitation(file: str) -> Invitation:
     except OSError as error:
         raise BadInput(file, error.strerror or str(error)) from None
     except (msgspec.DecodeError, BadEncoding) as error:
-        raise BadInput(file, f"it is no invitation: {error}") from None
+        raise BadInput(file, f"not a valid invitation: {error}") from None
 
 
 def check_invitation(invitation: Invitation, report: MeshReport, expected: str | None) -> None:
@@ -75,5 +78,6 @@ def check_invitation(invitation: Invitation, report: MeshReport, expected: str |
         raise BadInput("invitation", f"it is from {host!r}, not from {expected}")
     if not expected and host in remotes_of(report):
         raise BadInput(
-            "invitation", f"{host} is connected already; 'cilia mesh connect {host} --from FILE' replaces that"
+            "invitation",
+            f"{host} is already connected; 'cilia mesh connect {host} --from FILE' replaces the connection",
         )

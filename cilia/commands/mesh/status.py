@@ -21,13 +21,13 @@ COLUMNS = (
     "refused",
     "certificate",
     "pod networks",
-    "read at",
+    "exported at",
 )
 
 
 def add_verbs(verbs: Nouns) -> None:
     """Add the verb."""
-    summary = "the clusters of the mesh, and how current each is here"
+    summary = "show the clusters of the mesh and their sync state"
     parser = command(verbs, "status", with_session(show), summary, "  cilia mesh status\n", aliases=("list", "get"))
     add_output(parser, MeshReport, "name")
 

@@ -9,7 +9,7 @@ def claims_of(membership: Membership) -> dict[str, str]:
         "id": f"{membership.numbering.cluster_id} of {membership.numbering.cluster_id_bits} bits",
         "pods": ",".join(membership.pod_networks) or "none",
         "nodes": ",".join(membership.node_networks) or "none",
-        "routing": membership.routing or "not known",
+        "routing": membership.routing or "unknown",
         "version": str(membership.version),
     }
 
@@ -23,4 +23,4 @@ def describe_difference(before: Membership, after: Membership) -> str:
     """Return the claims that have changed; empty: none has."""
     former = claims_of(before)
     changed = [(name, value) for name, value in claims_of(after).items() if value != former[name]]
-    return "; ".join(f"{name} {value} in place of {former[name]}" for name, value in changed)
+    return "; ".join(f"{name} {value} instead of {former[name]}" for name, value in changed)

@@ -65,13 +65,13 @@ class Term(NamedTuple):
 
 def _choose(choices: Mapping[str, T], text: str) -> T:
     if text.lower() not in choices:
-        raise ValueError(f"{text!r} is none of {', '.join(choices)}{suggest(text, choices)}")
+        raise ValueError(f"{text!r} is not one of {', '.join(choices)}{suggest(text, choices)}")
     return choices[text.lower()]
 
 
 def _number(text: str, most: int) -> int:
     if not text.isdecimal() or int(text) > most:
-        raise ValueError(f"{text!r} is no number from 0 to {most}")
+        raise ValueError(f"{text!r} is not a number from 0 to {most}")
     return int(text)
 
 
@@ -118,7 +118,7 @@ def _of_cluster(name: str) -> tuple[str]:
     if name == THIS_CLUSTER:
         return (OURS,)
     if not is_label(name):
-        raise ValueError(f"{name!r}: a cluster's name is {LABEL_IN_WORDS}")
+        raise ValueError(f"{name!r}: a cluster name must be {LABEL_IN_WORDS}")
     return (cluster_label(name),)
 
 
@@ -180,53 +180,69 @@ class _AddTerm(argparse.Action):
 
 def add_filters(parser: argparse.ArgumentParser) -> None:
     """Add the options that choose flows, and those that say of when."""
-    parser.add_argument("--last", type=parse_count, metavar="N", help="only the latest so many")
+    parser.add_argument("--last", type=parse_count, metavar="N", help="show only the last N flows")
     add_since(parser)
-    parser.add_argument("--until", type=parse_since, default=0, metavar="AGE", help="only those up to then")
-    parser.add_argument("-f", "--follow", action="store_true", help="go on with those that come")
-    parser.add_argument("--count", type=parse_count, metavar="N", help="end after so many")
-    add_seconds(parser, "--timeout", None, "end after so long; exit code 3 if --count is not reached")
+    parser.add_argument("--until", type=parse_since, default=0, metavar="AGE", help="only flows up to this age or time")
+    parser.add_argument("-f", "--follow", action="store_true", help="keep printing new flows")
+    parser.add_argument("--count", type=parse_count, metavar="N", help="exit after N flows")
+    add_seconds(parser, "--timeout", None, "exit after this time; exit code 3 if --count is not reached")
     add_terms(parser)
 
 
 def add_terms(parser: argparse.ArgumentParser) -> None:
     """Add the options that choose flows."""
-    group = parser.add_argument_group("filters", "All must hold; of one that is given several times, one value.")
-    group.add_argument("--not", dest="negates", action="store_true", help="leave out what the next filter matches")
+    group = parser.add_argument_group(
+        "filters", "A flow must match all filters. A repeated filter matches any of its values."
+    )
+    group.add_argument("--not", dest="negates", action="store_true", help="exclude flows that match the next filter")
     add = partial(group.add_argument, dest="terms", default=[], action=_AddTerm)
     for subject, short, value, summary in (
-        ("pod", (), "NAME", "pods whose [namespace/]name begins so"),
-        ("namespace", ("-n",), "NAME", "pods of a namespace"),
-        ("label", ("-l",), "LABELS", "ends with such labels: app=web,tier!=db"),
+        ("pod", (), "NAME", "pods whose [namespace/]name has this prefix"),
+        ("namespace", ("-n",), "NAME", "pods in this namespace"),
+        ("label", ("-l",), "LABELS", "endpoints matching a selector: app=web,tier!=db"),
         ("workload", (), "NAME", "the pods of a workload"),
-        ("service", (), "NAME", "services whose [namespace/]name begins so"),
-        ("ip", (), "CIDR", "an address or a network"),
-        ("port", (), "PORT", "80, or 80/TCP"),
-        ("identity", (), "ID", f"a number, or {', '.join(ENTITIES)}"),
+        ("service", (), "NAME", "Services whose [namespace/]name has this prefix"),
+        ("ip", (), "CIDR", "an IP address or CIDR"),
+        ("port", (), "PORT", "a port, such as 80 or 80/TCP"),
+        ("identity", (), "ID", f"a numeric identity, or {', '.join(ENTITIES)}"),
     ):
         add(*short, f"--{subject}", const=Term(subject, "either", ""), metavar=value, help=summary)
         for side in ("source", "destination"):
             add(SIDES[side] + subject, const=Term(subject, side, ""), metavar=value, help=f"... as the {side}")
     for option, side in (("--endpoint", "either"), ("--from", "source"), ("--to", "destination")):
-        summary = "a pod, workload, address or entity, as it is printed" if side == "either" else f"... as the {side}"
+        summary = (
+            "a pod, workload, address or entity, as shown in the output" if side == "either" else f"... as the {side}"
+        )
         add(option, const=Term("endpoint", side, ""), metavar="NAME", help=summary)
     for side, option in (("either", "--peer-cluster"), ("source", "--from-cluster"), ("destination", "--to-cluster")):
         summary = (
-            f"pods of a cluster of the mesh; {THIS_CLUSTER} is this one" if side == "either" else f"... as the {side}"
+            f"pods of a mesh cluster; '{THIS_CLUSTER}' is the local cluster"
+            if side == "either"
+            else f"... as the {side}"
         )
         add(option, const=Term("cluster", side, ""), metavar="NAME", help=summary)
     add("--verdict", const=Term("verdict", "", ""), metavar="VERDICT", help="FORWARDED, DROPPED, AUDIT")
-    add("--drops", const=Term("verdict", "", "dropped"), nargs=0, help="--verdict DROPPED")
-    add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="--verdict AUDIT")
+    add("--drops", const=Term("verdict", "", "dropped"), nargs=0, help="same as --verdict DROPPED")
+    add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="same as --verdict AUDIT")
     add("-t", "--type", const=Term("type", "", ""), metavar="TYPE", help="policy-verdict, drop, trace, record")
     add("--protocol", const=Term("protocol", "", ""), metavar="NAME", help="tcp, udp, icmp, icmpv6, ...")
-    add("--tcp-flags", const=Term("tcp-flags", "", ""), metavar="FLAGS", help="packets with all of them: SYN,ACK")
-    add("--drop-reason-desc", const=Term("drop-reason-desc", "", ""), metavar="REASON", help="such as POLICY_DENIED")
-    add("--ip-version", const=Term("ip-version", "", ""), metavar="4|6", help="only this family")
+    add(
+        "--tcp-flags",
+        const=Term("tcp-flags", "", ""),
+        metavar="FLAGS",
+        help="packets with all of these TCP flags, such as SYN,ACK",
+    )
+    add(
+        "--drop-reason-desc",
+        const=Term("drop-reason-desc", "", ""),
+        metavar="REASON",
+        help="drop reason, such as POLICY_DENIED",
+    )
+    add("--ip-version", const=Term("ip-version", "", ""), metavar="4|6", help="only this IP version")
     add("--traffic-direction", const=Term("traffic-direction", "", ""), metavar="SIDE", help="ingress, egress")
-    add("--reply", const=Term("reply", "", ""), nargs=0, help="packets of the end that didn't begin")
+    add("--reply", const=Term("reply", "", ""), nargs=0, help="only reply packets")
     add("--node", "--node-name", const=Term("node", "", ""), metavar="NAME", help="seen by this node")
-    group.add_argument("-A", "--all-namespaces", action="store_true", help="of all, as without -n")
+    group.add_argument("-A", "--all-namespaces", action="store_true", help="all namespaces (same as omitting -n)")
 
 
 def values_of(terms: Iterable[Term], subject: str) -> list[str]:
@@ -253,9 +269,9 @@ def wanted_flows(
         BadInput: It ends with ``--not``, or its times leave nothing.
     """
     if arguments.negates:
-        raise BadInput("--not", "must stand before a filter")
+        raise BadInput("--not", "must be followed by a filter")
     if arguments.until and (arguments.follow or arguments.until < arguments.since):
-        raise BadInput("--until", "can't be with --follow" if arguments.follow else "is before --since")
+        raise BadInput("--until", "cannot be combined with --follow" if arguments.follow else "is before --since")
     groups, excluded = defaultdict[str, list[FlowFilter]](list), list[FlowFilter]()
     for term in (at_home(each, cluster) for each in arguments.terms):
         (excluded if term.is_negated else groups[term.option]).extend(read(term, namespaces_of(arguments.terms)))

@@ -44,10 +44,10 @@ async def require_pods(session: Session, terms: Sequence[Term]) -> None:
     wanted = [term for term in terms if term.side and not term.is_negated]
     named = {term: read_peers(at_home(term, session.cluster), namespaces_of(terms)) for term in wanted}
     named = {term: peers for term, peers in named.items() if peers[0].pods or peers[0].workloads}
-    endpoints = await if_known("which pods there are", session.endpoints(of_mesh=True)) if named else None
+    endpoints = await if_known("endpoints", session.endpoints(of_mesh=True)) if named else None
     for term, peers in named.items():
         if endpoints is None or any(find_pods(endpoints, peers)):
             continue
         if term.subject != "namespace" and not term.text.endswith("*"):
             raise Unknown("endpoint", term.text, map(endpoint_name, endpoints))
-        warn(f"{term.option} {term.text}: there is no such endpoint now")
+        warn(f"{term.option} {term.text}: no endpoint currently matches")

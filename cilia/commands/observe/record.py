@@ -62,7 +62,7 @@ async def fetch_flows(session: Session, query: ListFlows, *, quietly: bool = Fal
         if not page.next:
             break
         query = structs.replace(query, after=page.next)
-    missed = f"; {page.evicted} had to make room, and are missing" if page.evicted else ""
+    missed = f"; {page.evicted} are missing because the recorder was full" if page.evicted else ""
     if not quietly:
         note(f"{count(len(found), 'distinct flow')}, recorded since {format_time(page.since_ns)}{missed}")
     return found

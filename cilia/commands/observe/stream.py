@@ -28,7 +28,7 @@ async def find_agents(session: Session, query: FlowQuery) -> ClusterAgents:
         await session.require_nodes(named)
     if impossible := [name for name in named if not is_label(name)]:
         raise Unknown("node", impossible[0])
-    stale = await if_known("which nodes are silent", session.stale_nodes()) or {}
+    stale = await if_known("stale nodes", session.stale_nodes()) or {}
     needs_all = query.looks_back and not named
     nodes = await session.read(NODES) if needs_all else {name: Node(name, "") for name in named or stale}
     return ClusterAgents(session.bus, lambda: nodes, lambda: stale)
@@ -59,11 +59,11 @@ async def print_stream(
                     await note_listening()
                 case NodeNotice(nodes=nodes) if not is_live:
                     missing.update(nodes)
-                    warn(f"no answer from {name_some(nodes)}: {noun} there are missing")
+                    warn(f"no response from {name_some(nodes)}: their {noun} are missing")
                 case _ if session.bus.connected:
                     _tell(item, noun)
     if missing and not count and missing >= agents.nodes().keys():
-        raise Unavailable(name_some(missing), f"no agent tells its {noun}")
+        raise Unavailable(name_some(missing), f"no agent returned its {noun}")
     return count
 
 
@@ -74,8 +74,8 @@ def _tell(notice: Notice, noun: str) -> None:
         case Caveat(text):
             warn(text)
         case Horizon(since_ns, nodes):
-            warn(f"{noun} of {name_some(nodes)} are shown only from {format_time(since_ns)} on")
+            warn(f"{noun} of {name_some(nodes)} are available only since {format_time(since_ns)}")
         case NodeNotice(NodeState.UNAVAILABLE, nodes):
-            warn(f"nothing is shown of {name_some(nodes)}: no agent is heard there")
+            warn(f"no {noun} from {name_some(nodes)}: the agent is not responding")
         case NodeNotice(NodeState.BUSY, nodes):
-            warn(f"nothing is shown of {name_some(nodes)} yet: too many observe it")
+            warn(f"no {noun} from {name_some(nodes)} yet: the agent has too many observers")

@@ -56,34 +56,36 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "apply",
         apply_policies,
-        "store policies, all or none of them",
+        "create or update policies atomically",
         "  cilia policy apply -f policy.yaml --wait -m 'the shop gets a cache'\n"
         "  cilia policy apply -f examples/shop -R --dry-run=server\n"
         "  cilia policy apply -f policy.yaml --wait --clusters all\n"
         "  kubectl get cnp -o yaml | cilia policy apply -f -\n",
     )
-    summary = "find all errors in files of policies; needs no cluster"
+    summary = "check policy files for errors; needs no cluster"
     check = command(verbs, "validate", validate, summary, "  cilia policy validate -f examples/shop -R\n")
     for parser in (apply, check):
         add_files(parser, required=True)
         add_namespace(parser)
         add_allow_unenforced(parser)
     add_output(check, list[ValidObject], "name")
-    summary = "put them in shadow: they change nothing, and report the verdicts that they would give"
+    summary = "apply in shadow mode: report the verdicts that the policies would give, without enforcing them"
     apply.add_argument("--shadow", action="store_true", help=summary)
     add_change(apply, ChangeReport | list[ValidObject] | list[ClusterChange])
     examples = "  cilia policy delete shop/allow-web --wait\n  cilia delete -f examples/shop\n"
-    delete = command(verbs, "delete", delete_policies, "remove policies, all or none of them", examples)
+    delete = command(verbs, "delete", delete_policies, "delete policies atomically", examples)
     delete.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
     add_files(delete, required=False)
     add_namespace(delete)
     add_selector(delete)
-    delete.add_argument("--all", action="store_true", help="all of the namespace")
-    delete.add_argument("--ignore-not-found", action="store_true", help="pass over those that aren't there")
+    delete.add_argument("--all", action="store_true", help="delete all policies in the namespace")
+    delete.add_argument("--ignore-not-found", action="store_true", help="ignore policies that do not exist")
     add_change(delete, ChangeReport | list[ClusterChange])
     for parser in (apply, delete):
         add_clusters(parser)
-        parser.add_argument("--otlp", metavar="URL", default="", help="trace the change into this OTLP/HTTP collector")
+        parser.add_argument(
+            "--otlp", metavar="URL", default="", help="send a trace of the change to this OTLP/HTTP collector"
+        )
 
 
 def validate(arguments: argparse.Namespace) -> int:
@@ -122,7 +124,7 @@ def apply_policies(arguments: argparse.Namespace) -> int:
 def delete_policies(arguments: argparse.Namespace) -> int:
     """Remove policies."""
     if not (arguments.names or arguments.files or arguments.selector.terms or arguments.all):
-        raise BadInput("policy delete", "name policies, or their files by -f, or their labels by -l")
+        raise BadInput("policy delete", "specify policy names, files with -f, or labels with -l")
     arguments.names = [*arguments.names, *(read_given(arguments) if arguments.files else ())]
     if arguments.clusters:
         return asyncio.run(change_clusters(arguments, partial(_try_to_delete, arguments)))
@@ -157,7 +159,7 @@ async def _try_to_delete(arguments: argparse.Namespace, session: Session) -> Tri
     if imported := {key for key in keys if is_imported(known[key].author)}:
         if arguments.names:
             raise BadInput(min(imported), "comes from Kubernetes; delete it with kubectl")
-        warn(f"left to kubectl: {count(len(imported), 'policy')} from Kubernetes")
+        warn(f"skipped {count(len(imported), 'policy')} imported from Kubernetes; use kubectl to delete those")
         keys = [key for key in keys if key not in imported]
     plan = (PolicyChange(key, ChangeAction.DELETED, known[key].document, owner=known[key].owner) for key in keys)
     request = DeletePolicies(tuple(keys), session.person, message=arguments.message) if keys else None

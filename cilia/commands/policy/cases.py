@@ -28,15 +28,19 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "test",
         run,
-        "assert what policies mean, without a running cluster",
+        "run test cases against policies; needs no cluster",
         "  cilia policy test cases.yaml\n"
         "  cilia policy test cases.yaml --policies policies/ --coverage 90\n\n"
-        "exit codes: 0 all hold, 1 one is broken or too few rules are covered, 2 wrong input\n",
+        "exit codes: 0 all cases pass, 1 a case fails or coverage is too low, 2 invalid input\n",
     )
-    parser.add_argument("file", help="description of a cluster with cases (docs/policy.md), or -")
+    parser.add_argument("file", help="cluster description with test cases (docs/policy.md), or - for standard input")
     add_policies(parser)
     parser.add_argument(
-        "--coverage", type=float, default=0.0, metavar="PERCENT", help="fail if the cases touch fewer rules"
+        "--coverage",
+        type=float,
+        default=0.0,
+        metavar="PERCENT",
+        help="fail if the cases cover less than this percentage of rules",
     )
     add_output(parser, CasesReport)
 
@@ -46,7 +50,7 @@ def run(arguments: argparse.Namespace) -> int:
     cluster = read_cluster(arguments)
     if not cluster.description.cases:
         raise BadInput(arguments.file, "no cases")
-    with note_if_slow("judging the cases"):
+    with note_if_slow("evaluating the cases"):
         results = run_cases(cluster)
     if arguments.output.is_data:
         arguments.output.data(
@@ -59,7 +63,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _print(results: Results) -> None:
     for broken in results.broken:
-        say(f"BROKEN {broken.case}: {broken.expected} is expected")
+        say(f"BROKEN {broken.case}: expected {broken.expected}")
         say("\n".join(f"  {line}" for line in _explain(broken)))
     for path in results.missed:
         print(f"not covered: {path.policy}  {path.rule}")
@@ -72,5 +76,5 @@ def _print(results: Results) -> None:
 
 def _explain(broken: Broken) -> list[str]:
     if broken.explained is None:
-        return [f"{broken.source} -> {broken.destination}: it has no port {broken.port}"]
+        return [f"{broken.source} -> {broken.destination}: the destination has no port {broken.port}"]
     return list(describe_explanation(broken.explained))

@@ -50,15 +50,17 @@ class ChangeReport(PoliciesChanged, frozen=True):
 
 def add_change(parser: argparse.ArgumentParser, result: object = ChangeReport) -> None:
     """Add the options of every verb that changes policies or services."""
-    parser.add_argument("-m", "--message", default="", metavar="TEXT", help="why, for the history")
+    parser.add_argument(
+        "-m", "--message", default="", metavar="TEXT", help="reason for the change, stored in the history"
+    )
     add_dry_run(parser)
     add_wait(parser, result)
 
 
 def add_wait(parser: argparse.ArgumentParser, result: object) -> None:
     """Add the options that say when and how a change is reported."""
-    parser.add_argument("--wait", action="store_true", help="return when it is in force on every concerned node")
-    add_seconds(parser, "--timeout", 10.0, "of --wait (default %(default)s)")
+    parser.add_argument("--wait", action="store_true", help="wait until the change is in effect on every affected node")
+    add_seconds(parser, "--timeout", 10.0, "timeout for --wait (default %(default)s)")
     add_output(parser, result, "name")
 
 
@@ -153,7 +155,10 @@ def _warnings(changes: Iterable[PolicyChange]) -> Iterator[str]:
         yield from describe_unenforced(change.key, change.unenforced)
         yield from (f"{policy_name(change.key)}: {text}" for text in change.warnings)
         if change.owner and change.action is not ChangeAction.UNCHANGED:
-            yield f"{policy_name(change.key)} belongs to the watcher of {change.owner}, which will undo this; change its file"
+            yield (
+                f"{policy_name(change.key)} is managed by the watcher of {change.owner}, "
+                "which will undo this change; edit its file instead"
+            )
 
 
 async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bool) -> list[str]:
@@ -161,7 +166,11 @@ async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bo
     kept = {each.key: each.after for each in changed.changes if each.action is not ChangeAction.DELETED}
     request = InspectPolicies((), proposed=kept) if dry else InspectPolicies(tuple(kept), changed.revision)
     idle = (
-        await if_known("whom they select", session.request("policy", "idle", request, IdlePolicies)) if kept else None
+        await if_known(
+            "the endpoints that the policies select", session.request("policy", "idle", request, IdlePolicies)
+        )
+        if kept
+        else None
     )
     if idle is None:
         return []
@@ -170,11 +179,11 @@ async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bo
         for key, hint in idle.hints.items()
     ]
     if len(found) > SHOWN_IDLE:
-        found[SHOWN_IDLE:] = [f"{len(found) - SHOWN_IDLE} more select no endpoint"]
+        found[SHOWN_IDLE:] = [f"{len(found) - SHOWN_IDLE} more policies select no endpoint"]
     if Condition.OFF in idle.conditions:
-        found.append("the enforcement mode is never: no policy has any effect")
+        found.append("the enforcement mode is 'never': no policy has any effect")
     elif Condition.AUDITED in idle.conditions:
-        found.append("a policy under audit denies nothing; 'cilia policy list' says which are")
+        found.append("policies in audit mode deny nothing; 'cilia policy list' shows which they are")
     return found
 
 
@@ -201,7 +210,7 @@ async def await_realised(
         if realised.complete or loop.time() >= deadline:
             return realised
         late = name_some(whose + node for node in realised.stragglers)
-        note(f"waiting for {late or f'the {whose}{owner} service to know the revision'}")
+        note(f"waiting for {late or f'the {whose}{owner} component to see the revision'}")
 
 
 async def _stale_nodes(session: Session) -> dict[NodeName, Staleness]:
@@ -226,13 +235,13 @@ def describe_realisation(realised: Realised, stale: Mapping[NodeName, Staleness]
     endpoints = sum(node.endpoints for node in realised.nodes)
     if not realised.complete:
         missing = f" on {', '.join(map(described, realised.stragglers))}" if realised.stragglers else ""
-        return f"revision {realised.revision} is NOT in force yet{missing}"
+        return f"revision {realised.revision} is NOT in effect yet{missing}"
     if not times:
-        return f"revision {realised.revision} concerns no endpoint"
+        return f"revision {realised.revision} affects no endpoint"
     slowest = max(realised.nodes, key=lambda node: node.milliseconds)
     whom = f" for {count(endpoints, 'endpoint')}" if endpoints else ""
     return (
-        f"revision {realised.revision} is in force{whom} on {count(len(times), 'node')}: "
+        f"revision {realised.revision} is in effect{whom} on {count(len(times), 'node')}: "
         f"median {percentile(times, 50):.1f} ms, 99th percentile {percentile(times, 99):.1f} ms, "
         f"slowest {slowest.milliseconds:.1f} ms ({slowest.node})"
     ) + (f", of which {realised.storing_milliseconds:.1f} ms to store it" if realised.storing_milliseconds else "")
@@ -243,11 +252,11 @@ def describe_forecast(nodes: Sequence[NodeForecast]) -> Iterator[str]:
     for node in nodes[:SHOWN_NODES]:
         share = 100 * node.peak / node.capacity
         yield (
-            f"{node.node}: {count(node.entries, 'entry')}, {node.peak:,} while it changes, "
+            f"{node.node}: {count(node.entries, 'entry')}, {node.peak:,} during the update, "
             f"of {node.capacity:,} ({share:.1f} %)"
         )
     if len(nodes) > SHOWN_NODES:
-        yield f"and {len(nodes) - SHOWN_NODES} nodes that it fills less"
+        yield f"and {len(nodes) - SHOWN_NODES} more nodes with lower usage"
 
 
 def diff(key: str, before: str, after: str) -> Iterator[str]:

@@ -58,14 +58,16 @@ class ClusterChange(Struct, frozen=True):
 
 def add_clusters(parser: argparse.ArgumentParser) -> None:
     """Add ``--clusters``."""
-    summary = "in each of these, or in none: 'all' of the mesh, or names with commas (docs/mesh/operation.md)"
+    summary = (
+        "change all of these clusters or none: comma-separated names, or 'all' for the mesh (docs/mesh/operation.md)"
+    )
     parser.add_argument("--clusters", type=lambda text: text.split(","), metavar="NAMES", help=summary)
 
 
 async def change_clusters(arguments: argparse.Namespace, attempt: Callable[[Session], Awaitable[Trial]]) -> int:
     """Make a change in all clusters or in none, and report it. Returns the exit code."""
     if arguments.otlp:
-        raise BadInput("--otlp", "a change is traced in one cluster; leave out --clusters")
+        raise BadInput("--otlp", "cannot be combined with --clusters: tracing covers only one cluster")
     async with AsyncExitStack() as stack:
         sessions = await _open(arguments, stack)
         tried = await asyncio.gather(*(_outcome(attempt(each)) for each in sessions))
@@ -96,10 +98,10 @@ async def _open(arguments: argparse.Namespace, stack: AsyncExitStack) -> list[Se
                 raise
             sessions.append(await stack.enter_async_context(open_session(arguments)))
         except Failure:
-            note(f"{name} is not reached; nothing was stored in any cluster")
+            note(f"failed to connect to {name}; nothing was stored in any cluster")
             raise
     if len({each.cluster for each in sessions}) < len(sessions):
-        raise BadInput(f"--clusters {','.join(arguments.clusters)}", "two have the same name")
+        raise BadInput(f"--clusters {','.join(arguments.clusters)}", "two of these clusters have the same name")
     return sessions
 
 
@@ -130,7 +132,7 @@ async def _make(sessions: Sequence[Session], trials: Sequence[Trial]) -> list[Po
     try:
         made = await asyncio.gather(*(_outcome(make(*each)) for each in zip(sessions, trials, strict=True)))
     except asyncio.CancelledError:
-        warn(f"some clusters may have the change: their 'cilia policy history' says {mark!r}")
+        warn(f"some clusters may have the change: look for {mark!r} in their 'cilia policy history'")
         raise
     if failures := _failures(sessions, made):
         await asyncio.gather(*(_revert(*each, mark) for each in zip(sessions, made, strict=True)))
@@ -144,7 +146,7 @@ async def _revert(session: Session, made: PoliciesChanged | Failure, mark: str) 
         is_changed = any(each.action is not ChangeAction.UNCHANGED for each in made.changes)
         revision = made.revision if is_changed else None
     elif isinstance(found := await _outcome(_find_revision(session, mark)), Failure):
-        warn(f"{session.cluster} may have the change: its 'cilia policy history' would say {mark!r}")
+        warn(f"{session.cluster} may have the change: look for {mark!r} in its 'cilia policy history'")
         return
     else:
         revision = found
@@ -155,7 +157,7 @@ async def _revert(session: Session, made: PoliciesChanged | Failure, mark: str) 
     if isinstance(reverted, Failure):
         warn(f"{session.cluster} may still have the change, revision {revision}: {reverted}")
     else:
-        note(f"{session.cluster}: revision {revision} is reverted by {reverted.revision}")
+        note(f"{session.cluster}: revision {revision} was reverted by revision {reverted.revision}")
 
 
 async def _find_revision(session: Session, mark: str) -> Revision | None:

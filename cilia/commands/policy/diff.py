@@ -48,11 +48,11 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "diff",
         with_recorded(run_diff),
-        "the recorded flows whose verdict a change of policies would change",
+        "show the recorded flows whose verdict a policy change would alter",
         "  cilia policy diff -f new.yaml\n"
         "  cilia policy diff --delete shop/db --delete shop/web\n"
         "  # without a cluster:\n  cilia policy diff --flows flows.json --policies now/ -f new.yaml\n\n"
-        "exit codes: 0 nothing that --fail-on names, 1 some flow's verdict changes so, 2 wrong input\n",
+        "exit codes: 0 no verdict change matches --fail-on, 1 at least one does, 2 invalid input\n",
     )
     add_files(diff, required=False)
     add_namespace(diff)
@@ -63,7 +63,7 @@ def add_verbs(verbs: Nouns) -> None:
         choices=tuple(FailOn),
         default=FailOn.DENIED,
         metavar="{denied,allowed,any,never}",
-        help="newly so judged flows for which the exit code is 1 (default %(default)s)",
+        help="exit with code 1 if a flow's verdict changes to this (default %(default)s)",
     )
     add_recorded(diff)
     add_output(diff, PolicyDiff)
@@ -71,11 +71,11 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "unused",
         with_recorded(run_unused),
-        "rules that no recorded flow has hit, and the last hit of the others",
+        "show rules that no recorded flow matched, and when the other rules last matched",
         "  cilia policy unused\n  cilia policy unused --since 7d --fail\n"
         "  # without a cluster:\n  cilia policy unused --flows flows.json --policies now/\n",
     )
-    unused.add_argument("--fail", action="store_true", help="exit code 1 if there is one")
+    unused.add_argument("--fail", action="store_true", help="exit with code 1 if a rule is unused")
     add_recorded(unused)
     add_output(unused, list[RuleUse])
 
@@ -83,9 +83,9 @@ def add_verbs(verbs: Nouns) -> None:
 def run_diff(arguments: argparse.Namespace, recorded: Recorded) -> int:
     """Judge the recorded flows before and after."""
     if not arguments.files and not arguments.delete:
-        raise BadInput("policy diff", "name new policies by -f, or policies to remove by --delete")
+        raise BadInput("policy diff", "specify new policies with -f, or policies to remove with --delete")
     if recorded.policies is None and arguments.delete:
-        raise BadInput("--delete", "with --flows, name the policies in force by --policies")
+        raise BadInput("--delete", "with --flows, specify the current policies with --policies")
     puts = read_given(arguments) if arguments.files else {}
     removes = [find_named(arguments, recorded.policies or {}, name) for name in arguments.delete]
     before = None if recorded.policies is None else recorded.judge(recorded.in_force.values())
@@ -128,7 +128,7 @@ def _cells(change: FlowChange) -> tuple[object, ...]:
         change.count,
         format_time(change.first_ns),
         format_time(change.last_ns),
-        _first(because) or "no policy isolates any more",
+        _first(because) or "no longer isolated by any policy",
     )
 
 
@@ -140,7 +140,7 @@ def _first(texts: Iterable[str]) -> str:
 def run_unused(arguments: argparse.Namespace, recorded: Recorded) -> int:
     """Print the rules with their last hits; exit code 1 with ``--fail`` if one has none."""
     if recorded.policies is None:
-        raise BadInput("--flows", "name the policies in force by --policies")
+        raise BadInput("--flows", "specify the current policies with --policies")
     uses = use_rules(recorded.judge(recorded.in_force.values()), recorded.observed)
     unused = [use for use in uses if not use.flows]
     ordered = sorted(uses, key=lambda use: (use.last_ns, use.policy, use.rule))

@@ -25,7 +25,7 @@ EDITORS = ("KUBE_EDITOR", "VISUAL", "EDITOR")
 
 def add_verbs(verbs: Nouns) -> None:
     """Add the verb."""
-    summary = "change a policy in $EDITOR, unless somebody else does meanwhile"
+    summary = "edit a policy in $EDITOR; fails if the policy is changed in the meantime"
     parser = command(verbs, "edit", edit, summary, "  cilia policy edit shop/web --wait -m 'port 8080, too'\n")
     parser.add_argument("name", metavar="NAME", help=NAME)
     add_namespace(parser)
@@ -44,11 +44,11 @@ def edit(arguments: argparse.Namespace) -> int:
         manifests = PolicyManifests(namespace, arguments.allow_unenforced, strict=True, oversized=oversized)
         edited = read_manifests([file.name], manifests)
         if [*edited] != [key]:
-            raise BadInput(key, "an edit keeps kind, namespace and name; nothing was changed")
+            raise BadInput(key, "an edit must not change the kind, namespace or name; nothing was changed")
         change = partial(store, documents=[edited[key].document], cause="edit", based_on={key: row})
         code = with_session(change)(arguments)
     except BaseException:
-        note(f"your text is kept in {file.name}")
+        note(f"your edits are saved in {file.name}")
         raise
     Path(file.name).unlink()
     return code
@@ -64,4 +64,4 @@ async def _fetch(arguments: argparse.Namespace) -> tuple[str, PolicyObject]:
 def _run_editor(path: str) -> None:
     editor = next(filter(None, map(os.environ.get, EDITORS)), "vi")
     if code := subprocess.run(f"{editor} {shlex.quote(path)}", shell=True, check=False).returncode:
-        raise BadInput(editor, f"the editor ended with {code}; nothing was changed")
+        raise BadInput(editor, f"the editor exited with code {code}; nothing was changed")

@@ -24,7 +24,9 @@ class NoSuggestion(Failure):
     """Error of a flow that no further policy would allow, or that needs none."""
 
     def __init__(self, explained: Explained) -> None:
-        reason = "it is allowed already" if explained.allowed else "none can allow it; without --yaml you see why"
+        reason = (
+            "the flow is already allowed" if explained.allowed else "no policy can allow it; omit --yaml to see why"
+        )
         super().__init__(f"no policy is suggested for {explained.source} -> {explained.destination}: {reason}")
 
 
@@ -34,7 +36,7 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "explain",
         run,
-        "why a flow is allowed or denied, and what would allow it",
+        "explain why a flow is allowed or denied, and what would allow it",
         "  cilia policy explain --from shop/web --to shop/db --port 5432/TCP\n"
         "  cilia policy explain 192.0.2.7 shop/web http/TCP --expect denied\n"
         "  cilia policy explain shop/web service/shop/db 5432\n"
@@ -50,20 +52,24 @@ def add_verbs(verbs: Nouns) -> None:
 
 def add_report(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of :func:`report`."""
-    parser.add_argument("--expect", choices=("allowed", "denied"), help="exit code 1 if the verdict is the other")
-    parser.add_argument("--yaml", action="store_true", help="only the smallest policies that allow it")
+    parser.add_argument("--expect", choices=("allowed", "denied"), help="exit with code 1 if the verdict differs")
+    parser.add_argument("--yaml", action="store_true", help="print only the minimal policies that would allow the flow")
     add_output(parser, Explained)
 
 
 def add_flow(parser: argparse.ArgumentParser) -> None:
     """Add the arguments of which :func:`flow_request` makes a flow."""
-    parser.add_argument("words", nargs="*", default=[], metavar="FROM TO PORT", help="in place of these options")
+    parser.add_argument(
+        "words", nargs="*", default=[], metavar="FROM TO PORT", help="short form of --from, --to and --port"
+    )
     for side in ("from", "to"):
         peer = parser.add_mutually_exclusive_group()
         peer.add_argument(f"--{side}", metavar="NAME", help=END)
-        peer.add_argument(f"--{side}-labels", metavar="KEY=VALUE,...", help="a pod that would have these labels")
-        parser.add_argument(f"--{side}-namespace", metavar="NAME", help="its namespace, if not that of -n")
-    parser.add_argument("--port", help="80/TCP, a name of the destination's such as http/TCP, or 8/ICMP")
+        peer.add_argument(f"--{side}-labels", metavar="KEY=VALUE,...", help="a hypothetical pod with these labels")
+        parser.add_argument(
+            f"--{side}-namespace", metavar="NAME", help="namespace of that pod (default: the value of -n)"
+        )
+    parser.add_argument("--port", help="destination port: 80/TCP, a named port such as http/TCP, or 8/ICMP")
     add_namespace(parser)
 
 
@@ -90,7 +96,7 @@ def flow_request(arguments: argparse.Namespace) -> ExplainFlow:
     if not port:
         raise BadInput("--port", "is missing, such as 80/TCP or 8/ICMP")
     if surplus := next(words, ""):
-        raise BadInput(surplus, "is too much: a flow has a source, a destination and a port")
+        raise BadInput(surplus, "unexpected argument: a flow has only a source, a destination and a port")
     return ExplainFlow(source, destination, port)
 
 
@@ -101,7 +107,7 @@ def run(arguments: argparse.Namespace) -> int:
         cluster = read_cluster(arguments)
         return report(arguments, explain_flow(cluster.engine, request, cluster))
     if arguments.policies:
-        raise BadInput("--policies", "belongs to a described cluster: name one by -f")
+        raise BadInput("--policies", "requires a cluster description; specify one with -f")
 
     async def ask(arguments: argparse.Namespace, session: Session) -> int:
         return report(arguments, await explain_in_cluster(session, request))
@@ -138,9 +144,9 @@ def describe_explanation(explained: Explained) -> Iterator[str]:
 
 
 def _describe_side(side: Side) -> Iterator[str]:
-    verdict = "denied, but let through by an audit" if side.audited else "allowed" if side.allowed else "denied"
+    verdict = "denied, but forwarded in audit mode" if side.audited else "allowed" if side.allowed else "denied"
     if side.because is VerdictReason.REMOTE:
-        verdict = "not judged here"
+        verdict = "not evaluated here"
     yield f"{side.direction} of {side.subject}: {verdict}{describe_reason(side)}"
     yield from (f"    {path.policy}  {path.rule}" for path in side.rules)
     if side.services:
@@ -149,9 +155,9 @@ def _describe_side(side: Side) -> Iterator[str]:
     if side.allowed and not side.audited:
         return
     if side.because is VerdictReason.RULE:
-        yield "  no policy can allow it while this rule stands: deny wins"
+        yield "  no policy can allow it while this rule exists: deny rules take precedence"
     if side.nearest:
-        yield "  the rules that come nearest:"
+        yield "  closest rules:"
     for near in side.nearest:
         yield f"    {near.policy}  {near.rule}"
         yield from (f"      {describe_mismatch(item)}" for item in near.mismatches)
@@ -162,7 +168,7 @@ def _describe_side(side: Side) -> Iterator[str]:
 
 def describe_mismatch(item: Mismatch) -> str:
     """Return how a flow differs from a rule."""
-    difference = f"{item.kind.replace('-', ' ')}: wants {item.wanted}; here {item.found}"
+    difference = f"{item.kind.replace('-', ' ')}: requires {item.wanted}; found {item.found}"
     match item.criterion:
         case Criterion.SUBJECT | Criterion.PEER:
             return f"{item.criterion}: {difference}"
@@ -180,21 +186,21 @@ def describe_reason(side: Side) -> str:
         case VerdictReason.DEFAULT_DENY:
             return f" by default: nothing allows it, and these policies isolate {side.subject}:"
         case VerdictReason.CLOSED:
-            closed = f"the enforcement mode (or a pod without labels yet) closes {side.subject}"
+            closed = f"the enforcement mode (or a pod without labels yet) isolates {side.subject}"
             return f" by default: nothing allows it, and {closed}"
         case VerdictReason.OPEN:
             return f": no rule denies it, and no policy isolates {side.subject} in this direction"
         case VerdictReason.HOST:
             return ": a node always reaches its own pods"
         case VerdictReason.HAIRPIN:
-            return ": a pod always reaches itself by its service"
+            return ": a pod can always reach itself through its Service"
         case VerdictReason.MODE:
             return ": enforcement is off"
         case VerdictReason.PROHIBITED:
-            return ": such packets never pass between them, whatever policies say"
+            return ": such packets are always dropped between these peers, regardless of policy"
         case VerdictReason.NOT_ENFORCED:
-            return f": {side.subject} is no endpoint of the cluster; no policy is enforced there"
+            return f": {side.subject} is not an endpoint of the cluster; no policy is enforced there"
         case VerdictReason.REMOTE:
-            return f": {side.subject} is under its own cluster's policies; ask there too"
+            return f": {side.subject} is subject to its own cluster's policies; run this command there too"
         case _:
             assert_never(side.because)

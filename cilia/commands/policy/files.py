@@ -38,9 +38,9 @@ def add_files(parser: argparse.ArgumentParser, *, required: bool, things: str = 
         metavar="FILE",
         help=f"{things}: a file, a directory, or - for standard input; repeatable",
     )
-    parser.add_argument("-R", "--recursive", action="store_true", help="also the directories below")
+    parser.add_argument("-R", "--recursive", action="store_true", help="also read subdirectories")
     parser.add_argument(
-        "--strict", action="store_true", help=f"refuse objects that are no {things}; else they are skipped"
+        "--strict", action="store_true", help=f"reject objects that are not {things} instead of skipping them"
     )
 
 
@@ -53,7 +53,7 @@ def read_files(arguments: argparse.Namespace, manifests: Manifests[T]) -> dict[s
     """Read the objects of ``-f``, like :func:`read_manifests`; there must be one."""
     found = read_manifests(arguments.files, manifests, recursive=arguments.recursive)
     if not found:
-        raise BadInput(", ".join(map(_source, arguments.files)), f"holds no {manifests.noun}")
+        raise BadInput(", ".join(map(_source, arguments.files)), f"contains no {manifests.noun}")
     return found
 
 
@@ -74,8 +74,8 @@ def read_manifests(paths: Sequence[str], manifests: Manifests[T], *, recursive: 
         for source, text in texts.items():
             manifests.read(source, text)
     for skipped in manifests.skipped:
-        hint = "; 'cilia service apply' takes it" if skipped.endswith(": Service") else ""
-        warn(f"{skipped} is no {manifests.noun}, and is skipped{hint}")
+        hint = "; use 'cilia service apply' for it" if skipped.endswith(": Service") else ""
+        warn(f"{skipped} is not a {manifests.noun} and was skipped{hint}")
     for text in manifests.warnings:
         warn(text)
     if errors := [*unreadable, *manifests.errors]:
@@ -95,7 +95,7 @@ def _source(path: str) -> str:
 
 def _files(path: str, noun: str, *, recursive: bool) -> Iterator[str]:
     if "://" in path:
-        raise BadInput(path, f"URLs are not fetched; pipe it: curl -fsS URL | cilia {noun} apply -f -")
+        raise BadInput(path, f"URLs are not supported; use a pipe: curl -fsS URL | cilia {noun} apply -f -")
     if path == "-" or not Path(path).is_dir():
         yield path
         return
@@ -103,7 +103,8 @@ def _files(path: str, noun: str, *, recursive: bool) -> Iterator[str]:
     found = sorted(each for each in below if each.suffix in SUFFIXES and "/." not in f"/{each}")  # hidden: copies
     if not found:
         raise BadInput(
-            path, f"no {', '.join(SUFFIXES)} file in this directory{'' if recursive else '; -R looks below'}"
+            path,
+            f"no {', '.join(SUFFIXES)} file in this directory{'' if recursive else '; -R searches subdirectories'}",
         )
     yield from (str(path / each) for each in found)
 
@@ -119,4 +120,4 @@ def read_file(path: str) -> str:
     except OSError as error:
         raise BadInput(path, error.strerror or str(error)) from error
     except BadEncoding as error:
-        raise BadInput(_source(path), f"is no text: {error}") from error
+        raise BadInput(_source(path), f"not a text file: {error}") from error

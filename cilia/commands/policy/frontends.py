@@ -46,7 +46,9 @@ class NoBackend(Failure):
     """Error of a frontend about which policy is never asked."""
 
     def __init__(self, service: str, port: str) -> None:
-        super().__init__(f"the service {service} has no backend for {port}: its flows end before policy is asked")
+        super().__init__(
+            f"Service {service} has no backend for {port}: its flows are rejected or dropped before policy is evaluated"
+        )
 
 
 async def explain_in_cluster(session: Session, request: ExplainFlow) -> Explained:
@@ -61,7 +63,7 @@ async def explain_in_cluster(session: Session, request: ExplainFlow) -> Explaine
     if not backends:
         raise NoBackend(frontend.name, request.port)
     if len(backends) > MOST_JUDGED:
-        warn(f"only the first {MOST_JUDGED} of {len(backends)} backends are judged")
+        warn(f"only the first {MOST_JUDGED} of {len(backends)} backends are evaluated")
     protocol = protocol_name(frontend.service.ports[frontend.place].protocol)
     judged = [
         await _judge(session, request, address, f"{port}/{protocol}") for address, port, _ in backends[:MOST_JUDGED]
@@ -90,10 +92,10 @@ async def _find(session: Session, request: ExplainFlow) -> Frontend | None:
             if port == each.name or (port, protocol) == (str(each.port), each.protocol):
                 return Frontend(name, service, place)
         ports = ", ".join(f"{each.port}/{protocol_name(each.protocol)}" for each in service.ports)
-        raise BadInput(f"--port {request.port}", f"is no port of {name}, which has {ports or 'none'}")
+        raise BadInput(f"--port {request.port}", f"not a port of {name}, which has {ports or 'none'}")
     if not (address := as_address(request.destination.name)):
         return None
-    services = await if_known(f"whether {address} is a service's", session.read(SERVICES))
+    services = await if_known(f"whether {address} is a Service address", session.read(SERVICES))
     return await _find_at(session, services or {}, address, *read_port(request.port))
 
 

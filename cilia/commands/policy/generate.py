@@ -19,13 +19,13 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "generate",
         with_recorded(run),
-        "policies that allow what was recorded as allowed, and nothing else",
+        "generate policies that allow only the flows recorded as allowed",
         "  cilia policy generate --from-flows --namespace shop > shop.yaml\n"
         "  cilia policy generate --from-flows --workload shop/db --since 7d\n"
         "  # without a cluster:\n  cilia policy generate --from-flows --labels app=web --flows flows.json\n\n"
-        "exit codes: 0 exact, 1 an allowed flow can't be kept or more is opened than was seen, 2 wrong input\n",
+        "exit codes: 0 exact, 1 a recorded flow is lost or extra traffic is allowed, 2 invalid input\n",
     )
-    parser.add_argument("--from-flows", action="store_true", required=True, help="from what was recorded")
+    parser.add_argument("--from-flows", action="store_true", required=True, help="generate from recorded flows")
     parser.add_argument("-n", "--namespace", default="", help="for the workloads of this namespace")
     parser.add_argument("--workload", default="", metavar="NAMESPACE/NAME", help="for this workload")
     parser.add_argument("-l", "--labels", default="", metavar="KEY=VALUE,...", help="for workloads with these labels")
@@ -33,7 +33,10 @@ def add_verbs(verbs: Nouns) -> None:
         "--most-addresses",
         type=parse_count,
         default=16,
-        help="prefixes outside of the cluster that a rule lists; more become the entity world (default %(default)s)",
+        help=(
+            "maximum number of external prefixes in a rule; above it, "
+            "the rule uses the entity world (default %(default)s)"
+        ),
     )
     add_recorded(parser, policies=False)
     add_output(parser, Proposal)
@@ -48,7 +51,7 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
     wanted = WorkloadFilter(arguments.namespace, arguments.workload, labels)
     proposal = generate(recorded.observed, wanted, max_prefixes=arguments.most_addresses, home=recorded.options.home)
     if not proposal.policies:
-        raise BadInput("policy generate", "no recorded allowed flow of such a workload")
+        raise BadInput("policy generate", "no allowed flow was recorded for a matching workload")
     if arguments.output.is_data and arguments.output.form != "yaml":  # YAML is what can be applied
         arguments.output.data(proposal)
     else:
@@ -59,7 +62,7 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
 
 def _note(proof: Proof) -> None:
     note(
-        f"proven by the engine: {count(proof.kept, 'side')} of recorded allowed flows stay allowed, "
+        f"verified by the policy engine: {count(proof.kept, 'side')} of recorded allowed flows stay allowed, "
         f"{proof.refused} others that were tried are denied"
     )
     for lost in proof.lost:

@@ -30,28 +30,30 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "history",
         with_session(show_history),
-        "revisions of policy, the newest first; one of them with its diff",
+        "list policy revisions, newest first, or show the diff of one",
         "  cilia policy history\n  cilia policy history 4711\n  cilia policy history --policy shop/web\n",
     )
     add_history(history, "--policy", NAME)
-    summary = "wait until a revision is in force"
+    summary = "wait until a revision is enforced"
     wait = command(verbs, "wait", with_session(wait_realised), summary, "  cilia policy wait 4711\n")
-    wait.add_argument("revision", type=int, nargs="?", default=0, help="as printed by apply (default: the newest)")
-    add_seconds(wait, "--timeout", 10.0, "give up after (default %(default)s)")
+    wait.add_argument(
+        "revision", type=int, nargs="?", default=0, help="revision, as printed by apply (default: the newest)"
+    )
+    add_seconds(wait, "--timeout", 10.0, "maximum time to wait (default %(default)s)")
     add_output(wait, Realised)
     rollback = command(
         verbs,
         "rollback",
         with_session(roll_back),
-        "make all policies what they were at a revision, in one transaction",
+        "restore all policies to a revision, in one transaction",
         "  cilia policy rollback 4711 --dry-run\n  cilia policy rollback 4711 --wait\n",
     )
-    rollback.add_argument("revision", type=int, help="as 'history' prints it; 0: before the oldest that it has")
-    add_change(rollback)
-    add_change(
-        command(verbs, "undo", with_session(undo), "take the newest revision back", "  cilia policy undo --wait\n")
+    rollback.add_argument(
+        "revision", type=int, help="revision, as shown by 'history'; 0 is the state before the oldest stored revision"
     )
-    summary = "the revisions and authors of the rules that decide a flow"
+    add_change(rollback)
+    add_change(command(verbs, "undo", with_session(undo), "revert the newest revision", "  cilia policy undo --wait\n"))
+    summary = "show the revisions and authors of the rules that decide a flow"
     blame = command(
         verbs, "blame", with_session(show_blame), summary, "  cilia policy blame shop/web shop/db 5432/TCP\n"
     )
@@ -61,9 +63,11 @@ def add_verbs(verbs: Nouns) -> None:
 
 def add_history(parser: argparse.ArgumentParser, option: str, name: str) -> None:
     """Add the arguments of a verb ``history``; ``option`` names one object."""
-    parser.add_argument("revision", type=int, nargs="?", default=0, help="show this one, with its diff")
-    parser.add_argument(option, default="", metavar="NAME", help=f"only what changed it: {name}")
-    parser.add_argument("--limit", type=parse_count, default=20, help="how many (default %(default)s)")
+    parser.add_argument("revision", type=int, nargs="?", default=0, help="show this revision with its diff")
+    parser.add_argument(option, default="", metavar="NAME", help=f"only revisions that changed this object: {name}")
+    parser.add_argument(
+        "--limit", type=parse_count, default=20, help="maximum number of revisions (default %(default)s)"
+    )
     add_namespace(parser)
     add_output(parser, list[HistoryRow], "name")
 
@@ -81,7 +85,7 @@ async def ask_history(session: Session, query: HistoryQuery, noun: str = "policy
         if refused.problem.code is not ProblemCode.NOT_FOUND:
             raise
     kept = await ask(HistoryQuery(limit=1, brief=True))
-    there = f"the oldest is {kept.oldest}, the newest {kept.rows[0].revision}" if kept.rows else "there is none yet"
+    there = f"the oldest is {kept.oldest}, the newest {kept.rows[0].revision}" if kept.rows else "the history is empty"
     raise BadInput(f"revision {query.revision}", f"is not in 'cilia {noun} history': {there}")
 
 
@@ -156,7 +160,7 @@ async def show_blame(arguments: argparse.Namespace, session: Session) -> None:
         return
     say(next(describe_explanation(blamed.explained)))
     rows = [(policy_name(each.policy), each.rule or "(isolates)", *_origin_cells(each)) for each in blamed.origins]
-    arguments.output.table(("policy", "rule", *COLUMNS), rows, empty="no policy has a say in it", extra=("time",))
+    arguments.output.table(("policy", "rule", *COLUMNS), rows, empty="no policy applies to this flow", extra=("time",))
 
 
 def _origin_cells(origin: Origin) -> tuple[object, ...]:

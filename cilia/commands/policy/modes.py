@@ -30,18 +30,23 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "mode",
         with_session(show_or_set_mode),
-        "show or set when pods are denied by default: where a policy isolates them, always, or never",
+        "show or set the enforcement mode: deny by default where a policy isolates a pod, always, or never",
         "  cilia policy mode\n  cilia policy mode always --wait\n",
     )
-    mode.add_argument("mode", nargs="?", choices=[each.value for each in Mode], help="never: no policy has any effect")
+    mode.add_argument(
+        "mode",
+        nargs="?",
+        choices=[each.value for each in Mode],
+        help="new mode; with 'never', no policy has any effect",
+    )
     audit = command(
         verbs,
         "audit",
         with_session(set_audit),
-        "let what would be denied through, and report it: in the whole cluster, or for some policies",
+        "set audit mode for the cluster or for some policies: report denials without dropping packets",
         "  cilia policy audit on --wait\n  cilia policy audit on shop/web shop/db\n  cilia policy audit off shop/web\n",
     )
-    audit.add_argument("state", choices=("on", "off"), help="begin or end it")
+    audit.add_argument("state", choices=("on", "off"), help="turn audit mode on or off")
     audit.add_argument("names", nargs="*", default=[], metavar="NAME", help=f"{NAME} (default: the cluster)")
     add_namespace(audit)
     add_change(mode, ChangeReport | EnforcementView)
@@ -67,7 +72,7 @@ async def show_or_set_mode(arguments: argparse.Namespace, session: Session) -> i
 async def set_audit(arguments: argparse.Namespace, session: Session) -> int:
     """Switch the audit of the cluster, or of some policies."""
     if not arguments.names and (arguments.namespace or arguments.kind):
-        raise BadInput("policy audit", "name the policies: without a name it is about the whole cluster")
+        raise BadInput("policy audit", "specify policy names; without a name, the command applies to the whole cluster")
     known, audit = await session.read(POLICIES), arguments.state == "on"
     keys = [find_named(arguments, known, name) for name in arguments.names]
     documents = {key: annotated(known[key].document, audit=audit) for key in keys}

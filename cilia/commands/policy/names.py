@@ -8,7 +8,7 @@ from cilia.contracts.tables import PolicyObject, is_policy_called, policy_name
 from cilia.errors import BadInput, Unknown
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
 
-NAME = "[kind/]namespace/name, or a name in the namespace"
+NAME = "[kind/]namespace/name, or a name in the -n namespace"
 
 
 def find_key(known: Collection[str], name: str, namespace: str | None = None, kind: str = "") -> str:
@@ -26,7 +26,7 @@ def find_key(known: Collection[str], name: str, namespace: str | None = None, ki
     if not found:
         raise Unknown("policy", wanted[0].removeprefix("default/"), map(policy_name, among))
     if len(found) > 1:
-        raise BadInput(name, f"several have this name; name one: {', '.join(sorted(found))}")
+        raise BadInput(name, f"ambiguous name; use one of: {', '.join(sorted(found))}")
     return found[0]
 
 

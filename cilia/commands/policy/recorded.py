@@ -63,7 +63,9 @@ class Recorded:
 def add_recorded(parser: argparse.ArgumentParser, *, policies: bool = True) -> None:
     """Add the arguments that say which flows, and which policies are in force."""
     parser.add_argument(
-        "--flows", metavar="FILE", help="recorded flows as 'cilia flows -o json' prints them, instead of a cluster's"
+        "--flows",
+        metavar="FILE",
+        help="read flows from this file (output of 'cilia flows -o json') instead of a cluster",
     )
     if policies:
         parser.add_argument(
@@ -71,7 +73,7 @@ def add_recorded(parser: argparse.ArgumentParser, *, policies: bool = True) -> N
             action="append",
             default=[],
             metavar="FILE",
-            help="with --flows: the policies in force; file or directory, repeatable",
+            help="with --flows: the current policies, as a file or directory; repeatable",
         )
     add_since(parser)
 
@@ -101,7 +103,7 @@ def _from_files(arguments: argparse.Namespace) -> Recorded:
 
 
 def _no_services() -> dict[str, ServicePart]:
-    note("with --flows no service is known: toServices allows and denies nobody here")
+    note("Services are unknown with --flows, so toServices rules match nothing")
     return {}
 
 

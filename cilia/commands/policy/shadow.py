@@ -38,7 +38,7 @@ class NotInShadow(BadInput):
     """Error of a policy that is asked about as if it were in shadow."""
 
     def __init__(self, key: str) -> None:
-        super().__init__(policy_name(key), "is not in shadow; 'cilia policy apply --shadow' puts a policy there")
+        super().__init__(policy_name(key), "is not in shadow mode; use 'cilia policy apply --shadow' first")
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -47,13 +47,13 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "shadow",
         run_shadow,
-        "the verdicts that policies in shadow would give: on recorded flows, or as they happen",
+        "show the verdicts that shadow policies would give, for recorded or live flows",
         "  cilia policy apply -f new.yaml --shadow\n  cilia policy shadow\n  cilia policy shadow shop/new\n"
         "  cilia policy shadow --follow\n  cilia policy promote shop/new --wait\n",
     )
-    shadow.add_argument("name", nargs="?", help=f"{NAME}: its flows one by one")
+    shadow.add_argument("name", nargs="?", help=f"list the flows of this policy: {NAME}")
     shadow.add_argument("--follow", action="store_true", help="print verdicts as they are published")
-    shadow.add_argument("--count", type=parse_count, help="with --follow: end after so many")
+    shadow.add_argument("--count", type=parse_count, help="with --follow: exit after this many verdicts")
     add_recorded(shadow)
     add_namespace(shadow)
     add_output(shadow, list[ShadowView] | ShadowVerdict)
@@ -61,7 +61,7 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "promote",
         with_session(run_promote),
-        "put a policy in force that was in shadow",
+        "start enforcing a shadow policy",
         "  cilia policy promote shop/new --wait\n",
     )
     promote.add_argument("name", help=NAME)
@@ -83,7 +83,7 @@ def run_shadow(arguments: argparse.Namespace) -> int | None:
     if not arguments.follow:
         return with_recorded(show)(arguments)
     if arguments.flows:
-        raise BadInput("--follow", "follows a running cluster, not a file")
+        raise BadInput("--follow", "needs a running cluster; cannot be combined with --flows")
     return with_session(follow)(arguments)
 
 
@@ -116,7 +116,7 @@ def show(arguments: argparse.Namespace, recorded: Recorded) -> None:
             )
             for key, each in found.items()
         ]
-        arguments.output.table(columns, rows, empty="no policy is in shadow")
+        arguments.output.table(columns, rows, empty="no shadow policies")
 
 
 def _times(changes: tuple[FlowChange, ...]) -> int:

@@ -26,27 +26,37 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "verdicts",
         print_verdicts,
-        "the verdict of every flow in a described cluster, as JSON; needs no running cluster",
+        "print the verdict of every flow in a cluster description, as JSON; needs no cluster",
         "  cilia policy verdicts -f cluster.json\n"
         "  cilia policy verdicts -f cluster.yaml --policies policies/ --port 80/TCP --port dns/UDP\n",
     )
     add_description(judge)
     add_output(judge, Verdicts, default="json")
     judge.add_argument(
-        "--port", dest="ports", action="append", default=[], help="instead of the description's probes; repeatable"
+        "--port",
+        dest="ports",
+        action="append",
+        default=[],
+        help="probe this port instead of the description's; repeatable",
     )
 
 
 def add_description(parser: argparse.ArgumentParser, *, required: bool = True) -> None:
     """Add the arguments of which :func:`read_cluster` makes a cluster."""
-    parser.add_argument("-f", "--file", required=required, help="description of a cluster (docs/policy.md), or -")
+    parser.add_argument(
+        "-f", "--file", required=required, help="cluster description (docs/policy.md), or - for standard input"
+    )
     add_policies(parser)
 
 
 def add_policies(parser: argparse.ArgumentParser) -> None:
     """Add the policies beside a description."""
     parser.add_argument(
-        "--policies", action="append", default=[], metavar="FILE", help="file or directory beside its own; repeatable"
+        "--policies",
+        action="append",
+        default=[],
+        metavar="FILE",
+        help="additional policy file or directory; repeatable",
     )
 
 
@@ -63,8 +73,8 @@ def print_verdicts(arguments: argparse.Namespace) -> None:
     cluster = read_cluster(arguments)
     probes = tuple(arguments.ports) or cluster.description.probes
     if not probes:
-        raise BadInput(arguments.file, "no probes: name ports there, or by --port 80/TCP")
-    with note_if_slow("judging all flows"):
+        raise BadInput(arguments.file, "no probes: list ports in the file, or pass --port 80/TCP")
+    with note_if_slow("evaluating all flows"):
         found = [*judge_all(cluster, probes)]
     if arguments.output.is_data:
         arguments.output.data(Verdicts(found))

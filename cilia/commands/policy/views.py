@@ -53,17 +53,17 @@ class PolicyView(PolicyState, frozen=True, kw_only=True):
 
 def add_verbs(verbs: Nouns) -> None:
     """Add the verbs."""
-    summary = "policies, how many endpoints each selects, and whether it is in force"
+    summary = "list policies, their state and how many endpoints each selects"
     listing = command(verbs, "list", with_session(show), summary, "  cilia policy list -n shop\n  cilia get cnp -A\n")
     get = command(
         verbs,
         "get",
         with_session(show_one),
-        "one policy as it was written, or what is in force for an endpoint; else the list",
+        "print one policy as YAML, show an endpoint's policy map, or list several policies",
         "  cilia policy get shop/allow-web\n  cilia policy get --endpoint shop/web\n",
     )
-    get.add_argument("--endpoint", metavar="NAME", help="the entries that its kernel holds for it")
-    summary = "the selectors of policies, and how many each selects"
+    get.add_argument("--endpoint", metavar="NAME", help="show the policy map entries of this endpoint")
+    summary = "list policy selectors and how many endpoints each selects"
     selectors = command(
         verbs, "selectors", with_session(show_selectors), summary, "  cilia policy selectors shop/web\n"
     )
@@ -92,7 +92,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         async for some in _inspect(session, "states", keys, PolicyStates):
             states |= some.states
     except (Unavailable, Refused) as error:
-        warn(f"what is in force is not known: {error}")
+        warn(f"failed to look up the state of the policies: {error}")
     views = [_view(known[key], states.get(key)) for key in keys]
     if output.is_data:
         output.data(views)
@@ -132,7 +132,7 @@ async def show_selectors(arguments: argparse.Namespace, session: Session) -> Non
 async def show_one(arguments: argparse.Namespace, session: Session) -> None:
     """Print a policy's document, an endpoint's entries, or else the list."""
     if arguments.endpoint and arguments.names:
-        raise BadInput("policy get", "name a policy, or an endpoint by --endpoint")
+        raise BadInput("policy get", "specify either a policy name or --endpoint, not both")
     if arguments.endpoint:
         await _show_entries(arguments, session)
     elif len(arguments.names) != 1 or arguments.output.form in ("name", "wide"):

@@ -51,16 +51,22 @@ def add_verbs(verbs: Nouns) -> None:
         verbs,
         "watch",
         with_session(watch_directory),
-        "keep the policies the same as the files of a directory",
+        "keep policies in sync with the files in a directory",
         "  cilia policy watch /etc/cilia/policies\n  cilia policy watch policies/ --once\n",
     )
-    watch.add_argument("directory", type=Path, help="its .yaml, .yml and .json files; not those below")
-    watch.add_argument("--owner", default="", help="owner of the policies in their records (default: the directory)")
+    watch.add_argument(
+        "directory", type=Path, help="directory of .yaml, .yml and .json files; subdirectories are ignored"
+    )
+    watch.add_argument("--owner", default="", help="owner to record for the policies (default: the directory)")
     add_namespace(watch)
-    add_seconds(watch, "--debounce", 0.5, "apply a change once the files stay the same for (default %(default)s)")
-    watch.add_argument("--adopt", action="store_true", help="take over policies of the same name that nobody owns")
+    add_seconds(
+        watch, "--debounce", 0.5, "apply a change once the files are stable for this long (default %(default)s)"
+    )
+    watch.add_argument(
+        "--adopt", action="store_true", help="take over existing policies of the same name that have no owner"
+    )
     add_allow_unenforced(watch)
-    watch.add_argument("--once", action="store_true", help="end after the first time; exit code 1 if a file is broken")
+    watch.add_argument("--once", action="store_true", help="sync once and exit; exit code 1 if a file is invalid")
     add_output(watch, Synced)
 
 
@@ -68,14 +74,14 @@ async def watch_directory(arguments: argparse.Namespace, session: Session) -> in
     """Sync until told to stop."""
     directory = arguments.directory.absolute()
     if not directory.is_dir():
-        raise BadInput(str(directory), "is no directory")
+        raise BadInput(str(directory), "not a directory")
     watcher = Watcher(session, directory, arguments)
     if arguments.once:
         return 1 if (await watcher.sync()).broken else 0
     loop = asyncio.get_running_loop()
     applied: Fingerprints | None = None
     synced = loop.time()
-    note(f"watching {directory}; ^C ends")
+    note(f"watching {directory}; press Ctrl-C to stop")
     while True:
         now = read_fingerprints(directory)
         if now is not None and (now != applied or loop.time() - synced > RESYNC_SECONDS):
@@ -84,7 +90,7 @@ async def watch_directory(arguments: argparse.Namespace, session: Session) -> in
                 if applied is not None:
                     await watcher.sync()
             except Unavailable as error:
-                note(f"{error}; again in a moment")
+                note(f"failed to sync the policies, will retry: {error}")
                 applied = None
             synced = loop.time()
         await asyncio.sleep(LOOK_SECONDS)
@@ -198,5 +204,5 @@ class Watcher:
                 note(f"revision {synced.changed.revision}")
             for name, reason in synced.broken.items():
                 if self.reported.get(name) != reason:
-                    note(f"{'' if name in reason else name + ': '}{reason}; its policies stay as they are")
+                    note(f"{'' if name in reason else name + ': '}{reason}; its policies are left unchanged")
         self.reported = dict(synced.broken)

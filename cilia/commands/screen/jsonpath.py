@@ -59,7 +59,7 @@ def _path(text: str) -> Callable[[Any], list[Any]]:
     try:
         path = parse("$" + steps.replace(".[", "["))
     except JSONPathError as error:
-        raise ValueError(f"{text!r} is no path: {error}") from error
+        raise ValueError(f"{text!r} is not a valid JSONPath: {error}") from error
 
     def find(data: Any) -> list[Any]:
         root = {"items": data} if isinstance(data, list) and steps.startswith(".items") else data
@@ -68,7 +68,7 @@ def _path(text: str) -> Callable[[Any], list[Any]]:
         except (LookupError, TypeError):  # an index of what is no list
             return []
         except re.error as error:
-            raise BadInput(text, f"has no regular expression: {error}") from error
+            raise BadInput(text, f"invalid regular expression: {error}") from error
 
     return find
 

@@ -38,25 +38,35 @@ def add_verbs(verbs: Nouns) -> None:
         "  kubectl get svc,endpointslices -o yaml | cilia service apply -f -\n"
         "  # without a cluster:\n  cilia service apply -f examples/services --dry-run=client\n"
     )
-    apply = command(verbs, "apply", apply_objects, "store services, slices and pools, all or none", examples)
+    apply = command(
+        verbs, "apply", apply_objects, "create or update Services, EndpointSlices and pools atomically", examples
+    )
     add_files(apply, required=True, things="services")
     add_change(apply, ServicesReport | list[ValidObject])
     examples = "  cilia service delete shop/catalog --wait\n  cilia service delete -f examples/services\n"
-    delete = command(verbs, "delete", delete_objects, "remove services, slices and pools, all or none", examples)
+    delete = command(verbs, "delete", delete_objects, "delete Services, EndpointSlices and pools atomically", examples)
     delete.add_argument("names", nargs="*", default=[], metavar="NAME", help=NAME)
     for thing in ("slice", "pool"):
-        delete.add_argument(f"--{thing}", action="append", default=[], metavar="NAME", help=f"a {thing}; repeatable")
+        delete.add_argument(
+            f"--{thing}", action="append", default=[], metavar="NAME", help=f"{thing} to delete; repeatable"
+        )
     add_files(delete, required=False, things="services")
     add_change(delete, ServicesReport)
     examples = (
         "  cilia service mark shop/catalog catalog-1 --state maintenance --wait\n"
         "  cilia service mark shop/catalog 10.244.1.7 --weight 10\n"
     )
-    mark = command(verbs, "mark", mark_backend, "set a backend's state or weight, while it is one", examples)
+    mark = command(
+        verbs, "mark", mark_backend, "override a backend's state or weight for as long as it is a backend", examples
+    )
     mark.add_argument("name", metavar="SERVICE", help=NAME)
-    mark.add_argument("backend", metavar="BACKEND", help="its address, its pod's name, or CLUSTER/POD")
-    mark.add_argument("--state", choices=MARKS, metavar="STATE", help=f"{', '.join(MARKS)}; active takes a mark back")
-    mark.add_argument("--weight", type=partial(parse_number, MOST_WEIGHT), help="its share of new flows; 100 is usual")
+    mark.add_argument("backend", metavar="BACKEND", help="backend address, pod name, or CLUSTER/POD")
+    mark.add_argument("--state", choices=MARKS, metavar="STATE", help=f"{', '.join(MARKS)}; active clears the override")
+    mark.add_argument(
+        "--weight",
+        type=partial(parse_number, MOST_WEIGHT),
+        help="relative share of new flows; the normal weight is 100",
+    )
     mark.set_defaults(dry_run="none")
     add_wait(mark, ServicesReport)
     for parser in (apply, delete, mark):
@@ -95,7 +105,7 @@ def delete_objects(arguments: argparse.Namespace) -> int:
         *(_read_given(arguments) if arguments.files else ()),
     )
     if not keys:
-        raise BadInput("service delete", "name services, a --slice or a --pool, or their files by -f")
+        raise BadInput("service delete", "specify Service names, --slice, --pool, or files with -f")
 
     async def remove(arguments: argparse.Namespace, session: Session) -> int:
         await find_services(session, services)
@@ -108,7 +118,7 @@ def delete_objects(arguments: argparse.Namespace) -> int:
 def mark_backend(arguments: argparse.Namespace) -> int:
     """Set a backend's state or weight."""
     if arguments.state is None and arguments.weight is None:
-        raise BadInput("service mark", "give --state or --weight")
+        raise BadInput("service mark", "specify --state or --weight")
 
     async def mark(arguments: argparse.Namespace, session: Session) -> int:
         (service,) = await find_services(session, [qualify(arguments, arguments.name)])

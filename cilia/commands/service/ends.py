@@ -27,10 +27,12 @@ class Destination(NamedTuple):
         """Read it; an address needs a port's number."""
         found = _DESTINATION.fullmatch(text)
         if found is None:
-            raise BadInput(f"--to {text}", "is not like shop/web:http, 10.96.0.10:53/UDP or [fd00:96::1]:80")
+            raise BadInput(
+                f"--to {text}", "expected a value such as shop/web:http, 10.96.0.10:53/UDP or [fd00:96::1]:80"
+            )
         ipv6, host, port, protocol = found.groups("")
         if (address := as_address(ipv6 or host)) and not (port.isdigit() and 0 < int(port) <= 0xFFFF):
-            raise BadInput(f"--to {text}", "an address needs a port of 1 to 65535")
+            raise BadInput(f"--to {text}", "an address needs a port from 1 to 65535")
         return cls(address or ipv6 or host, port, protocol.upper())
 
 
@@ -69,7 +71,7 @@ def find_client(name: str, to: Destination, nodes: Sequence[Node], pods: Sequenc
     if address in owners:
         return Client(f"node/{owners[address].name}", (address,), owners[address])
     if not nodes:
-        raise BadInput(f"--from {name}", "the cluster has no node at which it could arrive")
+        raise BadInput(f"--from {name}", "the cluster has no node to receive external traffic")
     return Client(address, (address,), owners.get(to.host, nodes[0]), is_external=True)
 
 
@@ -100,7 +102,7 @@ def _find_port(to: Destination, ports: Sequence[ServicePort]) -> ServicePort:
     ]
     if len(found) != 1:
         known = ", ".join(f"{to.host}:{port.port}/{protocol_name(port.protocol)}" for port in ports)
-        raise BadInput("--to", f"name one of the service's ports: {known}")
+        raise BadInput("--to", f"specify one of the Service's ports: {known}")
     return found[0]
 
 
@@ -109,4 +111,4 @@ def _first_flow(client: Client, to: Destination, frontends: Iterable[tuple[str, 
         for source in filter(None, client.addresses):
             if (":" in source) is (":" in address):
                 return TraceService(source, address, port, protocol, is_external=client.is_external)
-    raise BadInput(client.name, f"has no address of the family of {to.host}")
+    raise BadInput(client.name, f"has no address in the same IP family as {to.host}")

@@ -10,7 +10,7 @@ from cilia.commands.session import Session, with_session
 
 def add_verbs(verbs: Nouns) -> None:
     """Add the verb."""
-    summary = "revisions, the newest first; one of them with its diff"
+    summary = "list Service revisions, newest first, or show the diff of one"
     examples = "  cilia service history --service shop/catalog\n  cilia service history 4711\n"
     add_history(command(verbs, "history", with_session(show), summary, examples), "--service", NAME)
 

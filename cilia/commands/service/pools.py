@@ -31,7 +31,7 @@ class BalancerPool(Struct, frozen=True):
 
 def add_verbs(verbs: Nouns) -> None:
     """Add the verb."""
-    summary = "the pools of LoadBalancer addresses"
+    summary = "list LoadBalancer address pools"
     add_output(
         command(verbs, "pools", with_session(show), summary, "  cilia service pools\n"), list[BalancerPool], "name"
     )

@@ -58,13 +58,17 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia service trace --from node/node1 --to 10.96.0.10:53/UDP\n"
         "  cilia service trace --from 198.51.100.7 --node node2 --to shop/frontend\n"
     )
-    summary = "which backend a client would get, why, and what policy says"
+    summary = "show which backend a client would get, why, and the policy verdict"
     parser = command(verbs, "trace", with_session(trace), summary, examples)
     parser.add_argument("--from", dest="client", required=True, help="a pod, node/NAME, or an address")
-    parser.add_argument("--to", required=True, metavar="FRONTEND", help="ADDRESS:PORT or SERVICE[:PORT], and /UDP")
-    parser.add_argument("--node", metavar="NAME", help="where a client outside arrives (default: any)")
+    parser.add_argument(
+        "--to", required=True, metavar="FRONTEND", help="ADDRESS:PORT or SERVICE[:PORT], optionally with /UDP"
+    )
+    parser.add_argument("--node", metavar="NAME", help="node at which an external client arrives (default: any)")
     port = partial(parse_number, 0xFFFF)
-    parser.add_argument("--source-port", type=port, default=0, metavar="PORT", help="the client's, which Maglev hashes")
+    parser.add_argument(
+        "--source-port", type=port, default=0, metavar="PORT", help="client source port, used in the Maglev hash"
+    )
     add_namespace(parser)
     add_output(parser, ServiceTrace)
 
@@ -87,7 +91,9 @@ async def _find_flow(arguments: argparse.Namespace, session: Session) -> tuple[C
     client = find_client(as_address(arguments.client) or qualify(arguments, arguments.client), to, nodes, pods)
     if arguments.node:
         if not client.is_external:
-            raise BadInput("--node", f"is for clients outside; {client.node.name} balances for {client.name}")
+            raise BadInput(
+                "--node", f"applies only to external clients; {client.name} is load-balanced on {client.node.name}"
+            )
         client = client._replace(node=find_node(arguments.node, nodes))
     if as_address(to.host):
         flow = flow_to_address(client, to)
@@ -104,7 +110,7 @@ async def _judge(session: Session, flow: TraceService, backends: Sequence[Traced
             continue
         port = f"{each.port}/{protocol_name(flow.protocol)}"
         request = ExplainFlow(PeerSelector(flow.source), PeerSelector(each.address), port)
-        explained = await if_known("what policy says", session.request("policy", "explain", request, Explained))
+        explained = await if_known("the policy verdict", session.request("policy", "explain", request, Explained))
         if explained is None:
             break
         judged[index] = replace(each, policy=explained)
@@ -120,9 +126,9 @@ def _print_trace(output: Output, result: ServiceTrace) -> None:
     output.table(*table, empty="no backends", extra=("node", "flows"))
     for each in backends:
         if each.why_not not in ("", each.state):
-            say(f"not {each.pod or each.address}{each.cluster and f' of {each.cluster}'}: {each.why_not}")
+            say(f"skipped {each.pod or each.address}{each.cluster and f' of {each.cluster}'}: {each.why_not}")
     if len(backends) > MOST_JUDGED:
-        note(f"policy was asked about the first {MOST_JUDGED}; 'cilia policy explain' tells of others")
+        note(f"policy was evaluated for the first {MOST_JUDGED} backends; use 'cilia policy explain' for the others")
     if verdicts := [each.policy for each in backends if each.chance and each.policy]:
         say("\n".join(("", *describe_explanation(min(verdicts, key=lambda each: each.allowed)))))
 

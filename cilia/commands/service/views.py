@@ -47,7 +47,7 @@ class ServiceDetails(ServiceView, frozen=True, kw_only=True):
 
 def add_verbs(verbs: Nouns) -> None:
     """Add the verbs."""
-    summary = "services, their addresses, and how many backends are active"
+    summary = "list Services, their addresses and the number of active backends"
     examples = "  cilia service list -n shop\n  cilia get svc shop/catalog -o 'jsonpath={.cluster_ips[0]}'\n"
     listing, get = add_listing(verbs, with_session(show), ServiceView, summary, examples)
     get.set_defaults(result=ServiceDetails | list[ServiceView])

@@ -40,7 +40,7 @@ def describe_choices(service: Service) -> Iterator[str]:
     lines = (
         (service.pending, f"pending: {service.pending}"),
         (True, f"algorithm: {chosen.algorithm}"),
-        (chosen.algorithm is Algorithm.MAGLEV, f"places in the table: {chosen.maglev_size}"),
+        (chosen.algorithm is Algorithm.MAGLEV, f"Maglev table size: {chosen.maglev_size}"),
         (chosen.affinity_seconds, f"session affinity: {chosen.affinity_seconds} s"),
         (chosen.preference, f"traffic distribution: {chosen.preference}"),
         (chosen.internal_local, "internal traffic policy: Local"),
@@ -52,7 +52,7 @@ def describe_choices(service: Service) -> Iterator[str]:
             f"sources {'denied' if chosen.denies_ranges else 'allowed'}: {', '.join(chosen.source_ranges)}",
         ),
         (not chosen.rejects, "without a backend: drop"),
-        (chosen.is_global, f"global: takes backends of {', '.join(chosen.clusters) or 'every cluster'}"),
+        (chosen.is_global, f"global: uses backends from {', '.join(chosen.clusters) or 'every cluster'}"),
         (chosen.is_global and not chosen.is_shared, "not shared: other clusters don't get its backends"),
         (chosen.cluster_affinity is not Affinity.NONE, f"cluster affinity: {chosen.cluster_affinity}"),
     )

@@ -17,17 +17,17 @@ def check_agents(survey: Survey, now_ns: int) -> Iterator[Check]:
     unready = [node for node in survey.agents if node not in answers or answers[node].state is not AgentState.READY]
     ready = f"{len(survey.agents) - len(unready)} of {len(survey.agents)} ready"
     if survey.nodes is None:
-        yield Check("agents", Level.ERROR, f"{ready}, and ipam doesn't tell whether there are more")
+        yield Check("agents", Level.ERROR, f"{ready}, but there may be more: failed to get the node list from ipam")
     elif not survey.agents:
         yield Check("agents", Level.ERROR, "no node has joined")
     elif unready:
-        yield Check("agents", Level.ERROR, f"{ready}, not {name_some(unready)}")
+        yield Check("agents", Level.ERROR, f"{ready}, not ready: {name_some(unready)}")
     else:
         yield Check("agents", Level.OK, ready)
     for node in unready:
         yield Check(node, Level.ERROR, _ailment(node, survey.agents[node], survey.stale.get(node), now_ns))
     if len({each.settings for each in answers.values()} - {""}) > 1:
-        yield Check("agents", Level.WARNING, "nodes differ in their settings: 'cilia config diff' says in which")
+        yield Check("agents", Level.WARNING, "settings differ between nodes: see 'cilia config diff'")
     for node, answer in answers.items():
         if node in survey.stale:
             yield Check(node, Level.WARNING, describe_staleness(node, survey.stale[node], now_ns))
@@ -36,22 +36,26 @@ def check_agents(survey: Survey, now_ns: int) -> Iterator[Check]:
 
 def _ailment(node: NodeName, answer: AgentStatus | Failure, staleness: Staleness | None, now_ns: int) -> str:
     if isinstance(answer, AgentStatus):
-        return f"{answer.state}: {answer.ailment or 'its tables are not complete'}"
+        return f"{answer.state}: {answer.ailment or 'its tables are not synced yet'}"
     if isinstance(answer, Refused):
         return answer.problem.message
     if staleness is not None:
         return describe_staleness(node, staleness, now_ns)
-    return "its agent doesn't answer; what it has stays in force"
+    return "its agent is not responding; the data plane keeps its last state"
 
 
 def describe_staleness(name: NodeName, staleness: Staleness, now_ns: int) -> str:
     """Return what it means that a node is stale, and what ends it."""
     silent = format_age((now_ns - staleness.since_ns) / 1e9)
     after = format_age(staleness.dead_after_seconds)
-    end = f"it is declared dead after {after} of silence" if staleness.dead_after_seconds else "it is never removed"
+    end = (
+        f"the node is removed after {after} without a heartbeat"
+        if staleness.dead_after_seconds
+        else "the node is never removed automatically"
+    )
     return (
-        f"{name} is stale: its agent is silent for {silent}. What it has stays in force; {end}, "
-        f"unless it is heard; 'cilia node delete {name}' removes it at once"
+        f"{name} is stale: no heartbeat for {silent}. The data plane keeps its last state; {end}; "
+        f"'cilia node delete {name}' removes it now"
     )
 
 
@@ -61,25 +65,28 @@ def _remarks(agent: AgentStatus) -> Iterator[str]:
     if agent.endpoints_ready < agent.endpoints:
         yield f"{count(agent.endpoints - agent.endpoints_ready, 'endpoint')} not ready"
     if agent.endpoints_audited:
-        yield f"{count(agent.endpoints_audited, 'endpoint')} under audit: nothing is denied there"
+        yield f"{count(agent.endpoints_audited, 'endpoint')} in audit mode: policy denials are not enforced"
     if agent.health and agent.health.endpoint_error:
         yield agent.health.endpoint_error
-    yield from (f"defence off: {defence}" for defence in agent.defences_off)
-    yield from (f"not protected: {each}, a network of somebody else's" for each in agent.unprotected_containers)
+    yield from (f"protection disabled: {defence}" for defence in agent.defences_off)
+    yield from (f"not protected: {each}, a network that Cilia does not manage" for each in agent.unprotected_containers)
 
 
 def _remarks_on(loop: LoopStatus) -> Iterator[str]:
     match loop.name:
         case LoopName.DRIFT if loop.failures:
-            yield f"drift: {count(loop.failures, 'foreign change')} in its kernel, repaired; the last: {loop.last_error}"
+            yield (
+                f"drift: repaired {count(loop.failures, 'external change')} to kernel state; the last: "
+                f"{loop.last_error}"
+            )
         case LoopName.FLOWS if loop.failures:
             yield f"{loop.failures} events were not shown: {loop.last_error}"
         case LoopName.FLOW_QUOTA if loop.pending:
-            yield f"{loop.last_error}: has its share of flows, and new ones only as others end"
+            yield f"{loop.last_error}: at the conntrack quota, so new flows are dropped until others end"
         case LoopName.SOCKET_HOOKS | LoopName.SOCKETS | LoopName.XDP | LoopName.POD_LABELS if loop.last_error:
             yield loop.last_error
         case LoopName.RECORDS:
             if loop.last_error:
                 yield loop.last_error
             if loop.failures:
-                yield f"{loop.failures} damaged files of endpoints' records are set aside; the log names them"
+                yield f"{loop.failures} damaged endpoint state files were set aside; see the agent's log"

@@ -11,12 +11,12 @@ from cilia.contracts.replicas import KvstoreMember, ReplicaStatus
 
 NEARLY_FULL: Final = 0.8
 WITHOUT: Final = {
-    "ipam": "no node joins or gets more addresses",
-    "identity": "no pod is connected",
-    "policy": "no policy changes",
-    "recorder": "no flow is recorded",
-    "loadbalancer": "no service or backend changes",
-    "operator": "nobody watches pools and certificates",
+    "ipam": "nodes cannot join or get more addresses",
+    "identity": "new pods cannot be connected",
+    "policy": "policies cannot be changed",
+    "recorder": "flows are not recorded",
+    "loadbalancer": "Services and backends are not updated",
+    "operator": "pools and certificates are not monitored",
 }
 """Service -> what stops without it."""
 
@@ -35,7 +35,7 @@ def check_control_plane(survey: Survey) -> Iterator[Check]:
     yield from check_stored_values(each for some in survey.replicas.values() for each in some)
     yield from check_policies(survey.policies)
     if survey.findings is None and survey.replicas["operator"]:
-        yield Check("operator", Level.WARNING, "its findings are not known")
+        yield Check("operator", Level.WARNING, "failed to read its warnings")
     for key, finding in sorted((survey.findings or {}).items()):
         kind, _, subject = key.partition("/")
         yield Check(kind, Level.WARNING, f"{subject}: {finding.text}")
@@ -46,9 +46,9 @@ def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
     members = {each.endpoint: each for each in sorted(seen, key=lambda each: (not each.problem, each.has_leader))}
     answering = [each for each in members.values() if not each.problem]
     if not members:
-        return Check("etcd", Level.WARNING, "not known: no service answers")
+        return Check("etcd", Level.WARNING, "state unknown: no component responds")
     if not answering:
-        return Check("etcd", Level.ERROR, f"no member answers; tried {name_some(members)}")
+        return Check("etcd", Level.ERROR, f"no member responds; tried {name_some(members)}")
     fullest = max(answering, key=lambda each: each.size_bytes / max(each.quota_bytes, 1))
     quorum = f"{len(answering)} of {count(len(members), 'member')}"
     space = f"{format_bytes(fullest.size_bytes)} of {format_bytes(fullest.quota_bytes)}"
@@ -57,9 +57,9 @@ def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
     if not any(each.has_leader for each in answering):
         return Check("etcd", Level.ERROR, f"no quorum; {quorum}")
     alarms = sorted({alarm for each in answering for alarm in each.alarms})
-    faults = [f"alarm {name_some(alarms)}: it takes no changes; see docs/operations.md"] if alarms else []
+    faults = [f"alarm {name_some(alarms)}: etcd rejects writes; see docs/operations.md"] if alarms else []
     if apart := [each.endpoint for each in members.values() if not each.has_leader]:
-        faults.append(f"quorum without {name_some(apart)}")
+        faults.append(f"members outside the quorum: {name_some(apart)}")
     if faults:
         return Check("etcd", Level.ERROR, f"{'; '.join(faults)}; {quorum}, {space}")
     if fullest.size_bytes > NEARLY_FULL * fullest.quota_bytes:
@@ -70,11 +70,11 @@ def check_kvstore(seen: Iterable[KvstoreMember]) -> Check:
 def check_service(service: str, replicas: Sequence[ReplicaStatus]) -> Check:
     """Judge a service by those of its replicas that answer."""
     if not replicas:
-        return Check(service, Level.ERROR, f"no replica answers; {WITHOUT[service]}")
+        return Check(service, Level.ERROR, f"no replica responds; {WITHOUT[service]}")
     expected = max(len(replicas), *(each.expected_replicas for each in replicas))
     leaders = [each.replica for each in replicas if each.leading]
     ailments = sorted(f"{each.replica}: {each.ailment}" for each in replicas if each.ailment)
-    state = f"{len(replicas)} of {count(expected, 'replica')}, {name_some(leaders) or 'none'} leads"
+    state = f"{len(replicas)} of {count(expected, 'replica')}, {name_some(leaders) or 'none'} is leading"
     is_well = leaders and not ailments and len(replicas) == expected
     return Check(service, Level.OK if is_well else Level.ERROR, "; ".join((*ailments, state)))
 
@@ -88,7 +88,7 @@ def check_stored_values(replicas: Iterable[ReplicaStatus]) -> Iterator[Check]:
 def check_policies(summary: PolicySummary | None) -> Iterator[Check]:
     """Yield whether policies are enforced at all, and whether each is, everywhere."""
     if summary is None:
-        yield Check("policies", Level.ERROR, "not known: the policy service doesn't tell")
+        yield Check("policies", Level.ERROR, "state unknown: the policy component does not respond")
         return
     if summary.mode == "never":
         yield Check("enforcement", Level.WARNING, "mode never: no policy has any effect")
@@ -99,7 +99,7 @@ def check_policies(summary: PolicySummary | None) -> Iterator[Check]:
     counts = {each: summary.conditions[each] for each in Condition if each in summary.conditions}
     stored = ", ".join((f"{summary.policies} stored", *(f"{number} {each}" for each, number in counts.items())))
     if summary.stragglers:
-        late = f"revision {summary.revision} is not in force on {name_some(summary.stragglers)}"
+        late = f"revision {summary.revision} is not enforced on {name_some(summary.stragglers)}"
         yield Check("policies", Level.ERROR, f"{late}; {stored}")
     elif Condition.UNREADABLE in counts:
         yield Check("policies", Level.ERROR, stored)

@@ -35,10 +35,10 @@ def add_parser(nouns: Nouns) -> None:
         "  cilia status\n  cilia status --wait --brief\n\nexit codes: 0 OK or WARNING, 1 DEGRADED, 3 UNREACHABLE\n"
     )
     parser = sole_command(nouns, "status", lambda arguments: asyncio.run(show(arguments)), examples)
-    parser.add_argument("--brief", action="store_true", help="only the verdict")
-    parser.add_argument("--strict", action="store_true", help="exit code 1 for a warning, too")
-    parser.add_argument("--wait", action="store_true", help="ask again until the exit code would be 0")
-    add_seconds(parser, "--timeout", 300.0, "of --wait (default %(default)s)")
+    parser.add_argument("--brief", action="store_true", help="print only the summary line")
+    parser.add_argument("--strict", action="store_true", help="also exit with code 1 for warnings")
+    parser.add_argument("--wait", action="store_true", help="repeat the check until it succeeds")
+    add_seconds(parser, "--timeout", 300.0, "timeout for --wait (default %(default)s)")
     add_output(parser, StatusReport)
 
 
@@ -49,7 +49,7 @@ async def show(arguments: argparse.Namespace) -> int:
         arguments.cluster = KUBERNETES
     clock, told = asyncio.get_running_loop().time, ""
     deadline = clock() + arguments.timeout
-    with note_if_slow("waiting for parts that don't answer"):
+    with note_if_slow("waiting for unresponsive components"):
         while codes[(report := await _examine(arguments)).verdict] and arguments.wait and clock() < deadline:
             if report.summary != told:
                 told = report.summary
@@ -66,13 +66,15 @@ async def show(arguments: argparse.Namespace) -> int:
 
 async def _examine(arguments: argparse.Namespace) -> StatusReport:
     nodes, ended = ((), ()) if arguments.nats or is_kubernetes(arguments) else look_at_machine(arguments.cluster)
-    local = [Check("process", Level.WARNING, f"{name} has ended; 'cilia cluster restart {name}'") for name in ended]
+    local = [
+        Check("process", Level.WARNING, f"{name} has exited; run 'cilia cluster restart {name}'") for name in ended
+    ]
     try:
         async with open_session(arguments) as session:
             survey = await take_survey(session, nodes)
     except Unavailable as error:
         checks = (Check("bus", Level.ERROR, error.reason), *local)
-        return StatusReport(Verdict.UNREACHABLE, "the bus doesn't answer, so nothing else is known", checks)
+        return StatusReport(Verdict.UNREACHABLE, "cannot connect to the bus, so nothing else was checked", checks)
     return report_on(survey, session.cluster, local)
 
 
@@ -108,7 +110,7 @@ def _print(output: Output, report: StatusReport) -> None:
         say()
         output.table(("node", "is", "from", "probes"), faults[:most], empty="")
     if most and max(len(report.checks), len(report.agents), len(faults)) > most:
-        note(f"of each table the first {most} rows; -o wide has all")
+        note(f"showing the first {most} rows of each table; -o wide shows all")
 
 
 def _row(agent: AgentStatus) -> tuple[object, ...]:

@@ -56,7 +56,7 @@ def draw_matrix(agents: Sequence[AgentStatus], width: int | None) -> list[str]:
     nodes = sorted({node for pair in cells for node in pair})
     if not 0 < len(nodes) <= WHOLE_ROW + 1:
         return []
-    names = ["ANSWERS (ms)", *(f"{number} {node}" for number, node in enumerate(nodes, 1))]
+    names = ["LATENCY (ms)", *(f"{number} {node}" for number, node in enumerate(nodes, 1))]
     table = [[f"to {number}" for number in range(1, len(names))]]
     table += ([cells.get((node, peer), "-" if node == peer else "?") for peer in nodes] for node in nodes)
     margin = max(map(len, names))

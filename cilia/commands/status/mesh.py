@@ -30,7 +30,7 @@ def check_mesh(survey: Survey, now_ns: int) -> Iterator[Check]:
         if isinstance(agent, AgentStatus)
         for each in agent.loops
     ):
-        yield Check("mesh", Level.ERROR, "no replica answers; no change comes from other clusters, or gets to them")
+        yield Check("mesh", Level.ERROR, "no replica responds; changes are not exchanged with other clusters")
     if survey.mesh is not None and (remotes := [each.remote.membership.name for each in survey.mesh.remotes]):
         faults = [each for each in check_cluster(survey.mesh, now_ns) if each.level is not Level.OK]
         yield from (replace(each, level=Level.WARNING) for each in faults)
@@ -56,8 +56,10 @@ def _judge(remote: RemoteReport, renewal: str, now_ns: int) -> Iterator[tuple[Le
     if standing.reach is Reach.READY:
         yield Level.OK, f"ready, {count(remote.counts.nodes, 'node')}, {count(remote.counts.endpoints, 'endpoint')}"
     else:
-        age = "" if remote.age_seconds is None else f", last heard {format_age(remote.age_seconds)} ago"
-        reason = standing.reason or f"is {','.join(remote.remote.endpoints)} reached from there?"
+        age = "" if remote.age_seconds is None else f", last contact {format_age(remote.age_seconds)} ago"
+        reason = (
+            standing.reason or f"check that {','.join(remote.remote.endpoints)} is reachable from the importing cluster"
+        )
         yield Level.ERROR, f"{standing.reach}{age}; {reason}"
     if remote.refused:
         yield Level.WARNING, f"{count(remote.refused, 'row')} refused; {name_some(remote.refusals)}"

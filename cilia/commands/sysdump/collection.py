@@ -35,7 +35,7 @@ class Collection:
             async with asyncio.timeout(self.seconds):
                 return await reading
         except TimeoutError:
-            self.failures[name] = f"nothing within {self.seconds:g} s"
+            self.failures[name] = f"timed out after {self.seconds:g} s"
         except Exception as error:  # a part's border: the archive is for when things are broken
             self.failures[name] = str(error) or type(error).__name__
         return None

@@ -33,14 +33,16 @@ class NotWritten(Failure):
     """Error of an archive that can't be written."""
 
     def __init__(self, path: Path, error: OSError) -> None:
-        super().__init__(f"{path}: {error.strerror}; --file names another place, and - standard output")
+        super().__init__(
+            f"{path}: {error.strerror}; use --file to choose another path, or --file - for standard output"
+        )
 
 
 class OnTerminal(Failure):
     """Error of an archive that would be written to a terminal."""
 
     def __init__(self) -> None:
-        super().__init__("--file -: standard output is a terminal; docker compose exec needs -T, too")
+        super().__init__("--file -: standard output is a terminal; redirect it, and pass -T to docker compose exec")
 
 
 def add_parser(nouns: Nouns) -> None:
@@ -58,9 +60,14 @@ def add_parser(nouns: Nouns) -> None:
         help="name of the archive, - for standard output (default: cilia-sysdump-CLUSTER-TIME.tar.gz)",
     )
     parser.add_argument(
-        "--node", dest="nodes", action="append", default=[], metavar="NAME", help="of all nodes only this; repeatable"
+        "--node",
+        dest="nodes",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="collect only from this node; repeatable",
     )
-    add_seconds(parser, "--timeout", 10.0, "for each part (default %(default)s)")
+    add_seconds(parser, "--timeout", 10.0, "timeout for each item collected (default %(default)s)")
     add_output(parser, Archive)
 
 
@@ -112,5 +119,5 @@ async def _all_nodes(session: Session) -> list[NodeName]:
     try:
         return [node.name for node in await session.nodes()]
     except (Refused, Unavailable) as error:
-        note(f"no node is asked: {error}; name them by --node")
+        note(f"failed to list the nodes: {error}; specify them with --node")
         return []

@@ -34,10 +34,12 @@ def add_parser(nouns: Nouns) -> None:
         with_session(top),
         "  cilia top\n  cilia top --by pair --sort drops -n shop\n  cilia top --interval 10 --count 1 -o json\n",
     )
-    parser.add_argument("--by", choices=[*GROUPS], default="workload", help="rows (default workload)")
-    parser.add_argument("--sort", choices=ORDERS, default="bytes", help="order (default bytes)")
-    parser.add_argument("--interval", type=parse_count, default=2, metavar="SECONDS", help="of a frame (default 2)")
-    parser.add_argument("--count", type=parse_count, metavar="N", help="end after so many frames")
+    parser.add_argument("--by", choices=[*GROUPS], default="workload", help="how to group rows (default workload)")
+    parser.add_argument("--sort", choices=ORDERS, default="bytes", help="sort order (default bytes)")
+    parser.add_argument(
+        "--interval", type=parse_count, default=2, metavar="SECONDS", help="refresh interval (default 2)"
+    )
+    parser.add_argument("--count", type=parse_count, metavar="N", help="exit after N refreshes")
     parser.set_defaults(until=0)
     add_terms(parser)
     add_output(parser, TrafficFrame)
@@ -49,7 +51,7 @@ async def top(arguments: argparse.Namespace, session: Session) -> None:
     if wanted.nodes:
         await session.require_nodes(wanted.nodes)
     await require_pods(session, arguments.terms)
-    stale = await if_known("which nodes are silent", session.stale_nodes())
+    stale = await if_known("stale nodes", session.stale_nodes())
     silent = name_some(node for node in stale or () if not wanted.nodes or node in wanted.nodes)
     directions = {term.text for term in arguments.terms if term.subject == "traffic-direction"}
     tally = Tally(is_one_sided=1 in (len(set(wanted.nodes)), len(directions)))
@@ -66,11 +68,11 @@ async def top(arguments: argparse.Namespace, session: Session) -> None:
             rates = rates_of(tally.take(), seconds, by=arguments.by, order=arguments.sort)
             _print(arguments, TrafficFrame(time.time_ns(), seconds, missed, *rates))
             if not session.bus.connected:
-                warn("the bus doesn't answer: this says nothing of traffic")
+                warn("lost the connection to the bus: these rates are not valid")
             elif busy:
-                warn(f"nothing is shown of {name_some(sorted(busy))}: too many observe it")
+                warn(f"no flows from {name_some(sorted(busy))}: the agent has too many observers")
             elif silent:
-                warn(f"no agent was heard at the start on {silent}")
+                warn(f"traffic may be missing from nodes that were stale at the start: {silent}")
 
 
 async def _collect(backlog: Backlog, tally: Tally, seconds: float) -> tuple[int, set[str]]:

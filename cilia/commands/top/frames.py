@@ -62,7 +62,7 @@ def rates_of(
 def lay_out_frame(frame: TrafficFrame, by: str, size: tuple[int, int] | None) -> tuple[str, str, list[str]]:
     """Return summary, heading and further lines, within a screen's columns and lines if given."""
     summary = "{}  {} flows/s  {} drops/s  {}/s".format(format_time(frame.time_ns), *_numbers(frame.total))
-    notes = [f"warning: rates are too low, {count(frame.missed, 'event')} missed"] if frame.missed else []
+    notes = [f"warning: rates are understated, {count(frame.missed, 'event')} missed"] if frame.missed else []
     rows = frame.rows
     if size and len(rows) > (room := max(size[1] - 3 - len(notes), 1)):  # the cursor has a line too
         rows, notes = rows[: room - 1], [f"and {len(rows) - room + 1:,} more", *notes]

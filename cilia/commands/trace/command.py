@@ -26,12 +26,12 @@ def add_parser(nouns: Nouns) -> None:
         "trace",
         with_session(trace),
         "  cilia trace shop/db\n  cilia trace -n shop db --count 1 --timeout 30 -o json\n\n"
-        "It runs on the pod's node, as root, and needs bcc (python3-bpfcc).\n",
+        "Run this as root on the pod's node. It needs bcc (python3-bpfcc).\n",
     )
     parser.add_argument("name", metavar="POD", help="[namespace/]name")
     add_namespace(parser)
-    parser.add_argument("--count", type=parse_count, metavar="N", help="end after so many lines")
-    add_seconds(parser, "--timeout", None, "end after so long; exit code 3 if --count is not reached")
+    parser.add_argument("--count", type=parse_count, metavar="N", help="exit after N lines")
+    add_seconds(parser, "--timeout", None, "exit after this time; exit code 3 if --count is not reached")
     add_output(parser, KernelDrop)
 
 
@@ -52,7 +52,8 @@ async def trace(arguments: argparse.Namespace, session: Session) -> int:
                         say(describe_drop(drop))
                     if drop.reason in BY_PROGRAMS and not (drop.is_in_pod or has_hinted):
                         note(
-                            f"{drop.reason} is the data plane, which tells why:\n    cilia monitor --drops --pod {pod}"
+                            f"{drop.reason} is a drop by the data plane; to see why, "
+                            f"run:\n    cilia monitor --drops --pod {pod}"
                         )
                         has_hinted = True
                     if (printed := printed + 1) == arguments.count:

@@ -39,7 +39,8 @@ async def trace_drops(place: EndpointPlace) -> AsyncGenerator[list[KernelDrop], 
     """
     python = os.environ.get("CILIA_BCC_PYTHON") or SYSTEM_PYTHON
     missing = Unavailable(
-        "tracing", f"{python} has no bcc; install python3-bpfcc, or set CILIA_BCC_PYTHON to a Python that has"
+        "tracing",
+        f"cannot import bcc in {python}; install python3-bpfcc, or set CILIA_BCC_PYTHON to a Python that has it",
     )
     if not os.access(python, os.X_OK):
         raise missing
@@ -62,7 +63,7 @@ async def trace_drops(place: EndpointPlace) -> AsyncGenerator[list[KernelDrop], 
         errors.seek(0)
         said = [line for line in errors if line.strip()]
     why = next((line for line in said if "error:" in line), "".join(said[-1:])).strip()
-    raise missing if code == child.NO_BCC else Unavailable("tracing", why or f"bcc has ended with {code}")
+    raise missing if code == child.NO_BCC else Unavailable("tracing", why or f"bcc exited with code {code}")
 
 
 def _macros_of(place: EndpointPlace) -> dict[str, object]:

@@ -50,11 +50,11 @@ WRONG_USAGE = [
     (("policy", "list", "--namspace", "shop"), "did you mean --namespace?"),
     (("endpoint", "list", "-l", "app in web"), "app in web"),
     (("endpoint", "list", "-o", "jsonpath={.a"), "a brace is not closed"),
-    (("endpoint", "relabel", "shop/web", "-l", "a=b c"), "'a=b c' is no label"),
+    (("endpoint", "relabel", "shop/web", "-l", "a=b c"), "'a=b c' is not a valid label"),
     (("monitor", "--verdict", "droped"), "did you mean dropped?"),
-    (("monitor", "--port", "65536"), "'65536' is no number from 0 to 65535"),
-    (("policy", "apply", "-f", "https://example.org/x.yaml"), "URLs are not fetched"),
-    (("policy", "delete"), "name policies"),
+    (("monitor", "--port", "65536"), "'65536' is not a number from 0 to 65535"),
+    (("policy", "apply", "-f", "https://example.org/x.yaml"), "URLs are not supported"),
+    (("policy", "delete"), "specify policy names"),
     (("endpoint", "create", "shop/web", "--node", "node1"), "--netns"),
     (("endpoint", "relabel", "shop/web", "-l", "web"), "'web' is not key=value"),
     (("endpoint", "relabel", "shop/web", "-l", "=web"), "'=web' is not key=value"),
@@ -67,8 +67,8 @@ WRONG_USAGE = [
     (("cluster", "up", "--name", "../etc"), "cluster name '../etc'"),
     (("cluster", "up", "--name", "x" * 33), "at most 32 characters"),
     (("service", "trcae"), "did you mean trace?"),
-    (("service", "delete"), "name services"),
-    (("service", "mark", "web", "web-1"), "give --state or --weight"),
+    (("service", "delete"), "specify Service names"),
+    (("service", "mark", "web", "web-1"), "specify --state or --weight"),
     (("service", "mark", "web", "web-1", "--weight", "65536"), "'65536' is not a whole number from 0 to 65535"),
     (("service", "mark", "web", "web-1", "--state", "gone"), "'gone'"),
     (("service", "trace", "--to", "web"), "--from"),
@@ -121,7 +121,7 @@ def test_every_command_has_help_and_every_verb_an_example() -> None:
 
 
 def test_help_tells_the_exit_codes(cilia: Cilia) -> None:
-    assert "exit codes: 0 done, 1 no, 2 wrong usage or input, 3 unavailable" in cilia("-h").out
+    assert "exit codes: 0 success, 1 failure, 2 invalid usage or input, 3 unavailable" in cilia("-h").out
 
 
 def test_the_examples_in_help_parse() -> None:

@@ -25,12 +25,12 @@ def nodes(cluster: FakeCluster) -> FakeCluster:
 def test_what_nodes_have_alike_is_one_row_and_what_is_their_own_none(nodes: FakeCluster) -> None:
     assert nodes.run("config", "view").table == [
         ["SETTING", "VALUE", "FROM", "CHANGES", "ON"],
-        ["event_limit", "500", "default", "at once", "all"],
-        ["routing", "overlay", "default", "by a restart", "all"],
+        ["event_limit", "500", "default", "immediately", "all"],
+        ["routing", "overlay", "default", "on restart", "all"],
     ]
     assert nodes.run("config", "view", "--node", "node2").table[:2] == [
         ["SETTING", "VALUE", "FROM", "CHANGES"],
-        ["node", "node2", "flag --node", "by a restart"],
+        ["node", "node2", "flag --node", "on restart"],
     ]
     assert nodes.run("config", "view", "-o", "json").json[0]["settings"][1]["is_live"]
 
@@ -69,7 +69,10 @@ def test_a_change_says_where_it_holds_until_when_and_what_keeps_it(nodes: FakeCl
     run = nodes.run("config", "set", "event_limit=9", "log.level=debug")
     assert run.code == 1
     assert "node2: invalid: it makes no sense" in run.err
-    assert "changed on node1, until the next start there; to keep it, set CILIA_EVENT_LIMIT, CILIA_LOG_LEVEL" in run.err
+    assert (
+        "changed on node1 until the next restart; to make it permanent, set CILIA_EVENT_LIMIT, CILIA_LOG_LEVEL"
+        in run.err
+    )
     assert nodes.messages("node.node1.settings-set") == [ChangeSettings({"event_limit": "9", "log.level": "debug"})]
 
 

@@ -104,7 +104,7 @@ async def test_a_container_without_a_network_has_a_namespace_to_connect(engine: 
 
 @pytest.mark.parametrize(
     ("settings", "reason"),
-    [({"network": "host"}, "its network is 'host', and must be 'none'"), ({"pid": 0}, "it doesn't run")],
+    [({"network": "host"}, "its network is 'host', and must be 'none'"), ({"pid": 0}, "it is not running")],
 )
 async def test_what_cannot_be_connected_is_named_with_the_reason(
     engine: FakeEngine, settings: dict[str, Any], reason: str
@@ -144,16 +144,16 @@ async def test_labelled_containers_join_their_node_now_and_as_they_start(
         while (await session.created.get())[1].name != "two":
             pass
         engine.starts.put_nowait(b"")
-        with pytest.raises(Unavailable, match="it has ended the connection"):
+        with pytest.raises(Unavailable, match="it closed the connection"):
             await joining
     said = capsys.readouterr().err.splitlines()
     assert sorted(said) == [
         "container 'host': its network is 'host', and must be 'none'",
-        "container 'one' is shop/one on node1",
-        "container 'plain' is shop/plain on node1",
-        "container 'sly': label cilia.label.app=web is its image's, which can't say who its containers are;"
-        " give it another value",
-        "container 'two' is shop/two on node1",
+        "container 'one' is connected as shop/one on node1",
+        "container 'plain' is connected as shop/plain on node1",
+        "container 'sly': label cilia.label.app=web comes from its image, which is not trusted;"
+        " set a different value on the container",
+        "container 'two' is connected as shop/two on node1",
     ]
     assert {"type": ["container"], "event": ["start"], "label": ["cilia.node"]} in engine.filters
 
@@ -172,7 +172,7 @@ async def test_a_node_that_was_away_is_asked_again(
     await end(joining)
     assert capsys.readouterr().err.splitlines() == [
         "container 'My_shop-web-1': node1 is unavailable: nobody serves it",
-        "container 'My_shop-web-1' is shop/my-shop-web-1 on node1",
+        "container 'My_shop-web-1' is connected as shop/my-shop-web-1 on node1",
     ]
 
 
@@ -186,6 +186,6 @@ async def test_containers_of_another_cluster_are_left_to_it(
         if name != "plain":
             engine.containers[name]["Config"] = {"Labels": {**LABELS, "cilia.cluster": name}}
     engine.starts.put_nowait(b"")
-    with pytest.raises(Unavailable, match="it has ended the connection"):
+    with pytest.raises(Unavailable, match="it closed the connection"):
         await join_containers(Namespace(only_named=only_named), cast(Session, session))
     assert {session.created.get_nowait()[1].name for _ in range(session.created.qsize())} == joined

@@ -41,7 +41,7 @@ def test_people_get_a_line_each_and_labels_if_they_ask(cluster: FakeCluster) -> 
 
 def test_silent_and_unknown_nodes_are_named(cluster: FakeCluster) -> None:
     del cluster.answers["node.node2.events"]
-    assert cluster.run("events").err == "warning: no answer from node2: events there are missing\n"
+    assert cluster.run("events").err == "warning: no response from node2: their events are missing\n"
     assert cluster.run("events", "--node", "node2").code == 3
     assert "did you mean node1" in cluster.run("events", "--node", "nod1").err
 
@@ -53,7 +53,7 @@ def test_no_node_speaks_for_another(cluster: FakeCluster) -> None:
 
 def test_many_nodes_are_asked_for_fewer_each(cluster: FakeCluster) -> None:
     cluster.monkeypatch.setattr("cilia.relay.events.MOST_RECALLED", 4)
-    assert "events of node1, node2 are shown only from" in cluster.run("events", "--since", "1h").err
+    assert "events of node1, node2 are available only since" in cluster.run("events", "--since", "1h").err
     (request,) = cluster.messages("node.node1.events")
     assert (request.last, request.since_ns > 0) == (2, True)
 
@@ -70,4 +70,4 @@ def test_following_repeats_nothing_of_the_past_and_tells_losses(cluster: FakeClu
     ]
     cluster.monkeypatch.setattr(FakeSession, "watch_bus", interrupt)
     run = cluster.run("events", "--node", "node1", "--last", "2", "-f", "-o", "json")
-    assert (numbers(run), run.err) == ([2, 4, 6, 9], "listening; ^C ends\nnode1: 3 events lost\n")
+    assert (numbers(run), run.err) == ([2, 4, 6, 9], "listening; press Ctrl-C to stop\nnode1: 3 events lost\n")

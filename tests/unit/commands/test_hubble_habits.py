@@ -120,7 +120,7 @@ def test_packets_are_chosen_by_flags_and_family(shop: FakeCluster) -> None:
 def test_the_first_and_all_are_shown_also_as_dictionaries(shop: FakeCluster) -> None:
     assert "\nDESTINATION: 192.0.2.9:53 (world)\n" in shop.run("observe", "--first", "1", "-o", "dict").out
     assert shop.run("observe", "--all", "-o", "dict").out.count("VERDICT:") == len(EVENTS)
-    assert "--first: can't be with --follow" in shop.run("observe", "--first", "1", "-f").err
+    assert "--first: cannot be combined with --follow" in shop.run("observe", "--first", "1", "-f").err
 
 
 def test_the_record_is_followed_and_what_is_new_is_shown_once(shop: FakeCluster) -> None:
@@ -132,7 +132,7 @@ def test_the_record_is_followed_and_what_is_new_is_shown_once(shop: FakeCluster)
 def test_a_node_that_is_silent_is_said_to_be_missing(shop: FakeCluster) -> None:
     run = shop.run("observe", "--last", "1", "-o", "table")
     assert run.table[1][1:4] == ["node1", "shop/web", "shop/db:5432"]
-    assert run.err == "warning: no answer from node2: flows there are missing\n"
+    assert run.err == "warning: no response from node2: their flows are missing\n"
 
 
 @pytest.mark.parametrize(
@@ -141,9 +141,9 @@ def test_a_node_that_is_silent_is_said_to_be_missing(shop: FakeCluster) -> None:
         ("monitor --node nod1", "no node 'nod1'; did you mean node1?"),
         ("monitor --pod shop/wbe", "no endpoint 'shop/wbe'"),
         ("flows --to shop/nobody", "no endpoint 'shop/nobody'"),
-        ("monitor --not", "--not: must stand before a filter"),
+        ("monitor --not", "--not: must be followed by a filter"),
         ("monitor --since 1m --until 2m", "--until: is before --since"),
-        ("flows --from-port 9", "--from-port: is not recorded"),
+        ("flows --from-port 9", "--from-port: recorded flows lack this field"),
     ],
 )
 def test_what_could_never_match_is_refused(shop: FakeCluster, line: str, said: str) -> None:

@@ -64,7 +64,7 @@ def test_a_name_that_no_cluster_has_is_refused_with_those_that_there_are(directo
         find_cluster(None)
     write(directory, "one")
     (directory / "begun").mkdir()
-    with pytest.raises(NoSuchCluster, match=r"no cluster .two.; there are: one$"):
+    with pytest.raises(NoSuchCluster, match=r"no cluster .two.; local clusters: one$"):
         find_cluster("two")
     assert cluster_names() == ("one",), "a directory without a state file is no cluster"
 

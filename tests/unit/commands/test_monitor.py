@@ -31,7 +31,7 @@ def lines(out: str) -> list[str]:
 def test_flows_are_printed_as_they_come_until_there_are_enough(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (PASS, DROP)), FlowBatch(NODE2, (STRANGER, STRANGER))]
     run = cluster.run("monitor", "--count", "3")
-    assert (run.code, run.err) == (0, "listening; ^C ends\n")
+    assert (run.code, run.err) == (0, "listening; press Ctrl-C to stop\n")
     assert lines(run.out) == [
         "node1: shop/web:40000 -> shop/db:5432 TCP FORWARDED at ingress of shop/db: allowed by shop/db",
         "node1: shop/web:40000 -> shop/db:5432 TCP DROPPED at ingress of shop/db: denied by default",
@@ -76,13 +76,13 @@ def test_a_program_gets_a_line_of_json_a_flow(cluster: FakeCluster) -> None:
 
 def test_events_that_were_lost_are_said(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (), lost=17), FlowBatch(NODE2, (STRANGER,))]
-    assert cluster.run("monitor", "--count", "1").err == "listening; ^C ends\nnode1: 17 events lost\n"
+    assert cluster.run("monitor", "--count", "1").err == "listening; press Ctrl-C to stop\nnode1: 17 events lost\n"
 
 
 def test_events_above_a_limit_are_said(cluster: FakeCluster) -> None:
     cluster.published[SUBJECT] = [FlowBatch(NODE1, (DROP,), limited=9)]
     said = "node1: 9 events above the limit of their pod or node\n"
-    assert cluster.run("monitor", "--count", "1").err == f"listening; ^C ends\n{said}"
+    assert cluster.run("monitor", "--count", "1").err == f"listening; press Ctrl-C to stop\n{said}"
 
 
 def test_flows_above_what_can_be_shown_are_said(cluster: FakeCluster) -> None:
@@ -171,7 +171,10 @@ def test_recorded_flows_are_listed_with_the_latest_last(cluster: FakeCluster) ->
         ["shop/web", "shop/db", "5432/TCP", "ingress", "allowed by shop/db", "9"],
     ]
     assert rows[3][6:] == [format_time(START), format_time(START + 5432 * 10**9)]
-    assert f"3 distinct flows, recorded since {format_time(START)}; 2 had to make room, and are missing\n" in run.err
+    assert (
+        f"3 distinct flows, recorded since {format_time(START)}; 2 are missing because the recorder was full\n"
+        in run.err
+    )
 
 
 def test_all_pages_of_the_record_are_asked_for_by_namespace(cluster: FakeCluster) -> None:

@@ -28,8 +28,8 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
     assert run.code == 0
     assert run.table == [
         ["NODE", "HEARTBEAT", "ADDRESS", "POD CIDRS", "LABELS"],
-        ["node1", "heard", "172.31.0.11,fd00:31::11", "10.244.0.0/26,fd00:10::/64", "zone=a"],
-        ["node2", "heard", "172.31.0.12", "10.244.0.64/26", "-"],
+        ["node1", "ok", "172.31.0.11,fd00:31::11", "10.244.0.0/26,fd00:10::/64", "zone=a"],
+        ["node2", "ok", "172.31.0.12", "10.244.0.64/26", "-"],
     ]
     assert cluster.run("node", "list", "-o", "json").json == [
         {
@@ -64,13 +64,13 @@ def test_nodes_are_listed_by_name(cluster: FakeCluster) -> None:
 def test_a_stale_node_is_listed_with_the_time_for_which_it_is_silent(cluster: FakeCluster) -> None:
     since_ns = time.time_ns() - 3_900 * 10**9
     cluster.tables = TABLES | {"stale": {NODE2: Staleness(since_ns)}}
-    assert [row[1] for row in cluster.run("node", "list").table] == ["HEARTBEAT", "heard", "stale for 65m"]
+    assert [row[1] for row in cluster.run("node", "list").table] == ["HEARTBEAT", "ok", "stale for 65m"]
     assert cluster.run("node", "list", "-o", "json").json[1]["stale_since"] == format_rfc3339(since_ns)
 
 
 def test_a_node_is_removed_if_it_is_stale_or_by_force(cluster: FakeCluster) -> None:
     cluster.answers["request.ipam.unregister"] = Revised(Revision(9))
-    assert cluster.run("node", "delete", "node2").err == "node node2 is removed\n"
+    assert cluster.run("node", "delete", "node2").err == "node node2 removed\n"
     assert cluster.run("node", "delete", "node2", "--force").code == 0
     asked = [request.message for request in cluster.requests]
     assert asked == [UnregisterNode(NODE2, only_stale=True), UnregisterNode(NODE2)]
@@ -87,7 +87,7 @@ def test_endpoints_are_listed_also_if_nodes_and_policy_are_silent(cluster: FakeC
         ["shop/db", "10.244.0.66", "-", "400", "node2", "1", *["unknown"] * 3, "app=db"],
         ["shop/web", "10.244.0.2", "fd00:10::2", "300", "node1", "7", *["unknown"] * 3, "app=web"],
     ]
-    assert "warning: no answer from node1, node2\n" in run.err
+    assert "warning: no response from node1, node2\n" in run.err
     assert [row["name"] for row in cluster.run("endpoint", "list", "-o", "json").json] == ["probe", "db", "web"]
 
 
@@ -157,7 +157,7 @@ def test_an_endpoint_is_shown_as_its_node_knows_it(cluster: FakeCluster, name: s
         ["identity:", "300"],
         ["labels:", "app=web,tier=front"],
         ["ipv4:", "10.244.0.2 via 10.244.0.1"],
-        ["interface:", "eth0 (02:00:00:00:00:02), on its node lxc7"],
+        ["interface:", "eth0 (02:00:00:00:00:02), host side lxc7"],
         ["netns:", "/run/netns/web"],
     ]
     assert cluster.messages("node.node1.endpoint-get") == [EndpointReference(id=EndpointId(7))]
@@ -262,7 +262,7 @@ def test_entries_of_a_map_are_shown_with_the_fields_of_key_and_value(cluster: Fa
         ["PREFIX", "CLUSTER", "IDENTITY", "TUNNEL"],
         ["10.0.0.0/8", "0", "16777217", "0.0.0.0"],
     ]
-    assert run.err == "only the first 1: --limit shows more\n"
+    assert run.err == "showing only the first 1 entries; raise --limit to see more\n"
     assert cluster.messages("node.node1.map-get") == [MapQuery("cilia_ipcache", 1)]
     (shown,) = cluster.run("map", "get", "--node", "node1", "cilia_ipcache", "-o", "json").json
     assert (shown["key"], shown["value"]) == entry
@@ -357,7 +357,7 @@ def test_a_node_is_drained_and_says_how_many_pods_are_left(cluster: FakeCluster)
     cluster.tables = TABLES
     cluster.answers["request.ipam.drain"] = Revised(Revision(9))
     assert "it still has 2 pods" in cluster.run("node", "drain", "node1").err
-    assert "takes new pods" in cluster.run("node", "undrain", "node1").err
+    assert "accepts new pods" in cluster.run("node", "undrain", "node1").err
     assert [request.message for request in cluster.requests] == [DrainNode(NODE1), DrainNode(NODE1, draining=False)]
 
 

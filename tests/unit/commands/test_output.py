@@ -60,20 +60,20 @@ def test_what_was_realised_is_told_with_the_slowest_node() -> None:
     nodes = (NodeRealised(NodeName("node1"), 2, 3.0), NodeRealised(NodeName("node2"), 1, 7.25))
     text = describe_realisation(Realised(Revision(15), complete=True, nodes=nodes, storing_milliseconds=1.5))
     assert text == (
-        "revision 15 is in force for 3 endpoints on 2 nodes: median 3.0 ms, 99th percentile 7.2 ms, "
+        "revision 15 is in effect for 3 endpoints on 2 nodes: median 3.0 ms, 99th percentile 7.2 ms, "
         "slowest 7.2 ms (node2), of which 1.5 ms to store it"
     )
 
 
 def test_stragglers_are_named() -> None:
     realised = Realised(Revision(15), complete=False, nodes=(), stragglers=(NodeName("node2"), NodeName("node3")))
-    assert describe_realisation(realised) == "revision 15 is NOT in force yet on node2, node3"
+    assert describe_realisation(realised) == "revision 15 is NOT in effect yet on node2, node3"
 
 
 def test_a_straggler_that_is_stale_is_said_to_be() -> None:
     realised = Realised(Revision(15), complete=False, nodes=(), stragglers=(NodeName("node2"), NodeName("node3")))
     text = describe_realisation(realised, {NodeName("node2"): Staleness(10**18)})
-    assert text == f"revision 15 is NOT in force yet on node2 (stale since {format_time(10**18)}), node3"
+    assert text == f"revision 15 is NOT in effect yet on node2 (stale since {format_time(10**18)}), node3"
 
 
 def test_a_time_is_told_as_kubectl_tells_it() -> None:
@@ -83,7 +83,9 @@ def test_a_time_is_told_as_kubectl_tells_it() -> None:
 
 def test_a_node_that_is_never_removed_is_said_to_be() -> None:
     text = describe_staleness(NodeName("node2"), Staleness(0), 61 * 10**9)
-    assert text.startswith("node2 is stale: its agent is silent for 61s. What it has stays in force; it is never")
+    assert text.startswith(
+        "node2 is stale: no heartbeat for 61s. The data plane keeps its last state; the node is never"
+    )
 
 
 def test_a_policy_is_found_by_any_name_that_is_its_own_alone() -> None:
@@ -94,7 +96,7 @@ def test_a_policy_is_found_by_any_name_that_is_its_own_alone() -> None:
         "NetworkPolicy/shop/web": document,
     }
     assert find_key(known, "shop/db") == find_key(known, "NetworkPolicy/shop/db") == "NetworkPolicy/shop/db"
-    with pytest.raises(BadInput, match="shop/web: several have this name"):
+    with pytest.raises(BadInput, match="shop/web: ambiguous name"):
         find_key(known, "shop/web")
     with pytest.raises(Unknown, match="no policy 'shop/cart'"):
         find_key(known, "shop/cart")

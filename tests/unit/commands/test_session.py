@@ -101,7 +101,7 @@ def test_a_table_that_comes_in_time_is_not_announced(capsys: pytest.CaptureFixtu
 @pytest.mark.usefixtures("impatient")
 def test_a_table_that_takes_long_is_announced(capsys: pytest.CaptureFixture[str]) -> None:
     test_a_table_whose_owner_is_silent_is_given_up_after_five_seconds()
-    assert capsys.readouterr().err == "waiting for the table of nodes\n"
+    assert capsys.readouterr().err == "waiting for the nodes table\n"
 
 
 @pytest.mark.parametrize(
@@ -242,7 +242,7 @@ async def test_the_environment_names_a_cluster_and_the_command_line_another(
 
 
 async def test_of_two_clusters_none_is_guessed(opened: list[tuple[Any, ...]]) -> None:
-    with pytest.raises(local_clusters.Ambiguous, match="There are one, two"):
+    with pytest.raises(local_clusters.Ambiguous, match=r"several local clusters \(one, two\)"):
         await visit()
     assert opened == []
 

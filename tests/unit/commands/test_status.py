@@ -47,30 +47,33 @@ def test_a_healthy_cluster_is_one_verdict_and_then_its_parts(well: FakeCluster) 
 @pytest.mark.parametrize(
     ("answer", "said"),
     [
-        (status(NODE1, state=AgentState.STARTING), "starting: its tables are not complete"),
+        (status(NODE1, state=AgentState.STARTING), "starting: its tables are not synced yet"),
         (status(NODE1, state=AgentState.DEGRADED, ailment="the disk is full"), "degraded: the disk is full"),
         (REFUSED, "it makes no sense"),
-        (None, "its agent doesn't answer; what it has stays in force"),
+        (None, "its agent is not responding; the data plane keeps its last state"),
     ],
 )
 def test_a_node_that_is_not_ready_is_named_with_the_reason(well: FakeCluster, answer: Any, said: str) -> None:
     well.answers["node.node1.status"] = answer
     run = well.run("status")
-    assert (run.code, run.table[0]) == (1, ["DEGRADED: agents: 1 of 2 ready, not node1 (and 1 more)"])
+    assert (run.code, run.table[0]) == (1, ["DEGRADED: agents: 1 of 2 ready, not ready: node1 (and 1 more)"])
     assert ["node1", "ERROR", said] in run.table
 
 
 @pytest.mark.parametrize(
     ("fields", "said"),
     [
-        ({"defences_off": ("offloads",)}, "defence off: offloads"),
+        ({"defences_off": ("offloads",)}, "protection disabled: offloads"),
         ({"unprotected_containers": ("nginx",)}, "not protected: nginx"),
         ({"endpoints_ready": 1}, "1 endpoint not ready"),
-        ({"endpoints_audited": 2}, "2 endpoints under audit"),
-        ({"loops": (LoopStatus(LoopName.DRIFT, 9, 0, 2, "gone"),)}, "drift: 2 foreign changes in its kernel"),
+        ({"endpoints_audited": 2}, "2 endpoints in audit mode"),
+        (
+            {"loops": (LoopStatus(LoopName.DRIFT, 9, 0, 2, "gone"),)},
+            "drift: repaired 2 external changes to kernel state",
+        ),
         ({"loops": (LoopStatus(LoopName.FLOWS, 0, 0, 42, "limit"),)}, "42 events were not shown: limit"),
-        ({"loops": (LoopStatus(LoopName.FLOW_QUOTA, 9, 1, 0, "endpoint 7"),)}, "endpoint 7: has its share of flows"),
-        ({"loops": (LoopStatus(LoopName.RECORDS, 9, 0, 2),)}, "2 damaged files"),
+        ({"loops": (LoopStatus(LoopName.FLOW_QUOTA, 9, 1, 0, "endpoint 7"),)}, "endpoint 7: at the conntrack quota"),
+        ({"loops": (LoopStatus(LoopName.RECORDS, 9, 0, 2),)}, "2 damaged endpoint state files"),
     ],
 )
 def test_what_somebody_should_know_fails_only_the_strict(well: FakeCluster, fields: dict[str, Any], said: str) -> None:
@@ -85,7 +88,7 @@ def test_stale_nodes_and_findings_are_told(well: FakeCluster) -> None:
     well.tables["findings"] = {"certificate/ipam": Finding("it ends")}
     del well.answers["node.node1.status"]
     run = well.run("status")
-    assert "node1 is stale: its agent is silent for 6m" in run.out
+    assert "node1 is stale: no heartbeat for 6m" in run.out
     assert ["certificate", "WARNING", "ipam: it ends"] in run.table
 
 
@@ -98,7 +101,7 @@ def test_without_ipam_the_agents_are_asked_that_policy_knows(well: FakeCluster) 
 def test_thousands_of_nodes_are_one_screen(well: FakeCluster) -> None:
     well.tables["nodes"] = {NodeName(f"n{number}"): NODES[NODE1] for number in range(5000)}
     run = well.run("status")
-    assert run.out.startswith("DEGRADED: agents: 0 of 5000 ready, not n0, n1, n10 and 4997 more")
+    assert run.out.startswith("DEGRADED: agents: 0 of 5000 ready, not ready: n0, n1, n10 and 4997 more")
     assert len(run.table) < 40
 
 
@@ -106,16 +109,16 @@ def test_a_wait_ends_when_all_is_well_or_the_time_is_up(well: FakeCluster) -> No
     well.answers["request.ipam.status"] = [*[UNAVAILABLE] * 20, (LEADER,)]
     assert well.run("status", "--wait", "--timeout", "5s").code == 1
     run = well.run("status", "--wait")
-    assert (run.code, run.err) == (0, "waiting: ipam: no replica answers\n")
+    assert (run.code, run.err) == (0, "waiting: ipam: no replica responds\n")
 
 
 @pytest.mark.parametrize(
     ("members", "level", "said"),
     [
         ((MEMBER, replace(AWAY, endpoint="a:2379")), "ok", "1 of 1 member, quorum, 1.0 MB of 1.0 GB"),
-        ((), "warning", "not known"),
-        ((AWAY,), "error", "no member answers"),
-        ((MEMBER, AWAY), "error", "quorum without b:2379"),
+        ((), "warning", "state unknown"),
+        ((AWAY,), "error", "no member responds"),
+        ((MEMBER, AWAY), "error", "members outside the quorum: b:2379"),
         ((replace(MEMBER, has_leader=False), AWAY), "error", "no quorum"),
         ((replace(MEMBER, size_bytes=9 * 10**8),), "warning", "nearly full"),
         ((KvstoreMember("a:2379", has_leader=True),), "ok", "1 of 1 member, quorum, size unknown"),
@@ -145,14 +148,14 @@ def test_hubble_is_shown_where_there_is_one(well: FakeCluster) -> None:
 def test_the_mesh_is_shown_where_there_is_one_and_another_clusters_fault_is_a_warning(well: FakeCluster) -> None:
     assert "mesh" not in well.run("status").out
     well.answers["node.node1.status"] = status(NODE1, loops=(LoopStatus(LoopName.MESH, 1, 0, 0, ""),))
-    assert well.run("status", "--brief").out == "DEGRADED: mesh: no replica answers\n"
+    assert well.run("status", "--brief").out == "DEGRADED: mesh: no replica responds\n"
     ours, theirs = (Membership(name, Numbering(), (), (), "") for name in ("shop", "west"))
     west = RemoteReport(Remote(theirs, ("west:1",)), Standing(Reach.READY), Counts())
     well.answers |= {"request.mesh.status": (LEADER,), "request.mesh.survey": MeshReport(ours, (), Counts(), (west,))}
     assert ["clusters", "OK", "1 remote: west"] in well.run("status").table
     silent = replace(west, standing=Standing(Reach.SILENT, "no route"), age_seconds=70)
     well.answers["request.mesh.survey"] = MeshReport(ours, (), Counts(), (silent,))
-    assert well.run("status", "--brief").out == "WARNING: shop <- west: silent, last heard 70s ago\n"
+    assert well.run("status", "--brief").out == "WARNING: shop <- west: silent, last contact 70s ago\n"
 
 
 def test_values_that_a_replica_cannot_read_are_an_error_that_names_them() -> None:

@@ -51,7 +51,7 @@ def test_nothing_is_claimed_where_nothing_is_probed(answers: list[AgentStatus]) 
 
 def test_the_matrix_has_a_row_for_a_silent_agent_too() -> None:
     assert draw_matrix(agents("-.X", "s-t"), 80) == [
-        "ANSWERS (ms)  to 1  to 2  to 3",
+        "LATENCY (ms)  to 1  to 2  to 3",
         "1 n1             -   0.3  NONE",
         "2 n2          1234     -  SOME",
         "3 n3             ?     ?     -",

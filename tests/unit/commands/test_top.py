@@ -103,7 +103,7 @@ def test_steady_traffic_gives_steady_frames_and_losses_are_said(busy: FakeCluste
     )
     assert (
         busy.run("top", "--count", "5").out
-        == f"{frame}warning: rates are too low, 8 events missed\n\n" + f"{frame}\n" * 4
+        == f"{frame}warning: rates are understated, 8 events missed\n\n" + f"{frame}\n" * 4
     )
 
 
@@ -116,9 +116,9 @@ def test_one_side_shows_what_leaves_it(busy: FakeCluster, side: tuple[str, str])
 def test_silence_is_told_from_busy_nodes_and_a_bus_that_is_away(busy: FakeCluster) -> None:
     run = busy.run("top", "--count", "1", "--port", "1")
     assert ("no traffic" in run.out, "bus" in run.err) == (True, False)
-    assert "node1, node2: too many observe" in busy.run("top", "--count", "1", "--interval", "30").err
+    assert "node1, node2: the agent has too many observers" in busy.run("top", "--count", "1", "--interval", "30").err
     busy.connected = False
-    assert "the bus doesn't answer" in busy.run("top", "--count", "1").err
+    assert "lost the connection to the bus" in busy.run("top", "--count", "1").err
 
 
 @pytest.mark.parametrize("form", ["compact", "table", "wide", "json", "yaml"])

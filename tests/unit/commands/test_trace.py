@@ -78,7 +78,7 @@ def test_a_program_gets_json_and_is_told_if_too_few_came(cluster: FakeCluster, b
         (f'exec {tracer.SYSTEM_PYTHON} -S "$@"', "install python3-bpfcc"),
         ("echo 'main.c:1: error: no' >&2; echo Traceback >&2; exit 1", "unavailable: main.c:1: error: no\n"),
         ("echo Traceback >&2; echo 'Not permitted' >&2; exit 1", "unavailable: Not permitted\n"),
-        ("echo []; printf '[[' ; kill -9 $$", "bcc has ended with -9"),
+        ("echo []; printf '[[' ; kill -9 $$", "bcc exited with code -9"),
     ],
 )
 def test_a_bcc_that_is_missing_or_fails_is_one_sentence(
@@ -91,7 +91,7 @@ def test_a_bcc_that_is_missing_or_fails_is_one_sentence(
 
 def test_a_python_that_is_not_there_is_named(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CILIA_BCC_PYTHON", "/no/python")
-    assert "/no/python has no bcc; install python3-bpfcc" in cluster.run("trace", "shop/web").err
+    assert "cannot import bcc in /no/python; install python3-bpfcc" in cluster.run("trace", "shop/web").err
 
 
 def test_a_pod_of_another_machine_is_refused_with_its_node(cluster: FakeCluster) -> None:

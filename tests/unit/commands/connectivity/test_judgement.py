@@ -51,7 +51,7 @@ def test_a_denial_needs_a_control_and_the_data_planes_word() -> None:
     assert judge(Attempted(True), None) == "should be denied, but passes"
     assert "no node reports a drop" in judge(SILENCE, None), "the server is down, or the address wrong"
     assert "no-route on node2" in judge(SILENCE, replace(DROP, reason="no-route"))
-    assert "shows nothing" in judge(SILENCE, DROP, passed_before=False)
+    assert "inconclusive" in judge(SILENCE, DROP, passed_before=False)
 
 
 def test_what_should_pass_says_who_dropped_it() -> None:

@@ -47,7 +47,7 @@ def test_the_keys_go_to_the_named_nodes_or_to_kubernetes_own_control_plane(
     [
         (("--control-plane", "c"), "'c'"),
         (("--control-plane", "six"), "node six: its first InternalIP is '2001:db8::1'"),
-        (("--cluster", "local"), "--cluster local: a cluster of Kubernetes is k8s or k8s:CONTEXT"),
+        (("--cluster", "local"), "--cluster local: expected k8s or k8s:CONTEXT for a Kubernetes cluster"),
     ],
 )
 def test_wrong_input_installs_nothing(cilia: Cilia, kubernetes: Kubernetes, words: tuple[str, ...], said: str) -> None:
@@ -73,9 +73,9 @@ def test_every_call_goes_to_the_named_context(cilia: Cilia, kubernetes: Kubernet
 
 
 def test_install_and_upgrade_name_each_other(cilia: Cilia, kubernetes: Kubernetes) -> None:
-    assert "'cilia install' does that" in cilia("upgrade").err
+    assert "run 'cilia install'" in cilia("upgrade").err
     cilia("install")
-    assert "'cilia upgrade' changes it" in cilia("install").err
+    assert "use 'cilia upgrade' to change it" in cilia("install").err
 
 
 def test_a_cluster_that_does_not_answer_is_not_taken_for_an_empty_one(cilia: Cilia, kubernetes: Kubernetes) -> None:
@@ -86,7 +86,7 @@ def test_a_cluster_that_does_not_answer_is_not_taken_for_an_empty_one(cilia: Cil
 
 def test_a_missing_program_is_named(cilia: Cilia, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/nowhere")
-    assert cilia("install").err == "cilia: helm: there is no such program on $PATH\n"
+    assert cilia("install").err == "cilia: helm: not found on $PATH\n"
 
 
 def test_an_upgrade_keeps_values_and_nodes_and_finishes_an_install(cilia: Cilia, kubernetes: Kubernetes) -> None:

@@ -52,7 +52,7 @@ def test_a_second_time_renews_certificates_keeps_timers_and_names_new_claims(mes
     first = held(mesh.east, "west")
     mesh.west.membership = replace(mesh.west.membership, pod_networks=("10.0.0.0/8",))
     run = mesh.east.run("mesh", "connect", "west", "--forget-after", "never")
-    assert "warning: west claims pods 10.0.0.0/8 in place of 10.2.0.0/16" in run.err
+    assert "warning: west now has pods 10.0.0.0/8 instead of 10.2.0.0/16" in run.err
     assert held(mesh.east, "west").serial != first.serial
     assert not is_revoked(first, mesh.west)
     remote = mesh.west.remotes["east"].remote
@@ -73,14 +73,14 @@ def test_nothing_is_stored_or_issued_by_a_dry_run_or_if_either_refuses(mesh: Mes
     assert mesh.east.run("mesh", "connect", "west", "--dry-run").code == 0
     mesh.west.cluster.answers["request.mesh.connect"] = Refused(Problem(ProblemCode.CONFLICT, "id 1 is north's"))
     run = mesh.east.run("mesh", "connect", "west")
-    assert (run.code, run.err) == (1, "cilia: west refuses: id 1 is north's\n")
+    assert (run.code, run.err) == (1, "cilia: west refused the request: id 1 is north's\n")
     assert (mesh.east.remotes, mesh.east.pki.peers(), mesh.west.pki.peers()) == ({}, {}, {})
 
 
 def test_a_cluster_gets_no_other_ones_place_by_saying_that_it_is_that(mesh: Mesh) -> None:
     mesh.west.membership = replace(mesh.west.membership, name="north")
     run = mesh.east.run("mesh", "connect", "west")
-    assert (run.code, run.err, mesh.east.remotes) == (1, "cilia: west says that its name is 'north'\n", {})
+    assert (run.code, run.err, mesh.east.remotes) == (1, "cilia: cluster west reports a different name, 'north'\n", {})
 
 
 def test_what_is_missing_is_named_before_anything_is_stored(mesh: Mesh) -> None:
@@ -89,15 +89,18 @@ def test_what_is_missing_is_named_before_anything_is_stored(mesh: Mesh) -> None:
         assert not mesh.east.remotes
         return run.code, run.err.replace(f"{mesh.contexts.parent}/", "").removeprefix("cilia: ").strip()
 
-    assert refusal() == (2, "mesh connect: name the other cluster, or its invitation by --from")
-    assert refusal("east") == (2, "east: its name is east, as is ours")
-    assert refusal("south") == (2, "cluster 'south': it is no local one, and contexts.toml doesn't name it")
+    assert refusal() == (2, "mesh connect: specify the other cluster, or an invitation file with --from")
+    assert refusal("east") == (2, "east: both clusters are named east; names must be unique in a mesh")
+    assert refusal("south") == (2, "cluster 'south': not a local cluster, and not defined in contexts.toml")
     wrong = ("--directory", str(mesh.north.pki.path))
-    assert refusal("west", *wrong) == (2, "north: the authority of east isn't there; name its directory")
+    assert refusal("west", *wrong) == (
+        2,
+        "north: does not contain the certificate authority of east; specify its PKI directory",
+    )
     mesh.west.unfit = "it has no id"
     assert refusal("west") == (1, "west can't be part of a mesh: it has no id")
     del mesh.west.cluster.answers["request.mesh.survey"]
-    assert refusal("west")[1].startswith("the mesh service of west is unavailable: none runs")
+    assert refusal("west")[1].startswith("the mesh component of west is unavailable: no replica is running")
     mesh.contexts.write_text('[west]\ntls = "x"')
     assert refusal("west") == (2, "contexts.toml: [west] needs either nats or kubernetes")
     mesh.contexts.write_text('[west]\nnast = "x"')
@@ -108,7 +111,7 @@ def test_a_change_of_leaders_is_waited_for_and_half_a_connection_is_said(mesh: M
     answers = mesh.west.cluster.answers
     answers["request.mesh.connect"] = [Empty(), UNAVAILABLE]
     run = mesh.east.run("mesh", "connect", "west")
-    assert (run.code, "only east has the connection" in run.err) == (3, True)
+    assert (run.code, "only east stored the connection" in run.err) == (3, True)
     answers["request.mesh.connect"] = [UNAVAILABLE, Refused(Problem(ProblemCode.UNAVAILABLE, "")), mesh.west.connect]
     assert (mesh.east.run("mesh", "connect", "west").code, [*mesh.west.remotes]) == (0, ["east"])
 
@@ -120,7 +123,7 @@ def test_waiting_ends_only_with_news_since_the_connection(full: Mesh, reach: Rea
     run = full.east.run("mesh", "connect", "west", "--wait", "--timeout", "3")
     assert (run.code, run.err.splitlines()[-1]) == (
         3,
-        "cilia: east is unavailable: west has not read it within 3 s: no route",
+        "cilia: east is unavailable: west did not sync with it within 3 s: no route",
     )
 
 
@@ -134,10 +137,10 @@ def test_two_admins_connect_by_invitations_and_each_is_good_for_its_guest_and_ho
 
     assert "it is for 'east', and this cluster is north" in accept(mesh.north)
     assert "it is from 'west', not from north" in accept(mesh.east, "north")
-    assert "it is no invitation" in accept(mesh.east, text="{}")
+    assert "not a valid invitation" in accept(mesh.east, text="{}")
     assert accept(mesh.east).startswith("west: id 2 of 8 bits; pods 10.2.0.0/16")
     assert (held(mesh.east, "west"), mesh.west.remotes) == (mesh.west.pki.peers()[Principal(Role.PEER, "east")], {})
-    assert "west is connected already" in accept(mesh.east)
+    assert "west is already connected" in accept(mesh.east)
     assert accept(mesh.east, "west").startswith("west: id 2")
 
 
@@ -180,6 +183,6 @@ def test_our_side_ends_whatever_has_become_of_the_other(full: Mesh) -> None:
     assert (run.code, [*full.east.remotes], is_revoked(held(full.west, "east"), full.east)) == (0, ["north"], True)
     assert "run 'cilia mesh disconnect east' there" in run.err
     run = full.east.run("mesh", "disconnect", "nort")
-    assert (run.code, "not connected with 'nort'" in run.err, "north" in run.err) == (0, True, True)
+    assert (run.code, "not connected to 'nort'" in run.err, "north" in run.err) == (0, True, True)
     run = full.east.run("mesh", "disconnect", "north", "--directory", "nowhere")
-    assert (run.code, "peer.north is not revoked" in run.err) == (0, True)
+    assert (run.code, "failed to revoke peer.north" in run.err) == (0, True)

@@ -79,7 +79,7 @@ def test_stragglers_are_named_with_their_cluster(willing: Mesh) -> None:
     assert run.code == 3
     for said in (
         "waiting for west/node1",
-        "west: revision 20 is NOT in force yet on west/node1",
+        "west: revision 20 is NOT in effect yet on west/node1",
         "north: revision 30 is NOT",
     ):
         assert said in run.err
@@ -92,7 +92,7 @@ def test_nothing_is_stored_if_one_refuses_or_is_not_reached(willing: Mesh) -> No
     assert (run.code, run.err.startswith("north: it makes no sense")) == (2, True)
     willing.west.is_reached = False
     run = apply(willing)
-    assert (run.code, run.err.startswith("west is not reached")) == (3, True)
+    assert (run.code, run.err.startswith("failed to connect to west")) == (3, True)
     assert not stored(willing.east) + stored(willing.west)
 
 
@@ -101,7 +101,7 @@ def test_a_failure_midway_reverts_what_it_changed_and_nothing_else(willing: Mesh
     willing.north.cluster.answers[APPLY] = [changed(30), REFUSED]
     run = apply(willing)
     assert (run.code, [reverted(each) for each in (willing.east, willing.west, willing.north)]) == (2, [[10], [], []])
-    assert "east: revision 10 is reverted by 11" in run.err
+    assert "east: revision 10 was reverted by revision 11" in run.err
 
 
 def test_a_change_whose_answer_was_lost_is_found_and_reverted(willing: Mesh) -> None:

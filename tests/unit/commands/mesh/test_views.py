@@ -49,9 +49,13 @@ def test_a_whole_mesh_has_no_fault_nor_has_one_whose_others_cannot_be_asked(full
         (
             {"standing": Standing(Reach.SILENT, "no route"), "age_seconds": 70},
             "error",
-            "silent, last heard 70s ago; no route",
+            "silent, last contact 70s ago; no route",
         ),
-        ({"standing": Standing(), "age_seconds": None}, "error", "connecting; is north:2378 reached from there?"),
+        (
+            {"standing": Standing(), "age_seconds": None},
+            "error",
+            "connecting; check that north:2378 is reachable from the importing cluster",
+        ),
         ({"refused": 2, "refusals": ("a: b",)}, "warning", "2 rows refused; a: b"),
         ({"expires_ns": time.time_ns() + 9 * DAY_NS}, "warning", "'cilia --cluster west mesh rotate north' renews it"),
         ({"expires_ns": DAY_NS}, "error", "its certificate ended on 1970"),
@@ -88,8 +92,8 @@ def test_claims_and_addresses_that_have_changed_are_named_and_so_are_their_confl
     full.west.endpoints = ("moved:1",)
     found = {part: detail for part, _, detail in faults(full)}
     assert found.keys() == {"east <- north", "west <- north", "east <- west", "north <- west", "north, west"}
-    assert found["east <- north"].startswith("north now has pods 10.2.0.0/17 in place of 10.3.0.0/16")
-    assert found["east <- west"].startswith("west now has its export at moved:1")
+    assert found["east <- north"].startswith("north now has pods 10.2.0.0/17 instead of 10.3.0.0/16")
+    assert found["east <- west"].startswith("west now has its export endpoint at moved:1")
     assert "10.2.0.0/17" in found["north, west"]
 
 

@@ -58,7 +58,7 @@ def test_a_change_may_take_a_minute_and_is_announced(cluster: FakeCluster) -> No
     cluster.answers[APPLY] = changed((DB, ChangeAction.CREATED))
     cluster.latency_seconds = 59
     run = cluster.run("policy", "apply", "-f", "-", text=TEXT)
-    assert "waiting for the policy service\nrevision 42\n" in run.err
+    assert "waiting for the policy component\nrevision 42\n" in run.err
     assert cluster.requests[0].timeout == 60
 
 
@@ -97,8 +97,8 @@ def test_a_dry_run_says_how_full_policy_maps_become(cluster: FakeCluster) -> Non
     cluster.answers[APPLY] = PoliciesChanged(Revision(41), (PolicyChange(DB, ChangeAction.CHANGED),), nodes)
     run = cluster.run("policy", "apply", "-f", "-", "--dry-run", text=TEXT)
     lines = run.err.splitlines()
-    assert lines[0] == "node0: 1,000 entries, 1,500 while it changes, of 60,000 (2.5 %)"
-    assert lines[5:] == ["and 2 nodes that it fills less", "dry run: nothing was stored"]
+    assert lines[0] == "node0: 1,000 entries, 1,500 during the update, of 60,000 (2.5 %)"
+    assert lines[5:] == ["and 2 more nodes with lower usage", "dry run: nothing was stored"]
 
 
 def test_what_is_not_enforced_yet_is_named_with_its_effect(cluster: FakeCluster) -> None:
@@ -122,7 +122,7 @@ def test_a_change_that_is_in_force_everywhere_is_told_with_its_times(cluster: Fa
     assert run.code == 0
     assert run.err.splitlines() == [
         "revision 42",
-        "revision 42 is in force for 4 endpoints on 2 nodes: median 3.0 ms, 99th percentile 3.0 ms, "
+        "revision 42 is in effect for 4 endpoints on 2 nodes: median 3.0 ms, 99th percentile 3.0 ms, "
         "slowest 3.0 ms (node1), of which 1.5 ms to store it",
     ]
     assert [request.revision for request in cluster.messages(WAIT)] == [42]
@@ -150,7 +150,7 @@ def test_a_wait_that_runs_out_exits_with_3_and_names_the_nodes(cluster: FakeClus
     cluster.answers[WAIT] = realised(NODE2)
     run = cluster.run("policy", "wait", "42", "--timeout", "2.5")
     assert run.code == 3
-    assert run.err.splitlines() == [*["waiting for node2"] * 2, "revision 42 is NOT in force yet on node2"]
+    assert run.err.splitlines() == [*["waiting for node2"] * 2, "revision 42 is NOT in effect yet on node2"]
     assert [request.timeout_seconds for request in cluster.messages(WAIT)] == [1.0, 1.0, 0.5]
 
 
@@ -160,15 +160,15 @@ def test_a_revision_that_the_service_does_not_know_yet_is_not_in_force(cluster: 
     run = cluster.run("policy", "wait", "99", "--timeout", "2")
     assert run.code == 3
     assert run.err.splitlines() == [
-        "waiting for the policy service to know the revision",
-        "revision 99 is NOT in force yet",
+        "waiting for the policy component to see the revision",
+        "revision 99 is NOT in effect yet",
     ]
 
 
 def test_a_revision_that_concerns_nobody_is_in_force(cluster: FakeCluster) -> None:
     cluster.answers[WAIT] = Realised(Revision(7), complete=True)
     run = cluster.run("policy", "wait")
-    assert (run.code, run.err) == (0, "revision 7 concerns no endpoint\n")
+    assert (run.code, run.err) == (0, "revision 7 affects no endpoint\n")
     assert [request.revision for request in cluster.messages(WAIT)] == [0], "the newest"
 
 
@@ -185,7 +185,7 @@ def test_policies_from_kubernetes_are_listed_as_such_and_left_to_kubectl(cluster
     cluster.answers["request.policy.delete"] = changed((DB, ChangeAction.DELETED))
     assert [row[-1] for row in cluster.run("policy", "list", "-A").table] == ["ORIGIN", "cilia", "kubernetes"]
     assert "delete it with kubectl" in cluster.run("policy", "delete", "shop/web").err
-    assert "left to kubectl: 1 policy" in cluster.run("policy", "delete", "--all", "-n", "shop").err
+    assert "skipped 1 policy imported from Kubernetes" in cluster.run("policy", "delete", "--all", "-n", "shop").err
     assert [each.keys for each in cluster.messages("request.policy.delete")] == [(DB,)]
 
 
@@ -194,7 +194,7 @@ def test_policies_from_kubernetes_are_listed_as_such_and_left_to_kubectl(cluster
     [
         ("lab/cart", "no policy 'lab/cart'; 'cilia policy list' names them"),
         ("db", "no policy 'db'; did you mean shop/db?"),
-        ("shop/twice", "name one: CiliumNetworkPolicy/shop/twice, NetworkPolicy/shop/twice"),
+        ("shop/twice", "use one of: CiliumNetworkPolicy/shop/twice, NetworkPolicy/shop/twice"),
     ],
 )
 @pytest.mark.parametrize("verb", ["delete", "get", "promote"])
@@ -278,4 +278,4 @@ def test_a_wait_for_an_answer_that_does_not_come_is_no_success(cluster: FakeClus
 
 def test_a_reason_that_is_no_text_is_wrong_input(cluster: FakeCluster) -> None:
     run = cluster.run("policy", "mode", "never", "-m", "\udcff")
-    assert (run.code, run.err) == (2, "cilia: '\\udcff' is no text in utf-8\n")
+    assert (run.code, run.err) == (2, "cilia: '\\udcff' cannot be encoded as utf-8\n")

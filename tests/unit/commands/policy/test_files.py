@@ -53,7 +53,7 @@ def test_foreign_kinds_are_skipped_or_refused_but_a_misspelt_policy_is_never_ski
     mixed = f"apiVersion: apps/v1\nkind: Deployment\n---\n{TEXT}"
     run = cilia("validate", "-f", "-", text=mixed)
     assert (run.code, run.out) == (0, "valid     CiliumNetworkPolicy/shop/db\n")
-    assert "Deployment is no policy, and is skipped" in run.err
+    assert "Deployment is not a policy and was skipped" in run.err
     assert cilia("validate", "-f", "-", "--strict", text=mixed).code == 2
     assert cilia("validate", "-f", "-", text=mixed.replace("Deployment", "NetworkPolcy")).code == 2
 
@@ -62,10 +62,10 @@ def test_foreign_kinds_are_skipped_or_refused_but_a_misspelt_policy_is_never_ski
     ("path", "reason"),
     [
         ("nowhere.yaml", "No such file or directory"),
-        ("binary.yaml", "is no text"),
+        ("binary.yaml", "not a text file"),
         ("empty", "no .yaml, .yml, .json file in this directory"),
         ("loop.yaml", "Too many levels of symbolic links"),
-        ("/dev/null", "holds no policy"),
+        ("/dev/null", "contains no policy"),
     ],
 )
 def test_a_file_that_cannot_be_read_is_named(cluster: FakeCluster, path: str, reason: str) -> None:

@@ -152,7 +152,7 @@ def test_a_change_without_effect_says_so(record: FakeCluster, tmp_path: Path) ->
 def test_a_diff_without_a_change_is_wrong_usage(record: FakeCluster) -> None:
     run = record.run("policy", "diff")
     assert run.code == 2
-    assert run.err.endswith("cilia: policy diff: name new policies by -f, or policies to remove by --delete\n")
+    assert run.err.endswith("cilia: policy diff: specify new policies with -f, or policies to remove with --delete\n")
 
 
 def test_only_flows_since_a_time_are_judged(record: FakeCluster, stricter: str) -> None:
@@ -196,13 +196,13 @@ def test_policies_are_generated_that_allow_what_was_recorded(record: FakeCluster
     assert run.code == 0
     (made,) = list(yaml.safe_load_all(run.out))
     assert made["spec"]["endpointSelector"]["matchLabels"]["app"] == "db"
-    assert "proven by the engine: " in run.err
+    assert "verified by the policy engine: " in run.err
 
 
 def test_nothing_to_generate_from_is_said(record: FakeCluster) -> None:
     run = record.run("policy", "generate", "--from-flows", "--workload", "shop/cart")
     assert run.code == 2
-    assert run.err.endswith("cilia: policy generate: no recorded allowed flow of such a workload\n")
+    assert run.err.endswith("cilia: policy generate: no allowed flow was recorded for a matching workload\n")
 
 
 def test_labels_that_are_none_are_named(record: FakeCluster) -> None:
@@ -239,7 +239,7 @@ def test_policies_in_shadow_are_listed_with_what_they_would_change(record: FakeC
 def test_a_cluster_without_shadows_says_so(record: FakeCluster) -> None:
     run = record.run("policy", "shadow")
     assert (run.code, run.out) == (0, "")
-    assert run.err.endswith("no policy is in shadow\n")
+    assert run.err.endswith("no shadow policies\n")
 
 
 def test_a_policy_in_force_is_no_shadow(record: FakeCluster) -> None:
@@ -267,7 +267,7 @@ def test_verdicts_of_shadows_are_followed_as_they_are_published(record: FakeClus
         f"lab/bench -> shop/db 5432/TCP ALLOWED, would be DENIED, 3 times: {NEW}, {DB}",
         f"shop/db -> shop/web 80/TCP DENIED, would be ALLOWED, 3 times: {DB}",
     ]
-    assert run.err == "listening; ^C ends\n"
+    assert run.err == "listening; press Ctrl-C to stop\n"
 
 
 def test_one_shadow_is_followed_alone(record: FakeCluster) -> None:
@@ -279,7 +279,7 @@ def test_one_shadow_is_followed_alone(record: FakeCluster) -> None:
 
 def test_a_file_is_not_followed(record: FakeCluster) -> None:
     run = record.run("policy", "shadow", "--follow", "--flows", "flows.json")
-    assert (run.code, run.err) == (2, "cilia: --follow: follows a running cluster, not a file\n")
+    assert (run.code, run.err) == (2, "cilia: --follow: needs a running cluster; cannot be combined with --flows\n")
     assert record.sessions == 0
 
 
@@ -305,8 +305,8 @@ def test_without_the_policies_in_force_the_recorded_verdicts_stand_for_them(
 ) -> None:
     assert record.run("policy", "diff", "--flows", flows_file, "-f", stricter).code == 1
     for words, said in (
-        (("diff", "--delete", "shop/db"), "--delete: with --flows, name the policies in force by --policies"),
-        (("unused",), "--flows: name the policies in force by --policies"),
+        (("diff", "--delete", "shop/db"), "--delete: with --flows, specify the current policies with --policies"),
+        (("unused",), "--flows: specify the current policies with --policies"),
     ):
         run = record.run("policy", *words, "--flows", flows_file)
         assert (run.code, run.err) == (2, f"cilia: {said}\n")

@@ -69,7 +69,7 @@ def test_the_backend_that_is_denied_is_explained(shop: FakeCluster) -> None:
 
 def test_a_pod_reaches_itself_by_its_service(shop: FakeCluster) -> None:
     shop.tables["backends"] = {BackendKey("x/db", "10.0.0.0", (80, 0)): Backend(1)}
-    assert "allowed: a pod always reaches itself" in shop.run("policy", "explain", "x/client", "10.96.0.1:5432").out
+    assert "allowed: a pod can always reach itself" in shop.run("policy", "explain", "x/client", "10.96.0.1:5432").out
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_without_the_loadbalancer_an_address_is_judged_with_a_warning(shop: Fake
     shop.tables["services"] = UNAVAILABLE
     run = shop.run("policy", "explain", "x/client", f"{DB}:80")
     assert "ALLOWED" in run.out
-    assert "is a service's is not known" in run.err
+    assert "failed to look up whether 10.0.0.1 is a Service address" in run.err
 
 
 def test_a_diff_takes_services_from_the_cluster(cluster: FakeCluster) -> None:
@@ -108,4 +108,4 @@ def test_a_diff_takes_services_from_the_cluster(cluster: FakeCluster) -> None:
 def test_a_diff_of_files_says_that_it_knows_none(cluster: FakeCluster, tmp_path: Path) -> None:
     flows = write_flows(tmp_path / "flows.json", FLOWS)
     run = cluster.run("policy", "diff", "-f", "-", "--flows", flows, text=json.dumps(of_clients(by_name())))
-    assert "no service is known" in run.err
+    assert "Services are unknown" in run.err

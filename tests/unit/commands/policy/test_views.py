@@ -51,7 +51,7 @@ def test_a_policy_is_shown_as_it_was_written(cluster: FakeCluster, name: str) ->
 
 def test_get_is_about_a_policy_or_an_endpoint(cluster: FakeCluster) -> None:
     run = cluster.run("policy", "get", "shop/db", "--endpoint", "shop/web")
-    assert (run.code, run.err) == (2, "cilia: policy get: name a policy, or an endpoint by --endpoint\n")
+    assert (run.code, run.err) == (2, "cilia: policy get: specify either a policy name or --endpoint, not both\n")
 
 
 def rule(entry: PolicyEntry, **key: Any) -> PolicyRule:
@@ -133,11 +133,11 @@ def test_a_denial_names_what_isolates_what_comes_near_and_what_would_allow_it(cl
         "egress of shop/web: allowed: no rule denies it, and no policy isolates shop/web in this direction",
         "ingress of shop/db: denied by default: nothing allows it, and these policies isolate shop/db:",
         f"    {DB}",
-        "  the rules that come nearest:",
+        "  closest rules:",
         f"    {DB}  spec.ingress[0]",
-        "      peer: label: wants app=api; here app=web",
-        "      subject: namespace: wants namespace=lab; here namespace=shop",
-        "      port name: wants sql/TCP; here nobody names it",
+        "      peer: label: requires app=api; found app=web",
+        "      subject: namespace: requires namespace=lab; found namespace=shop",
+        "      port name: requires sql/TCP; found nobody names it",
         "  the smallest policy that allows it on this side:",
         "    kind: CiliumNetworkPolicy",
         "    spec: {}",
@@ -149,13 +149,13 @@ def test_a_denial_names_what_isolates_what_comes_near_and_what_would_allow_it(cl
     [
         (VerdictReason.RULE, " by"),
         (VerdictReason.DEFAULT_DENY, "these policies isolate shop/db:"),
-        (VerdictReason.CLOSED, "the enforcement mode (or a pod without labels yet) closes shop/db"),
+        (VerdictReason.CLOSED, "the enforcement mode (or a pod without labels yet) isolates shop/db"),
         (VerdictReason.OPEN, "no policy isolates shop/db in this direction"),
         (VerdictReason.HOST, "a node always reaches its own pods"),
-        (VerdictReason.HAIRPIN, "a pod always reaches itself by its service"),
+        (VerdictReason.HAIRPIN, "a pod can always reach itself through its Service"),
         (VerdictReason.MODE, "enforcement is off"),
-        (VerdictReason.PROHIBITED, "such packets never pass between them, whatever policies say"),
-        (VerdictReason.NOT_ENFORCED, "shop/db is no endpoint of the cluster; no policy is enforced there"),
+        (VerdictReason.PROHIBITED, "such packets are always dropped between these peers, regardless of policy"),
+        (VerdictReason.NOT_ENFORCED, "shop/db is not an endpoint of the cluster; no policy is enforced there"),
     ],
 )
 def test_every_reason_for_a_verdict_is_told(cluster: FakeCluster, because: VerdictReason, said: str) -> None:
@@ -169,8 +169,8 @@ def test_every_reason_for_a_verdict_is_told(cluster: FakeCluster, because: Verdi
 def test_a_remote_pods_side_is_left_to_its_cluster(cluster: FakeCluster) -> None:
     lines = explain(cluster, explained(ingress=Side(Direction.INGRESS, "b/shop/db", True, VerdictReason.REMOTE)))
     assert lines[0].endswith(": ALLOWED by this cluster")
-    assert lines[2].startswith("ingress of b/shop/db: not judged here: ")
-    assert lines[2].endswith("under its own cluster's policies; ask there too")
+    assert lines[2].startswith("ingress of b/shop/db: not evaluated here: ")
+    assert lines[2].endswith("subject to its own cluster's policies; run this command there too")
 
 
 def test_every_reason_is_in_the_list_above() -> None:
@@ -183,14 +183,14 @@ def test_a_rule_that_denies_leaves_nothing_to_suggest(cluster: FakeCluster) -> N
     assert explain(cluster, explained(ingress=side))[2:] == [
         "ingress of shop/db: denied by",
         f"    {DB}  spec.ingressDeny[0]",
-        "  no policy can allow it while this rule stands: deny wins",
+        "  no policy can allow it while this rule exists: deny rules take precedence",
     ]
 
 
 def test_an_audited_denial_is_told_with_what_would_allow_it(cluster: FakeCluster) -> None:
     side = msgspec.structs.replace(DENIED, allowed=True, audited=True)
     lines = explain(cluster, explained(ingress=side))
-    assert lines[2].startswith("ingress of shop/db: denied, but let through by an audit by default")
+    assert lines[2].startswith("ingress of shop/db: denied, but forwarded in audit mode by default")
     assert "  the smallest policy that allows it on this side:" in lines
 
 
@@ -210,7 +210,7 @@ def test_peers_are_asked_for_by_name_or_as_pods_that_would_have_labels(cluster: 
 def test_policies_beside_a_running_cluster_are_refused(cluster: FakeCluster) -> None:
     words = ("--from", "a", "--to", "b", "--port", "80/TCP", "--policies", "new.yaml")
     run = cluster.run("policy", "explain", *words)
-    assert (run.code, run.err) == (2, "cilia: --policies: belongs to a described cluster: name one by -f\n")
+    assert (run.code, run.err) == (2, "cilia: --policies: requires a cluster description; specify one with -f\n")
 
 
 @pytest.mark.parametrize(
@@ -279,4 +279,4 @@ def test_the_revisions_behind_the_rules_of_a_flow_are_shown(cluster: FakeCluster
 
 def test_a_flow_that_no_policy_decides_has_nobody_to_blame(cluster: FakeCluster) -> None:
     cluster.answers["request.policy.blame"] = Blamed(explained(ingress=ALLOWED), ())
-    assert cluster.run("policy", "blame", "a", "b", "80/TCP").err == "no policy has a say in it\n"
+    assert cluster.run("policy", "blame", "a", "b", "80/TCP").err == "no policy applies to this flow\n"

@@ -98,7 +98,7 @@ def test_a_relative_directory_is_recorded_by_its_full_path(cluster: FakeCluster,
 @pytest.mark.parametrize("path", ["nowhere", "web.yaml"])
 def test_what_is_no_directory_is_named(cluster: FakeCluster, directory: Path, path: str) -> None:
     run = cluster.run("policy", "watch", str(directory / path), "--once")
-    assert (run.code, run.err) == (2, f"cilia: {directory / path}: is no directory\n")
+    assert (run.code, run.err) == (2, f"cilia: {directory / path}: not a directory\n")
 
 
 def test_a_change_is_synced_and_what_stays_is_not(cluster: FakeCluster, directory: Path) -> None:
@@ -106,7 +106,7 @@ def test_a_change_is_synced_and_what_stays_is_not(cluster: FakeCluster, director
     run = follow(cluster, directory, {10: lambda: (directory / "web.yaml").write_text("web: two")})
     assert [found["web.yaml"] for found in texts(cluster)] == ["web: 1", "web: two"]
     assert run.out == f"created   {WEB}\nchanged   {WEB}\n"
-    assert run.err.splitlines() == [f"watching {directory}; ^C ends", "revision 42", "revision 43"]
+    assert run.err.splitlines() == [f"watching {directory}; press Ctrl-C to stop", "revision 42", "revision 43"]
 
 
 def test_files_that_are_saved_one_after_the_other_are_one_revision(cluster: FakeCluster, directory: Path) -> None:
@@ -196,7 +196,7 @@ def test_a_broken_file_keeps_its_policies_and_the_others_are_synced(cluster: Fak
     assert run.code == 1
     assert run.err.splitlines() == [
         "revision 42",
-        "web.yaml: not a policy (kind: 'Pod'); its policies stay as they are",
+        "web.yaml: not a policy (kind: 'Pod'); its policies are left unchanged",
     ]
     first, second = cluster.messages(SYNC)
     assert (len(first.files), first.keep) == (2, ())
@@ -235,7 +235,7 @@ def test_files_that_are_refused_together_change_nothing(cluster: FakeCluster, di
     assert run.code == 1
     assert run.json == {"changed": None, "broken": {"": "exhausted: no room"}}
     people = cluster.run("policy", "watch", str(directory), "--once")
-    assert people.err == "exhausted: no room; its policies stay as they are\n"
+    assert people.err == "exhausted: no room; its policies are left unchanged\n"
 
 
 def test_a_service_that_is_away_is_asked_again_until_it_answers(cluster: FakeCluster, directory: Path) -> None:
@@ -244,7 +244,7 @@ def test_a_service_that_is_away_is_asked_again_until_it_answers(cluster: FakeClu
     run = follow(cluster, directory, {})
     assert run.out == f"created   {WEB}\n"
     assert run.err.splitlines()[1:] == [
-        *["policy is unavailable: nobody serves 'sync'; again in a moment"] * 2,
+        *["failed to sync the policies, will retry: policy is unavailable: nobody serves 'sync'"] * 2,
         "revision 42",
     ]
 

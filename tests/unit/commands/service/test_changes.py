@@ -42,7 +42,7 @@ def test_all_objects_go_in_one_request_with_namespace_author_and_message(cluster
     assert parse_objects(request.text) == parse_objects(text, namespace="shop")
     assert (request.author, request.message, request.dry_run) == ("ann", "why", False)
     assert (run.code, run.out) == (0, f"created   {KEY}\n")
-    assert "revision 42 is in force on 1 node" in run.err
+    assert "revision 42 is in effect on 1 node" in run.err
 
 
 def test_a_wait_that_runs_out_names_the_node_and_exits_with_3(cluster: FakeCluster) -> None:
@@ -76,14 +76,14 @@ def test_other_kinds_are_skipped_unless_that_is_forbidden(cluster: FakeCluster, 
     text = f"kind: {kind}\n---\n{service()}"
     run = cluster.run(*FROM_STDIN, "--dry-run=client", text=text)
     assert (run.code, run.out, cluster.sessions) == (0, "valid     Service/default/web\n", 0)
-    assert f"{kind} is no service, and is skipped" in run.err
+    assert f"{kind} is not a service and was skipped" in run.err
     assert cluster.run(*FROM_STDIN, "--strict", text=text).code == 2
 
 
 def test_a_file_for_the_other_noun_is_no_success(cluster: FakeCluster) -> None:
-    assert "holds no service" in cluster.run(*FROM_STDIN, text=TEXT).err
+    assert "contains no service" in cluster.run(*FROM_STDIN, text=TEXT).err
     run = cluster.run("apply", "-f", "-", text=service())
-    assert (run.code, "'cilia service apply' takes it" in run.err) == (2, True)
+    assert (run.code, "use 'cilia service apply' for it" in run.err) == (2, True)
 
 
 @pytest.mark.parametrize(("answer", "code"), [(REFUSED, 2), (UNAVAILABLE, 3)])

@@ -64,15 +64,15 @@ def test_the_node_that_decides_is_asked(cluster: FakeCluster, line: str, node: s
     [
         ("shop/wbe dns", "did you mean shop/web?"),
         ("node/nod1 dns", "did you mean node1?"),
-        ("shop/db dns:53", "name one of the service's ports: dns:53/UDP, dns:53/TCP"),
+        ("shop/db dns:53", "specify one of the Service's ports: dns:53/UDP, dns:53/TCP"),
         ("shop/db shop/web:8080", "ports: shop/web:80/TCP"),
         ("shop/db 10.96.0.7", "needs a port"),
         ("shop/db 10.96.0.7:65536", "needs a port"),
-        ("shop/db fd00:96::7:80", "is not like"),
-        ("shop/db dns:53/SCTP", "is not like"),
+        ("shop/db fd00:96::7:80", "expected a value such as"),
+        ("shop/db dns:53/SCTP", "expected a value such as"),
         ("shop/db peers", "is headless"),
-        ("shop/db [fd00:96::7]:80", "has no address of the family"),
-        ("shop/db shop/web --node node1", "node2 balances for shop/db"),
+        ("shop/db [fd00:96::7]:80", "has no address in the same IP family"),
+        ("shop/db shop/web --node node1", "shop/db is load-balanced on node2"),
         ("198.18.0.1 dns:dns", "has no frontend for 198.18.0.1"),
     ],
 )
@@ -92,7 +92,7 @@ def test_policy_judges_each_backend_at_its_own_port_and_a_denial_is_explained(cl
         ["10.244.0.2:8080", "web", "node1", "active", "300", "0", "75 %", "ALLOWED"],
         ["198.51.100.1:8443", "-", "-", "active", "100", "-", "25 %", "DENIED"],
         ["10.244.0.9:8080", "old", "node1", "maintenance", "100", "-", "0 %", "ALLOWED"],
-        ["not old: it is in maintenance"],
+        ["skipped old: it is in maintenance"],
         [],
         ["10.244.0.66 -> 198.51.100.1 8443/TCP: DENIED"],
     ]
@@ -106,12 +106,12 @@ def test_policy_has_no_say_in_a_hairpin(cluster: FakeCluster) -> None:
 def test_without_the_policy_service_the_backends_are_still_shown(cluster: FakeCluster) -> None:
     cluster.answers[EXPLAIN] = UNAVAILABLE
     run = trace(cluster, "shop/db shop/web")
-    assert (run.code, run.table[5][-2:], run.err.count("what policy says is not known")) == (0, ["75 %", "-"], 1)
+    assert (run.code, run.table[5][-2:], run.err.count("failed to look up the policy verdict")) == (0, ["75 %", "-"], 1)
 
 
 def test_of_many_backends_policy_is_asked_about_few(cluster: FakeCluster) -> None:
     cluster.answers["node.node2.services-trace"] = replace(TRACED, backends=BACKENDS * 20)
-    assert "policy was asked about the first 16" in trace(cluster, "shop/db shop/web").err
+    assert "policy was evaluated for the first 16" in trace(cluster, "shop/db shop/web").err
     assert [each.destination.name for each in cluster.messages(EXPLAIN)] == ["10.244.0.2"] * 16
 
 
@@ -122,4 +122,4 @@ def test_a_remote_backend_is_shown_with_its_cluster(cluster: FakeCluster) -> Non
     cluster.answers["node.node2.services-trace"] = replace(TRACED, backends=(remote, BACKENDS[2]))
     shown = trace(cluster, "shop/db shop/web").table
     assert [row[:2] for row in shown[5:7]] == [["10.244.0.2:8080", "(this)"], ["10.2.0.1:8080", "b"]]
-    assert ["not web of b: the service's affinity is local"] in shown
+    assert ["skipped web of b: the service's affinity is local"] in shown

@@ -72,7 +72,7 @@ def test_a_global_service_names_the_clusters_of_its_backends(cluster: FakeCluste
     assert [row[-1] for row in cluster.run("services", "-n", "shop").table] == ["CLUSTERS", "-", "(this),b"]
     shown = cluster.run("describe", "svc", "shop/web").table
     assert shown[5:8] == [
-        ["global: takes backends of b, c"],
+        ["global: uses backends from b, c"],
         ["not shared: other clusters don't get its backends"],
         ["cluster affinity: local"],
     ]
@@ -84,7 +84,7 @@ def test_every_choice_that_is_not_the_usual_one_is_said() -> None:
     assert [*describe_choices(service)] == [
         "pending: pool public is full",
         "algorithm: maglev",
-        "places in the table: 1021",
+        "Maglev table size: 1021",
         "session affinity: 600 s",
         "traffic distribution: PreferSameZone",
         "internal traffic policy: Local",
