@@ -114,19 +114,19 @@ class MapSizes(Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if not 0 <= self.memory_share <= 0.5:
-            _refuse("maps.memory_share", self.memory_share, "a part of the memory, 0 to 0.5")
+            _refuse("maps.memory_share", self.memory_share, "must be a fraction of the memory, 0 to 0.5")
         if not 0 < self.flow_share <= 1:
-            _refuse("maps.flow_share", self.flow_share, "a part of what is free, above 0 and up to 1")
+            _refuse("maps.flow_share", self.flow_share, "must be a fraction of the free entries, above 0 and up to 1")
         for name in ("nat", "endpoints", "ipcache", "policy", "non_masquerade"):
             if not 0 <= getattr(self, name) <= LARGEST_MAP:
-                _refuse(f"maps.{name}", getattr(self, name), f"entries, 0 to {LARGEST_MAP}")
+                _refuse(f"maps.{name}", getattr(self, name), f"must be 0 to {LARGEST_MAP} entries")
         for name in ("conntrack", "most_entries"):
             if not 0 <= getattr(self, name) <= TableLimit.MOST_SLOTS:
-                _refuse(f"maps.{name}", getattr(self, name), f"entries, 0 to {TableLimit.MOST_SLOTS}")
+                _refuse(f"maps.{name}", getattr(self, name), f"must be 0 to {TableLimit.MOST_SLOTS} entries")
         if not 0 < self.external <= LARGEST_MAP // 2:
-            _refuse("maps.external", self.external, f"flows, 1 to {LARGEST_MAP // 2}")
+            _refuse("maps.external", self.external, f"must be 1 to {LARGEST_MAP // 2} flows")
         if not 0 < self.least_entries <= self.most_entries:
-            _refuse("maps.least_entries", self.least_entries, f"must be 1 to most_entries, {self.most_entries}")
+            _refuse("maps.least_entries", self.least_entries, f"must be 1 to most_entries ({self.most_entries})")
 
 
 class TimeoutConfig(Struct, frozen=True, kw_only=True):
@@ -157,7 +157,7 @@ class TimeoutConfig(Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         for name in self.__struct_fields__:
             if getattr(self, name) < 1:
-                _refuse(f"timeouts.{name}", getattr(self, name), "seconds, 1 or more")
+                _refuse(f"timeouts.{name}", getattr(self, name), "must be at least 1 second")
 
 
 class HealthConfig(Struct, frozen=True, kw_only=True):
@@ -182,13 +182,15 @@ class HealthConfig(Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if self.period_seconds and not 0.1 <= self.period_seconds <= LONGEST_PAUSE_SECONDS:
-            _refuse("health.period_seconds", self.period_seconds, f"seconds, 0.1 to {LONGEST_PAUSE_SECONDS}, or 0")
+            _refuse(
+                "health.period_seconds", self.period_seconds, f"must be 0.1 to {LONGEST_PAUSE_SECONDS} seconds, or 0"
+            )
         if not 0.01 <= self.timeout_seconds <= 60:
-            _refuse("health.timeout_seconds", self.timeout_seconds, "seconds, 0.01 to 60")
+            _refuse("health.timeout_seconds", self.timeout_seconds, "must be 0.01 to 60 seconds")
         if not 0 < self.port <= 65_535:
-            _refuse("health.port", self.port, "a port, 1 to 65535")
+            _refuse("health.port", self.port, "must be 1 to 65535")
         if not 0 <= self.node_port <= 65_535 or self.node_port == self.port:
-            _refuse("health.node_port", self.node_port, "a port other than health.port, 1 to 65535, or 0")
+            _refuse("health.node_port", self.node_port, "must be 0 to 65535 and differ from health.port")
 
 
 class FlowMetricsConfig(Struct, frozen=True, kw_only=True):
@@ -211,11 +213,11 @@ class FlowMetricsConfig(Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         for label in self.context:
             if label not in CONTEXT_LABELS:
-                _refuse("flow_metrics.context", label, f"one of {', '.join(CONTEXT_LABELS)}")
+                _refuse("flow_metrics.context", label, f"must be one of {', '.join(CONTEXT_LABELS)}")
         if not 0 <= self.most_series <= MOST_SERIES:
-            _refuse("flow_metrics.most_series", self.most_series, f"series, 0 to {MOST_SERIES}")
+            _refuse("flow_metrics.most_series", self.most_series, f"must be 0 to {MOST_SERIES} series")
         if not self.sweep_seconds > 0:
-            _refuse("flow_metrics.sweep_seconds", self.sweep_seconds, "seconds, above 0")
+            _refuse("flow_metrics.sweep_seconds", self.sweep_seconds, "must be above 0 seconds")
 
 
 class SocketScope(StrEnum):
@@ -269,7 +271,7 @@ class CniConfig(Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if "bandwidth" in self.chained:
-            _refuse("cni.chained", "bandwidth", "pods' packets pass its queues by; cilia-cni limits rates itself")
+            _refuse("cni.chained", "bandwidth", "pod traffic bypasses this plugin; cilia-cni limits bandwidth itself")
 
 
 class KubernetesConfig(Struct, frozen=True, kw_only=True):
@@ -296,7 +298,7 @@ class KubernetesConfig(Struct, frozen=True, kw_only=True):
         if self.pod_cidrs and not self.enabled:
             _refuse("kubernetes.pod_cidrs", "true", "needs kubernetes.enabled")
         if not 0 < self.wait_seconds <= 60:
-            _refuse("kubernetes.wait_seconds", self.wait_seconds, "seconds, above 0 and up to 60")
+            _refuse("kubernetes.wait_seconds", self.wait_seconds, "must be above 0 and up to 60 seconds")
 
 
 class Config(Struct, frozen=True, kw_only=True):
@@ -446,42 +448,44 @@ class Config(Struct, frozen=True, kw_only=True):
         if self.kubernetes.enabled and is_subdomain(self.node):
             force_setattr(self, "node", node_name(self.node))
         if self.kubernetes.enabled and self.cni.hooks:
-            _refuse("cni.hooks", self.cni.hooks, "with kubernetes.enabled no annotation gives labels")
+            _refuse("cni.hooks", self.cni.hooks, "cannot be used with kubernetes.enabled, where labels come from pods")
         if not is_label(self.node):
-            _refuse("node", self.node, f"a node's name is {LABEL_IN_WORDS}")
+            _refuse("node", self.node, f"a node name must be {LABEL_IN_WORDS}")
         _check_address("ipv4", self.ipv4, IPv4Address)
         if self.ipv6:
             _check_address("ipv6", self.ipv6, IPv6Address)
         if self.mtu and not MIN_MTU_BYTES <= self.mtu <= MAX_MTU_BYTES:
-            _refuse("mtu", self.mtu, f"bytes, {MIN_MTU_BYTES} to {MAX_MTU_BYTES}, or 0")
+            _refuse("mtu", self.mtu, f"must be {MIN_MTU_BYTES} to {MAX_MTU_BYTES} bytes, or 0")
         for name in self.uplinks:
             if not _DEVICE_NAME.fullmatch(name):
-                _refuse("uplinks", name, "a device's name of up to 15 characters, or the start of one followed by '+'")
+                _refuse("uplinks", name, "must be a device name of up to 15 characters, or a prefix followed by '+'")
         for cidr in self.masquerade_exclude:
             _check_address("masquerade_exclude", cidr, ip_network)
         for address in self.barred:
             _check_address("barred", address, ip_address)
         if not 0 <= self.trace_seconds <= LONGEST_PAUSE_SECONDS:
-            _refuse("trace_seconds", self.trace_seconds, f"seconds, 0 to {LONGEST_PAUSE_SECONDS}")
+            _refuse("trace_seconds", self.trace_seconds, f"must be 0 to {LONGEST_PAUSE_SECONDS} seconds")
         for name in ("conntrack_sweep_seconds", "drift_seconds", "routes_refresh_seconds"):
             if not 0 < getattr(self, name) <= LONGEST_PAUSE_SECONDS:
-                _refuse(name, getattr(self, name), f"seconds, above 0 and up to {LONGEST_PAUSE_SECONDS}")
+                _refuse(name, getattr(self, name), f"must be above 0 and up to {LONGEST_PAUSE_SECONDS} seconds")
         if not 0 < self.event_share <= 1:
-            _refuse("event_share", self.event_share, "a part of a core, above 0 and up to 1")
+            _refuse("event_share", self.event_share, "must be a fraction of a CPU core, above 0 and up to 1")
         for name in ("event_limit", "node_event_limit"):
             if not 0 <= getattr(self, name) <= MOST_EVENTS:
-                _refuse(name, getattr(self, name), f"reports per second, 0 to {MOST_EVENTS}")
+                _refuse(name, getattr(self, name), f"must be 0 to {MOST_EVENTS} events per second")
         try:
             node_labels(self.labels)
         except BadLabel as error:
             _refuse("labels", ",".join(self.labels), str(error))
         for name in ("nat_quota", "recent_flows"):
             if not 0 <= getattr(self, name) <= LARGEST_MAP:
-                _refuse(name, getattr(self, name), f"flows, 0 to {LARGEST_MAP}")
+                _refuse(name, getattr(self, name), f"must be 0 to {LARGEST_MAP} flows")
         if self.mesh_nodes < 0:
-            _refuse("mesh_nodes", self.mesh_nodes, "nodes, 0 or more")
+            _refuse("mesh_nodes", self.mesh_nodes, "must be 0 or more nodes")
         if not self.versions:
-            raise BadConfig("pool", self.pool, source="configuration", reason="pods need a pool: this, pool6 or both")
+            raise BadConfig(
+                "pool", self.pool, source="configuration", reason="pods need a pool: set pool, pool6 or both"
+            )
 
     @property
     def cni_socket(self) -> str:

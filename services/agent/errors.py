@@ -35,7 +35,7 @@ class CannotStart(Failure):
     """The kernel refuses what the agent can't do without; pods keep what is in place."""
 
     def __init__(self, reason: str) -> None:
-        super().__init__(f"the node's data plane can't be had: {reason}")
+        super().__init__(f"failed to set up the node's data plane: {reason}")
 
 
 class AgentRuns(Failure):
@@ -46,7 +46,7 @@ class AgentRuns(Failure):
 
     def __init__(self, held: str, pid: int) -> None:
         who = f"another agent (process {pid})" if pid else "another agent"
-        super().__init__(f"{who} has {held}; stop it first")
+        super().__init__(f"{who} is using {held}; stop it first")
         self.held = held
         self.pid = pid
 
@@ -58,7 +58,7 @@ class ForeignState(Failure):
 
     def __init__(self, directory: str, owner: str, own: str) -> None:
         super().__init__(
-            f"{directory} has the state of {owner}, and this is {own}: start the agent as that node, or with another "
+            f"{directory} has the state of {owner}, but this agent is {own}: start it as that node, or with another "
             f"state_directory. To rename a node, run 'cilia-agent-teardown' as {owner} first"
         )
         self.directory = directory
@@ -73,8 +73,8 @@ class PoolExhausted(AgentError):
     """Every address of the node's blocks is in use."""
 
     def __init__(self, blocks: tuple[str, ...], used: int, reason: str = "") -> None:
-        where = ", ".join(blocks) or "no block"
-        super().__init__(f"no free pod address: {used} in use of {where}{'; ' if reason else ''}{reason}")
+        where = ", ".join(blocks) or "no address block"
+        super().__init__(f"no free pod address: {used} in use in {where}{'; ' if reason else ''}{reason}")
         self.blocks = blocks
         self.used = used
 
@@ -83,7 +83,7 @@ class UnknownBlock(AgentError):
     """An address that an endpoint holds lies in none of the node's blocks."""
 
     def __init__(self, address: str, blocks: tuple[str, ...]) -> None:
-        super().__init__(f"address {address} lies in none of this node's blocks ({', '.join(blocks) or 'none'})")
+        super().__init__(f"address {address} is outside this node's address blocks ({', '.join(blocks) or 'none'})")
         self.address = address
 
 
@@ -99,7 +99,7 @@ class NodeDrains(AgentError):
     """The node takes no new pods, since somebody said so."""
 
     def __init__(self, node: NodeName) -> None:
-        super().__init__(f"node {node} is drained and takes no new pods; 'cilia node undrain {node}' ends that")
+        super().__init__(f"node {node} is drained and accepts no new pods; run 'cilia node undrain {node}'")
         self.node = node
 
 
@@ -107,7 +107,7 @@ class NoEndpointId(AgentError):
     """All endpoint ids are in use."""
 
     def __init__(self, limit: int) -> None:
-        super().__init__(f"all {limit} endpoint ids of this node are in use")
+        super().__init__(f"all {limit} endpoint IDs of this node are in use")
         self.limit = limit
 
 
@@ -133,7 +133,9 @@ class ExistsOtherwise(AgentError):
     """A pod is there already, with another value of a field."""
 
     def __init__(self, name: str, field: str, value: str) -> None:
-        super().__init__(f"endpoint {name} already exists with other {field} ({value or 'none'}); nothing was changed")
+        super().__init__(
+            f"endpoint {name} already exists with different {field} ({value or 'none'}); nothing was changed"
+        )
         self.field = field
         self.value = value
 
@@ -151,7 +153,7 @@ class InterfaceTaken(AgentError):
     """The pod has a device of the wanted name already."""
 
     def __init__(self, interface: str, netns: str) -> None:
-        super().__init__(f"{netns} has a device {interface!r} already")
+        super().__init__(f"{netns} already has a device {interface!r}")
         self.interface = interface
 
 
@@ -159,7 +161,7 @@ class LinkFailed(AgentError):
     """The kernel refused a step of connecting a pod."""
 
     def __init__(self, step: str, interface: str, netns: str, reason: str) -> None:
-        super().__init__(f"{step} of {interface} in {netns or 'the host'}: {reason}")
+        super().__init__(f"{step} of {interface} in {netns or 'the host'} failed: {reason}")
         self.step = step
         self.interface = interface
         self.netns = netns
@@ -169,14 +171,14 @@ class DefaultRouteTaken(LinkFailed):
     """The pod is on another network already, which has its default route."""
 
     def __init__(self, interface: str, netns: str) -> None:
-        super().__init__("default route", interface, netns, "there is one already, of another network of the container")
+        super().__init__("default route", interface, netns, "the container already has one from another network")
 
 
 class NotRecorded(AgentError):
     """The disk takes no record of a new endpoint, and what has none would be left behind."""
 
     def __init__(self, directory: Path, error: OSError) -> None:
-        super().__init__(f"no new pods: their records can't be written to {directory}: {error.strerror}")
+        super().__init__(f"no new pods: failed to write endpoint state to {directory}: {error.strerror}")
         self.directory = directory
 
 
@@ -184,7 +186,9 @@ class NoSlot(AgentError):
     """More identities live here than cilia_policy_slots holds."""
 
     def __init__(self, identity: Identity, limit: int) -> None:
-        super().__init__(f"identity {identity}: {limit} identities already live on this node")
+        super().__init__(
+            f"no policy slot for identity {identity}: this node has reached its limit of {limit} identities"
+        )
         self.identity = identity
         self.limit = limit
 
@@ -193,7 +197,7 @@ class PolicyDoesNotFit(AgentError):
     """An identity's entries exceed what cilia_policy has free; its old policy stays in force."""
 
     def __init__(self, identity: Identity, wanted: int, free: int) -> None:
-        super().__init__(f"policy of identity {identity}: {wanted} entries wanted, {free} free in cilia_policy")
+        super().__init__(f"policy of identity {identity} needs {wanted} entries, but map cilia_policy has {free} free")
         self.identity = identity
         self.wanted = wanted
         self.free = free

@@ -62,6 +62,8 @@ def join_loops(rooms: Iterable[Room]) -> dict[str, Loop]:
     for room in rooms:
         loops = room.loops()
         if same := joined.keys() & loops.keys():
-            raise ValueError(f"{type(room).__name__} names a loop as another room does: {', '.join(sorted(same))}")
+            raise ValueError(
+                f"{type(room).__name__} reuses the loop names of another component: {', '.join(sorted(same))}"
+            )
         joined |= loops
     return joined

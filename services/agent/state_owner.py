@@ -58,7 +58,7 @@ def claim_state(config: Config) -> None:
         replace_file(path, msgspec.json.encode(own))
         path.with_name(LEASE_FILE).unlink(missing_ok=True)
     except OSError as error:  # a full disk keeps no agent from starting; the next start tries again
-        log.warning("%s can't be written: %s", path, error)
+        log.warning("failed to write %s: %s", path, error)
 
 
 def read_owner(path: Path) -> StateOwner | None:

@@ -70,7 +70,7 @@ async def leave(config: Config, incarnation: Incarnation) -> None:
         async with connect_bus(nats, cluster=config.cluster, name=f"agent.{config.node}") as bus:
             await bus.request(bus.subjects.request("ipam", "unregister"), request, Revised, timeout=LEAVE_SECONDS)
     except (Refused, Unavailable) as error:
-        log.warning("the cluster still has this node (%s); remove it: cilia node delete %s", error, config.node)
+        log.warning("failed to unregister this node (%s); run: cilia node delete %s", error, config.node)
 
 
 def tear_down(config: Config) -> None:
@@ -96,7 +96,7 @@ def _tear_down(config: Config) -> None:
     _remove_pins(Path(config.pin_directory))
     shutil.rmtree(endpoints, ignore_errors=True)
     endpoints.with_name(RELEASES_FILE).unlink(missing_ok=True)
-    log.info("the node is free of us", extra={"pods": len(links)})
+    log.info("removed Cilia from the node", extra={"pods": len(links)})
 
 
 def _remove_pins(directory: Path) -> None:

@@ -59,7 +59,7 @@ class AnnouncerRoom(Room):
         """Show how many addresses the node holds."""
         metrics.gauge(
             "addresses_announced",
-            "addresses of services for which the node answers, at each uplink",
+            "Service IPs that this node announces, counted once per uplink",
             lambda: sum(len(each.held) for each in self._speakers.values()),
         )
 
@@ -102,7 +102,7 @@ class AnnouncerRoom(Room):
             try:
                 result = await attempt()
             except OSError as error:
-                self._errors[uplink] = f"addresses of services can't be announced at device {uplink}: {error}"
+                self._errors[uplink] = f"failed to announce Service IPs on device {uplink}, will retry: {error}"
                 await asyncio.sleep(RETRY_SECONDS)
             else:
                 self._errors.pop(uplink, None)
@@ -115,4 +115,4 @@ class AnnouncerRoom(Room):
         changed.set()
         for kind, addresses in ((AgentEventKind.ADDRESS_GAINED, gained), (AgentEventKind.ADDRESS_LOST, lost)):
             for address in islice(addresses, MOST_NOTED):
-                self._events.add(kind, text(unpacked(address)), detail=f"at {device}")
+                self._events.add(kind, text(unpacked(address)), detail=f"on {device}")

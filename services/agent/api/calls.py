@@ -152,7 +152,7 @@ class Api:
     async def _map(self, request: MapQuery) -> MapContents:
         if request.name not in LAYOUTS:
             known = ", ".join(sorted(LAYOUTS))
-            text = f"no map {request.name!r}; there are {known}"
+            text = f"unknown map {request.name!r}; known maps: {known}"
             raise Refused(Problem(ProblemCode.NOT_FOUND, text, "name", request.name))
         return await self._readers.run(contents, self._objects, request.name, request.limit)
 

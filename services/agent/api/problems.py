@@ -55,7 +55,7 @@ def problem_of(error: AgentError | NoNetworkNamespace | BadLabel | DatapathError
         case TooSlow():
             return Problem(ProblemCode.UNAVAILABLE, str(error), "timeout_seconds", f"{error.seconds:g}")
         case TimeoutError():
-            return Problem(ProblemCode.UNAVAILABLE, "not done within the given time", "timeout_seconds")
+            return Problem(ProblemCode.UNAVAILABLE, "the request timed out", "timeout_seconds")
         case _:
             return Problem(ProblemCode.INTERNAL, str(error))
 

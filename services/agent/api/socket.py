@@ -49,7 +49,7 @@ class Socket:
                 writer.write(_line(reply))
                 await writer.drain()
         except (OSError, ValueError) as error:  # ValueError: a line beyond the limit
-            log.debug("a caller of the socket is gone: %s", error)
+            log.debug("failed to serve a client of the API socket: %s", error)
 
     async def _reply_to(self, line: bytes) -> Reply[Message] | MonitorFilter:
         """Return the response to a line, or the filter of a request for a stream of flows."""
@@ -66,12 +66,12 @@ class Socket:
         except Unavailable as error:
             return Reply(problem=Problem(ProblemCode.UNAVAILABLE, str(error)))
         except Exception as error:  # a caller's border: one bad request must not end the agent
-            log.exception("a call failed")
+            log.exception("failed to handle an API request")
             return Reply(problem=Problem(ProblemCode.INTERNAL, f"{type(error).__name__}: {error}"))
 
     async def _answer(self, call: Call) -> Message:
         if call.call not in self._calls:
-            raise Refused(Problem(ProblemCode.INVALID, f"no call {call.call!r}", "call", call.call))
+            raise Refused(Problem(ProblemCode.INVALID, f"unknown call {call.call!r}", "call", call.call))
         decoder, answer = self._calls[call.call]
         return await answer(decoder.decode(call.arguments))
 

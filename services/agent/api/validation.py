@@ -29,22 +29,22 @@ def check_endpoint(request: CreateEndpoint) -> None:
     if not is_subdomain(request.name):
         raise BadField("name", request.name, SUBDOMAIN_IN_WORDS)
     if not _INTERFACE.fullmatch(request.interface) or request.interface in (".", "..", "lo"):
-        raise BadField("interface", request.interface, "a device's name has 1 to 15 characters, no '/', ':' or space")
+        raise BadField("interface", request.interface, "must be 1 to 15 characters without '/', ':' or spaces")
     if not request.netns:
-        raise BadField("netns", request.netns, "the path of the pod's network namespace, such as /run/netns/web")
+        raise BadField("netns", request.netns, "must be a network namespace path, such as /run/netns/web")
     if request.attachment and not _ATTACHMENT.fullmatch(request.attachment):
-        raise BadField("attachment", request.attachment, "network/container/interface")
+        raise BadField("attachment", request.attachment, "must have the form network/container/interface")
     _check_addresses(request.addresses)
     for field, rate in (("ingress_rate", request.ingress_rate), ("egress_rate", request.egress_rate)):
         if rate and not LEAST_RATE <= rate <= MOST_RATE:
-            raise BadField(field, rate, f"bits per second, {LEAST_RATE:,} to {MOST_RATE:,}; 0: no limit")
+            raise BadField(field, rate, f"must be {LEAST_RATE:,} to {MOST_RATE:,} bits per second, or 0 for no limit")
     if request.timeout_seconds <= 0:
         raise BadField("timeout_seconds", request.timeout_seconds, "must be above 0")
     for name, protocol, port in request.named_ports:
         if protocol.upper() not in TRANSPORTS:
-            raise BadField("named_ports", f"{name}: {protocol}", f"the protocol is one of {', '.join(TRANSPORTS)}")
+            raise BadField("named_ports", f"{name}: {protocol}", f"the protocol must be one of {', '.join(TRANSPORTS)}")
         if not 1 <= port <= 65_535:
-            raise BadField("named_ports", f"{name}: {port}", "a port is 1 to 65535")
+            raise BadField("named_ports", f"{name}: {port}", "the port must be 1 to 65535")
     _check_port_names(request.named_ports)
     for each in request.host_ports:
         _check_host_port(each)
@@ -52,15 +52,15 @@ def check_endpoint(request: CreateEndpoint) -> None:
 
 def _check_host_port(port: HostPort) -> None:
     if port.protocol not in TRANSPORTS:
-        raise BadField("host_ports", port.protocol, f"the protocol is one of {', '.join(TRANSPORTS)}")
+        raise BadField("host_ports", port.protocol, f"the protocol must be one of {', '.join(TRANSPORTS)}")
     if not (1 <= port.port <= 65_535 and 1 <= port.target <= 65_535):
-        raise BadField("host_ports", f"{port.port}:{port.target}", "a port is 1 to 65535")
+        raise BadField("host_ports", f"{port.port}:{port.target}", "the port must be 1 to 65535")
     try:
         address = ip_address(port.address or "::")
     except ValueError as error:
         raise BadField("host_ports", port.address, str(error)) from error
     if isinstance(address, IPv6Address) and (address.scope_id or address.ipv4_mapped):
-        raise BadField("host_ports", port.address, "an IPv6 address has no zone here, and is none of IPv4")
+        raise BadField("host_ports", port.address, "an IPv6 address must not have a zone or be IPv4-mapped")
 
 
 def _check_addresses(texts: Sequence[str]) -> None:
@@ -73,7 +73,7 @@ def _check_addresses(texts: Sequence[str]) -> None:
         if str(address) != text:
             raise BadField("addresses", text, f"write it as {address}")
         if address.version in versions:
-            raise BadField("addresses", text, f"an endpoint has one IPv{address.version} address")
+            raise BadField("addresses", text, f"an endpoint can have only one IPv{address.version} address")
         versions.add(address.version)
 
 
@@ -82,7 +82,7 @@ def _check_port_names(ports: Sequence[NamedPort]) -> None:
     numbers: dict[tuple[str, str], int] = {}
     for name, protocol, port in ports:
         if not _PORT_NAME.fullmatch(name):
-            raise BadField("named_ports", name, "small letters, digits and '-', a letter among them, at most 15")
+            raise BadField("named_ports", name, "must be up to 15 lowercase letters, digits or '-', including a letter")
         known = numbers.setdefault((name, protocol.upper()), port)
         if known != port:
-            raise BadField("named_ports", f"{name}: {port}", f"the name is that of port {known} already")
+            raise BadField("named_ports", f"{name}: {port}", f"the name is already used for port {known}")

@@ -44,7 +44,7 @@ class ServiceDrift:
     def _compare_service(self, service: int) -> list[str]:
         entries = self._maps.held.get(service, NO_ENTRIES)
         return [
-            f"an entry of {self._reconciler.names.get(service, service)} in {LAYOUTS[part].name} was not as written"
+            f"an entry of {self._reconciler.names.get(service, service)} in {LAYOUTS[part].name} had been modified"
             for part in PARTS
             for key, value in pairs_of(entries, part).items()
             if self._maps.maps[part].lookup_bytes(key) != value and not self._maps.is_contested(key)
@@ -55,4 +55,4 @@ class ServiceDrift:
         if value is None or key in self._maps.held.get(service_of(FRONTENDS, key, value), NO_ENTRIES)[FRONTENDS]:
             return []
         found = FrontendKey.unpack(key)
-        return [f"port {found.port} of {text(unpacked(found.address))} was a frontend of no service"]
+        return [f"port {found.port} of {text(unpacked(found.address))} was a frontend that belongs to no Service"]

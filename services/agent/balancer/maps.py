@@ -140,7 +140,7 @@ class ServiceMaps:
                 before, after = pairs_of(held, part), pairs_of(wanted, part)
                 more = len((after.keys() - before).difference(self._retired[part]))
                 if more and self.counts[part] + more > self.maps[part].info.max_entries:
-                    return f"{LAYOUTS[part].name} has no room for {more} more than its {self.counts[part]} entries"
+                    return f"map {LAYOUTS[part].name} is full: it has {self.counts[part]} entries and needs {more} more"
                 steps.append((part, before, after, more))
         for part, before, after, more in steps:
             self.counts[part] += more

@@ -168,7 +168,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
             self._check_size(view)
             return entries_of(view, self._here)
         except (ValueError, OSError, IndexError, OverflowError, struct.error) as error:
-            log.error("service %s can't be read: %s", name, error)
+            log.error("failed to program Service %s: %s", name, error)
             self.unreadable[name] = str(error)
             return self.plan.applied.get(view.service.id, NO_ENTRIES)
 
@@ -183,5 +183,5 @@ class ServiceReconciler(Reconciler[int, Entries]):
         targets = sum(len(key.ports) - key.ports.count(0) for key in view.backends)
         if view.service.cluster_ips and targets > self._max_targets:
             raise ValueError(
-                f"its backends have {targets:,} ports, and {BACKENDS_MAP.name} holds {self._max_targets:,}"
+                f"its backends have {targets:,} ports, but {BACKENDS_MAP.name} holds at most {self._max_targets:,}"
             )

@@ -113,11 +113,11 @@ class BalancerRoom(Room):
         """Return why services are missing."""
         yield self.reconciler.last_error
         for name, reason in islice(self.reconciler.unreadable.items(), 1):
-            yield f"service {name} can't be read: {reason}"
+            yield f"failed to program Service {name}: {reason}"
 
     def measure(self, metrics: Metrics) -> None:
         """Show how many services there are."""
-        metrics.gauge("services_in_force", "services in the node's maps", lambda: self.maps.services)
+        metrics.gauge("services_in_force", "Services programmed into this node's BPF maps", lambda: self.maps.services)
 
     def map_entries(self) -> Entries:
         """Return the entries that were written."""

@@ -58,17 +58,20 @@ def trace_flow(flow: TraceService, met: Situation, here: Place) -> ServiceTraced
 def _choose(flow: TraceService, met: Situation, eligible: Targets) -> tuple[Mapping[Target, int], str]:
     balancing = met.balancing
     if met.frontend.checks_source and not _admits(balancing, flow.source):
-        return {}, f"dropped: the source ranges don't admit {flow.source}"
+        return {}, f"dropped: {flow.source} is not in the allowed source ranges"
     if not eligible:
-        return {}, f"{'rejected' if balancing.rejects else 'dropped'}: no backend takes new flows on this node"
+        return (
+            {},
+            f"{'rejected' if balancing.rejects else 'dropped'}: no backend is eligible for new flows on this node",
+        )
     if met.affinity is not None and met.affinity in eligible:
-        return {met.affinity: 1}, f"session affinity: the client had it within {balancing.affinity_seconds} s"
+        return {met.affinity: 1}, f"session affinity: the client used it in the last {balancing.affinity_seconds} s"
     if balancing.algorithm is Algorithm.MAGLEV:
         return _by_maglev(flow, balancing, eligible)
     if balancing.algorithm is Algorithm.LEAST_LOADED:
         loads = {target: met.loads[target] / each.weight for target, each in eligible.items()}
         least = min(loads.values())
-        among = f" (of {LOAD_SAMPLES} that each flow looks at)" if len(loads) > LOAD_SAMPLES else ""
+        among = f" (of {LOAD_SAMPLES} backends sampled per flow)" if len(loads) > LOAD_SAMPLES else ""
         return {target: 1 for target in loads if loads[target] == least}, f"fewest live flows by weight{among}"
     return {target: each.weight for target, each in eligible.items()}, "at random, by weight"
 
@@ -81,6 +84,6 @@ def _admits(balancing: Balancing, source: str) -> bool:
 def _by_maglev(flow: TraceService, balancing: Balancing, eligible: Targets) -> tuple[Mapping[Target, int], str]:
     targets, table = sorted(eligible), maglev_of(eligible, balancing.maglev_size)
     if not balancing.affinity_seconds and not flow.source_port:
-        return Counter(targets[index] for index in table), "Maglev, by the client's address and the port that it takes"
+        return Counter(targets[index] for index in table), "Maglev, by the client's address and source port"
     place = client_hash(parse_packed(flow.source), 0 if balancing.affinity_seconds else flow.source_port) % len(table)
-    return {targets[table[place]]: 1}, f"Maglev: the client has place {place} of {len(table)} on every node"
+    return {targets[table[place]]: 1}, f"Maglev: the client hashes to slot {place} of {len(table)} on every node"

@@ -49,7 +49,7 @@ class Tracer:
                     return trace_flow(
                         flow, Situation(name, service.balancing, frontend, route.backends, *memory), self.here
                     )
-        message = f"{self.here.node} has no frontend there{' for clients outside' if flow.is_external else ''}"
+        message = f"{self.here.node} has no such Service frontend{' for external clients' if flow.is_external else ''}"
         raise Refused(Problem(ProblemCode.NOT_FOUND, message, "address", f"{flow.address} port {flow.port}"))
 
     def _affinity(self, service: Service, client: bytes, to: structs.FrontendKey) -> Target | None:
@@ -74,4 +74,4 @@ def _address(field: str, address: str) -> bytes:
     try:
         return parse_packed(address)
     except (OSError, ValueError) as error:
-        raise Refused(Problem(ProblemCode.INVALID, "not an address", field, address)) from error
+        raise Refused(Problem(ProblemCode.INVALID, "not an IP address", field, address)) from error

@@ -36,9 +36,9 @@ FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.2, 2.0
 class CheckCounters:
     """Counters of active checks."""
 
-    passed: int = counter("checks that a backend passed")
-    failed: int = counter("checks that a backend failed")
-    skipped: int = counter("checks that said nothing about their backend")
+    passed: int = counter("backend health checks that passed")
+    failed: int = counter("backend health checks that failed")
+    skipped: int = counter("backend health checks that were inconclusive")
 
 
 class Checker:
@@ -98,7 +98,7 @@ class Checker:
         try:
             await self._send(ReportHealth(self._node, failing, passing))
         except (Refused, Unavailable) as error:
-            self.last_error = f"the health of {len(some)} backends can't be reported: {error}"
+            self.last_error = f"failed to report the health of {len(some)} backends, will retry: {error}"
         else:
             self.last_error = ""
 
@@ -116,7 +116,7 @@ class Checker:
                 try:
                     self._count(target, await self._probe(target))
                 except OSError as error:
-                    log.debug("%s is not checked: %s", target.backend.address, error)
+                    log.debug("skipped the health check of backend %s: %s", target.backend.address, error)
                     self.counters.skipped += 1
             await asyncio.sleep(began + interval - clock())
 

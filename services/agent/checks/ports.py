@@ -71,7 +71,7 @@ class HealthPorts:
                 return _listen(port)
             except OSError as error:
                 if port not in self.errors:
-                    self.errors[port] = f"healthCheckNodePort {port} can't be opened: {os.strerror(error.errno or 0)}"
+                    self.errors[port] = f"failed to open healthCheckNodePort {port}: {os.strerror(error.errno or 0)}"
                     for name in self._answers.get(port, ()):
                         self._tell(name, self.errors[port])
             await backoff.pause()

@@ -42,7 +42,7 @@ async def probe(target: Target, is_alive: Callable[[str], Awaitable[bool]]) -> s
         except TimeoutError:
             if target.absent_node and await is_alive(target.absent_node):
                 raise
-            return f"no answer in {target.check.timeout_seconds:g} s"
+            return f"no response within {target.check.timeout_seconds:g} s"
         except OSError as error:
             if error.errno in OWN_FAULTS:
                 raise
@@ -63,4 +63,4 @@ async def _judge_answer(opened: socket.socket) -> str:
         if status := STATUS.match(answer):
             return "" if status[1].startswith((b"2", b"3")) else f"status {status[1].decode()}"
         await backoff.pause()  # or who sends byte by byte would keep the agent busy
-    return "no answer of HTTP"
+    return "no valid HTTP response"

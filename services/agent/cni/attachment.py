@@ -41,9 +41,7 @@ async def endpoint_of_pod(request: Request, pods: KubernetesPods) -> CreateEndpo
     """
     for key in OF_POD:
         if not request.arguments.get(key):
-            raise CniError(
-                Code.INVALID_ENVIRONMENT, f"CNI_ARGS lacks {key}: this node connects pods of Kubernetes only"
-            )
+            raise CniError(Code.INVALID_ENVIRONMENT, f"CNI_ARGS lacks {key}: this node connects only Kubernetes pods")
     ports = tuple(map(_host_port, request.network.runtime_config.port_mappings or ()))
     return await pods.describe(replace(_attached(request), uid=request.arguments["K8S_POD_UID"], host_ports=ports))
 
@@ -52,7 +50,7 @@ def _host_port(mapping: Mapping[str, int | str]) -> HostPort:
     match {"protocol": "tcp", "hostip": "", **{name.lower(): value for name, value in mapping.items()}}:
         case {"hostport": int(port), "containerport": int(target), "protocol": str(protocol), "hostip": str(address)}:
             return HostPort(port, target, protocol.upper(), address)
-    raise CniError(Code.INVALID_CONFIGURATION, f"portMappings {mapping}: each has numbers hostPort and containerPort")
+    raise CniError(Code.INVALID_CONFIGURATION, f"portMappings {mapping}: hostPort and containerPort must be integers")
 
 
 def _attached(request: Request) -> CreateEndpoint:
@@ -93,7 +91,7 @@ def join_labels(known: Mapping[str, str], given: Iterable[tuple[str, str]]) -> d
     labels = dict(known)
     for key, value in given:
         if labels.setdefault(key, value) != value:
-            said = f"label {key}={value}: the pod has {key}={labels[key]} already"
+            said = f"label {key}={value}: the pod already has {key}={labels[key]}"
             raise CniError(Code.INVALID_CONFIGURATION, said)
     return labels
 
@@ -127,7 +125,9 @@ def _rates(bandwidth: Mapping[str, int]) -> dict[str, int]:
     rates = dict.fromkeys(("ingressrate", "egressrate", "ingressburst", "egressburst"), 0)
     for name, rate in bandwidth.items():
         if name.lower() not in rates:
-            raise CniError(Code.INVALID_CONFIGURATION, f"bandwidth.{name}: there are ingressRate and egressRate")
+            raise CniError(
+                Code.INVALID_CONFIGURATION, f"bandwidth.{name}: unknown field; use ingressRate or egressRate"
+            )
         rates[name.lower()] = rate
     return rates
 
@@ -136,7 +136,9 @@ def _refuse_mac(request: Request) -> None:
     """Refuse a wish for a certain MAC address, rather than give another one."""
     given, conventional = request.network.runtime_config, request.network.args.cni
     for value in filter(None, (request.arguments.get("MAC"), given.mac, conventional.mac)):
-        raise CniError(Code.UNSUPPORTED_FIELD, f"MAC address {value}: containers can't choose theirs")
+        raise CniError(
+            Code.UNSUPPORTED_FIELD, f"MAC address {value}: setting a container's MAC address is not supported"
+        )
 
 
 def result_of(pod: Pod, request: Request) -> bytes:

@@ -47,7 +47,7 @@ class Deletions:
             for path, request in self._read():
                 await delete(request)
                 path.unlink(missing_ok=True)
-                log.info("container %s was deleted while no agent answered", request.container)
+                log.info("completed the deferred CNI DEL of container %s", request.container)
 
     async def run(self, delete: Callable[[Request], Awaitable[None]]) -> None:
         """Carry out what comes, until cancelled."""
@@ -67,7 +67,7 @@ class Deletions:
             try:
                 request = read_request(*read_message(path.read_bytes()))
                 if request.command is not Command.DEL:
-                    raise ValueError(f"it is kept, and says {request.command}")
+                    raise ValueError(f"the saved request is {request.command}, expected DEL")
             except FileNotFoundError:
                 continue
             except (OSError, ValueError, CniError) as error:

@@ -65,12 +65,12 @@ class Hook:
         try:
             state = msgspec.json.decode(without_nulls(text), type=State)
         except msgspec.DecodeError as error:
-            raise CniError(Code.DECODING_FAILURE, "the container's state can't be read", str(error)) from error
+            raise CniError(Code.DECODING_FAILURE, "failed to decode the container's state", str(error)) from error
         try:
             refuse_claims(state, read_image_annotations(state.id, Path(state.bundle)))
         except (OSError, msgspec.DecodeError) as error:
             raise CniError(
-                Code.IO_FAILURE, "the annotations of the container's image can't be read", str(error)
+                Code.IO_FAILURE, "failed to read the annotations of the container's image", str(error)
             ) from error
         request = endpoint_of(state)
         check_endpoint(request)
@@ -82,13 +82,13 @@ class Hook:
         try:
             await self._lifecycle.create(request)
         except InterfaceTaken as error:
-            said = "the container is on a network of somebody else's: give it '--network none', or one of ours"
+            said = "the container is already on a non-Cilia network: use '--network none' or a Cilia network"
             raise CniError(Code.CONFLICT, said, str(error)) from error
 
     async def _add_labels(self, pod: Pod, request: CreateEndpoint) -> None:
         """Give a pod labels besides those of its network, and a namespace if that names none."""
         if request.namespace not in (DEFAULT, pod.namespace) and pod.namespace != DEFAULT:
-            said = f"{NAMESPACE}={request.namespace}: the container is in {pod.namespace!r} already"
+            said = f"{NAMESPACE}={request.namespace}: the container is already in namespace {pod.namespace!r}"
             raise CniError(Code.INVALID_CONFIGURATION, said)
         namespace = pod.namespace if request.namespace == DEFAULT else request.namespace
         known = [Label.parse(text) for text in pod.labels]
@@ -111,7 +111,9 @@ def refuse_claims(state: State, of_image: Mapping[str, str]) -> None:
     """
     for key, value in of_image.items():
         if key.startswith(OURS) and state.annotations.get(key) == value:
-            said = f"annotation {key}={value} is the image's, which can't say who its containers are: give it another value"
+            said = (
+                f"annotation {key}={value} comes from the image, which may not set a container's identity: override it"
+            )
             raise CniError(Code.INVALID_CONFIGURATION, said)
 
 

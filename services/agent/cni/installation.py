@@ -97,11 +97,11 @@ def install(config: CniConfig, socket: Path, deletions: Path, *, for_kubernetes:
     try:
         for setting, path in places(config).items():
             if not is_ours(path):
-                return f"{path} is another's: name another place in cni.{setting}, or remove it"
+                return f"{path} was not written by Cilia: remove it, or set cni.{setting} to another path"
             _install(Path(config.programs) / PLUGIN, PROGRAM.read_bytes(), 0o755)
             _install(path, contents[setting], 0o644)
     except OSError as error:
-        return f"the CNI plugin can't be installed: {error}"
+        return f"failed to install the CNI plugin: {error}"
     return ""
 
 
@@ -111,7 +111,7 @@ def uninstall(config: CniConfig) -> None:
         if path.exists() and is_ours(path):
             path.unlink(missing_ok=True)
             (Path(config.programs) / PLUGIN).unlink(missing_ok=True)
-            log.info("runtimes don't call the CNI plugin any more", extra={"removed": str(path)})
+            log.info("uninstalled the CNI plugin", extra={"removed": str(path)})
 
 
 def is_ours(path: Path) -> bool:

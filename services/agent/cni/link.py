@@ -14,10 +14,10 @@ from services.agent.netlink.rtnetlink import RtNetlink
 def problem_of_link(pod: Pod) -> str:
     """Return what is wrong with a pod's link, or an empty text. Blocks, in the node's namespace."""
     if not pod.ifindex or ifindex(pod.host_interface) != pod.ifindex:
-        return f"the node's end, {pod.host_interface}, is gone"
+        return f"the host-side veth {pod.host_interface} is missing"
     try:
         if pod.netns_cookie not in (0, netns_cookie(pod.netns)):
-            return f"{pod.netns} is another namespace now"
+            return f"{pod.netns} now refers to a different network namespace"
         with inside(pod.netns):
             index = ifindex(pod.interface)
             with RtNetlink() as netlink:
@@ -25,7 +25,7 @@ def problem_of_link(pod: Pod) -> str:
     except NoNetworkNamespace as error:
         return str(error)
     lacking = [address for address in pod.addresses if address and ip_address(address).packed not in present]
-    return f"it lacks {', '.join(lacking)}" if lacking else ""
+    return f"the interface lacks {', '.join(lacking)}" if lacking else ""
 
 
 def has_process(pod: Pod) -> bool:

@@ -81,7 +81,7 @@ class Plugin:
             log.info("%s refused: %s (%s)", environment.get("CNI_COMMAND"), error, error.details)
             return 1, _document(error, configuration)
         except Exception as error:  # a runtime's border: it hears of a bug, too
-            log.exception("a CNI call failed")
+            log.exception("failed to handle a CNI request")
             return 1, _document(CniError(Code.INTERNAL, f"{type(error).__name__}: {error}"), configuration)
 
     async def _carry_out(self, request: Request) -> bytes:
@@ -128,10 +128,12 @@ class Plugin:
     async def _check(self, request: Request) -> None:
         pod = self._find(request)
         if pod is None or pod.disconnecting:
-            raise CniError(Code.UNKNOWN_CONTAINER, f"container {request.container} has no {request.interface} of ours")
+            raise CniError(
+                Code.UNKNOWN_CONTAINER, f"container {request.container} has no Cilia interface {request.interface}"
+            )
         former = request.network.prev_result
         if former is None:
-            raise CniError(Code.INVALID_CONFIGURATION, "prevResult is missing: CHECK compares with it")
+            raise CniError(Code.INVALID_CONFIGURATION, "prevResult is missing: CHECK requires it")
         told = {msgspec.json.decode(each).get("address", "").partition("/")[0] for each in former.ips or ()}
         lacking = set(filter(None, pod.addresses)) - told
         wrong = f"prevResult lacks {', '.join(sorted(lacking))}" if lacking else await self._check_link(pod)
@@ -147,13 +149,13 @@ class Plugin:
         network = request.network
         valid = network.attachments if network.valid_attachments is None else network.valid_attachments
         if valid is None:
-            raise CniError(Code.INVALID_CONFIGURATION, "cni.dev/valid-attachments is missing: it says what stays")
+            raise CniError(Code.INVALID_CONFIGURATION, "cni.dev/valid-attachments is missing: GC requires it")
         staying = {f"{request.network.name}/{each.container}/{each.interface}" for each in valid}
         for pod in self._endpoints:
             if not pod.attachment.startswith(f"{request.network.name}/") or pod.attachment in staying:
                 continue
             if not await self._has_process(pod):
-                log.info("endpoint %s goes: its runtime doesn't know it", pod.full_name)
+                log.info("removing endpoint %s: the container runtime no longer lists it", pod.full_name)
                 await self._remove(pod)
 
     def _find(self, request: Request) -> Pod | None:

@@ -159,11 +159,11 @@ def read_request(environment: Mapping[str, str], configuration: bytes) -> Reques
     container, interface = environment.get("CNI_CONTAINERID", ""), environment.get("CNI_IFNAME", "")
     netns = environment.get("CNI_NETNS", "")
     if not _NAME.fullmatch(container):
-        raise _bad_variable("CNI_CONTAINERID", container, "letters, digits, '_', '.' and '-'")
+        raise _bad_variable("CNI_CONTAINERID", container, "expected letters, digits, '_', '.' and '-'")
     if not _INTERFACE.fullmatch(interface) or interface in (".", "..", "lo"):
-        raise _bad_variable("CNI_IFNAME", interface, "1 to 15 characters, no '/', ':' or space")
+        raise _bad_variable("CNI_IFNAME", interface, "expected 1 to 15 characters without '/', ':' or spaces")
     if not netns and command is not Command.DEL:
-        raise _bad_variable("CNI_NETNS", netns, "the path of a network namespace")
+        raise _bad_variable("CNI_NETNS", netns, "expected the path of a network namespace")
     arguments = {} if command is Command.DEL else dict(_read_pairs(environment.get("CNI_ARGS", "")))
     return Request(command, network, container, interface, netns, arguments)
 
@@ -178,18 +178,18 @@ def read_network(configuration: bytes) -> Network:
         network = _decoder.decode(without_nulls(configuration))
     except msgspec.ValidationError as error:
         raise CniError(
-            Code.INVALID_CONFIGURATION, "a field of the configuration is of another type", str(error)
+            Code.INVALID_CONFIGURATION, "a field of the network configuration has the wrong type", str(error)
         ) from error
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise CniError(Code.DECODING_FAILURE, "the configuration is no JSON", str(error)) from error
+        raise CniError(Code.DECODING_FAILURE, "the network configuration is not valid JSON", str(error)) from error
     if network.cni_version not in VERSIONS:
         said = f"cniVersion {network.cni_version!r} is not supported"
-        raise CniError(Code.INCOMPATIBLE_VERSION, said, f"there are {', '.join(VERSIONS)}")
+        raise CniError(Code.INCOMPATIBLE_VERSION, said, f"supported versions: {', '.join(VERSIONS)}")
     if not _NAME.fullmatch(network.name):
-        said = f"name {network.name!r}: a network's name has letters, digits, '_', '.' and '-'"
+        said = f"name {network.name!r}: a network name may contain only letters, digits, '_', '.' and '-'"
         raise CniError(Code.INVALID_CONFIGURATION, said)
     if network.ipam.type:
-        said = f"ipam.type {network.ipam.type!r}: addresses come from the cluster's pools; leave out 'ipam'"
+        said = f"ipam.type {network.ipam.type!r}: addresses come from the cluster's pools; remove 'ipam'"
         raise CniError(Code.UNSUPPORTED_FIELD, said)
     return network
 
@@ -218,14 +218,14 @@ def _read_command(text: str) -> Command:
     try:
         return Command(text)
     except ValueError:
-        raise _bad_variable("CNI_COMMAND", text, f"one of {', '.join(Command)}") from None
+        raise _bad_variable("CNI_COMMAND", text, f"expected one of {', '.join(Command)}") from None
 
 
 def _read_pairs(text: str) -> Iterable[tuple[str, str]]:
     for pair in filter(None, text.split(";")):
         key, equals, value = pair.partition("=")
         if not equals or not key:
-            raise _bad_variable("CNI_ARGS", pair, "pairs KEY=VALUE, separated by ';'")
+            raise _bad_variable("CNI_ARGS", pair, "expected KEY=VALUE pairs separated by ';'")
         yield key, value
 
 

@@ -68,11 +68,11 @@ class CniRoom(Room):
         """Return what the node lacks to connect pods at all, or an empty text."""
         registration, tables = self._node.registration, self._node.table_statuses()
         if not self._node.bus.connected:
-            return "the bus is away"
+            return "not connected to NATS"
         if not registration.is_registered:
             return registration.last_error or "the node is not registered yet"
         if incomplete := [table.name for table in tables if not table.complete]:
-            return f"not all is known of {', '.join(incomplete)}"
+            return f"tables not synced yet: {', '.join(incomplete)}"
         return ""
 
     def loops(self) -> dict[str, Loop]:
@@ -97,7 +97,11 @@ class CniRoom(Room):
 
     def measure(self, metrics: Metrics) -> None:
         """Show how many they are."""
-        metrics.gauge("unprotected_containers", "containers on networks of others", lambda: len(self.unprotected()))
+        metrics.gauge(
+            "unprotected_containers",
+            "containers on non-Cilia networks, where no policy is enforced",
+            lambda: len(self.unprotected()),
+        )
 
     def close(self) -> None:
         """Give the socket of notices back."""

@@ -38,7 +38,9 @@ def sizes_of(line: bytes) -> tuple[int, int]:
     """
     environment, configuration = map(int, line.split())
     if min(environment, configuration) < 0 or environment + configuration > MOST_BYTES:
-        raise ValueError(f"a call of {environment:,} and {configuration:,} bytes")
+        raise ValueError(
+            f"invalid request size: {environment:,} bytes of environment, {configuration:,} of configuration"
+        )
     return environment, configuration
 
 
@@ -51,7 +53,9 @@ def read_message(data: bytes) -> Message:
     line, _, rest = data.partition(b"\n")
     environment, configuration = sizes_of(line)
     if len(rest) != environment + configuration:
-        raise ValueError(f"{len(rest):,} bytes, and {environment + configuration:,} announced")
+        raise ValueError(
+            f"the request has {len(rest):,} bytes, but its header specifies {environment + configuration:,}"
+        )
     return Message(_variables(rest[:environment]), rest[environment:])
 
 
@@ -76,7 +80,7 @@ class PluginSocket:
             writer.write(b"%d\n%s" % (status, document))
             await writer.drain()
         except (OSError, ValueError, asyncio.IncompleteReadError) as error:
-            log.info("a caller of the plugin's socket is gone: %s", error)
+            log.info("failed to serve a client of the CNI socket: %s", error)
 
     async def _answer_while_awaited(self, message: Message, reader: asyncio.StreamReader) -> tuple[int, bytes]:
         """Answer a call; what nobody waits for any more is undone.
@@ -90,7 +94,7 @@ class PluginSocket:
             await asyncio.wait({answering, leaving}, return_when=asyncio.FIRST_COMPLETED)
             if answering.done() or message.is_finished_alone:
                 return await answering
-            raise ConnectionError(f"{message.environment.get('CNI_COMMAND')} was given up")
+            raise ConnectionError(f"the client cancelled {message.environment.get('CNI_COMMAND')}")
         finally:
             for task in (answering, leaving):
                 task.cancel()

@@ -92,7 +92,7 @@ class UnprotectedContainers:
         try:
             self._found = await self._worker.run(read_containers, self._uplinks, self._found)
         except OSError as error:  # such as of a list that changed all the while
-            log.info("containers on other networks can't be told now: %s", error)
+            log.info("failed to list containers on non-Cilia networks, will retry: %s", error)
             return False
         return all(each.process for each in self._found.values())
 

@@ -133,8 +133,8 @@ def is_expired(
 class ConntrackCounters:
     """Counters of the sweeps."""
 
-    sweeps: int = counter("sweeps of the table of flows")
-    removed: int = counter("flows forgotten since they idled too long or their pod is gone")
+    sweeps: int = counter("garbage collection sweeps of the conntrack table")
+    removed: int = counter("conntrack entries removed because they expired or their pod was deleted")
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,7 +243,7 @@ class Conntrack:
             try:
                 await self.sweep()
             except MapError as error:
-                log.warning("the sweep of flows ended early: %s", error)
+                log.warning("failed to sweep the conntrack table, will retry: %s", error)
             if await self._pause():
                 await asyncio.sleep(GATHER_SECONDS)
                 await self._wakeup.wait(0.0)  # pods that went meanwhile are in this sweep
@@ -277,7 +277,7 @@ class Conntrack:
         before = self._quota.crowded
         self._quota.end(sweep.tally, self._clock_ticks())
         for endpoint in sorted({endpoint_of(share) for share in self._quota.crowded - before}):
-            log.warning("endpoint %d holds its share of the flows: it gets new ones only as others end", endpoint)
+            log.warning("endpoint %d reached its conntrack quota: its new flows are dropped until others end", endpoint)
         await self.external.sweep(self.timeouts)
         await self.loads.recount(sweep.loads)
         self.counters.sweeps += 1

@@ -40,10 +40,10 @@ class ConntrackRoom(Room):
     def measure(self, metrics: Metrics) -> None:
         """Show counters and the flows that the latest sweep found."""
         metrics.count("conntrack", self.gc.counters)
-        metrics.gauge("conntrack_flows", "flows found by the latest sweep", lambda: self.gc.flows)
+        metrics.gauge("conntrack_flows", "flows in the conntrack table at the latest sweep", lambda: self.gc.flows)
         metrics.gauge(
             "conntrack_crowded_shares",
-            "shares of flows, by endpoint, family and direction, that are taken",
+            "exhausted conntrack quotas; an endpoint has one per IP family and direction",
             lambda: len(self.quota.crowded),
         )
 

@@ -46,8 +46,8 @@ def some_of(part: str, differences: Iterable[str], total: int) -> Drift:
 class DriftCounters:
     """Counters of the drift loops."""
 
-    looks: int = counter("looks at what the kernel holds")
-    foreign: int = counter("differences in the kernel that somebody else had made, and that were repaired")
+    looks: int = counter("drift checks of kernel state")
+    foreign: int = counter("external changes to kernel state that the agent repaired")
 
 
 class DriftReporter:
@@ -73,7 +73,7 @@ class DriftReporter:
             return
         self.counters.foreign += drift.total
         self.last = f"{part}: {found[0]}"
-        log.error("somebody else changed the %s; it is repaired: %s", part, "; ".join(found[:MOST_REPORTED]))
+        log.error("repaired an external change to the %s: %s", part, "; ".join(found[:MOST_REPORTED]))
         for listener in self.listeners:
             listener(drift)
         if not self._unpublished.full():
@@ -89,4 +89,4 @@ class DriftReporter:
                 if not self._bus.has_tls:
                     await self._bus.publish(self._bus.subjects.audit(self._node), msgspec.json.encode(change))
             except Unavailable as error:
-                log.debug("drift is not published: %s", error)
+                log.debug("failed to publish a drift report: %s", error)

@@ -100,7 +100,11 @@ class LinkDrift:
         missing = [
             pod for pod in self._endpoints if is_linked(pod) and (pod.ifindex, pod.host_interface) not in present
         ]
-        told = [f"{pod.full_name} had lost {pod.host_interface}" for pod in missing if await self._recover(pod.id)]
+        told = [
+            f"{pod.full_name} had lost its device {pod.host_interface}"
+            for pod in missing
+            if await self._recover(pod.id)
+        ]
         return [Drift("links", tuple(told))]
 
 

@@ -159,7 +159,9 @@ class EndpointLifecycle:
             if known.disconnecting:
                 raise UnknownEndpoint("name", known.full_name)
             if known.uid != uid:
-                raise BadField("endpoint", known.full_name, "its labels are those of its pod: use 'kubectl label'")
+                raise BadField(
+                    "endpoint", known.full_name, "its labels come from its Kubernetes pod: use 'kubectl label'"
+                )
             pod = change(known)
             published = await self._parts.publisher.publish(pod, await self._incarnation(RELABEL_SECONDS))
             return await self._adopt_identity(known, pod, published)
@@ -196,7 +198,7 @@ class EndpointLifecycle:
             try:
                 published = await self._parts.publisher.publish(pod, await self._incarnation(RELABEL_SECONDS))
             except (Refused, Unavailable) as error:
-                log.warning("endpoint %s is not published: %s", pod.full_name, error)
+                log.warning("failed to publish endpoint %s, will retry: %s", pod.full_name, error)
                 return False
             await self._adopt_identity(pod, pod, published)
             return True
@@ -211,8 +213,8 @@ class EndpointLifecycle:
             return
         async with self._turns.of(pod.key):
             addresses = ", ".join(filter(None, pod.addresses))
-            reason = "belongs to another node now, or has become this node's gateway"
-            log.error("endpoint %s is disconnected: %s %s", pod.full_name, addresses, reason)
+            reason = "now belongs to another node, or has become this node's gateway"
+            log.error("disconnecting endpoint %s: %s %s", pod.full_name, addresses, reason)
             await self.disconnect(pod)
 
     def keep(self, pod: Pod) -> None:
@@ -228,7 +230,7 @@ class EndpointLifecycle:
             NoNetworkNamespace: The pod's is gone, or another one has its path.
         """
         if pod.netns_cookie not in (0, netns_cookie(pod.netns)):
-            raise NoNetworkNamespace(pod.netns, "it is another one")
+            raise NoNetworkNamespace(pod.netns, "the path now refers to a different namespace")
         return replace(pod, ifindex=await self._parts.links.connect(link_of(pod, self._parts.mtu_bytes())))
 
     def enter(self, pod: Pod) -> None:
@@ -275,10 +277,10 @@ class EndpointLifecycle:
             pass
         elif not known.ifindex or await self._has_link(known):
             return False
-        log.warning("endpoint %s is replaced: its network namespace or link is gone", known.full_name)
+        log.warning("replacing endpoint %s: its network namespace or link is gone", known.full_name)
         await self._undo(known, seconds=request.timeout_seconds)
         if self._parts.endpoints.get(known.id) is not None:
-            raise Unavailable("identity", f"the row of the former {known.full_name} is not withdrawn yet")
+            raise Unavailable("identity", f"the previous endpoint {known.full_name} is still being removed")
         return True
 
     async def _has_link(self, pod: Pod) -> bool:
@@ -300,7 +302,7 @@ class EndpointLifecycle:
             try:
                 pod = await self.link(pod)
             except (AgentError, NoNetworkNamespace) as error:
-                log.warning("endpoint %s is gone: %s", pod.full_name, error)
+                log.warning("failed to reconnect endpoint %s, removing it: %s", pod.full_name, error)
                 await self._undo(pod)
                 return True
             self.keep(pod)
@@ -343,7 +345,7 @@ class EndpointLifecycle:
                     lambda: not any(pod.disconnecting and wanted & set(pod.addresses) for pod in self._parts.endpoints)
                 )
         except TimeoutError as error:
-            raise TooSlow(f"the return of {', '.join(wanted)}", request.timeout_seconds) from error
+            raise TooSlow(f"the release of {', '.join(wanted)}", request.timeout_seconds) from error
 
     async def _incarnation(self, seconds: float) -> Incarnation:
         """Return the node's incarnation.
@@ -409,7 +411,9 @@ class EndpointLifecycle:
             async with asyncio.timeout(seconds):
                 await done.wait()
         except TimeoutError:
-            log.info("endpoint is disconnected; its row goes later", extra={"endpoint": pod.full_name})
+            log.info(
+                "endpoint is disconnected; its removal continues in the background", extra={"endpoint": pod.full_name}
+            )
 
     def _forget(self, pod: Pod) -> None:
         self._parts.endpoints.remove(pod.id)

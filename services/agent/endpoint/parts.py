@@ -133,7 +133,7 @@ class WorkerLinks:
         if leaving:
             self._links.disconnect(*leaving)
         if self._links.ifindex(host_interface):  # it went with others, and that failed
-            raise LinkFailed("removal", host_interface, "", "it is still there")
+            raise LinkFailed("removal", host_interface, "", "the device still exists")
 
     async def ifindex(self, interface: str) -> int:
         """Return the index of a device of the node, 0 if there is none."""

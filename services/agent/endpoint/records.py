@@ -34,7 +34,7 @@ MAC_BYTES: Final = 6
 class RecordCounters:
     """Records that were found damaged."""
 
-    damaged: int = counter("files of records that were damaged, and set aside")
+    damaged: int = counter("corrupt endpoint state files that were set aside")
 
 
 class PodRecords:
@@ -123,7 +123,7 @@ class PodRecords:
             probe = self._directory / "probe"
             replace_file(probe, PROBE)
             probe.unlink()
-            log.warning("there is room for records again")
+            log.warning("endpoint state can be written again")
 
     def _read(self, endpoint: EndpointId) -> Pod | None:
         """Return a pod by the first of its files that is whole."""
@@ -160,8 +160,8 @@ class PodRecords:
 
     def _note(self, error: OSError) -> None:
         if not self.last_error:
-            log.error("records can't be written, so there are no new pods: %s", error)
-        self.last_error = f"no new pods: records can't be written to {self._directory}: {error.strerror}"
+            log.error("failed to write endpoint state, refusing new pods: %s", error)
+        self.last_error = f"no new pods: failed to write endpoint state to {self._directory}: {error.strerror}"
 
 
 def read_pod(endpoint: EndpointId, data: bytes) -> Pod:
@@ -172,7 +172,7 @@ def read_pod(endpoint: EndpointId, data: bytes) -> Pod:
     """
     pod = msgspec.json.decode(data, type=Pod)
     if pod.id != endpoint:
-        raise ValueError(f"it is the record of endpoint {pod.id}")
+        raise ValueError(f"the file belongs to endpoint {pod.id}")
     if not pod.numbers or len(bytes.fromhex(pod.mac.replace(":", ""))) != MAC_BYTES:
-        raise ValueError("it lacks an address")
+        raise ValueError("the endpoint has no IP address or no valid MAC address")
     return pod

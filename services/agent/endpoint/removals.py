@@ -54,7 +54,7 @@ class Removals:
         try:
             await self._finish(endpoint)
         except AgentError as error:
-            log.warning("endpoint %d is cut off, but not removed yet: %s", endpoint, error)
+            log.warning("failed to remove disconnected endpoint %d, will retry: %s", endpoint, error)
             return False
         self._pending.discard(endpoint)
         return True

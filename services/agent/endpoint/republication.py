@@ -157,6 +157,6 @@ class Republication:
                 self._withdraw(endpoint)
 
     def _withdraw(self, endpoint: EndpointId) -> None:
-        log.warning("row %s of this node has no pod, and goes", endpoint)
+        log.warning("withdrawing stale endpoint %s: it has no pod on this node", endpoint)
         self._parts.endpoints.reserve(endpoint)
         self._parts.publisher.withdraw(endpoint, lambda: self._parts.endpoints.free(endpoint))

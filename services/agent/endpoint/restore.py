@@ -18,7 +18,7 @@ async def restore(parts: Parts, lifecycle: EndpointLifecycle) -> None:
     reboot took.
     """
     for endpoint in parts.records.lost:
-        log.error("endpoint %d is removed: no record of it is whole", endpoint)
+        log.error("removing endpoint %d: all its state files are corrupt", endpoint)
         await parts.links.disconnect(host_interface(endpoint))
     stale = set(parts.table.entries)
     for pod in parts.endpoints:
@@ -49,7 +49,7 @@ async def _connected(pod: Pod, parts: Parts, lifecycle: EndpointLifecycle) -> Po
             try:
                 pod = await lifecycle.link(pod)
             except (AgentError, NoNetworkNamespace) as error:
-                log.warning("endpoint %s is gone: %s", pod.full_name, error)
+                log.warning("failed to restore endpoint %s, removing it: %s", pod.full_name, error)
                 return None
             lifecycle.keep(pod)
             return pod

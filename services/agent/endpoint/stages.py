@@ -155,7 +155,7 @@ def check_repeated(pod: Pod, request: CreateEndpoint) -> None:
         ExistsOtherwise: It is this pod, which isn't as the request wants it.
     """
     if pod.disconnecting:
-        raise Unavailable("identity", f"the row of the former {pod.full_name} is not withdrawn yet")
+        raise Unavailable("identity", f"the previous endpoint {pod.full_name} is still being removed")
     if pod.netns != request.netns or pod.interface != request.interface or pod.uid != request.uid:
         raise NameTaken(pod.key, pod.netns)
     if not set(request.addresses) <= set(pod.addresses):
@@ -168,7 +168,7 @@ def check_repeated(pod: Pod, request: CreateEndpoint) -> None:
 
 def pending_step(pod: Pod) -> str:
     """Name the step that a creation which gave up was waiting for."""
-    return f"the policy of identity {pod.identity}" if pod.identity else "its link and its identity"
+    return f"applying the policy of identity {pod.identity}" if pod.identity else "setting up the link and identity"
 
 
 def link_of(pod: Pod, mtu_bytes: int) -> PodLink:

@@ -99,7 +99,7 @@ class PodLinks:
         with open_netns(link.netns) as netns:
             with inside(link.netns):
                 if ifindex(HOST):
-                    raise NoNetworkNamespace(link.netns, "it is a node's, and no pod's")
+                    raise NoNetworkNamespace(link.netns, "it belongs to a node, not to a pod")
                 is_taken, is_ours = ifindex(link.interface), mac_of(link.interface) == link.mac
                 if is_taken and not is_ours:
                     raise InterfaceTaken(link.interface, link.netns)

@@ -51,7 +51,7 @@ class EventLog:
         """Note what has happened just now."""
         fitting = sum(length <= LONGEST_TEXT for length in accumulate(map(len, labels)))
         if fitting < len(labels):
-            detail += f" (labels left out: {len(labels) - fitting})"
+            detail += f" (labels omitted: {len(labels) - fitting})"
         event = AgentEvent(self._unix_ns(), self.node, kind, subject, number, labels[:fitting], detail[:LONGEST_TEXT])
         self.sequence += 1
         ring = self._rings[kind]

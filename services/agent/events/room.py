@@ -25,8 +25,8 @@ BATCH_SECONDS: Final = 1.0
 class EventCounters:
     """Counters of the publication."""
 
-    published: int = counter("agent events sent to the bus")
-    lost: int = counter("agent events that newer ones displaced before they were sent")
+    published: int = counter("agent events published to NATS")
+    lost: int = counter("agent events overwritten before they were published")
 
 
 class EventRoom(Room):

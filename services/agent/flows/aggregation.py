@@ -45,8 +45,8 @@ Key = tuple[FlowPeer, FlowPeer, int, int, PolicyVerdict, bool, str]
 class DistinctCounters:
     """Counts of distinct flows that made room."""
 
-    evicted: int = counter("distinct flows that made room for others in the agent")
-    lost: int = counter("distinct flows that made room before the recorder had heard of them")
+    evicted: int = counter("distinct flows evicted from the agent's full table")
+    lost: int = counter("distinct flows evicted before they were exported to the recorder")
 
 
 @dataclass(slots=True)

@@ -82,6 +82,6 @@ class FlowExport:
             subject = self._bus.subjects.request("recorder", "record")
             await self._bus.request(subject, batch, Empty, timeout=ANSWER_SECONDS)
         except (Unavailable, Refused) as error:
-            log.debug("distinct flows are not exported yet: %s", error)
+            log.debug("failed to export distinct flows, will retry: %s", error)
             return False
         return True

@@ -68,12 +68,14 @@ class FlowMetrics:
 
     def measure(self, metrics: Metrics) -> None:
         """Show the flows' counters, and those of their bounds."""
-        metrics.counters("hubble_flows_processed_total", "flow events", partial(self._read, "flow"))
-        metrics.counters("hubble_drop_total", "flow events that are drops", partial(self._read, "drop"))
-        metrics.counters("hubble_policy_verdicts_total", "verdicts of policy", partial(self._read, "policy"))
-        metrics.counters("hubble_tcp_flags_total", "flags of forwarded TCP in flow events", partial(self._read, "tcp"))
+        metrics.counters("hubble_flows_processed_total", "flow events processed", partial(self._read, "flow"))
+        metrics.counters("hubble_drop_total", "flow events for dropped packets", partial(self._read, "drop"))
+        metrics.counters("hubble_policy_verdicts_total", "policy verdict events", partial(self._read, "policy"))
+        metrics.counters(
+            "hubble_tcp_flags_total", "TCP flags in flow events for forwarded packets", partial(self._read, "tcp")
+        )
         metrics.count("flow_series", self._table.counters)
-        metrics.gauge("flow_series", "series of flow metrics that have context labels", lambda: len(self._table))
+        metrics.gauge("flow_series", "flow metric series with context labels", lambda: len(self._table))
 
     async def run(self) -> None:
         """Remove the series of pods that have gone, until cancelled."""
@@ -89,7 +91,7 @@ class FlowMetrics:
         try:
             dead = await self._find_dead(self._table.doubted(local))
         except (Refused, Unavailable) as error:
-            log.info("series of pods that have gone stay for now: %s", error)
+            log.info("failed to prune the metric series of deleted pods, will retry: %s", error)
             return
         self._label()
         self._table.sweep(dead, local)

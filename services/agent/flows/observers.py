@@ -64,10 +64,10 @@ class Observers:
         async def deliver(message: Msg) -> None:
             try:
                 if len(message.data) > LARGEST_BYTES:
-                    raise ValueError(f"{len(message.data)} bytes are too many")
+                    raise ValueError(f"the request is too large ({len(message.data)} bytes)")
                 self.hear(decoder.decode(message.data))
             except (msgspec.DecodeError, ValueError) as error:
-                log.warning("an observer of flows is not understood: %s", error)
+                log.warning("ignoring an invalid request to observe flows: %s", error)
 
         subscription = await self._bus.subscribe(self._bus.subjects.observe(), deliver)
         try:

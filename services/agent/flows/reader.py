@@ -74,7 +74,7 @@ class Unreported(NamedTuple):
 class FlowCounters:
     """Counts of events and flows that went by."""
 
-    events: int = counter("events taken from the ring")
+    events: int = counter("events read from the BPF ring buffer")
     published: int = counter("flows sent to observers")
     published_bytes: int = counter("bytes of flows sent to observers")
 
@@ -188,9 +188,9 @@ class EventReader:
     def status(self) -> LoopStatus:
         """Return how many events were not shown, and why."""
         counts = {
-            "above the limit of their pod or node": self._unreported.limited(),
-            "no room in the ring": self._unreported.lost(),
-            "no room in the agent": self.dropped,
+            "over the pod or node rate limit": self._unreported.limited(),
+            "lost in the full ring buffer": self._unreported.lost(),
+            "lost in the agent's full queue": self.dropped,
         }
         why = ", ".join(f"{count} {reason}" for reason, count in counts.items() if count)
         waiting = len(self._queue) * DRAIN
@@ -206,7 +206,7 @@ class EventReader:
         try:
             await self._bus.publish(self._bus.subjects.flow(node=self._node), payload)
         except (TooLarge, Unavailable) as error:
-            log.debug("flows are lost: %s", error)
+            log.debug("failed to publish flows, dropping them: %s", error)
             return
         self._reported = unshown
         self.counters.published += len(flows)
@@ -225,4 +225,4 @@ class EventReader:
                 self.counters.published += len(batch.flows)
                 self.counters.published_bytes += len(payload)
             except Unavailable as error:
-                log.debug("flows are lost: %s", error)
+                log.debug("failed to publish flows, dropping them: %s", error)

@@ -122,7 +122,7 @@ class FlowRoom(Room):
         measure_loss(metrics, "observer_events_queue", lambda: self._reader.dropped)
         metrics.count("flows", self._reader.counters)
         metrics.count("distinct_flows", self._distinct.counters)
-        text = "distinct flows that the agent remembers"
+        text = "distinct flows in the agent's table"
         metrics.gauge("distinct_flows", text, lambda: len(self._distinct))
 
     def close(self) -> None:

@@ -29,8 +29,8 @@ class End(NamedTuple):
 class SeriesCounters:
     """Counts of the table's bounds at work."""
 
-    refused: int = counter("counts that went without context labels since there was no room for their series")
-    removed: int = counter("series removed since their pods have gone")
+    refused: int = counter("samples counted without context labels because the series limit was reached")
+    removed: int = counter("series removed because their pods were deleted")
 
 
 @dataclass(slots=True)

@@ -41,13 +41,13 @@ class HealthPort:
         if user := self._other_user(frontends):
             self._serve(self._view((), ()))
             return f"{user} uses {port}"
-        return "" if self._serve(self._view(frontends, addresses)) else f"failed to add {port} to the maps of services"
+        return "" if self._serve(self._view(frontends, addresses)) else f"failed to add {port} to the Service maps"
 
     def _other_user(self, frontends: Sequence[str]) -> str:
         for pod in self._pods:
             if any((each.protocol, each.port) == ("TCP", self._port) for each in pod.host_ports):
                 return f"pod {pod.full_name}"
-        return "a server of the host" if any(_has_listener(each, self._port) for each in frontends) else ""
+        return "a process on the host" if any(_has_listener(each, self._port) for each in frontends) else ""
 
     def _view(self, frontends: tuple[str, ...], addresses: Sequence[str]) -> ServiceView:
         target = self._config.health.port

@@ -56,9 +56,9 @@ class _EndpointGone(Exception):
 class ProbeCounters:
     """Counters of single probes."""
 
-    answered: int = counter("probes that another node answered")
-    unanswered: int = counter("probes of other nodes that got no answer")
-    unsent: int = counter("probes for which this node had no socket; they count against nobody")
+    answered: int = counter("health probes to other nodes that got a reply")
+    unanswered: int = counter("health probes to other nodes that got no reply")
+    unsent: int = counter("health probes not sent because of a local socket error; not counted as failures")
 
 
 class Prober:
@@ -113,7 +113,7 @@ class Prober:
             peer.health = after = judge(before.node, answers, time.time_ns())
             if after.failing != before.failing:
                 level = logging.WARNING if after.failing else logging.INFO
-                log.log(level, "node %s is %s: %s", after.node, after.state, after.detail or "all probes are answered")
+                log.log(level, "node %s is %s: %s", after.node, after.state, after.detail or "all probes succeed")
                 self._tell(after)
             elif after.failing and not answers.keys() >= {*probes}:  # those that prove a path may be unsent
                 peer.health = replace(after, state=before.state, detail=before.detail)
@@ -180,7 +180,7 @@ class Prober:
         self.counters.unsent += 1
         if probe.name not in self._unsendable:
             self._unsendable.add(probe.name)
-            log.warning("probe %s can't be sent from %s: %s", probe.name, probe.source, error)
+            log.warning("failed to send probe %s from %s: %s", probe.name, probe.source, error)
 
 
 def _node_port_client(config: Config) -> str:

@@ -57,7 +57,7 @@ class HealthRoom(Room):
         """Show the counters, and how many peers are in each state; no series names one."""
         metrics.count("health_probes", self._prober.counters)
         metrics.gauges(
-            "cilium_node_health_connectivity_status", "other nodes, by what this one's probes find", self._count_peers
+            "cilium_node_health_connectivity_status", "other nodes by health probe result", self._count_peers
         )
 
     def _count_peers(self) -> Series:

@@ -72,11 +72,11 @@ class AddressPublication:
         try:
             await self._bus.request(self._bus.subjects.request("ipam", "addresses"), request, Revised)
         except Refused as error:
-            self.last_error = f"other nodes don't know the addresses: {error}"
+            self.last_error = f"failed to publish the node's addresses: {error}"
             log.warning("%s", self.last_error)
             return error.problem.code is ProblemCode.NOT_FOUND  # the next registration tells them
         except Unavailable as error:
-            self.last_error = f"other nodes don't know the addresses: {error}"
+            self.last_error = f"failed to publish the node's addresses: {error}"
             return False
         self._told, self.last_error = request, ""
         return True

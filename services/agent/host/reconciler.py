@@ -92,7 +92,7 @@ class HostAddressReconciler(Reconciler[int, HostAddressKind]):
             try:
                 await self.read()
             except OSError as error:
-                log.warning("can't read the addresses of the devices: %s", error)
+                log.warning("failed to read the host's addresses, will retry: %s", error)
                 self.notice()
             await asyncio.sleep(GATHER_SECONDS)
 

@@ -99,7 +99,7 @@ class HostRoom(Room):
 
     def measure(self, metrics: Metrics) -> None:
         """Show how many addresses there are."""
-        metrics.gauge("host_addresses", "entries of cilia_host_addresses", lambda: self.reconciler.desired)
+        metrics.gauge("host_addresses", "entries in the map cilia_host_addresses", lambda: self.reconciler.desired)
 
     def map_entries(self) -> Entries:
         """Return the addresses that the reconciler keeps count of."""

@@ -98,7 +98,7 @@ class FlowOwners:
             try:
                 await self.check()
             except (Refused, Unavailable) as error:  # it is asked again
-                log.debug("owners of addresses are not known: %s", error)
+                log.debug("failed to look up the owners of pod addresses, will retry: %s", error)
 
     async def check(self) -> None:
         """Ask about all peers once.

@@ -147,7 +147,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
             async with asyncio.timeout(PREFIXES_SECONDS):
                 await prefixes.wait_complete()
         except TimeoutError:
-            log.warning("the table of prefixes is not complete after %g s", PREFIXES_SECONDS)
+            log.warning("the prefixes table has not synced after %g s", PREFIXES_SECONDS)
             return
         new = {cidr: row for cidr, row in prefixes.rows(ONE_SHARD).items() if not self._is_applied(cidr, row)}
         self._policy.inherit({row.identity: self._former_identity(cidr, row) for cidr, row in new.items()})

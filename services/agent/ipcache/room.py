@@ -97,10 +97,10 @@ class IpcacheRoom(Room):
     def measure(self, metrics: Metrics) -> None:
         """Show how many entries there are and are not yet."""
         ipcache = self.reconciler
-        metrics.gauge("ipcache_entries", "entries of cilia_ipcache", lambda: ipcache.desired)
-        text = "identities that policy here tells from others"
+        metrics.gauge("ipcache_entries", "entries in the map cilia_ipcache", lambda: ipcache.desired)
+        text = "peer identities that this node's policies select"
         metrics.gauge("peer_identities", text, lambda: len(self.peers))
-        metrics.gauge("ipcache_pending", "entries of cilia_ipcache not written yet", lambda: ipcache.pending)
+        metrics.gauge("ipcache_pending", "entries not yet written to the map cilia_ipcache", lambda: ipcache.pending)
 
     def map_entries(self) -> Entries:
         """Return the entries that the reconciler keeps count of."""

@@ -90,7 +90,7 @@ def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint],
                 raise
     drop_links(pins, {point.pin for point in points})
     if with_filters:
-        log.info("no TCX in this kernel; the node's devices get clsact filters")
+        log.info("this kernel has no TCX; attaching to the node's devices with clsact filters")
         drop_filters(control, {(point.ifindex, point.side) for point in with_filters})
 
 

@@ -159,4 +159,4 @@ def defences_off(*, reads_offload: bool) -> tuple[str, ...]:
     """Return the defences of the programs that the kernel has no means for, a sentence each."""
     if reads_offload:
         return ()
-    return ("offloads of pods' packets are not compared with their headers (Linux 6.2, with BTF)",)
+    return ("offload metadata of pod packets is not checked against their headers (needs Linux 6.2 with BTF)",)

@@ -187,7 +187,7 @@ class Programs:
         for block, _ in self._block_programs():
             for each in foreign_filters(control.block_filters(block)):
                 control.delete_block_filter(block, each)
-                yield f"tc block {block} had {each}, which is not ours"
+                yield f"tc block {block} had {each}, which Cilia did not install"
 
     def _missing_filters(self, filters: Mapping[str, Sequence[Filter]]) -> Iterator[str]:
         for block, program in self._block_programs():
@@ -223,4 +223,4 @@ def missing_links(found: Mapping[AttachPoint, int], wanted: Mapping[str, int]) -
     for point, program in found.items():
         if program != wanted[point.program]:
             name, expected = point.program, wanted[point.program]
-            yield f"{name} at device {point.ifindex} was program {program}, not {expected}"
+            yield f"{name} on device {point.ifindex} was program {program}, not {expected}"

@@ -45,7 +45,7 @@ class SocketHooks(Companion):
 
     NAME = LoopName.SOCKET_HOOKS
     DIRECTORY = SOCKET_LINKS
-    LOSS = "processes of the node may not reach services"
+    LOSS = "host processes may be unable to reach Services"
     _is_demanded = False
 
     @property
@@ -71,19 +71,19 @@ class SocketHooks(Companion):
         held = {name: self._update(objects, name) for name in HOOKS}
         if named := self._config.balancer.cgroup:
             if not _is_cgroup(Path(named)):
-                return f"balancer.cgroup: {named} is no directory of cgroup2"
+                return f"balancer.cgroup: {named} is not a cgroup v2 directory"
             self._move(objects, held, Path(named))
             return ""
         if {*held.values()} != {ROOT_CGROUP}:
             top = top_cgroup()
             if top is None:
-                return "no cgroup2 is mounted"
+                return "cgroup v2 is not mounted"
             if self._move(objects, held, top) != ROOT_CGROUP:
                 return (
-                    f"only those below {top} do, which is not the machine's root cgroup; "
-                    "mount that for the agent, or name this one as balancer.cgroup"
+                    f"the socket hooks cover only {top}, which is not the host's root cgroup; "
+                    "mount the root cgroup for the agent, or set balancer.cgroup to this one"
                 )
-        return "" if is_hooked() else "the hooks are attached, but a probe didn't meet them"
+        return "" if is_hooked() else "the socket hooks are attached, but a test connection did not trigger them"
 
     def _update(self, objects: LoadedObject, name: str) -> int:
         """Have a pinned link hold our program; return its cgroup, 0 if there is none."""

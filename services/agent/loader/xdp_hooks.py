@@ -19,9 +19,9 @@ from services.agent.netlink.drivers import Driver, read_drivers, transmits_xdp
 PROGRAM: Final = "balance_xdp"
 XDP_FLAGS_DRV_MODE: Final = 1 << 2
 REFUSALS: Final = {
-    errno.EOPNOTSUPP: "its driver has no XDP, or not as it is set up",
+    errno.EOPNOTSUPP: "its driver does not support XDP in the current configuration",
     errno.ERANGE: "its MTU is too large for XDP",
-    errno.EINVAL: "its driver refuses XDP, as a rule for its MTU or its queues",
+    errno.EINVAL: "its driver rejected XDP, usually because of its MTU or queue count",
     errno.EBUSY: "it has another XDP program",
     errno.EEXIST: "it has another XDP program",
 }
@@ -32,7 +32,7 @@ class XdpHooks(Companion):
 
     NAME = LoopName.XDP
     DIRECTORY = XDP_LINKS
-    LOSS = "TC balances in place of XDP"
+    LOSS = "load balancing uses TC instead of XDP"
 
     @property
     def is_wanted(self) -> bool:
@@ -73,9 +73,9 @@ def obstacle_at(uplink: int, drivers: dict[int, Driver]) -> str:
     """Return why a device would take the program and then lose packets; empty: it wouldn't."""
     for each in drivers.values():
         if each.kind == "vlan" and each.lower == uplink:
-            return f"it carries {each.device}, whose tags its driver may hide from XDP"
+            return f"it carries {each.device}, whose VLAN tags its driver may hide from XDP"
     if drivers[uplink].kind == "veth" and not transmits_xdp(uplink):
-        return "its other end needs GRO or an XDP program to take frames back, and Linux 6.3 to say so"
+        return "its veth peer needs GRO or an XDP program to receive XDP_TX frames (detected from Linux 6.3 on)"
     return ""
 
 

@@ -181,5 +181,5 @@ def _made_by(row: Node | None) -> dict[Prefix, Kind]:
         gateways = {Prefix(number(each)): Kind.GATEWAY for each in row.gateways}
         return dict.fromkeys(_addresses(row), Kind.ADDRESS) | blocks | gateways | {tunnel: Kind.TUNNEL}
     except (ValueError, IndexError) as error:
-        log.warning("node %s is left out: %s", row.name, error)
+        log.warning("ignoring remote node %s: %s", row.name, error)
         return {}

@@ -41,7 +41,7 @@ class NumberingWord:
         """Compare once with what was written, mend, and return what was wrong."""
         found = self._read()
         self.write(self.written)
-        return [] if found == self.written else [Drift("numbering", (f"{found} was there, not {self.written}",))]
+        return [] if found == self.written else [Drift("numbering", (f"the value was {found}, not {self.written}",))]
 
     def _read(self) -> Numbering:
         return Numbering.unpack(self._memory.load_u32(0).to_bytes(4, "little"))

@@ -81,12 +81,16 @@ class MeshRoom(Room):
         """Return how many clusters are heard, and whether those of a former agent are in force."""
         kept = len(self._follower.pinned)
         if kept or self._hearing.numbering:
-            why = f"{kept} entries of other clusters stay as they were, until mesh and policy answer" if kept else ""
+            why = f"keeping {kept} remote-cluster entries until the mesh and policy components respond" if kept else ""
             yield LoopStatus(LoopName.MESH, len(self._hearing.heard), self._follower.awaited or int(bool(kept)), 0, why)
 
     def measure(self, metrics: Metrics) -> None:
         """Show how many clusters are heard, and the counters of the tables."""
-        metrics.gauge("mesh_clusters_heard", "remote clusters whose nodes it hears", lambda: len(self._hearing.heard))
+        metrics.gauge(
+            "mesh_clusters_heard",
+            "remote clusters whose nodes the agent subscribes to",
+            lambda: len(self._hearing.heard),
+        )
         metrics.count("table", self._tables.clusters.counters, table=CLUSTERS.name)
         metrics.count("table", self._tables.remote_nodes.counters, table=REMOTE_NODES.name)
 

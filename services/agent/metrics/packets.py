@@ -24,7 +24,7 @@ LABELS: Final = {
 
 def measure_loss(metrics: Metrics, source: str, lost: Callable[[], int]) -> None:
     """Show how many events were lost at a place, named as in Hubble's ``LostEventSource``."""
-    text = "events that found no room in the kernel's ring, or in the agent's queue"
+    text = "events lost because the BPF ring buffer or the agent's queue was full"
     metrics.counters("hubble_lost_events_total", text, lambda: [({"source": source}, lost())])
 
 
@@ -66,12 +66,12 @@ class PacketCounters:
         metrics.counters("cilium_forward_bytes_total", "bytes that were forwarded", lambda: forwarded(size))
         metrics.counters("cilium_drop_count_total", "packets that were dropped", lambda: self._dropped(packets))
         metrics.counters("cilium_drop_bytes_total", "bytes that were dropped", lambda: self._dropped(size))
-        text = "decisions to drop a packet that an audit let through; later packets of its flow are not counted"
+        text = "packets that policy would drop but audit mode allowed; later packets of the flow are not counted"
         metrics.counters("cilia_audited_packets_total", text, lambda: self._by_hook(Outcome.AUDITED, packets))
         measure_loss(metrics, "perf_event_ring_buffer", self.lost_events)
         metrics.counters(
             "cilium_bpf_ratelimit_dropped_total",
-            "reports of packets that were above the limit of their pod, or of the node",
+            "packet events suppressed by the pod or node rate limit",
             lambda: [({"usage": "events"}, self.limited_events())],
         )
 

@@ -36,8 +36,8 @@ class Pressure:
     def measure(self, metrics: Metrics) -> None:
         """Show each map's capacity, and which part of it is taken."""
         capacities = [({"map_group": name}, capacity) for name, capacity in self.capacities.items()]
-        metrics.gauges("cilium_bpf_map_capacity", "entries that a map can hold", lambda: capacities)
-        metrics.gauges("cilium_bpf_map_pressure", "part of a map that is taken, 0 to 1", self._pressures)
+        metrics.gauges("cilium_bpf_map_capacity", "maximum number of entries of a BPF map", lambda: capacities)
+        metrics.gauges("cilium_bpf_map_pressure", "fraction of a BPF map in use, 0 to 1", self._pressures)
 
     def _pressures(self) -> Series:
         return (({"map_name": name}, read() / self.capacities[name]) for name, read in self._entries.items())

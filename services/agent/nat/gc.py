@@ -53,7 +53,7 @@ def other_half(key: NatKey, entry: NatEntry) -> NatKey:
 class NatGcCounters:
     """Counters of the sweeps."""
 
-    removed: int = counter("entries of cilia_nat removed since their flow or their other half is gone")
+    removed: int = counter("cilia_nat entries removed because their flow or reverse entry no longer exists")
 
 
 class NatGc:
@@ -86,7 +86,7 @@ class NatGc:
             try:
                 await self.sweep()
             except MapError as error:
-                log.warning("the sweep of NAT mappings ended early: %s", error)
+                log.warning("failed to sweep the NAT table, will retry: %s", error)
 
     async def sweep(self) -> None:
         """Look at every entry once, in small steps."""

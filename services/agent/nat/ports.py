@@ -39,8 +39,8 @@ class NatPortRange:
         try:
             local = self._read()
         except (OSError, ValueError) as error:
-            log.warning("the node's range of ports can't be read, the last one stands: %s", error)
+            log.warning("failed to read ip_local_port_range, keeping the previous range: %s", error)
             return
         first, last = masquerade_ports(*local)
         if self._word.follow(first, last):
-            log.info("the node's own ports are %d to %d now; masqueraded flows take %d to %d", *local, first, last)
+            log.info("the host's ephemeral ports are now %d to %d; masquerading uses %d to %d", *local, first, last)

@@ -75,8 +75,8 @@ class NatRoom(Room):
         """Show counters and entries of both maps."""
         gc, cidrs = self._gc, self.reconciler
         metrics.count("nat", gc.counters)
-        metrics.gauge("nat_entries", "entries of cilia_nat found by the latest sweep", lambda: gc.entries)
-        metrics.gauge("non_masquerade_entries", "entries of cilia_non_masquerade", lambda: cidrs.desired)
+        metrics.gauge("nat_entries", "entries in the map cilia_nat at the latest sweep", lambda: gc.entries)
+        metrics.gauge("non_masquerade_entries", "entries in the map cilia_non_masquerade", lambda: cidrs.desired)
 
     def map_entries(self) -> Entries:
         """Return the entries that the latest sweep found."""

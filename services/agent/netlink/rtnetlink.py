@@ -116,7 +116,7 @@ class RtNetlink:
             answers = self._dump(kind, body)
             if not any(each.flags & NLM_F_DUMP_INTR for each in answers):
                 return [each.payload for each in answers[:-1]]
-        raise OSError(errno.EAGAIN, "what was read changed all the time")
+        raise OSError(errno.EAGAIN, "concurrent changes kept interrupting the netlink dump")
 
     def _dump(self, kind: int, body: bytes) -> list[Message]:
         """Return all answers to a dump, the last of which ends it."""

@@ -79,7 +79,7 @@ class Asked(Generic[K, V]):
             try:
                 found = await self._ask(some)
             except (Refused, Unavailable) as error:
-                log.info("%s are not known for a while: %s", self._what, error)
+                log.info("failed to look up %s, will retry: %s", self._what, error)
                 self._silent_until = self._clock() + SILENCE_SECONDS
                 return
             for key in some:

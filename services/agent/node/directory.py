@@ -38,7 +38,7 @@ class Directory:
         self._bus = bus
         self.pods: Asked[int, RemotePod] = Asked("names of other nodes' pods", self._locate)
         self.policies: Asked[int, str] = Asked("names of policies", self._name)
-        self.isolating: Asked[Subject, tuple[str, ...]] = Asked("policies that isolate", self._find_isolating)
+        self.isolating: Asked[Subject, tuple[str, ...]] = Asked("isolating policies", self._find_isolating)
 
     async def pods_at(self, addresses: Sequence[str]) -> set[str]:
         """Return ``[cluster/]namespace/name`` of the pods at some addresses, not from memory."""

@@ -47,5 +47,7 @@ class GatewayMap:
         wrong = {} if found is None else differences(found, self._entries)
         if wrong:
             self.write([written for _, written in wrong.values() if written is not None])
-        described = (f"{text(present or 0)} was there, not {text(written or 0)}" for present, written in wrong.values())
+        described = (
+            f"gateway was {text(present or 0)}, not {text(written or 0)}" for present, written in wrong.values()
+        )
         return [Drift("gateways", tuple(described))]

@@ -334,7 +334,7 @@ class AddressPool:
         for version, name in wish.pools.items():
             pools = [pool for pool, row in self._rows.items() if ip_network(row.cidr).version == version]
             if name not in pools:
-                reason = f"there is no such pool of IPv{version}, but {', '.join(pools) or 'none'}"
+                reason = f"no such IPv{version} pool; known pools: {', '.join(pools) or 'none'}"
                 raise BadField("labels", f"{POOLS[version]}={name}", reason)
         for version, address in wish.fixed.items():
             if version not in self._versions:
@@ -344,11 +344,11 @@ class AddressPool:
     def _check_fixed(self, address: str) -> None:
         block = next((block for block in self._blocks if _contains(block, address)), None)
         if address in self._used:
-            raise AddressTaken(address, "another pod of this node has it")
+            raise AddressTaken(address, "already in use by another pod on this node")
         if address in self.gateways:
             raise AddressTaken(address, "it is the gateway of this node's pods")
         if block is not None and ip_address(address) in (block[0], block[-1]):
-            raise AddressTaken(address, f"it is the first or last of block {block}")
+            raise AddressTaken(address, f"it is the first or last address of block {block}")
         if any(_contains(each, address) for each in self._excluded):
             raise AddressTaken(address, "the pool excludes it")
 

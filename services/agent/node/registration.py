@@ -122,7 +122,7 @@ class Registration:
     def row_went(self) -> None:
         """Note that the table of nodes has no row of this node, or one that lacks blocks of it."""
         if self._is_member.is_set():
-            log.warning("the cluster's row of this node is not as it was; registering again")
+            log.warning("this node or one of its address blocks is missing from the nodes table; registering again")
             self._leave()
             self._beat_due.set()
 
@@ -216,11 +216,11 @@ class Registration:
         try:
             await self._bus.request(subject, ShrinkBlocks(self.node, cidr), Revised, timeout=ANSWER_SECONDS)
         except Unavailable as error:
-            log.info("block %s is given back later: %s", cidr, error)
+            log.info("failed to release address block %s, will retry: %s", cidr, error)
             return
         except Refused as refused:
             if refused.problem.code is not ProblemCode.NOT_FOUND:
-                log.warning("block %s stays: %s", cidr, refused)
+                log.warning("failed to release address block %s, keeping it: %s", cidr, refused)
                 self._pool.add_block(cidr)
         self._leaving = ""
         self._changes += 1
@@ -228,7 +228,7 @@ class Registration:
     async def _add_block(self, version: int, wish: Wish = ANY) -> None:
         own = self._membership.own
         if own.assigned:
-            reason = "the node has its podCIDRs, and no other blocks"
+            reason = "the node is limited to its podCIDRs"
             if version in wish.fixed:
                 raise AddressTaken(wish.fixed[version], reason)
             raise PoolExhausted(self._pool.blocks, self._pool.used, reason)
@@ -246,7 +246,9 @@ class Registration:
                 raise AddressTaken(address, str(error)) from error
             raise PoolExhausted(blocks, self._pool.used, str(error)) from error
         if self._membership.incarnation != incarnation:
-            raise PoolExhausted(self._pool.blocks, self._pool.used, "the node was removed meanwhile; try again")
+            raise PoolExhausted(
+                self._pool.blocks, self._pool.used, "the node was removed during the request; try again"
+            )
         await self._hear_of_pool(granted.cidr)
         self._pool.add_block(granted.cidr)
         self._changes += 1
@@ -262,7 +264,7 @@ class Registration:
             async with asyncio.timeout(ANSWER_SECONDS):
                 await self.pools_heard.wait_until(lambda: self._pool.knows(cidr))
         except TimeoutError as error:
-            reason = f"the pool of block {cidr} is not known here yet; try again"
+            reason = f"the pool of block {cidr} has not synced to this node yet; try again"
             raise PoolExhausted(self._pool.blocks, self._pool.used, reason) from error
 
     async def _register(self) -> None:
@@ -271,7 +273,7 @@ class Registration:
             answer = await self._bus.request(subject, self._membership.own, Registered, timeout=ANSWER_SECONDS)
         except (Refused, Unavailable) as error:
             if self._membership.not_registered(error):
-                log.warning("not registered: %s", error)
+                log.warning("failed to register the node, will retry: %s", error)
             return
         if self._changes != changes:
             return  # the answer may name a block that went, or lack one that came: ask again
@@ -294,7 +296,7 @@ class Registration:
         try:
             await self._in_thread(write_membership, self._file, Kept(self._membership.incarnation, blocks))
         except OSError as error:
-            self.disk_error = f"the node's membership can't be written to {self._file}: {error.strerror}"
+            self.disk_error = f"failed to save the node's registration to {self._file}: {error.strerror}"
             log.error("%s", self.disk_error)
         else:
             self.disk_error = ""

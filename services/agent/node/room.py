@@ -102,7 +102,7 @@ class NodeRoom(Room):
                 self._learn_pools()
                 await self.registration.pools_heard.wait_until(lambda: all(map(self.pool.knows, self.pool.blocks)))
         except TimeoutError:
-            log.warning("the pools of some blocks are not known yet: those count as the node's own pool")
+            log.warning("the pools of some address blocks have not synced yet; assuming the node's own pool")
 
     async def _watch_pools(self) -> None:
         async for _ in self.tables.pools.changes():
@@ -152,7 +152,7 @@ class NodeRoom(Room):
     def errors(self) -> Iterable[str]:
         """Return why the node is away from its cluster."""
         registration = self.registration
-        return "" if self.bus.connected else "the bus is away", registration.last_error, registration.disk_error
+        return "" if self.bus.connected else "not connected to NATS", registration.last_error, registration.disk_error
 
     def measure(self, metrics: Metrics) -> None:
         """Show counters of the bus and the tables, and the addresses that are left."""

@@ -40,4 +40,4 @@ class Acknowledgements:
         try:
             await self._bus.publish(self._bus.subjects.ack(self._node), msgspec.json.encode(message))
         except Unavailable as error:
-            log.debug("not acknowledged: %s", error)
+            log.debug("failed to publish a policy acknowledgement: %s", error)

@@ -95,7 +95,7 @@ class PolicyDrift:
         try:
             self._maps.perform(repair.instructions)
         except MapFull as full:  # foreign entries fill it; those of the next slots go first then
-            log.error("the policy of slot %d can't be repaired yet: %s", slot, full)
+            log.error("failed to repair the policy of slot %d, will retry: %s", slot, full)
             self.error = f"failed to repair the policy of slot {slot}, will retry: {full}"
             return []
         self._reconciler.repaired(slot, repair.realised)
@@ -124,7 +124,7 @@ def plan_repair(slot: int, realised: RealisedPolicy, slot_words: PolicySlot, set
         differences.append(f"its version was {version}, not {realised.version}")
     if slot_words.policy_epoch:
         differences.append(
-            f"it had a next version, {slot_words.next}, from epoch {slot_words.policy_epoch} on, not none"
+            f"it had an unexpected pending version {slot_words.next} for epoch {slot_words.policy_epoch}"
         )
     if slot_words.identity != owner:
         differences.append(f"its identity was {slot_words.identity}, not {owner}")

@@ -51,9 +51,9 @@ SynchronizeRcu = Callable[[], Awaitable[None]]
 class PolicyCounters:
     """Counters of the loop."""
 
-    hand_overs: int = counter("hand-overs of policy to the kernel")
+    hand_overs: int = counter("batches of policy updates written to the kernel")
     identities: int = counter("identities whose policy changed in the kernel")
-    refused: int = counter("identities whose policy found no room")
+    refused: int = counter("identities whose policy did not fit in the BPF maps")
 
 
 class PolicyReconciler:
@@ -313,7 +313,7 @@ class PolicyReconciler:
         known = {identity: self.refused.pop(identity, None) for identity in identities}
         for refusal in steps.refused:
             if known[refusal.identity] is None:
-                log.error("%s; its older policy stays in force", refusal)
+                log.error("%s; its previous policy is still enforced", refusal)
             self.refused[refusal.identity] = refusal
         self.counters.refused += len(steps.refused)
 

@@ -69,11 +69,15 @@ class PolicyRoom(Room):
         """Show counters, delays, the revision in force and the entries of cilia_policy."""
         policy = self.reconciler
         metrics.count("policy_reconciler", policy.counters)
-        metrics.gauge("policy_entries", "entries of cilia_policy", lambda: policy.entries)
-        metrics.gauge("policy_refused", "identities whose policy finds no room", lambda: len(policy.refused))
-        text = "seconds from the arrival of a change of policy at the agent until it was in force"
+        metrics.gauge("policy_entries", "entries in the map cilia_policy", lambda: policy.entries)
+        metrics.gauge(
+            "policy_refused",
+            "identities whose policy currently does not fit in the BPF maps",
+            lambda: len(policy.refused),
+        )
+        text = "seconds from the agent receiving a policy change until it is enforced"
         metrics.histogram("cilium_policy_implementation_delay", text, policy.delays.histogram)
-        text = "newest revision that is in force for some local identity"
+        text = "highest policy revision enforced for any local identity"
         metrics.gauges("cilium_policy_max_revision", text, lambda: [({}, max(policy.realised.values(), default=0))])
 
     def map_entries(self) -> Entries:

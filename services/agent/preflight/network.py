@@ -72,7 +72,7 @@ def check_networks(networks: Sequence[Network]) -> Iterator[HostFinding]:
         routes = dict(read_foreign_routes(netlink))
     overlaps = [*_overlaps(networks, used, routes, links)]
     for overlap in overlaps:
-        yield HostFinding.problem("networks", overlap, "give the cluster another network, or remove the host's")
+        yield HostFinding.problem("networks", overlap, "use another cluster network, or remove it from the host")
     if not overlaps:
         yield HostFinding.ok("networks", "no address or route of the host overlaps the cluster's networks")
 

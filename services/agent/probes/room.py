@@ -84,9 +84,9 @@ class ProbeRoom(Room):
     async def _open(self, request: OpenProbe) -> Probe:
         name = f"{request.namespace}/{request.name}"
         if name in self._probes:
-            raise Refused(Problem(ProblemCode.CONFLICT, f"there is a probe {name}", "name", request.name))
+            raise Refused(Problem(ProblemCode.CONFLICT, f"probe {name} already exists", "name", request.name))
         if len(self._probes) >= MOST:
-            raise Refused(Problem(ProblemCode.EXHAUSTED, f"a node has at most {MOST} probes"))
+            raise Refused(Problem(ProblemCode.EXHAUSTED, f"a node can have at most {MOST} probes"))
         reference = EndpointReference(namespace=request.namespace, name=request.name)
         self._probes[name] = opened = _Open(reference, _now())
         self._opened.set()
@@ -98,7 +98,7 @@ class ProbeRoom(Room):
                 del self._probes[name]
         if not is_wanted:
             await self._take_down(opened)
-            raise Refused(Problem(ProblemCode.CONFLICT, f"the probe {name} was closed while it was made"))
+            raise Refused(Problem(ProblemCode.CONFLICT, f"probe {name} was closed during its creation"))
         opened.node_listens = request.node_listens
         echo_port = await self._echo.open() if request.node_listens else 0
         return Probe(endpoint.ipv4, endpoint.ipv6, endpoint.identity, echo_port)
@@ -122,7 +122,7 @@ class ProbeRoom(Room):
 
     async def _attempt(self, request: Attempt) -> Attempted:
         if not 0 < request.seconds <= LONGEST_ATTEMPT_SECONDS:
-            raise BadField("seconds", request.seconds, f"above 0 and up to {LONGEST_ATTEMPT_SECONDS:g}")
+            raise BadField("seconds", request.seconds, f"must be above 0 and up to {LONGEST_ATTEMPT_SECONDS:g}")
         client: Host | ProbePod = Host()
         if request.source:
             probe = self._probes.get(request.source)

@@ -37,7 +37,9 @@ class SocketPods:
     async def look(self) -> list[Drift]:
         """Write what differs; return what somebody else had changed."""
         found = dict(self._map.items())
-        wrong = [f"network namespace {cookie} was not as written" for cookie in differences(found, self._written)]
+        wrong = [
+            f"the entry of network namespace {cookie} had been modified" for cookie in differences(found, self._written)
+        ]
         self._written = found
         self._write_all()
         return [some_of("pods of sockets", wrong, len(wrong))]
@@ -56,7 +58,7 @@ class SocketPods:
                 self._map.update(cookie, entry)
                 self._written[cookie] = entry
         except MapError as error:
-            log.warning("a pod's sockets are balanced as before: %s", error)
+            log.warning("failed to update a pod's socket load-balancing entry: %s", error)
 
 
 def _entry_of(pod: Pod) -> SocketPod | None:

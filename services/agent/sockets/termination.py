@@ -103,7 +103,7 @@ class Termination:
             destroyed = await self._destroy(gone) if gone else 0
         except (DatapathError, OSError) as error:
             self.failures += 1
-            former, self.last_error = self.last_error, f"sockets stay connected to backends that are gone: {error}"
+            former, self.last_error = self.last_error, f"failed to close sockets connected to removed backends: {error}"
             if self.last_error != former:
                 log.error("%s", self.last_error)
             if is_unsupported(error):

@@ -33,11 +33,11 @@ def why_not_served(port: HostPort, own: Container[int]) -> str:
     """Return why a node with these addresses doesn't serve a port, or an empty text."""
     address = ip_address(port.address or "::")
     if port.protocol not in BALANCED:
-        return f"{port.protocol} is not balanced"
+        return f"{port.protocol} is not supported"
     if port.port in NODE_PORTS:
-        return "it lies in the range of NodePorts"
+        return "it is in the NodePort range"
     if address.is_loopback:
-        return f"nothing leads from {address} to a pod"
+        return f"the loopback address {address} cannot be forwarded to a pod"
     return "" if address.is_unspecified or number(port.address) in own else f"the node has no address {address}"
 
 

@@ -49,7 +49,7 @@ class OwnMachine:
         self._file = Path(config.state_directory) / MACHINE_FILE
         self._is_described = False
         self.last_error = ""
-        registration.await_description(f"cilia-kubernetes has not told of a Node {config.node!r} yet")
+        registration.await_description(f"cilia-kubernetes has not published Node {config.node!r} yet")
         self._kept = _read(self._file)
         if self._kept is not None:
             self._hand_on(self._kept)
@@ -60,7 +60,9 @@ class OwnMachine:
             try:
                 await self._in_thread(_write, self._file, machine)
             except OSError as error:
-                log.error("a restart would know the Node as it was: %s: %s", self._file, error.strerror)
+                log.error(
+                    "failed to save the Node to %s, so a restart would use stale data: %s", self._file, error.strerror
+                )
             else:
                 self._kept = machine
 

@@ -40,7 +40,7 @@ class KubernetesPods:
                     await self._table.wait_until(lambda: self.row_of(request) is not None)
         except TimeoutError as error:
             pod = f"pod {request.namespace}/{request.name} with UID {request.uid}"
-            reason = f"nothing is known of {pod} after {self._wait_seconds:g} s: {self._why_unknown(request)}"
+            reason = f"{pod} is still unknown after {self._wait_seconds:g} s: {self._why_unknown(request)}"
             raise Unavailable("kubernetes", reason) from error
         return described(request, row)
 
@@ -49,7 +49,7 @@ class KubernetesPods:
 
     def _why_unknown(self, request: CreateEndpoint) -> str:
         if not self._table.complete:
-            return "cilia-kubernetes has not been heard"
+            return "no data received from cilia-kubernetes"
         if (other := self._named(request)) is not None:
             return f"the pod of this name has the UID {other.uid}"
-        return f"cilia-kubernetes has told of no such pod on node {self._node}"
+        return f"cilia-kubernetes has published no such pod on node {self._node}"

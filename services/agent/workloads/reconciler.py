@@ -92,8 +92,8 @@ class LabelReconciler:
                 if (labels := labels_of(pod.namespace, row)) != pod.labels:
                     await self._lifecycle.describe(endpoint, pod.namespace, labels, row.uid)
         except (AgentError, BadLabel, DatapathError, Refused, Unavailable, TimeoutError) as error:
-            why = str(error) or f"the policy of the new ones is not in force after {CHANGE_SECONDS:g} s"
-            reason = f"pod {pod.full_name} keeps its former labels: {why}"
+            why = str(error) or f"the policy for the new labels was not enforced within {CHANGE_SECONDS:g} s"
+            reason = f"failed to update the labels of pod {pod.full_name}: {why}"
             log.warning("%s", reason)
             return reason
         return ""

@@ -59,7 +59,7 @@ class WorkloadRoom(Room):
     def errors(self) -> Iterable[str]:
         """Return why the node isn't as Kubernetes says, or a pod would get no policy."""
         yield self._machine.last_error
-        yield "" if self._policy.complete else "the policy service has not been heard"
+        yield "" if self._policy.complete else "no data received from the policy component"
 
     async def _hear_policy(self) -> None:
         """Ask for one identity's policy, once: a node without pods asks for none otherwise."""

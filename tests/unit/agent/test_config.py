@@ -49,8 +49,8 @@ def test_an_impossible_setting_is_refused_with_its_value(flags: list[str], field
         (["--drift-seconds", "0"], "drift_seconds", "above 0"),
         (["--conntrack-sweep-seconds", "nan"], "conntrack_sweep_seconds", "above 0"),
         (["--trace-seconds", "-1"], "trace_seconds", "0 to 86400"),
-        (["--timeouts-tcp-seconds", "0"], "timeouts.tcp_seconds", "1 or more"),
-        (["--cni-chained", "portmap,bandwidth"], "cni.chained", "limits rates itself"),
+        (["--timeouts-tcp-seconds", "0"], "timeouts.tcp_seconds", "at least 1 second"),
+        (["--cni-chained", "portmap,bandwidth"], "cni.chained", "limits bandwidth itself"),
         (["--no-such-setting", "1"], "no-such-setting", ""),
     ],
 )

@@ -12,28 +12,31 @@ from services.agent.errors import AgentError, CannotStart
     [
         (
             errors.PoolExhausted(("10.1.0.0/28", "10.2.0.0/28"), 26, "the pool is used up"),
-            "no free pod address: 26 in use of 10.1.0.0/28, 10.2.0.0/28; the pool is used up",
+            "no free pod address: 26 in use in 10.1.0.0/28, 10.2.0.0/28; the pool is used up",
         ),
-        (errors.PoolExhausted((), 0), "no free pod address: 0 in use of no block"),
-        (errors.UnknownBlock("10.9.0.1", ()), "address 10.9.0.1 lies in none of this node's blocks (none)"),
-        (errors.NoEndpointId(65_535), "all 65535 endpoint ids of this node are in use"),
+        (errors.PoolExhausted((), 0), "no free pod address: 0 in use in no address block"),
+        (errors.UnknownBlock("10.9.0.1", ()), "address 10.9.0.1 is outside this node's address blocks (none)"),
+        (errors.NoEndpointId(65_535), "all 65535 endpoint IDs of this node are in use"),
         (errors.UnknownEndpoint("id", "7"), "no endpoint of this node has id '7'"),
         (errors.NameTaken("shop/web", "/n"), "endpoint shop/web already exists in network namespace /n"),
         (errors.BadField("name", "Web", "small letters"), "name 'Web': small letters"),
-        (errors.InterfaceTaken("eth0", "/n"), "/n has a device 'eth0' already"),
-        (errors.LinkFailed("creation", "eth0", "/n", "File exists"), "creation of eth0 in /n: File exists"),
+        (errors.InterfaceTaken("eth0", "/n"), "/n already has a device 'eth0'"),
+        (errors.LinkFailed("creation", "eth0", "/n", "File exists"), "creation of eth0 in /n failed: File exists"),
         (
             errors.DefaultRouteTaken("eth1", "/n"),
-            "default route of eth1 in /n: there is one already, of another network of the container",
+            "default route of eth1 in /n failed: the container already has one from another network",
         ),
-        (errors.LinkFailed("removal", "lxc1", "", "busy"), "removal of lxc1 in the host: busy"),
-        (errors.NoSlot(Identity(300), 4095), "identity 300: 4095 identities already live on this node"),
+        (errors.LinkFailed("removal", "lxc1", "", "busy"), "removal of lxc1 in the host failed: busy"),
+        (
+            errors.NoSlot(Identity(300), 4095),
+            "no policy slot for identity 300: this node has reached its limit of 4095 identities",
+        ),
         (
             errors.PolicyDoesNotFit(Identity(300), 100, 10),
-            "policy of identity 300: 100 entries wanted, 10 free in cilia_policy",
+            "policy of identity 300 needs 100 entries, but map cilia_policy has 10 free",
         ),
         (errors.TooSlow("its link", 2.5), "its link took longer than 2.5 s"),
-        (CannotStart("no bpffs"), "the node's data plane can't be had: no bpffs"),
+        (CannotStart("no bpffs"), "failed to set up the node's data plane: no bpffs"),
     ],
 )
 def test_an_error_says_what_it_knows(error: Exception, text: str) -> None:

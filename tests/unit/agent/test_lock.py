@@ -63,7 +63,7 @@ def test_a_second_agent_is_told_who_has_what_both_would_share(tmp_path: Path, sh
     own = {name: tmp_path / f"other-{name}" for name in ("state", "pins")} | {shared: tmp_path / shared}
     with holder(tmp_path) as first:
         first.send_signal(signal.SIGSTOP)  # one that hangs has it, too: it may go on
-        with pytest.raises(AgentRuns, match=f"process {first.pid}.* has .*{shared}") as refused:
+        with pytest.raises(AgentRuns, match=f"process {first.pid}.* is using .*{shared}") as refused:
             lock_node(config(own["state"], own["pins"], tmp_path / "other.sock")).__enter__()
         assert refused.value.pid == first.pid
 

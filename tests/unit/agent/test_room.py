@@ -23,5 +23,5 @@ def test_all_loops_run() -> None:
 
 
 def test_two_loops_of_one_name_are_refused() -> None:
-    with pytest.raises(ValueError, match="Named names a loop as another room does: b"):
+    with pytest.raises(ValueError, match="Named reuses the loop names of another component: b"):
         join_loops([Named("a", "b"), Named("b", "c")])

@@ -22,7 +22,9 @@ def test_a_claimed_directory_stays_its_nodes_and_refuses_others(tmp_path: Path) 
     for _ in range(2):
         claim_state(own)
     for other in (replace(own, node=NodeName("node2")), replace(own, cluster="other")):
-        with pytest.raises(ForeignState, match="has the state of node 'node1' of cluster 'local', and this is node"):
+        with pytest.raises(
+            ForeignState, match="has the state of node 'node1' of cluster 'local', but this agent is node"
+        ):
             claim_state(other)
     assert read_owner(owner_file(own)) == StateOwner("local", NodeName("node1"), FORMAT_VERSION)
 

@@ -97,7 +97,7 @@ class RecordExporter:
                         await self._send(stream, backlog.take(everything=True))
                 await self._rest()
         except MapError as error:
-            log.warning("the scan for records ended early: %s", error)
+            log.warning("failed to scan the conntrack table for flow records: %s", error)
         for backlog in self._backlogs.values():
             backlog.is_new = False
 

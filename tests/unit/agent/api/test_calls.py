@@ -151,6 +151,6 @@ async def test_prefixes_are_awaited_within_the_callers_time() -> None:
 @in_fake_time
 async def test_a_map_that_there_is_not_is_refused_with_those_that_there_are() -> None:
     setting = Setting()
-    with pytest.raises(Refused, match=r"no map 'cilia_x'; there are cilia_.*cilia_ct4") as caught:
+    with pytest.raises(Refused, match=r"unknown map 'cilia_x'; known maps: cilia_.*cilia_ct4") as caught:
         await setting.call("map-get", MapQuery("cilia_x"))
     assert (caught.value.problem.code, caught.value.problem.field) == (ProblemCode.NOT_FOUND, "name")

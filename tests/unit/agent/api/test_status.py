@@ -81,9 +81,9 @@ def status(*rooms: Room, age: float = 60.0, complete: bool = True) -> Status:
         ("", 60, False, AgentState.READY),
         ("", 1, True, AgentState.READY),
         ("", 1, False, AgentState.STARTING),
-        ("the bus is away", 1, True, AgentState.STARTING),
-        ("the bus is away", 60, True, AgentState.DEGRADED),
-        ("the bus is away", STARTING_SECONDS, True, AgentState.DEGRADED),
+        ("not connected to NATS", 1, True, AgentState.STARTING),
+        ("not connected to NATS", 60, True, AgentState.DEGRADED),
+        ("not connected to NATS", STARTING_SECONDS, True, AgentState.DEGRADED),
     ],
 )
 def test_the_state_follows_from_errors_age_and_tables(

@@ -89,7 +89,9 @@ async def test_a_service_without_room_stays_as_it_was_and_says_so() -> None:
     before = rig.contents()
     await rig.apply(service_view(PODS[2:]))
     assert rig.contents() == before
-    assert rig.reconciler.last_error == "service default/web: cilia_slots has no room for 4 more than its 5 entries"
+    assert rig.reconciler.last_error == (
+        "failed to update service default/web: map cilia_slots is full: it has 5 entries and needs 4 more"
+    )
     assert rig.reconciler.unrealised() == {"default/web"}
     await rig.sweep()
     loop = asyncio.create_task(rig.reconciler.run())

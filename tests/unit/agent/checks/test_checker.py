@@ -116,7 +116,7 @@ async def test_findings_outlast_the_loadbalancers_absence() -> None:
         rig.is_away = True
         rig.put("ill")
         await asyncio.sleep(60)
-        assert "can't be reported" in rig.checker.last_error
+        assert "failed to report the health" in rig.checker.last_error
         rig.is_away = False
         assert await rig.reported_in(2) == {"ill fails"}
         assert not rig.checker.last_error

@@ -105,7 +105,7 @@ async def test_a_taken_port_is_told_once_and_opened_when_it_is_free(namespace: s
             ports.follow("shop/web", WEB, service_view([], health_port=PORT + 1))
             await wait_until(lambda: ports.errors)
             await asyncio.sleep(0.11)
-            assert ports.errors == {PORT + 1: "healthCheckNodePort 31000 can't be opened: Address already in use"}
+            assert ports.errors == {PORT + 1: "failed to open healthCheckNodePort 31000: Address already in use"}
         await wait_while(lambda: ports.errors)
         assert await fetch(port=PORT + 1)
         assert not await fetch()

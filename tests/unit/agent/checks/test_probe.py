@@ -51,11 +51,11 @@ async def check(parts: Iterable[bytes], path: str = "/", address: str = "127.0.0
         (repeat(b"HTTP/1.1 200 OK\r\n"), ""),
         ([b"HTTP/1.1 404 Not Found\r\n\r\n"], "status 404"),
         ([b"HTTP/1.1 503 No\r\n\r\nHTTP/1.1 200 OK\r\n"], "status 503"),
-        ([b"HTTP/1.1 200", b"0 OK\r\n"], "no answer of HTTP"),
-        ([b"SSH-2.0-OpenSSH\r\n"], "no answer of HTTP"),
-        ([], "no answer of HTTP"),
-        (repeat(b"x" * 3000), "no answer of HTTP"),
-        (repeat(b"HTTP/1.1 100 Continue\r\n\r\n" * 100), "no answer of HTTP"),
+        ([b"HTTP/1.1 200", b"0 OK\r\n"], "no valid HTTP response"),
+        ([b"SSH-2.0-OpenSSH\r\n"], "no valid HTTP response"),
+        ([], "no valid HTTP response"),
+        (repeat(b"x" * 3000), "no valid HTTP response"),
+        (repeat(b"HTTP/1.1 100 Continue\r\n\r\n" * 100), "no valid HTTP response"),
     ],
 )
 async def test_the_final_status_decides(parts: Iterable[bytes], verdict: str) -> None:
@@ -73,7 +73,7 @@ async def test_a_silent_server_passes_by_tcp_alone_and_a_closed_port_by_neither(
         assert await probe(target_at(server, ""), is_alive) == "ECONNREFUSED"
         server.listen()
         assert await probe(target_at(server, ""), is_alive) == ""
-        assert await probe(target_at(server, "/", 0.02), is_alive) == "no answer in 0.02 s"
+        assert await probe(target_at(server, "/", 0.02), is_alive) == "no response within 0.02 s"
 
 
 async def test_a_stand_in_counts_silence_only_if_the_node_is_silent_too() -> None:
@@ -97,5 +97,5 @@ async def test_an_answer_that_trickles_is_read_ever_more_seldom(monkeypatch: pyt
         patch.setattr(asyncio, "sleep", trickle)
         client.setblocking(False)
         server.send(b"x")
-        assert await _judge_answer(client) == "no answer of HTTP"
+        assert await _judge_answer(client) == "no valid HTTP response"
     assert len(pauses) < 15

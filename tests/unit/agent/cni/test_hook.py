@@ -62,11 +62,11 @@ async def test_a_container_of_the_plugin_gets_labels_besides_those_of_its_networ
 @pytest.mark.parametrize(
     ("annotations", "named"),
     [
-        ({"labels": "zone=b"}, "zone=a already"),
-        ({"namespace": "bank"}, "in 'shop' already"),
+        ({"labels": "zone=b"}, "already has zone=a"),
+        ({"namespace": "bank"}, "already in namespace 'shop'"),
         ({"namespace": "Shop_"}, "Shop_"),
         ({"labels": "io.cilium.k8s.policy.cluster=x"}, "only the platform"),
-        ({"labels": "a=1,a=2"}, "a=1 already"),
+        ({"labels": "a=1,a=2"}, "already has a=1"),
     ],
 )
 async def test_what_an_annotation_cannot_say_is_refused_and_changes_nothing(
@@ -87,7 +87,7 @@ async def test_an_image_cannot_say_who_its_containers_are(tmp_path: Path, store:
     (store / "overlay-images/web/manifest").write_text(json.dumps({"annotations": claims}))
     for said in ({"namespace": "bank", "labels": "app=db"}, {"namespace": "bank", "labels": "app=web"}):
         told = await call(runtime, **said)
-        assert (told.status, "cilia.io/namespace=bank is the image's" in told.document["msg"]) == (1, True)
+        assert (told.status, "cilia.io/namespace=bank comes from the image" in told.document["msg"]) == (1, True)
     assert own_labels(runtime) == {}
     assert await call(runtime, namespace="shop", labels="app=web") == (0, {})
     assert own_labels(runtime) == {"shop/d3ffc4c8fe44": ["app=web"]}

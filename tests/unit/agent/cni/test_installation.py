@@ -53,7 +53,7 @@ def test_an_administrators_file_stays_and_is_named(config: CniConfig) -> None:
     path = Path(config.configuration)
     path.parent.mkdir()
     path.write_text('{"name": "mine", "plugins": [{"type": "bridge"}]}')
-    assert f"{path} is another's" in install(config, SOCKET, DELETIONS)
+    assert f"{path} was not written by Cilia" in install(config, SOCKET, DELETIONS)
     uninstall(config)
     assert "mine" in path.read_text()
     path.write_text('{"name": "mi')
@@ -63,7 +63,7 @@ def test_an_administrators_file_stays_and_is_named(config: CniConfig) -> None:
 
 def test_a_disk_that_takes_nothing_is_named(config: CniConfig, tmp_path: Path) -> None:
     (tmp_path / "bin").touch()
-    assert "can't be installed" in install(config, SOCKET, DELETIONS)
+    assert "failed to install the CNI plugin" in install(config, SOCKET, DELETIONS)
 
 
 def test_whoever_looks_while_installers_are_killed_sees_whole_files(config: CniConfig, tmp_path: Path) -> None:

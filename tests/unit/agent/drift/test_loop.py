@@ -50,7 +50,7 @@ async def test_a_finding_is_counted_kept_for_the_status_and_published(caplog: py
     await DriftLoop({"ipcache": look}, reporter, seconds=5.0).look()
     assert (reporter.counters.looks, reporter.counters.foreign) == (1, 2)
     assert reporter.last == "ipcache: a was 1, not 2"
-    assert "somebody else changed the ipcache; it is repaired: a was 1, not 2; b was missing, not 3" in caplog.text
+    assert "repaired an external change to the ipcache: a was 1, not 2; b was missing, not 3" in caplog.text
     async with running(reporter.run):
         await until(lambda: bool(bus.published))
     ((subject, change),) = bus.published
@@ -127,8 +127,8 @@ async def test_a_look_that_the_kernel_refuses_is_said_and_the_others_go_on(caplo
 
     await DriftLoop({"ipcache": refused, "programs": no_device, "endpoints": fine}, reporter, seconds=5.0).look()
     assert seen == ["fine"]
-    assert "can't compare the ipcache with what was written" in caplog.text
-    assert "can't compare the programs with what was written" in caplog.text
+    assert "failed to check the ipcache for drift" in caplog.text
+    assert "failed to check the programs for drift" in caplog.text
 
 
 @pytest.mark.parametrize(("length", "rest"), [(0.0, 5.0), (0.5, 5.0), (2.0, 20.0)])

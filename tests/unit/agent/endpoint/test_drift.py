@@ -158,7 +158,7 @@ async def test_pods_whose_link_is_gone_are_recovered_and_told() -> None:
         drift = LinkDrift(Endpoints([POD, *others]), recover, in_place, lambda devices=devices: devices)  # type: ignore[misc]
         (told,) = await drift.look()
         assert recovered == ([POD.id] if lost else [])
-        assert told.differences == (("shop/web had lost lxc7",) if lost else ())
+        assert told.differences == (("shop/web had lost its device lxc7",) if lost else ())
 
 
 def test_flows_of_a_pod_with_another_link_are_decided_anew() -> None:

@@ -103,7 +103,7 @@ async def test_a_link_that_fails_later_than_the_row_is_published_takes_the_row_a
 
 @pytest.mark.parametrize(
     ("step", "pending"),
-    [("link", "its link and its identity"), ("publish", "its link and its identity"), ("policy", "identity 300")],
+    [("link", "the link and identity"), ("publish", "the link and identity"), ("policy", "identity 300")],
 )
 @in_fake_time
 async def test_a_creation_that_takes_too_long_says_which_step_and_leaves_nothing(step: str, pending: str) -> None:
@@ -285,7 +285,7 @@ async def test_the_name_is_not_free_before_the_former_row_is_withdrawn() -> None
     await node.create()
     node.services.withdraws = False
     await node.lifecycle.delete(named("web"))
-    with pytest.raises(Unavailable, match="the row of the former default/web is not withdrawn yet"):
+    with pytest.raises(Unavailable, match="the previous endpoint default/web is still being removed"):
         await node.create()
     node.services.answer_withdrawals()
     assert (await node.create()).id == 2
@@ -462,7 +462,7 @@ async def test_of_changes_of_labels_at_once_none_is_lost() -> None:
 async def test_a_pod_that_is_asked_for_again_and_otherwise_is_refused() -> None:
     node = Node()
     await node.create()
-    with pytest.raises(ExistsOtherwise, match="other labels"):
+    with pytest.raises(ExistsOtherwise, match="different labels"):
         await node.create(namespace_labels={"team": "red"})
-    with pytest.raises(ExistsOtherwise, match="other addresses"):
+    with pytest.raises(ExistsOtherwise, match="different addresses"):
         await node.create(addresses=("10.1.0.60",))

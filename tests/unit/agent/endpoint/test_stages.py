@@ -106,5 +106,5 @@ def test_a_name_rests_while_its_row_is_withdrawn() -> None:
 
 
 def test_a_pending_step_is_named_by_how_far_the_pod_is() -> None:
-    assert pending_step(WEB) == "the policy of identity 300"
-    assert pending_step(pod(7, identity=0)) == "its link and its identity"
+    assert pending_step(WEB) == "applying the policy of identity 300"
+    assert pending_step(pod(7, identity=0)) == "setting up the link and identity"

@@ -150,7 +150,7 @@ def test_a_device_of_the_pod_that_has_the_wanted_name_is_left_alone(kernel: Kern
     kernel.devices[True, "eth0"] = 99
     made = links(kernel)
     kernel.devices[False, "other"] = 3
-    with pytest.raises(InterfaceTaken, match="has a device 'eth0' already"):
+    with pytest.raises(InterfaceTaken, match="already has a device 'eth0'"):
         made.connect(LINK)
     assert "node: new" not in kernel.journal
 
@@ -178,7 +178,7 @@ def test_a_step_that_the_kernel_refuses_is_named_and_the_link_is_removed(kernel:
 
 def test_a_node_gets_no_pods_device_into_its_own_namespace(kernel: Kernel) -> None:
     kernel.devices[True, "cilia_host"] = 3
-    with pytest.raises(NoNetworkNamespace, match="it is a node's"):
+    with pytest.raises(NoNetworkNamespace, match="it belongs to a node"):
         links(kernel).connect(LINK)
     assert "node: new" not in kernel.journal
 

@@ -43,4 +43,4 @@ def test_the_largest_events_are_kept_and_fit_into_one_message() -> None:
 def test_labels_that_find_no_room_are_counted() -> None:
     log = EventLog(NODE)
     log.add(AgentEventKind.ENDPOINT_CREATED, labels=("a" * 1000,) * 5, detail="identity 7")
-    assert [(len(event.labels), event.detail) for event in log.after(0)] == [(2, "identity 7 (labels left out: 3)")]
+    assert [(len(event.labels), event.detail) for event in log.after(0)] == [(2, "identity 7 (labels omitted: 3)")]

@@ -182,7 +182,7 @@ async def test_the_status_tells_what_was_not_shown_and_why(setting: Setting) -> 
     setting.lost_in_kernel, setting.limited = 2, 40
     status = reader.status()
     assert status.failures == 42
-    assert status.last_error == "40 above the limit of their pod or node, 2 no room in the ring"
+    assert status.last_error == "40 over the pod or node rate limit, 2 lost in the full ring buffer"
 
 
 @in_fake_time

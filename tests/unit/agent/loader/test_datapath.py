@@ -48,7 +48,7 @@ def test_a_kernel_gets_a_flag_only_if_it_knows_it(kernel: tuple[int, int], flag:
 @pytest.mark.parametrize("reads", [False, True])
 def test_offloads_are_compared_where_the_kernel_lets_programs_read_them_and_else_said_to_be_off(reads: bool) -> None:
     assert given_by(kernel=(6, 2) if reads else (6, 1))["reads_offload"] is reads
-    assert [words.split()[0] for words in defences_off(reads_offload=reads)] == ([] if reads else ["offloads"])
+    assert [words.split()[0] for words in defences_off(reads_offload=reads)] == ([] if reads else ["offload"])
 
 
 def test_the_kernels_own_buffer_is_read_from_6_2_on_and_with_its_types(tmp_path: Path) -> None:

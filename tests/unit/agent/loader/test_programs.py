@@ -177,7 +177,7 @@ def test_a_foreign_filter_in_our_block_is_removed_and_named(setting: Setting) ->
     foreign = Filter("matchall", 5 << 16, 1, 0)
     setting.control.filters[BLOCKS.egress].insert(0, foreign)
     (fault,) = setting.programs.repair({})
-    assert fault == f"tc block {BLOCKS.egress} had {foreign}, which is not ours"
+    assert fault == f"tc block {BLOCKS.egress} had {foreign}, which Cilia did not install"
     assert foreign not in setting.control.filters[BLOCKS.egress]
     assert setting.loads == 1
 
@@ -200,7 +200,7 @@ def test_a_link_that_is_gone_is_attached_again(setting: Setting) -> None:
     point = POINTS[0]
     del setting.links[point.pin]
     (fault,) = setting.programs.repair({})
-    assert fault == f"to_uplink at device 5 was program 0, not {IDS['to_uplink']}"
+    assert fault == f"to_uplink on device 5 was program 0, not {IDS['to_uplink']}"
     assert setting.programs.repair({}) == []
 
 
@@ -250,7 +250,7 @@ def test_filters_are_foreign_by_handle_kind_or_priority() -> None:
 def test_a_missing_link_is_named_by_its_program_and_device() -> None:
     point = AttachPoint("to_uplink", Side.EGRESS, 5)
     assert list(missing_links({point: 7}, {"to_uplink": 7})) == []
-    assert list(missing_links({point: 0}, {"to_uplink": 7})) == ["to_uplink at device 5 was program 0, not 7"]
+    assert list(missing_links({point: 0}, {"to_uplink": 7})) == ["to_uplink on device 5 was program 0, not 7"]
 
 
 def test_a_new_uplink_gets_the_programs_without_a_reload_and_a_new_mtu_needs_one(setting: Setting) -> None:

@@ -125,7 +125,7 @@ async def test_a_restarted_agent_keeps_other_clusters_until_their_tables_are_com
         ours_alone = {prefix(each) for each in ("10.1.2.0/24", "10.1.2.1", A2.ipv4, *A2.addresses, "10.2.1.9")}
         assert written(machine) == ours_alone
         assert machine.routes.written == [{ip_network("10.1.2.0/24"): None}]
-        assert "until mesh and policy answer" in next(iter(ours.room.statuses())).last_error
+        assert "until the mesh and policy components respond" in next(iter(ours.room.statuses())).last_error
         await ours.ipcache.put_pods(WEB)
         assert machine.at("10.2.1.9"), "a pod needs no row of its node"
 

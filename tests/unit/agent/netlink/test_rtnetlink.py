@@ -120,6 +120,6 @@ def test_a_dump_that_is_always_disturbed_is_an_error() -> None:
     with RtNetlink() as netlink:
         netlink._socket.close()
         netlink._socket = cast(socket.socket, kernel)
-        with pytest.raises(BlockingIOError, match="changed all the time"):
+        with pytest.raises(BlockingIOError, match="kept interrupting the netlink dump"):
             netlink.dump(RTM_GETLINK, b"")
     assert kernel.dumps == DUMP_ATTEMPTS

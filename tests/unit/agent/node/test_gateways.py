@@ -46,7 +46,7 @@ async def test_a_gateway_that_somebody_changed_is_mended(gateways: GatewayMap, k
     gateways.write([IPV4])
     kernel.held[GatewayFamily.IPV4] = packed(OTHER)
     (drift,) = await gateways.look(in_thread)
-    assert (drift.part, drift.differences) == ("gateways", ("198.51.100.1 was there, not 10.1.0.1",))
+    assert (drift.part, drift.differences) == ("gateways", ("gateway was 198.51.100.1, not 10.1.0.1",))
     assert gateways.read() == {GatewayFamily.IPV4: IPV4}
 
 

@@ -45,7 +45,7 @@ def test_a_family_that_pods_do_not_get_is_left_alone() -> None:
 def test_a_full_pool_says_how_many_are_in_use() -> None:
     pool = pool_of("10.1.0.0/30")
     pool.allocate()
-    with pytest.raises(PoolExhausted, match=r"1 in use of 10\.1\.0\.0/30"):
+    with pytest.raises(PoolExhausted, match=r"1 in use in 10\.1\.0\.0/30"):
         pool.allocate()
 
 

@@ -205,7 +205,7 @@ async def test_a_membership_that_the_disk_does_not_take_is_named_and_written_onc
     setting = Setting(tmp_path / "away")
     setting.start()
     await setting.registration.incarnation()
-    assert "membership can't be written" in setting.registration.disk_error
+    assert "failed to save the node's registration" in setting.registration.disk_error
     setting.file.parent.mkdir()
     await asyncio.sleep(30)
     assert setting.registration.disk_error == ""
@@ -348,7 +348,7 @@ async def test_no_address_is_given_of_a_network_before_its_pool_is_known(tmp_pat
     setting.start()
     await setting.registration.incarnation()
     wish = Wish(fixed={4: "10.2.0.5"})
-    with pytest.raises(PoolExhausted, match=r"10\.2\.0\.0/28 is not known here yet"):
+    with pytest.raises(PoolExhausted, match=r"10\.2\.0\.0/28 has not synced to this node yet"):
         await setting.registration.addresses(wish)
     setting.ipam.blocks = iter(["10.2.0.0/28"])  # a grant that the node doesn't say it knows
     creation = asyncio.create_task(setting.registration.addresses(wish))

@@ -115,7 +115,7 @@ async def test_the_status_tells_whether_the_node_is_registered(setting: Setting)
 def test_a_bus_that_is_away_is_an_error_beside_that_of_the_registration(setting: Setting) -> None:
     assert [*setting.room.errors()] == ["", "not registered yet", ""]
     setting.bus.connected = False
-    assert next(iter(setting.room.errors())) == "the bus is away"
+    assert next(iter(setting.room.errors())) == "not connected to NATS"
 
 
 async def test_changes_of_nodes_reach_every_feed_in_order(setting: Setting) -> None:
@@ -149,7 +149,7 @@ async def test_the_look_compares_the_programs_gateways(setting: Setting) -> None
     assert [drift.differences for drift in await look()] == [()]
     setting.kernel.fake_objects.map(maps.GATEWAYS).held[GatewayFamily.IPV4] = packed(number("10.9.9.9"))
     (drift,) = await look()
-    assert drift.differences == ("10.9.9.9 was there, not 10.1.0.1",)
+    assert drift.differences == ("gateway was 10.9.9.9, not 10.1.0.1",)
     assert setting.kernel.fake_objects.map(maps.GATEWAYS).held == {GatewayFamily.IPV4: packed(number("10.1.0.1"))}
 
 

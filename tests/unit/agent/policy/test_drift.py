@@ -53,7 +53,7 @@ def test_an_entry_left_over_in_the_other_set_that_went_is_no_difference() -> Non
     ("slot", "said"),
     [
         (PolicySlot(Version(3, 1, 1 << 17), Version(), 0, WEB), "its version was Version(revision=3, set=1"),
-        (PolicySlot(VERSION, Version(9, 1), 7, WEB), "it had a next version"),
+        (PolicySlot(VERSION, Version(9, 1), 7, WEB), "it had an unexpected pending version"),
         (PolicySlot(VERSION, Version(), 0, Identity(4242)), "its identity was 4242, not 300"),
     ],
 )
@@ -179,7 +179,7 @@ async def test_a_repair_without_room_is_said_and_others_go_on(
 
     monkeypatch.setattr(maps, "perform", refuse_entries)
     assert [drift.part for drift in await looker.drift.look()] == ["policy of slot 5"]
-    assert "the policy of slot 1 can't be repaired yet" in caplog.text
+    assert "failed to repair the policy of slot 1, will retry" in caplog.text
     assert await looker.drift.look() == []
     assert looker.drift.error.startswith("failed to repair the policy of slot 1, will retry: ")
     monkeypatch.setattr(maps, "perform", perform)

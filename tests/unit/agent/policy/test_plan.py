@@ -86,7 +86,7 @@ def test_a_policy_that_does_not_fit_is_refused_by_name_and_the_others_go_on() ->
         free=1,
     )
     assert [str(error) for error in steps.refused] == [
-        "policy of identity 1001: 2 entries wanted, 1 free in cilia_policy"
+        "policy of identity 1001 needs 2 entries, but map cilia_policy has 1 free"
     ]
     assert list(steps.after) == [2]
 

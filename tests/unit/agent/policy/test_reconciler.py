@@ -202,7 +202,9 @@ async def test_a_policy_without_room_leaves_the_older_one_and_is_named() -> None
         await until(lambda: agent.reconciler.realised == {WEB: 1})
         agent.resolve(2, web=many(20))
         await until(lambda: WEB in agent.reconciler.refused)
-    assert str(agent.reconciler.refused[WEB]) == "policy of identity 300: 20 entries wanted, 9 free in cilia_policy"
+    assert str(agent.reconciler.refused[WEB]) == (
+        "policy of identity 300 needs 20 entries, but map cilia_policy has 9 free"
+    )
     assert agent.in_force(WEB) == {port(): ALLOW}
     assert agent.reconciler.counters.refused == 1
 
@@ -322,7 +324,7 @@ async def test_a_wait_for_a_policy_that_never_fitted_fails() -> None:
     async with running(*agent.loops), asyncio.timeout(30):
         agent.reconciler.ensure(WEB)
         agent.resolve(4, web=many(5))
-        with pytest.raises(PolicyDoesNotFit, match="5 entries wanted, 3 free"):
+        with pytest.raises(PolicyDoesNotFit, match="needs 5 entries, but map cilia_policy has 3 free"):
             await agent.reconciler.wait_realised(WEB, Revision(4))
 
 

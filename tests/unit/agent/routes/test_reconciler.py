@@ -131,7 +131,7 @@ async def test_a_refused_route_is_named_and_the_others_are_made() -> None:
     async with running(agent.reconciler.run):
         agent.feed(row(A, "192.0.2.2", BLOCK_A) | row(B, "192.0.2.3", BLOCK_B))
         await until(lambda: bool(agent.reconciler.last_error))
-        assert agent.reconciler.last_error == "route to 10.1.1.0/26: Network is unreachable"
+        assert agent.reconciler.last_error == "failed to update route to 10.1.1.0/26: Network is unreachable"
         assert agent.kernel.held.keys() == {BLOCK_B}
         assert (agent.reconciler.pending, agent.reconciler.failures, agent.reconciler.desired) == (1, 1, 2)
         agent.feed({}, A)

@@ -60,7 +60,7 @@ def test_a_node_takes_the_pod_cidrs_of_its_own_families() -> None:
     dual = machine("a", "fd00:0::/64", CIDR)
     assert description_of(dual, config_with()).assigned == (CIDR,)
     assert description_of(dual, config_with(pool6="six")).assigned == (CIDR, "fd00::/64")
-    with pytest.raises(ValueError, match="no podCIDR of IPv6"):
+    with pytest.raises(ValueError, match="no IPv6 podCIDR"):
         description_of(machine(), config_with(pool6="six"))
 
 
@@ -91,10 +91,10 @@ async def test_a_new_node_waits_for_its_row_and_its_pod_cidr_and_says_for_which(
     agent = Agent(tmp_path)
     async with running(agent.registration.run):
         await asyncio.sleep(60)
-        assert "has not told of a Node 'node1'" in agent.registration.last_error
+        assert "has not published Node 'node1'" in agent.registration.last_error
         await agent.machine.follow(Machine())
         await asyncio.sleep(60)
-        assert "no podCIDR of IPv4" in agent.registration.last_error
+        assert "no IPv4 podCIDR" in agent.registration.last_error
         assert agent.bus.asked == []
         await agent.machine.follow(machine())
         await agent.registration.incarnation()
@@ -139,7 +139,7 @@ async def test_a_change_while_the_node_registers_is_registered_too(tmp_path: Pat
 async def test_a_damaged_file_is_set_aside_and_a_disk_that_takes_none_stops_nothing(tmp_path: Path) -> None:
     (tmp_path / MACHINE_FILE).write_bytes(b"[\xff")
     agent = Agent(tmp_path)
-    assert "has not told" in agent.registration.last_error
+    assert "has not published" in agent.registration.last_error
     (tmp_path / MACHINE_FILE).mkdir()
     await agent.machine.follow(machine())
     assert agent.zones == ["a"]

@@ -40,7 +40,7 @@ async def test_nothing_of_a_pod_is_made_before_its_row_has_come(tmp_path: Path) 
 @pytest.mark.parametrize(
     ("told", "said"),
     [
-        ({}, "cilia-kubernetes has not been heard"),
+        ({}, "no data received from cilia-kubernetes"),
         ({"db-0": row()}, "no such pod on node node1"),
         ({"web-0": row("former")}, "the pod of this name has the UID former"),
     ],

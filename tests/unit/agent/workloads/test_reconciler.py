@@ -93,7 +93,7 @@ async def test_a_change_while_no_agent_ran_is_found(tmp_path: Path) -> None:
 
 
 @in_fake_time
-@pytest.mark.parametrize(("fault", "said"), [("identity", "identity is unavailable"), ("policy", "not in force")])
+@pytest.mark.parametrize(("fault", "said"), [("identity", "identity is unavailable"), ("policy", "not enforced")])
 async def test_a_change_that_fails_is_told_and_tried_until_it_works(tmp_path: Path, fault: str, said: str) -> None:
     kubelet = await with_web(tmp_path)
     kernel = kubelet.node.kernel
