@@ -92,7 +92,9 @@ class ArrayMemory:
         if self._memory == ffi.NULL:
             raise ValueError(f"{self._name}: closed")
         if not 0 <= index < self._count:
-            raise IndexError(f"{self._name}: no element {index} of {self._count}")
+            raise IndexError(f"{self._name}: index {index} is out of range for {self._count} elements")
         if offset % width or not 0 <= offset <= self._value_size - width:
-            raise IndexError(f"{self._name}: no word of {width} bytes at offset {offset} of {self._value_size}")
+            raise IndexError(
+                f"{self._name}: invalid {width}-byte access at offset {offset} of {self._value_size} bytes"
+            )
         return ffi.cast("char *", self._memory) + index * self._stride_bytes + offset

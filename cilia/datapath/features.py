@@ -62,7 +62,7 @@ def missing_features(bpffs: Path = BPFFS) -> tuple[str, ...]:
     if not BTF.exists():
         missing.append(f"BTF: no {BTF} (CONFIG_DEBUG_INFO_BTF)")
     if not is_bpffs(bpffs):
-        missing.append(f"BPF file system: none at {bpffs}")
+        missing.append(f"BPF file system: not mounted at {bpffs}")
     for feature, probe in (
         ("ring buffer (Linux 5.8)", lib.cilia_probe_ringbuf),
         ("TCX links (Linux 6.6)", lib.cilia_probe_tcx),

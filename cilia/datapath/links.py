@@ -71,7 +71,7 @@ class Link(Descriptor):
     def update(self, program: Program) -> None:
         """Replace the present program by ``program``: each packet meets one of the two."""
         result = lib.bpf_link_update(self.fileno(), program.fileno(), ffi.NULL)
-        checked(result, f"replace the program of a link by {program.name}")
+        checked(result, f"replace the program of a link with {program.name}")
 
     def detach(self) -> None:
         """Take the program out at once; the link stays, empty, until its last holder goes.
@@ -82,7 +82,7 @@ class Link(Descriptor):
 
     def info(self) -> LinkInfo:
         info = ffi.new("struct cilia_link_info *")
-        checked(lib.cilia_link_info(self.fileno(), info), "ask for a link")
+        checked(lib.cilia_link_info(self.fileno(), info), "get link info")
         return LinkInfo(info.id, info.program_id, info.ifindex, info.cgroup)
 
 

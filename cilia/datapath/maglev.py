@@ -30,7 +30,7 @@ def maglev_table(backends: Sequence[tuple[bytes, int]], size: int) -> "array[int
         ValueError: The size is none of MAGLEV_SIZES.
     """
     if size not in MAGLEV_SIZES:
-        raise ValueError(f"{size} is no size of a Maglev table")
+        raise ValueError(f"{size} is not a valid Maglev table size")
     total = sum(weight for _, weight in backends)
     preferences = []
     for name, weight in backends:

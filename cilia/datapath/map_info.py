@@ -33,7 +33,7 @@ class MapInfo(NamedTuple):
 def map_info(fd: int) -> MapInfo:
     """Ask the kernel for the map behind ``fd``; raises KernelError."""
     info = ffi.new("struct cilia_map_info *")
-    checked(lib.cilia_map_info(fd, info), "ask for a map")
+    checked(lib.cilia_map_info(fd, info), "get map info")
     return MapInfo(info.id, info.type, info.key_size, info.value_size, info.max_entries, info.flags)
 
 

@@ -21,7 +21,7 @@ NOTHING = Integer("", 0)
 def types_of_map(fd: int) -> Types | None:
     """Return the types of a map in the kernel, None if it was made without BTF."""
     info = ffi.new("struct cilia_map_info *")
-    checked(lib.cilia_map_info(fd, info), "ask for a map")
+    checked(lib.cilia_map_info(fd, info), "get map info")
     if not info.btf_id:
         return None
     btf = kernel_btf(info.btf_id)
@@ -44,7 +44,7 @@ def kernel_btf(number: int) -> Btf:
     """Return BTF that the kernel holds; numbers aren't used twice."""
     handle = lib.btf__load_from_kernel_by_id(number)
     if handle == ffi.NULL:
-        raise KernelError(f"ask for BTF {number}", ffi.errno)
+        raise KernelError(f"get BTF object {number}", ffi.errno)
     try:
         return _parsed(handle)
     finally:

@@ -50,7 +50,7 @@ def recover(pins: Path) -> None:
             with ExitStack() as stack:
                 missing = _transfer(pins / made.name, made, stack).insert_missing()
         made.rename(pins / made.name)
-        log.warning("map %s: its migration was cut short and is complete now; %d entries copied", made.name, missing)
+        log.warning("map %s: completed an interrupted migration; %d entries copied", made.name, missing)
     switching.rmdir()
 
 
@@ -74,7 +74,7 @@ class Migration:
                 transfer = _transfer(find_pin(self._pins, name), self._pins / NEXT / name, self._stack)
                 copied = transfer.copy()
                 self._transfers.append(transfer)
-                log.info("map %s has another layout or size: %d entries copied", name, copied)
+                log.info("migrating map %s to a new layout or size: %d entries copied", name, copied)
             for transfer in self._transfers:
                 transfer.catch_up()
         except Exception:
@@ -110,6 +110,6 @@ def _transfer(old: Path, new: Path, stack: ExitStack) -> Transfer:
     maps = [stack.enter_context(open_raw(path)) for path in (old, new)]
     types = [one.types for one in maps]
     if types[0] is None or types[1] is None:
-        raise CannotMigrate(old.name, "it was made without BTF, so its fields are unknown")
+        raise CannotMigrate(old.name, "it was created without BTF, so its fields are unknown")
     key, value = map(with_current_names, types[0])
     return Transfer(maps[0], maps[1], (key, value), types[1])

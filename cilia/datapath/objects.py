@@ -332,7 +332,7 @@ def _differences(path: Path, wanted: Any, btf: Btf | None) -> dict[str, tuple[ob
     }
     types = types_of_pinned(path)
     if btf and types and not is_same_types(types, types_in_object(btf, wanted)):
-        differences["layout"] = ("of other fields", "that of the object")
+        differences["layout"] = ("different", "that of the object file")
     return differences
 
 

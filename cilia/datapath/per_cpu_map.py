@@ -29,11 +29,11 @@ class PerCpuMap(Map[K, V]):
 
     def update_packed(self, keys: bytes | bytearray, values: bytes | bytearray, count: int) -> None:
         """Refuse; raises MapError."""
-        raise MapError(self.name, "update from outside", errno.EPERM)
+        raise MapError(self.name, "update from user space", errno.EPERM)
 
     def update(self, key: K, value: V) -> None:
         """Refuse; raises MapError."""
-        raise MapError(self.name, "update from outside", errno.EPERM, self._pack_key(key))
+        raise MapError(self.name, "update from user space", errno.EPERM, self._pack_key(key))
 
     def _sum(self, data: memoryview) -> V:
         size, unpack = self.layout.value.size, self.layout.value.unpack

@@ -69,7 +69,7 @@ class Program(Descriptor):
     @classmethod
     def open_by_id(cls, number: int, name: str) -> Self:
         """Open a program that somebody loaded by its :attr:`id`; raises KernelError (ENOENT)."""
-        return cls(checked(lib.bpf_prog_get_fd_by_id(number), f"open program {name} by its number {number}"), name)
+        return cls(checked(lib.bpf_prog_get_fd_by_id(number), f"open program {name} by ID {number}"), name)
 
     @property
     def id(self) -> int:
@@ -79,7 +79,7 @@ class Program(Descriptor):
     def info(self) -> ProgramInfo:
         """Ask the kernel for the program; raises KernelError."""
         info = ffi.new("struct cilia_program_info *")
-        checked(lib.cilia_program_info(self.fileno(), info), f"ask for program {self.name}")
+        checked(lib.cilia_program_info(self.fileno(), info), f"get info of program {self.name}")
         return ProgramInfo(info.id, info.instructions, info.verified_instructions, info.jited_bytes)
 
     def test_run(self, packet: bytes, context: bytes = b"", repeat: int = 1) -> RunResult:

@@ -34,7 +34,7 @@ class Transfer:
         self._old, self._new = old, new
         self._is_per_cpu = new.info.is_per_cpu
         if old.info.is_per_cpu is not self._is_per_cpu:
-            raise CannotMigrate(self.name, f"kind {old.info.kind} can't become kind {new.info.kind}")
+            raise CannotMigrate(self.name, f"cannot convert map type {old.info.kind} to {new.info.kind}")
         self._key = conversion(old_types[0], new_types[0])
         self._value = conversion(old_types[1], new_types[1])
         self._is_lossy = new.info.kind in LRU or old.info.kind in LRU

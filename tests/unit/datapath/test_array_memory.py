@@ -83,14 +83,14 @@ def test_a_range_is_added_to_from_its_first_to_its_last_element(memory: ArrayMem
 
 
 def test_a_range_that_ends_behind_the_array_changes_nothing(memory: ArrayMemory) -> None:
-    with pytest.raises(IndexError, match=f"slots: no element {ELEMENTS} of {ELEMENTS}"):
+    with pytest.raises(IndexError, match=f"slots: index {ELEMENTS} is out of range for {ELEMENTS} elements"):
         memory.add_each_u32(range(ELEMENTS - 2, ELEMENTS + 1))
     assert memory.load_u32(ELEMENTS - 1) == 0
 
 
 @pytest.mark.parametrize("index", [-1, ELEMENTS])
 def test_elements_that_there_are_not_are_refused(memory: ArrayMemory, index: int) -> None:
-    with pytest.raises(IndexError, match=f"no element {index} of {ELEMENTS}"):
+    with pytest.raises(IndexError, match=f"index {index} is out of range for {ELEMENTS} elements"):
         memory.load_u32(index)
 
 
@@ -99,7 +99,7 @@ def test_words_that_are_not_whole_and_aligned_in_an_element_are_refused(
     memory: ArrayMemory, offset: int, width: int
 ) -> None:
     load = memory.load_u32 if width == 4 else memory.load_u64
-    with pytest.raises(IndexError, match=f"no word of {width} bytes at offset {offset} of {VALUE_BYTES}"):
+    with pytest.raises(IndexError, match=f"invalid {width}-byte access at offset {offset} of {VALUE_BYTES}"):
         load(0, offset)
 
 

@@ -109,7 +109,7 @@ def test_flows_that_find_no_room_are_left_out_and_the_others_copied() -> None:
 
 
 def test_values_per_cpu_cannot_become_one_value() -> None:
-    with pytest.raises(CannotMigrate, match="kind 6 can't become kind 2"):
+    with pytest.raises(CannotMigrate, match="cannot convert map type 6 to 2"):
         Move(MapKind.PERCPU_ARRAY, MapKind.ARRAY)
 
 
