@@ -92,7 +92,7 @@ class Reconciler(Generic[K, V]):
             return ""
         key, reason = refusal
         others = f" (and {self.plan.refusals - 1} more)" if self.plan.refusals > 1 else ""
-        return f"{self._name} {self._describe(key)}{others}: {reason}"
+        return f"failed to update {self._name} {self._describe(key)}{others}: {reason}"
 
     def wake(self) -> None:
         """Have the loop take changes."""

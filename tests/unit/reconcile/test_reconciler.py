@@ -78,7 +78,7 @@ async def test_a_refused_object_is_written_once_its_pause_is_over() -> None:
     bench.kernel.refusals["a"] = "no such device"
     bench.want("a", "1")
     await running(bench, lambda: None)
-    assert bench.reconciler.last_error == "entry a: no such device"
+    assert bench.reconciler.last_error == "failed to update entry a: no such device"
     bench.kernel.refusals.clear()
     bench.now += 1.0
     await running(bench, lambda: None)
@@ -113,8 +113,10 @@ async def test_errors_name_one_object_and_count_the_others(caplog: pytest.LogCap
         bench.want(key, "1")
     with caplog.at_level(logging.ERROR):
         await running(bench, lambda: None)
-    assert bench.reconciler.last_error == "entry a (and 2 more): busy"
-    assert [record.getMessage() for record in caplog.records] == ["entry a (and 2 more): busy; 3 pending"]
+    assert bench.reconciler.last_error == "failed to update entry a (and 2 more): busy"
+    assert [record.getMessage() for record in caplog.records] == [
+        "failed to update entry a (and 2 more): busy; 3 pending"
+    ]
 
 
 async def test_a_full_table_is_an_error_until_there_is_room() -> None:
