@@ -103,7 +103,7 @@ class ClusterAgents:
         except NoResponders:
             return None
         except (Refused, Unavailable) as error:
-            return RecalledFlows((), caveat=f"the history is missing: {error}")
+            return RecalledFlows((), caveat=f"failed to fetch the flow history: {error}")
 
     @asynccontextmanager
     async def observe(self, wanted: ObserveFlows) -> AsyncIterator[Backlog]:

@@ -62,7 +62,7 @@ class Backlog:
         try:
             batch = decode_batch(payload)
         except msgspec.DecodeError as error:
-            log.debug("flows of %s can't be read: %s", node, error)
+            log.debug("failed to decode flows from node %s: %s", node, error)
             return None
         if {batch.node, *(flow.node for flow in batch.flows)} != {node}:
             return None  # none speaks for another

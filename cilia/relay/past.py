@@ -145,7 +145,7 @@ class Past:
                 return
             request = replace(request, before=page.next)
         if request.before:
-            raise Unavailable("hubble", "the history stopped answering")
+            raise Unavailable("hubble", "the flow history stopped responding")
 
     def _note_horizon(self) -> None:
         """Note the rings that were asked for more than they, and the history, still have."""

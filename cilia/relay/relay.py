@@ -32,11 +32,11 @@ REPORT_SECONDS: Final = 1.0
 class RelayCounters:
     """Counts over all queries."""
 
-    flows: int = counter("flows given to observers")
-    lost: int = counter("flows that observers were told to be lost on their way")
-    limited: int = counter("events that observers were told to be above the limit of a pod or node")
-    skipped: int = counter("flows that observers were told to be above their rate")
-    overwritten: int = counter("flows that left a ring while an observer read it")
+    flows: int = counter("flows delivered to observers")
+    lost: int = counter("flows reported to observers as lost")
+    limited: int = counter("events reported to observers as suppressed by a pod or node rate limit")
+    skipped: int = counter("flows reported to observers as skipped by the observer's rate limit")
+    overwritten: int = counter("flows overwritten in a ring buffer while an observer was reading it")
 
 
 class Relay:
@@ -55,7 +55,7 @@ class Relay:
     def measure(self, metrics: Metrics) -> None:
         """Show its counters and queries."""
         metrics.count("relay", self.counters)
-        metrics.gauge("relay_queries", "queries of flows that are under way", lambda: self.queries)
+        metrics.gauge("relay_queries", "flow queries in progress", lambda: self.queries)
 
     async def flows(self, query: FlowQuery) -> AsyncGenerator[Item, None]:
         """Yield flows, and notices between them. It must be closed (``aclosing``).

@@ -156,7 +156,10 @@ async def test_a_history_that_refuses_is_not_taken_for_an_empty_one() -> None:
         meanwhile(serve(nodes.broker.bus(), "hubble", {"flows": (RecallFlows, refuse)})),
     ):
         flows = nodes[0].see()
-        assert await nodes.ask(since_ns=START) == [flows, Caveat("the history is missing: busy: the disk is broken")]
+        assert await nodes.ask(since_ns=START) == [
+            flows,
+            Caveat("failed to fetch the flow history: busy: the disk is broken"),
+        ]
 
 
 @in_fake_time
