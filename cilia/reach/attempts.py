@@ -91,10 +91,10 @@ async def _echo(size: int, opened: socket.socket) -> None:
     while len(received) < len(message):
         part = await loop.sock_recv(opened, 65536)
         if not part:
-            raise ConnectionResetError("the server hung up")
+            raise ConnectionResetError("the server closed the connection")
         received += part
     if received != message:
-        raise ConnectionError("the echo is not what was sent")
+        raise ConnectionError("the echoed data differs from the data sent")
 
 
 def _reason(error: OSError | TimeoutError, seconds: float) -> str:
