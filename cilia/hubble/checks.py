@@ -49,7 +49,7 @@ def node_pattern(text: str) -> str:
     """
     cluster, _, node = text.rpartition("/")
     if not text or "/" in cluster:
-        raise ValueError(f"{text!r} is no [cluster/]node")
+        raise ValueError(f"{text!r} is not of the form [cluster/]node")
     return f"{cluster or '*'}/{node or '*'}"
 
 

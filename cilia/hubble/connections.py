@@ -33,7 +33,7 @@ def bounded_requests(stream: Any) -> Iterator[None]:
 
     async def receive_little(size: int) -> Any:
         if size > LARGEST_REQUEST_BYTES:
-            text = f"a request of {size} bytes; the most is {LARGEST_REQUEST_BYTES}"
+            text = f"the request has {size} bytes; the limit is {LARGEST_REQUEST_BYTES}"
             raise GRPCError(const.Status.RESOURCE_EXHAUSTED, text)
         return await receive(size)
 

@@ -21,19 +21,19 @@ def compile_expression(text: str) -> Callable[[Proto], bool]:
     loops = len(_MACRO.findall(text))
     if len(text) > LONGEST or loops > MOST_MACROS or (loops and "+" in text):
         raise ValueError(
-            f"at most {LONGEST} characters and {MOST_MACROS} macros, such as exists(), and no + beside one"
+            f"use at most {LONGEST} characters and {MOST_MACROS} macros such as exists(); do not combine + with a macro"
         )
     try:
         from cel_expr_python import cel
     except ImportError:
-        raise ValueError("this server is installed without the extra 'cel'") from None
+        raise ValueError("CEL filters need the extra 'cel', which is not installed on this server") from None
     environment = cel.NewEnv(POOL, variables={"_flow": cel.Type("flow.Flow")}, container="flow")
     try:
         expression = environment.compile(text)
     except RuntimeError as error:
         raise ValueError(str(error)) from None
     if expression.return_type() != cel.Type.BOOL:
-        raise ValueError(f"{text!r} is neither true nor false")
+        raise ValueError(f"{text!r} is not a boolean expression")
 
     def holds(flow: Proto) -> bool:
         try:

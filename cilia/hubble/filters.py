@@ -111,7 +111,7 @@ def _named(kind: str, text: str) -> str:
 
 def _port(text: str) -> int:
     if not text.isdecimal() or int(text) > 65_535:
-        raise ValueError(f"{text!r} is no port")
+        raise ValueError(f"{text!r} is not a valid port")
     return int(text)
 
 
@@ -126,5 +126,5 @@ def _headers(given: Proto) -> tuple[str, ...]:
 
 def _protocol(text: str) -> tuple[str, ...]:
     if (name := text.lower()) not in PROTOCOLS:
-        raise ValueError(f"{text!r} is none of {', '.join(PROTOCOLS)}")
+        raise ValueError(f"{text!r} is not one of {', '.join(PROTOCOLS)}")
     return ("icmpv4", "icmpv6") if name == "icmp" else (name,)

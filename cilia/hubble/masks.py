@@ -32,7 +32,7 @@ def _is_known(path: str) -> bool:
     fields = message_class("flow.Flow").DESCRIPTOR.fields_by_name
     for name in path.split("."):
         if fields is None:
-            raise BadInput("field_mask", f"{path!r} goes on behind a list or a plain value")
+            raise BadInput("field_mask", f"{path!r} selects a subfield of a list or a scalar")
         if name not in fields:
             names = {each.lower(): each for each in fields}
             if near := get_close_matches(name.lower(), names, 1, LIKENESS):

@@ -26,7 +26,7 @@ LEAST_RATE: Final = 1000
 class _Filter:
     def __init__(self, given: Proto) -> None:
         if unknown := UnknownFieldSet(given):  # to pass it over would show what isn't wanted
-            raise BadInput("filter", f"field {unknown[0].field_number} is not known")
+            raise BadInput("filter", f"unknown field number {unknown[0].field_number}")
         self.at_agents = tuple(read_filter(given))
         self.checks = tuple(read_checks(given))
         self._selection = Selection(ObserveFlows(self.at_agents))
@@ -42,7 +42,7 @@ def read_span(request: Proto) -> FlowQuery:
         BadInput: Its fields contradict each other.
     """
     if request.first and request.follow:
-        raise BadInput("first", "can't be with follow")
+        raise BadInput("first", "cannot be combined with follow")
     since_ns, until_ns = (_time(request, field) for field in ("since", "until"))
     if 0 < until_ns < since_ns:
         raise BadInput("until", "is before since")
@@ -60,7 +60,7 @@ def read_query(request: Proto, nodes: Collection[NodeName], encoder: FlowEncoder
         BadInput: Names the field that makes no sense.
     """
     if (count := len(request.whitelist) + len(request.blacklist)) > MOST_FILTERS:
-        raise BadInput("whitelist, blacklist", f"{count} filters are more than {MOST_FILTERS}")
+        raise BadInput("whitelist, blacklist", f"{count} filters exceed the limit of {MOST_FILTERS}")
     allowing, denying = [*map(_Filter, request.whitelist)], [*map(_Filter, request.blacklist)]
     named = _named_nodes(request.whitelist, nodes)
     wanted = ObserveFlows(

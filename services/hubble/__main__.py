@@ -48,8 +48,8 @@ async def run(config: Config) -> None:
 
         def ailment() -> str:
             if not bus.connected:
-                return "the bus is away"
-            return "" if nodes.complete or relay.agents.nodes() else "the nodes are not known yet"
+                return "not connected to NATS"
+            return "" if nodes.complete or relay.agents.nodes() else "the node list has not been received yet"
 
         api = hubble_api(relay, config.cluster, ailment, is_secure=bool(config.nats.credentials))
         loops: dict[str, Loop] = {

@@ -36,17 +36,17 @@ class ApiConfig(Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if self.keepalive_seconds <= 0:
-            raise ValueError(f"keepalive_seconds is {self.keepalive_seconds:g}, not above 0")
+            raise ValueError(f"keepalive_seconds must be above 0, got {self.keepalive_seconds:g}")
         is_tcp = self.listen and not self.listen.startswith(UNIX)
         if is_tcp and not (ip_address(self.address[0]).is_loopback or self.tls or self.anonymous):
-            raise ValueError(f"listen is {self.listen!r}, where everybody would see all flows; set tls, or anonymous")
+            raise ValueError(f"listen {self.listen!r} would expose all flows to any client; set tls or anonymous")
 
     @property
     def address(self) -> tuple[str, int]:
         """Address and port to listen on."""
         host, _, port = self.listen.rpartition(":")
         if not (host and port.isdecimal() and int(port) < 1 << 16):
-            raise ValueError(f"listen is {self.listen!r}, not address:port")
+            raise ValueError(f"listen must be address:port, got {self.listen!r}")
         return host.strip("[]"), int(port)
 
 
@@ -54,7 +54,7 @@ def api_loops(config: ApiConfig, services: Services, metrics: Metrics) -> dict[s
     """Return the loop that serves, if one is wanted."""
     refusal = Clients(config.tls).refusal if config.tls and not config.anonymous else lambda _: ""
     server = GrpcServer(services, refusal, config.keepalive_seconds)
-    metrics.gauge("api_calls", "calls of Hubble's API that are under way", lambda: server.calls)
+    metrics.gauge("api_calls", "Hubble API calls in progress", lambda: server.calls)
 
     async def serve() -> None:
         tls = Credentials(config.tls).server_context("h2") if config.tls else None

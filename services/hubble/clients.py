@@ -24,9 +24,9 @@ class Clients:
     def refusal(self, certificate: Mapping[str, Any] | None) -> str:
         """Return why a client is not served, or an empty text."""
         if not certificate:
-            return "a client certificate is needed"
+            return "a client certificate is required"
         name = common_name(certificate)
         with suppress(ValueError):  # an authority that isn't ours names clients as it likes
             if read_principal(name).role not in PEOPLE:
                 return f"{name} is neither an admin nor an observer"
-        return f"{name} is revoked" if int(certificate["serialNumber"], 16) in self._revoked else ""
+        return f"the certificate of {name} is revoked" if int(certificate["serialNumber"], 16) in self._revoked else ""

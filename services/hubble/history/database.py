@@ -49,8 +49,8 @@ PRAGMA cache_size = -16384;
 class DatabaseCounters:
     """Trouble with a file."""
 
-    failures: int = counter("transactions of history that the disk refused")
-    resets: int = counter("files of history that were deleted or damaged, and begun anew")
+    failures: int = counter("failed transactions on a history database")
+    resets: int = counter("history databases recreated because the file was deleted or corrupt")
 
 
 class Database:
@@ -97,7 +97,7 @@ class Database:
             self._fail(error)
             raise Unavailable("history", f"{self._path.name}: {error}") from error
         if self._trouble and sql.total_changes > changes:
-            log.info("%s is written again", self._path)
+            log.info("history database %s is writable again", self._path)
             self._trouble = ""
         return result
 
@@ -105,7 +105,7 @@ class Database:
         self.counters.failures += 1
         if self._trouble != str(error):
             self._trouble = str(error)
-            log.error("%s: %s", self._path, error)
+            log.error("failed to access history database %s: %s", self._path, error)
         if getattr(error, "sqlite_errorname", "").startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
             self._disconnect()
             self.counters.resets += 1
@@ -113,7 +113,7 @@ class Database:
 
     def _connect(self) -> Connection:
         if self._connection is not None and not (self._path.exists() and self._path.stat().st_ino == self._inode):
-            log.error("%s is gone; its history begins anew", self._path)
+            log.error("history database %s was deleted or replaced; its history is lost", self._path)
             self.counters.resets += 1
             self._disconnect()
         if self._connection is None:

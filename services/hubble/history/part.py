@@ -103,7 +103,7 @@ def _measure(metrics: Metrics, archive: FlowArchive, recorder: TimelineRecorder)
     for name, database in (("flows", archive.database), ("timeline", recorder.database)):
         metrics.count("history", database.counters, file=name)
         metrics.gauge(
-            "history_bytes", "bytes of a file that are in use", partial(getattr, database, "used_bytes"), file=name
+            "history_bytes", "bytes in use in a history database", partial(getattr, database, "used_bytes"), file=name
         )
-    text = "time since the end of the timeline"
+    text = "time since the timeline was last written"
     metrics.gauge("history_lag_seconds", text, lambda: (time.time_ns() - recorder.written_ns) / 1e9)

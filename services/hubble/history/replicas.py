@@ -77,7 +77,7 @@ class Replicas:
         with suppress(msgspec.DecodeError):
             coverage, valid = msgspec.json.decode(message.data, type=Coverage), self._valid()
             if coverage.replica not in (self._name, *valid):
-                log.info("another replica keeps history")
+                log.info("found another replica that records history")
                 self._joined.set()
             self._heard = valid | {coverage.replica: (time.monotonic() + VALID_SECONDS, coverage)}
 
@@ -92,7 +92,7 @@ class Replicas:
             except (Refused, Unavailable) as error:
                 if isinstance(error, Refused) and error.problem.code is not ProblemCode.UNAVAILABLE:
                     raise
-                log.debug("a replica with more history doesn't tell it: %s", error)
+                log.debug("failed to query a replica that has more history: %s", error)
         return await self._own[call][1](request)
 
 

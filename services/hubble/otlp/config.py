@@ -36,12 +36,14 @@ class OtlpConfig(Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if self.endpoint and not _is_url(self.endpoint):
-            raise _bad("endpoint", self.endpoint.rpartition("@")[2], "http://HOST:PORT or https://, without a user")
+            raise _bad(
+                "endpoint", self.endpoint.rpartition("@")[2], "must be an http:// or https:// URL without a user name"
+            )
         if not self.authorization.isprintable():
-            raise _bad("authorization", "(secret)", "one line of text")
+            raise _bad("authorization", "(secret)", "must be one line of text")
         for name in ("rate", "timeout_seconds"):
             if not 0 < getattr(self, name) < math.inf:
-                raise _bad(name, getattr(self, name), "finite, and above 0")
+                raise _bad(name, getattr(self, name), "must be finite and above 0")
         for name in ("filter", "exclude"):
             try:
                 Selection(ObserveFlows((getattr(self, name),)))

@@ -41,10 +41,10 @@ ANSWER_BYTES: Final = 65536
 class ExportCounters:
     """Fates of the flows that were wanted."""
 
-    exported: int = counter("flows that the collector took")
-    failed: int = counter("flows that the collector refused, or never answered for")
-    lost: int = counter("flows that never reached the export: no room on their way, or above its rate")
-    refusals: int = counter("times that an agent had no stream left for the export")
+    exported: int = counter("flows accepted by the OTLP collector")
+    failed: int = counter("flows that the OTLP collector rejected or did not acknowledge")
+    lost: int = counter("flows lost before export because a buffer was full or the rate limit was exceeded")
+    refusals: int = counter("export streams refused by an agent that was at its stream limit")
 
 
 class FlowExport:
@@ -116,7 +116,7 @@ class FlowExport:
 
     def _note(self, failure: str) -> None:
         if failure and failure != self._failure:
-            log.warning("the collector of otlp.endpoint takes no flows: %s", failure)
+            log.warning("failed to export flows to the collector at otlp.endpoint: %s", failure)
         self._failure = failure
 
 

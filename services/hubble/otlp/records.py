@@ -24,7 +24,7 @@ def record_of(flow: Flow, observed_ns: int) -> LogRecord:
         ValueError: It is too large, or has a number that the protocol has no room for.
     """
     if len(json.encode(flow)) > LARGEST_BYTES:
-        raise ValueError(f"a flow has more than {LARGEST_BYTES} bytes")
+        raise ValueError(f"the flow is larger than {LARGEST_BYTES} bytes")
     severity = SEVERITY_NUMBER_INFO if flow.verdict is FlowVerdict.FORWARDED else SEVERITY_NUMBER_WARN
     record = LogRecord(
         time_unix_nano=flow.time_ns, observed_time_unix_nano=observed_ns, severity_number=severity, event_name=EVENT

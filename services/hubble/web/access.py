@@ -34,7 +34,7 @@ HEADERS: Final = {
     "Server": "cilia",
 }
 _TOKEN: Final = re.compile(r"[!-~]{16,512}")
-_TOKEN_IN_WORDS: Final = "a token is 16 to 512 characters of ASCII, without spaces"
+_TOKEN_IN_WORDS: Final = "a token must be 16 to 512 ASCII characters without spaces"
 
 
 def read_token(file: Path) -> str:
@@ -68,14 +68,16 @@ class Gate:
         """Refuse a request under a foreign name, or from a foreign origin."""
         host = request.headers.get("Host", "")
         if not self._is_ours(host):
-            raise web.HTTPForbidden(text=f"Host {host!a} is not among the setting web.hosts")
+            raise web.HTTPForbidden(text=f"Host {host!a} is not listed in the setting web.hosts")
         if (origin := request.headers.get("Origin")) not in (None, f"{request.scheme}://{host}", f"https://{host}"):
-            raise web.HTTPForbidden(text=f"Origin {origin!a} is not this page")
+            raise web.HTTPForbidden(text=f"Origin {origin!a} does not match this page")
 
     def check_viewer(self, request: web.Request) -> None:
         """Refuse a request without the token or a person's certificate."""
         if request.headers.get("Sec-Fetch-Site", "none") not in ("none", "same-origin"):
-            raise web.HTTPForbidden(text="another site asks")  # by <img>: with certificate, without Origin
+            raise web.HTTPForbidden(
+                text="cross-site requests are not allowed"
+            )  # by <img>: with certificate, without Origin
         if not self.admits(request):
             raise web.HTTPUnauthorized(text="the token is missing or wrong", headers={"WWW-Authenticate": "Bearer"})
 

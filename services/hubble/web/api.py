@@ -87,7 +87,9 @@ def _bounded(call: Handler, most: int) -> Handler:
 
     async def answer(request: web.Request) -> web.StreamResponse:
         if places.locked():
-            return web.Response(status=503, text=f"hubble is busy: {request.path} serves {most} at a time")
+            return web.Response(
+                status=503, text=f"hubble is busy: {request.path} is at its limit of concurrent requests ({most})"
+            )
         try:
             async with places:
                 return await call(request)

@@ -57,12 +57,12 @@ def read_filter(text: str, cluster: str = "") -> Choice:
     except ValueError as error:
         parser.error(f"{text!r}: {error}")
     if unknown:
-        near = suggest(unknown[0], parser._option_string_actions) or "; one is like --namespace shop"
-        parser.error(f"{unknown[0]!r} is no filter{near}")
+        near = suggest(unknown[0], parser._option_string_actions) or "; example: --namespace shop"
+        parser.error(f"{unknown[0]!r} is not a filter{near}")
     terms = arguments.terms
     for node in values_of(terms, "node"):
         if not is_label(node):  # it becomes part of a subject on the bus
-            parser.error(f"--node: {node!r} is no name of a node")
+            parser.error(f"--node: {node!r} is not a valid node name")
     if not values_of(terms, "type") and not values_of(terms, "reply"):
         arguments.terms = [*terms, Term("type", "", "trace", is_negated=True)]
     return Choice(
@@ -81,4 +81,4 @@ def read_time(text: str) -> int:
     with suppress(ValueError, OverflowError):
         if 0 <= (time_ns := parse_rfc3339(text) if text else 0) < 1 << 63:
             return time_ns
-    raise BadInput("at", f"{text!r} is no time such as 2026-01-31T12:00:00Z")
+    raise BadInput("at", f"{text!r} is not a valid time; example: 2026-01-31T12:00:00Z")

@@ -31,6 +31,6 @@ class WebConfig(Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         host, _, port = self.listen.rpartition(":")
         if self.listen and not (host and port.isdecimal() and int(port) < 1 << 16):
-            raise ValueError(f"listen is {self.listen!r}, not host:port")
+            raise ValueError(f"listen must be host:port, got {self.listen!r}")
         if self.viewers < 1:
-            raise ValueError(f"viewers is {self.viewers}, not 1 or more")
+            raise ValueError(f"viewers must be at least 1, got {self.viewers}")

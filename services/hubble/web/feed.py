@@ -69,7 +69,7 @@ class Feed:
                 found += len(item) if isinstance(item, list) else 0
                 await pace.keep()
         if found >= MOST_PAST:
-            view.remarks.append(f"This is the map of the last {MOST_PAST:,} flows before that time.")
+            view.remarks.append(f"The map shows only the last {MOST_PAST:,} flows before that time.")
         return view.take(0.0)
 
     async def _read_relay(self, choice: Choice, view: View, news: Wakeup) -> None:
@@ -94,5 +94,5 @@ class Feed:
                     return
                 query = replace(query, after=page.next)
         except (Refused, Unavailable) as error:
-            view.remarks.append(f"The map lacks earlier flows: {error}.")
+            view.remarks.append(f"Failed to load earlier flows: {error}.")
             news.set()

@@ -77,7 +77,9 @@ async def serve_page(config: WebConfig, api: Api) -> None:
             listening = stack.enter_context(listen(host.strip("[]"), int(port)))
         except OSError as error:
             raise BadConfig("web.listen", config.listen, source="listening", reason=str(error)) from error
-        log.info("the page is at %s://%s/ and its token in %s", "https" if tls else "http", config.listen, file)
+        log.info(
+            "serving the web page at %s://%s/; its token is in %s", "https" if tls else "http", config.listen, file
+        )
         assert runner.server
         async with asyncio.TaskGroup() as group:
             group.create_task(accept(listening, runner.server, tls))

@@ -25,7 +25,10 @@ LARGEST_FLOW_BYTES: Final = 32 << 10
 RECORDS_SECONDS: Final = 2.0
 PERIODS: Final = 5
 """Periods of records over which a volume is the mean."""
-_AILMENTS: Final = {NodeState.UNAVAILABLE: "no agent is heard there", NodeState.BUSY: "too many observe there"}
+_AILMENTS: Final = {
+    NodeState.UNAVAILABLE: "the agent does not respond",
+    NodeState.BUSY: "the agent has too many observers",
+}
 
 
 class View:
@@ -68,7 +71,7 @@ class View:
             case Caveat(text):
                 self.remarks.append(f"{text[:1].upper()}{text[1:]}.")
             case Horizon(_, nodes):
-                self.remarks.append(f"Earlier flows of {name_some(nodes)} are not kept.")
+                self.remarks.append(f"Earlier flows from {name_some(nodes)} are not available.")
 
     def take(self, now: float) -> Update:
         """Return the next update."""
@@ -89,9 +92,9 @@ class View:
         notices = [*self.remarks]
         for state, ailment in _AILMENTS.items():
             if nodes := [node for node, each in self._ailing.items() if each is state]:
-                notices.append(f"Nothing is shown of {name_some(nodes)}: {ailment}.")
+                notices.append(f"No flows are shown from {name_some(nodes)}: {ailment}.")
         if self._losses:
             notices.append(f"Not shown: {', '.join(f'{count:,} {cause}' for cause, count in self._losses.items())}.")
         if self.links.refused:
-            notices.append(f"The map is full at {MOST_LINKS:,} links; a filter shows the others.")
+            notices.append(f"The map is limited to {MOST_LINKS:,} links; use a filter to see the others.")
         return notices

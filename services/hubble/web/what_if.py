@@ -50,7 +50,7 @@ async def judge(command: Sequence[str], text: bytes) -> Trial:
         async with asyncio.timeout(SECONDS):
             result, said = await process.communicate(text)
     except TimeoutError:
-        raise Unavailable("what-if", f"it takes longer than {SECONDS:g} s; 'cilia policy diff' has no limit") from None
+        raise Unavailable("what-if", f"timed out after {SECONDS:g} s; 'cilia policy diff' has no time limit") from None
     finally:
         if process.returncode is None:
             process.kill()
@@ -61,4 +61,4 @@ async def judge(command: Sequence[str], text: bytes) -> Trial:
     if process.returncode == BadInput.exit_code:
         mistakes = [line.removeprefix("<stdin>:").strip() for line in lines if line.startswith("<stdin>:")]
         raise BadInput("policy", "\n".join(mistakes or lines[-1:]))
-    raise Unavailable("what-if", lines[-1] if lines else "it was killed")
+    raise Unavailable("what-if", lines[-1] if lines else "its process was killed")

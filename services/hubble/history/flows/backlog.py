@@ -23,12 +23,12 @@ AHEAD_NS: Final = 3600 * 10**9
 class FlowCounters:
     """Fates of flows on their way through the archive."""
 
-    written: int = counter("flows that were archived")
-    missed: int = counter("flows that were lost, limited or skipped before they reached the archive")
-    refusals: int = counter("times that an agent had no stream left for the archive")
-    dropped: int = counter("flows that the archive's disk was too slow for, or refused")
-    invalid: int = counter("flows that were not archived for their time, addresses, ports or size")
-    removed: int = counter("flows that left the archive for their age or for room")
+    written: int = counter("flows written to the archive")
+    missed: int = counter("flows lost, rate-limited or skipped before they reached the archive")
+    refusals: int = counter("archive streams refused by an agent that was at its stream limit")
+    dropped: int = counter("flows not archived because the disk was too slow or the write failed")
+    invalid: int = counter("flows not archived because of an invalid time, address, port or size")
+    removed: int = counter("flows removed from the archive by its age or size limit")
 
 
 class Backlog:

@@ -71,7 +71,13 @@ class Search:
 
     def _check_time(self) -> None:
         if self._clock() > self._began + MOST_SECONDS:
-            raise Refused(Problem(ProblemCode.EXHAUSTED, f"the filters take more than {MOST_SECONDS:g} s", "wanted"))
+            raise Refused(
+                Problem(
+                    ProblemCode.EXHAUSTED,
+                    f"the search timed out after {MOST_SECONDS:g} s; use simpler filters",
+                    "wanted",
+                )
+            )
 
     def _answer(self, flows: list[Flow], following: int) -> RecalledFlows:
         flows.sort(key=attrgetter("time_ns"), reverse=not self._request.oldest_first)

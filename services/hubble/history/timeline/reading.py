@@ -71,7 +71,9 @@ def _require_covered(sql: Connection, time_ns: int) -> None:
         return
     resumed = scalar(sql, "SELECT min(since) FROM spans WHERE since > ?", time_ns)
     if ended and resumed:
-        reason = f"history has a gap from {format_rfc3339(ended)} to {format_rfc3339(resumed)}: hubble didn't record"
+        reason = (
+            f"history has a gap from {format_rfc3339(ended)} to {format_rfc3339(resumed)}: hubble was not recording"
+        )
     elif ended:
         reason = f"history ends at {format_rfc3339(ended)}"
     else:

@@ -84,7 +84,7 @@ class TimelineRecorder:
             if entry := self._journal.take():
                 was_recording, is_recording = is_recording, await self._append(entry)
                 if was_recording and not is_recording:
-                    log.warning("the timeline has a gap: its file failed, or is ahead of the clock")
+                    log.warning("the timeline has a gap: a database write failed, or the clock went backwards")
             with suppress(Unavailable):
                 while await self.database.transact(lambda sql: trim(sql, self._retention, time.time_ns())):
                     pass

@@ -66,10 +66,10 @@ async def test_observe_in_its_forms(nodes: Nodes, client: HubbleClient) -> None:
         ({"mask": ["verdict", "ethernet.sorce"]}, "'ethernet.sorce'; did you mean source?"),
         ({"mask": ["verdict", "source.id"]}, "did you mean ID?"),
         ({"mask": ["nonsense"]}, "no field 'nonsense'"),
-        ({"mask": ["source.workloads.name"]}, "behind a list"),
-        ({"first": True, "follow": True}, "first: can't be with follow"),
+        ({"mask": ["source.workloads.name"]}, "subfield of a list"),
+        ({"first": True, "follow": True}, "first: cannot be combined with follow"),
         ({"since": f"{SECOND}3Z", "until": f"{SECOND}2Z"}, "until: is before since"),
-        ({"whitelist": [{}] * 65}, "65 filters are more than 64"),
+        ({"whitelist": [{}] * 65}, "65 filters exceed the limit of 64"),
     ],
 )
 async def test_a_request_that_makes_no_sense_is_refused(

@@ -103,9 +103,9 @@ async def test_a_quiet_stream_may_ping_at_will_and_ends_when_ours_go_unanswered(
 @pytest.mark.parametrize(
     ("request_", "said"),
     [
-        (bytes(40_000), "a request of 40000 bytes"),
+        (bytes(40_000), "the request has 40000 bytes"),
         (b"\xff", "INVALID_ARGUMENT"),
-        (b"\x32\x03\x90\x03\x01", "field 50 is not known"),
+        (b"\x32\x03\x90\x03\x01", "unknown field number 50"),
     ],
     ids=["large", "garbage", "filter of the future"],
 )
@@ -135,7 +135,7 @@ async def test_only_people_of_the_cluster_are_served_and_only_until_revoked(
         for tls, anonymous, said in (
             (None, False, "UNAVAILABLE"),
             (foreign, False, "UNAVAILABLE"),
-            (ann, True, "a client certificate is needed"),
+            (ann, True, "a client certificate is required"),
             (pki.path / "agent.node1", False, "neither an admin nor an observer"),
         ):
             with pytest.raises(grpc.aio.AioRpcError, match=said):
@@ -163,5 +163,5 @@ async def test_tls_alone_serves_everybody_and_takes_new_credentials_while_it_run
 
 @pytest.mark.parametrize("listen", ["0.0.0.0:4245", "[::]:4245", "4245", "127.0.0.1:99999"])
 def test_flows_are_not_opened_to_the_network_by_mistake(listen: str) -> None:
-    with pytest.raises(ValueError, match="listen is"):
+    with pytest.raises(ValueError, match="listen (must be address:port|.* would expose all flows)"):
         ApiConfig(listen=listen)

@@ -167,7 +167,7 @@ def test_a_slow_search_ends_its_page_empty_and_goes_on_in_the_next(monkeypatch: 
 
 def test_filters_that_would_hold_the_writer_up_are_refused() -> None:
     wanted = ObserveFlows((FlowFilter(PeerFilter(labels=("slow",))),))
-    with in_memory(bulky(range(10))) as sql, pytest.raises(Refused, match="the filters take more than 4 s"):
+    with in_memory(bulky(range(10))) as sql, pytest.raises(Refused, match="the search timed out after 4 s"):
         pages(sql, replace(ALL, wanted=wanted), count().__next__)
 
 

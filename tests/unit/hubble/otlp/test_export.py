@@ -121,7 +121,7 @@ async def test_a_collector_that_never_answers_is_given_up_and_logged_once(
     async with exporting(url, seconds) as line:
         line.send(DROP)
         assert await line.fates() == (0, 1, 0)
-    assert caplog.text.count("takes no flows") == 1
+    assert caplog.text.count("failed to export flows") == 1
 
 
 async def test_without_a_collector_the_bus_is_left_alone() -> None:

@@ -82,7 +82,7 @@ async def test_silent_strangers_make_room_and_viewers_stay(
 async def test_without_a_token_one_is_made_and_only_its_file_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", server.log.name)
     async with meanwhile(server.serve_page(WebConfig(listen="127.0.0.1:0"), API)):
-        (file,) = map(Path, await wait_until(lambda: re.findall(r"its token in (\S+)", caplog.text)))
+        (file,) = map(Path, await wait_until(lambda: re.findall(r"its token is in (\S+)", caplog.text)))
         assert file.stat().st_mode & 0o777 == 0o600
         assert read_token(file) == read_token(file) not in caplog.text
     assert not file.exists()

@@ -27,7 +27,7 @@ def test_of_a_flood_the_latest_rows_and_a_full_map_are_left(view: View) -> None:
     update = view.take(0.0)
     assert (len(update.links), len(update.rows)) == (MOST_LINKS, MOST_ROWS)
     assert update.rows[-1].source.name == f"shop/w{MOST_LINKS}"
-    assert "map is full" in update.notices[0]
+    assert "map is limited to" in update.notices[0]
     assert view.take(0.0) == Update([], [], None, update.notices)
 
 
@@ -41,7 +41,7 @@ def test_a_volume_counts_one_of_two_nodes_and_fades(view: View) -> None:
 
 def test_losses_add_up_and_a_node_is_missed_until_it_is_back(view: View) -> None:
     view.hear(NodeNotice(NodeState.UNAVAILABLE, (NODE,)))
-    assert view.take(0.0).notices == ["Nothing is shown of node1: no agent is heard there."]
+    assert view.take(0.0).notices == ["No flows are shown from node1: the agent does not respond."]
     view.hear(NodeNotice(NodeState.CONNECTED, (NODE,)))
     view.hear(Loss(NODE, LossCause.LOST, 600))
     view.hear(Loss(NODE, LossCause.LOST, 600))

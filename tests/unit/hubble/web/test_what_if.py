@@ -38,7 +38,7 @@ async def test_memory_and_time_are_bounded(monkeypatch: pytest.MonkeyPatch) -> N
     with pytest.raises(Unavailable, match="MemoryError"):
         await judge([sys.executable], b"bytes(3 << 30)")
     monkeypatch.setattr(what_if, "SECONDS", 0.05)
-    with pytest.raises(Unavailable, match="takes longer"):
+    with pytest.raises(Unavailable, match="timed out after"):
         await judge(["sleep", "1000"], b"")
 
 
