@@ -40,7 +40,9 @@ async def run(config: Config) -> None:
     text = "identities allocated in this cluster"
     metrics.gauges("cilium_identity", text, lambda: [({"type": "cluster_local"}, len(cache.identities))])
     metrics.gauge(
-        "stray_identities", "identities of a former range that renumbering has left", lambda: len(cache.strays)
+        "stray_identities",
+        "identities in the previous ID range that remain after renumbering",
+        lambda: len(cache.strays),
     )
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election

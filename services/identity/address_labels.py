@@ -28,7 +28,7 @@ def prefix_labels(prefix: str) -> str:
     except ValueError as error:
         raise BadField("prefixes", prefix, str(error)) from error
     if not network.prefixlen:
-        raise BadField("prefixes", prefix, "all addresses are the world, which has an identity")
+        raise BadField("prefixes", prefix, "a /0 prefix uses the reserved identity 'world'")
     return canonical(labels_of_prefix(network))
 
 

@@ -149,7 +149,7 @@ class Allocator:
                 lost.add(number)
                 await backoff.pause()
             known = found
-        raise TooContended(f"identity of {canonical}", ATTEMPTS)
+        raise TooContended(f"allocate an identity for {canonical}", ATTEMPTS)
 
     def _transaction(
         self, number: Identity, canonical: str, use: Use | None, member: Member | None, *, known: Identity | None

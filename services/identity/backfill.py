@@ -49,6 +49,6 @@ class Backfill:
             try:
                 identity, _ = await allocator.reserve(labels)
             except (Refused, Unavailable) as error:
-                log.warning("%s has no identity: %s", labels, error)
+                log.warning("failed to allocate an identity for %s, will retry: %s", labels, error)
                 return
-            log.info("%s has an identity now", labels, extra={"identity": identity})
+            log.info("allocated a missing identity for %s", labels, extra={"identity": identity})

@@ -211,7 +211,7 @@ class IdentityCache:
         if key.startswith(self._keys.remote_endpoints):
             row, named = _ENDPOINT.decode(value), _endpoint_key(key.removeprefix(self._keys.remote_endpoints))
             if EndpointKey(row.node, row.id) != named or not cluster_of(row.node):
-                raise ValueError(f"it is the row of {row.node}/{row.id}")
+                raise ValueError(f"endpoint {row.node}/{row.id} does not belong under this key")
             return self.endpoints.put(row, revision)
         if key.startswith(self._keys.remote_identities):
             from_canonical(canonical := value.decode())  # unreadable labels are not kept

@@ -23,7 +23,7 @@ class IdentitiesExhausted(Refused):
     def __init__(self, numbers: range) -> None:
         text = (
             f"all {len(numbers)} identities ({numbers[0]} to {numbers[-1]}) are in use; "
-            "fewer distinct label sets are needed, or labels left out of identities"
+            "use fewer distinct label sets, or exclude labels from identities (setting 'labels')"
         )
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field="labels"))
 
@@ -32,7 +32,10 @@ class NotMember(Refused):
     """A node that is no member any more, or anew, owns none of the addresses that it had."""
 
     def __init__(self, node: NodeName, incarnation: Incarnation) -> None:
-        text = f"node {node!r} is not registered, or anew, since it was incarnation {incarnation}; register again"
+        text = (
+            f"node {node!r} used registration {incarnation}, which is no longer valid: "
+            "the node was removed or has re-registered; register again"
+        )
         super().__init__(Problem(ProblemCode.NOT_FOUND, text, field="incarnation", value=str(incarnation)))
 
 
@@ -40,7 +43,7 @@ class ForeignAddress(Refused):
     """A node publishes an endpoint with an address that isn't its own to give."""
 
     def __init__(self, node: NodeName, address: str, blocks: Sequence[str]) -> None:
-        text = f"{address} is in none of the blocks of node {node!r} ({', '.join(blocks) or 'it has none'})"
+        text = f"{address} is outside the address blocks of node {node!r} ({', '.join(blocks) or 'it has none'})"
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="endpoint", value=address))
 
 
@@ -55,4 +58,5 @@ class TooContended(Refused):
     """Other writers won every attempt."""
 
     def __init__(self, what: str, attempts: int) -> None:
-        super().__init__(Problem(ProblemCode.BUSY, f"{what}: lost against other writers {attempts} times; try again"))
+        text = f"failed to {what}: {attempts} attempts conflicted with other writes; try again"
+        super().__init__(Problem(ProblemCode.BUSY, text))

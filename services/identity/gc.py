@@ -23,8 +23,8 @@ class GCCounters:
 
     marked: int = counter("identities marked as unused")
     deleted: int = counter("identities deleted")
-    kept: int = counter("identities that came into use, or changed, while they were being collected")
-    failed_rounds: int = counter("rounds that ended early since the kvstore did not answer")
+    kept: int = counter("identities kept because they were used or changed during garbage collection")
+    failed_rounds: int = counter("garbage collection rounds aborted because etcd was unavailable")
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class IdentityGC:
             await self._carry_out([step for step in steps if among is None or step.identity in among])
         except Unavailable as error:  # the next round sees what is left
             self.counters.failed_rounds += 1
-            log.warning("a round of garbage collection ended early: %s", error)
+            log.warning("failed to garbage-collect identities, will retry: %s", error)
         return marks
 
     async def _carry_out(self, steps: list[Step]) -> None:

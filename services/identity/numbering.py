@@ -27,9 +27,9 @@ def check_change(stored: Numbering, wanted: Numbering, former: Numbering, remote
         BadConfig: Names the setting that differs, and what helps.
     """
     field = "cluster_id" if wanted.cluster_id != stored.cluster_id else "cluster_id_bits"
-    has = f"the cluster has id {stored.cluster_id} of {stored.cluster_id_bits} bits"
+    has = f"the cluster has ID {stored.cluster_id} ({stored.cluster_id_bits} bits)"
     if remotes:
-        reason = f"{has}, by which {', '.join(remotes)} know it; `cilia mesh disconnect` them before it changes"
+        reason = f"{has} and is connected to {', '.join(remotes)}; run `cilia mesh disconnect` before changing the ID"
     elif former != stored:
         consent = f"former_cluster_id={stored.cluster_id} and former_cluster_id_bits={stored.cluster_id_bits}"
         reason = f"{has}, and all replicas must agree; to renumber it, also set {consent}"
@@ -65,5 +65,5 @@ async def settle_numbering(etcd: Etcd, keys: Keys, wanted: Numbering, former: Nu
             check_change(stored, wanted, former, remotes)
             conditions = [unchanged(keys.numbering, records[0].mod_revision), absent_prefix(keys.remotes)]
         if (await etcd.txn(Txn(conditions, (put(keys.numbering, msgspec.json.encode(wanted)),)))).succeeded:
-            log.info("the cluster has id %d of %d bits now", wanted.cluster_id, wanted.cluster_id_bits)
+            log.info("changed the cluster ID to %d (%d bits)", wanted.cluster_id, wanted.cluster_id_bits)
             return

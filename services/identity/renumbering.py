@@ -63,7 +63,7 @@ class Renumbering:
                 else:
                     marks = {}
             except (Refused, Unavailable) as error:
-                log.warning("renumbering goes on later: %s", error)
+                log.warning("failed to renumber identities, will retry: %s", error)
 
     async def _move_pods(self) -> None:
         """Move the pods of all strays whose twins are known.
@@ -87,7 +87,11 @@ class Renumbering:
             if known.complete:
                 await self._move(rows, absent)
             else:
-                log.warning("pods of identity %d wait for %s", stray, ", ".join(known.stragglers) or "policy")
+                log.warning(
+                    "renumbering of the pods with identity %d is waiting for %s",
+                    stray,
+                    ", ".join(known.stragglers) or "policy",
+                )
 
     async def _move(self, rows: Sequence[Endpoint], absent: set[NodeName]) -> None:
         """Ask the agents of some pods; those that don't answer are noted, and asked no more."""
@@ -97,7 +101,7 @@ class Renumbering:
             try:
                 await self.bus.request(subject, EndpointReference(row.id), Empty, timeout=ANSWER_SECONDS)
             except (Refused, Unavailable) as error:
-                log.warning("pods of %s keep their former identities for now: %s", row.node, error)
+                log.warning("failed to renumber the pods of node %s, will retry: %s", row.node, error)
                 absent.add(row.node)
 
         for first in range(0, len(rows), AT_ONCE):

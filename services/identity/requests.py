@@ -146,7 +146,7 @@ class Requests:
             Unavailable: This replica hasn't heard of all that the caller has.
         """
         if self.sequence() < request.at_least:
-            raise Unavailable("identity", f"revision {request.at_least} is not known yet")
+            raise Unavailable("identity", f"this replica has not reached revision {request.at_least} yet")
         return OwnersChanged(tuple(self.cache.endpoints.other_owners(request.owners)))
 
     async def prefixes(self, request: AllocatePrefixes) -> Revised:
@@ -191,7 +191,7 @@ def labels_that_count(label_filter: LabelFilter, texts: tuple[str, ...]) -> Labe
     """
     labels = label_filter.identity_labels(read_labels(texts))
     if not labels:
-        raise BadField("labels", ",".join(texts), "none of them counts for an identity")
+        raise BadField("labels", ",".join(texts), "none of the labels is identity-relevant")
     return labels
 
 
@@ -206,10 +206,10 @@ def read_labels(texts: Iterable[str]) -> Labels:
     except BadLabel as error:
         raise BadField("labels", error.text, str(error)) from error
     if not labels:
-        raise BadField("labels", "", "an identity stands for at least one label")
+        raise BadField("labels", "", "an identity needs at least one label")
     for label in labels:
         if label.key == CLUSTER:  # a selector without a source matches them all
-            raise BadField("labels", str(label), "only identities of remote clusters have it, and mesh gives it")
+            raise BadField("labels", str(label), "this label is reserved for identities of remote clusters")
     return labels
 
 
@@ -222,7 +222,7 @@ def check_vouched(labels: Labels, row: Endpoint) -> None:
     """
     for label in sorted(labels):
         if label.source not in WORKLOAD_SOURCES and str(label) not in WORKLOAD_RESERVED:
-            raise BadField("labels", str(label), "no workload has labels of this source")
+            raise BadField("labels", str(label), "this label source is not allowed for workloads")
         if label.key in (NAMESPACE, NAMESPACE_LABELS + NAME_OF_NAMESPACE) and label.value != row.namespace:
             raise BadField("labels", str(label), f"the endpoint's namespace is {row.namespace!r}")
 
@@ -234,7 +234,7 @@ def check_holder(holder: str) -> None:
         BadField: Names it.
     """
     if not holder or "/" in holder or not is_text(holder):
-        raise BadField("holder", holder, f"a holder is {TEXT_IN_WORDS}, without '/'")
+        raise BadField("holder", holder, f"a holder must be {TEXT_IN_WORDS}, without '/'")
 
 
 def check_node(field: str, node: str) -> None:
@@ -244,7 +244,7 @@ def check_node(field: str, node: str) -> None:
         BadField: Names it.
     """
     if not is_label(node):
-        raise BadField(field, node, f"a node's name is {LABEL_IN_WORDS}")
+        raise BadField(field, node, f"a node name must consist of {LABEL_IN_WORDS}")
 
 
 def check_endpoint(row: Endpoint) -> None:
@@ -255,22 +255,24 @@ def check_endpoint(row: Endpoint) -> None:
     """
     check_node("endpoint.node", row.node)
     if row.namespace and not is_label(row.namespace):
-        raise BadField("endpoint.namespace", row.namespace, f"a namespace is {LABEL_IN_WORDS}")
+        raise BadField("endpoint.namespace", row.namespace, f"a namespace must consist of {LABEL_IN_WORDS}")
     if row.name and not is_subdomain(row.name):
-        raise BadField("endpoint.name", row.name, f"an endpoint's name is {SUBDOMAIN_IN_WORDS}")
+        raise BadField("endpoint.name", row.name, f"an endpoint name must consist of {SUBDOMAIN_IN_WORDS}")
     if len(row.named_ports) > MOST_NAMED_PORTS:
-        raise BadField("endpoint.named_ports", str(len(row.named_ports)), f"are more than {MOST_NAMED_PORTS}")
+        raise BadField(
+            "endpoint.named_ports", str(len(row.named_ports)), f"at most {MOST_NAMED_PORTS} named ports are allowed"
+        )
     for name, protocol, port in row.named_ports:  # each becomes a label, in which ";" would begin another
         if not (is_label(name.lower()) and is_label(protocol.lower()) and 1 <= port <= 65_535):
-            reason = f"name and protocol are {LABEL_IN_WORDS}, and a port is 1 to 65535"
+            reason = f"name and protocol must consist of {LABEL_IN_WORDS}; the port must be 1 to 65535"
             raise BadField("endpoint.named_ports", f"{name}/{protocol}/{port}", reason)
     if not 1 <= row.id <= 65_535:
-        raise BadField("endpoint.id", str(row.id), "an endpoint's number is 1 to 65535")
+        raise BadField("endpoint.id", str(row.id), "an endpoint ID must be 1 to 65535")
     for field, address, kind in (("ipv4", row.ipv4, IPv4Address), ("ipv6", row.ipv6, IPv6Address)):
         if not address and (row.ipv4 or row.ipv6):
             continue
         if "%" in address:  # ipaddress takes any text behind it
-            raise BadField(f"endpoint.{field}", address, "has a zone, which means nothing to other nodes")
+            raise BadField(f"endpoint.{field}", address, "the address must not have an IPv6 zone")
         try:
             kind(address)
         except AddressValueError as error:

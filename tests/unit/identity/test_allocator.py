@@ -160,7 +160,9 @@ async def test_a_use_is_begun_only_by_a_node_that_is_the_member_that_it_was() ->
     before = etcd.keys()
     for removed in (True, False):
         for labels in (WEB, "k8s:app=new;"):
-            with pytest.raises(NotMember, match=f"since it was incarnation {made}; register again"):
+            with pytest.raises(
+                NotMember, match=f"used registration {made}, which is no longer valid.*; register again"
+            ):
                 await Replica(etcd).allocate(labels, "n1", member)
         assert etcd.keys() == before
         if removed:
@@ -183,7 +185,7 @@ async def test_one_that_always_loses_gives_up_and_says_so() -> None:
             etcd.set(KEYS.identity(Identity(number)), b"another;")
 
     etcd.before_txn = [take_every_number] * ATTEMPTS
-    with pytest.raises(TooContended, match=f"lost against other writers {ATTEMPTS} times"):
+    with pytest.raises(TooContended, match=f"{ATTEMPTS} attempts conflicted with other writes"):
         await replica.allocate(WEB)
 
 

@@ -225,7 +225,7 @@ async def test_no_address_outside_of_a_nodes_blocks_is_written(labels: tuple[str
     if is_known:
         requests.allocator.cache.put(KEYS.node(N1), node("10.0.0.0/28", "fd00::/64"), Revision(incarnation))
     for stranger in (row(ipv4="10.0.0.17"), row(ipv6="fd01::9"), row(ipv4="", ipv6="fd01::9")):
-        with pytest.raises(Refused, match="in none of the blocks of node 'n1'") as refused:
+        with pytest.raises(Refused, match="outside the address blocks of node 'n1'") as refused:
             await requests.publish(PublishEndpoint(stranger, labels, incarnation))
         assert refused.value.problem.code == "conflict"
     assert etcd.keys(KEYS.endpoints) == []
@@ -240,7 +240,7 @@ async def test_what_a_replica_knows_of_a_nodes_blocks_may_be_old(labels: tuple[s
     etcd.set(KEYS.node(N1), node("10.0.1.0/28"))
     await requests.publish(PublishEndpoint(row(ipv4="10.0.1.9"), labels, incarnation))
     etcd.before_txn = [lambda: None, lambda: etcd.set(KEYS.node(N1), node("10.0.2.0/28"))]
-    with pytest.raises(Refused, match=r"10\.0\.1\.9 is in none"):
+    with pytest.raises(Refused, match=r"10\.0\.1\.9 is outside the address blocks"):
         await requests.publish(PublishEndpoint(row(ipv4="10.0.1.9"), labels, incarnation))
 
 
