@@ -35,7 +35,7 @@ async def run(config: Config) -> None:
     keys, metrics = Keys(config.cluster), Metrics()
     cache = IpamCache(keys)
     metrics.gauges("cilium_nodes_all_num", "nodes registered", lambda: [({}, len(cache.nodes))])
-    metrics.gauge("nodes_stale", "nodes whose agents are silent", lambda: len(cache.stale))
+    metrics.gauge("nodes_stale", "nodes whose agents have stopped sending heartbeats", lambda: len(cache.stale))
     async with open_resources("ipam", config) as resources:
         bus, etcd = resources.bus, resources.etcd
         await store_pools(etcd, keys, configured)

@@ -42,7 +42,7 @@ class Collection:
             try:
                 await self.collect()
             except Unavailable as error:  # the next round sees what is left
-                log.warning("former grants are collected later: %s", error)
+                log.warning("failed to clean up the records of previous block allocations, will retry: %s", error)
 
     async def collect(self) -> None:
         """Date what has no date, and remove what is old.

@@ -32,7 +32,7 @@ class PoolExhausted(Refused):
 
     def __init__(self, *, pool: str, networks: Iterable[object], block_prefix: int, blocks: int) -> None:
         inside = ", ".join(map(str, networks))
-        text = f"pool {pool!r} is exhausted: all {blocks} blocks of /{block_prefix} in {inside} are granted"
+        text = f"pool {pool!r} is exhausted: all {blocks} blocks of /{block_prefix} in {inside} are allocated"
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field="pool", value=pool))
 
 
@@ -40,7 +40,7 @@ class ShareExhausted(Refused):
     """A node has as many blocks of a pool as one gets."""
 
     def __init__(self, *, node: NodeName, pool: str, share: int) -> None:
-        text = f"node {node!r} has {share} blocks of pool {pool!r}, and no node gets more"
+        text = f"node {node!r} has {share} blocks of pool {pool!r}, which is the limit per node"
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field="pool", value=pool))
 
 
@@ -48,7 +48,7 @@ class NoSuchPool(Refused):
     """A pool is not configured."""
 
     def __init__(self, pool: str, known: tuple[str, ...], field: str = "pool") -> None:
-        text = f"there is no pool {pool!r}; configured are {', '.join(known) or 'none'}"
+        text = f"there is no pool {pool!r}; configured pools: {', '.join(known) or 'none'}"
         super().__init__(Problem(ProblemCode.NOT_FOUND, text, field=field, value=pool))
 
 
@@ -56,7 +56,9 @@ class WrongFamily(Refused):
     """A node asks a pool for addresses of the other family."""
 
     def __init__(self, field: str, pool: str, version: int) -> None:
-        super().__init__(Problem(ProblemCode.INVALID, f"pool {pool!r} is not of IPv{version}", field=field, value=pool))
+        super().__init__(
+            Problem(ProblemCode.INVALID, f"pool {pool!r} is not an IPv{version} pool", field=field, value=pool)
+        )
 
 
 class NodeConflict(Refused):
@@ -74,7 +76,10 @@ class NotRegistered(Refused):
     """The node has been removed since it registered."""
 
     def __init__(self, node: NodeName, incarnation: Incarnation) -> None:
-        text = f"node {node!r} is not registered, or anew, since it was incarnation {incarnation}; register again"
+        text = (
+            f"node {node!r} used registration {incarnation}, which is no longer valid: "
+            "the node was removed or has re-registered; register again"
+        )
         super().__init__(Problem(ProblemCode.NOT_FOUND, text, field="incarnation", value=str(incarnation)))
 
 
@@ -89,7 +94,7 @@ class NodeLives(Refused):
     """A node that is to be removed is not stale."""
 
     def __init__(self, node: NodeName) -> None:
-        text = f"node {node!r} is not stale: its agent is heard, and would register again"
+        text = f"node {node!r} is not stale: its agent still sends heartbeats and would register again"
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="node", value=node))
 
 
@@ -98,7 +103,7 @@ class BlockNotHeld(Refused):
 
     def __init__(self, node: NodeName, cidr: str) -> None:
         super().__init__(
-            Problem(ProblemCode.NOT_FOUND, f"node {node!r} holds no block {cidr}", field="cidr", value=cidr)
+            Problem(ProblemCode.NOT_FOUND, f"node {node!r} does not own block {cidr}", field="cidr", value=cidr)
         )
 
 
@@ -106,7 +111,7 @@ class BlockInUse(Refused):
     """A node gives a block back that a pod has an address of."""
 
     def __init__(self, cidr: str, endpoint: Endpoint) -> None:
-        text = f"block {cidr}: endpoint {endpoint.namespace}/{endpoint.name} has an address of it"
+        text = f"block {cidr} is still in use by endpoint {endpoint.namespace}/{endpoint.name}"
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="cidr", value=cidr))
 
 
@@ -114,8 +119,8 @@ class BlockTaken(Refused):
     """The block that Kubernetes gave a node is another node's."""
 
     def __init__(self, cidr: str, holder: str) -> None:
-        whose = f"that of node {holder!r}" if holder else "another node's"
-        text = f"podCIDR {cidr} is still {whose}; it comes once that node is removed, or has another"
+        whose = f"node {holder!r}" if holder else "another node"
+        text = f"podCIDR {cidr} is still allocated to {whose}, until that node is removed or gets another podCIDR"
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="assigned", value=cidr))
 
 
@@ -137,4 +142,5 @@ class TooContended(Refused):
     """Other writers won every attempt."""
 
     def __init__(self, what: str, attempts: int) -> None:
-        super().__init__(Problem(ProblemCode.BUSY, f"{what}: lost against other writers {attempts} times; try again"))
+        text = f"failed to {what}: {attempts} attempts conflicted with other writes; try again"
+        super().__init__(Problem(ProblemCode.BUSY, text))

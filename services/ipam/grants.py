@@ -78,7 +78,7 @@ class Grants:
         """
         for field, address in (("ipv4", request.ipv4), ("ipv6", request.ipv6)):
             if address and self.cache.is_for_pods(address):
-                raise BadField(field, address, "lies in a pool, whose addresses are for pods")
+                raise BadField(field, address, "a node address must not be inside a pod address pool")
         if request.assigned:
             check_assigned(request.assigned, self._pools_of(request))
         lost: set[str] = set()
@@ -94,7 +94,7 @@ class Grants:
             if entered is not None:
                 return entered
             await backoff.pause()
-        raise TooContended(f"registration of node {request.name}", ATTEMPTS)
+        raise TooContended(f"register node {request.name}", ATTEMPTS)
 
     async def find(self, name: NodeName) -> Registration | None:
         """Read a node's row from etcd."""
@@ -131,7 +131,7 @@ class Grants:
             if revision is not None:
                 return Granted(cidr, revision)
             await backoff.pause()
-        raise TooContended(f"another block for node {node}", ATTEMPTS)
+        raise TooContended(f"allocate another block to node {node}", ATTEMPTS)
 
     async def tell_addresses(self, node: NodeName, incarnation: Incarnation, addresses: tuple[str, ...]) -> Revision:
         """Enter the addresses of a node's devices, but those that are for pods: whoever claims one
@@ -152,7 +152,7 @@ class Grants:
             if revision is not None:
                 return revision
             await backoff.pause()
-        raise TooContended(f"addresses of node {node}", ATTEMPTS)
+        raise TooContended(f"update the addresses of node {node}", ATTEMPTS)
 
     async def drain(self, node: NodeName, *, draining: bool) -> Revision:
         """Note whether a node takes new pods.
@@ -171,7 +171,7 @@ class Grants:
             if revision is not None:
                 return revision
             await backoff.pause()
-        raise TooContended(f"drain of node {node}", ATTEMPTS)
+        raise TooContended(f"update the drain state of node {node}", ATTEMPTS)
 
     async def shrink(self, node: NodeName, cidr: str) -> Revision:
         """Take a block back from a node, as long as no pod's row has an address of it.
@@ -194,7 +194,7 @@ class Grants:
             if revision is not None:
                 return revision
             await backoff.pause()
-        raise TooContended(f"return of block {cidr} of node {node}", ATTEMPTS)
+        raise TooContended(f"release block {cidr} of node {node}", ATTEMPTS)
 
     async def _enter(self, request: RegisterNode, lost: set[str]) -> Registration | None:
         """Register a node that has no row; None if another registration or grant came first."""
@@ -333,13 +333,13 @@ class Grants:
         pool = next((pool for pool in self.cache.pools.values() if pool.block_of(address)), None)
         cidr = pool.block_of(address) if pool else None
         if pool is None or cidr is None:
-            raise AddressNotFree(address, "it lies in no pool")
+            raise AddressNotFree(address, "it is not in any pool")
         if pool.excludes(address):
             raise AddressNotFree(address, f"pool {pool.name!r} excludes it")
         holder = next((name for name, node in self.cache.nodes.items() if cidr in node.pod_cidrs), "")
         if holder or cidr in lost:
             raise AddressNotFree(
-                address, f"its block {cidr} is that of node {holder or 'another'}; start the pod there"
+                address, f"its block {cidr} belongs to node {holder or '(unknown)'}; start the pod there"
             )
         return cidr
 

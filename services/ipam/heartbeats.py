@@ -38,8 +38,8 @@ class LivenessCounters:
     """Counts of what became of silent nodes."""
 
     fell_silent: int = counter("nodes that became stale")
-    returned: int = counter("stale nodes that were heard again")
-    declared_dead: int = counter("nodes that were removed since they were silent for too long")
+    returned: int = counter("stale nodes that resumed sending heartbeats")
+    declared_dead: int = counter("nodes removed after dead_seconds without a heartbeat")
 
 
 @dataclass(slots=True)
@@ -112,7 +112,7 @@ class Heartbeats:
                     if isinstance(step, Dead):
                         await self._declare_dead(step)
             except (Unavailable, Refused) as error:  # the next sweep says the same again
-                log.warning("what is known of silent nodes is not written: %s", error)
+                log.warning("failed to update the state of stale nodes, will retry: %s", error)
 
     async def _bus_answers(self) -> bool:
         try:
@@ -128,10 +128,12 @@ class Heartbeats:
             match step:
                 case Stale(node, seconds):
                     self.counters.fell_silent += 1
-                    log.warning("node %s is stale, silent for %.0f s; all that it has stays", node, seconds)
+                    log.warning(
+                        "node %s is stale: no heartbeat for %.0f s; keeping its blocks and endpoints", node, seconds
+                    )
                 case Fresh(node):
                     self.counters.returned += 1
-                    log.warning("node %s is heard again", node)
+                    log.warning("node %s is sending heartbeats again", node)
 
     def _mark(self, step: Stale | Fresh) -> Txn:
         key = self.keys.stale_node(step.node)
@@ -155,7 +157,7 @@ class Heartbeats:
             return
         self.counters.declared_dead += 1
         log.error(
-            "node %s is declared dead, silent for %.0f s: its blocks and endpoints are removed",
+            "node %s is declared dead: no heartbeat for %.0f s; removed its blocks and endpoints",
             dead.node,
             dead.silent_seconds,
         )

@@ -57,7 +57,7 @@ class Orphans:
             try:
                 await self.collect()
             except (Unavailable, Refused) as error:  # the next round sees what is left
-                log.warning("what is left of nodes is collected later: %s", error)
+                log.warning("failed to delete endpoints and address blocks of removed nodes, will retry: %s", error)
 
     async def collect(self) -> None:
         """Announce the orphans that are new, and remove those that were there for long enough.
@@ -84,9 +84,9 @@ class Orphans:
         key = self.keys.stale_node(name)
         mark = put(key, msgspec.json.encode(Staleness(self.wall_ns(), self.dead_seconds)))
         if (await self.etcd.txn(Txn((absent(self.keys.node(name)), absent(key)), (mark,)))).succeeded:
-            log.warning("there are endpoints or blocks of node %s, but no such node", name)
+            log.warning("found endpoints or address blocks of node %s, which is not registered", name)
 
     async def _remove(self, name: NodeName, mark: Mark) -> None:
         conditions = (absent(self.keys.node(name)), unchanged(self.keys.stale_node(name), mark.revision))
         if await self.removal.remove(name, conditions=conditions) is not None:
-            log.warning("endpoints and blocks of node %s are removed: there is no such node", name)
+            log.warning("removed the endpoints and address blocks of node %s, which is not registered", name)

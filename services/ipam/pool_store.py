@@ -53,7 +53,7 @@ async def store_pools(etcd: Etcd, keys: Keys, configured: Mapping[str, AddressPo
         conditions = [unchanged_prefix(prefix, revision) for prefix in (keys.pools, keys.remotes)]
         if not rows or (await etcd.txn(Txn(conditions, rows))).succeeded:
             return
-    raise Unavailable("etcd", "the pools change all the time")
+    raise Unavailable("etcd", "failed to store the pools because of repeated write conflicts")
 
 
 async def keep_pools(etcd: Etcd, keys: Keys, cache: IpamCache) -> None:
@@ -67,7 +67,7 @@ async def keep_pools(etcd: Etcd, keys: Keys, cache: IpamCache) -> None:
         for name, pool in cache.lost_pools.items():
             key = keys.pool(name)
             if (await etcd.txn(Txn((absent(key),), (put(key, msgspec.json.encode(pool.row)),)))).succeeded:
-                log.warning("the key of pool %s was gone, and is written again", pool)
+                log.warning("restored the missing etcd key of pool %s", pool)
 
 
 async def _refuse_blocks_of_others(etcd: Etcd, keys: Keys, pools: Mapping[str, AddressPool]) -> None:
@@ -82,7 +82,7 @@ async def _refuse_blocks_of_others(etcd: Etcd, keys: Keys, pools: Mapping[str, A
         cidr = block.replace("-", "/")
         other = next((pool for pool in pools.values() if name not in pools and pool.overlaps(cidr)), None)
         if other is not None:
-            reason = f"a node has {cidr} in it, of the pool {name!r}; call the pool that, or wait until none is used"
+            reason = f"it overlaps block {cidr} of pool {name!r}; keep that pool name, or wait until no node uses it"
             raise BadConfig("pools", str(other), source="configuration", reason=reason)
 
 
@@ -116,5 +116,5 @@ def check_growth(before: AddressPool, after: AddressPool) -> None:
     is_cut_alike = before.block_prefix == after.block_prefix
     if is_cut_alike and all(any(lies_in(each, larger) for larger in after.networks) for each in before.networks):
         return
-    reason = f"the cluster's pool is {before}; it can only become larger"
+    reason = f"the cluster's pool is {before}; a pool can only grow, and its block size cannot change"
     raise BadConfig("pools", str(after), source="configuration", reason=reason)

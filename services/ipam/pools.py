@@ -50,10 +50,10 @@ class AddressPool:
         networks = tuple(map(ip_network, row.cidrs))
         for network in networks:
             if network.version != networks[0].version:
-                raise ValueError(f"{networks[0]} and {network} are not of one family; give each a pool")
+                raise ValueError(f"{networks[0]} and {network} are of different address families; use a pool for each")
             longest = network.max_prefixlen - SMALLEST_BLOCK_BITS
             if not network.prefixlen <= row.block_prefix <= longest:
-                raise ValueError(f"blocks of /{row.block_prefix} don't fit; give /{network.prefixlen} to /{longest}")
+                raise ValueError(f"the block size must be /{network.prefixlen} to /{longest}, got /{row.block_prefix}")
         return cls(name, networks, row.block_prefix, row.reserved, row.excluded)
 
     @property
@@ -148,16 +148,18 @@ def check_assigned(cidrs: Sequence[str], pools: Sequence[AddressPool]) -> None:
     """
     blocks: dict[int, Network] = {block.version: block for block in map(ip_network, cidrs)}
     if len(cidrs) != len(pools) or blocks.keys() != {pool.version for pool in pools}:
-        raise BadField("podCIDRs", ",".join(cidrs), f"must be one block of each of {', '.join(map(str, pools))}")
+        raise BadField(
+            "podCIDRs", ",".join(cidrs), f"must be one block from each of the pools {', '.join(map(str, pools))}"
+        )
     for pool in pools:
         block = blocks[pool.version]
         if str(block) not in cidrs:
             raise BadField("podCIDRs", ",".join(cidrs), f"write it as {block}")
         if not any(lies_in(block, network) for network in pool.networks):
-            reason = f"lies outside of ipam's pool {pool}, whose network must be Kubernetes' --cluster-cidr"
+            reason = f"is outside ipam's pool {pool}; the pool's network must match Kubernetes' --cluster-cidr"
             raise BadField("podCIDR", str(block), reason)
         if block.prefixlen != pool.block_prefix:
-            reason = f"ipam's pool {pool} has blocks of /{pool.block_prefix}, not of Kubernetes' --node-cidr-mask-size"
+            reason = f"ipam's pool {pool} has /{pool.block_prefix} blocks; they must match --node-cidr-mask-size"
             raise BadField("podCIDR", str(block), reason)
 
 
@@ -170,7 +172,7 @@ def parse_pools(texts: Sequence[str], *, field: str = "pools") -> Mapping[str, A
             value.
     """
     if not texts:
-        raise BadConfig(field, "", source="configuration", reason="give at least one pool")
+        raise BadConfig(field, "", source="configuration", reason="at least one pool is required")
     pools: dict[str, AddressPool] = {}
     for text in texts:
         pool = _parse_pool(text, field)
@@ -208,7 +210,7 @@ def _by_pool(pools: Mapping[str, AddressPool], field: str, texts: Sequence[str])
             (name for name, pool in pools.items() if any(lies_in(network, each) for each in pool.networks)), None
         )
         if name is None:
-            reason = f"lies in no pool of {', '.join(str(each) for pool in pools.values() for each in pool.networks)}"
+            reason = f"is outside the pool networks {', '.join(str(each) for pool in pools.values() for each in pool.networks)}"
             raise BadConfig(field, text, source="configuration", reason=reason)
         found[name].append(str(network))
     return found
@@ -219,11 +221,11 @@ def _parse_pool(text: str, field: str) -> AddressPool:
     cidr, slash, length = rest.rpartition("/")
     try:
         if not (equals and slash and "/" in cidr):
-            raise ValueError("a pool is written name=network/length/block-length, such as default=10.244.0.0/16/26")
+            raise ValueError("expected name=network/length/block-length, such as default=10.244.0.0/16/26")
         if not is_label(name):
             raise ValueError(f"the name {name!r} must be lower case letters, digits and dashes")
         if not length.isdecimal():
-            raise ValueError(f"the blocks' length {length!r} is no number")
+            raise ValueError(f"the block length {length!r} is not a number")
         first, *further = cidr.split("+")
         return AddressPool.from_row(name, Pool(first, int(length), further=tuple(further)))
     except ValueError as error:

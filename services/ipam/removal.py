@@ -86,7 +86,7 @@ class Removal:
                 return Revision(outcome.revision)
             if not outcome.succeeded:
                 await backoff.pause()
-        raise TooContended(f"removal of node {node}", ATTEMPTS)
+        raise TooContended(f"remove node {node}", ATTEMPTS)
 
     def _transaction(self, node: NodeName, found: Record, conditions: Sequence[Compare]) -> Txn:
         key, row = self.keys.node(node), _NODE.decode(found.value)

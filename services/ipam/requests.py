@@ -64,11 +64,11 @@ class Requests:
         for cidr in request.assigned:
             _check_block("assigned", cidr)
         if (origin := request.in_kubernetes) and not (is_subdomain(origin) and node_name(origin) == request.name):
-            raise BadField("in_kubernetes", origin, f"is not the name of the Node of {request.name!r}")
+            raise BadField("in_kubernetes", origin, f"is not the Kubernetes Node name of node {request.name!r}")
         if not _ROUTING.fullmatch(request.routing):
-            raise BadField("routing", request.routing, "is neither native nor vxlan:<port>")
+            raise BadField("routing", request.routing, "must be native or vxlan:<port>")
         if not (request.pool or request.pool6):
-            raise BadField("pool", request.pool, "a node's pods have addresses of one pool at least")
+            raise BadField("pool", request.pool, "a node needs at least one pool (pool or pool6)")
         registration = await self.grants.register(request)
         return Registered(registration.incarnation, self.stale_seconds, registration.row, registration.revision)
 
@@ -83,7 +83,7 @@ class Requests:
         """Enter the addresses of a node's devices."""
         _check_name("node", request.node)
         if len(request.addresses) > MOST_NODE_ADDRESSES:
-            raise BadField("addresses", str(len(request.addresses)), f"are more than {MOST_NODE_ADDRESSES}")
+            raise BadField("addresses", str(len(request.addresses)), f"at most {MOST_NODE_ADDRESSES} are allowed")
         for address in request.addresses:
             _check_address("addresses", address)
         return Revised(await self.grants.tell_addresses(request.node, request.incarnation, request.addresses))
@@ -112,7 +112,7 @@ class Requests:
 
 def _check_name(field: str, name: str) -> None:
     if not is_label(name):
-        raise BadField(field, name, f"a node's name is {LABEL_IN_WORDS}")
+        raise BadField(field, name, f"a node name must consist of {LABEL_IN_WORDS}")
 
 
 def _check_labels(labels: Iterable[str]) -> None:
@@ -137,9 +137,9 @@ def _check_address(field: str, text: str, *, version: int | None = None) -> None
     except ValueError as error:
         raise BadField(field, text, str(error)) from error
     if version and address.version != version:
-        raise BadField(field, text, f"is no IPv{version} address")
+        raise BadField(field, text, f"is not an IPv{version} address")
 
 
 def _check_no_zone(field: str, text: str) -> None:
     if "%" in text:  # ipaddress takes any text behind it; the sockets of other nodes don't
-        raise BadField(field, text, "has a zone, which means nothing to other nodes")
+        raise BadField(field, text, "must not have an IPv6 zone")

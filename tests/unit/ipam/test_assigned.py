@@ -30,7 +30,7 @@ async def test_the_pod_cidr_of_a_deleted_node_comes_once_that_is_removed() -> No
     former = await replica.grants.register(request(assigned=(BLOCKS[0],)))
     replica.catch_up()
     successor = request(N2, "192.0.2.2", assigned=(BLOCKS[0],))
-    for each, whose in ((replica, "that of node 'n1'"), (lagging, "another node's")):
+    for each, whose in ((replica, "allocated to node 'n1'"), (lagging, "allocated to another node")):
         with pytest.raises(BlockTaken, match=f"{BLOCKS[0]} is still {whose}"):
             await each.grants.register(successor)
     await replica.removal.unregister(N1, former.incarnation, only_stale=False)
@@ -55,11 +55,11 @@ async def test_two_nodes_that_were_given_each_others_both_get_them() -> None:
 @pytest.mark.parametrize(
     ("assigned", "said"),
     [
-        (("10.9.0.0/26",), "outside of ipam's pool default=10.244.0.0/24/26"),
-        (("10.244.0.0/25",), "has blocks of /26"),
+        (("10.9.0.0/26",), "outside ipam's pool default=10.244.0.0/24/26"),
+        (("10.244.0.0/25",), "has /26 blocks"),
         (("10.244.0.0/255.255.255.192",), "write it as 10.244.0.0/26"),
-        (("fd00::/64",), "one block of each"),
-        (tuple(BLOCKS[:2]), "one block of each"),
+        (("fd00::/64",), "one block from each"),
+        (tuple(BLOCKS[:2]), "one block from each"),
     ],
 )
 async def test_what_is_no_block_of_its_pool_is_refused_and_the_node_keeps_what_it_has(

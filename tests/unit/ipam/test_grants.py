@@ -261,7 +261,7 @@ async def test_blocks_grow_and_shrink_with_the_row() -> None:
     found = await replica.grants.find(N1)
     assert found is not None
     assert found.row.pod_cidrs == (cidrs[0], *cidrs[2:])
-    with pytest.raises(BlockNotHeld, match="holds no block"):
+    with pytest.raises(BlockNotHeld, match="does not own block"):
         await replica.grants.shrink(N1, cidrs[1])
     assert len(check(etcd)) == 3
 
@@ -336,7 +336,7 @@ def test_one_that_always_loses_gives_up(change: str) -> None:
         replica.catch_up()
         row = msgspec.json.encode(entered.row)
         etcd.before_txn = [lambda: etcd.set(KEYS.node(N1), row)] * ATTEMPTS
-        with pytest.raises(TooContended, match=f"node n1: lost against other writers {ATTEMPTS} times"):
+        with pytest.raises(TooContended, match=f"node n1: {ATTEMPTS} attempts conflicted with other writes"):
             await CHANGES[change](replica, entered)
         assert check(etcd) == {entered.row.pod_cidrs[0]: "n1"}
         await CHANGES[change](replica, entered)
@@ -451,7 +451,7 @@ async def test_a_block_is_had_for_the_sake_of_an_address_unless_it_is_anothers()
     wanted = str(ip_network(free)[9])
     assert (await replica.grants.grow(GrowBlocks(N1, mine, "", (), wanted))).cidr == free
     replica.catch_up()
-    for address, reason in ((wanted, "is that of node n1"), ("10.9.0.1", "lies in no pool")):
+    for address, reason in ((wanted, "belongs to node n1"), ("10.9.0.1", "not in any pool")):
         with pytest.raises(AddressNotFree, match=reason):
             await replica.grants.grow(GrowBlocks(N2, theirs, "", None, address))
 
@@ -492,7 +492,7 @@ async def test_no_node_takes_the_address_of_a_pod_for_its_own() -> None:
     found = await grants.find(N1)
     assert found is not None
     assert found.row.addresses == ("192.0.2.1", "198.51.100.1")
-    with pytest.raises(BadField, match="for pods"):
+    with pytest.raises(BadField, match="inside a pod address pool"):
         await grants.register(request(ipv4="10.244.0.200", incarnation=entered.incarnation))
 
 

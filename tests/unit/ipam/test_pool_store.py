@@ -47,7 +47,7 @@ async def test_a_pool_may_grow() -> None:
     for text in ("10.0.0.0/16/26", "10.0.0.0/8/26", "10.0.0.0/8+172.16.0.0/12/26"):
         await store_pools(etcd, KEYS, parse_pools([f"default={text}"]))
     assert stored(etcd) == {"default": Pool("10.0.0.0/8", 26, further=("172.16.0.0/12",))}
-    with pytest.raises(BadConfig, match=r"is default=10\.0\.0\.0/8\+172\.16\.0\.0/12/26; it can only"):
+    with pytest.raises(BadConfig, match=r"is default=10\.0\.0\.0/8\+172\.16\.0\.0/12/26; a pool can only grow"):
         await store_pools(etcd, KEYS, parse_pools(["default=10.0.0.0/8/26"]))
 
 
@@ -70,7 +70,7 @@ def test_a_pool_that_would_move_shrink_or_be_cut_differently_is_refused_with_bot
     with pytest.raises(BadConfig) as caught:
         check_growth(pool("10.0.0.0/16/26"), pool(text))
     assert text in str(caught.value)
-    assert "10.0.0.0/16/26; it can only become larger" in str(caught.value)
+    assert "10.0.0.0/16/26; a pool can only grow" in str(caught.value)
 
 
 @in_fake_time
@@ -104,7 +104,7 @@ async def test_pools_that_never_hold_still_are_told() -> None:
         etcd.set(KEYS.pool(f"p{number}"), msgspec.json.encode(Pool(f"10.{number}.0.0/16", 26)))
 
     etcd.before_txn = [add_another] * ATTEMPTS
-    with pytest.raises(Unavailable, match="change all the time"):
+    with pytest.raises(Unavailable, match="repeated write conflicts"):
         await store_pools(etcd, KEYS, parse_pools(["default=11.0.0.0/8/26"]))
 
 
@@ -115,7 +115,7 @@ async def test_a_pool_whose_key_was_removed_is_written_again_and_its_range_is_gi
     (block,) = (await replica.grants.register(request())).row.pod_cidrs
     before = etcd.value(key)
     etcd.remove(key)
-    with pytest.raises(BadConfig, match=rf"other=10\.1\.0\.0/16/28.*has {block} in it, of the pool 'default'"):
+    with pytest.raises(BadConfig, match=rf"other=10\.1\.0\.0/16/28.*overlaps block {block} of pool 'default'"):
         await store_pools(etcd, KEYS, parse_pools(["other=10.1.0.0/16/28"]))
     await store_pools(etcd, KEYS, parse_pools(["other=10.2.0.0/16/28"]))
     replica.catch_up()

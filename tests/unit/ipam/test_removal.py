@@ -111,7 +111,7 @@ async def test_a_row_that_changes_meanwhile_is_read_again_and_for_ever_is_too_of
         setting.etcd.set(KEYS.node(N1), setting.etcd.value(KEYS.node(N1)) + b" " * setting.etcd.revision)  # type: ignore[operator]
 
     setting.etcd.before_txn = [change] * ATTEMPTS
-    with pytest.raises(TooContended, match="removal of node n1"):
+    with pytest.raises(TooContended, match="failed to remove node n1"):
         await setting.removal.remove(N1)
     setting.etcd.before_txn = [change]
     assert await setting.removal.remove(N1)

@@ -103,7 +103,7 @@ async def test_a_stranger_can_neither_grow_nor_shrink() -> None:
     await requests.register(GOOD)
     with pytest.raises(Refused, match="register again"):
         await requests.grow(GrowBlocks(N1, Incarnation(999)))
-    with pytest.raises(Refused, match="holds no block"):
+    with pytest.raises(Refused, match="does not own block"):
         await requests.shrink(ShrinkBlocks(NodeName("n2"), "10.244.0.0/26"))
 
 
@@ -127,7 +127,7 @@ async def test_a_node_tells_its_addresses_anew_and_the_same_ones_write_nothing()
         (("192.0.2.1", "eth0"), "'eth0'"),
         (("192.0.2.0/24",), "'192.0.2.0/24'"),
         (("",), "addresses ''"),
-        (("192.0.2.1",) * (MOST_NODE_ADDRESSES + 1), f"are more than {MOST_NODE_ADDRESSES}"),
+        (("192.0.2.1",) * (MOST_NODE_ADDRESSES + 1), f"at most {MOST_NODE_ADDRESSES} are allowed"),
     ],
 )
 def test_impossible_addresses_are_refused_and_the_former_ones_stay(addresses: tuple[str, ...], message: str) -> None:
