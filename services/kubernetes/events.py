@@ -79,6 +79,6 @@ class Events:
                 self._waiting[key] = self._waiting.pop(key)
                 continue
             except Unavailable as error:  # such as a namespace that is being deleted
-                log.warning("event %s/%s is not written: %s", *key, error)
+                log.warning("failed to write Event %s/%s: %s", *key, error)
             del self._waiting[key]
             await asyncio.sleep(self._pause_seconds)

@@ -35,13 +35,13 @@ class Watches:
         metrics, kind = self._metrics, resource.kind
         metrics.gauge(
             "watch_age_seconds",
-            "time since the API server showed that we have all",
+            "time since the API server last confirmed that the watch is up to date",
             lambda: found.age_seconds,
             kind=kind,
         )
-        metrics.gauge("watch_objects", "objects that we keep", lambda: len(found.objects), kind=kind)
+        metrics.gauge("watch_objects", "objects in the watch cache", lambda: len(found.objects), kind=kind)
         metrics.counters(
-            "cilia_watch_lists_total", "times that all objects were listed", lambda: [({"kind": kind}, found.lists)]
+            "cilia_watch_lists_total", "full lists fetched from the API server", lambda: [({"kind": kind}, found.lists)]
         )
         return found
 

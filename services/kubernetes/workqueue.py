@@ -72,7 +72,7 @@ class WorkQueue:
         except (Unavailable, Refused) as error:
             if self._loop.time() >= self._quiet_until:
                 self._quiet_until = self._loop.time() + QUIET_SECONDS
-                log.warning("%s %s is tried again: %s", self._name, key, error)
+                log.warning("failed to update %s %s, will retry: %s", self._name, key, error)
         return False
 
     def _note(self, key: str, *, is_done: bool) -> None:

@@ -74,7 +74,7 @@ class Client:
         try:
             return msgspec.json.decode(data, type=answer)
         except msgspec.DecodeError as error:
-            raise Away(f"{request}: the answer can't be read: {error}") from error
+            raise Away(f"{request}: failed to decode the response: {error}") from error
 
     @asynccontextmanager
     async def open(self, request: Request) -> AsyncIterator[aiohttp.StreamReader]:
@@ -85,7 +85,7 @@ class Client:
                 yield response.content
         except (aiohttp.ClientError, TimeoutError) as error:
             self._pass_over(server)
-            raise Cut(f"{request}: {str(error) or 'no end in time'}") from error
+            raise Cut(f"{request}: {str(error) or 'timed out reading the response'}") from error
 
     async def _send(self, request: Request) -> tuple[int, aiohttp.ClientResponse]:
         """Try until a server takes the request; again only where it is certain that none has."""
@@ -101,7 +101,7 @@ class Client:
                 problem = error_of(str(request), await _status_of(response))
             except (aiohttp.ClientError, TimeoutError) as error:
                 self._pass_over(server)
-                problem = Away(f"{request}: {str(error) or 'no answer in time'}")
+                problem = Away(f"{request}: {str(error) or 'timed out waiting for a response'}")
                 if isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
                     continue
                 raise problem from error
@@ -147,7 +147,9 @@ class Client:
                 async with asyncio.timeout(self.config.request_seconds):
                     self._credentials = await read_credentials(self.config)
             except (BadConfig, TimeoutError) as error:
-                raise Away(f"no new credentials: {str(error) or 'their plugin hangs'}") from error
+                raise Away(
+                    f"failed to refresh credentials: {str(error) or 'the credential plugin timed out'}"
+                ) from error
             finally:
                 self._read_at = self._clock()  # those that we have may still do
 

@@ -31,5 +31,5 @@ class ApiConfig(Struct, frozen=True, kw_only=True):
                 raise BadConfig(f"api.{name}", getattr(self, name), source="configuration", reason="must be above 0")
         for server in self.servers:
             if not server.startswith(("https://", "http://")) or not urlsplit(server).hostname:
-                reason = "a URL such as https://192.0.2.1:6443"
+                reason = "must be a URL such as https://192.0.2.1:6443"
                 raise BadConfig("api.servers", server, source="configuration", reason=reason)

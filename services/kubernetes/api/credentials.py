@@ -46,7 +46,7 @@ async def read_credentials(config: ApiConfig) -> Credentials:
             load_incluster_config(found, try_refresh_token=False, environ=ANY_SERVER if config.servers else os.environ)
         tls = _context(found)
     except (ConfigException, OSError, ValueError, TypeError, yaml.YAMLError) as error:
-        reason = str(error) if config.kubeconfig else f"name one, or run in a pod: {error}"
+        reason = str(error) if config.kubeconfig else f"set a kubeconfig, or run in a pod: {error}"
         raise BadConfig("api.kubeconfig", config.kubeconfig, source="configuration", reason=reason) from error
     token = found.api_key.get("BearerToken")
     return Credentials(

@@ -36,7 +36,7 @@ class Deposed(Unavailable):
     """The term is over in which something was to be written."""
 
     def __init__(self) -> None:
-        super().__init__(WHO, "this replica doesn't lead any more")
+        super().__init__(WHO, "this replica is no longer the leader")
 
 
 class Rejected(Unavailable):

@@ -137,7 +137,7 @@ class Reflector(Store[T]):
         request = self._request({"limit": "1"}, "List")
         now = (await self._client.call(request, Page)).metadata.resource_version
         if now.isdecimal() and self._version.isdecimal() and int(now) < int(self._version):
-            raise Expired(str(request), Status(message=f"it is at version {now}, and was at {self._version}"))
+            raise Expired(str(request), Status(message=f"the resource version went back from {self._version} to {now}"))
 
     async def _watch(self) -> None:
         seconds = math.ceil(self._client.config.watch_seconds * random.uniform(0.5, 1))
@@ -159,7 +159,7 @@ class Reflector(Store[T]):
             if event.type == "ERROR":
                 raise error_of(str(request), msgspec.json.decode(event.object, type=Status))
         except msgspec.DecodeError as error:
-            raise Expired(str(request), Status(message=f"an event can't be read: {error}")) from error
+            raise Expired(str(request), Status(message=f"failed to decode a watch event: {error}")) from error
         metadata = _metadata(event.object)
         if event.type == "DELETED":
             self.put(metadata.key, None)
@@ -171,7 +171,7 @@ class Reflector(Store[T]):
         try:
             found = self._read(text)
         except msgspec.DecodeError as error:
-            log.error("%s %s can't be read, and stays what it was: %s", self.resource.kind, key, error)
+            log.error("failed to decode %s %s, ignoring this update: %s", self.resource.kind, key, error)
         else:
             self.put(key, found)
 
@@ -186,7 +186,7 @@ def _metadata(text: Raw) -> Metadata:
     try:
         return _OBJECT.decode(text).metadata
     except msgspec.DecodeError as error:
-        raise Expired("an object", Status(message=f"its metadata can't be read: {error}")) from error
+        raise Expired("an object", Status(message=f"failed to decode its metadata: {error}")) from error
 
 
 async def _lines(body: aiohttp.StreamReader) -> AsyncIterator[bytes]:

@@ -39,7 +39,7 @@ async def register(api: Writer, definition: Definition) -> None:
         if is_current(found["metadata"].get("labels", {})):
             return
         await api.replace(kind, definition.name, upgrade(found, definition))
-    log.info("definition is registered", extra={"definition": definition.name, "edition": EDITION})
+    log.info("registered a CRD", extra={"definition": definition.name, "edition": EDITION})
 
 
 async def keep_registered(term: Term) -> None:
@@ -51,7 +51,7 @@ async def keep_registered(term: Term) -> None:
             try:
                 await register(term.api, definition)
             except Unavailable as error:
-                log.warning("%s is not registered: %s", definition.name, error)
+                log.warning("failed to register CRD %s: %s", definition.name, error)
                 is_done = False
         if is_done:
             backoff.reset()

@@ -19,7 +19,7 @@ async def run(config: Config) -> None:
         issuer = Issuer(client, config)
 
         def ailment() -> str:
-            return "" if issuer.is_serving.is_set() else "the Secrets and the Nodes are not read yet"
+            return "" if issuer.is_serving.is_set() else "Secrets and Nodes have not been loaded yet"
 
         loops = {
             "nodes": issuer.nodes.run,

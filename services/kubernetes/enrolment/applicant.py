@@ -91,7 +91,7 @@ def _keep(directory: Path, files: dict[str, bytes]) -> None:
     for name in _FILES:
         replace_file(directory / name, files[name])
     sync_files(directory / name for name in _FILES)
-    log.info("this node has a new certificate")
+    log.info("received a new certificate for this node")
 
 
 async def keep_certificate(config: Config) -> None:

@@ -93,7 +93,7 @@ class Issuer:
                 if await self.nodes.is_gone(name):
                     del self._members[name]
         except Unavailable as error:
-            log.warning("whether a node is deleted is not known: %s", error)
+            log.warning("failed to check whether a Node was deleted, will retry: %s", error)
         if self._members.keys() - self.nodes.objects.keys():
             self._changed.set()
 

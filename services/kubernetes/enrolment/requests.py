@@ -64,14 +64,14 @@ def node_of(verdict: Verdict, namespace: str) -> str:
     """
     account = f"system:serviceaccount:{namespace}:{ACCOUNT}"
     if not verdict.authenticated or AUDIENCE not in verdict.audiences:
-        raise web.HTTPForbidden(text=f"the token is no good for {AUDIENCE}")
+        raise web.HTTPForbidden(text=f"the token is not valid for audience {AUDIENCE}")
     if verdict.user.username != account:
-        raise web.HTTPForbidden(text=f"the token is of {verdict.user.username}, not of {account}")
+        raise web.HTTPForbidden(text=f"the token belongs to {verdict.user.username}, expected {account}")
     match (verdict.user.extra or {}).get(NODE_NAME):
         case [node]:
             return node
         case _:
-            raise web.HTTPForbidden(text="the token is of no pod on a node")
+            raise web.HTTPForbidden(text="the token is not bound to a pod on a node")
 
 
 class Enrolment:
@@ -107,16 +107,18 @@ class Enrolment:
         if member is None:
             raise web.HTTPForbidden(text=f"there is no Node {node}")
         if member.name != node:
-            raise web.HTTPForbidden(text=f"Node {node} would be {member.principal}, which Node {member.name} is")
+            raise web.HTTPForbidden(
+                text=f"Node {node} maps to {member.principal}, which Node {member.name} already uses"
+            )
         log.info("issued a certificate", extra={"node": node, "to": request.remote})
         files = keyring.signer.issue(member.principal, member.generation, now)
         return web.Response(body=msgspec.json.encode(files), content_type="application/json")
 
     async def _review(self, token: str) -> str:
         if not token.isascii() or not token:
-            raise web.HTTPForbidden(text="there is no token")
+            raise web.HTTPForbidden(text="the token is missing")
         if self._reviews.locked():
-            raise web.HTTPTooManyRequests(text="too many nodes ask at once")
+            raise web.HTTPTooManyRequests(text="too many concurrent certificate requests; try again")
         spec = {"token": token, "audiences": [AUDIENCE]}
         body = {"apiVersion": TOKEN_REVIEWS.api_version, "kind": TOKEN_REVIEWS.kind, "spec": spec}
         try:

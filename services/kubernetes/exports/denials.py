@@ -39,12 +39,12 @@ def describe(flow: Flow) -> str:
 
 def _peer(own: str, pod: str, labels: tuple[str, ...], address: str) -> str:
     if cluster_in(labels):
-        return "a pod of another cluster"
+        return "a pod in another cluster"
     if pod.startswith(own):
         return f"pod {pod.removeprefix(own)}"
     if not pod and Reserved.WORLD.label in labels:
         return address
-    return "a pod of another namespace" if pod else "an address of the cluster"
+    return "a pod in another namespace" if pod else "an address in the cluster"
 
 
 class Denials:

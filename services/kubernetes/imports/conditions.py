@@ -25,9 +25,12 @@ Wanted = Mapping[str, Condition | None]
 _REASONS: Final = {ProblemCode.CONFLICT: "Conflict", ProblemCode.EXHAUSTED: "NoRoom"}
 _WITHOUT_EFFECT: Final = {
     inspection.Condition.UNREADABLE: ("Unreadable", "this version cannot read it, so it fails closed"),
-    inspection.Condition.SHADOW: ("Shadow", "it is in shadow, and only tells what it would do"),
+    inspection.Condition.SHADOW: ("Shadow", "it is a shadow policy: its verdicts are reported but not enforced"),
     inspection.Condition.OFF: ("EnforcementOff", "the enforcement mode is never"),
-    inspection.Condition.AUDITED: ("Audited", "it is audited: what it would deny is reported, and let through"),
+    inspection.Condition.AUDITED: (
+        "Audited",
+        "it is in audit mode: traffic that it would deny is reported and allowed",
+    ),
 }
 ACCEPTED: Final = Condition(VALID, TRUE, "Accepted", "accepted")
 
@@ -39,7 +42,7 @@ def refused(problem: Problem) -> Condition:
 
 def of_refused_policy(problem: Problem, *, has_former: bool) -> Wanted:
     """Return the conditions of a policy that is refused."""
-    text = "the version that was accepted last stays in force" if has_former else "no version of it is in force"
+    text = "the last accepted version is still enforced" if has_former else "no version of it is enforced"
     return {VALID: refused(problem), IN_FORCE: Condition(IN_FORCE, FALSE, "Refused", text)}
 
 
@@ -52,7 +55,7 @@ def of_policy(found: Imported, state: PolicyState, spread: Spread) -> Wanted:
 def describe_unenforced(paths: Sequence[str]) -> str:
     """Return what becomes of the rules with fields that Cilia doesn't enforce."""
     told = [f"{path} is not enforced, so {describe_enforced_part(path)}" for path in paths[:MOST_NAMED]]
-    others = [f"nor are {len(paths) - MOST_NAMED} more fields"] if len(paths) > MOST_NAMED else []
+    others = [f"{len(paths) - MOST_NAMED} more fields are not enforced"] if len(paths) > MOST_NAMED else []
     return "; ".join(told + others)[:MOST_MESSAGE]
 
 
@@ -60,7 +63,7 @@ def _in_force(found: Imported, state: PolicyState, spread: Spread) -> Condition:
     for condition, (reason, message) in _WITHOUT_EFFECT.items():
         if condition in state.conditions:
             return Condition(IN_FORCE, FALSE, reason, message)
-    text = f"in force on {spread.nodes - spread.late} of {spread.nodes} nodes"
+    text = f"enforced on {spread.nodes - spread.late} of {spread.nodes} nodes"
     if not spread.late:
         return Condition(IN_FORCE, TRUE, "Realised", text if spread.nodes else f"{text}: it selects no pod")
     former = found.status.condition(IN_FORCE)

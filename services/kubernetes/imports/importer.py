@@ -53,9 +53,9 @@ class Refusal(NamedTuple):
 class ImportCounters:
     """Work of the importers."""
 
-    applied: int = counter("objects of Kubernetes that an owner has stored")
-    removed: int = counter("objects of Kubernetes that an owner has removed")
-    refusals: int = counter("versions of objects of Kubernetes that were refused")
+    applied: int = counter("Kubernetes objects imported into Cilia")
+    removed: int = counter("imported Kubernetes objects removed from Cilia")
+    refusals: int = counter("versions of Kubernetes objects that were rejected")
 
 
 class Importer:
@@ -107,7 +107,11 @@ class Importer:
             except TermOver:
                 raise
             except Unavailable as error:
-                log.log(logging.DEBUG if backoff.failures else logging.WARNING, "imports wait: %s", error)
+                log.log(
+                    logging.DEBUG if backoff.failures else logging.WARNING,
+                    "failed to import Kubernetes objects, will retry: %s",
+                    error,
+                )
                 for key in keys:
                     (self._rounds.retry if key in self._suspects else self._rounds.add)(key)
                 await backoff.pause()
@@ -178,7 +182,7 @@ class Importer:
                     if await self._sources.is_unwanted(key):
                         return True
             except Unavailable as error:
-                log.info("%s stays for now: %s", key, error)
+                log.info("failed to confirm the deletion of %s, will retry: %s", key, error)
             self._rounds.retry(key)
             return False
 
@@ -229,7 +233,7 @@ class Importer:
             self._rounds.retry(step.key)
         former = self.refusals.get(step.key)
         if former is None or (former.problem.code, former.problem.field) != (problem.code, problem.field):
-            log.warning("%s is refused: %s", step.key, problem.message)
+            log.warning("failed to import %s: %s", step.key, problem.message)
             self.refusals[step.key] = Refusal(step.document, problem, is_final)
             self._counters.refusals += 1
             self._refused(step.key)

@@ -97,7 +97,7 @@ class Inventory:
             async with asyncio.timeout(REACH_SECONDS):
                 await self._advanced.wait_until(lambda: self.revision >= revision)
         except TimeoutError:
-            raise Unavailable("etcd", f"its watch doesn't tell of revision {revision}") from None
+            raise Unavailable("etcd", f"timed out waiting for the watch to reach revision {revision}") from None
 
     async def run(self) -> None:
         """Follow etcd until cancelled.
@@ -108,7 +108,7 @@ class Inventory:
         keys, is_first = self._keys, True
         async for step in replicate(self._etcd, keys.root, (keys.policies, keys.services, keys.allocations)):
             if isinstance(step, Reset) and not is_first:
-                raise Unavailable("etcd", "it has forgotten what we were to hear next")
+                raise Unavailable("etcd", "the watch cannot resume from its last revision")
             await self._take(
                 (Event(each, removed=False) for each in step.records) if isinstance(step, Reset) else step.events
             )
@@ -157,5 +157,5 @@ def _decode(key: str, value: bytes, kind: type[T]) -> T | None:
     try:
         return msgspec.json.decode(value, type=kind)
     except msgspec.DecodeError as error:
-        log.warning("%s can't be read, and counts as missing: %s", key, error)
+        log.warning("failed to decode %s, treating it as missing: %s", key, error)
         return None

@@ -65,7 +65,7 @@ class TermOver(Unavailable):
     """The leader's key is not the one of our term."""
 
     def __init__(self, term: Revision) -> None:
-        super().__init__("the election", f"term {term} is over")
+        super().__init__("leadership", f"term {term} has ended")
 
 
 class Client:

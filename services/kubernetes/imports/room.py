@@ -35,7 +35,7 @@ class Imports:
         metrics.count("imports", self._counters)
         metrics.gauge(
             "imports_refused",
-            "objects of Kubernetes that are refused now",
+            "Kubernetes objects that are currently rejected",
             lambda: len(self._parts.refusals) if self._parts else 0,
         )
 
@@ -66,7 +66,9 @@ class Imports:
                 async with asyncio.timeout(START_SECONDS):
                     await self._caught_up.wait()
             except TimeoutError:
-                log.warning("pods are connected, though some policies are not stored after %g s", START_SECONDS)
+                log.warning(
+                    "some policies are still not imported after %g s; allowing pods to start anyway", START_SECONDS
+                )
             await work(term)
 
         return later

@@ -96,7 +96,7 @@ class Survey:
             request = InspectPolicies(tuple(revisions), newest, counts_nodes=True)
             answer = await self._bus.request(subject, request, PolicyStates, timeout=ANSWER_SECONDS)
         except (Unavailable, Refused) as error:
-            log.info("what is in force is asked later: %s", error)
+            log.info("failed to query the enforcement status of policies, will retry: %s", error)
             answer = PolicyStates({})
         for key, revision in revisions.items():
             if key in stored and stored[key].revision == revision:

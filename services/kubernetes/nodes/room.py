@@ -77,7 +77,7 @@ class Nodes:
             return await self._unregister(term, key, member.name)
         if self._retaint and not is_tainted(node):
             await term.api.patch(self._nodes.resource, node.metadata, with_taint(node))
-            log.warning("node %s is tainted: its agent is silent", key)
+            log.warning("tainted node %s because its agent has stopped sending heartbeats", key)
         return True
 
     async def _clear(self, term: Term, node: Node, name: NodeName) -> bool:
@@ -96,7 +96,7 @@ class Nodes:
             known = await term.api.patch(resource, known, body, of="status", way=Patch.STRATEGIC)
         if is_tainted(node):
             await term.api.patch(resource, known, without_taint(node))
-        log.info("node takes pods", extra={"node": node.metadata.name})
+        log.info("node is ready for pods", extra={"node": node.metadata.name})
         return True
 
     async def _unregister(self, term: Term, key: str, name: NodeName) -> bool:
@@ -105,5 +105,5 @@ class Nodes:
         await term.bus.request(
             term.bus.subjects.request("ipam", "unregister"), UnregisterNode(name, only_stale=True), Revised
         )
-        log.info("node is removed, as its Node was", extra={"node": key})
+        log.info("removed a node because its Kubernetes Node was deleted", extra={"node": key})
         return True

@@ -32,17 +32,17 @@ DEFAULT = "on tcp/80, no rule allows it"
         ({"direction": Direction.EGRESS}, f"egress to pod web {DEFAULT}"),
         (
             {"source_labels": ("k8s:io.cilium.k8s.policy.cluster=b",)},
-            f"ingress from a pod of another cluster {DEFAULT}",
+            f"ingress from a pod in another cluster {DEFAULT}",
         ),
-        ({"source_endpoint": "shop-secret/client"}, f"ingress from a pod of another namespace {DEFAULT}"),
+        ({"source_endpoint": "shop-secret/client"}, f"ingress from a pod in another namespace {DEFAULT}"),
         (
             {"direction": Direction.EGRESS, "destination_endpoint": "bank/vault"},
-            f"egress to a pod of another namespace {DEFAULT}",
+            f"egress to a pod in another namespace {DEFAULT}",
         ),
         ({"source_endpoint": "", "source_labels": ("reserved:world",)}, f"ingress from 10.0.0.5 {DEFAULT}"),
         (
             {"source_endpoint": "", "source_labels": ("reserved:pod",)},
-            f"ingress from an address of the cluster {DEFAULT}",
+            f"ingress from an address in the cluster {DEFAULT}",
         ),
         ({"policy": "CiliumNetworkPolicy/shop/closed"}, "ingress from pod client on tcp/80, by a deny rule of closed"),
         ({"policy": "CiliumClusterwideNetworkPolicy//secret"}, "ingress from pod client on tcp/80, by a deny rule"),
