@@ -56,12 +56,12 @@ def network_flaw(text: str) -> str:
     try:
         network = network_of(text)
     except ValueError:
-        return "is no network"
+        return "is not a valid CIDR"
     if str(network) != text or "%" in text:
-        return "is not written as networks are, such as 10.1.0.0/16 or fd00:1::/64"
+        return "is not a canonical CIDR such as 10.1.0.0/16 or fd00:1::/64"
     if network.prefixlen < SHORTEST_PREFIX[network.version]:
         return f"is larger than a /{SHORTEST_PREFIX[network.version]}"
-    return next((f"has {purpose} addresses" for each, purpose in _SPECIAL.items() if each.overlaps(network)), "")
+    return next((f"contains {purpose} addresses" for each, purpose in _SPECIAL.items() if each.overlaps(network)), "")
 
 
 def flaw(claims: Membership) -> Conflict | None:
@@ -76,20 +76,20 @@ def flaw(claims: Membership) -> Conflict | None:
 def _flaws(claims: Membership) -> Iterator[tuple[str, object, str]]:
     name, number, bits = claims.name, claims.numbering.cluster_id, claims.numbering.cluster_id_bits
     if not is_label(name):
-        yield "name", name, f"{name[:SHOWN]!r} is no name of a cluster: {LABEL_IN_WORDS}"
+        yield "name", name, f"{name[:SHOWN]!r} is not a valid cluster name: use {LABEL_IN_WORDS}"
     if bits not in CLUSTER_ID_BITS:
         allowed = f"{CLUSTER_ID_BITS[0]} to {CLUSTER_ID_BITS[-1]}"
-        yield "cluster_id_bits", bits, f"cluster {name} has {bits} bits for cluster ids; {allowed} are possible"
+        yield "cluster_id_bits", bits, f"cluster {name} has {bits} cluster ID bits; the allowed range is {allowed}"
     elif not 0 < number < 1 << bits:
-        advice = f"set cluster_id of its service identity to one of 1 to {(1 << bits) - 1} that no other has"
-        yield "cluster_id", number, f"cluster {name} has the id {number}; {advice}"
+        advice = f"set cluster_id of its identity component to a unique value from 1 to {(1 << bits) - 1}"
+        yield "cluster_id", number, f"cluster {name} has ID {number}; {advice}"
     if not _ROUTING.fullmatch(claims.routing):
-        yield "routing", claims.routing, f"cluster {name} routes neither by 'native' nor by 'vxlan:<port>'"
+        yield "routing", claims.routing, f"cluster {name} must use routing 'native' or 'vxlan:<port>'"
     if not claims.pod_networks:
-        yield "pod_networks", "", f"cluster {name} has no pool of addresses yet; start its service ipam"
+        yield "pod_networks", "", f"cluster {name} has no address pool yet; start its ipam component"
     for field, networks in (("pod_networks", claims.pod_networks), ("node_networks", claims.node_networks)):
         if len(networks) > MOST_NETWORKS:
-            yield field, len(networks), f"cluster {name} has {len(networks):,} {field}; {MOST_NETWORKS} are possible"
+            yield field, len(networks), f"cluster {name} has {len(networks):,} {field}; the limit is {MOST_NETWORKS}"
         for network in networks:
             if reason := network_flaw(network):
                 yield field, network, f"{network[:SHOWN]!r}, one of the {field} of cluster {name}, {reason}"

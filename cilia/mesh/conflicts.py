@@ -36,18 +36,18 @@ def overlap(networks: Iterable[str], others: Iterable[str]) -> tuple[str, str] |
 def _clashes(one: Membership, other: Membership) -> Iterator[tuple[str, object, str]]:
     both, numbering = f"clusters {one.name} and {other.name}", one.numbering
     if one.name == other.name:
-        yield "name", one.name, f"both clusters are called {one.name}; each needs a name of its own"
+        yield "name", one.name, f"both clusters are called {one.name}; cluster names must be unique"
     if one.version != other.version:
-        yield "version", one.version, f"{both} export versions {one.version} and {other.version}; upgrade the older"
+        yield "version", one.version, f"{both} export versions {one.version} and {other.version}; upgrade the older one"
     if (bits := numbering.cluster_id_bits) != other.numbering.cluster_id_bits:
-        said = f"{both} have {bits} and {other.numbering.cluster_id_bits} bits for cluster ids"
-        yield "cluster_id_bits", bits, f"{said}; cluster_id_bits of their services identity must be the same"
+        said = f"{both} have {bits} and {other.numbering.cluster_id_bits} cluster ID bits"
+        yield "cluster_id_bits", bits, f"{said}; set the same cluster_id_bits on both identity components"
     if (number := numbering.cluster_id) == other.numbering.cluster_id:
-        yield "cluster_id", number, f"{both} both have the id {number}; each needs one of its own"
+        yield "cluster_id", number, f"{both} both have ID {number}; cluster IDs must be unique"
     if one.routing and other.routing and one.routing != other.routing:
-        yield "routing", one.routing, f"{both} route by {one.routing} and by {other.routing}; it must be the same"
+        yield "routing", one.routing, f"{both} use routing {one.routing} and {other.routing}; the modes must match"
     if pair := overlap(one.pod_networks, other.pod_networks):
-        yield "pod_networks", pair[0], f"the pods of {both} have {pair[0]} and {pair[1]}, which overlap"
+        yield "pod_networks", pair[0], f"the pod networks of {both} overlap: {pair[0]} and {pair[1]}"
     if pair := overlap(one.pod_networks, other.node_networks):
         yield "pod_networks", pair[0], _pods_among_nodes(one, pair[0], other, pair[1])
     if pair := overlap(one.node_networks, other.pod_networks):
@@ -56,19 +56,21 @@ def _clashes(one: Membership, other: Membership) -> Iterator[tuple[str, object, 
 
 def _pods_among_nodes(one: Membership, pods: str, other: Membership, nodes: str) -> str:
     return (
-        f"the pods of cluster {one.name} have {pods}, which overlaps {nodes} of the nodes of cluster {other.name}; "
-        f"if these need less, say so in node_networks of its service mesh"
+        f"pod network {pods} of cluster {one.name} overlaps node network {nodes} of cluster {other.name}; "
+        f"if the nodes need a smaller range, set node_networks of that cluster's mesh component"
     )
 
 
 def _breaks(now: Membership, before: Membership) -> Iterator[Conflict]:
-    name, advice = now.name, "disconnect it first, without a grace time"
+    name, advice = now.name, "disconnect it first, without a grace period"
     if now.numbering != before.numbering:
-        text = f"cluster {name} was connected with the id {before.numbering.cluster_id}; {advice}"
+        text = f"cluster {name} was connected with ID {before.numbering.cluster_id}; {advice}"
         yield Conflict("cluster_id", str(now.numbering.cluster_id), name, text)
     for text in before.pod_networks:
         former = network_of(text)
         if not any(
             each.overlaps(former) and each.prefixlen <= former.prefixlen for each in map(network_of, now.pod_networks)
         ):
-            yield Conflict("pod_networks", text, name, f"cluster {name} was connected with {text} for pods; {advice}")
+            yield Conflict(
+                "pod_networks", text, name, f"cluster {name} was connected with pod network {text}; {advice}"
+            )

@@ -79,10 +79,10 @@ class Connections:
             credentials = delete(keys.secrets + name) if secret is None else put(keys.secrets + name, secret)
             writes = (put(keys.remotes + name, msgspec.json.encode(remote)), credentials)
             if (await self.etcd.txn(Txn(conditions, writes))).succeeded:
-                log.info("cluster %s is connected, at %s", name, ", ".join(remote.endpoints))
+                log.info("connected cluster %s at %s", name, ", ".join(remote.endpoints))
                 return Empty()
             await asyncio.sleep(PAUSE_SECONDS)
-        raise Unavailable(Role.MESH, "connections or pools change all the time")
+        raise Unavailable(Role.MESH, f"failed to connect cluster {name} because of repeated write conflicts")
 
     async def disconnect(self, request: Disconnect) -> Empty:
         """Remove a connection with all its rows, or have it leave; no grace time gets longer.
@@ -103,9 +103,9 @@ class Connections:
                     return Empty()
                 writes = [put(key, msgspec.json.encode(replace(remote, leave_seconds=request.grace_seconds)))]
             if (await self.etcd.txn(Txn((unchanged(key, record.mod_revision),), writes))).succeeded:
-                log.info("cluster %s is disconnected, with a grace time of %g s", name, request.grace_seconds)
+                log.info("disconnected cluster %s with a grace period of %g s", name, request.grace_seconds)
                 return Empty()
-        raise Unavailable(Role.MESH, f"the connection to {name} changes all the time")
+        raise Unavailable(Role.MESH, f"failed to disconnect cluster {name} because of repeated write conflicts")
 
     def _judge(self, claims: Membership, others: Iterable[Membership]) -> None:
         ours = self.cache.membership
@@ -115,7 +115,7 @@ class Connections:
             code = ProblemCode.CONFLICT if found.other else ProblemCode.INVALID
             raise Refused(Problem(code, found.text, found.field, found.value))
         if pair := overlap(claims.pod_networks, self.cluster_ips()):
-            text = f"the pods of cluster {claims.name} have {pair[0]}, and a service of cluster {ours.name} {pair[1]}"
+            text = f"pod network {pair[0]} of cluster {claims.name} overlaps ClusterIP {pair[1]} of cluster {ours.name}"
             raise Refused(Problem(ProblemCode.CONFLICT, text, "pod_networks", pair[0]))
 
 

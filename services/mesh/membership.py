@@ -69,16 +69,18 @@ class OwnMembership:
         if outside := [each for each in identities if FIRST_ALLOCATED <= each < PREFIX_SCOPE and each not in numbers]:
             return _say_outside(claims, outside)
         if stray := next((node for node in self.nodes.values() if node.routing not in ("", claims.routing)), None):
-            said = f"node {stray.name} of cluster {claims.name} routes by {stray.routing}, others by {claims.routing}"
-            return f"{said}; give all its agents the same routing"
+            said = (
+                f"node {stray.name} of cluster {claims.name} uses routing {stray.routing}, others use {claims.routing}"
+            )
+            return f"{said}; set the same routing mode on all agents"
         return ""
 
 
 def _say_outside(claims: Membership, outside: Collection[Identity]) -> str:
     numbers = claims.numbering.numbers
     return (
-        f"cluster {claims.name} has identities outside of {numbers[0]} to {numbers[-1]}, the range of its id "
-        f"({len(outside):,} in all, such as {min(outside)}); wait until its service identity has renumbered its pods"
+        f"cluster {claims.name} has identities outside of {numbers[0]} to {numbers[-1]}, the range of its ID "
+        f"({len(outside):,} in all, such as {min(outside)}); wait until its identity component has renumbered its pods"
     )
 
 

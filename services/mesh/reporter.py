@@ -27,7 +27,7 @@ class Reporter:
         """Show whether somebody is needed."""
         metrics.gauge(
             "mesh_unfit",
-            "1 while this cluster has remotes, and claims that don't go with theirs; 'cilia mesh status' says which",
+            "1 while this cluster's configuration is incompatible with its remote clusters; see 'cilia mesh status'",
             lambda: bool(self.cache.remotes and self.cache.trouble()),
         )
 

@@ -41,10 +41,10 @@ def check_connect(request: Connect) -> None:
     """
     remote = request.remote
     if not 0 < len(remote.endpoints) <= MOST_ENDPOINTS:
-        raise _invalid("endpoints", str(len(remote.endpoints)), f"must be 1 to {MOST_ENDPOINTS} members of its etcd")
+        raise _invalid("endpoints", str(len(remote.endpoints)), f"must list 1 to {MOST_ENDPOINTS} etcd members")
     for endpoint in remote.endpoints:
         if not is_endpoint(endpoint):
-            raise _invalid("endpoints", endpoint.rpartition("@")[2][:SHOWN], "must be host:port each")
+            raise _invalid("endpoints", endpoint.rpartition("@")[2][:SHOWN], "must each be host:port")
     check_seconds("drain_seconds", remote.drain_seconds)
     check_seconds("forget_seconds", remote.forget_seconds)
     if request.credentials is not None:
@@ -60,9 +60,9 @@ def _check_credentials(credentials: PeerCredentials) -> None:
         field = "key"
         is_pair = load_pem_private_key(credentials.key.encode(), None).public_key() == public
     except (ValueError, TypeError, UnsupportedAlgorithm):
-        raise _invalid(f"credentials.{field}", "", "can't be read as PEM") from None
+        raise _invalid(f"credentials.{field}", "", "is not valid PEM") from None
     if not is_pair:
-        raise _invalid("credentials.key", "", "is not that of the certificate")
+        raise _invalid("credentials.key", "", "does not match the certificate")
 
 
 def _invalid(field: str, value: str, reason: str) -> Refused:

@@ -51,7 +51,7 @@ class ExportCounters:
     """Counts of the exporter's work."""
 
     writes: int = counter("rows written to the export, or removed from it")
-    pulses: int = counter("marks that the export is whole")
+    pulses: int = counter("heartbeats written to mark the export as complete")
 
 
 @dataclass(kw_only=True, slots=True)
@@ -80,7 +80,7 @@ class Exporter:
     def measure(self, metrics: Metrics) -> None:
         """Show its work."""
         metrics.count("mesh_export", self.counters)
-        metrics.gauge("mesh_export_backlog", "rows of the export that wait to be written", lambda: len(self.backlog))
+        metrics.gauge("mesh_export_backlog", "export rows waiting to be written", lambda: len(self.backlog))
         metrics.gauges(
             "cilia_mesh_export_rows",
             "rows that this cluster exports",
@@ -100,7 +100,9 @@ class Exporter:
             pulse = Pulse(history + 1, last.count + 1, secrets.token_hex(8))
             due = max(self._started + FIRST_PULSES * self.config.pulse_seconds, clock())
             if last.epoch != pulse.epoch:
-                log.warning("etcd was restored: the export isn't called whole for %g s", self.config.restore_seconds)
+                log.warning(
+                    "etcd was restored: waiting %g s before marking the export as complete", self.config.restore_seconds
+                )
                 due = max(due, clock() + self.config.restore_seconds)
             while self.etcd.history == history and self.is_numbered():
                 writes = self._take()
@@ -143,7 +145,7 @@ class Exporter:
         operations = [delete(key) if value is None else put(key, value) for key, value in writes]
         outcome = await self.etcd.txn(Txn((self.office, *self._fences.values()), operations))
         if not outcome.succeeded:
-            raise Unavailable(Role.MESH, "this replica doesn't lead, or the export isn't as it left it")
+            raise Unavailable(Role.MESH, "this replica is no longer the leader, or another writer changed the export")
         if writes[0][0] == self.keys.export.membership:
             self._fences["run"] = unchanged(writes[0][0], outcome.revision)
         key, value = writes[-1]

@@ -33,13 +33,13 @@ class Peers:
         """
         role, _, name = common_name(certificate).partition(".")
         if not certificate or role != Role.PEER:
-            raise Denied("a peer's certificate is needed")
+            raise Denied("a peer certificate is required")
         if int(certificate["serialNumber"], 16) in self._revoked:
             raise Denied(f"this certificate of {name} is revoked")
         if _read_time(certificate["notAfter"]) < time.time():  # a connection may outlive it
             raise Denied(f"this certificate of {name} has expired")
         if not self._is_remote(name):
-            raise Denied(f"it is not connected with {name}")
+            raise Denied(f"this cluster is not connected to {name}")
         return name
 
     def holder(self, certificate: Mapping[str, Any] | None) -> str:

@@ -39,7 +39,7 @@ def confine_watch(asked: Any, export: str, *, is_first: bool) -> Any:
         Denied: It is another, or leaves the export.
     """
     if asked.WhichOneof("request_union") != ("create_request" if is_first else "progress_request"):
-        raise Denied("a stream has one watch")
+        raise Denied("only one watch per stream is allowed")
     if not is_first:
         return message("WatchRequest")(progress_request=message("WatchProgressRequest")())
     wanted = asked.create_request

@@ -57,22 +57,22 @@ class Gateway:
         certificate = stream.peer.cert()
         peer = self._peers.admit(certificate)
         if self._calls[peer] >= MOST_CALLS:
-            raise GRPCError(Status.UNAVAILABLE, f"{MOST_CALLS} calls of {peer} are under way")
+            raise GRPCError(Status.UNAVAILABLE, f"{peer} has reached the limit of {MOST_CALLS} concurrent calls")
         self._calls[peer] += 1
         try:
             with bounded_requests(stream):
                 if (request := await stream.recv_message()) is None:
-                    raise GRPCError(Status.INVALID_ARGUMENT, "there is no request")
+                    raise GRPCError(Status.INVALID_ARGUMENT, "the request is missing")
                 self._peers.admit(certificate)  # it may have held the request back
                 await answer(stream, request, certificate)
         except DecodeError as error:
-            raise GRPCError(Status.INVALID_ARGUMENT, "the request can't be read") from error
+            raise GRPCError(Status.INVALID_ARGUMENT, "failed to decode the request") from error
         except Compacted as error:
             raise GRPCError(Status.OUT_OF_RANGE, "required revision has been compacted") from error
         except KvstoreRefused as error:
             raise GRPCError(Status[error.status], str(error)) from error
         except (Unavailable, KvstoreError, grpc.aio.AioRpcError) as error:
-            raise GRPCError(Status.UNAVAILABLE, "the gateway's etcd doesn't answer") from error
+            raise GRPCError(Status.UNAVAILABLE, "the gateway's etcd is unavailable") from error
         finally:
             self._calls[peer] -= 1
 
@@ -115,7 +115,7 @@ class Gateway:
                 ended.result()
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError) as error:
             self._channel.leave_endpoint(endpoint)
-            raise Unavailable("etcd", "the watch broke") from error
+            raise Unavailable("etcd", "the watch was interrupted") from error
         finally:
             for way in ways:
                 way.cancel()

@@ -161,7 +161,7 @@ class Admission:
     def _verdict(self, kind: Kind, row: Candidate) -> Candidate | Refusal:
         if kind is Kind.NODES:
             if holder := next((self._blocks[each] for each in row.blocks if each in self._blocks), ""):
-                return Refusal(f"one of its blocks is that of {holder}")
+                return Refusal(f"one of its address blocks belongs to {holder}")
             if any(map(self._is_contested, row.addresses)):
                 return without_addresses(row, self._is_contested)
         elif kind is Kind.ENDPOINTS:
@@ -171,7 +171,7 @@ class Admission:
             if not all(any(first <= each <= last for first, last in blocks) for each in row.addresses):
                 return Refusal("it has an address outside of its node's blocks")
         elif not all(self._addresses[each] for each in row.addresses):
-            return Refusal("its address is neither a pod's nor that of one of its cluster's nodes")
+            return Refusal("its address belongs to no pod or node of its cluster")
         return row
 
     def _is_contested(self, address: int) -> bool:

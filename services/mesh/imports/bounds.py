@@ -11,7 +11,7 @@ from cilia.contracts.mesh import Membership
 from cilia.spans import Span
 from services.mesh.imports.networks import Networks
 
-ADVICE: Final = "if that is meant, connect it again"
+ADVICE: Final = "if this is intended, reconnect the cluster"
 MOST_SHOWN: Final = 120
 """Characters of a stranger's words that are repeated."""
 
@@ -64,7 +64,7 @@ class Bounds:
         try:
             found = msgspec.json.decode(exported, type=Membership)
         except (ValueError, RecursionError) as error:
-            return f"its membership can't be read ({shown(error)})"
+            return f"failed to decode its membership record ({shown(error)})"
         pinned = self.membership
         for field, was, now in (
             ("version", pinned.version, found.version),

@@ -54,5 +54,5 @@ class Dialler:
         try:
             found = msgspec.json.decode(self.secret, type=PeerCredentials)
         except ValueError:
-            raise BadInput("our credentials for it", "they are damaged; connect it again") from None
+            raise BadInput("stored credentials", "they are corrupt; reconnect the cluster") from None
         return Pair(found.authorities.encode(), found.certificate.encode(), found.key.encode())

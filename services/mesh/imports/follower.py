@@ -35,7 +35,7 @@ LEAST_PAGE: Final = 100
 QUICK_SECONDS: Final = 1.0
 """Time of a page beyond which a cluster takes its turns among the slow ones, for good."""
 MOST_PATIENCE: Final = 16
-NO_PULSE: Final = "it answers, but its service mesh has not said that its export is whole"
+NO_PULSE: Final = "it is reachable, but its mesh component has not marked its export as complete"
 Page: TypeAlias = tuple[list[Record], int]
 Dial: TypeAlias = Callable[[int], AbstractAsyncContextManager[Etcd]]
 """Connects to a remote cluster; the attempt's number chooses among its endpoints."""
@@ -119,9 +119,9 @@ class Follower:
         if isinstance(error, Overflow):
             trouble = str(error)
         elif isinstance(error, NotAuthorised):
-            trouble = "it doesn't let us read its export; connect it to this cluster"
+            trouble = "it denies access to its export; connect it to this cluster"
         else:
-            trouble = f"its export can't be read: {shown(getattr(error, 'reason', error))}"
+            trouble = f"failed to read its export: {shown(getattr(error, 'reason', error))}"
         if trouble != self.news.trouble:
             bug = None if isinstance(error, Failure) else error
             log.warning("cluster %s: %s", self.bounds.membership.name, trouble, exc_info=bug)
@@ -137,7 +137,7 @@ class Follower:
             await anext(batches)
             self._patience = min(2 * patience, MOST_PATIENCE)  # if it brings nothing, the link may be slow
             if not await self._is_known(etcd, cursor, cluster_id):  # another may answer since we looked
-                raise Restored(cursor.revision, "another etcd answers")
+                raise Restored(cursor.revision, "a different etcd cluster responded")
             self.news.trouble = NO_PULSE
             async for batch in batches:
                 self._patience = 1 if batch.events else self._patience

@@ -197,7 +197,7 @@ class Importer:
             )
             then = now
             if timers.standing.reach is not former.reach:
-                log.info("cluster %s is %s now", self.bounds.membership.name, timers.standing.reach)
+                log.info("cluster %s is now %s", self.bounds.membership.name, timers.standing.reach)
             if timers.is_forgotten or was_forgotten:
                 self._inbox.wakeup.set()
             await (self._store.remove() if timers.has_left else self._store.write_standing(timers.standing))

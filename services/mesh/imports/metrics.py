@@ -36,17 +36,17 @@ def measure_imports(
         ]
 
     is_ready = reported(lambda each: each.standing.reach is Reach.READY)
-    metrics.gauges("cilia_mesh_remote_ready", "1 while a remote cluster's export is followed and has a pulse", is_ready)
+    metrics.gauges("cilia_mesh_remote_ready", "1 while a remote cluster is synced and sends heartbeats", is_ready)
     age = reported(lambda each: each.age_seconds)
-    metrics.gauges("cilia_mesh_remote_age_seconds", "time since a remote cluster's last pulse", age)
-    metrics.gauges("cilia_mesh_remote_rows", "rows of a remote cluster that are admitted", rows)
+    metrics.gauges("cilia_mesh_remote_age_seconds", "time since a remote cluster's last heartbeat", age)
+    metrics.gauges("cilia_mesh_remote_rows", "rows accepted from a remote cluster", rows)
     refused = reported(lambda each: each.refused)
-    metrics.gauges("cilia_mesh_remote_refused_rows", "rows of a remote cluster that are refused", refused)
-    metrics.counters("cilia_mesh_remote_failures_total", "connections that failed or broke", counted("failures"))
-    metrics.counters("cilia_mesh_remote_lists_total", "times that a whole export was read", counted("lists"))
+    metrics.gauges("cilia_mesh_remote_refused_rows", "rows rejected from a remote cluster", refused)
+    metrics.counters("cilia_mesh_remote_failures_total", "failed or interrupted connections", counted("failures"))
+    metrics.counters("cilia_mesh_remote_lists_total", "full reads of a remote cluster's export", counted("lists"))
     metrics.counters("cilia_mesh_remote_changes_total", "imported rows written or removed", counted("changes"))
     waited = counted("throttled_seconds")
-    metrics.counters("cilia_mesh_remote_throttled_seconds_total", "time that changes waited for their limit", waited)
+    metrics.counters("cilia_mesh_remote_throttled_seconds_total", "time that changes were rate-limited", waited)
 
 
 def _labels(report: RemoteReport) -> dict[str, str]:

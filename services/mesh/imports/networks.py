@@ -21,10 +21,10 @@ def canonical_number_of(address: str) -> int:
     try:
         packed = inet_pton(family, address)
     except OSError:
-        raise ValueError("is no address") from None
+        raise ValueError("is not an IP address") from None
     number = base + int.from_bytes(packed)
     if _MAPPED.has(number) or inet_ntop(family, packed) != address:
-        raise ValueError("is not the usual form of its address")
+        raise ValueError("is not in canonical form")
     return number
 
 

@@ -26,7 +26,7 @@ class Overflow(Failure):
     """An export takes more memory than one may."""
 
     def __init__(self, most_bytes: int) -> None:
-        super().__init__(f"its export takes more than {most_bytes:,} bytes here; raise mesh's setting most_bytes")
+        super().__init__(f"its export needs more than {most_bytes:,} bytes of memory; raise mesh's setting most_bytes")
 
 
 @dataclass(slots=True)

@@ -38,7 +38,7 @@ class Quota:
         """Return which limit a further row would exceed; empty: none."""
         for name, cost in _costs(kind, key, row):
             if self.used[name] + cost > self._most[name]:
-                return f"its cluster has {self._most[name]:,} {name} here at most (mesh's setting most_{name})"
+                return f"its cluster exceeds the limit of {self._most[name]:,} {name} (mesh's setting most_{name})"
         return ""
 
     def add(self, kind: Kind, key: str, row: Candidate, times: int) -> None:

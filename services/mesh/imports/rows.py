@@ -87,13 +87,13 @@ def read_row(bounds: Bounds, key: str, value: bytes) -> Candidate | Refusal:
     """Check a row of a known kind against its cluster's bounds."""
     kind, _, name = key.partition("/")
     if value == OVERSIZED or len(value) > MOST_VALUE_BYTES:
-        return Refusal(f"its value has more than {MOST_VALUE_BYTES:,} bytes")
+        return Refusal(f"its value is larger than {MOST_VALUE_BYTES:,} bytes")
     try:
         return _READERS[kind](bounds, name, value)
     except _Bad as error:
         return Refusal(str(error))
     except (ValueError, RecursionError) as error:
-        return Refusal(f"it can't be read ({shown(error)})")
+        return Refusal(f"failed to decode it ({shown(error)})")
 
 
 def unknown_pod(bounds: Bounds) -> tuple[str, bytes]:
@@ -123,17 +123,19 @@ def without_addresses(node: Candidate, contested: Callable[[int], bool]) -> Cand
 
 def _node(bounds: Bounds, name: str, value: bytes) -> Candidate:
     row = _NODE.decode(value)
-    _require(row.name == name and is_label(name), "name", row.name, "is no name of a node, or not that of its key")
+    _require(row.name == name and is_label(name), "name", row.name, "is invalid or does not match its key")
     fits = _ROUTING.fullmatch(row.routing) and (row.routing in ("", bounds.routing) or not bounds.routing)
-    _require(fits, "routing", row.routing, f"is not that of the mesh, {bounds.routing or 'native or vxlan'}")
+    _require(
+        fits, "routing", row.routing, f"does not match the mesh's routing mode, {bounds.routing or 'native or vxlan'}"
+    )
     own = _pair(row.ipv4, row.ipv6)
-    _require(row.ipv4, "ipv4", "", "is no address")
+    _require(row.ipv4, "ipv4", "", "is missing")
     for field, address, number in own:
         _require(_is_for_nodes(bounds, number), field, address, f"is outside of its node networks; {ADVICE}")
     further = {each: _number("addresses", each) for each in row.addresses}
     kept = [each for each, number in further.items() if _is_for_nodes(bounds, number)][:MOST_ADDRESSES]
     blocks = tuple(_block(bounds, each) for each in row.pod_cidrs)
-    _require(len(set(blocks)) == len(blocks), "pod_cidrs", row.pod_cidrs, "name a block twice")
+    _require(len(set(blocks)) == len(blocks), "pod_cidrs", row.pod_cidrs, "contain a duplicate block")
     ours = Node(_our_name(bounds, name), row.ipv4, row.ipv6, (), row.pod_cidrs, tuple(kept), routing=row.routing)
     addresses = {*(number for _, _, number in own), *(further[each] for each in kept)}
     return Candidate(msgspec.json.encode(ours), (), tuple(sorted(addresses)), blocks)
@@ -141,43 +143,48 @@ def _node(bounds: Bounds, name: str, value: bytes) -> Candidate:
 
 def _block(bounds: Bounds, block: str) -> Span:
     address, _, length = block.partition("/")
-    _require(_NUMBER.fullmatch(length), "block", block, "has no length")
+    _require(_NUMBER.fullmatch(length), "block", block, "has no prefix length")
     _number("block", address)
     span = Span.of(block)
-    _require(span.last - span.first + 1 >= LEAST_BLOCK, "block", block, "has no room for pods")
+    _require(span.last - span.first + 1 >= LEAST_BLOCK, "block", block, "is too small for pods")
     _require(bounds.pods.holds(*span), "block", block, f"is outside of its pod networks; {ADVICE}")
-    _require(not bounds.ours.overlaps(*span), "block", block, "overlaps a block of one of our nodes")
+    _require(not bounds.ours.overlaps(*span), "block", block, "overlaps a block of a local node")
     return span
 
 
 def _identity(bounds: Bounds, name: str, value: bytes) -> Candidate:
     numbers = bounds.membership.numbering.numbers
     is_its = _NUMBER.fullmatch(name) and int(name) in numbers
-    _require(is_its, "identity", name, f"is none of its numbers, {numbers.start} to {numbers[-1]}")
+    _require(is_its, "identity", name, f"is outside its cluster's range, {numbers.start} to {numbers[-1]}")
     cluster = _cluster_label(bounds)
     labels = parse_labels(filter(None, value.decode().split(";"))) - {cluster}
-    _require(labels, "labels", "", "are none")
+    _require(labels, "labels", "", "are missing")
     for label in sorted(labels):
-        _require(label.source in POD_SOURCES and ":" not in label.key, "label", label, "is none of a pod")
-        _require(label.key != CLUSTER, "label", label, "names a cluster")
+        _require(label.source in POD_SOURCES and ":" not in label.key, "label", label, "is not a pod label")
+        _require(label.key != CLUSTER, "label", label, "is reserved for the cluster name")
         if label.source == NAMED_PORT:
             port = _PORT_LABEL.fullmatch(label.key)
-            _require(port and _is_port(int(port[1])) and not label.value, "label", label, "names no port")
+            _require(port and _is_port(int(port[1])) and not label.value, "label", label, "is not a valid named port")
     stored = canonical(parse_labels(map(str, (*labels, cluster)))).encode()  # the limits hold with our label
-    _require(len(stored) <= MOST_VALUE_BYTES, "labels", value, f"have more than {MOST_VALUE_BYTES:,} bytes")
+    _require(len(stored) <= MOST_VALUE_BYTES, "labels", value, f"are larger than {MOST_VALUE_BYTES:,} bytes")
     return Candidate(stored)
 
 
 def _endpoint(bounds: Bounds, name: str, value: bytes) -> Candidate:
     row = _ENDPOINT.decode(value)
-    _require(name == f"{row.node}/{row.id}", "node and id", f"{row.node}/{row.id}", "are not those of its key")
-    _require(is_label(row.node), "node", row.node, "is no name of a node")
-    _require(1 <= row.id <= 0xFFFF, "id", row.id, "is not 1 to 65535")
-    _require(int(row.identity) in bounds.membership.numbering.numbers, "identity", row.identity, "is not its own")
-    _require(not row.namespace or is_label(row.namespace), "namespace", row.namespace, "is no name")
-    _require(not row.name or is_subdomain(row.name), "name", row.name, "is no name")
+    _require(name == f"{row.node}/{row.id}", "node and id", f"{row.node}/{row.id}", "do not match its key")
+    _require(is_label(row.node), "node", row.node, "is not a valid node name")
+    _require(1 <= row.id <= 0xFFFF, "id", row.id, "must be 1 to 65535")
+    _require(
+        int(row.identity) in bounds.membership.numbering.numbers,
+        "identity",
+        row.identity,
+        "is outside its cluster's range",
+    )
+    _require(not row.namespace or is_label(row.namespace), "namespace", row.namespace, "is not a valid name")
+    _require(not row.name or is_subdomain(row.name), "name", row.name, "is not a valid name")
     own = _pair(row.ipv4, row.ipv6)
-    _require(own, "ipv4", "", "is no address")
+    _require(own, "ipv4", "", "is missing")
     for field, address, number in own:
         _require(bounds.pods.holds(number, number), field, address, f"is outside of its pod networks; {ADVICE}")
     needs = sys.intern(f"{Kind.NODES}/{row.node}"), sys.intern(f"{Kind.IDENTITIES}/{row.identity}")
@@ -188,23 +195,23 @@ def _endpoint(bounds: Bounds, name: str, value: bytes) -> Candidate:
 def _backend(bounds: Bounds, name: str, value: bytes) -> Candidate:
     row = _BACKEND.decode(value)
     claimed = f"{row.service}/{row.address}"
-    _require(name == claimed, "service and address", claimed, "are not those of its key")
+    _require(name == claimed, "service and address", claimed, "do not match its key")
     namespace, _, service = row.service.partition("/")
-    _require(is_label(namespace) and is_subdomain(service), "service", row.service, "is no namespace and name")
-    _require(0 <= row.weight <= MOST_WEIGHT, "weight", row.weight, f"is not 0 to {MOST_WEIGHT}")
-    _require(len(row.ports) <= MOST_PORTS, "ports", len(row.ports), f"are over {MOST_PORTS}")
+    _require(is_label(namespace) and is_subdomain(service), "service", row.service, "is not namespace/name")
+    _require(0 <= row.weight <= MOST_WEIGHT, "weight", row.weight, f"must be 0 to {MOST_WEIGHT}")
+    _require(len(row.ports) <= MOST_PORTS, "ports", len(row.ports), f"exceed the limit of {MOST_PORTS}")
     for port in row.ports:
         _require(
-            (not port[0] or is_label(port[0])) and 0 < port[1] < 256 and _is_port(port[2]), "port", port, "is none"
+            (not port[0] or is_label(port[0])) and 0 < port[1] < 256 and _is_port(port[2]), "port", port, "is invalid"
         )
     node = row.node.removeprefix(f"{bounds.membership.name}/")
-    _require(not node or is_subdomain(node), "node", row.node, "is no name of a node")
-    _require(_ZONE.fullmatch(row.zone), "zone", row.zone, "is no name")
-    _require(not row.pod or is_subdomain(row.pod), "pod", row.pod, "is no name")
+    _require(not node or is_subdomain(node), "node", row.node, "is not a valid node name")
+    _require(_ZONE.fullmatch(row.zone), "zone", row.zone, "is not a valid name")
+    _require(not row.pod or is_subdomain(row.pod), "pod", row.pod, "is not a valid name")
     number = _number("address", row.address)
     is_pod = bounds.pods.holds(number, number)
     _require(is_pod or _is_for_nodes(bounds, number), "address", row.address, f"is outside of its networks; {ADVICE}")
-    _require(not bounds.ours.holds(number, number), "address", row.address, "is in a block of one of our nodes")
+    _require(not bounds.ours.holds(number, number), "address", row.address, "is in a block of a local node")
     ours = replace(row, node=node and _our_name(bounds, node))
     return Candidate(msgspec.json.encode(ours), (), () if is_pod else (number,))
 
@@ -233,7 +240,7 @@ def _pair(ipv4: str, ipv6: str) -> list[tuple[str, str, int]]:
     """Return field, text and number of those of a row's two addresses that it has."""
     given = [(field, address) for field, address in (("ipv4", ipv4), ("ipv6", ipv6)) if address]
     for field, address in given:
-        _require((":" in address) == (field == "ipv6"), field, address, "is no address of this family")
+        _require((":" in address) == (field == "ipv6"), field, address, "has the wrong address family")
     return [(field, address, _number(field, address)) for field, address in given]
 
 

@@ -82,7 +82,7 @@ class Store:
                 try:
                     self._standing = msgspec.json.decode(record.value, type=Standing)
                 except ValueError as error:
-                    log.warning("%s is written anew: %s", record.key, error)
+                    log.warning("failed to decode %s, will overwrite it: %s", record.key, error)
         return self._standing, found.value(secret)
 
     async def read(self, kinds: Iterable[Kind]) -> dict[str, bytes]:
@@ -113,7 +113,7 @@ class Store:
         try:
             await self._etcd.txn(Txn(self._conditions, remove_remote(self._keys, self._name)))
         except Unavailable as error:
-            log.warning("cluster %s is removed later: %s", self._name, error)
+            log.warning("failed to remove cluster %s, will retry: %s", self._name, error)
 
     def _divide(self, changes: Iterable[tuple[str, bytes | None]]) -> Iterator[list[Op]]:
         operations, size = list[Op](), 0
@@ -140,7 +140,7 @@ class Store:
                 outcome = await self._etcd.txn(txn)
             except Unavailable as error:
                 if not backoff.failures:
-                    log.warning("rows of cluster %s are written later: %s", self._name, error)
+                    log.warning("failed to store the rows of cluster %s, will retry: %s", self._name, error)
                 with_standing |= not isinstance(error, OutOfSpace)
             else:
                 if outcome.succeeded:

@@ -38,11 +38,15 @@ def test_claims_follow_from_pools_and_nodes() -> None:
 @pytest.mark.parametrize(
     ("key", "value", "reason"),
     [
-        (KEYS.numbering, None, "has the id 0; set cluster_id of its service identity to one of 1 to 255"),
-        (KEYS.numbering, encode(Numbering(1, 9)), "outside of 33024 to 65535, the range of its id (2 in all"),
+        (KEYS.numbering, None, "has ID 0; set cluster_id of its identity component to a unique value from 1 to 255"),
+        (KEYS.numbering, encode(Numbering(1, 9)), "outside of 33024 to 65535, the range of its ID (2 in all"),
         (KEYS.identities + "300", labels("shop", "old"), "(1 in all, such as 300); wait until"),
-        (KEYS.pool("default"), None, "no pool of addresses yet"),
-        (KEYS.nodes + "n2", node("n2", 2, "vxlan:8472"), "node n2 of cluster a routes by vxlan:8472, others by native"),
+        (KEYS.pool("default"), None, "no address pool yet"),
+        (
+            KEYS.nodes + "n2",
+            node("n2", 2, "vxlan:8472"),
+            "node n2 of cluster a uses routing vxlan:8472, others use native",
+        ),
     ],
 )
 def test_an_unfit_cluster_is_told_what_helps(key: str, value: bytes | None, reason: str) -> None:
@@ -57,7 +61,7 @@ def test_a_conflict_that_comes_up_later_is_said_and_takes_no_row_away() -> None:
     cache = cache_of(home(KEYS) | {KEYS.remotes + "b": encode(remote("b", 2))})
     assert cache.trouble() == ""
     assert told(cache, KEYS.pool("default"), encode(Pool("10.0.0.0/8", 24))).keys() == {"a"}
-    assert cache.trouble() == "the pods of clusters b and a have 10.2.0.0/16 and 10.0.0.0/8, which overlap"
+    assert cache.trouble() == "the pod networks of clusters b and a overlap: 10.2.0.0/16 and 10.0.0.0/8"
 
 
 def test_our_own_row_is_there_from_the_first_remote_to_the_last() -> None:

@@ -61,7 +61,7 @@ def test_a_connection_is_written_when_it_differs_and_its_secret_is_outside_of_th
 
     caplog.set_level(logging.DEBUG)
     run()
-    assert "cluster b is connected" in caplog.text
+    assert "connected cluster b" in caplog.text
     assert "BEGIN" not in caplog.text + repr(Connect(B, SECRET))
 
 
@@ -99,8 +99,8 @@ def test_a_bad_request_is_refused_by_its_field(request_: Connect, field: str) ->
 @pytest.mark.parametrize(
     ("key", "value", "reason"),
     [
-        (KEYS.remotes + "c", encode(remote("c", 2, "10.3.0.0/16")), "clusters b and c both have the id 2"),
-        (KEYS.pool("more"), encode(Pool("10.2.0.0/24", 26)), "10.2.0.0/16 and 10.2.0.0/24, which overlap"),
+        (KEYS.remotes + "c", encode(remote("c", 2, "10.3.0.0/16")), "clusters b and c both have ID 2"),
+        (KEYS.pool("more"), encode(Pool("10.2.0.0/24", 26)), "overlap: 10.2.0.0/16 and 10.2.0.0/24"),
         (KEYS.numbering, encode(Numbering(2)), "has identities outside"),
     ],
 )
@@ -123,7 +123,7 @@ async def test_an_unfit_cluster_takes_no_new_remote_and_still_new_credentials() 
         await one.connections.connect(Connect(B, SECRET))
         etcd.set(KEYS.nodes + "n2", node("n2", 2, "vxlan:8472"))
         await asyncio.sleep(1)
-        with pytest.raises(Refused, match="give all its agents the same routing"):
+        with pytest.raises(Refused, match="set the same routing mode on all agents"):
             await one.connections.connect(Connect(remote("c", 3)))
         await one.connections.connect(Connect(B, NEWER))
         assert etcd.value(KEYS.secrets + "b") == encode(NEWER)
@@ -137,7 +137,7 @@ async def test_a_cluster_that_leaves_keeps_its_claims_and_stays_if_it_is_connect
         for grace, left in ((300, 300), (600, 300), (10, 10)):
             await one.connections.disconnect(Disconnect("b", grace))
             assert stored(etcd)["b"].leave_seconds == left
-        with pytest.raises(Refused, match="both have the id 2"):
+        with pytest.raises(Refused, match="both have ID 2"):
             await one.connections.connect(Connect(remote("c", 2)))
         await one.connections.connect(Connect(B))
         assert stored(etcd) == {"b": B}

@@ -128,7 +128,7 @@ async def test_neither_etcd_nor_nats_lets_a_peer_in(east: East, west: EtcdConfig
 @pytest.mark.usefixtures("west")
 async def test_no_other_certificate_of_the_authority_is_served(east: East) -> None:
     for name in ("agent.west", "admin.west", "keeper"):
-        with pytest.raises(NotAuthorised, match="a peer's certificate is needed"):
+        with pytest.raises(NotAuthorised, match="a peer certificate is required"):
             async with connect_kvstore(east.client(east.pki.path / name)):
                 pass
 
@@ -143,7 +143,7 @@ def test_a_connection_outlives_no_certificate() -> None:
             peers.admit(refused)
 
 
-@pytest.mark.parametrize("reason", ["is revoked", "is not connected with west"])
+@pytest.mark.parametrize("reason", ["is revoked", "is not connected to west"])
 async def test_a_watch_ends_with_the_right_to_it(east: East, west: EtcdConfig, reason: str) -> None:
     """etcd's would go on until it is restarted."""
     async with connect_kvstore(west) as peer:

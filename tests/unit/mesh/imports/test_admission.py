@@ -96,7 +96,7 @@ def test_rows_beyond_a_limit_wait_for_room_and_displace_none() -> None:
     b = Mesh(most_endpoints=2).b
     take(b, node(), identity(), endpoint(8), endpoint(9))
     assert take(b, endpoint(2), endpoint(3), node(ipv6="fd99::1")).keys() == keys_of(node())
-    assert "2 endpoints here at most (mesh's setting most_endpoints)" in b.refused["endpoints/n1/2"]
+    assert "limit of 2 endpoints (mesh's setting most_endpoints)" in b.refused["endpoints/n1/2"]
     assert take(b, gone(endpoint(9))).keys() == keys_of(endpoint(9), endpoint(2))
 
 

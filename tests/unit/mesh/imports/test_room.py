@@ -39,7 +39,7 @@ async def test_a_cluster_is_ready_once_its_rows_are_stored_its_unknown_pod_first
         report = home.report()
         assert report is not None
         assert (report.counts, report.refused, report.age_seconds) == (Counts(1, 1, 1, 1), 1, 0)
-        assert report.refusals == ("identities/131329: label 'reserved:host' is none of a pod",)
+        assert report.refusals == ("identities/131329: label 'reserved:host' is not a pod label",)
         assert [home.metric(name) for name in ("ready", "rows", "refused_rows", "changes_total")] == [1, 4, 1, 4]
 
 
@@ -162,7 +162,7 @@ async def test_a_further_network_counts_once_it_is_connected_again() -> None:
         export, wider = await home.join(*SMALL), ("10.2.0.0/16", "10.20.0.0/16")
         await export.claim(pod_networks=wider)
         await export.write(node(2, pod_cidrs=("10.20.0.0/24",)))
-        await home.until(lambda: (report := home.report()) and "connect it again" in "".join(report.refusals))
+        await home.until(lambda: (report := home.report()) and "reconnect the cluster" in "".join(report.refusals))
         await home.connect(membership(pod_networks=wider))
         await home.has(keys_of(*SMALL, node(2)))
         assert not home.vanished
@@ -216,7 +216,7 @@ def test_credentials_tell_their_end_and_damaged_ones_never_mean_no_tls() -> None
     remote, pem = Remote(membership(), ("there:1",)), make_authority("b", datetime.now(UTC)).certificate
     secret = msgspec.json.encode(PeerCredentials("", pem.decode(), ""))
     assert Dialler(remote, secret).expires_ns() == expiry(pem).timestamp() * 10**9
-    with pytest.raises(BadInput, match="damaged"):
+    with pytest.raises(BadInput, match="corrupt"):
         Dialler(remote, b"")(0)
 
 
