@@ -45,11 +45,11 @@ async def run(config: Config) -> None:
             compaction=CompactionMonitor(etcd, keys.progress("operator"), asyncio.get_running_loop().time),
         )
         metrics.gauge(
-            "findings", "findings that need somebody; 'cilia status' prints them", lambda: len(cache.findings)
+            "findings", "warnings that need attention; 'cilia status' lists them", lambda: len(cache.findings)
         )
         metrics.gauge(
             "certificate_seconds",
-            "seconds until the first certificate ends, as the elected operator knows; infinite: none is known",
+            "seconds until the earliest certificate expiry known to the leading operator; +Inf if none is known",
             lambda: certificates.seconds_left,
         )
         measure_unreadable(metrics, informer.unreadable)

@@ -85,7 +85,7 @@ class Certificates:
                 if pem:
                     self._ends[name] = expiry(pem.encode())
             except (Refused, Unavailable, OSError, ValueError) as error:  # a timeout is an OSError
-                log.info("the certificate of %s is not known: %s", name, error)
+                log.info("failed to read the certificate of %s: %s", name, error)
                 question.due = self._clock() + question.backoff.next_seconds()
             else:
                 self._questions[name] = _Question(self._clock() + ASK_SECONDS)

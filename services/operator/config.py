@@ -26,5 +26,5 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
                 "pool_share",
                 self.pool_share,
                 source="configuration",
-                reason="a part of the blocks, above 0 and up to 1",
+                reason="must be a fraction above 0 and at most 1",
             )

@@ -36,15 +36,17 @@ def of_pools(usages: Iterable[PoolUsage], share: float) -> Found:
     found = {}
     for usage in usages:
         if usage.granted >= usage.blocks:
-            outlook = "nodes get no more; add a network to it (the setting 'pools' of ipam)"
+            outlook = "the pool is full; add a network to it (the setting 'pools' of ipam)"
         elif usage.granted > share * usage.blocks:
-            outlook = "add a network to it before it is full (the setting 'pools' of ipam)"
+            outlook = "add a network to the pool before it is full (the setting 'pools' of ipam)"
         elif 0 < usage.full_in_seconds < DAY_SECONDS:
-            outlook = "at the pace of the last day it is full within another; add a network to it (the setting 'pools' of ipam)"
+            outlook = (
+                "at the current rate the pool fills within a day; add a network to it (the setting 'pools' of ipam)"
+            )
         else:
             continue
         found[usage.name] = (
-            f"nodes have {usage.granted} of the {usage.blocks} blocks in {', '.join(usage.pool.cidrs)}: {outlook}"
+            f"{usage.granted} of the {usage.blocks} blocks in {', '.join(usage.pool.cidrs)} are allocated: {outlook}"
         )
     return found
 
@@ -70,7 +72,8 @@ def of_certificates(ends: Mapping[str, datetime], now: datetime, days: float) ->
     """Return the principals whose certificates have ended, or end within some days."""
     soon = {name: end for name, end in ends.items() if end - now < timedelta(days=days)}
     return {
-        name: f"its certificate {'ended' if end < now else 'ends'} on {end:%Y-%m-%d %H:%M} UTC; 'cilia pki rotate'"
+        name: f"its certificate {'expired' if end < now else 'expires'} on {end:%Y-%m-%d %H:%M} UTC; "
+        "run 'cilia pki rotate'"
         for name, end in soon.items()
     }
 

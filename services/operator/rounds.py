@@ -58,7 +58,7 @@ class Rounds:
             try:
                 await self.look()
             except Unavailable as error:  # the next round finds the same again
-                log.warning("what was found is not written: %s", error)
+                log.warning("failed to store the operator's warnings, will retry: %s", error)
             await asyncio.sleep(self.config.round_seconds)
 
     async def look(self) -> None:
@@ -80,12 +80,12 @@ class Rounds:
                 if (texts := await look()) is not None:
                     found[kind] = texts
             except (KvstoreRefused, Refused, Unavailable) as error:
-                log.info("findings about each %s stay as they are: %s", kind, error)
+                log.info("failed to run the %s check, keeping its previous warnings: %s", kind, error)
         for name, finding in list(changes(found, self.cache.findings, self.wall_ns())):
             key = self.keys.finding(name)
             act = delete(key) if finding is None else put(key, msgspec.json.encode(finding))
             if (await self.etcd.txn(Txn((self.office,), (act,)))).succeeded:
-                log.warning("%s: %s", name, finding.text if finding else "all is well again")
+                log.warning("%s: %s", name, finding.text if finding else "resolved")
 
     async def _look_at_pools(self) -> Found:
         subject = self.bus.subjects.request("ipam", "usage")

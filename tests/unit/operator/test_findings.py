@@ -15,7 +15,7 @@ POOL = Pool("10.1.0.0/24", 28)
 
 @pytest.mark.parametrize(
     ("granted", "full_in_seconds", "told"),
-    [(16, 0, "nodes get no more"), (15, 0, "before it is full"), (8, 3600, "full within another"), (8, 10**6, "")],
+    [(16, 0, "the pool is full"), (15, 0, "before it is full"), (8, 3600, "fills within a day"), (8, 10**6, "")],
 )
 def test_a_pool_is_told_of_before_it_is_full(granted: int, full_in_seconds: float, told: str) -> None:
     found = of_pools([PoolUsage("default", POOL, 16, granted, full_in_seconds)], 0.9)
@@ -39,7 +39,7 @@ def test_a_stored_policy_that_cannot_be_read_is_told_of() -> None:
 def test_a_certificate_is_told_of_before_it_ends_and_after() -> None:
     ends = {name: NOW + timedelta(days=days) for name, days in {"old": -1, "soon": 13, "new": 15}.items()}
     found = of_certificates(ends, NOW, 14)
-    assert [(name, text.split()[2]) for name, text in found.items()] == [("old", "ended"), ("soon", "ends")]
+    assert [(name, text.split()[2]) for name, text in found.items()] == [("old", "expired"), ("soon", "expires")]
 
 
 def test_only_what_differs_is_written_and_what_could_not_be_looked_at_stays() -> None:

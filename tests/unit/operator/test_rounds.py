@@ -43,7 +43,7 @@ async def test_a_leader_that_is_succeeded_while_it_looks_writes_nothing() -> Non
     etcd.set(KEYS.leader("operator"), b"a")
     await rounds(etcd, lambda: None).look()
     (finding,) = etcd.keys(KEYS.findings)
-    assert "nodes get no more" in msgspec.json.decode(etcd.value(finding) or b"")[0]
+    assert "the pool is full" in msgspec.json.decode(etcd.value(finding) or b"")[0]
 
 
 async def test_a_new_leader_keeps_the_compaction_finding_until_it_sees_a_compaction() -> None:
