@@ -31,11 +31,9 @@ async def run(config: Config) -> None:
         shadows = ShadowPolicies(policies, remember=config.distinct_flows, cluster=config.cluster)
         recorder = Recorder(bus, FlowStore(etcd, keys), config, identities, shadows, counters)
         metrics.count("recorder", counters)
-        metrics.gauge("recorder_flows", "distinct flows in the record", lambda: recorder.flows)
-        metrics.gauge(
-            "recorder_evicted", "distinct flows that made room, since the record began", lambda: recorder.evicted
-        )
-        metrics.gauge("recorder_shadow_policies", "policies in shadow", lambda: shadows.count)
+        metrics.gauge("recorder_flows", "distinct flows currently recorded", lambda: recorder.flows)
+        metrics.gauge("recorder_evicted", "distinct flows evicted since recording began", lambda: recorder.evicted)
+        metrics.gauge("recorder_shadow_policies", "shadow policies", lambda: shadows.count)
         ready = asyncio.Event()
 
         async def become_ready() -> None:

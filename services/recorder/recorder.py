@@ -43,11 +43,11 @@ IDENTITY_SECONDS: Final = 1.0
 class RecorderCounters:
     """Reports and flows that the recorder took."""
 
-    reports: int = counter("reports of agents taken")
-    repeated: int = counter("reports that an agent sent again, and that were known")
-    unknown: int = counter("flows left out since an identity wasn't known")
-    lost: int = counter("distinct flows that agents had no room for")
-    shadow_verdicts: int = counter("verdicts of policies in shadow that were published")
+    reports: int = counter("flow reports accepted from agents")
+    repeated: int = counter("duplicate flow reports from agents")
+    unknown: int = counter("flows skipped because an identity was unknown")
+    lost: int = counter("distinct flows lost because an agent's buffer was full")
+    shadow_verdicts: int = counter("shadow policy verdicts published")
 
 
 class Recorder:
@@ -95,7 +95,7 @@ class Recorder:
         """
         self._last_batch.clear()
         self._table = await self._store.load(self._config.distinct_flows)
-        log.info("recording; %d distinct flows are known", self.flows)
+        log.info("started recording with %d distinct flows loaded", self.flows)
         calls: Calls = {"record": (RecordFlows, self.record), "flows": (ListFlows, self.list)}
         never = asyncio.Event()
         await supervise(
@@ -127,7 +127,7 @@ class Recorder:
             async with asyncio.timeout(STORED_SECONDS):
                 await self._stored()
         except TimeoutError:
-            raise Unavailable("recorder", "the report isn't written yet") from None
+            raise Unavailable("recorder", "timed out waiting for the flow report to be stored") from None
         return Empty()
 
     async def _take(self, report: RecordFlows) -> None:
@@ -183,7 +183,7 @@ class Recorder:
                 counted = self._clock() if counts else counted
                 self._done = self._begun
             except Unavailable as error:
-                log.warning("the record can't be written: %s", error)
+                log.warning("failed to store the recorded flows, will retry: %s", error)
                 self._write_wanted.set()
             self._written.notify()
             await asyncio.sleep(WRITE_SECONDS)

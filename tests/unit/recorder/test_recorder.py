@@ -138,7 +138,7 @@ async def test_while_etcd_is_away_reports_are_not_answered_and_stored_once_it_is
     async with recording(etcd) as stage:
         etcd.away = True
         at = now()
-        with pytest.raises(Unavailable, match="isn't written yet"):
+        with pytest.raises(Unavailable, match="waiting for the flow report to be stored"):
             await tell(stage, report(80))
         assert now() - at == STORED_SECONDS
         etcd.away = False
