@@ -26,7 +26,7 @@ export function path(call: string, query: Record<string, string>): string {
 export async function request(call: string, options: RequestInit = {}): Promise<Response> {
   const headers = { Authorization: `Bearer ${localStorage.getItem(TOKEN) ?? ""}` };
   const response = await fetch(`api/${call}`, { ...options, headers }).catch(() => {
-    throw new Error("Hubble doesn't answer");
+    throw new Error("Hubble is not responding");
   });
   if (response.status === 401) dispatchEvent(new Event("unauthorized"));
   if (!response.ok) throw new (response.status < 500 ? Refusal : Error)(await response.text());

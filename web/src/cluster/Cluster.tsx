@@ -14,7 +14,7 @@ export function Cluster() {
   return (
     <main class="sheet stack">
       <Problem text={error} />
-      {!value && !error && <p class="empty">Asking all parts…</p>}
+      {!value && !error && <p class="empty">Loading cluster status…</p>}
       {value && (
         <>
           <h2 class="line verdict" aria-live="polite">
@@ -70,7 +70,7 @@ function Nodes({ nodes, total }: { nodes: NodeRow[]; total: number }) {
       </Table>
       {total > nodes.length && (
         <p class="muted">
-          {nodes.length} of {total} nodes, those in trouble first.
+          {nodes.length} of {total} nodes, unhealthy nodes first.
         </p>
       )}
     </section>
@@ -82,21 +82,21 @@ function Propagation({ realised }: { realised: Realised | null }) {
   const slowest = nodes.toSorted((a, b) => b.milliseconds - a.milliseconds).slice(0, MOST_BARS);
   const total = nodes.length + stragglers.length;
   const state = total
-    ? `is in force on ${nodes.length} of ${count(total, "node")} that it concerns; the slowest first`
-    : "waits for no node";
+    ? `is enforced on ${nodes.length} of ${count(total, "affected node")}, slowest first`
+    : "is not waiting for any node";
   return (
     <section class="card" aria-label="Policy propagation">
       <div>
         <h2>Policy propagation</h2>
         <p class="muted">
-          {realised ? `Revision ${realised.revision} ${state}.` : "The policy service doesn't answer."}
+          {realised ? `Revision ${realised.revision} ${state}.` : "The policy component is not responding."}
         </p>
       </div>
       <ul class="bars">
         {stragglers.slice(0, MOST_BARS).map((node) => (
           <li>
             <span class="name">{node}</span>
-            <span class="muted">doesn't have it yet</span>
+            <span class="muted">not enforced yet</span>
             <Badge state="straggler" />
           </li>
         ))}

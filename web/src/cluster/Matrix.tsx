@@ -10,7 +10,9 @@ export function Matrix({ nodes, paths }: { nodes: string[]; paths: Path[] }) {
     <section class="card matrix">
       <div>
         <h2>Health matrix</h2>
-        <p class="muted">Round trips of probes over the data plane, from each row to each column.</p>
+        <p class="muted">
+          Round-trip times of data plane probes, from the node in each row to the node in each column.
+        </p>
       </div>
       <Table label="Health matrix" columns={["From", ...nodes]}>
         {nodes.map((source) => (

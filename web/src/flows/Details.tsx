@@ -52,7 +52,7 @@ export function EdgeDetails({ edge, at, onTry, onClose }: Shared & { edge: Edge 
   const chosen = edge.links.find((link) => keyOf(link) === key) ?? edge.links[0]!;
   return (
     <Panel from={edge.source} to={edge.target} onClose={onClose}>
-      {edge.rate > 0 && <p class="muted">{bytes(edge.rate)}/s, both ways together</p>}
+      {edge.rate > 0 && <p class="muted">{bytes(edge.rate)}/s, total of both directions</p>}
       <ul class="links">
         {edge.links.slice(0, MOST_LINKS).map((link) => (
           <li key={keyOf(link)}>

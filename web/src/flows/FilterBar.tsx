@@ -5,16 +5,16 @@ import { Icon } from "../shell/parts.tsx";
 const VERDICT = /(?<!--not\s+)--verdict[ =](\S+)/;
 const CHOICES = { "": "All", forwarded: "Forwarded", dropped: "Dropped" };
 const EXAMPLES = {
-  "--namespace shop": "either end is in a namespace",
-  "--from-workload shop/web": "most options have --from- and --to-",
-  "--to-pod shop/db-0": "pods whose name begins so",
-  "--label app=web": "ends with such labels",
+  "--namespace shop": "source or destination is in this namespace",
+  "--from-workload shop/web": "most options have --from- and --to- variants",
+  "--to-pod shop/db-0": "pods whose name has this prefix",
+  "--label app=web": "source or destination has this label",
   "--ip 10.0.0.0/8": "an address or a network",
-  "--to-port 53 --protocol udp": "all options must hold",
-  "--to-cluster paris": "pods of a cluster of the mesh",
-  "--identity world": "or host, remote-node, a number",
-  "--type trace": "packets of open connections, otherwise left out",
-  "--not --node node1": "leaves out what the next one matches",
+  "--to-port 53 --protocol udp": "all options must match",
+  "--to-cluster paris": "pods in this cluster of the mesh",
+  "--identity world": "or host, remote-node, or a numeric identity",
+  "--type trace": "packets of established connections, hidden by default",
+  "--not --node node1": "excludes flows that match the next option",
 };
 
 /** Filters in the grammar of `cilia observe`; the service reads them with the command's parser. */
@@ -61,7 +61,7 @@ export function FilterBar({ filter }: { filter: string }) {
       </button>
       <div id="help" popover="auto">
         <div class="card">
-          <h2>Filters are those of cilia observe</h2>
+          <h2>Filters (same as cilia observe)</h2>
           <dl>
             {Object.entries(EXAMPLES).map(([example, meaning]) => (
               <>
@@ -75,7 +75,7 @@ export function FilterBar({ filter }: { filter: string }) {
           <h2>Keys</h2>
           <p>
             <kbd>/</kbd> filter, <kbd>f</kbd> find a workload, <kbd>t</kbd> table, <kbd>Esc</kbd> close; arrows pan the
-            map and walk the table.
+            map and move through the table.
           </p>
         </div>
       </div>

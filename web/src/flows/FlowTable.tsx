@@ -41,7 +41,7 @@ export function FlowTable(props: { rows: Row[]; chosen?: Row; onChoose: (row: Ro
         ))}
       </Table>
       {!shown.current.length && <p class="empty">{props.ifEmpty}</p>}
-      {isHeld && <span class="held badge">paused while you look</span>}
+      {isHeld && <span class="held badge">updates paused</span>}
     </section>
   );
 }

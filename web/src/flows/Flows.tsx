@@ -22,7 +22,7 @@ export function Flows({ address, onTry }: { address: Address; onTry: (policy: st
   const rows = feed.rows.filter((each) => concerns(focus, each.source.workload, each.destination.workload));
   const edge = graph.edges.find(({ source, target }) => source === address.from && target === address.to);
   const ifEmpty = feed.isLoaded
-    ? `No ${filter || focus ? "such " : ""}flows ${at ? "at this time" : "yet"}.`
+    ? `No ${filter || focus ? "matching " : ""}flows ${at ? "at this time" : "yet"}.`
     : feed.error
       ? ""
       : "Loading…";

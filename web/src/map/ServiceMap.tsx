@@ -29,7 +29,7 @@ export function ServiceMap(props: { graph: Graph; names: string[]; address: Addr
         {address.focus && (
           <button
             class="primary"
-            aria-label={`End the focus on ${shorten(address.focus, 32)}`}
+            aria-label={`Clear the focus on ${shorten(address.focus, 32)}`}
             onClick={() => go({ focus: "", toggled: "" })}
           >
             {shorten(address.focus, 32)}
@@ -64,7 +64,7 @@ export function ServiceMap(props: { graph: Graph; names: string[]; address: Addr
         ))}
         <span class="grows" />
         {count(names.filter((name) => name.includes("/")).length, "workload")}
-        {graph.hiddenEdges > 0 && `, ${count(graph.hiddenEdges, "link")} not drawn: focus or filter`}
+        {graph.hiddenEdges > 0 && `, ${count(graph.hiddenEdges, "link")} hidden; focus on a workload or add a filter`}
       </p>
     </section>
   );

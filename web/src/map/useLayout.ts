@@ -24,7 +24,7 @@ export function useLayout(graph: Graph, isUpright: boolean): Answer<Layout> {
     if (!job.current.isDone || job.current.shape === shape || !graph.cards.length) return;
     job.current = { shape, isDone: false };
     worker.onmessage = ({ data }) => finish({ value: data });
-    worker.onerror = () => finish({ error: "This map could not be laid out. A filter or a focus gives another." });
+    worker.onerror = () => finish({ error: "Failed to lay out the map. Add a filter or focus on a workload." });
     worker.postMessage(shape);
   });
   return answer;

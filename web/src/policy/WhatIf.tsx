@@ -38,8 +38,8 @@ export function WhatIf({ draft, onDraft }: { draft: string; onDraft: (text: stri
         <div>
           <h2>What if this policy were applied?</h2>
           <p class="muted">
-            It is tried on all recorded flows, beside the policies in force; one of the same name is replaced. Nothing
-            in the cluster changes.
+            All recorded flows are evaluated against this policy together with the current policies. It replaces a
+            policy of the same name. Nothing in the cluster changes.
           </p>
         </div>
         <textarea
@@ -53,7 +53,7 @@ export function WhatIf({ draft, onDraft }: { draft: string; onDraft: (text: stri
         />
         <p class="line">
           <button class="primary" disabled={!draft.trim()} onClick={judge}>
-            {isBusy ? "Judging…" : "Judge recorded flows"}
+            {isBusy ? "Evaluating…" : "Evaluate recorded flows"}
           </button>
           <span class="muted">Ctrl+Enter</span>
         </p>
@@ -61,14 +61,12 @@ export function WhatIf({ draft, onDraft }: { draft: string; onDraft: (text: stri
       <section class="card" aria-label="Outcome" aria-live="polite" aria-busy={isBusy}>
         <Problem text={answer.error} />
         {answer.value && answer.text !== draft && (
-          <p class="notice warning">This is the outcome of the text before your changes.</p>
+          <p class="notice warning">The policy has been edited since this result.</p>
         )}
         {answer.value ? (
           <Outcome {...answer.value} />
         ) : (
-          !answer.error && (
-            <p class="empty">Paste a policy to see which flows it would cut, and which it would let through.</p>
-          )
+          !answer.error && <p class="empty">Paste a policy to see which flows it would deny or allow.</p>
         )}
       </section>
     </main>
@@ -80,7 +78,7 @@ function Outcome({ diff, notes }: Trial) {
     <>
       <ul class="figures">
         <li class={diff.newly_denied.length ? "close" : ""}>
-          <b>{diff.newly_denied.length}</b> would be cut
+          <b>{diff.newly_denied.length}</b> newly denied
         </li>
         <li class={diff.newly_allowed.length ? "check" : ""}>
           <b>{diff.newly_allowed.length}</b> newly allowed
@@ -95,8 +93,8 @@ function Outcome({ diff, notes }: Trial) {
       {notes.map((note) => (
         <p class="muted">{note}</p>
       ))}
-      <Changes title="Flows that would be cut" changes={diff.newly_denied} />
-      <Changes title="Flows that would be let through" changes={diff.newly_allowed} />
+      <Changes title="Flows that would be denied" changes={diff.newly_denied} />
+      <Changes title="Flows that would be allowed" changes={diff.newly_allowed} />
       {!diff.newly_denied.length && !diff.newly_allowed.length && (
         <p class="empty">No recorded flow changes its verdict.</p>
       )}
@@ -106,7 +104,7 @@ function Outcome({ diff, notes }: Trial) {
 
 function because({ rules, isolated_by }: FlowChange): string {
   if (rules.length) return rules.map(({ policy, rule }) => `${policyName(policy)} ${rule}`).join(", ");
-  return isolated_by.length ? `default deny: ${isolated_by.map(policyName).join(", ")}` : "no policy isolates";
+  return isolated_by.length ? `default deny: ${isolated_by.map(policyName).join(", ")}` : "no default deny applies";
 }
 
 function Changes({ title, changes }: { title: string; changes: FlowChange[] }) {

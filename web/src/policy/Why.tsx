@@ -11,7 +11,7 @@ const STATES = { forwarded: "allowed", dropped: "denied", audit: "audit" };
 export function Why(props: { question: Question; at: string; onTry: (policy: string) => void }) {
   const [question] = useState(props.question); // a link's changes with each pod that uses it
   const { value, error } = useAnswer<Explanation>(path("explain", { ...question, at: props.at }));
-  if (!value) return error ? <Problem text={error} /> : <p class="muted">Asking the policies…</p>;
+  if (!value) return error ? <Problem text={error} /> : <p class="muted">Evaluating policies…</p>;
   const stopping = value.sides.filter((side) => side.verdict !== "forwarded");
   const suggestion = stopping.every((side) => side.suggestion) && stopping.map((side) => side.suggestion).join("---\n");
   const nearest = stopping.flatMap((side) => side.nearest);
@@ -20,7 +20,7 @@ export function Why(props: { question: Question; at: string; onTry: (policy: str
     <>
       <div class="part stack">
         <h3>
-          {value.allowed ? "Allowed" : "Denied"} by the policies {props.at ? "of that time" : "in force now"}
+          {value.allowed ? "Allowed" : "Denied"} by the {props.at ? "policies at that time" : "current policies"}
         </h3>
         {value.sides.map((side) => (
           <div class={`ruling ${side.verdict}`}>
@@ -36,10 +36,10 @@ export function Why(props: { question: Question; at: string; onTry: (policy: str
         ))}
       </div>
       {suggestion && <Suggestion text={suggestion} onTry={props.onTry} />}
-      {!suggestion && !value.allowed && <p>No further policy can allow it.</p>}
+      {!suggestion && !value.allowed && <p>Adding a policy cannot allow this flow.</p>}
       {nearest.length > 0 && (
         <div class="part stack">
-          <h3>Rules that come nearest</h3>
+          <h3>Closest rules</h3>
           {nearest.map(cite)}
         </div>
       )}
@@ -54,7 +54,7 @@ function Cited({ citation, text }: { citation: Citation; text?: string }) {
         <summary>
           {policyName(citation.policy)} <code class="muted">{citation.rule}</code>
         </summary>
-        {text ? <Yaml text={text} /> : <p class="muted">Its text is not at hand.</p>}
+        {text ? <Yaml text={text} /> : <p class="muted">The policy text is not available.</p>}
       </details>
       {citation.differences.map((difference) => (
         <p class="muted">{difference}</p>
