@@ -210,7 +210,7 @@ def _by_pool(pools: Mapping[str, AddressPool], field: str, texts: Sequence[str])
             (name for name, pool in pools.items() if any(lies_in(network, each) for each in pool.networks)), None
         )
         if name is None:
-            reason = f"is outside the pool networks {', '.join(str(each) for pool in pools.values() for each in pool.networks)}"
+            reason = f"is not in any of {', '.join(str(each) for pool in pools.values() for each in pool.networks)}"
             raise BadConfig(field, text, source="configuration", reason=reason)
         found[name].append(str(network))
     return found

@@ -109,7 +109,7 @@ def test_blocks_that_are_kept_back_as_a_whole_are_given_to_no_node() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "reason"), [("10.2.0.1", "outside the pool networks"), ("10.1.0.1/24", "host bits"), ("x", "x")]
+    ("text", "reason"), [("10.2.0.1", "is not in any of"), ("10.1.0.1/24", "host bits"), ("x", "x")]
 )
 def test_what_is_kept_back_lies_in_a_pool(text: str, reason: str) -> None:
     with pytest.raises(BadConfig, match=reason) as caught:
