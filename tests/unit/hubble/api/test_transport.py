@@ -163,5 +163,5 @@ async def test_tls_alone_serves_everybody_and_takes_new_credentials_while_it_run
 
 @pytest.mark.parametrize("listen", ["0.0.0.0:4245", "[::]:4245", "4245", "127.0.0.1:99999"])
 def test_flows_are_not_opened_to_the_network_by_mistake(listen: str) -> None:
-    with pytest.raises(ValueError, match="listen (must be address:port|.* would expose all flows)"):
+    with pytest.raises(ValueError, match=r"listen (must be address:port|.* would expose all flows)"):
         ApiConfig(listen=listen)
