@@ -22,7 +22,9 @@ SCRIPT: Final = Path(__file__).with_suffix(".sh")
 PAGES: Final = ROOT / "docs" / "screens"
 CLUSTER: Final = "screens"
 WIDTHS: Final = (80, 200)
-_PROGRESS: Final = re.compile(r"^(waiting|connecting|ending|restarting|trying|asking|reading|judging)\b.*\n", re.M)
+_PROGRESS: Final = re.compile(
+    r"^(waiting|connecting|stopping|restarting|testing|checking|reading|judging|evaluating)\b.*\n", re.M
+)
 """Remarks on what takes long, which a busy machine has more of."""
 _RANDOM: Final = re.compile(r"cilia-test-\w+|\S*\d\S*")
 

@@ -18,7 +18,7 @@ from laboratory.wait import block_until
 def apply_policies(directory: str) -> tuple[int, str]:
     """Apply policies; return their revision, and the time until the last node had them in force."""
     shown = " ".join(show_command(f"cilia policy apply -f {directory} --wait").split())
-    revision, slowest = re.findall(r"revision (\d+) is in force .* slowest ([0-9.]+ ms)", shown)[0]
+    revision, slowest = re.findall(r"revision (\d+) is in effect .* slowest ([0-9.]+ ms)", shown)[0]
     return int(revision), slowest
 
 

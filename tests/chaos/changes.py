@@ -80,7 +80,7 @@ class Changes:
         self.journal.note(f"group {group} admits {rule}: {run.returncode}, {said}")
         if run.returncode == 0:
             fact.enforce(rule)
-        elif "NOT in force yet" in run.stderr:
+        elif "NOT in effect yet" in run.stderr:
             fact.accept(rule)
         else:
             return rule is Rule.ALL and "no policy" in run.stderr and Rule.ALL in before

@@ -166,7 +166,7 @@ async def test_a_change_that_a_stale_node_does_not_have_is_not_said_to_be_in_for
     await wait_until(lambda: is_stale(policies), seconds=60)
     run = policies.cilia("policy", "apply", "-f", "-", "--wait", "--timeout", "2", text=WEB)
     assert run.returncode == 3
-    assert "NOT in force yet on node1 (stale" in run.stderr
+    assert "NOT in effect yet on node1 (stale" in run.stderr
     cluster.thaw("agent/node1")
     assert policies.cilia("policy", "wait", "--timeout", "30").returncode == 0
 

@@ -61,7 +61,7 @@ async def test_a_pod_of_a_pool_that_its_namespace_chose_is_reached_from_another_
     with closing(await serve_tcp(web, 80)):
         assert await reaches_tcp(client, web.ipv4, 80)
         assert await reaches_tcp(plain, web.ipv4, 80)
-    with pytest.raises(Refused, match="no such pool of IPv4"):
+    with pytest.raises(Refused, match="no such IPv4 pool"):
         cluster.pod("node1", "team", "odd", {"cilia.io/pool": "red"})
 
 
@@ -84,8 +84,8 @@ def test_a_pod_keeps_an_address_that_it_asks_for_over_its_successors(cluster: Lo
     first = cluster.pod("node1", "shop", "db", {"app": "db"}, addresses=(CHOSEN,))
     assert first.ipv4 == CHOSEN
     for reason, node, address in (
-        ("is that of node node1", "node2", "10.244.9.11"),
-        ("another pod of this node", "node1", CHOSEN),
+        ("belongs to node node1", "node2", "10.244.9.11"),
+        ("another pod on this node", "node1", CHOSEN),
         ("excludes it", "node1", "10.244.9.10"),
     ):
         with pytest.raises(Refused, match=reason):
@@ -133,7 +133,7 @@ def listed(cluster: LocalCluster, node: str) -> set[str]:
 
 def test_a_drained_node_takes_no_pods_until_it_may_again(cluster: LocalCluster) -> None:
     code, said = ask(cluster, "node", "drain", "node2")
-    assert (code, "takes no new pods" in said) == (0, True), said
+    assert (code, "accepts no new pods" in said) == (0, True), said
     with pytest.raises(Refused, match="cilia node undrain node2"):
         cluster.pod("node2", "shop", "late", {"app": "web"})
     assert "drained" in ask(cluster, "node", "list")[1]
@@ -164,7 +164,7 @@ def test_the_status_names_every_certificate_that_ends_soon(cluster: LocalCluster
     def named() -> set[str]:
         return set(
             re.findall(
-                r"^certificate +WARNING +(\S+): its certificate ends on", ask(cluster, "status")[1], re.MULTILINE
+                r"^certificate +WARNING +(\S+): its certificate expires on", ask(cluster, "status")[1], re.MULTILINE
             )
         )
 

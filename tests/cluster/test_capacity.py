@@ -40,7 +40,7 @@ async def test_a_dry_run_tells_what_it_would_cost(cluster: LocalCluster, policie
     cluster.pod("node1", "shop", "client", {"app": "client"})
     run = policies.cilia("policy", "apply", "-f", "-", "--dry-run", text=policy(50))
     assert run.returncode == 0, run.stderr
-    assert f"node1: 55 entries, 57 while it changes, of {ENTRIES} (19.0 %)" in run.stderr
+    assert f"node1: 55 entries, 57 during the update, of {ENTRIES} (19.0 %)" in run.stderr
 
 
 async def test_what_does_not_fit_is_refused_by_name_and_nothing_changes(

@@ -49,7 +49,7 @@ def leave(cluster: LocalCluster, name: str) -> None:
     done = subprocess.run(
         ["nsenter", f"--net={netns_path(agent.namespace)}", *command], capture_output=True, text=True, check=False
     )
-    assert (done.returncode, "still has this node" in done.stderr) == (0, False), done.stderr
+    assert (done.returncode, "failed to unregister this node" in done.stderr) == (0, False), done.stderr
 
 
 async def reaches_web(cluster: LocalCluster, client: Pod) -> bool:

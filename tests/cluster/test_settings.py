@@ -35,7 +35,7 @@ def config(cluster: LocalCluster, *arguments: str, code: int = 0) -> Any:
 async def test_nodes_that_differ_are_found_by_status_and_said_by_diff(cluster: LocalCluster) -> None:
     assert "no differences" in config(cluster, "diff").stderr
     cluster.restart("agent/node2", settings={"event-limit": "77"})
-    assert "nodes differ in their settings: 'cilia config diff'" in Policies(cluster).cilia("status").stdout
+    assert "settings differ between nodes: see 'cilia config diff'" in Policies(cluster).cilia("status").stdout
     told = config(cluster, "diff", code=1).stdout.splitlines()
     assert [line.split() for line in told[1:]] == [
         ["event_limit", "500", "default", "node1"],
@@ -52,15 +52,15 @@ async def test_settings_of_the_programs_change_under_traffic_and_go_with_a_resta
         await tally.wait_for_more(20)
         for limit in ("1000", "2000", "3000"):
             run = config(cluster, "set", f"event_limit={limit}", "trace_seconds=1", "timeouts.syn_seconds=30")
-            assert "changed on node1, node2, until the next start" in run.stderr
+            assert "changed on node1, node2 until the next restart" in run.stderr
             await tally.wait_for_more(20)
     server.close()
     assert tally.lost == 0
     shown = config(cluster, "view", "--node", "node1").stdout
-    assert ["event_limit", "3000", "changed while it runs", "at once"] in cells(shown)
+    assert ["event_limit", "3000", "changed while it runs", "immediately"] in cells(shown)
     for node in ("node1", "node2"):
         cluster.restart(f"agent/{node}")
-    assert ["event_limit", "500", "default", "at once"] in cells(config(cluster, "view", "--node", "node1").stdout)
+    assert ["event_limit", "500", "default", "immediately"] in cells(config(cluster, "view", "--node", "node1").stdout)
 
 
 def cells(table: str) -> list[list[str]]:
@@ -70,7 +70,7 @@ def cells(table: str) -> list[list[str]]:
 async def test_every_replica_of_a_service_is_shown_and_changed(cluster: LocalCluster) -> None:
     config(cluster, "set", "--service", "policy", "log.level=debug")
     shown = cells(config(cluster, "view", "--service", "policy").stdout)
-    assert ["log.level", "debug", "changed while it runs", "at once", "all"] in shown
+    assert ["log.level", "debug", "changed while it runs", "immediately", "all"] in shown
     cluster.restart("service/policy-2")
     differing = cells(config(cluster, "diff", "--service", "policy", code=1).stdout)
     assert [[row[1], row[-1]] for row in differing[1:]] == [["debug", "policy-1"], ["info", "policy-2"]]

@@ -78,7 +78,7 @@ async def test_kubectl_shows_what_is_exported_and_it_is_written_once(
             assert identity[:2] == [str(row.identity), "shop"]
             (member,) = await wait_until(partial(shown, apiserver, "cn"))
             assert member[:3] == ["node1", one.registered.node.gateways[0], "192.0.2.1"]
-            assert "pod/web Policy denied ingress from a pod of another" in " ".join((await wait_until(events))[0])
+            assert "pod/web Policy denied ingress from a pod in another" in " ".join((await wait_until(events))[0])
         async with stage.inside("kubernetes", "b", **settings):
             await publish(stage, one.registered, "shop/db", 2, app="web")
             await wait_until(partial(shown, apiserver, "cep", "-n", "shop", "db"))

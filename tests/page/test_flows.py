@@ -49,7 +49,7 @@ def test_a_filter_is_in_the_address_and_the_token_is_not(page: Page, link: str, 
     tolerated.append("400")
     page.get_by_label("Filter").fill("--port http")
     page.keyboard.press("Enter")
-    expect(page.get_by_role("alert")).to_contain_text("--port: 'http' is no number")
+    expect(page.get_by_role("alert")).to_contain_text("--port: 'http' is not a number")
     page.go_back()
     expect(page.locator(".wire")).to_have_count(2)
 
@@ -57,13 +57,13 @@ def test_a_filter_is_in_the_address_and_the_token_is_not(page: Page, link: str, 
 def test_what_if_names_the_flows_that_would_be_cut_or_the_mistake(page: Page, link: str, tolerated: list[str]) -> None:
     page.goto(with_query(link, view="what-if"))
     page.get_by_label("Policy").fill(WITHOUT_CART)
-    button(page, "Judge").click()
-    expect(page.get_by_role("table", name="would be cut").locator("tbody tr")).to_contain_text(
+    button(page, "Evaluate").click()
+    expect(page.get_by_role("table", name="would be denied").locator("tbody tr")).to_contain_text(
         "shop/frontendshop/cart80/TCP"
     )
     tolerated.append("400")
     page.get_by_label("Policy").fill(WITHOUT_CART.replace("egress:", "egres:"))
-    button(page, "Judge").click()
+    button(page, "Evaluate").click()
     expect(page.get_by_role("alert")).to_contain_text(re.compile(r"\d+:\d+: .*egres"))
 
 
@@ -77,7 +77,7 @@ def test_a_suggestion_mends_its_drop_and_the_slider_shows_how_it_was(
     details.locator("summary", has_text="shop/default-deny").click()
     expect(details.get_by_text("podSelector: {}")).to_be_visible()
     button(page, "Try it").click()
-    expect(page.get_by_role("table", name="let through")).to_contain_text("edge/monitoringshop/catalog")
+    expect(page.get_by_role("table", name="would be allowed")).to_contain_text("edge/monitoringshop/catalog")
     suggestion = page.get_by_label("Policy").input_value()
     page.go_back()
     expect(button(page, f"{SCRAPE}: dropped")).to_be_visible()
@@ -85,12 +85,12 @@ def test_a_suggestion_mends_its_drop_and_the_slider_shows_how_it_was(
     Policies(cluster).apply(suggestion)
     try:
         expect(button(page, f"{SCRAPE}: forwarded")).to_be_visible()
-        expect(details).to_contain_text("Allowed by the policies in force now")
+        expect(details).to_contain_text("Allowed by the current policies")
         mark = page.get_by_title(f"{name} created").last.bounding_box()
         assert mark
         page.mouse.click(mark["x"] - 20, mark["y"] + 16)
         expect(button(page, f"{SCRAPE}: dropped")).to_be_visible()
-        expect(details).to_contain_text("Denied by the policies of that time")
+        expect(details).to_contain_text("Denied by the policies at that time")
         button(page, "Live").click()
         expect(button(page, f"{SCRAPE}: forwarded")).to_be_visible()
     finally:

@@ -31,7 +31,7 @@ def test_a_node_that_hangs_is_silent_and_a_straggler(page: Page, link: str, clus
     finally:
         cluster.thaw("agent/node3")
         Policies(cluster).delete("edge/closed")
-    expect(propagation).to_contain_text("on 3 of 3 nodes")
+    expect(propagation).to_contain_text("on 3 of 3 affected nodes")
 
 
 def test_a_picture_says_that_it_is_stale_until_hubble_is_back(

@@ -46,7 +46,7 @@ def test_a_backend_that_goes_moves_a_hundredth_of_the_others_flows_at_most(seed:
 
 
 def test_a_size_that_is_no_prime_of_ours_is_refused() -> None:
-    with pytest.raises(ValueError, match="1000 is no size"):
+    with pytest.raises(ValueError, match="1000 is not a valid Maglev table size"):
         maglev_table([(b"a", 1)], 1000)
 
 

@@ -60,10 +60,10 @@ async def test_labels_of_a_reserved_identity_need_no_allocation(stage: Stage) ->
 @pytest.mark.parametrize(
     ("label", "reason"),
     [
-        ("reserved:host", "no workload has labels of this source"),
-        ("cidr:10.0.0.0/8", "no workload has labels of this source"),
-        ("node:zone=a", "no workload has labels of this source"),
-        ("named-port:http/TCP/80", "no workload has labels of this source"),
+        ("reserved:host", "this label source is not allowed for workloads"),
+        ("cidr:10.0.0.0/8", "this label source is not allowed for workloads"),
+        ("node:zone=a", "this label source is not allowed for workloads"),
+        ("named-port:http/TCP/80", "this label source is not allowed for workloads"),
         ("io.kubernetes.pod.namespace=bank", "the endpoint's namespace is"),
         ("io.cilium.k8s.namespace.labels.kubernetes.io/metadata.name=bank", "the endpoint's namespace is"),
     ],
@@ -186,5 +186,5 @@ async def test_labels_that_change_with_every_pod_make_no_identity(stage: Stage) 
         hashed = [f"pod-template-hash={number}" for number in range(3)]
         numbers = [await allocate(stage.bus, f"h{label}", "app=web", label) for label in hashed]
         assert set(numbers) == {plain}
-        with pytest.raises(Refused, match="none of them counts"):
+        with pytest.raises(Refused, match="none of the labels is identity-relevant"):
             await allocate(stage.bus, "h9", "pod-template-hash=1")

@@ -61,6 +61,6 @@ async def test_quorum_and_space_are_judged(members: list[Server], tmp_path: Path
                         await kvstore.put("ballast", bytes(500_000))
                 await says(stage, "DEGRADED: etcd: alarm NOSPACE")
                 members[2].kill()
-                await says(stage, f"quorum without {addresses[2]}; 2 of 3 members")
+                await says(stage, f"members outside the quorum: {addresses[2]}; 2 of 3 members")
                 members[1].kill()
                 await says(stage, "etcd ERROR no quorum; 1 of 3 members")

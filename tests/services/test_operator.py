@@ -31,7 +31,7 @@ async def test_what_needs_somebody_is_a_row_until_it_is_well_again(stage: Stage)
             return set(table.rows(ONE_SHARD))
 
         await wait_until(lambda: told() == {"pool/default", "policy/CiliumNetworkPolicy/shop/web"})
-        assert "nodes have 2 of the 2 blocks" in table.rows(ONE_SHARD)["pool/default"].text
+        assert "2 of the 2 blocks" in table.rows(ONE_SHARD)["pool/default"].text
         await stage.kvstore.delete(keys.policy("CiliumNetworkPolicy/shop/web"))
         await wait_until(lambda: told() == {"pool/default"})
 

@@ -385,7 +385,7 @@ async def test_no_new_authority_signs_before_everybody_trusts_it(secure: Secure)
     where = ("--cluster", "test", "--nats", secure.stage.nats.url, "pki", "rotate", "--directory", str(kept.path))
     switched = await asyncio.to_thread(cilia, *where, "--authority", "switch")
     assert switched.returncode == 1
-    assert f"policy: has a former one: copy {kept.path}/policy to its machine" in switched.stderr
+    assert f"policy: uses an outdated certificate: copy {kept.path}/policy to its machine" in switched.stderr
     assert "ipam:" not in switched.stderr
     assert "next" in kept.authorities()
 

@@ -61,7 +61,7 @@ def test_latin_1_is_refused_with_its_line_and_the_remedy(tmp_path):
     for read in (read_file, read_invitation, lambda _: _read_contexts(file)):
         with pytest.raises(BadInput, match=message):
             read(str(file))
-    with pytest.raises(BadConfig, match="a token is 16 to 512 characters"):
+    with pytest.raises(BadConfig, match="a token must be 16 to 512 ASCII characters"):
         read_token(file)
 
 

@@ -56,7 +56,9 @@ def program() -> int:
 def test_the_program_outlives_its_agent_is_replaced_by_the_next_and_goes_when_turned_off(config: Config) -> None:
     with started(config, UPLINK, BRIDGE) as hooks:
         assert hooks.status().desired == 1
-        assert hooks.status().last_error.startswith("TC balances in place of XDP: br0: its driver has no XDP")
+        assert hooks.status().last_error.startswith(
+            "load balancing uses TC instead of XDP: br0: its driver does not support XDP"
+        )
     assert (first := program())
     with started(config, UPLINK) as hooks:
         assert program() not in (0, first)
@@ -79,7 +81,7 @@ def test_it_follows_what_the_uplink_can_do(config: Config) -> None:
 
         assert look() == ""
         set_offload("port", Offload.GRO, is_on=False)
-        assert "eth0: its other end needs GRO" in look()
+        assert "eth0: its veth peer needs GRO" in look()
         ip("", ["link set port mtu 9000", "link set eth0 mtu 9000"])
         serve_xdp_peer("port")
         assert "eth0: its MTU is too large" in look()

@@ -114,14 +114,14 @@ def test_the_status_goes_by_a_probe_and_not_by_the_links(node: Node) -> None:
     node.serve(ONE)
     with inside(node.add_pod().path):
         node.hooks.repair()
-    assert "a probe didn't meet them" in node.hooks.status().last_error
+    assert "a test connection did not trigger them" in node.hooks.status().last_error
     assert not is_hooked()
 
 
 def test_without_cgroup2_the_status_says_so_until_there_is_one(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket_hooks, "mount_points", lambda _: [])
     node.serve(ONE)
-    assert node.hooks.status().last_error == "processes of the node may not reach services: no cgroup2 is mounted"
+    assert node.hooks.status().last_error == "host processes may be unable to reach Services: cgroup v2 is not mounted"
     monkeypatch.undo()
     assert (node.repair(), node.hooks.status().last_error, is_served(node)) == ([], "", True)
 
@@ -139,7 +139,7 @@ def test_a_private_cgroup_namespace_is_told_unless_the_root_is_mounted_or_held(
         return agent.stdout
 
     set_services(node.objects, service_view(ONE))
-    assert "only those below /sys/fs/cgroup do" in start_agent("")
+    assert "the socket hooks cover only /sys/fs/cgroup," in start_agent("")
     assert served(node, cgroups) == [True, True, False, False]
     as_compose_does = f"mount --rbind -o ro /sys/fs/cgroup {tmp_path} &&"
     for mounts in (as_compose_does, ""):
@@ -153,6 +153,6 @@ def test_a_named_cgroup_alone_is_served_and_one_that_is_none_is_named(
     node.serve(ONE)
     for wrong in (tmp_path, tmp_path / "missing"):
         node.start(cgroup=str(wrong))
-        assert f"balancer.cgroup: {wrong} is no directory of cgroup2" in node.hooks.status().last_error
+        assert f"balancer.cgroup: {wrong} is not a cgroup v2 directory" in node.hooks.status().last_error
     node.start(cgroup=str(cgroups[0]))
     assert (node.hooks.status().last_error, served(node, cgroups)) == ("", [True, True, False, False])

@@ -234,7 +234,7 @@ async def test_a_policy_that_finds_no_room_is_refused_by_name_and_the_older_one_
     many = {PolicyKey(False, Identity(0), 6, port, 16): PolicyEntry(False, 1) for port in range(10)}
     node.owners.resolve(web["identity"], many)
     refusal = await until(lambda: policy_error(node))
-    assert refusal == f"policy of identity {web['identity']}: 10 entries wanted, 6 free in cilia_policy"
+    assert refusal == f"policy of identity {web['identity']} needs 10 entries, but map cilia_policy has 6 free"
     assert len((await node.call("policy-get", id=web["id"]))["rules"]) == len(ALLOW_ALL)
     node.owners.resolve(web["identity"], ALLOW_ALL)
     await until(lambda: policy_error(node), gone=True)
@@ -302,8 +302,8 @@ async def test_a_second_agent_ends_at_once_and_takes_nothing_from_the_first(node
     pod = await node.add_pod("sole")
     first = await node.call("status")
     said = node.refused(state_directory=node.directory / "another", socket=node.directory / "another.sock")
-    assert f"another agent (process {first['pid']}) has {node.pins}" in said
-    assert f"another agent (process {first['pid']}) has" in node.refused()
+    assert f"another agent (process {first['pid']}) is using {node.pins}" in said
+    assert f"another agent (process {first['pid']}) is using" in node.refused()
     assert (await node.call("endpoint-get", id=pod["id"]))["state"] == "ready"
 
 

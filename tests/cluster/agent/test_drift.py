@@ -139,14 +139,14 @@ async def test_the_gateways_are_repaired(node: Node) -> None:
         with Map(get_pinned(node.pins / maps.GATEWAYS.name), maps.GATEWAYS) as gateways:
             before = dict(gateways.items())
             gateways.update(GatewayFamily.IPV4, packed(number("198.51.100.1")))
-    assert heard[0].found == (f"198.51.100.1 was there, not {web['gateway']}",)
+    assert heard[0].found == (f"gateway was 198.51.100.1, not {web['gateway']}",)
     with Map(get_pinned(node.pins / maps.GATEWAYS.name), maps.GATEWAYS) as gateways:
         assert dict(gateways.items()) == before
 
 
 @pytest.mark.parametrize(
     ("offset", "value", "said"),
-    [(0, 1 << 33, "its version was"), (16, 1, "it had a next version"), (20, 4242, "its identity was 4242")],
+    [(0, 1 << 33, "its version was"), (16, 1, "it had an unexpected pending"), (20, 4242, "its identity was 4242")],
 )
 async def test_the_words_of_subjects_are_repaired(node: Node, offset: int, value: int, said: str) -> None:
     """The audit bit, a pending switch, the identity."""

@@ -58,7 +58,7 @@ async def test_an_agent_of_another_name_ends_before_it_touches_the_kernel(node: 
     pins = node.pins.with_name(f"{node.pins.name}-renamed")
     try:
         said = node.refused(node="node2", pin_directory=pins)
-        assert "has the state of node 'node1' of cluster 'test', and this is node 'node2'" in said
+        assert "has the state of node 'node1' of cluster 'test', but this agent is node 'node2'" in said
         assert not list(pins.iterdir())
     finally:
         shutil.rmtree(pins, ignore_errors=True)

@@ -90,7 +90,7 @@ async def test_a_node_that_can_t_be_reached_is_named_until_it_can(node: Node) ->
     async def is_named() -> bool:
         loops = (await node.call("status"))["loops"]
         error = next(loop["last_error"] for loop in loops if loop["name"] == "routes")
-        return bool(error == "route to 10.80.0.0/24: Network is unreachable")
+        return bool(error == "failed to update route to 10.80.0.0/24: Network is unreachable")
 
     await wait_until(is_named)
     publish(node, removes=(A,))

@@ -52,7 +52,7 @@ async def test_teardown_is_refused_while_the_agent_runs(node: Node) -> None:
     before = set(devices())
     done = tear_down(node)
     assert done.returncode == 1
-    assert f"has {node.directory / 'state'}; stop it first" in done.stderr
+    assert f"is using {node.directory / 'state'}; stop it first" in done.stderr
     assert set(devices()) == before
 
 

@@ -31,7 +31,7 @@ spec:
   ingress: []
   ingressDeny: [{}]
 """
-LIMITED = "above the limit of their pod or node"
+LIMITED = "over the pod or node rate limit"
 CLUSTER_CONFIG = Configuration(nodes=1)
 
 

@@ -47,7 +47,7 @@ def test_no_policy_lets_a_pod_reach_the_control_plane(cluster: LocalCluster, pol
         assert reaches(cluster.layout.namespace("node1"), port, 30)
         assert not reaches(thief.network, port, 0.3)
     explained = policies.cilia("policy", "explain", "--from", thief.name, "--to", str(HUB_ADDRESS), "--port", "2379")
-    assert "denied: such packets never pass" in explained.stdout
+    assert "denied: such packets are always dropped" in explained.stdout
 
 
 def test_only_root_reads_the_files_of_local_clusters(cluster: LocalCluster) -> None:

@@ -68,6 +68,6 @@ def test_no_packet_is_lost_and_the_flow_goes_on_by_tc_when_the_other_end_stops_t
     block_until(lambda: forwarded_after_questions() >= enough)
     with inside(netns_path(site.cluster.layout.hub)):
         set_offload(PORT, Offload.GRO, is_on=False)
-    warning = "TC balances in place of XDP: eth0: its other end needs GRO"
+    warning = "load balancing uses TC instead of XDP: eth0: its veth peer needs GRO"
     block_until(lambda: warning in cilia("--cluster", site.cluster.layout.name, "status").stdout)
     assert forwarded_by_xdp(site) == forwarded_after_questions()

@@ -199,7 +199,7 @@ async def test_containers_on_other_networks_are_named_as_not_protected(
     podman.run("ours")
     with pytest.raises(subprocess.CalledProcessError) as refused:
         podman.run("torn", "--network", "foreign", "--annotation", "cilia.io/labels=app=web")
-    assert "give it '--network none'" in refused.value.stderr
+    assert "use '--network none'" in refused.value.stderr
     podman("rm", "torn")
     podman.run("stranger", "--network", "foreign")
     stranger = podman("inspect", "-f", "{{.Id}}", "stranger")

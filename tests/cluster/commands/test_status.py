@@ -47,7 +47,7 @@ def test_whatever_lets_denied_packets_through_is_the_verdict(cilia: Shell) -> No
         ("policy mode never", "policy mode default", "enforcement: mode never"),
         ("policy audit on", "policy audit off", "enforcement: audit on"),
         ("policy audit on shop/db", "policy audit off shop/db", "1 audited"),
-        ("endpoint audit shop/db on", "endpoint audit shop/db off", "1 endpoint under audit"),
+        ("endpoint audit shop/db on", "endpoint audit shop/db off", "1 endpoint in audit mode"),
     ):
         cilia(do)
         assert cilia.until("status --brief --strict", "WARNING: ", said).code == 1
@@ -57,7 +57,7 @@ def test_whatever_lets_denied_packets_through_is_the_verdict(cilia: Shell) -> No
 def test_dead_processes_are_named_and_restarted(cluster: LocalCluster, cilia: Shell) -> None:
     for name in ("policy-1", "policy-2", "ipam-1", "ipam-2", "recorder-2"):
         cluster.kill(f"service/{name}")
-    told = ("policy ERROR no replica answers", "ipam ERROR no replica answers", "recorder ERROR 1 of 2 replicas")
+    told = ("policy ERROR no replica responds", "ipam ERROR no replica responds", "recorder ERROR 1 of 2 replicas")
     try:
         run = cilia.until("status", *told, "node2 ready", "'cilia cluster restart service/policy-2'")
         assert (run.code, run.out.split()[0]) == (1, "DEGRADED:")
@@ -67,32 +67,32 @@ def test_dead_processes_are_named_and_restarted(cluster: LocalCluster, cilia: Sh
 
 def test_frozen_parts_hide_nothing_of_the_others(cluster: LocalCluster, cilia: Shell) -> None:
     with frozen(cluster, "service/identity-1", "service/identity-2", "service/operator-2", "agent/node1"):
-        told = ("identity ERROR no replica answers", "operator ERROR 1 of 2", "node1 ERROR", "policy OK", "node2 ready")
-        run = cilia.until("status", *told)
-        assert (run.code, run.err) == (1, "waiting for parts that don't answer\n")
+        told = ("identity ERROR no replica responds", "operator ERROR 1 of 2", "node1 ERROR", "policy OK")
+        run = cilia.until("status", *told, "node2 ready")
+        assert (run.code, run.err) == (1, "waiting for unresponsive components\n")
 
 
 @pytest.mark.usefixtures("db")
 def test_a_node_that_is_cut_off_is_a_straggler(cluster: LocalCluster, cilia: Shell) -> None:
     with partition(cluster, "agent/node2", "nats", Way.BACK):
         revision = cilia("apply -f - -o json", isolate("db")).json["revision"]
-        assert cilia.until("status", f"revision {revision} is not in force on node2", "node2 ERROR").code == 1
+        assert cilia.until("status", f"revision {revision} is not enforced on node2", "node2 ERROR").code == 1
         assert cilia("policy list").table[1][3] == "pending on node2"
     cilia.until("policy list", "1 in force")
 
 
 def test_an_etcd_that_hangs_is_the_first_thing_said(cluster: LocalCluster, cilia: Shell) -> None:
     with frozen(cluster, "etcd"):
-        assert cilia.until("status --brief", "DEGRADED: etcd: no member answers").code == 1
+        assert cilia.until("status --brief", "DEGRADED: etcd: no member responds").code == 1
 
 
 def test_a_bus_that_hangs_is_said_by_status_and_by_a_monitor(cluster: LocalCluster, cilia: Shell) -> None:
     with cilia.following("monitor") as shows:
         shows("listening")
         with frozen(cluster, "nats"):
-            assert cilia("status", code=3).out.startswith("UNREACHABLE: the bus doesn't answer")
-            shows("warning: the bus doesn't answer")
-        shows("the bus is back")
+            assert cilia("status", code=3).out.startswith("UNREACHABLE: cannot connect to the bus")
+            shows("warning: lost the connection to the bus")
+        shows("reconnected to the bus")
 
 
 def test_logs_are_followed_across_a_restart(cilia: Shell) -> None:

@@ -197,7 +197,7 @@ def test_a_route_that_cannot_be_written_again_degrades_the_status(cluster: Local
         pytest.skip("native routing has no tunnel")
     on_node1(cluster, "sysctl -q net.ipv6.conf.cilia_vxlan.disable_ipv6=1")
     try:
-        block_until(lambda: status(cluster).ailment.startswith("route to "))
+        block_until(lambda: status(cluster).ailment.startswith("failed to update route to "))
         block_until(lambda: status(cluster).state == "degraded")
     finally:
         on_node1(cluster, "sysctl -q net.ipv6.conf.cilia_vxlan.disable_ipv6=0")
@@ -257,7 +257,7 @@ def test_a_server_of_the_host_gets_the_probes_port_and_status_says_so(cluster: L
         server.bind((address, 4241))
         server.listen()
         server.settimeout(10)
-        block_until(lambda: "a server of the host uses TCP port 4241" in status(cluster).health.endpoint_error)
+        block_until(lambda: "a process on the host uses TCP port 4241" in status(cluster).health.endpoint_error)
         with closing(cluster.host("node2").open_socket(socket.SOCK_STREAM)) as client:
             client.settimeout(10)
             client.connect((address, 4241))

@@ -110,7 +110,7 @@ async def test_a_new_replica_hides_nothing_of_an_old_one(
         await wait_while(missing)
         new = processes.start(cluster.layout, name, old.namespace, (*old.command, *own), forks=True)
         try:
-            block_until(lambda: "another replica keeps history" in cluster.layout.log(name).read_text())
+            block_until(lambda: "another replica that records history" in cluster.layout.log(name).read_text())
             assert [len(await missing()) for _ in range(10)] == [0] * 10  # the bus draws lots
             assert all("shop/db" in cilia(f"at {then} policy").out for _ in range(3))
         finally:

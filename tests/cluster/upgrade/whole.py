@@ -50,7 +50,19 @@ flow that starts during the switch may lose its reply.
 """
 OPTIONAL_PERMISSION: Final = re.compile(r"\.flow\.[^.]+$")
 """``flow.<node>``, which is used only with the agent's setting ``flows``; format 2 lacked that."""
-ALARMS: Final = ("Traceback", "somebody else changed", "the bus refuses", "is damaged", "can't be read")
+ALARMS: Final = (
+    "Traceback",
+    "somebody else changed",
+    "repaired an external change",
+    "failed to program Service",
+    "failed to read flows",
+    "failed to read ip_local_port_range",
+    "the bus refuses",
+    "is damaged",
+    "can't be read",
+    "failed to decode",
+    "failed to read its export",
+)
 """Log messages that an upgrade must not cause."""
 
 

@@ -210,14 +210,14 @@ async def test_an_agent_is_ready_only_once_a_pod_would_be_connected(site: Site, 
             return text in status.ailment and status.state != "ready"
         return False
 
-    await wait_until(partial(is_ailing, "has not told of a Node 'node2'"))
+    await wait_until(partial(is_ailing, "has not published Node 'node2'"))
     site.tell_node("node2", pod_cidrs=POD_CIDRS["node1"])
     async with site.publishing():
-        await wait_until(partial(is_ailing, "is still that of node 'node1'"))
+        await wait_until(partial(is_ailing, "is still allocated to node 'node1'"))
         assert not file.exists()
         site.tell_node("node2", pod_cidrs=others)
         await wait_until(file.exists)
-        assert is_ailing("the policy service has not been heard")
+        assert is_ailing("no data received from the policy component")
         site.cluster.start("service/policy-1", wait=False)
         await wait_until(lambda: site.status("node2").state == "ready")
         web, client = await site.pod("node2", "web"), await site.pod("node1", "client")

@@ -96,19 +96,19 @@ def test_only_the_token_of_an_agents_living_pod_gets_a_certificate(
     assert str(identify(join(hosts[0], "a.example", tmp_path / "good"))) == "agent.a-example"
     unbound = apiserver.kubectl("create", "token", "cilia-agent", "-n", NAMESPACE, "--audience=cilia-issuer").strip()
     for token, reason in (
-        (token_of(apiserver, "a.example", audience=""), "no good for cilia-issuer"),
-        (token_of(apiserver, "a.example", "cilia-kubernetes"), "is of system:serviceaccount:cilia-system:cilia-kub"),
+        (token_of(apiserver, "a.example", audience=""), "not valid for audience cilia-issuer"),
+        (token_of(apiserver, "a.example", "cilia-kubernetes"), "to system:serviceaccount:cilia-system:cilia-kub"),
         (token_of(apiserver, "nowhere"), "there is no Node nowhere"),
-        (unbound, "of no pod on a node"),
-        (apiserver.credentials.admin_token, "no good for cilia-issuer"),
-        ("forged", "no good for cilia-issuer"),
+        (unbound, "not bound to a pod on a node"),
+        (apiserver.credentials.admin_token, "not valid for audience cilia-issuer"),
+        ("forged", "not valid for audience cilia-issuer"),
     ):
         with pytest.raises(Unavailable, match=reason):
             enrol(hosts[0], token, tmp_path / "bad")
     dead = token_of(apiserver, "dead")
     apiserver.kubectl("delete", "pod", "cilia-agent.dead", "-n", NAMESPACE, "--force")
     add_node(apiserver, "dead")
-    with pytest.raises(Unavailable, match="no good for cilia-issuer"):
+    with pytest.raises(Unavailable, match="not valid for audience cilia-issuer"):
         enrol(hosts[0], dead, tmp_path / "bad")
 
 

@@ -133,5 +133,5 @@ async def test_a_node_cannot_claim_the_node_of_another(stage: Stage) -> None:
     async with stage.inside("ipam"):
         await register(stage.bus, "one")
         forged = RegisterNode(NodeName("two"), "192.0.2.2", in_kubernetes="one")
-        with pytest.raises(Refused, match="is not the name of the Node of 'two'"):
+        with pytest.raises(Refused, match="is not the Kubernetes Node name of node 'two'"):
             await stage.bus.request(stage.bus.subjects.request("ipam", "register"), forged, Registered)

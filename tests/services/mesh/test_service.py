@@ -74,7 +74,7 @@ async def test_of_clusters_that_claim_the_same_at_two_replicas_one_is_connected(
         rivals = [remote(f"r{number}", 2, f"10.{number}.0.0/16") for number in range(2, 10)]
         answers = await asyncio.gather(*map(connect, rivals))
         winner = rivals[answers.index("")].membership.name
-        assert sum(f"and {winner} both have the id 2" in each for each in answers) == len(rivals) - 1
+        assert sum(f"and {winner} both have ID 2" in each for each in answers) == len(rivals) - 1
         await wait_until(lambda: set(table.rows(ONE_SHARD)) == {stage.cluster, winner})
         await ask(stage.bus, "mesh", "disconnect", Disconnect(winner, 0), Empty)
         await wait_until(lambda: not table.rows(ONE_SHARD))

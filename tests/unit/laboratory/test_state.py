@@ -53,7 +53,7 @@ def test_a_cluster_without_a_state_file_is_none_but_left_something(directory: Pa
     (directory / "begun").mkdir()
     ONE.save()
     assert names_on_disk() == ("begun", "one")
-    with pytest.raises(NoSuchCluster, match="there are: one"):
+    with pytest.raises(NoSuchCluster, match="local clusters: one"):
         load_state("begun")
 
 

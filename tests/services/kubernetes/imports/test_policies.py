@@ -54,7 +54,7 @@ async def test_a_refused_generation_says_why_leaves_the_former_and_holds_up_no_o
         for number, (words, body) in enumerate(mistakes.items()):
             rig.api.apply(body, cnp("good", 1000 + number, "cache"))
             assert (await rig.wait_reason("Valid", "Invalid"))["message"].startswith(words)
-            assert rig.conditions()["InForce"]["message"] == "the version that was accepted last stays in force"
+            assert rig.conditions()["InForce"]["message"] == "the last accepted version is still enforced"
             await rig.wait_reason("InForce", "Realised", "shop/good")
             assert (await rig.stored())[f"{CNP}/shop/db"] == cnp()
         rig.api.apply(cnp())
@@ -126,13 +126,13 @@ async def test_in_force_counts_the_nodes_that_have_acknowledged(rig: Rig, monkey
         await rig.wait_stored("db")
         await rig.acknowledge(*nodes[1:])
         await wait_until(lambda: "99" in rig.conditions().get("InForce", {}).get("message", ""))
-        assert rig.conditions()["InForce"]["message"] == "in force on 99 of 100 nodes; waiting for n00"
+        assert rig.conditions()["InForce"]["message"] == "enforced on 99 of 100 nodes; waiting for n00"
         await rig.acknowledge(nodes[0])
-        assert (await rig.wait_reason("InForce", "Realised"))["message"] == "in force on 100 of 100 nodes"
+        assert (await rig.wait_reason("InForce", "Realised"))["message"] == "enforced on 100 of 100 nodes"
         assert len(rig.patches) <= 5
         await rig.place("late", host=200)
         await rig.acknowledge("late")
-        await wait_until(lambda: rig.conditions()["InForce"]["message"] == "in force on 101 of 101 nodes")
+        await wait_until(lambda: rig.conditions()["InForce"]["message"] == "enforced on 101 of 101 nodes")
 
 
 async def test_the_enforcement_mode_shows_in_every_policy(rig: Rig) -> None:

@@ -88,13 +88,13 @@ async def test_the_past_is_one_update_that_says_if_it_is_cut_short(
 @pytest.mark.parametrize(
     ("field", "value", "said"),
     [
-        ("filter", "--port http", "--port: 'http' is no number"),
+        ("filter", "--port http", "--port: 'http' is not a number"),
         ("filter", "--namespce a", "did you mean --namespace?"),
         ("filter", "--help", "'--help' is not a filter"),
         ("filter", "@/etc/passwd", "is not a filter"),
         ("filter", "--pod 'a", "No closing quotation"),
         ("filter", "--node 'a.status b'", "is not a valid node name"),
-        ("filter", "--not", "must stand before a filter"),
+        ("filter", "--not", "must be followed by a filter"),
         ("filter", "-n a " * 300, "at most 1,024"),
         ("at", "noon", "at: 'noon' is not a valid time"),
         ("at", "9999-01-01T00:00:00Z", "is not a valid time"),

@@ -44,8 +44,8 @@ def test_too_little_coverage_fails_and_full_coverage_passes() -> None:
 def test_a_broken_case_is_named_with_the_reason() -> None:
     done = run([case("lab/bench", "sql/TCP", "allowed", name="the lab reads orders")])
     assert done.returncode == 1
-    assert "BROKEN the lab reads orders: allowed is expected" in done.stdout
-    assert "wants namespace=shop; here namespace=lab" in done.stdout
+    assert "BROKEN the lab reads orders: expected allowed" in done.stdout
+    assert "requires namespace=shop; found namespace=lab" in done.stdout
 
 
 def test_results_are_json_as_well() -> None:

@@ -163,7 +163,7 @@ def test_a_flow_is_explained_without_a_cluster() -> None:
     done = cilia("policy", *arguments, text=json.dumps(SHOP))
     assert done.returncode == 0, done.stderr
     assert "lab/bench -> shop/db 5432/TCP: DENIED" in done.stdout
-    assert "peer: namespace: wants namespace=shop; here namespace=lab" in done.stdout
+    assert "peer: namespace: requires namespace=shop; found namespace=lab" in done.stdout
     assert "k8s:io.kubernetes.pod.namespace: lab" in done.stdout
 
 
