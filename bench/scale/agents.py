@@ -33,13 +33,13 @@ from cilia.lifecycle import supervise
 from cilia.logs import LogConfig, open_logs
 from cilia.metrics import Metrics, rss_bytes
 from laboratory.simulation.kernel.node import MemoryNode
-from services.agent.__main__ import open_rooms
+from services.agent.__main__ import open_subsystems
 from services.agent.config import Config, HealthConfig
-from services.agent.endpoint.room import EndpointRoom
-from services.agent.node.room import NodeRoom
-from services.agent.room import Room, join_loops
+from services.agent.endpoint.subsystem import EndpointSubsystem
+from services.agent.node.subsystem import NodeSubsystem
+from services.agent.subsystem import Subsystem, join_loops
 
-T = TypeVar("T", bound=Room)
+T = TypeVar("T", bound=Subsystem)
 
 LOOK_SECONDS: Final = 0.05
 """Pause between two looks at whether an agent has settled."""
@@ -84,25 +84,25 @@ class SimulatedAgent:
             open_bus(config.nats, cluster=config.cluster, name=f"agent.{config.node}") as bus,
             AsyncExitStack() as stack,
         ):
-            rooms = await open_rooms(config, self.kernel.open_kernel(), bus, Metrics(), stack)
-            looking = asyncio.create_task(_settle(rooms))
+            subsystems = await open_subsystems(config, self.kernel.open_kernel(), bus, Metrics(), stack)
+            looking = asyncio.create_task(_settle(subsystems))
             looking.add_done_callback(
                 lambda _: None if looking.cancelled() else settled.set_result(time.monotonic() - began)
             )
             try:
-                await supervise(join_loops(rooms), stop=stop)
+                await supervise(join_loops(subsystems), stop=stop)
             finally:
                 looking.cancel()
 
 
-async def _settle(rooms: list[Room]) -> None:
+async def _settle(subsystems: list[Subsystem]) -> None:
     """Wait until all tables are there, and all pods have their policy."""
-    node, endpoints = _room(rooms, NodeRoom), _room(rooms, EndpointRoom)
+    node, endpoints = _subsystem(subsystems, NodeSubsystem), _subsystem(subsystems, EndpointSubsystem)
 
     def is_settled() -> bool:
         return (
             endpoints.ready() == len(endpoints.endpoints)
-            and not any(status.pending for room in rooms for status in room.statuses())
+            and not any(status.pending for subsystem in subsystems for status in subsystem.statuses())
             and all(table.complete for table in node.tables.named().values())
         )
 
@@ -110,8 +110,8 @@ async def _settle(rooms: list[Room]) -> None:
         await asyncio.sleep(LOOK_SECONDS)
 
 
-def _room(rooms: Iterable[Room], kind: type[T]) -> T:
-    return next(room for room in rooms if isinstance(room, kind))
+def _subsystem(subsystems: Iterable[Subsystem], kind: type[T]) -> T:
+    return next(subsystem for subsystem in subsystems if isinstance(subsystem, kind))
 
 
 def held_bytes(kernel: MemoryNode) -> int:

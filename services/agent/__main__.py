@@ -1,6 +1,6 @@
 """Entry point of the node agent: sets up the data plane, the bus and the agent's subsystems.
 
-It then supervises the loops of those subsystems (:mod:`services.agent.room`).
+It then supervises the loops of those subsystems (:mod:`services.agent.subsystem`).
 """
 
 import asyncio
@@ -9,49 +9,49 @@ from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from signal import SIGINT, SIGTERM
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from cilia.bus import Bus, open_bus
 from cilia.lifecycle import run_service, stop_on_signals, supervise
 from cilia.metrics import Metrics
 from cilia.settings import RunningSettings
 from cilia.telemetry import open_telemetry
-from services.agent.announcer.room import AnnouncerRoom
-from services.agent.api.room import ApiRoom
+from services.agent.announcer.subsystem import AnnouncerSubsystem
 from services.agent.api.status import Status
-from services.agent.balancer.room import BalancerRoom
-from services.agent.checks.room import CheckRoom
+from services.agent.api.subsystem import ApiSubsystem
+from services.agent.balancer.subsystem import BalancerSubsystem
+from services.agent.checks.subsystem import CheckSubsystem
 from services.agent.cni.deletions import Deletions
-from services.agent.cni.room import CniRoom
+from services.agent.cni.subsystem import CniSubsystem
 from services.agent.config import OWN_SETTINGS, Config
-from services.agent.conntrack.room import ConntrackRoom
+from services.agent.conntrack.subsystem import ConntrackSubsystem
 from services.agent.drift.loop import Look
 from services.agent.drift.reporter import DriftReporter
-from services.agent.drift.room import DriftRoom, LookGroup
-from services.agent.endpoint.room import EndpointRoom, PodStore
-from services.agent.events.room import EventRoom
+from services.agent.drift.subsystem import DriftSubsystem, LookGroup
+from services.agent.endpoint.subsystem import EndpointSubsystem, PodStore
 from services.agent.events.sources import note_drift, note_endpoint, note_peer, note_policy
-from services.agent.flows.room import FlowRoom
+from services.agent.events.subsystem import EventSubsystem
+from services.agent.flows.subsystem import FlowSubsystem
 from services.agent.health.endpoint import HealthEndpoint
 from services.agent.health.link import HealthLink
 from services.agent.health.node_port import HealthPort
-from services.agent.health.room import HealthRoom
-from services.agent.host.room import HostRoom
-from services.agent.ipcache.room import IpcacheRoom
+from services.agent.health.subsystem import HealthSubsystem
+from services.agent.host.subsystem import HostSubsystem
+from services.agent.ipcache.subsystem import IpcacheSubsystem
 from services.agent.kernel import Kernel, open_kernel
 from services.agent.lock import lock_node
-from services.agent.mesh.room import MeshRoom
+from services.agent.mesh.subsystem import MeshSubsystem
 from services.agent.metrics.pressure import Pressure
-from services.agent.nat.room import NatRoom
-from services.agent.node.room import NodeRoom
-from services.agent.policy.room import PolicyRoom
-from services.agent.probes.room import ProbeRoom
-from services.agent.room import Room, join_loops
-from services.agent.routes.room import RouteRoom
-from services.agent.sockets.room import SocketRoom
-from services.agent.workloads.room import WorkloadRoom
+from services.agent.nat.subsystem import NatSubsystem
+from services.agent.node.subsystem import NodeSubsystem
+from services.agent.policy.subsystem import PolicySubsystem
+from services.agent.probes.subsystem import ProbeSubsystem
+from services.agent.routes.subsystem import RouteSubsystem
+from services.agent.sockets.subsystem import SocketSubsystem
+from services.agent.subsystem import Subsystem, join_loops
+from services.agent.workloads.subsystem import WorkloadSubsystem
 
-R = TypeVar("R", bound=Room)
+R = TypeVar("R", bound=Subsystem)
 
 
 async def run(config: Config) -> None:
@@ -70,88 +70,125 @@ async def run_over(kernel: Kernel, config: Config, stop: asyncio.Event) -> None:
         open_bus(config.nats, cluster=config.cluster, name=f"agent.{config.node}") as bus,
         AsyncExitStack() as stack,
     ):
-        rooms = await open_rooms(config, kernel, bus, metrics, stack)
+        subsystems = await open_subsystems(config, kernel, bus, metrics, stack)
         stack.enter_context(open_telemetry(config.telemetry, "agent", metrics, config.node))
-        await supervise(join_loops(rooms), stop=stop)
+        await supervise(join_loops(subsystems), stop=stop)
 
 
-async def open_rooms(config: Config, kernel: Kernel, bus: Bus, metrics: Metrics, stack: AsyncExitStack) -> list[Room]:
-    """Open the rooms, each over those before it, and join them; state has come back by then.
+class _Core(NamedTuple):
+    """The subsystems that program the data plane or read its flows."""
+
+    node: NodeSubsystem
+    host: HostSubsystem
+    ipcache: IpcacheSubsystem
+    routes: RouteSubsystem
+    nat: NatSubsystem
+    policy: PolicySubsystem
+    conntrack: ConntrackSubsystem
+    endpoints: EndpointSubsystem
+    flows: FlowSubsystem
+    balancer: BalancerSubsystem
+    mesh: MeshSubsystem
+    sockets: SocketSubsystem
+
+
+def _close_with(stack: AsyncExitStack, subsystem: R) -> R:
+    stack.callback(subsystem.close)
+    return subsystem
+
+
+async def _open_core(config: Config, kernel: Kernel, bus: Bus, store: PodStore, stack: AsyncExitStack) -> _Core:
+    def opened(subsystem: R) -> R:
+        return _close_with(stack, subsystem)
+
+    node = opened(NodeSubsystem(config, kernel, bus))
+    policy = opened(PolicySubsystem(config, kernel, bus, node.tables, store.count))
+    conntrack = opened(ConntrackSubsystem(config, kernel))
+    ipcache = opened(IpcacheSubsystem(config, kernel, node, policy.reconciler, lambda: conntrack.gc.peers))
+    host = opened(await HostSubsystem.open(kernel, node, ipcache.revisions.renew))
+    host.tell(lambda: ipcache.reconciler.set_host_addresses(host.addresses.own))
+    policy.peers = ipcache.peers
+    routes = opened(await RouteSubsystem.open(config, kernel, node.tables, stack))
+    nat = opened(NatSubsystem(config, kernel, node.tables))
+    balancer = opened(BalancerSubsystem(config, kernel, node, lambda: len(store.endpoints)))
+    endpoints = opened(
+        await EndpointSubsystem.open(config, kernel, store, node, policy.reconciler, ipcache, conntrack.gc.purge)
+    )
+    flows = opened(
+        FlowSubsystem(config, kernel, node, store.endpoints, policy.reconciler, conntrack=conntrack, balancer=balancer)
+    )
+    sockets = opened(SocketSubsystem(config, kernel, balancer, store.endpoints))
+    gc, services = conntrack.gc, balancer.directory
+    mesh = opened(
+        MeshSubsystem(config, kernel, node, ipcache, routes, conntrack=gc, services=services, sinks=flows.sinks)
+    )
+    return _Core(node, host, ipcache, routes, nat, policy, conntrack, endpoints, flows, balancer, mesh, sockets)
+
+
+async def open_subsystems(
+    config: Config, kernel: Kernel, bus: Bus, metrics: Metrics, stack: AsyncExitStack
+) -> list[Subsystem]:
+    """Open the subsystems in dependency order, restore their state, and connect them.
 
     Args:
         stack: Closes them.
     """
-
-    def opened(room: R) -> R:
-        stack.callback(room.close)
-        return room
-
-    events = EventRoom(bus, config.node)
+    events = EventSubsystem(bus, config.node)
     store = PodStore(config)
     store.endpoints.listeners.append(partial(note_endpoint, events.log))
     deletions = Deletions(Path(config.cni_deletions))
     deletions.mark(store.endpoints)
-    node = opened(NodeRoom(config, kernel, bus))
-    policy = opened(PolicyRoom(config, kernel, bus, node.tables, store.count))
-    conntrack = opened(ConntrackRoom(config, kernel))
-    ipcache = opened(IpcacheRoom(config, kernel, node, policy.reconciler, lambda: conntrack.gc.peers))
-    host = opened(await HostRoom.open(kernel, node, ipcache.revisions.renew))
-    host.tell(lambda: ipcache.reconciler.set_host_addresses(host.addresses.own))
-    policy.peers = ipcache.peers
-    routes = opened(await RouteRoom.open(config, kernel, node.tables, stack))
-    nat = opened(NatRoom(config, kernel, node.tables))
-    balancer = opened(BalancerRoom(config, kernel, node, lambda: len(store.endpoints)))
-    endpoints = opened(
-        await EndpointRoom.open(config, kernel, store, node, policy.reconciler, ipcache, conntrack.gc.purge)
-    )
-    flows = opened(
-        FlowRoom(config, kernel, node, store.endpoints, policy.reconciler, conntrack=conntrack, balancer=balancer)
-    )
-    sockets = opened(SocketRoom(config, kernel, balancer, store.endpoints))
-    gc, services = conntrack.gc, balancer.directory
-    mesh = opened(MeshRoom(config, kernel, node, ipcache, routes, conntrack=gc, services=services, sinks=flows.sinks))
+    core = await _open_core(config, kernel, bus, store, stack)
+    node, host, ipcache, routes, nat, policy, conntrack, endpoints, flows, balancer, mesh, sockets = core
     addresses = ipcache.looks() | host.looks() | endpoints.looks() | node.looks() | nat.looks() | balancer.looks()
     addresses |= sockets.looks() | mesh.looks()
     health_link = HealthLink(kernel, endpoints.links, endpoints.table)
     looks = _group_looks(config, kernel, policy, endpoints, health_link, routes, addresses)
-    drift = opened(DriftRoom(DriftReporter(bus, config.node), looks))
+    drift = _close_with(stack, DriftSubsystem(DriftReporter(bus, config.node), looks))
     health_endpoint = _health_endpoint(config, health_link, balancer, store)
-    health = HealthRoom(config, partial(note_peer, events.log), health_endpoint)
+    health = HealthSubsystem(config, partial(note_peer, events.log), health_endpoint)
 
     policy.acknowledgements.listeners.append(partial(note_policy, events.log))
     drift.reporter.listeners.append(partial(note_drift, events.log))
     node.feeds += [ipcache.feed_nodes, routes.reconciler.feed, nat.reconciler.feed, health.feed]
     node.registered += [ipcache.registered, routes.registered, host.registered, health_endpoint.registered]
     node.comparisons.append(endpoints.compare)
-    workloads = WorkloadRoom(config, node, endpoints, host, balancer) if config.kubernetes.enabled else None
-    cni = opened(CniRoom(config, kernel, node, endpoints, deletions, workloads.pods if workloads else None))
-    probes = opened(ProbeRoom(kernel, endpoints, echo_port=config.health.port))
-    rooms: list[Room] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints, flows, cni]
-    rooms += [balancer, mesh, sockets, probes, events, health, *filter(None, [workloads])]
-    rooms.append(opened(CheckRoom(config, node, balancer.directory, events.log)))
-    rooms.append(AnnouncerRoom(config.cluster, kernel, bus, balancer.directory, events.log))
-    rooms += map(opened, _optional_rooms(config, flows, events))
-    status = _status(config, kernel, node, endpoints, cni, health, rooms)
-    _measure(metrics, kernel, status, rooms)
-    calls = {name: call for room in rooms for name, call in room.calls().items()}
-    return [*rooms, ApiRoom(config, kernel, node, endpoints, policy, ipcache, status, metrics, calls, flows.sinks)]
+    workloads = WorkloadSubsystem(config, node, endpoints, host, balancer) if config.kubernetes.enabled else None
+    cni = _close_with(
+        stack, CniSubsystem(config, kernel, node, endpoints, deletions, workloads.pods if workloads else None)
+    )
+    probes = _close_with(stack, ProbeSubsystem(kernel, endpoints, echo_port=config.health.port))
+    subsystems: list[Subsystem] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints]
+    subsystems += [flows, cni, balancer, mesh, sockets, probes, events, health, *filter(None, [workloads])]
+    subsystems.append(_close_with(stack, CheckSubsystem(config, node, balancer.directory, events.log)))
+    subsystems.append(AnnouncerSubsystem(config.cluster, kernel, bus, balancer.directory, events.log))
+    subsystems += [_close_with(stack, each) for each in _optional_subsystems(config, flows, events)]
+    status = _status(config, kernel, node, endpoints, cni, health, subsystems)
+    _measure(metrics, kernel, status, subsystems)
+    calls = {name: call for subsystem in subsystems for name, call in subsystem.calls().items()}
+    return [
+        *subsystems,
+        ApiSubsystem(config, kernel, node, endpoints, policy, ipcache, status, metrics, calls, flows.sinks),
+    ]
 
 
 def _status(
     config: Config,
     kernel: Kernel,
-    node: NodeRoom,
-    endpoints: EndpointRoom,
-    cni: CniRoom,
-    health: HealthRoom,
-    rooms: list[Room],
+    node: NodeSubsystem,
+    endpoints: EndpointSubsystem,
+    cni: CniSubsystem,
+    health: HealthSubsystem,
+    subsystems: list[Subsystem],
 ) -> Status:
-    settings = RunningSettings(config.node, config, (live for room in rooms for live in room.live()), OWN_SETTINGS)
+    settings = RunningSettings(
+        config.node, config, (live for subsystem in subsystems for live in subsystem.live()), OWN_SETTINGS
+    )
     return Status(
         config,
         node,
         endpoints,
-        rooms,
+        subsystems,
         settings,
         missing_features=kernel.missing_features(),
         defences_off=kernel.defences_off(),
@@ -160,31 +197,31 @@ def _status(
     )
 
 
-def _measure(metrics: Metrics, kernel: Kernel, status: Status, rooms: list[Room]) -> None:
+def _measure(metrics: Metrics, kernel: Kernel, status: Status, subsystems: list[Subsystem]) -> None:
     status.measure(metrics)
-    entries = {name: read for room in rooms for name, read in room.map_entries().items()}
+    entries = {name: read for subsystem in subsystems for name, read in subsystem.map_entries().items()}
     Pressure(kernel.objects, entries).measure(metrics)
 
 
-def _optional_rooms(config: Config, flows: FlowRoom, events: EventRoom) -> Iterator[Room]:
-    """Yield the rooms whose imports a node pays for only if it wants them."""
+def _optional_subsystems(config: Config, flows: FlowSubsystem, events: EventSubsystem) -> Iterator[Subsystem]:
+    """Yield the subsystems whose imports a node pays for only if it wants them."""
     if config.hubble_socket:
-        from services.agent.hubble.room import HubbleRoom
+        from services.agent.hubble.subsystem import HubbleSubsystem
 
-        yield HubbleRoom(config, flows, events)
+        yield HubbleSubsystem(config, flows, events)
 
 
-def _health_endpoint(config: Config, link: HealthLink, balancer: BalancerRoom, store: PodStore) -> HealthEndpoint:
+def _health_endpoint(config: Config, link: HealthLink, balancer: BalancerSubsystem, store: PodStore) -> HealthEndpoint:
     return HealthEndpoint(config, link, HealthPort(config, balancer.reconciler.keep_unlisted, store.endpoints).keep)
 
 
 def _group_looks(
     config: Config,
     kernel: Kernel,
-    policy: PolicyRoom,
-    pods: EndpointRoom,
+    policy: PolicySubsystem,
+    pods: EndpointSubsystem,
     health: HealthLink,
-    routes: RouteRoom,
+    routes: RouteSubsystem,
     addresses: dict[str, Look],
 ) -> dict[str, LookGroup]:
     return {

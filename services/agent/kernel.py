@@ -26,10 +26,10 @@ from services.agent.netlink.notices import Notices, Subject
 from services.agent.netlink.sock_diag import socket_peers
 from services.agent.netlink.tc import TcBlocks
 from services.agent.netlink.worker import Worker, open_worker
-from services.agent.room import Room
+from services.agent.subsystem import Subsystem
 
 
-class Kernel(Room):
+class Kernel(Subsystem):
     """Devices, programs and maps of the node, and what the programs count.
 
     Attributes:

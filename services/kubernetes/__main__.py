@@ -16,16 +16,16 @@ from cilia.owner.service import Owner
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.resources import NODES
 from services.kubernetes.config import Config
-from services.kubernetes.definitions.room import keep_registered
+from services.kubernetes.definitions.subsystem import keep_registered
 from services.kubernetes.exports.flow_events import FlowEvents
-from services.kubernetes.exports.room import Exports
+from services.kubernetes.exports.subsystem import Exports
 from services.kubernetes.fitness import Fitness
-from services.kubernetes.imports.room import Imports
+from services.kubernetes.imports.subsystem import Imports
 from services.kubernetes.node import read_node
-from services.kubernetes.nodes.room import Nodes
+from services.kubernetes.nodes.subsystem import Nodes
 from services.kubernetes.term import Work, in_office
 from services.kubernetes.watches import Watches
-from services.kubernetes.workloads.room import Workloads
+from services.kubernetes.workloads.subsystem import Workloads
 
 
 async def run(config: Config) -> None:
@@ -35,7 +35,7 @@ async def run(config: Config) -> None:
         watches = Watches(client, metrics)
         fitness = Fitness(watches.ailment)
         async with open_resources("kubernetes", config, unfit=fitness.unfit) as resources:
-            following, elected = _rooms(config, resources.bus, watches, metrics)
+            following, elected = _subsystems(config, resources.bus, watches, metrics)
             loops = {
                 **watches.loops(),
                 **following,
@@ -55,8 +55,10 @@ async def run(config: Config) -> None:
             await owner.run()
 
 
-def _rooms(config: Config, bus: Bus, watches: Watches, metrics: Metrics) -> tuple[dict[str, Loop], dict[str, Work]]:
-    """Build the rooms; return the loops of every replica, and the work of the elected one."""
+def _subsystems(
+    config: Config, bus: Bus, watches: Watches, metrics: Metrics
+) -> tuple[dict[str, Loop], dict[str, Work]]:
+    """Build the subsystems; return the loops of every replica, and the work of the elected one."""
     nodes = watches.watch(NODES, read_node)
     workloads = Workloads(bus, watches, nodes, metrics)
     members = Nodes(bus, nodes, retaint=config.retaint)

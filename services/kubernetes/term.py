@@ -29,11 +29,11 @@ class Term:
 
 
 Work = Callable[[Term], Awaitable[None]]
-"""Work of a room: it runs until it is cancelled, and begins anew after it raised Unavailable."""
+"""The work of a subsystem. It runs until it is cancelled, and restarts after Unavailable."""
 
 
 def in_office(resources: Resources, client: Client, work: Work) -> Loop:
-    """Return the loop that does a room's work in each of this replica's terms."""
+    """Return the loop that does a subsystem's work in each of this replica's terms."""
     election = resources.election
 
     def begin() -> Awaitable[None]:

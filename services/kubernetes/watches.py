@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class Watches:
-    """Reflectors that the rooms have asked for, while they were built."""
+    """Reflectors that the subsystems have asked for, while they were built."""
 
     def __init__(self, client: Client, metrics: Metrics) -> None:
         self._client = client

@@ -22,8 +22,8 @@ from services.mesh.connections import Connections
 from services.mesh.exports.exporter import Exporter
 from services.mesh.exports.services import ServiceTables
 from services.mesh.exports.shares import Shares
-from services.mesh.gateway.room import run_gateway
-from services.mesh.imports.room import Imports
+from services.mesh.gateway.subsystem import run_gateway
+from services.mesh.imports.subsystem import Imports
 from services.mesh.reporter import Reporter
 
 

@@ -11,7 +11,7 @@ from cilia.contracts.principals import Role
 from cilia.metrics import Metrics
 from services.mesh.cache import MeshCache
 from services.mesh.config import Config
-from services.mesh.gateway.room import advertised
+from services.mesh.gateway.subsystem import advertised
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from services.kubernetes.api.errors import Rejected
 from services.kubernetes.api.resources import CILIUM_POLICIES, Resource
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.definitions.resources import DEFINITIONS, EDITION_LABEL
-from services.kubernetes.definitions.room import register
+from services.kubernetes.definitions.subsystem import register
 from services.kubernetes.definitions.upgrade import PEER_LABEL
 from tests.unit.kubernetes.definitions import corpus
 from tests.unit.kubernetes.definitions.corpus import Json

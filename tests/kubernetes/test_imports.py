@@ -17,7 +17,7 @@ from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.api.writer import Writer
 from services.kubernetes.definitions.resources import DEFINITIONS
-from services.kubernetes.definitions.room import register
+from services.kubernetes.definitions.subsystem import register
 from tests.services.conftest import servers, stage  # noqa: F401
 from tests.unit.kubernetes.imports.manifests import (
     cnp,

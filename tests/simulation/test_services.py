@@ -5,7 +5,7 @@ import pytest
 from laboratory.simulation.world.history import parse
 from laboratory.simulation.world.simulation import simulate
 from services.agent.balancer.directory import ServiceDirectory
-from services.agent.balancer.room import BalancerRoom
+from services.agent.balancer.subsystem import BalancerSubsystem
 
 BEGINNING = """
 0 pod node1 w1 a
@@ -44,6 +44,6 @@ def test_an_acknowledgement_of_what_is_not_in_force_is_noticed(monkeypatch: pyte
     async def at_once(*_: object) -> None:
         pass
 
-    monkeypatch.setattr(BalancerRoom, "_wait_in_force", at_once)
+    monkeypatch.setattr(BalancerSubsystem, "_wait_in_force", at_once)
     monkeypatch.setattr(ServiceDirectory, "feed_services", lambda *_: None)
     assert "as None, not as one of" in failure_of("")

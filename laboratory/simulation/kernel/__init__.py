@@ -1,4 +1,4 @@
-"""Kernel of a node in memory, on which the agent's real rooms run unchanged.
+"""Kernel of a node in memory, on which the agent's real subsystems run unchanged.
 
 =============  ==================================================================================
 maps           maps, arrays and the ring of events, by the layouts of the data plane

@@ -15,7 +15,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 from cilia.datapath.rcu import synchronize_rcu
 from cilia.reconcile.plan import WriteResult
 from services.agent.endpoint.veth import PodLink, PodLinks
-from services.agent.host.room import read_devices
+from services.agent.host.subsystem import read_devices
 from services.agent.loader.devices import NodeDevices, set_gateways
 from services.agent.netlink.addresses import DeviceAddress
 from services.agent.netlink.worker import Worker

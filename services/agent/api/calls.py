@@ -31,10 +31,10 @@ from services.agent.api.mapview import LAYOUTS, contents, summarise
 from services.agent.api.problems import refusing
 from services.agent.api.status import Status
 from services.agent.api.validation import check_endpoint
-from services.agent.endpoint.room import EndpointRoom
 from services.agent.endpoint.stages import state_of
 from services.agent.endpoint.store import Pod
-from services.agent.ipcache.room import IpcacheRoom
+from services.agent.endpoint.subsystem import EndpointSubsystem
+from services.agent.ipcache.subsystem import IpcacheSubsystem
 from services.agent.netlink.worker import Worker
 from services.agent.policy.reconciler import PolicyReconciler
 
@@ -46,9 +46,9 @@ class Api:
         self,
         node: NodeName,
         *,
-        endpoints: EndpointRoom,
+        endpoints: EndpointSubsystem,
         policy: PolicyReconciler,
-        ipcache: IpcacheRoom,
+        ipcache: IpcacheSubsystem,
         objects: LoadedObject,
         status: Status,
         readers: Worker,

@@ -12,9 +12,9 @@ from cilia.metrics import Metrics, measure_process, rss_bytes
 from cilia.settings import RunningSettings
 from cilia.tls import own_certificate
 from services.agent.config import Config
-from services.agent.endpoint.room import EndpointRoom
-from services.agent.node.room import NodeRoom
-from services.agent.room import Room
+from services.agent.endpoint.subsystem import EndpointSubsystem
+from services.agent.node.subsystem import NodeSubsystem
+from services.agent.subsystem import Subsystem
 
 VERSION: Final = "0.1.0"
 MOST_NAMED: Final = 50
@@ -24,7 +24,7 @@ STARTING_SECONDS: Final = 10.0
 
 
 class Status:
-    """Collector of what the rooms say of themselves; it changes none.
+    """Collector of what the subsystems say of themselves; it changes none.
 
     Args:
         missing_features: Kernel features that the agent does without.
@@ -36,9 +36,9 @@ class Status:
     def __init__(
         self,
         config: Config,
-        node: NodeRoom,
-        endpoints: EndpointRoom,
-        rooms: Sequence[Room],
+        node: NodeSubsystem,
+        endpoints: EndpointSubsystem,
+        subsystems: Sequence[Subsystem],
         settings: RunningSettings[Config],
         *,
         missing_features: tuple[str, ...],
@@ -50,7 +50,7 @@ class Status:
         self._config = config
         self._node = node
         self._endpoints = endpoints
-        self._rooms = rooms
+        self._subsystems = subsystems
         self.settings = settings
         self._missing_features = missing_features
         self._defences_off = defences_off
@@ -65,7 +65,7 @@ class Status:
 
     def degraded(self) -> str:
         """Return why the agent can't do all of its work, or an empty text."""
-        return "; ".join(error for room in self._rooms for error in room.errors() if error)
+        return "; ".join(error for subsystem in self._subsystems for error in subsystem.errors() if error)
 
     def status(self) -> AgentStatus:
         """Return all of it."""
@@ -84,7 +84,7 @@ class Status:
             rss_bytes=rss_bytes(),
             bus_connected=self._node.bus.connected,
             tables=tables,
-            loops=tuple(loop for room in self._rooms for loop in room.statuses()),
+            loops=tuple(loop for subsystem in self._subsystems for loop in subsystem.statuses()),
             missing_features=self._missing_features,
             defences_off=self._defences_off,
             ipv6=self._config.ipv6,
@@ -96,9 +96,9 @@ class Status:
         )
 
     def measure(self, metrics: Metrics) -> None:
-        """Show the rooms' counters and gauges, and those of the process."""
-        for room in self._rooms:
-            room.measure(metrics)
+        """Show the subsystems' counters and gauges, and those of the process."""
+        for subsystem in self._subsystems:
+            subsystem.measure(metrics)
         measure_process(metrics)
 
 

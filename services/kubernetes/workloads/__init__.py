@@ -3,6 +3,6 @@
 =========  =======================================================================================
 pods       what is kept of a pod and of a namespace; pure
 rows       rows of both tables, and which of them a change concerns; pure
-room       the loop that publishes them
+subsystem  the loop that publishes them
 =========  =======================================================================================
 """

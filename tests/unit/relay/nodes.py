@@ -19,7 +19,7 @@ from cilia.relay.live import meanwhile
 from cilia.relay.notices import Item
 from cilia.relay.query import FlowQuery
 from cilia.relay.relay import Relay
-from services.agent.events.room import EventRoom
+from services.agent.events.subsystem import EventSubsystem
 from services.agent.flows.observers import Observers
 from services.agent.flows.recent import RecentFlows
 from tests.fakes.bus import Broker
@@ -43,7 +43,7 @@ class FakeNode:
         self.recent = RecentFlows(capacity, now)
         self.observers = Observers(self.bus, self.name, lambda: (0, 0), now, unix_ns)
         self.observers.recent = self.recent.flows
-        self.events = EventRoom(self.bus, self.name)
+        self.events = EventSubsystem(self.bus, self.name)
         self.seen: list[Flow] = []
         self.skew_ns = self.meanwhile = 0
         self.hangs = False

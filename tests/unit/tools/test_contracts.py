@@ -86,7 +86,7 @@ def test_a_module_of_the_library_without_a_layer_is_refused(verdict: str) -> Non
     assert "cilia.nowhere" in verdict
 
 
-def test_a_room_of_the_agent_without_a_layer_is_refused(verdict: str) -> None:
+def test_a_subsystem_of_the_agent_without_a_layer_is_refused(verdict: str) -> None:
     assert "services.agent.one" in verdict
 
 

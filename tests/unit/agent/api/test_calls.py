@@ -12,8 +12,8 @@ from cilia.contracts.messages import Empty, ProblemCode
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 from cilia.errors import Refused
 from services.agent.api.calls import Api
-from services.agent.endpoint.room import EndpointRoom
-from services.agent.ipcache.room import IpcacheRoom
+from services.agent.endpoint.subsystem import EndpointSubsystem
+from services.agent.ipcache.subsystem import IpcacheSubsystem
 from services.agent.policy.reconciler import PolicyReconciler
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.agent.endpoint.node import WEB, Node, request
@@ -50,9 +50,9 @@ class Setting:
         self.node, self.ipcache = Node(), FakeIpcache()
         api = Api(
             NodeName("node1"),
-            endpoints=cast(EndpointRoom, self.node),
+            endpoints=cast(EndpointSubsystem, self.node),
             policy=cast(PolicyReconciler, FakePolicy(self.node)),
-            ipcache=cast(IpcacheRoom, self.ipcache),
+            ipcache=cast(IpcacheSubsystem, self.ipcache),
             objects=FakeObjects().loaded,
             status=cast(Any, None),
             readers=cast(Any, None),

@@ -1,4 +1,4 @@
-"""Status: collected from rooms, with a state that follows from errors, age and tables."""
+"""Status: collected from subsystems, with a state that follows from errors, age and tables."""
 
 from collections.abc import Iterable
 from typing import cast
@@ -11,15 +11,15 @@ from cilia.metrics import Metrics, rss_bytes
 from cilia.settings import RunningSettings
 from services.agent.api.status import STARTING_SECONDS, Status, state_of
 from services.agent.config import Config
-from services.agent.endpoint.room import EndpointRoom
 from services.agent.endpoint.store import Endpoints
-from services.agent.node.room import NodeRoom
-from services.agent.room import Room
+from services.agent.endpoint.subsystem import EndpointSubsystem
+from services.agent.node.subsystem import NodeSubsystem
+from services.agent.subsystem import Subsystem
 from tests.unit.agent.endpoint.test_store import pod
 from tests.unit.agent.node.test_pool import granted
 
 
-class FakeRoom(Room):
+class FakeSubsystem(Subsystem):
     def __init__(self, name: str, *errors: str) -> None:
         self._name = name
         self._errors = errors
@@ -34,7 +34,7 @@ class FakeRoom(Room):
         metrics.gauge(self._name, "of a fake", lambda: 5)
 
 
-class FakeNode(FakeRoom):
+class FakeNode(FakeSubsystem):
     def __init__(self, *, complete: bool = True) -> None:
         super().__init__("registration")
         self.pool = granted("10.1.0.0/28", versions=[4])
@@ -46,7 +46,7 @@ class FakeNode(FakeRoom):
         return (table("nodes"), table("endpoints", complete=self._complete))
 
 
-class FakeEndpoints(FakeRoom):
+class FakeEndpoints(FakeSubsystem):
     def __init__(self) -> None:
         super().__init__("rows")
         self.endpoints = Endpoints([pod(7), pod(8, "db")])
@@ -59,15 +59,15 @@ def table(name: str, *, complete: bool = True) -> TableStatus:
     return TableStatus(name=name, complete=complete, shards=1, rows=3, sequence=9, resyncs=0)
 
 
-def status(*rooms: Room, age: float = 60.0, complete: bool = True) -> Status:
+def status(*subsystems: Subsystem, age: float = 60.0, complete: bool = True) -> Status:
     times = iter([0.0, age])
     node, endpoints = FakeNode(complete=complete), FakeEndpoints()
     config = Config(node=NodeName("node1"), ipv4="192.0.2.1", ipv6="2001:db8::1")
     return Status(
         config,
-        cast(NodeRoom, node),
-        cast(EndpointRoom, endpoints),
-        [node, endpoints, *rooms],
+        cast(NodeSubsystem, node),
+        cast(EndpointSubsystem, endpoints),
+        [node, endpoints, *subsystems],
         RunningSettings("node1", config),
         missing_features=("tcx",),
         clock=lambda: next(times),
@@ -92,8 +92,8 @@ def test_the_state_follows_from_errors_age_and_tables(
     assert state_of(degraded, uptime, (table("nodes"), table("policies", complete=complete))) is state
 
 
-def test_a_status_tells_of_every_room() -> None:
-    found = status(FakeRoom("routes"), FakeRoom("policy")).status()
+def test_a_status_tells_of_every_subsystem() -> None:
+    found = status(FakeSubsystem("routes"), FakeSubsystem("policy")).status()
     assert [loop.name for loop in found.loops] == ["registration", "rows", "routes", "policy"]
     assert [each.name for each in found.tables] == ["nodes", "endpoints"]
     assert (found.state, found.uptime_seconds, found.bus_connected) == (AgentState.READY, 60.0, True)
@@ -103,16 +103,18 @@ def test_a_status_tells_of_every_room() -> None:
     assert found.rss_bytes > 1_000_000
 
 
-def test_errors_of_rooms_are_joined_and_empty_ones_count_for_nothing() -> None:
-    degraded = status(FakeRoom("routes", "", "no route"), FakeRoom("policy"), FakeRoom("ipcache", "full"))
+def test_errors_of_subsystems_are_joined_and_empty_ones_count_for_nothing() -> None:
+    degraded = status(
+        FakeSubsystem("routes", "", "no route"), FakeSubsystem("policy"), FakeSubsystem("ipcache", "full")
+    )
     assert degraded.degraded() == "no route; full"
     assert degraded.status().state is AgentState.DEGRADED
-    assert status(FakeRoom("routes", "")).degraded() == ""
+    assert status(FakeSubsystem("routes", "")).degraded() == ""
 
 
-def test_metrics_are_those_of_the_rooms_and_of_the_process() -> None:
+def test_metrics_are_those_of_the_subsystems_and_of_the_process() -> None:
     metrics = Metrics()
-    status(FakeRoom("routes")).measure(metrics)
+    status(FakeSubsystem("routes")).measure(metrics)
     text = metrics.prometheus().decode()
     for name in ("registration", "rows", "routes"):
         assert f"cilia_{name} 5.0" in text
@@ -120,9 +122,9 @@ def test_metrics_are_those_of_the_rooms_and_of_the_process() -> None:
     assert rss_bytes() > 0
 
 
-def test_a_room_that_has_nothing_to_give_gives_nothing() -> None:
-    room = Room()
-    assert (dict(room.loops()), tuple(room.statuses()), tuple(room.errors())) == ({}, (), ())
-    assert dict(room.map_entries()) == {}
-    room.measure(Metrics())
-    room.close()
+def test_a_subsystem_that_has_nothing_to_give_gives_nothing() -> None:
+    subsystem = Subsystem()
+    assert (dict(subsystem.loops()), tuple(subsystem.statuses()), tuple(subsystem.errors())) == ({}, (), ())
+    assert dict(subsystem.map_entries()) == {}
+    subsystem.measure(Metrics())
+    subsystem.close()

@@ -1,4 +1,4 @@
-"""Changes in other rooms become events, each once."""
+"""Changes in other subsystems become events, each once."""
 
 from functools import partial
 from typing import Any

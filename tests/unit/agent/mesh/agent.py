@@ -1,4 +1,4 @@
-"""The room mesh with the ipcache and the routes below it, over a fake bus and a fake kernel."""
+"""The mesh, ipcache and route subsystems, over a fake bus and a fake kernel."""
 
 import asyncio
 import math
@@ -22,7 +22,7 @@ from services.agent.ipcache.desired import Ipcache
 from services.agent.ipcache.location import Location
 from services.agent.ipcache.peers import PeerAddresses
 from services.agent.ipcache.reconciler import IpcacheReconciler, IpcacheSources, PolicyInForce
-from services.agent.mesh.room import MeshRoom
+from services.agent.mesh.subsystem import MeshSubsystem
 from services.agent.routes.desired import NativeWay, OverlayWay, Routes
 from services.agent.routes.reconciler import RouteReconciler
 from tests.fakes.bus import Broker
@@ -107,7 +107,7 @@ async def _at_once(function: Callable[..., Any], *arguments: Any) -> Any:
 
 
 class Agent:
-    """The rooms, joined as the agent joins them."""
+    """The subsystems, joined as the agent joins them."""
 
     def __init__(self, machine: Machine, mesh_nodes: int) -> None:
         bus, tunnels = machine.broker.bus(), machine.routing is RoutingMode.OVERLAY
@@ -134,7 +134,7 @@ class Agent:
             feeds=self.feeds,
         )
         revisions = SimpleNamespace(renew_all=lambda: self.renewals.append(None))
-        self.room = MeshRoom(
+        self.subsystem = MeshSubsystem(
             Config(node=ME.name, ipv4=ME.ipv4, routing=machine.routing, mesh_nodes=mesh_nodes),
             cast(Any, SimpleNamespace(objects=machine.objects.loaded, socket_peers=machine.socket_peers)),
             cast(Any, node),
@@ -159,7 +159,7 @@ async def agent(machine: Machine, nodes: tuple[Node, ...] = (ME, A2), mesh_nodes
     machine.routes.written.clear()
     made = Agent(machine, mesh_nodes)
     loops: list[Any] = [made.ipcache.run, made.ipcache.prune, made.routes.run, made.routes.prune]
-    async with running(*loops, *made.room.loops().values()):
+    async with running(*loops, *made.subsystem.loops().values()):
         made.prefixes.commit()
         made.feed(named(*nodes))
         made.routes.register(SOURCES)

@@ -1,4 +1,4 @@
-"""Pressure of maps: entries that a room knows, or that are counted, by capacity."""
+"""Pressure of maps: entries that a subsystem knows, or that are counted, by capacity."""
 
 import pytest
 

@@ -18,7 +18,7 @@ from cilia.tls import AUTHORITIES, CERTIFICATE, KEY
 from laboratory.secured import as_client_of_etcd, make_credentials, start_secure_etcd
 from laboratory.servers import Server, free_port
 from services.mesh.config import Config
-from services.mesh.gateway.room import run_gateway
+from services.mesh.gateway.subsystem import run_gateway
 
 KEYS = Keys("east")
 EXPORT = KEYS.export.root

@@ -13,7 +13,7 @@ from cilia.errors import BadConfig
 from cilia.kvstore import Compacted, EtcdConfig, connect_kvstore
 from cilia.kvstore.watch import Batch
 from services.mesh.config import Config
-from services.mesh.gateway.room import advertised, run_gateway
+from services.mesh.gateway.subsystem import advertised, run_gateway
 from tests.unit.mesh.gateway.conftest import EXPORT, SECRET, East
 
 

@@ -24,8 +24,8 @@ from services.mesh.cache import MeshCache
 from services.mesh.config import Config
 from services.mesh.imports.dial import Dialler
 from services.mesh.imports.follower import Dial
-from services.mesh.imports.room import Imports
 from services.mesh.imports.rows import Kind
+from services.mesh.imports.subsystem import Imports
 from tests.fakes.clock import end, now
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.mesh.imports.exports import UNKNOWN, membership

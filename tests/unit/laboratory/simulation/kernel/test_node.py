@@ -1,4 +1,4 @@
-"""The agent's real rooms run over a kernel in memory, which outlives them."""
+"""The agent's real subsystems run over a kernel in memory, which outlives them."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -9,7 +9,7 @@ from cilia.contracts.ids import NodeName
 from cilia.lifecycle import supervise
 from cilia.metrics import Metrics
 from laboratory.simulation.kernel.node import MemoryNode
-from services.agent.__main__ import open_rooms
+from services.agent.__main__ import open_subsystems
 from services.agent.config import Config
 from tests.fakes.bus import Broker
 from tests.fakes.clock import in_fake_time
@@ -25,9 +25,9 @@ async def run_agent(node: MemoryNode, name: str, directory: Path, seconds: float
     )
     stop = asyncio.Event()
     async with AsyncExitStack() as stack:
-        rooms = await open_rooms(config, node.open_kernel(), Broker().bus(), Metrics(), stack)
+        subsystems = await open_subsystems(config, node.open_kernel(), Broker().bus(), Metrics(), stack)
         asyncio.get_running_loop().call_later(seconds, stop.set)
-        loops = {name: loop for room in rooms for name, loop in room.loops().items() if name != "socket"}
+        loops = {name: loop for subsystem in subsystems for name, loop in subsystem.loops().items() if name != "socket"}
         await supervise(loops, stop=stop)
 
 

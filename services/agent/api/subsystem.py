@@ -1,0 +1,69 @@
+"""API subsystem: serves calls on the unix socket and the bus, and health and metrics over HTTP."""
+
+from pathlib import Path
+
+from cilia.calls import Calls, serve_node
+from cilia.health import serve_health
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from cilia.reports import report_calls
+from services.agent.api.calls import Api
+from services.agent.api.socket import Socket
+from services.agent.api.status import Status
+from services.agent.config import Config
+from services.agent.endpoint.subsystem import EndpointSubsystem
+from services.agent.flows.reader import Sink
+from services.agent.ipcache.subsystem import IpcacheSubsystem
+from services.agent.kernel import Kernel
+from services.agent.node.subsystem import NodeSubsystem
+from services.agent.policy.subsystem import PolicySubsystem
+from services.agent.subsystem import Subsystem
+
+
+class ApiSubsystem(Subsystem):
+    """The ways in which the agent is asked."""
+
+    def __init__(
+        self,
+        config: Config,
+        kernel: Kernel,
+        node: NodeSubsystem,
+        endpoints: EndpointSubsystem,
+        policy: PolicySubsystem,
+        ipcache: IpcacheSubsystem,
+        status: Status,
+        metrics: Metrics,
+        others: Calls,
+        sinks: list[Sink],
+    ) -> None:
+        """Open the ways.
+
+        Args:
+            others: Calls of subsystems above this one.
+            sinks: The receivers of the node's flows.
+        """
+        self._config = config
+        self._bus = node.bus
+        self._status = status
+        self._metrics = metrics
+        api = Api(
+            config.node,
+            endpoints=endpoints,
+            policy=policy.reconciler,
+            ipcache=ipcache,
+            objects=kernel.objects,
+            status=status,
+            readers=kernel.readers,
+        )
+        reports = report_calls(config.node, status.settings, metrics)
+        self._calls = {**api.calls(), **reports, **status.settings.calls(), **others}
+        self._socket = Socket(Path(config.socket), self._calls, sinks)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that serve."""
+        listen = self._config.telemetry.listen
+        return {
+            "socket": self._socket.run,
+            "calls": lambda: serve_node(self._bus, self._config.node, self._calls),
+            "health": lambda: serve_health(listen, self._metrics, self._status.degraded),
+        }

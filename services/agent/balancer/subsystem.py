@@ -1,0 +1,176 @@
+"""Load balancer subsystem: subscribes to all Services and backends, and programs their maps.
+
+The agent's readiness does not depend on these tables, so a node can start without the loadbalancer
+component. Revisions are acknowledged only on request, so that backend churn causes no replies.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from typing import Any, Final
+
+from cilia.abi.structs import FrontendKey
+from cilia.calls import Calls
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.contracts.loadbalancer import AwaitServices, ServicesInForce, ServiceTraced, TraceService
+from cilia.contracts.services import BACKENDS, SERVICES, ZONE_LABEL
+from cilia.contracts.tables import ONE_SHARD
+from cilia.datapath.rcu import synchronize_rcu
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from cilia.table.shard import Change
+from cilia.table.subscriber import ALL, TableSubscriber
+from services.agent.balancer.directory import ServiceDirectory, ServiceView
+from services.agent.balancer.drift import ServiceDrift
+from services.agent.balancer.eligibility import Place
+from services.agent.balancer.entries import LAYOUTS
+from services.agent.balancer.lookup import FrontendLookup
+from services.agent.balancer.maps import ServiceMaps
+from services.agent.balancer.reconciler import ServiceReconciler
+from services.agent.balancer.tracer import Tracer
+from services.agent.config import Config
+from services.agent.drift.loop import Look
+from services.agent.kernel import Kernel
+from services.agent.node.subsystem import NodeSubsystem
+from services.agent.subsystem import Entries, Subsystem
+
+LONGEST_WAIT_SECONDS: Final = 10.0
+SWEEP_SECONDS: Final = 0.1
+"""Least pause between two sweeps of retired sets."""
+
+
+class BalancerSubsystem(Subsystem):
+    """The maps of bpf/maps/service.h.
+
+    Args:
+        count_endpoints: Returns the number of this node's pods.
+    """
+
+    def __init__(self, config: Config, kernel: Kernel, node: NodeSubsystem, count_endpoints: Callable[[], int]) -> None:
+        labels = dict(label.partition("=")[::2] for label in config.labels)
+        here = Place(config.node, labels.get(ZONE_LABEL, ""))
+        self._kernel, self._nodes, self._count_endpoints = kernel, node.tables.nodes, count_endpoints
+        self._services = TableSubscriber(node.bus, SERVICES, ALL)
+        self._backends = TableSubscriber(node.bus, BACKENDS, ALL)
+        self.directory = ServiceDirectory()
+        self._feeds: Mapping[TableSubscriber[Any, Any], Callable[..., None]] = {
+            self._services: self.directory.feed_services,
+            self._backends: self.directory.feed_backends,
+        }
+        self.barriers: list[Callable[[], Awaitable[None]]] = []
+        """Waits of other subsystems, which come between a write and its acknowledgement."""
+        self.maps = ServiceMaps(kernel.objects)
+        self.reconciler = ServiceReconciler(self.directory, self.maps, here, self._wait_tables)
+        self._frontends = FrontendLookup(kernel.objects, self._is_node)
+        self._tracer = Tracer(kernel.objects, self._frontends, self.reconciler.names, self.directory.views, here)
+
+    def set_zone(self, zone: str) -> None:
+        """Have backends chosen as from a zone."""
+        self._tracer = replace(self._tracer, here=self._tracer.here._replace(zone=zone))
+        self.reconciler.move(self._tracer.here)
+
+    def serve_own(self, name: str, view: ServiceView | None) -> None:
+        """Have a service of this node alone in force; None: no longer."""
+        self.directory.feed_own(name, view)
+        self.reconciler.wake()
+
+    def service_at(self, address: bytes, port: int, protocol: int) -> str:
+        """Return the name of the service that has a frontend; empty: none has it any more."""
+        found = self._frontends.match(FrontendKey(address, port, protocol, is_external=False))
+        return self.reconciler.names.get(found[1].service, "") if found else ""
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops of the tables and of the maps."""
+        return {
+            "table services": self._services.run,
+            "table backends": self._backends.run,
+            "feed services": partial(self._watch, self._services),
+            "feed backends": partial(self._watch, self._backends),
+            "services": self.reconciler.run,
+            "services prune": self.reconciler.prune,
+            "services sweep": self._sweep,
+        }
+
+    def calls(self) -> Calls:
+        """Return the calls about services."""
+        return {
+            "services-await": (AwaitServices, self._await),
+            "services-trace": (TraceService, self._trace),
+        }
+
+    def looks(self) -> dict[str, Look]:
+        """Return the look at the maps."""
+        return {"services": ServiceDrift(self.maps, self.reconciler).look}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of the maps."""
+        each = self.reconciler
+        yield LoopStatus(LoopName.SERVICES, each.services, len(each.unrealised()), each.failures, each.last_error)
+
+    def errors(self) -> Iterable[str]:
+        """Return why services are missing."""
+        yield self.reconciler.last_error
+        for name, reason in islice(self.reconciler.unreadable.items(), 1):
+            yield f"failed to program Service {name}: {reason}"
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show how many services there are."""
+        metrics.gauge("services_in_force", "Services programmed into this node's BPF maps", lambda: self.maps.services)
+
+    def map_entries(self) -> Entries:
+        """Return the entries that were written."""
+        return {layout.name: partial(self._count_entries, part) for part, layout in enumerate(LAYOUTS)}
+
+    def close(self) -> None:
+        """Give the maps back."""
+        self.maps.close()
+        self._frontends.close()
+
+    async def _trace(self, flow: TraceService) -> ServiceTraced:
+        return await self._tracer.trace(flow)
+
+    def _count_entries(self, part: int) -> int:
+        return self.maps.counts[part]
+
+    def _is_node(self, address: str) -> bool:
+        nodes = self._nodes.rows(ONE_SHARD).values()
+        return any(address in (node.ipv4, node.ipv6, *node.addresses) for node in nodes)
+
+    async def _watch(self, table: TableSubscriber[Any, Any]) -> None:
+        async for changes in table.changes():
+            self._feed(table, changes)
+
+    def _feed(self, table: TableSubscriber[Any, Any], changes: Iterable[Change[Any, Any]]) -> None:
+        for change in changes:
+            self._feeds[table](change.upserts, change.removes)
+        self.reconciler.wake()
+
+    async def _wait_tables(self) -> None:
+        for table in self._feeds:
+            await table.wait_complete()
+            self._feed(table, table.take_changes())
+
+    async def _sweep(self) -> None:
+        while True:
+            await self.reconciler.written.wait_until(lambda: self.maps.has_retired)
+            await self.maps.sweep(lambda: self._kernel.readers.run(synchronize_rcu))
+            await asyncio.sleep(SWEEP_SECONDS)
+
+    async def _await(self, wanted: AwaitServices) -> ServicesInForce:
+        try:
+            async with asyncio.timeout(min(wanted.timeout_seconds, LONGEST_WAIT_SECONDS)):
+                await self._wait_in_force(wanted)
+        except TimeoutError:
+            return ServicesInForce(complete=False)
+        return ServicesInForce(True, self.reconciler.realised_ns, self._count_endpoints())
+
+    async def _wait_in_force(self, wanted: AwaitServices) -> None:
+        for table, sequences in zip(self._feeds, (wanted.services, wanted.backends), strict=True):
+            for shard, sequence in sequences.items():
+                await table.wait_sequence(shard, sequence)
+        await self._wait_tables()
+        await self.reconciler.wait_realised({*wanted.services, *wanted.backends})
+        for barrier in self.barriers:
+            await barrier()

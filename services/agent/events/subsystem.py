@@ -1,0 +1,73 @@
+"""Event subsystem: publishes agent events as they happen, and returns recent ones on request."""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from cilia.bus import Bus
+from cilia.calls import Calls
+from cilia.contracts.agent_events import AgentEventKind, AgentEvents, RecallEvents
+from cilia.contracts.ids import NodeName
+from cilia.errors import Unavailable
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics, counter
+from services.agent.events.log import EventLog
+from services.agent.subsystem import Subsystem
+
+BATCH_SECONDS: Final = 1.0
+"""Least pause between two messages; an event after a quiet time leaves at once."""
+
+
+@dataclass(slots=True)
+class EventCounters:
+    """Counters of the publication."""
+
+    published: int = counter("agent events published to NATS")
+    lost: int = counter("agent events overwritten before they were published")
+
+
+class EventSubsystem(Subsystem):
+    """The log of events, which is the queue of their publication, too."""
+
+    def __init__(self, bus: Bus, node: NodeName) -> None:
+        self._bus = bus
+        self.counters = EventCounters()
+        self.log = EventLog(node)
+        self.log.add(AgentEventKind.STARTED)
+        self._published = 0
+
+    def calls(self) -> Calls:
+        """Return the call that tells the events."""
+        return {"events": (RecallEvents, self._recall)}
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loop that publishes."""
+        return {"agent events": self._run}
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show the counters."""
+        metrics.count("agent_events", self.counters)
+
+    async def _recall(self, request: RecallEvents) -> AgentEvents:
+        events = tuple(event for event in self.log.after(0) if event.time_ns >= request.since_ns)
+        return AgentEvents(self.log.node, events[-request.last :])
+
+    async def _run(self) -> None:
+        while True:
+            await self.log.news.wait()
+            while self._published < self.log.sequence:
+                await self._bus.wait_connected()
+                with suppress(Unavailable):  # they stay in the log for the next attempt
+                    await self._publish()
+                await asyncio.sleep(BATCH_SECONDS)
+
+    async def _publish(self) -> None:
+        sequence, events = self.log.sequence, self.log.after(self._published)
+        batch = AgentEvents(self.log.node, events, lost=sequence - self._published - len(events))
+        await self._bus.publish(self._bus.subjects.events(batch.node), msgspec.json.encode(batch))
+        self._published = sequence
+        self.counters.published += len(events)
+        self.counters.lost += batch.lost

@@ -1,0 +1,130 @@
+"""Flow subsystem: decodes events, sends them to observers and aggregates them for the recorder."""
+
+from collections.abc import Sequence
+from functools import cache
+from importlib import metadata
+
+from cilia.abi.maps import EVENTS
+from cilia.abi.structs import EVENT, Event
+from cilia.calls import Calls
+from cilia.contracts.agent import LoopStatus
+from cilia.contracts.flow_events import Flow, FlowStatus, RecalledFlows, RecallFlows
+from cilia.contracts.messages import Empty
+from cilia.contracts.tables import ONE_SHARD
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from cilia.pace import in_steps
+from services.agent.balancer.subsystem import BalancerSubsystem
+from services.agent.config import Config
+from services.agent.conntrack.subsystem import ConntrackSubsystem
+from services.agent.endpoint.store import Endpoints
+from services.agent.flows.aggregation import DistinctFlows
+from services.agent.flows.export import FlowExport
+from services.agent.flows.lookups import Lookup
+from services.agent.flows.metrics import FlowMetrics
+from services.agent.flows.reader import DRAIN, EventReader, Unreported
+from services.agent.flows.recent import RecentFlows
+from services.agent.flows.records.exporter import RecordExporter
+from services.agent.kernel import Kernel
+from services.agent.metrics.packets import measure_loss
+from services.agent.node.subsystem import NodeSubsystem
+from services.agent.policy.reconciler import PolicyReconciler
+from services.agent.subsystem import Subsystem
+
+_version = cache(metadata.version)
+
+
+class FlowSubsystem(Subsystem):
+    """The ring of events and what becomes of them."""
+
+    def __init__(
+        self,
+        config: Config,
+        kernel: Kernel,
+        node: NodeSubsystem,
+        endpoints: Endpoints,
+        policy: PolicyReconciler,
+        *,
+        conntrack: ConntrackSubsystem,
+        balancer: BalancerSubsystem,
+    ) -> None:
+        self._ring = kernel.objects.ring(EVENTS, record_size=EVENT.size, limit=DRAIN)
+        lookup = Lookup(
+            endpoints,
+            node.directory,
+            pools=lambda: node.tables.pools.rows(ONE_SHARD).values(),
+            clusters=lambda: node.clusters.rows(ONE_SHARD).values(),
+            in_force=lambda subject: policy.realised.get(subject, 0),
+            service_at=balancer.service_at,
+        )
+        self._records = bool(config.distinct_flows)
+        self._recent = RecentFlows(config.recent_flows)
+        self._distinct = DistinctFlows(config.distinct_flows, lookup.named_ports)
+        self._export = FlowExport(node.bus, config.node, self._distinct)
+        self._reader = EventReader(
+            self._ring,
+            node.bus,
+            config.node,
+            lookup,
+            Unreported(kernel.packets.lost_events, kernel.packets.limited_events),
+            share=config.event_share,
+            publishes_all=config.flows,
+        )
+        self.sinks = self._reader.sinks
+        self.observers = self._reader.observers
+        self.observers.recent = self._recent.flows
+        self._exporter = RecordExporter(
+            self._reader.observers, self._reader.name, batches=conntrack.gc.batches, clock_ticks=conntrack.clock.now
+        )
+        if config.distinct_flows or config.recent_flows:
+            self._reader.sinks.append(self._keep)
+        self._metrics = FlowMetrics(
+            config.flow_metrics, lambda: (pod.full_name for pod in endpoints), node.directory.pods_at
+        )
+        if config.flow_metrics.enabled and (config.telemetry.listen or config.telemetry.otlp_endpoint):
+            self._reader.sinks.append(self._metrics.add)
+
+    def _keep(self, events: Sequence[Event], flows: Sequence[Flow]) -> None:
+        self._recent.add(flows)
+        if self._records:
+            for event, flow in zip(events, flows, strict=True):
+                self._distinct.add(event, flow)
+
+    def calls(self) -> Calls:
+        """Return the calls that tell the latest flows, and how many there were."""
+        return {"flows": (RecallFlows, self._recall), "flow-status": (Empty, self._status)}
+
+    async def _status(self, _: Empty) -> FlowStatus:
+        return self._recent.status(_version("cilia"))
+
+    async def _recall(self, request: RecallFlows) -> RecalledFlows:
+        if not request.before:
+            await self._reader.catch_up()
+        return await in_steps(self._recent.recall(request))
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that read events, hear observers and export flows."""
+        return {
+            "flows": self._reader.run,
+            "flow metrics": self._metrics.run,
+            "flow observers": self._reader.observers.run,
+            "flow records": self._exporter.run,
+            "flow export": self._export.run,
+        }
+
+    def statuses(self) -> tuple[LoopStatus]:
+        """Return how many events were not shown, and why."""
+        return (self._reader.status(),)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show counters of events and of distinct flows."""
+        self._metrics.measure(metrics)
+        measure_loss(metrics, "observer_events_queue", lambda: self._reader.dropped)
+        metrics.count("flows", self._reader.counters)
+        metrics.count("distinct_flows", self._distinct.counters)
+        text = "distinct flows in the agent's table"
+        metrics.gauge("distinct_flows", text, lambda: len(self._distinct))
+
+    def close(self) -> None:
+        """Give the ring back."""
+        self._ring.close()

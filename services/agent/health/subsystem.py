@@ -1,0 +1,66 @@
+"""Node health subsystem: probes the paths to other nodes and reports the results."""
+
+import asyncio
+import random
+from collections.abc import Callable, Iterable, Mapping
+
+from msgspec.structs import replace
+
+from cilia.contracts.ids import NodeName
+from cilia.contracts.node_health import NodeHealth, PeerHealth
+from cilia.contracts.tables import Node
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics, Series
+from services.agent.config import Config
+from services.agent.health.endpoint import HealthEndpoint
+from services.agent.health.peers import Peers
+from services.agent.health.prober import Prober, Sender
+from services.agent.health.sockets import ProbeSockets
+from services.agent.subsystem import Subsystem
+
+
+class HealthSubsystem(Subsystem):
+    """This node's row of the matrix. A peer that ails is no error of the agent's.
+
+    Args:
+        tell: Listener to a peer of which other probes fail than before.
+    """
+
+    def __init__(
+        self, config: Config, tell: Callable[[PeerHealth], None], endpoint: HealthEndpoint, sender: Sender | None = None
+    ) -> None:
+        self._endpoint = endpoint
+        self._is_on = config.health.period_seconds > 0
+        self._has_endpoint = config.health.endpoint
+        self._peers = Peers(config.node, random.Random(config.node))
+        self._prober = Prober(config, self._peers, sender or ProbeSockets(config.health, endpoint), tell)
+
+    def feed(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
+        """Take changes of the table of nodes."""
+        if self._is_on:
+            self._peers.feed(upserts, removes, asyncio.get_running_loop().time())
+
+    def summarize(self) -> NodeHealth | None:
+        """Return the row; None if probes are off."""
+        if not self._is_on:
+            return None
+        return replace(self._peers.summarize(self._prober.round_seconds), endpoint_error=self._endpoint.error)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that probe, and the loop that keeps the health endpoint."""
+        loops: dict[str, Loop] = {"peer rounds": self._prober.run_rounds, "peer rechecks": self._prober.run_rechecks}
+        if self._has_endpoint:
+            loops["health endpoint"] = self._endpoint.run
+        return loops if self._is_on else {}
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show the counters, and how many peers are in each state; no series names one."""
+        metrics.count("health_probes", self._prober.counters)
+        metrics.gauges(
+            "cilium_node_health_connectivity_status", "other nodes by health probe result", self._count_peers
+        )
+
+    def _count_peers(self) -> Series:
+        row = self.summarize()
+        for state, number in row.counts.items() if row else ():
+            yield {"type": "node", "status": state.replace("pending", "unknown")}, number

@@ -1,0 +1,112 @@
+"""Ipcache subsystem: maintains the identity and node of each address in cilia_ipcache."""
+
+from collections.abc import Callable, Iterable, Mapping, Set
+
+from cilia.abi import maps
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.contracts.ids import NodeName
+from cilia.contracts.tables import ONE_SHARD, Node
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from services.agent.address import number
+from services.agent.config import Config, RoutingMode
+from services.agent.drift.loop import Look
+from services.agent.ipcache.desired import Ipcache
+from services.agent.ipcache.drift import IpcacheDrift
+from services.agent.ipcache.maps import IpcacheMap
+from services.agent.ipcache.owners import FlowOwners
+from services.agent.ipcache.peers import PeerAddresses
+from services.agent.ipcache.reconciler import IpcacheReconciler, IpcacheSources, PolicyInForce
+from services.agent.ipcache.revisions import AddressRevisions
+from services.agent.kernel import Kernel
+from services.agent.node.pool import Addresses
+from services.agent.node.subsystem import NodeSubsystem
+from services.agent.policy.reconciler import PolicyReconciler
+from services.agent.subsystem import Entries, Subsystem
+
+
+class IpcacheSubsystem(Subsystem):
+    """Ipcache of the node, and the revisions of addresses, cilia_addresses."""
+
+    def __init__(
+        self,
+        config: Config,
+        kernel: Kernel,
+        node: NodeSubsystem,
+        policy: PolicyReconciler,
+        flow_peers: Callable[[], Set[int]],
+    ) -> None:
+        """Open the maps.
+
+        Args:
+            flow_peers: Gives the addresses of other nodes' pods that there are flows with.
+        """
+        tables = node.tables
+        own = filter(None, (config.ipv4, config.ipv6))
+        self.desired = Ipcache(config.node, *own, tunnels=config.routing is RoutingMode.OVERLAY)
+        for address in config.barred:
+            self.desired.bar(number(address))
+        self.revisions = AddressRevisions(kernel.objects)
+        self._map = IpcacheMap(kernel.objects, self.revisions)
+        self.reconciler = IpcacheReconciler(
+            self.desired,
+            self._map,
+            IpcacheSources(tables.nodes, tables.prefixes),
+            PolicyInForce(policy.wait_reached, policy.inherit),
+        )
+        self._drift = IpcacheDrift(self.reconciler, self._map, kernel.readers.run, self.revisions.renew_all)
+        self._owners = FlowOwners(
+            node.bus, flow_peers, self.reconciler.set_owners, lambda: tables.nodes.sequence(ONE_SHARD)
+        )
+        self._owners.restore(self._map.entries)
+        self.peers = PeerAddresses(tables.addresses, self.reconciler, policy.peers_known)
+
+    def feed_nodes(self, upserts: Mapping[NodeName, Node], removes: Iterable[NodeName]) -> None:
+        """Take changes of the table of nodes."""
+        self.reconciler.feed_nodes(upserts, removes)
+
+    def registered(self, gateways: Addresses) -> None:
+        """Know the gateways that the node got as its own addresses."""
+        self.reconciler.set_hosts(number(gateway) for gateway in gateways if gateway)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return all loops."""
+        return {
+            "addresses": self.peers.watch,
+            "former addresses": self.peers.forget_left,
+            "unused addresses": self.peers.forget_unused,
+            "owners of addresses": self._owners.run,
+            "prefixes": self.reconciler.watch_prefixes,
+            "ipcache": self.reconciler.run,
+            "ipcache prune": self.reconciler.prune,
+        }
+
+    def looks(self) -> dict[str, Look]:
+        """Return the look at cilia_ipcache."""
+        return {"ipcache": self._drift.look}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of cilia_ipcache."""
+        ipcache = self.reconciler
+        yield LoopStatus(LoopName.IPCACHE, ipcache.desired, ipcache.pending, ipcache.failures, ipcache.last_error)
+
+    def errors(self) -> Iterable[str]:
+        """Return why entries are missing."""
+        return (self.reconciler.last_error,)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show how many entries there are and are not yet."""
+        ipcache = self.reconciler
+        metrics.gauge("ipcache_entries", "entries in the map cilia_ipcache", lambda: ipcache.desired)
+        text = "peer identities that this node's policies select"
+        metrics.gauge("peer_identities", text, lambda: len(self.peers))
+        metrics.gauge("ipcache_pending", "entries not yet written to the map cilia_ipcache", lambda: ipcache.pending)
+
+    def map_entries(self) -> Entries:
+        """Return the entries that the reconciler keeps count of."""
+        return {maps.IPCACHE.name: lambda: self.reconciler.desired}
+
+    def close(self) -> None:
+        """Give the maps back."""
+        self._map.close()
+        self.revisions.close()

@@ -1,0 +1,99 @@
+"""Mesh subsystem: adds remote clusters' networks, blocks and nodes to the ipcache and routes."""
+
+import math
+from collections.abc import Iterable, Set
+
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from services.agent.address import unpacked
+from services.agent.balancer.directory import ServiceDirectory
+from services.agent.config import Config, RoutingMode
+from services.agent.conntrack.gc import Conntrack
+from services.agent.drift.loop import Look
+from services.agent.flows.reader import Sink
+from services.agent.ipcache.subsystem import IpcacheSubsystem
+from services.agent.kernel import Kernel
+from services.agent.mesh.follower import Follower, MeshTables
+from services.agent.mesh.hearing import Hearing
+from services.agent.mesh.maps import NumberingWord
+from services.agent.mesh.uses import Users, Uses
+from services.agent.node.subsystem import NodeSubsystem
+from services.agent.routes.subsystem import RouteSubsystem
+from services.agent.subsystem import Subsystem
+
+
+class MeshSubsystem(Subsystem):
+    """Other clusters, as far as the node reaches them. Without any it shows in no status."""
+
+    def __init__(
+        self,
+        config: Config,
+        kernel: Kernel,
+        node: NodeSubsystem,
+        ipcache: IpcacheSubsystem,
+        routes: RouteSubsystem,
+        *,
+        conntrack: Conntrack,
+        services: ServiceDirectory,
+        sinks: list[Sink],
+    ) -> None:
+        """Open the map, and keep what a former agent left of other clusters.
+
+        Args:
+            sinks: Takers of the node's events.
+        """
+
+        async def ends() -> Set[int]:
+            return await conntrack.ends() | set(map(unpacked, await kernel.socket_peers()))
+
+        self._tables = MeshTables(node.clusters, node.remote_nodes, node.tables.nodes)
+        tunnels = config.routing is RoutingMode.OVERLAY
+        # Without tunnels nothing tells a node that isn't heard of from the world.
+        self._hearing = Hearing(config.mesh_nodes if tunnels else math.inf)
+        self._word = NumberingWord(kernel.objects, ipcache.revisions.renew_all)
+        self._follower = Follower(
+            self._tables, self._hearing, self._word, ipcache.reconciler, routes.reconciler, tunnels=tunnels
+        )
+        node.feeds.append(self._follower.feed_nodes)
+        self._uses = Uses(self._hearing, self._follower, Users(ipcache.peers, services, sinks, ends))
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops of the tables, and those that follow them."""
+        return {
+            "table clusters": self._tables.clusters.run,
+            "table remote-nodes": self._follower.run_remote_nodes,
+            "clusters": self._follower.watch_clusters,
+            "new clusters": self._follower.admit,
+            "remote nodes": self._follower.watch_nodes,
+            "mesh prune": self._follower.prune,
+            "departures": self._follower.departures.run,
+            "unused clusters": self._uses.run,
+            "numbering": self._follower.forget_numbering,
+        }
+
+    def looks(self) -> dict[str, Look]:
+        """Return the look at cilia_numbering."""
+        return {"numbering": self._word.look}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return how many clusters are heard, and whether those of a former agent are in force."""
+        kept = len(self._follower.pinned)
+        if kept or self._hearing.numbering:
+            why = f"keeping {kept} remote-cluster entries until the mesh and policy components respond" if kept else ""
+            yield LoopStatus(LoopName.MESH, len(self._hearing.heard), self._follower.awaited or int(bool(kept)), 0, why)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show how many clusters are heard, and the counters of the tables."""
+        metrics.gauge(
+            "mesh_clusters_heard",
+            "remote clusters whose nodes the agent subscribes to",
+            lambda: len(self._hearing.heard),
+        )
+        metrics.count("table", self._tables.clusters.counters, table=CLUSTERS.name)
+        metrics.count("table", self._tables.remote_nodes.counters, table=REMOTE_NODES.name)
+
+    def close(self) -> None:
+        """Give the map back."""
+        self._word.close()

@@ -1,0 +1,175 @@
+"""Node subsystem: registration, heartbeats, address blocks and table subscriptions."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from cilia.bus import Bus
+from cilia.contracts.agent import LoopName, LoopStatus, TableStatus
+from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.ipam import RegisterNode
+from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
+from cilia.contracts.tables import ONE_SHARD, Node
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from cilia.table.shard import Change
+from cilia.table.subscriber import TableSubscriber
+from services.agent.address import number
+from services.agent.config import Config, RoutingMode
+from services.agent.drift.loop import Look
+from services.agent.kernel import Kernel
+from services.agent.loader.devices import set_gateways
+from services.agent.node.directory import Directory
+from services.agent.node.gateways import GatewayMap
+from services.agent.node.pool import Addresses, AddressPool
+from services.agent.node.registration import MEMBERSHIP_FILE, Registration
+from services.agent.node.releases import RELEASES_FILE, read_releases, write_releases
+from services.agent.node.tables import Tables
+from services.agent.subsystem import Subsystem
+
+log = logging.getLogger(__name__)
+
+POOLS_SECONDS: Final = 5.0
+"""Longest wait of a registration for the table of pools."""
+FeedNodes = Callable[[Mapping[NodeName, Node], Iterable[NodeName]], None]
+"""Takes changes of the table of nodes: upserts and removes."""
+
+
+class NodeSubsystem(Subsystem):
+    """The node as a member of its cluster.
+
+    Attributes:
+        bus: Way to the services.
+        tables: What the node hears of the cluster.
+        clusters, remote_nodes: Tables of a mesh, which its subsystem runs; empty without one.
+        directory: Pods of other nodes, for who asks.
+        registered: Called after each registration, in order, with the gateways of pods.
+        comparisons: Called in each registration with its revision, to compare rows with pods.
+        feeds: Called with each change of the table of nodes.
+    """
+
+    def __init__(self, config: Config, kernel: Kernel, bus: Bus) -> None:
+        self._kernel = kernel
+        self.bus = bus
+        self.tables = Tables.subscribe(bus, config.node)
+        self.clusters = TableSubscriber(bus, CLUSTERS, [ONE_SHARD], is_optional=True)
+        self.remote_nodes = TableSubscriber(bus, REMOTE_NODES, is_optional=True)
+        self.directory = Directory(bus)
+        self.gateways = GatewayMap(kernel.objects)
+        releases = Path(config.state_directory) / RELEASES_FILE
+        self.pool = AddressPool(
+            config.versions, released=read_releases(releases), save=partial(write_releases, releases)
+        )
+        self._own_pools = (config.pool, config.pool6)
+        self.registered: list[Callable[[Addresses], None]] = []
+        self.comparisons: list[Callable[[Revision], None]] = []
+        self.feeds: list[FeedNodes] = []
+        routing = "native" if config.routing is RoutingMode.NATIVE else f"vxlan:{config.vxlan_port}"
+        own = RegisterNode(config.node, config.ipv4, config.ipv6, config.labels, *self._own_pools, routing=routing)
+        file = Path(config.state_directory) / MEMBERSHIP_FILE
+        self.registration = Registration(bus, own, self.pool, file, self._on_registered)
+
+    async def _on_registered(self, revision: Revision) -> None:
+        await self._await_pools()
+        gateways = self.pool.gateways
+        self._kernel.host.gateways = [*filter(None, gateways)]
+        await self._kernel.links.run(set_gateways, self._kernel.devices.host, self._kernel.host.gateways)
+        self.gateways.write(number(gateway) for gateway in gateways if gateway)
+        for listener in self.registered:
+            listener(gateways)
+        for compare in self.comparisons:
+            compare(revision)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops of the tables and of the registration."""
+        return {
+            **{f"table {name}": table.run for name, table in self.tables.named().items()},
+            "nodes": self._watch_nodes,
+            "pools": self._watch_pools,
+            "registration": self.registration.run,
+            "blocks": self.registration.request_blocks,
+            "spare blocks": self.registration.return_blocks,
+        }
+
+    async def _await_pools(self) -> None:
+        """Learn which block is of which pool, before a pod gets an address."""
+        try:
+            async with asyncio.timeout(POOLS_SECONDS):
+                await self.tables.pools.wait_complete()
+                self._learn_pools()
+                await self.registration.pools_heard.wait_until(lambda: all(map(self.pool.knows, self.pool.blocks)))
+        except TimeoutError:
+            log.warning("the pools of some address blocks have not synced yet; assuming the node's own pool")
+
+    async def _watch_pools(self) -> None:
+        async for _ in self.tables.pools.changes():
+            self._learn_pools()
+
+    def _learn_pools(self) -> None:
+        self.pool.set_pools(self.tables.pools.rows(ONE_SHARD), self._own_pools)
+        self.registration.pools_heard.notify()
+
+    async def _watch_nodes(self) -> None:
+        async for changes in self.tables.nodes.changes():
+            for change in changes:
+                for feed in self.feeds:
+                    feed(change.upserts, change.removes)
+                self._look_at_own_row(change)
+
+    def _look_at_own_row(self, change: Change[NodeName, Node]) -> None:
+        """Register again if the row isn't as it was, or the kvstore was restored."""
+        own = self.registration.node
+        row = change.upserts.get(own)
+        if row is not None:
+            self.registration.learn_draining(draining=row.draining, sequence=change.sequence)
+        is_as_it_was = own not in change.removes and (row is None or set(self.pool.blocks) <= set(row.pod_cidrs))
+        if not is_as_it_was or not self.registration.is_of_history(change.sequence):
+            self.registration.row_went()
+
+    def looks(self) -> dict[str, Look]:
+        """Return the look at cilia_gateways."""
+        return {"gateways": lambda: self.gateways.look(self._kernel.readers.run)}
+
+    def close(self) -> None:
+        """Give the map of gateways back."""
+        self.gateways.close()
+
+    def table_statuses(self) -> tuple[TableStatus, ...]:
+        """Return how far the tables have been heard."""
+        tables = self.tables.named()
+        if self.clusters.rows(ONE_SHARD):
+            tables |= {CLUSTERS.name: self.clusters, REMOTE_NODES.name: self.remote_nodes}
+        return tuple(_table_status(name, table) for name, table in tables.items())
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of the registration."""
+        registration = self.registration
+        yield LoopStatus(LoopName.REGISTRATION, 1, int(not registration.is_registered), 0, registration.last_error)
+
+    def errors(self) -> Iterable[str]:
+        """Return why the node is away from its cluster."""
+        registration = self.registration
+        return "" if self.bus.connected else "not connected to NATS", registration.last_error, registration.disk_error
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show counters of the bus and the tables, and the addresses that are left."""
+        metrics.count("bus", self.bus.counters)
+        for name, table in self.tables.named().items():
+            metrics.count("table", table.counters, table=name)
+        metrics.gauge("pod_addresses_free", "IPv4 addresses left for pods", lambda: self.pool.free(4))
+        metrics.gauge("pod_addresses_ipv6_free", "IPv6 addresses left for pods", lambda: self.pool.free(6))
+
+
+def _table_status(name: str, table: Any) -> TableStatus:
+    shards = list(table.shards)
+    return TableStatus(
+        name=name,
+        complete=table.complete,
+        shards=len(shards),
+        rows=sum(len(table.rows(shard)) for shard in shards),
+        sequence=max((table.sequence(shard) for shard in shards), default=0),
+        resyncs=table.counters.requests,
+    )

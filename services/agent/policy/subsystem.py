@@ -1,0 +1,90 @@
+"""Policy subsystem: programs the policy maps for local identities, and checks them for drift."""
+
+from collections.abc import Callable, Iterable
+
+from cilia.abi import maps
+from cilia.bus import Bus
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.contracts.ids import Identity
+from cilia.datapath.rcu import synchronize_rcu
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from services.agent.config import Config
+from services.agent.drift.loop import Look
+from services.agent.kernel import Kernel
+from services.agent.node.tables import Tables
+from services.agent.policy.acknowledgements import Acknowledgements
+from services.agent.policy.drift import PolicyDrift
+from services.agent.policy.maps import PolicyMaps
+from services.agent.policy.peers import PeerAddresses
+from services.agent.policy.reconciler import PolicyReconciler
+from services.agent.subsystem import Entries, Subsystem
+
+
+class PolicySubsystem(Subsystem):
+    """Subsystem of cilia_policy, its slots and the word that switches them.
+
+    Attributes:
+        peers: Addresses that policy waits for; the ipcache, which needs policy itself, gives them.
+    """
+
+    peers: PeerAddresses
+
+    def __init__(
+        self, config: Config, kernel: Kernel, bus: Bus, tables: Tables, count_endpoints: Callable[[Identity], int]
+    ) -> None:
+        self._maps = PolicyMaps(kernel.objects)
+        self.acknowledgements = Acknowledgements(bus, config.node, count_endpoints, self._maps.capacity)
+        self.reconciler = PolicyReconciler(
+            self._maps,
+            tables.resolved,
+            acknowledge=self.acknowledgements.publish,
+            synchronize_rcu=lambda: kernel.readers.run(synchronize_rcu),
+        )
+        self._drift = PolicyDrift(self._maps, self.reconciler, kernel.readers.run)
+
+    def loops(self) -> dict[str, Loop]:
+        """Return all loops."""
+        return {
+            "resolved": self.reconciler.watch,
+            "policy": lambda: self.reconciler.run(self.peers),
+            "cleanup": self.reconciler.cleanups.run,
+        }
+
+    def looks(self) -> dict[str, Look]:
+        """Return the look at the maps of policy."""
+        return {"policy maps": self._drift.look}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the number of local identities whose policy does not fit into the policy map."""
+        policy = self.reconciler
+        refused = next(map(str, policy.refused.values()), "")
+        return (LoopStatus(LoopName.POLICY, policy.wanted, len(policy.refused), policy.counters.refused, refused),)
+
+    def errors(self) -> Iterable[str]:
+        """Return which policies find no room, or cannot be repaired."""
+        return *map(str, self.reconciler.refused.values()), self._drift.error
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show counters, delays, the revision in force and the entries of cilia_policy."""
+        policy = self.reconciler
+        metrics.count("policy_reconciler", policy.counters)
+        metrics.gauge("policy_entries", "entries in the map cilia_policy", lambda: policy.entries)
+        metrics.gauge(
+            "policy_refused",
+            "identities whose policy currently does not fit in the BPF maps",
+            lambda: len(policy.refused),
+        )
+        text = "seconds from the agent receiving a policy change until it is enforced"
+        metrics.histogram("cilium_policy_implementation_delay", text, policy.delays.histogram)
+        text = "highest policy revision enforced for any local identity"
+        metrics.gauges("cilium_policy_max_revision", text, lambda: [({}, max(policy.realised.values(), default=0))])
+
+    def map_entries(self) -> Entries:
+        """Return the entries that the reconciler keeps count of."""
+        policy = self.reconciler
+        return {maps.POLICY.name: lambda: policy.entries, maps.POLICY_SLOTS.name: lambda: policy.slots_in_use}
+
+    def close(self) -> None:
+        """Give the maps back."""
+        self._maps.close()

@@ -1,0 +1,178 @@
+"""Creates test pods on request (:mod:`cilia.contracts.probes`), and removes abandoned ones.
+
+Only a file descriptor holds a test pod's network namespace. When the agent exits, just the record
+remains, and the next agent treats it as that of a deleted pod.
+"""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from cilia.calls import Calls
+from cilia.contracts.agent import CreateEndpoint, EndpointReference
+from cilia.contracts.messages import Empty, Problem, ProblemCode
+from cilia.contracts.probes import Attempt, Attempted, CloseProbes, OpenProbe, Probe, ProbeProtocol
+from cilia.errors import Refused
+from cilia.lifecycle import Loop
+from cilia.netns import new_netns
+from cilia.notify import Wakeup
+from cilia.reach.attempts import Outcome, try_icmp, try_tcp, try_tcp_request, try_udp
+from cilia.reach.sockets import Host
+from services.agent.api.problems import refusing
+from services.agent.api.validation import check_endpoint
+from services.agent.endpoint.store import Pod
+from services.agent.endpoint.subsystem import EndpointSubsystem
+from services.agent.errors import BadField, UnknownEndpoint
+from services.agent.kernel import Kernel
+from services.agent.probes.probe import NodeEcho, ProbePod
+from services.agent.subsystem import Subsystem
+
+MOST: Final = 16
+"""Probes of a node at a time."""
+IDLE_SECONDS: Final = 120.0
+LOOK_SECONDS: Final = 10.0
+LONGEST_ATTEMPT_SECONDS: Final = 10.0
+TCP_BYTES: Final = 20_000
+"""Data of a TCP attempt. It fills packets at any usual MTU, so that a wrong MTU shows."""
+
+
+@dataclass(slots=True)
+class _Open:
+    """A probe, or the place of one that is being made (no pod yet)."""
+
+    reference: EndpointReference
+    used: float
+    """Time of the latest request about it, in seconds of the loop."""
+    pod: ProbePod | None = None
+    node_listens: bool = False
+
+
+class ProbeSubsystem(Subsystem):
+    """The node's probes, by ``namespace/name``."""
+
+    def __init__(
+        self, kernel: Kernel, endpoints: EndpointSubsystem, make_netns: Callable[[], int] = new_netns, *, echo_port: int
+    ) -> None:
+        self._echo = NodeEcho(echo_port)
+        self._run_blocking = kernel.links.run
+        self._lifecycle = endpoints.lifecycle
+        self._make_netns = make_netns
+        self._probes: dict[str, _Open] = {}
+        self._opened = Wakeup()
+
+    def calls(self) -> Calls:
+        """Return the calls about probes."""
+        return {
+            "probe-open": (OpenProbe, refusing(self._open)),
+            "probe-attempt": (Attempt, refusing(self._attempt)),
+            "probe-close": (CloseProbes, refusing(self._close)),
+        }
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loop that removes forgotten probes."""
+        return {"probes": self._forget}
+
+    def close(self) -> None:
+        """Let the network namespaces go, and the links with them."""
+        for probe in self._probes.values():
+            if probe.pod is not None:
+                probe.pod.close()
+        self._probes.clear()
+        self._echo.close()
+
+    async def _open(self, request: OpenProbe) -> Probe:
+        name = f"{request.namespace}/{request.name}"
+        if name in self._probes:
+            raise Refused(Problem(ProblemCode.CONFLICT, f"probe {name} already exists", "name", request.name))
+        if len(self._probes) >= MOST:
+            raise Refused(Problem(ProblemCode.EXHAUSTED, f"a node can have at most {MOST} probes"))
+        reference = EndpointReference(namespace=request.namespace, name=request.name)
+        self._probes[name] = opened = _Open(reference, _now())
+        self._opened.set()
+        try:
+            opened.pod, endpoint = await self._make(request, reference)
+        finally:
+            is_wanted = self._probes.get(name) is opened
+            if opened.pod is None and is_wanted:
+                del self._probes[name]
+        if not is_wanted:
+            await self._take_down(opened)
+            raise Refused(Problem(ProblemCode.CONFLICT, f"probe {name} was closed during its creation"))
+        opened.node_listens = request.node_listens
+        echo_port = await self._echo.open() if request.node_listens else 0
+        return Probe(endpoint.ipv4, endpoint.ipv6, endpoint.identity, echo_port)
+
+    async def _make(self, request: OpenProbe, reference: EndpointReference) -> tuple[ProbePod, Pod]:
+        """Make a pod that answers, or nothing."""
+        pod = ProbePod(await self._run_blocking(self._make_netns))
+        try:
+            wanted = CreateEndpoint(request.namespace, request.name, str(pod.netns), request.labels)
+            check_endpoint(wanted)
+            endpoint = await self._lifecycle.create(wanted)
+            try:
+                await pod.serve()
+            except BaseException:
+                await self._lifecycle.delete(reference)
+                raise
+        except BaseException:
+            pod.close()
+            raise
+        return pod, endpoint
+
+    async def _attempt(self, request: Attempt) -> Attempted:
+        if not 0 < request.seconds <= LONGEST_ATTEMPT_SECONDS:
+            raise BadField("seconds", request.seconds, f"must be above 0 and up to {LONGEST_ATTEMPT_SECONDS:g}")
+        client: Host | ProbePod = Host()
+        if request.source:
+            probe = self._probes.get(request.source)
+            if probe is None or probe.pod is None:
+                raise UnknownEndpoint("source", request.source)
+            probe.used = _now() + request.seconds
+            client = probe.pod
+        return Attempted(*await _try(client, request))
+
+    async def _close(self, request: CloseProbes) -> Empty:
+        await self._remove(lambda probe: probe.reference.namespace == request.namespace)
+        return Empty()
+
+    async def _forget(self) -> None:
+        """Remove probes that nobody has asked for anything, until cancelled."""
+        while True:
+            await self._opened.wait()
+            while self._probes:
+                await asyncio.sleep(LOOK_SECONDS)
+                await self._remove(lambda probe: probe.used + IDLE_SECONDS < _now())
+
+    async def _remove(self, is_meant: Callable[[_Open], bool]) -> None:
+        for name, probe in tuple(self._probes.items()):
+            if is_meant(probe):
+                del self._probes[name]
+                if not any(each.node_listens for each in self._probes.values()):
+                    self._echo.close()
+                await self._take_down(probe)
+
+    async def _take_down(self, probe: _Open) -> None:
+        """Remove a probe; whoever makes one that isn't complete yet does it then."""
+        if probe.pod is None:
+            return
+        try:
+            await self._lifecycle.delete(probe.reference)
+        finally:
+            probe.pod.close()
+
+
+async def _try(client: Host | ProbePod, request: Attempt) -> Outcome:
+    match request.protocol:
+        case ProbeProtocol.TCP if request.any_reply:
+            return await try_tcp_request(client, request.address, request.port, seconds=request.seconds)
+        case ProbeProtocol.TCP:
+            return await try_tcp(client, request.address, request.port, seconds=request.seconds, size=TCP_BYTES)
+        case ProbeProtocol.UDP:
+            return await try_udp(client, request.address, request.port, seconds=request.seconds)
+        case ProbeProtocol.ICMP:
+            return await try_icmp(client, request.address, seconds=request.seconds)
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

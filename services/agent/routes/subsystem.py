@@ -1,0 +1,92 @@
+"""Route subsystem: maintains the kernel's routes to pods on other nodes."""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import AsyncExitStack
+from typing import Final, Self
+
+from cilia.contracts.agent import LoopName, LoopStatus
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from cilia.notify import Wakeup
+from services.agent.config import Config, RoutingMode
+from services.agent.drift.loop import Look
+from services.agent.kernel import Kernel
+from services.agent.netlink.notices import Notices, Subject
+from services.agent.node.pool import Addresses
+from services.agent.node.tables import Tables
+from services.agent.routes.reconciler import RouteReconciler, open_routes
+from services.agent.routes.table import RTM_DELROUTE
+from services.agent.subsystem import Subsystem
+
+GATHERING_SECONDS: Final = 0.5
+"""Time in which more routes go after the first."""
+
+
+class RouteSubsystem(Subsystem):
+    """Routes of the node to other nodes' pods."""
+
+    def __init__(self, reconciler: RouteReconciler, notices: Notices) -> None:
+        self.reconciler = reconciler
+        self._notices = notices
+        self._gone = Wakeup()
+
+    @classmethod
+    async def open(cls, config: Config, kernel: Kernel, tables: Tables, stack: AsyncExitStack) -> Self:
+        """Open the table in the thread that writes it.
+
+        Args:
+            stack: Closes it in the same thread.
+        """
+        routes = open_routes(
+            config.node,
+            None if config.routing is RoutingMode.NATIVE else kernel.devices.vxlan,
+            kernel.links,
+            own={4: config.ipv4, 6: config.ipv6},
+            dead_end=kernel.devices.net,
+            nodes_complete=tables.nodes.wait_complete,
+        )
+        subsystem = cls(await stack.enter_async_context(routes), kernel.notices(Subject.ROUTES, RTM_DELROUTE))
+        # The kernel sends no notice for the IPv4 routes of a device that goes down.
+        kernel.host.listeners.append(subsystem._gone.set)
+        return subsystem
+
+    def close(self) -> None:
+        """Give the socket of notices back."""
+        self._notices.close()
+
+    async def pause(self, seconds: float) -> None:
+        """Wait for so long, or until routes have gone: a restarted systemd-networkd takes all."""
+        if await self._gone.wait(seconds):
+            await asyncio.sleep(GATHERING_SECONDS)
+
+    def registered(self, gateways: Addresses) -> None:
+        """Have routes into the overlay that send from the gateways that the node got."""
+        self.reconciler.register({4: gateways.ipv4, 6: gateways.ipv6})
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops that write and prune, and the one that hears of routes that go."""
+        return {
+            "routes": self.reconciler.run,
+            "routes prune": self.reconciler.prune,
+            "route notices": lambda: self._notices.watch(self._gone.set),
+        }
+
+    def looks(self) -> dict[str, Look]:
+        """Return the look at the kernel's routes."""
+        return {"routes": self.reconciler.drift.look}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of the routes."""
+        routes = self.reconciler
+        yield LoopStatus(LoopName.ROUTES, routes.desired, routes.pending, routes.failures, routes.last_error)
+
+    def errors(self) -> Iterable[str]:
+        """Return why routes are missing."""
+        return (self.reconciler.last_error,)
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show how many routes there are and are not yet."""
+        routes = self.reconciler
+        metrics.gauge("routes", "routes to other nodes' pods", lambda: routes.desired)
+        metrics.gauge("routes_pending", "routes to other nodes' pods not written yet", lambda: routes.pending)

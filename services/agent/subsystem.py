@@ -1,0 +1,69 @@
+"""Base class of the agent's subsystems.
+
+A subsystem is a package below services.agent that manages one kind of kernel object or one
+interface of the agent. ``__main__`` opens the subsystems in order. It collects their loops for the
+supervisor, their statuses and errors for the API, and their gauges for the metrics.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+
+from cilia.calls import Calls
+from cilia.contracts.agent import LoopStatus
+from cilia.lifecycle import Loop
+from cilia.metrics import Metrics
+from cilia.settings import Live
+from services.agent.config import Config
+
+Entries = Mapping[str, Callable[[], int]]
+"""Map name -> its number of entries, where a subsystem knows that without counting."""
+
+
+class Subsystem:
+    """Base class of the subsystems. Each method defaults to contributing nothing."""
+
+    def loops(self) -> Mapping[str, Loop]:
+        """Return the loops to supervise, by name."""
+        return {}
+
+    def calls(self) -> Calls:
+        """Return the calls that it adds to the agent's API."""
+        return {}
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return what its reconcilers want and what failed."""
+        return ()
+
+    def errors(self) -> Iterable[str]:
+        """Return why it can't do all of its work; empty texts count for nothing."""
+        return ()
+
+    def measure(self, metrics: Metrics) -> None:
+        """Show its counters and gauges."""
+
+    def map_entries(self) -> Entries:
+        """Return how full its maps are."""
+        return {}
+
+    def live(self) -> Iterable[Live[Config]]:
+        """Return the settings that it takes while it runs."""
+        return ()
+
+    def close(self) -> None:
+        """Give maps, sockets and memory back; what is in the kernel stays."""
+
+
+def join_loops(subsystems: Iterable[Subsystem]) -> dict[str, Loop]:
+    """Return the loops of all subsystems by their names.
+
+    Raises:
+        ValueError: Two have one name: one of them would never run.
+    """
+    joined: dict[str, Loop] = {}
+    for subsystem in subsystems:
+        loops = subsystem.loops()
+        if same := joined.keys() & loops.keys():
+            raise ValueError(
+                f"{type(subsystem).__name__} reuses the loop names of another subsystem: {', '.join(sorted(same))}"
+            )
+        joined |= loops
+    return joined

@@ -1,0 +1,84 @@
+"""Kubernetes subsystem: applies this node's shards of the workloads and machines tables.
+
+Once the agent has its node's data, its readiness does not depend on the kubernetes component.
+"""
+
+import asyncio
+from collections.abc import Iterable
+
+from cilia.contracts.agent import LoopStatus
+from cilia.contracts.identities import Reserved
+from cilia.contracts.tables import RESOLVED
+from cilia.contracts.workloads import MACHINES, WORKLOADS
+from cilia.lifecycle import Loop
+from cilia.table.subscriber import TableSubscriber
+from services.agent.balancer.subsystem import BalancerSubsystem
+from services.agent.config import Config
+from services.agent.endpoint.subsystem import EndpointSubsystem
+from services.agent.host.subsystem import HostSubsystem
+from services.agent.node.subsystem import NodeSubsystem
+from services.agent.subsystem import Subsystem
+from services.agent.workloads.host_ports import HostPorts
+from services.agent.workloads.machine import OwnMachine
+from services.agent.workloads.pods import KubernetesPods
+from services.agent.workloads.reconciler import LabelReconciler
+
+
+class WorkloadSubsystem(Subsystem):
+    """The node as one of Kubernetes."""
+
+    def __init__(
+        self,
+        config: Config,
+        node: NodeSubsystem,
+        endpoints: EndpointSubsystem,
+        host: HostSubsystem,
+        balancer: BalancerSubsystem,
+    ) -> None:
+        self._node = config.node
+        self._endpoints = endpoints.endpoints
+        self._workloads = TableSubscriber(node.bus, WORKLOADS, [config.node])
+        self._machines = TableSubscriber(node.bus, MACHINES, [config.node])
+        self._policy = TableSubscriber(node.bus, RESOLVED, [str(Reserved.INIT.value)])
+        self.pods = KubernetesPods(self._workloads, config.node, config.kubernetes.wait_seconds)
+        self._labels = LabelReconciler(endpoints.endpoints, endpoints.lifecycle, self.pods.row_of)
+        self._machine = OwnMachine(config, node.registration, balancer.set_zone)
+        ports = HostPorts(config.node, endpoints.endpoints, balancer.serve_own)
+        host.tell(lambda: ports.set_addresses(host.addresses.own))
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops of the tables and of the labels."""
+        return {
+            "table workloads": self._workloads.run,
+            "table machines": self._machines.run,
+            "feed workloads": self._watch_workloads,
+            "feed machines": self._watch_machines,
+            "pod labels": self._labels.run,
+            "first word of policy": self._hear_policy,
+        }
+
+    def statuses(self) -> Iterable[LoopStatus]:
+        """Return the state of pods' labels, which is no error: a pod's owner could cause one."""
+        yield self._labels.status()
+
+    def errors(self) -> Iterable[str]:
+        """Return why the node isn't as Kubernetes says, or a pod would get no policy."""
+        yield self._machine.last_error
+        yield "" if self._policy.complete else "no data received from the policy component"
+
+    async def _hear_policy(self) -> None:
+        """Ask for one identity's policy, once: a node without pods asks for none otherwise."""
+        async with asyncio.TaskGroup() as group:
+            asking = group.create_task(self._policy.run())
+            await self._policy.wait_complete()
+            asking.cancel()
+        await asyncio.Event().wait()
+
+    async def _watch_workloads(self) -> None:
+        async for _ in self._workloads.changes():
+            self._labels.look_at(self._endpoints)
+
+    async def _watch_machines(self) -> None:
+        async for _ in self._machines.changes():
+            if (machine := self._machines.rows(self._node).get(self._node)) is not None:
+                await self._machine.follow(machine)

@@ -1,0 +1,139 @@
+"""Keeps CiliumEndpoints, CiliumIdentities and CiliumNodes in sync with the tables, if enabled.
+
+Only the leader writes, and only once all tables and lists are complete. Every replica watches the
+existing objects, so a new leader writes only differences.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from typing import Any, Final
+
+from cilia.bus import Bus
+from cilia.contracts import tables
+from cilia.contracts.names import node_name
+from cilia.lifecycle import Loop
+from cilia.pace import Pace
+from services.kubernetes.api.reflector import Reflector
+from services.kubernetes.api.resources import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, CILIUM_NODES
+from services.kubernetes.api.store import Store
+from services.kubernetes.config import Config
+from services.kubernetes.exports.desired import (
+    Body,
+    endpoint_key,
+    endpoint_object,
+    identity_key,
+    identity_object,
+    node_object,
+    read_exported,
+)
+from services.kubernetes.exports.kind import Export, NotYet, Rate
+from services.kubernetes.node import Node
+from services.kubernetes.tables import TableStore
+from services.kubernetes.term import Term
+from services.kubernetes.watches import Watches
+from services.kubernetes.workloads.pods import Pod
+from services.kubernetes.workqueue import WorkQueue
+
+WORKERS: Final = 4
+"""Workers of a kind; so each kind has its share of the rate."""
+LONGEST_PAUSE_SECONDS: Final = 30.0
+
+
+class Exports:
+    """Every replica follows the tables (``loops``); the elected one acts (``keep``).
+
+    Args:
+        members: Nodes of Cilia that came from Kubernetes.
+    """
+
+    def __init__(
+        self,
+        bus: Bus,
+        watches: Watches,
+        config: Config,
+        *,
+        pods: Reflector[Pod],
+        nodes: Reflector[Node],
+        members: TableStore[Any, tables.Node],
+    ) -> None:
+        self._pods, self._nodes, self._members = pods, nodes, members
+        self._per_second = config.exports_per_second
+        self._endpoints = TableStore(bus, tables.ENDPOINTS, endpoint_key)
+        self._identities = TableStore(bus, tables.IDENTITIES, identity_key)
+        self._exports = (
+            Export(watches.watch(CILIUM_ENDPOINTS, read_exported), self._endpoint),
+            Export(watches.watch(CILIUM_IDENTITIES, read_exported), self._identity),
+            Export(watches.watch(CILIUM_NODES, read_exported), self._node),
+        )
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops to supervise."""
+        return {"exported endpoints": self._endpoints.run, "exported identities": self._identities.run}
+
+    async def keep(self, term: Term) -> None:
+        """Keep the objects, until cancelled."""
+        present = [each.present for each in self._exports]
+        listed = (self._pods.complete, self._nodes.complete, *(each.complete for each in present))
+        for complete in (*listed, self._members.complete, self._endpoints.complete, self._identities.complete):
+            await complete.wait()
+        rate = Rate(self._per_second)
+        endpoints, identities, nodes = queues = [
+            WorkQueue(
+                each.present.resource.kind,
+                partial(each.look, term.api, rate),
+                longest_pause_seconds=LONGEST_PAUSE_SECONDS,
+            )
+            for each in self._exports
+        ]
+        causes: tuple[tuple[Store[Any], Callable[[str], None]], ...] = (
+            *((each, queue.add) for each, queue in zip(present, queues, strict=True)),
+            (self._pods, endpoints.add),
+            (self._endpoints, lambda key: endpoints.add(key.partition("/")[2])),
+            (self._identities, identities.add),
+            (self._nodes, nodes.add),
+            (self._members, partial(self._note_member, {}, nodes, endpoints)),
+        )
+        with ExitStack() as stack:
+            pace = Pace()  # a million keys at once would cost the lease
+            for store, changed in causes:
+                stack.enter_context(store.subscribe(changed, from_now=True))
+                for key in list(store.objects):
+                    changed(key)
+                    await pace.keep()
+            async with asyncio.TaskGroup() as group:
+                for queue in queues:
+                    group.create_task(queue.run(WORKERS))
+
+    def _note_member(self, known: dict[str, tables.Node], nodes: WorkQueue, endpoints: WorkQueue, name: str) -> None:
+        """Queue a member's object, and its pods' if it has another address."""
+        before, after = known.pop(name, None), self._members.objects.get(name)
+        for member in filter(None, (before, after)):
+            nodes.add(member.in_kubernetes)
+        if after is not None:
+            known[name] = after
+        if before and after and before.ipv4 != after.ipv4:
+            for key, pod in self._pods.objects.items():
+                if pod.node == name:
+                    endpoints.add(key)
+
+    def _endpoint(self, key: str) -> Body | None:
+        pod = self._pods.objects.get(key)
+        row = self._endpoints.objects.get(f"{pod.node}/{key}") if pod else None
+        if pod is None or row is None:
+            return None
+        identity, member = self._identities.objects.get(str(row.identity)), self._members.objects.get(row.node)
+        if identity is None or member is None:
+            raise NotYet
+        return endpoint_object(row, pod, identity, member)
+
+    def _identity(self, key: str) -> Body | None:
+        row = self._identities.objects.get(key)
+        return identity_object(row) if row else None
+
+    def _node(self, key: str) -> Body | None:
+        node, member = self._nodes.objects.get(key), self._members.objects.get(node_name(key))
+        if node is None or member is None or member.in_kubernetes != key:
+            return None
+        return node_object(member, node.metadata.uid, node.metadata.labels)

@@ -1,0 +1,109 @@
+"""Reconciles Kubernetes Nodes with Cilia's registered nodes, on the leader.
+
+A Node is *marked* if its taint or condition keeps pods off it (:mod:`~.marks`).
+
+=========  ========  ============================================================================
+Node       in Cilia  action
+=========  ========  ============================================================================
+marked     alive     poll the agent until it is ready, then remove the marks
+unmarked   alive     none; the agent is not polled
+any        stale     restore the taint, if ``retaint`` is set
+deleted    stale     unregister the node, so that its podCIDRs are free for the next node
+=========  ========  ============================================================================
+"""
+
+import logging
+from datetime import UTC, datetime
+from functools import partial
+from typing import Final
+
+from cilia.bus import Bus
+from cilia.contracts.agent import AgentState, AgentStatus
+from cilia.contracts.ids import NodeName
+from cilia.contracts.ipam import UnregisterNode
+from cilia.contracts.messages import Empty, Revised
+from cilia.contracts.names import node_name
+from cilia.contracts.tables import NODES, STALE_NODES
+from cilia.lifecycle import Loop
+from services.kubernetes.api.objects import Metadata
+from services.kubernetes.api.reflector import Reflector
+from services.kubernetes.api.writer import Patch
+from services.kubernetes.node import Node
+from services.kubernetes.nodes.marks import has_network, is_tainted, with_network, with_taint, without_taint
+from services.kubernetes.tables import TableStore
+from services.kubernetes.term import Term
+from services.kubernetes.workqueue import WorkQueue
+
+log = logging.getLogger(__name__)
+
+WORKERS: Final = 16
+ANSWER_SECONDS: Final = 2.0
+LONGEST_PAUSE_SECONDS: Final = 3.0
+
+
+class Nodes:
+    """Every replica follows the tables (``loops``); the elected one acts (``keep``)."""
+
+    def __init__(self, bus: Bus, nodes: Reflector[Node], *, retaint: bool) -> None:
+        self.members = TableStore(bus, NODES, lambda name, row: row.in_kubernetes and name)
+        """Nodes of Cilia that came from Kubernetes."""
+        self._stale = TableStore(bus, STALE_NODES, lambda name, _: name)
+        self._nodes = nodes
+        self._retaint = retaint
+
+    def loops(self) -> dict[str, Loop]:
+        """Return the loops to supervise."""
+        return {"members": self.members.run, "stale members": self._stale.run}
+
+    async def keep(self, term: Term) -> None:
+        """Keep Nodes and members as the other says, until cancelled."""
+        for each in (self._nodes, self.members, self._stale):
+            await each.complete.wait()
+        queue = WorkQueue("node", partial(self._look, term), longest_pause_seconds=LONGEST_PAUSE_SECONDS)
+        with (
+            self._nodes.subscribe(lambda key: queue.add(node_name(key))),
+            self.members.subscribe(queue.add),
+            self._stale.subscribe(queue.add),
+        ):
+            await queue.run(WORKERS)
+
+    async def _look(self, term: Term, name: str) -> bool:
+        if (member := self.members.objects.get(name)) is None:
+            return True
+        node = self._nodes.objects.get(key := member.in_kubernetes)
+        if member.name not in self._stale.objects:
+            return node is None or await self._clear(term, node, member.name)
+        if node is None:
+            return await self._unregister(term, key, member.name)
+        if self._retaint and not is_tainted(node):
+            await term.api.patch(self._nodes.resource, node.metadata, with_taint(node))
+            log.warning("tainted node %s because its agent has stopped sending heartbeats", key)
+        return True
+
+    async def _clear(self, term: Term, node: Node, name: NodeName) -> bool:
+        """Take a node's marks away if its agent is ready; neither write lands on a newer Node."""
+        if has_network(node) and not is_tainted(node):
+            return True
+        status = await term.bus.request(
+            term.bus.subjects.node(name, "status"), Empty(), AgentStatus, timeout=ANSWER_SECONDS
+        )
+        if status.state is not AgentState.READY:
+            return False
+        resource = self._nodes.resource
+        known: Metadata = node.metadata
+        if not has_network(node):
+            body = with_network(datetime.now(UTC))
+            known = await term.api.patch(resource, known, body, of="status", way=Patch.STRATEGIC)
+        if is_tainted(node):
+            await term.api.patch(resource, known, without_taint(node))
+        log.info("node is ready for pods", extra={"node": node.metadata.name})
+        return True
+
+    async def _unregister(self, term: Term, key: str, name: NodeName) -> bool:
+        if not (await self._nodes.is_gone(key) and term.api.leading()):
+            return False
+        await term.bus.request(
+            term.bus.subjects.request("ipam", "unregister"), UnregisterNode(name, only_stale=True), Revised
+        )
+        log.info("removed a node because its Kubernetes Node was deleted", extra={"node": key})
+        return True

@@ -1,0 +1,27 @@
+"""Subsystems are combined without one hiding the loops of another."""
+
+from collections.abc import Mapping
+
+import pytest
+
+from cilia.lifecycle import Loop
+from services.agent.subsystem import Subsystem, join_loops
+
+
+class Named(Subsystem):
+    def __init__(self, *names: str) -> None:
+        self._names = names
+
+    async def _run(self) -> None: ...
+
+    def loops(self) -> Mapping[str, Loop]:
+        return dict.fromkeys(self._names, self._run)
+
+
+def test_all_loops_run() -> None:
+    assert join_loops([Named("a", "b"), Subsystem(), Named("c")]).keys() == {"a", "b", "c"}
+
+
+def test_two_loops_of_one_name_are_refused() -> None:
+    with pytest.raises(ValueError, match="Named reuses the loop names of another subsystem: b"):
+        join_loops([Named("a", "b"), Named("b", "c")])
