@@ -76,7 +76,7 @@ class Requests:
     async def sync(self, request: SyncPolicies) -> PoliciesChanged:
         """Make an owner's policies what its files say."""
         if not request.owner:
-            raise Refused(Problem(ProblemCode.INVALID, "'' is no owner", "owner", ""))
+            raise Refused(Problem(ProblemCode.INVALID, "the owner must not be empty", "owner", ""))
         check_text("owner", request.owner)
         check_text("author", request.author)
         rows: dict[str, PolicyObject] = {}
@@ -94,7 +94,7 @@ class Requests:
             for row in read.rows:
                 key = object_key(row)
                 if key in rows:
-                    reason = f"{file.name}: {key} is in {rows[key].file}, too"
+                    reason = f"{file.name}: {key} is also defined in {rows[key].file}"
                     raise Refused(Problem(ProblemCode.INVALID, reason, "metadata.name", row.name))
                 rows[key] = structs.replace(row, owner=request.owner, file=file.name)
         return with_warnings(await self.store.sync(request, rows), warnings)

@@ -102,4 +102,4 @@ def _measure(metrics: Metrics, informer: PolicyInformer) -> None:
     policies, resolved = informer.policies, informer.resolved
     metrics.gauges("cilium_policy", "policies stored", lambda: [({}, len(policies.changelog.rows.get(ONE_SHARD, {})))])
     metrics.gauge("policy_subjects", "subject identities with resolved policy", lambda: len(resolved.changelog.rows))
-    metrics.gauge("policy_resolved_revision", "revision that is resolved", lambda: resolved.changelog.sequence)
+    metrics.gauge("policy_resolved_revision", "latest resolved revision", lambda: resolved.changelog.sequence)

@@ -52,7 +52,7 @@ def explain_flow(engine: Engine, request: ExplainFlow, directory: Directory) -> 
     port, protocol = read_port(request.port)
     number = destination.number(port, protocol)
     if number is None:
-        raise UnknownParty(port, f"is no port that {destination.name} names")
+        raise UnknownParty(port, f"is not a named port of {destination.name}, or has several numbers there")
     return explain(Judge(engine), source, destination, Packet(protocol, number))
 
 

@@ -24,7 +24,7 @@ from cilia.policy.engine.selectors import asks_only_cluster, reaches, selects
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import Party
 
-_OURS: Final = {False: "a pod of this cluster", True: "an address outside of the mesh, or of this cluster"}
+_OURS: Final = {False: "a pod of this cluster", True: "an address in this cluster or outside the mesh"}
 """Wish of a selector that reaches no remote cluster, by whether it is one of addresses."""
 
 
@@ -72,7 +72,7 @@ def describe_selector(selector: Selector) -> str:
     parts = [_describe(item) for item in selector.requirements]
     if selector.block is not None:
         parts += [str(selector.block.cidr), *(f"not {hole}" for hole in selector.block.excepts)]
-    return ", ".join(parts) or "everybody"
+    return ", ".join(parts) or "anything"
 
 
 def describe_service(reference: ServiceReference) -> str:
@@ -162,7 +162,7 @@ def _port(port: PortRange | NamedPort, packet: Packet, lookup: NameLookup, deny:
     if isinstance(port, NamedPort):
         numbers = sorted(lookup(port))
         if not numbers or (len(numbers) > 1 and not deny):
-            found = f"names {', '.join(map(str, numbers))}" if numbers else "nobody names it"
+            found = f"it maps to {', '.join(map(str, numbers))}" if numbers else "no pod defines it"
             return 200_000, Mismatch(Criterion.PORT, MismatchKind.PORT_NAME, f"{port.name}/{protocol}", found)
         first = last = min(numbers, key=lambda number: abs(number - packet.port))
         wanted = f"{port.name}/{protocol} ({first})"

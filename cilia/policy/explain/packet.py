@@ -9,7 +9,7 @@ from cilia.policy.errors import PolicyError
 class BadPort(PolicyError):
     """A text is no port and protocol, or nothing that begins a flow."""
 
-    def __init__(self, text: str, reason: str = "is no port/protocol, such as 80/TCP, 8/ICMP or GRE") -> None:
+    def __init__(self, text: str, reason: str = "must be a port/protocol, such as 80/TCP, 8/ICMP or GRE") -> None:
         super().__init__(f"port {text!r}: {reason}")
 
 
@@ -38,11 +38,11 @@ def read_port(text: str) -> tuple[str, int]:
     if not port or (port.isdigit() and int(port) > 65_535):
         raise BadPort(text)
     if number in EXTENSIONS:
-        raise BadPort(text, "is no protocol but an extension header of IPv6")
+        raise BadPort(text, "is an IPv6 extension header, not a protocol")
     questions = ICMP_ANSWERS.get(number, {}).values()
     if questions and (not port.isdigit() or int(port) not in questions):
         types = ", ".join(map(str, sorted(questions)))
-        raise BadPort(text, f"begins no flow: only questions do, of type {types}; answers and errors pass with theirs")
+        raise BadPort(text, f"cannot start a flow; use a request type ({types}): replies and errors follow it")
     if not questions and number not in TRANSPORTS.values() and port != "0":
-        raise BadPort(text, f"has a port, and {protocol_name(number)} has none")
+        raise BadPort(text, f"protocol {protocol_name(number)} has no ports")
     return port, number

@@ -54,7 +54,7 @@ class UnknownParty(PolicyError):
     """A name means nobody in this cluster."""
 
     def __init__(
-        self, name: str, reason: str = "is no pod, workload, node, identity, entity or address of this cluster"
+        self, name: str, reason: str = "is not a pod, workload, node, identity, entity or address of this cluster"
     ) -> None:
         super().__init__(f"{name!r} {reason}")
         self.name = name
@@ -145,7 +145,7 @@ def find_unknown_pod(labels: Mapping[Identity, Labels], cluster: str) -> Owner:
     own = {cluster_label(cluster)}
     identity = next((identity for identity, each in labels.items() if each == own), None)
     if identity is None:
-        raise UnknownParty(cluster, "is no remote cluster that is known here (yet)")
+        raise UnknownParty(cluster, "is not a known remote cluster")
     return Owner(POD_OF + cluster, identity)
 
 
@@ -161,7 +161,7 @@ def party_of_identity(engine: Engine, identity: Identity, name: str) -> Party:
     """
     peer = engine.peer(identity)
     if peer is None:
-        raise UnknownParty(name, "has an identity that is not known (yet)")
+        raise UnknownParty(name, "has an identity that is not known yet")
     return Party(name, peer, identity in engine.subjects)
 
 

@@ -35,14 +35,14 @@ def read_prefix(at: Field, *, bare: bool = True) -> Prefix:
     text = at.text()
     address, slash, length = text.partition("/")
     if "%" in text:
-        at.refuse("a zone has no meaning in a cluster")
+        at.refuse("must not have an IPv6 zone (%)")
     if (slash and not _LENGTH.fullmatch(length)) or not (slash or bare):
-        at.refuse("is no CIDR; one looks like 10.0.0.0/8")
+        at.refuse("must be a CIDR, such as 10.0.0.0/8")
     try:
         ip_address(address)
         return ip_network(text, strict=False)
     except ValueError:
-        at.refuse("is no CIDR; one looks like 10.0.0.0/8")
+        at.refuse("must be a CIDR, such as 10.0.0.0/8")
 
 
 def select_prefix(prefix: Prefix, excepts: tuple[Prefix, ...] = ()) -> Selector:
@@ -100,7 +100,7 @@ def _excepts(at: Field | None, cidr: Prefix) -> tuple[Prefix, ...]:
     for item in at.items() if at is not None else ():
         hole = read_prefix(item, bare=False)
         if not within(hole, cidr):
-            item.refuse(f"lies outside of {cidr}")
+            item.refuse(f"must be within {cidr}")
         holes.append(hole)
     return tuple(dict.fromkeys(holes))
 
@@ -113,5 +113,5 @@ def read_ip_block(at: Field) -> Selector:
     cidr = read_prefix(body.require("cidr"), bare=False)
     excepts = _excepts(body.get("except"), cidr)
     if cidr in excepts:
-        body.require("except").refuse(f"leaves nothing of {cidr}")
+        body.require("except").refuse(f"excludes all of {cidr}")
     return Selector(block=Block(cidr, excepts))

@@ -83,9 +83,9 @@ def _subject(body: Mapping, namespace: str) -> Selector | None:
     if nodes is None:
         return read_subject(body.require("endpointSelector"), cilium_key, namespace)
     if namespace:
-        nodes.refuse("only a CiliumClusterwideNetworkPolicy selects nodes")
+        nodes.refuse("only a CiliumClusterwideNetworkPolicy can select nodes")
     if endpoints is not None:
-        nodes.refuse("stands beside endpointSelector; a rule is for endpoints or for nodes")
+        nodes.refuse("cannot be combined with endpointSelector; select either endpoints or nodes")
     read_selector(nodes, cilium_key)
     nodes.mark_unenforced()
     return None
@@ -112,7 +112,7 @@ def read_rule(at: Field, section: str, namespace: str) -> Rule:
         *(prefix + kind for kind in kinds), removed, "toPorts", "icmps", *(() if deny else ("authentication",))
     )
     if (requires := body.get(removed)) is not None and requires.items():
-        requires.refuse("was removed from the language; name the labels in the peers' selectors")
+        requires.refuse("is no longer supported; add the labels to the peer selectors instead")
     marked = len(at.document.unenforced)
     present = [item for kind in kinds if (item := body.get(prefix + kind)) is not None]
     peers, ports = read_both(lambda: _peers(present, prefix, namespace), lambda: _ports(body, egress=egress, deny=deny))
@@ -134,7 +134,7 @@ def _peers(present: list[Field], prefix: str, namespace: str) -> tuple[Selector,
     filled = [item for item in present if item.items()]
     if len(filled) > 1:
         first, second = (item.path.rpartition(".")[2] for item in filled[:2])
-        filled[1].refuse(f"can't be combined with {first} in one rule; write {second} as a rule of its own")
+        filled[1].refuse(f"cannot be combined with {first} in one rule; move {second} to a separate rule")
     found: list[Selector] = []
     for item in filled:
         selectors = _READERS[item.path.rpartition(f".{prefix}")[2]](item, namespace)
@@ -200,7 +200,7 @@ _READERS: Final[dict[str, PeerReader]] = {
 def _ports(body: Mapping, *, egress: bool, deny: bool) -> Ports | None:
     at, icmps = body.get("toPorts"), body.get("icmps")
     if icmps is not None and icmps.items() and at is not None and at.items():
-        icmps.refuse("can't stand beside toPorts; write a rule of its own")
+        icmps.refuse("cannot be combined with toPorts; move icmps to a separate rule")
     found = read_each(_section(body, "toPorts"), lambda item: _port_rule(item, egress=egress, deny=deny))
     for item in icmps.items() if icmps is not None else ():
         fields = item.mapping().only("fields").get("fields")

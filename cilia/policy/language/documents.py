@@ -156,10 +156,10 @@ def describe_enforced_part(path: str) -> str:
     """Return the effect that a rule has without its field that is not enforced yet."""
     rule = _RULE.match(path)
     if rule is None:
-        return "its spec selects nobody" if path.endswith("nodeSelector") else "no pod has a label of this source"
+        return "its spec selects nothing" if path.endswith("nodeSelector") else "no pod has a label from this source"
     if "Entities[" in path and not rule["deny"]:
-        return f"{rule[0]} allows its other entities only; name an API server by toServices, or as a node"
-    return f"{rule[0]} denies everybody on its ports" if rule["deny"] else f"{rule[0]} allows nobody"
+        return f"{rule[0]} allows only its other entities; select the API server with toServices, or as a node"
+    return f"{rule[0]} denies all peers on its ports" if rule["deny"] else f"{rule[0]} allows no traffic"
 
 
 def path_in_object(at: Field) -> str:

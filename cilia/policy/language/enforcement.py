@@ -66,7 +66,7 @@ def read_enforcement(body: Mapping) -> Enforcement:
     """
     name = body.require("metadata").mapping().require("name")
     if name.text() != NAME:
-        name.refuse(f"must be {NAME}: there is one {ENFORCEMENT} in a cluster")
+        name.refuse(f"must be {NAME}: a cluster has only one {ENFORCEMENT}")
     spec = body.require("spec").mapping().only("mode", "audit", "peerClusters")
     mode, audit, clusters = spec.get("mode"), spec.get("audit"), spec.get("peerClusters")
     return Enforcement(

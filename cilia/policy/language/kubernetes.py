@@ -71,7 +71,7 @@ def _peer(at: Field, namespace: str) -> Selector:
     pods, namespaces, block = body.get("podSelector"), body.get("namespaceSelector"), body.get("ipBlock")
     if block is not None:
         if pods is not None or namespaces is not None:
-            block.refuse("can't stand beside podSelector or namespaceSelector")
+            block.refuse("cannot be combined with podSelector or namespaceSelector")
         return read_ip_block(block)
     if pods is None and namespaces is None:
         at.refuse("needs one of podSelector, namespaceSelector and ipBlock")

@@ -23,9 +23,9 @@ def check_fqdn(at: Field) -> None:
     if (name is None) == (pattern is None):
         at.refuse("needs exactly one of matchName and matchPattern")
     if name is not None and not _FQDN_NAME.fullmatch(name.text()):
-        name.refuse("is no DNS name")
+        name.refuse("is not a valid DNS name")
     if pattern is not None and not _FQDN_PATTERN.fullmatch(pattern.text()):
-        pattern.refuse("is no pattern of DNS names")
+        pattern.refuse("is not a valid DNS name pattern")
 
 
 def check_group(at: Field) -> None:
@@ -62,10 +62,10 @@ def _check_rules(body: Mapping, rules: Field, *, egress: bool) -> None:
     kinds = rules.mapping().only("http", "dns", "kafka", "l7proto", "l7")
     for name in ("kafka", "l7proto", "l7"):
         if (item := kinds.get(name)) is not None:
-            item.refuse("was removed from the language")
+            item.refuse("is no longer supported")
     http, dns = kinds.get("http"), kinds.get("dns")
     if http is not None and dns is not None:
-        dns.refuse("can't stand beside http on the same ports")
+        dns.refuse("cannot be combined with http on the same ports")
     if http is not None:
         for item in http.items():
             _check_http(item)
@@ -82,12 +82,12 @@ def _check_rules(body: Mapping, rules: Field, *, egress: bool) -> None:
 def _check_l7_port(port: Mapping, *, is_dns: bool) -> None:
     number, end, protocol = port.require("port"), port.get("endPort"), port.get("protocol")
     if port_text(number) in ("", "0"):
-        number.refuse("rules of layer 7 need a port")
+        number.refuse("L7 rules need a port")
     name = protocol.text().upper() if protocol is not None else "ANY"
     if not is_dns and name != "TCP":
         (protocol or number).refuse(f"HTTP rules apply to TCP only, not {name}")
     if is_dns and end is not None and end.integer(0, 65_535):
-        end.refuse("DNS rules have no port ranges")
+        end.refuse("DNS rules do not support port ranges")
 
 
 def _check_http(at: Field) -> None:
@@ -109,12 +109,12 @@ def _check_regex(at: Field) -> None:
     try:
         re.compile(at.text())
     except re.error as error:
-        at.refuse(f"is no regular expression: {error}")
+        at.refuse(f"is not a valid regular expression: {error}")
 
 
 def _check_listener(at: Field, *, has_rules: bool) -> None:
     if has_rules:
-        at.refuse("can't stand beside rules of layer 7")
+        at.refuse("cannot be combined with L7 rules")
     body = at.mapping().only("envoyConfig", "name", "priority")
     body.require("name").text()
     config = body.require("envoyConfig").mapping().only("kind", "name")
@@ -130,7 +130,7 @@ def _check_server_names(at: Field, *, has_rules: bool, terminated: bool) -> None
         if not item.text():
             item.refuse("must not be empty")
     if at.items() and has_rules and not terminated:
-        at.refuse("can't stand beside rules of layer 7 without terminatingTLS")
+        at.refuse("cannot be combined with L7 rules without terminatingTLS")
 
 
 def _check_tls(at: Field) -> None:

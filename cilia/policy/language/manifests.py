@@ -77,7 +77,7 @@ class Manifests(ABC, Generic[T]):
             return
         key, parsed = self.parse(at)
         if key in self.objects:
-            name_field(at).refuse(f"comes twice: it is in {self._sources[key]} already")
+            name_field(at).refuse(f"is defined twice: it is also in {self._sources[key]}")
         self.objects[key], self._sources[key] = parsed, source
 
     @contextmanager

@@ -34,7 +34,7 @@ _METADATA: Final = (
 def check_namespace(namespace: str, source: str) -> None:
     """Refuse a request's namespace that is none."""
     if not is_label(namespace):
-        reason = f"is no namespace: {LABEL_IN_WORDS}"
+        reason = f"is not a valid namespace: {LABEL_IN_WORDS}"
         raise BadPolicy(source=source or "the request", path="namespace", value=namespace, reason=reason)
 
 
@@ -68,7 +68,7 @@ def read_name(body: Mapping, default_namespace: str) -> tuple[str, str]:
     fields = body.require("metadata").mapping().only(*_METADATA)
     name, namespace = fields.require("name"), default_namespace
     if not is_subdomain(name.text()) and not name.document.is_stored:
-        name.refuse(f"is no name: {SUBDOMAIN_IN_WORDS}")
+        name.refuse(f"is not a valid name: {SUBDOMAIN_IN_WORDS}")
     for texts in (fields.get("labels"), fields.get("annotations")):
         for _, item in texts.mapping() if texts is not None else ():
             item.text()
@@ -78,7 +78,7 @@ def read_name(body: Mapping, default_namespace: str) -> tuple[str, str]:
         elif is_label(given.text()) or given.document.is_stored:
             namespace = given.text()
         else:
-            given.refuse(f"is no namespace: {LABEL_IN_WORDS}")
+            given.refuse(f"is not a valid namespace: {LABEL_IN_WORDS}")
     body.at.document.name = f"{namespace}/{name.text()}" if namespace else name.text()
     return name.text(), namespace
 
@@ -100,9 +100,9 @@ def write_object(at: Field, namespace: str, *, keeps_status: bool = False) -> st
         kept["namespace"] = namespace
     text = write_json(body | {"metadata": kept})
     if len(text) > MOST_CHARACTERS and not at.document.is_stored:
-        name_field(at).refuse(f"the object has {len(text):,} characters; at most {MOST_CHARACTERS:,} are stored")
+        name_field(at).refuse(f"the object has {len(text):,} characters; at most {MOST_CHARACTERS:,} are allowed")
     if not text.isascii() and _SURROGATE.search(text):
-        name_field(at).refuse("the object has a lone surrogate, which is no character")
+        name_field(at).refuse("the object contains invalid Unicode (a lone surrogate)")
     return text
 
 

@@ -89,7 +89,7 @@ def parse_policies(
         for at in list_objects(document, KINDS):
             policy = parse_edited(at, namespace, oversized)
             if policy.key in parsed:
-                name_field(at).refuse(f"{policy.key} comes twice in the text")
+                name_field(at).refuse(f"{policy.key} is defined twice in the input")
             parsed[policy.key] = policy
     return list(parsed.values())
 
@@ -177,7 +177,7 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
     key = policy_object_key(kind, namespace, name)
     text, rules = write_object(at, namespace), sum(len(spec.rules) for spec in specs)
     if rules > MOST_RULES and not at.document.is_stored:
-        name_field(at).refuse(f"the object has {rules:,} rules; at most {MOST_RULES:,} are stored")
+        name_field(at).refuse(f"the object has {rules:,} rules; at most {MOST_RULES:,} are allowed")
     return ParsedPolicy(
         kind,
         namespace,

@@ -95,7 +95,7 @@ def port_text(at: Field) -> str:
 
 def _numbered_or_named(port: Field, text: str, end: Field | None, protocols: Sequence[int]) -> Ports:
     if not text:
-        port.refuse('must be a number or a name; "0" is every port')
+        port.refuse('must be a number or a name; "0" means all ports')
     if _NUMBER.fullmatch(text):
         number = int(text)
         if number > LAST_PORT:
@@ -107,16 +107,16 @@ def _numbered_or_named(port: Field, text: str, end: Field | None, protocols: Seq
     if not _NAME.fullmatch(text.lower()):
         port.refuse("is neither a number nor a port name (at most 15 letters, digits and single dashes)")
     if end is not None and end.integer(0, LAST_PORT):
-        end.refuse("a named port has no range")
+        end.refuse("cannot be used with a named port")
     return tuple(NamedPort(protocol, text.lower()) for protocol in protocols)
 
 
 def _range(first: int, end: Field | None) -> tuple[int, int]:
     last = end.integer(0, LAST_PORT) if end is not None else 0
     if end is not None and last and last < first:
-        end.refuse(f"lies below the port {first}")
+        end.refuse(f"must not be less than port {first}")
     if end is not None and last and not first:
-        end.refuse('the port "0" is every port and has no range')
+        end.refuse('cannot be used with port "0", which means all ports')
     return (first, last or first) if first else (0, LAST_PORT)
 
 
@@ -135,7 +135,7 @@ def kubernetes_port(at: Field) -> Ports:
     first = port.integer(1, LAST_PORT)
     last = end.integer(1, LAST_PORT) if end is not None else first
     if end is not None and last < first:
-        end.refuse(f"lies below the port {first}")
+        end.refuse(f"must not be less than port {first}")
     return (PortRange(number, first, last),)
 
 
@@ -143,14 +143,14 @@ def read_port_name(port: Field) -> str:
     """Read the name of a pod's port."""
     text = port.text()
     if not _NAME.fullmatch(text):
-        port.refuse("is no port name (at most 15 small letters, digits and single dashes)")
+        port.refuse("is not a valid port name (at most 15 lowercase letters, digits and single dashes)")
     return text
 
 
 def _kubernetes_name(port: Field, end: Field | None, protocol: int) -> Ports:
     text = read_port_name(port)
     if end is not None:
-        end.refuse("a named port has no range")
+        end.refuse("cannot be used with a named port")
     return (NamedPort(protocol, text),)
 
 
@@ -170,12 +170,12 @@ def _icmp_type(at: Field) -> PortRange:
     names = ICMPV6_TYPES if is_ipv6 else ICMP_TYPES
     if isinstance(kind.value, str) and not _NUMBER.fullmatch(kind.value):
         if kind.value not in names:
-            kind.refuse(f"is no ICMP type of {'IPv6' if is_ipv6 else 'IPv4'}")
+            kind.refuse(f"is not a known ICMP type for {'IPv6' if is_ipv6 else 'IPv4'}")
         number = names[kind.value]
     else:
         number = int(kind.value) if isinstance(kind.value, str) else kind.integer(0, 255)
     if not 0 <= number <= 255:
         kind.refuse("must be 0 to 255")
     if not number:
-        kind.refuse("type 0 means every type to Cilium; echo replies pass as replies without a rule")
+        kind.refuse("Cilium treats type 0 as all types; echo replies are allowed without a rule")
     return PortRange(IpProtocol.ICMPV6 if is_ipv6 else IpProtocol.ICMP, number, number)

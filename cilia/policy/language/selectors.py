@@ -86,16 +86,14 @@ def read_label_value(at: Field) -> str:
     """Read the value of a label."""
     text = at.text()
     if text and not _NAME.fullmatch(text):
-        at.refuse(
-            "is no label value: at most 63 letters, digits, '-', '_' and '.', with a letter or digit at both ends"
-        )
+        at.refuse("is not a valid label value: at most 63 letters, digits, '-', '_' and '.', alphanumeric at both ends")
     return text
 
 
 def _check_key(at: Field, key: str) -> None:
     prefix, slash, name = key.rpartition("/")
     if not _NAME.fullmatch(name) or (slash and not _DNS.fullmatch(prefix)):
-        at.refuse(f"{key!r} is no label key: a name of at most 63 characters, before it a DNS name and '/' if any")
+        at.refuse(f"{key!r} is not a valid label key: use [DNS name/]name, with a name of at most 63 characters")
 
 
 def cilium_key(at: Field, text: str) -> tuple[str, str]:
@@ -104,12 +102,12 @@ def cilium_key(at: Field, text: str) -> tuple[str, str]:
     if not colon:
         source, key = ANY_SOURCE, text
     if source not in SOURCES:
-        at.refuse(f"{source!r} is no source of labels; known are {', '.join(SOURCES)}")
+        at.refuse(f"{source!r} is not a label source; use one of {', '.join(SOURCES)}")
     if source == CIDR:
         try:
             return CIDR, str(parse_prefix(key))
         except ValueError:
-            at.refuse(f"{key!r} is no CIDR")
+            at.refuse(f"{key!r} is not a valid CIDR")
     if source in ("cidrgroup", "fqdn"):
         at.mark_unenforced()
         return source, key

@@ -26,12 +26,12 @@ def _namespace(fields: Mapping) -> str:
 
 def _name(at: Field) -> str:
     if not is_label(at.text()):
-        at.refuse(f"is no name: {LABEL_IN_WORDS}")
+        at.refuse(f"is not a valid name: {LABEL_IN_WORDS}")
     return at.text()
 
 
 def _key(at: Field, text: str) -> tuple[str, str]:
     source, key = cilium_key(at, text)
     if source not in ("k8s", ANY_SOURCE):
-        at.refuse(f"services have no labels of the source {source!r}")
+        at.refuse(f"Services have no labels from the source {source!r}")
     return source, key

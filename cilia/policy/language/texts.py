@@ -102,7 +102,7 @@ def _read_yaml(text: str, source: str) -> Iterator[Field]:
             number += 1
             document = Document(source)
             if number > MOST_DOCUMENTS:
-                Field(document, "", None).refuse(f"the text has more than {MOST_DOCUMENTS:,} documents")
+                Field(document, "", None).refuse(f"the input has more than {MOST_DOCUMENTS:,} documents")
             builder = _Builder(document, loader, builder.unfolded if builder is not None else 0)
             value, _ = builder.build("", 0)
             loader.get_event()  # the document's end
@@ -110,7 +110,7 @@ def _read_yaml(text: str, source: str) -> Iterator[Field]:
                 yield Field(document, "", value)
     except yaml.YAMLError as error:
         place = _place(getattr(error, "problem_mark", None))
-        reason = f"is no YAML: {getattr(error, 'problem', None) or error}"
+        reason = f"is not valid YAML: {getattr(error, 'problem', None) or error}"
         raise BadPolicy(source=source or "policy", path="", value=None, reason=reason, place=place) from error
     finally:
         loader.dispose()
@@ -147,7 +147,7 @@ class _Builder:
             self._refuse(path[:MOST_PATH], f"its path has more than {MOST_PATH:,} characters")
         if isinstance(event, yaml.AliasEvent):
             if event.anchor not in self.anchors:
-                self._refuse(path, f"there is no anchor {event.anchor!r} before it")
+                self._refuse(path, f"the anchor {event.anchor!r} is not defined before this alias")
             return self._unfold(path, *self.anchors[event.anchor])
         if isinstance(event, yaml.MappingStartEvent):
             built = self._mapping(path, depth)
@@ -194,7 +194,7 @@ class _Builder:
     def _unfold(self, path: str, value: Value, characters: int) -> tuple[Value, int]:
         self.unfolded += characters
         if self.unfolded > MOST_UNFOLDED:
-            self._refuse(path, f"is too big: aliases stand for more than {MOST_UNFOLDED:,} characters")
+            self._refuse(path, f"is too big: aliases expand to more than {MOST_UNFOLDED:,} characters")
         return value, characters
 
     def _kind(self, event: Any) -> str:
@@ -206,7 +206,7 @@ class _Builder:
         text: str = event.value
         kind = self._kind(event)
         if kind == "binary":
-            Field(self.document, path, text).refuse("has a type that Kubernetes doesn't have")
+            Field(self.document, path, text).refuse("has a YAML type that Kubernetes does not support")
         if kind == "null":
             return None
         if kind == "bool":

@@ -16,7 +16,7 @@ _CILIUM_PREFIX: Final = re.compile(r"([^/]+\.)?cili(um|a)\.io/|io\.cilium[./]")
 _MAY_WARN: Final = ("null", '"annotations"', '"namespace":""', '"cidrGroupRef":""', '"key":""')
 """A canonical document without these strings needs no closer look."""
 _EMPTY_STRINGS: Final = {
-    "namespace": "is empty, so services of all namespaces match",
+    "namespace": "is empty, so Services in all namespaces match",
     "cidrGroupRef": "is empty, so no CIDR group matches",
     "key": "is empty, so it names no label",
 }
@@ -55,7 +55,7 @@ def document_warnings(document: str, used: Callable[[Mapping[str, str]], Contain
     annotations = {key: value for key, value in body["metadata"].get("annotations", {}).items() if value is not None}
     found = [*describe_unused_annotations(annotations, used(annotations))]
     found += islice(_describe_blanks("", body), MAX_WARNINGS + 1)
-    return (*found[:MAX_WARNINGS], "further warnings are left out") if len(found) > MAX_WARNINGS else tuple(found)
+    return (*found[:MAX_WARNINGS], "further warnings are omitted") if len(found) > MAX_WARNINGS else tuple(found)
 
 
 def _describe_blanks(path: str, value: Value) -> Iterator[str]:

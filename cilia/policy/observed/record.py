@@ -57,7 +57,7 @@ def _describe(error: msgspec.DecodeError) -> str:
     verdict = _BAD_VERDICT.fullmatch(str(error))
     if verdict is None:
         return str(error)
-    return f"flow {verdict['flow']}: verdict: {verdict['value']} is not {', '.join(PolicyVerdict)}"
+    return f"flow {verdict['flow']}: verdict: {verdict['value']} is not one of {', '.join(PolicyVerdict)}"
 
 
 def _check(flow: RecordedFlow) -> None:
@@ -68,7 +68,7 @@ def _check(flow: RecordedFlow) -> None:
         if end.address:
             ip_address(end.address)
         elif not end.labels:
-            raise ValueError("an end has neither labels nor an address")
+            raise ValueError("the source or destination has neither labels nor an address")
         parse_labels(end.labels)
         for prefix in end.prefixes:
             ip_network(prefix)

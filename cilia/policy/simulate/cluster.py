@@ -116,7 +116,7 @@ class DescribedCluster:
         try:
             address = ip_network(ip_address(name))
         except ValueError:
-            raise BadDescription(repr(name), "is no pod, identity, entity or address of this cluster") from None
+            raise BadDescription(repr(name), "is not a pod, identity, entity or address of this cluster") from None
         owner = self.at(str(address.network_address))
         return (
             DescribedParty(name, self.identity_of(address), address=address)
@@ -234,7 +234,7 @@ def build_cluster(description: Description, *, source: str = "", more_policies: 
     names = [*map(description.name_of, description.pods)]
     for name in names:
         if names.count(name) > 1:
-            raise BadDescription(source, f"the pod {name} comes twice")
+            raise BadDescription(source, f"the pod {name} is defined twice")
     try:
         return DescribedCluster(description, parsed)
     except ValueError as error:  # labels and addresses

@@ -148,7 +148,7 @@ def read_description(text: str, source: str) -> Description:
     try:
         documents = read_documents(text, source)
         if len(documents) != 1:
-            raise BadDescription(source, f"has {len(documents)} documents; a description is exactly one")
+            raise BadDescription(source, f"has {len(documents)} documents; a cluster description must have exactly one")
         return msgspec.convert(documents[0].value, Description)
     except BadPolicy as error:
         raise BadDescription(source, f"line {error.line}: {error.without_place}") from error

@@ -68,7 +68,7 @@ class ClusterDirectory:
         different = [*{row.identity: row for row in rows}.values()]
         if len(different) > 1:
             some = (f"{row.node}/{row.id}" if exact else f"{place}/{row.name}" for row in different[:3])
-            raise UnknownParty(name, f"means pods with different labels; name one: {', '.join(some)}")
+            raise UnknownParty(name, f"matches pods with different labels; specify one of: {', '.join(some)}")
         if len(rows) > 1:
             return Owner(name, rows[0].identity)
         return _pod(rows[0]) if rows else None

@@ -24,7 +24,7 @@ class ServicesUnknown(PolicyError):
     """A verdict depends on services, of which a stored state has nothing."""
 
     def __init__(self, rule: RulePath) -> None:
-        super().__init__(f"the verdict depends on toServices of {rule.policy} {rule.rule}: past services are not kept")
+        super().__init__(f"the verdict depends on toServices of {rule.policy} {rule.rule}: past Services are not kept")
 
 
 class StoredState(NamedTuple):

@@ -96,7 +96,7 @@ class MapCapacities:
         try:
             answer = await self.bus.request(subject, Empty(), MapList, timeout=ASK_SECONDS)
         except (Unavailable, Refused) as error:
-            log.debug("node %s doesn't tell what its maps hold: %s", node, error)
+            log.debug("failed to get the map capacities of node %s: %s", node, error)
             return
         for found in answer.maps:
             if found.name == POLICY_MAP:

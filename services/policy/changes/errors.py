@@ -31,7 +31,7 @@ class TooManyPolicies(Refused):
     """A request names more policies than one transaction takes."""
 
     def __init__(self, count: int, most: int) -> None:
-        text = f"{count:,} policies in one request; one transaction of etcd takes at most {most:,} (max-txn-ops)"
+        text = f"{count:,} policies in one request; an etcd transaction allows at most {most:,} (max-txn-ops)"
         super().__init__(Problem(ProblemCode.INVALID, text, field="text", value=str(count)))
 
 
@@ -39,7 +39,7 @@ class TooManyStored(Refused):
     """There would be more policies than every agent can keep the names of."""
 
     def __init__(self, count: int) -> None:
-        text = f"there would be {count:,} policies; a cluster has at most {MOST_POLICIES:,}"
+        text = f"there would be {count:,} policies; the limit per cluster is {MOST_POLICIES:,}"
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field="text", value=str(count)))
 
 
@@ -49,7 +49,7 @@ class ChangeTooLarge(Refused):
     """
 
     def __init__(self, count: int, error: TransactionTooLarge) -> None:
-        text = f"a change of {count:,} policies is {error}; nothing was changed"
+        text = f"a change of {count:,} policies needs {error}; nothing was changed"
         super().__init__(Problem(ProblemCode.INVALID, text, field="text", value=str(count)))
 
 
@@ -65,8 +65,8 @@ class OwnedByOthers(Refused):
     """An owner's source names a policy that somebody else keeps or applied."""
 
     def __init__(self, key: str, row: PolicyObject) -> None:
-        whose = f"{row.owner} keeps" if row.owner else f"{row.author or 'somebody'} applied"
-        text = f"{key} is a policy that {whose}; delete it first, or adopt what nobody owns"
+        whose = f"is owned by {row.owner}" if row.owner else f"was applied by {row.author or 'an unknown author'}"
+        text = f"{key} {whose}; delete it first, or use --adopt if it has no owner"
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="metadata.name", value=row.name))
 
 
@@ -74,7 +74,7 @@ class ChangedMeanwhile(Refused):
     """A policy was changed, or deleted, while somebody edited it."""
 
     def __init__(self, key: str) -> None:
-        text = f"somebody else has changed {key} meanwhile; nothing was stored"
+        text = f"{key} was changed by another request in the meantime; nothing was stored"
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="based_on", value=key))
 
 
@@ -82,7 +82,7 @@ class PoliciesContended(Refused):
     """Others changed the same policies at the same time, time and again."""
 
     def __init__(self) -> None:
-        super().__init__(Problem(ProblemCode.BUSY, f"the same policies changed {ATTEMPTS} times meanwhile; try again"))
+        super().__init__(Problem(ProblemCode.BUSY, f"conflicted with other changes {ATTEMPTS} times; try again"))
 
 
 class TooManyEntries(Refused):
@@ -90,7 +90,7 @@ class TooManyEntries(Refused):
 
     def __init__(self, policy: str, subject: Identity, entries: int, node: NodeForecast) -> None:
         text = (
-            f"{policy}: its subject with identity {subject} wants {entries:,} entries; {node.node} would need "
-            f"{node.peak:,} while it changes, {node.entries:,} afterwards, and holds {node.capacity:,}"
+            f"{policy}: identity {subject} needs {entries:,} policy map entries; {node.node} would need "
+            f"{node.peak:,} during the update and {node.entries:,} afterwards, but its map holds {node.capacity:,}"
         )
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field=policy, value=str(entries)))

@@ -71,4 +71,4 @@ class PrefixReservation:
         try:
             await self.bus.request(subject, request, Empty, timeout=request.timeout_seconds + 1)
         except (Refused, Unavailable) as error:
-            log.warning("node %s does not tell new prefixes apart yet: %s", node, error)
+            log.warning("failed to confirm that node %s has applied the new CIDR prefixes: %s", node, error)

@@ -64,7 +64,7 @@ class PolicyReader:
         except BadPolicy as error:
             raise Refused(Problem(ProblemCode.INVALID, str(error), error.path, error.value)) from error
         if not parsed:
-            raise Refused(Problem(ProblemCode.INVALID, f"{request.source or 'the text'} holds no policy", "text"))
+            raise Refused(Problem(ProblemCode.INVALID, f"{request.source or 'the input'} contains no policy", "text"))
         now, cause = time.time_ns(), traceparent()
         rows = []
         for each in parsed:

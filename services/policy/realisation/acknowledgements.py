@@ -30,7 +30,7 @@ async def hear_acknowledgements(
                 return
             ledger.acknowledge(acknowledgement)
         except (msgspec.DecodeError, OverflowError) as error:
-            log.warning("acknowledgement on %s: %s", message.subject, error)
+            log.warning("ignoring an invalid acknowledgement on %s: %s", message.subject, error)
             return
         learn_capacity(acknowledgement.node, acknowledgement.capacity)
         progressed.notify()

@@ -85,9 +85,9 @@ class Propagation:
 
 def measure(metrics: Metrics, newest: Callable[[], Realised], propagation: Propagation) -> None:
     """Show nodes and stragglers of what ``newest`` gives at each asking, and times."""
-    text = "nodes that have the newest revision of policies in force, of those that it concerns"
+    text = "affected nodes that enforce the newest policy revision"
     metrics.gauge("policy_realised_nodes", text, lambda: len(newest().nodes))
-    text = "nodes that the newest revision of policies concerns, and that don't have it in force"
+    text = "affected nodes that do not enforce the newest policy revision yet"
     metrics.gauge("policy_stragglers", text, lambda: len(newest().stragglers))
-    text = "seconds from the acceptance of a change of policies until a node had it in force"
+    text = "seconds from accepting a policy change until a node enforced it"
     metrics.histogram("cilia_policy_propagation_seconds", text, propagation.histogram)

@@ -71,7 +71,7 @@ class RevisionWaiter:
         try:
             await self.confirm()
         except Restored as error:
-            log.info("a wait goes on: %s", error)
+            log.info("failed to confirm the revision during a wait, will retry: %s", error)
             await asyncio.sleep(RESTORED_PAUSE_SECONDS)
             return False
         return True
@@ -136,7 +136,7 @@ class RevisionWaiter:
             subject = self.bus.subjects.node(node, "policy-wait")
             await self.bus.request(subject, request, Empty, timeout=ASK_TIMEOUT_SECONDS)
         except (Unavailable, Refused) as error:
-            log.debug("node %s doesn't have revision %d in force: %s", node, revision, error)
+            log.debug("failed to confirm that node %s enforces revision %d: %s", node, revision, error)
             await asyncio.sleep(ASK_AFTER_SECONDS)
             return
         self.ledger.prove(node, revision, time.time_ns())

@@ -83,7 +83,7 @@ def _read_remote_identity(name: str, value: bytes | None) -> IdentityEvent:
     """Read ``<cluster>/<number>``; whose it is the key says, whatever the labels do."""
     cluster, number = name.split("/")
     if not cluster or not FIRST_ALLOCATED <= int(number) < PREFIX_SCOPE:
-        raise ValueError(f"{name} is no identity of a remote cluster's pods")
+        raise ValueError(f"{name} is not a valid remote-cluster pod identity")
     labels = None if value is None else of_cluster(from_canonical(value.decode()), cluster)
     return IdentityEvent(Identity(int(number)), labels)
 

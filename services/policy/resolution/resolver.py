@@ -44,9 +44,9 @@ from services.policy.resolution.trial import DesiredPolicies, Sizes
 class ResolverCounters:
     """Work of the engine on changes of policies."""
 
-    resolutions: int = counter("changes of policies that the engine resolved, to try them or to put them in force")
-    trials_adopted: int = counter("changes of policies in force as they were tried, without another resolution")
-    trials_dropped: int = counter("trials of changes of policies that were taken back")
+    resolutions: int = counter("policy changes that the engine resolved, in a dry run or for enforcement")
+    trials_adopted: int = counter("policy changes enforced from their dry run, without a second resolution")
+    trials_dropped: int = counter("dry runs of policy changes that were discarded")
 
 
 @dataclass(frozen=True, slots=True)

@@ -126,12 +126,12 @@ SET = "spec.egress[0].toCIDRSet[0]"
     [
         (GROUP % ("", "{}"), "spec.externalCIDRs", "is required"),
         (GROUP % ("", "{externalCIDRs: 7}"), "spec.externalCIDRs", "must be a list"),
-        (GROUP % ("", "{externalCIDRs: [nowhere]}"), "spec.externalCIDRs[0]", "is no CIDR"),
+        (GROUP % ("", "{externalCIDRs: [nowhere]}"), "spec.externalCIDRs[0]", "must be a CIDR"),
         (GROUP % ("", "{externalCIDRs: ['fe80::1%eth0']}"), "spec.externalCIDRs[0]", "zone"),
         (GROUP % ("", "{externalCIDRs: [], more: 1}"), "spec.more", "unknown field"),
         (GROUP % (", labels: {a: 1}", "{externalCIDRs: []}"), "metadata.labels.a", "must be a string"),
         (peer("toCIDRSet: [{cidrGroupRef: 7}]"), f"{SET}.cidrGroupRef", "must be a string"),
-        (peer("toCIDRSet: [{cidrGroupRef: g, except: [10.0.0.1]}]"), f"{SET}.except[0]", "is no CIDR"),
+        (peer("toCIDRSet: [{cidrGroupRef: g, except: [10.0.0.1]}]"), f"{SET}.except[0]", "must be a CIDR"),
         (peer("toCIDRSet: [{cidrGroupSelector: []}]"), f"{SET}.cidrGroupSelector", "must be a mapping"),
         (
             peer("toCIDRSet: [{cidrGroupSelector: {matchExpressions: [{key: a, operator: Gt}]}}]"),

@@ -229,7 +229,7 @@ def test_a_port_name_means_the_number_that_each_pod_gives_it() -> None:
     rule = {"toPorts": [{"ports": [{"port": "sql", "protocol": "TCP"}]}]}
     policy = _policy("named", {"app": "db"}, ingress=[rule])
     (unnamed,) = _ask(_build([policy]), "ingress", "lab/web", "5432/TCP").nearest[0].mismatches
-    assert (unnamed.kind, unnamed.found) == ("port-name", "nobody names it")
+    assert (unnamed.kind, unnamed.found) == ("port-name", "no pod defines it")
     twin = {**PODS[0], "name": "db-2", "ports": [{"name": "sql", "port": 5433}]}
     pods = [{**PODS[0], "ports": SQL}, twin, *PODS[1:]]
     both = _build([policy], pods)

@@ -161,7 +161,7 @@ def test_the_nearest_of_a_rules_ports_is_told(
     assert (found.wanted, found.criterion) == (wanted, Criterion.PORT)
 
 
-@pytest.mark.parametrize(("numbers", "found"), [((), "nobody names it"), ((80, 81), "names 80, 81")])
+@pytest.mark.parametrize(("numbers", "found"), [((), "no pod defines it"), ((80, 81), "it maps to 80, 81")])
 def test_a_name_that_nobody_or_that_two_numbers_bear_opens_nothing(numbers: tuple[int, ...], found: str) -> None:
     (mismatch,) = differ_from_ports(rule(NamedPort(TCP, "http")), Packet(TCP, 80), names(*numbers))
     assert (mismatch.kind, mismatch.wanted, mismatch.found) == (MismatchKind.PORT_NAME, "http/TCP", found)

@@ -78,18 +78,18 @@ def test_a_port_is_a_number_or_a_name_and_a_protocol(text: str, port: tuple[str,
 
 @pytest.mark.parametrize("text", ["", "/TCP", "80/HTTP", "65536/TCP", "8/QUIC"])
 def test_another_text_is_no_port(text: str) -> None:
-    with pytest.raises(BadPort, match="is no port/protocol, such as 80/TCP"):
+    with pytest.raises(BadPort, match="must be a port/protocol, such as 80/TCP"):
         read_port(text)
 
 
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        *((f"{each}/ICMP", "begins no flow: only questions do, of type 8, 13, 42") for each in (0, 3, 5, 11, 14, 128)),
-        *((f"{each}/ICMPv6", "begins no flow: only questions do, of type 128, 160") for each in (1, 2, 8, 129, 135)),
-        ("ping/ICMP", "begins no flow"),
-        ("80/GRE", "has a port, and GRE has none"),
-        ("0/44", "is no protocol but an extension header of IPv6"),
+        *((f"{each}/ICMP", "cannot start a flow; use a request type .8, 13, 42") for each in (0, 3, 5, 11, 14, 128)),
+        *((f"{each}/ICMPv6", "cannot start a flow; use a request type .128, 160") for each in (1, 2, 8, 129, 135)),
+        ("ping/ICMP", "cannot start a flow"),
+        ("80/GRE", "protocol GRE has no ports"),
+        ("0/44", "is an IPv6 extension header, not a protocol"),
     ],
 )
 def test_what_begins_no_flow_is_told_apart_from_what_is_denied(text: str, reason: str) -> None:

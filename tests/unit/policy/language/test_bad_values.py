@@ -32,12 +32,12 @@ MORE = [
     ),
     ("kind: CiliumNetworkPolicy\napiVersion: 2", "apiVersion", "must be a string"),
     (CNP.replace("metadata: {name: p, namespace: x}", "metadata: [p]"), "metadata", "must be a mapping"),
-    (CNP.replace("name: p,", "name: '',"), "metadata.name", "is no name"),
+    (CNP.replace("name: p,", "name: '',"), "metadata.name", "is not a valid name"),
     (CNP.replace("name: p,", "name: 7,"), "metadata.name", "must be a string"),
-    (CNP.replace("name: p,", "name: %s," % ("a" * 254)), "metadata.name", "is no name"),
+    (CNP.replace("name: p,", "name: %s," % ("a" * 254)), "metadata.name", "is not a valid name"),
     (CNP.replace("name: p,", "name: p, annotations: {a: 1},"), "metadata.annotations.a", "must be a string"),
     (CNP.replace("name: p,", "name: p, labels: [a],"), "metadata.labels", "must be a mapping"),
-    (CNP.replace("namespace: x", "namespace: X"), "metadata.namespace", "is no namespace"),
+    (CNP.replace("namespace: x", "namespace: X"), "metadata.namespace", "is not a valid namespace"),
     (
         CNP.replace("namespace: x", "namespace: ''"),
         "spec",
@@ -117,7 +117,7 @@ MORE = [
     (
         peer("toEndpoints: [{matchExpressions: [{key: '', operator: Exists}]}]"),
         "spec.egress[0].toEndpoints[0].matchExpressions[0].key",
-        "'' is no label key",
+        "'' is not a valid label key",
     ),
     (
         peer("toEndpoints: [{matchExpressions: [{key: a, operator: DoesNotExist, values: [b]}]}]"),
@@ -132,33 +132,37 @@ MORE = [
     (
         peer("toEndpoints: [{matchLabels: {'': b}}]"),
         "spec.egress[0].toEndpoints[0].matchLabels[]",
-        "'' is no label key",
+        "'' is not a valid label key",
     ),
     (
         peer("toEndpoints: [{matchLabels: {a: %s}}]" % ("b" * 64)),
         "spec.egress[0].toEndpoints[0].matchLabels.a",
-        "is no label value",
+        "is not a valid label value",
     ),
-    (peer("toEndpoints: [{matchLabels: {a: -b}}]"), "spec.egress[0].toEndpoints[0].matchLabels.a", "is no label value"),
+    (
+        peer("toEndpoints: [{matchLabels: {a: -b}}]"),
+        "spec.egress[0].toEndpoints[0].matchLabels.a",
+        "is not a valid label value",
+    ),
     (
         peer("toEndpoints: [{matchLabels: {'k8s:': b}}]"),
         "spec.egress[0].toEndpoints[0].matchLabels[k8s:]",
-        "'' is no label key",
+        "'' is not a valid label key",
     ),
     (
         peer("toEndpoints: [{matchLabels: {%s: b}}]" % ("a" * 64)),
         "spec.egress[0].toEndpoints[0].matchLabels." + "a" * 64,
-        "no label key",
+        "not a valid label key",
     ),
     (peer("toEntities: [3]"), "spec.egress[0].toEntities[0]", "must be a string"),
     (peer("toEntities: ['']"), "spec.egress[0].toEntities[0]", "must be one of"),
     (peer("toEntities: [cluster, nobody]"), "spec.egress[0].toEntities[1]", "must be one of"),
     (peer("toCIDR: 10.0.0.0/8"), "spec.egress[0].toCIDR", "must be a list"),
     (peer("toCIDR: [7]"), "spec.egress[0].toCIDR[0]", "must be a string"),
-    (peer("toCIDR: [10.0.0.0/-1]"), "spec.egress[0].toCIDR[0]", "is no CIDR"),
-    (peer("toCIDR: [10.0.0/8]"), "spec.egress[0].toCIDR[0]", "is no CIDR"),
-    (peer("toCIDR: ['2001:db8::/129']"), "spec.egress[0].toCIDR[0]", "is no CIDR"),
-    (peer("toCIDR: [nowhere]"), "spec.egress[0].toCIDR[0]", "is no CIDR"),
+    (peer("toCIDR: [10.0.0.0/-1]"), "spec.egress[0].toCIDR[0]", "must be a CIDR"),
+    (peer("toCIDR: [10.0.0/8]"), "spec.egress[0].toCIDR[0]", "must be a CIDR"),
+    (peer("toCIDR: ['2001:db8::/129']"), "spec.egress[0].toCIDR[0]", "must be a CIDR"),
+    (peer("toCIDR: [nowhere]"), "spec.egress[0].toCIDR[0]", "must be a CIDR"),
     (peer("toCIDRSet: [7]"), "spec.egress[0].toCIDRSet[0]", "must be a mapping"),
     (peer("toCIDRSet: [{cidr: 10.0.0.0/8, foo: 1}]"), "spec.egress[0].toCIDRSet[0].foo", "unknown field"),
     (
@@ -169,42 +173,46 @@ MORE = [
     (
         peer("toCIDRSet: [{cidr: 10.0.0.0/8, except: [10.1.0.0]}]"),
         "spec.egress[0].toCIDRSet[0].except[0]",
-        "is no CIDR",
+        "must be a CIDR",
     ),
     (
         peer("toCIDRSet: [{cidr: 10.0.0.0/8, except: ['2001:db8::/32']}]"),
         "spec.egress[0].toCIDRSet[0].except[0]",
-        "lies outside of 10.0.0.0/8",
+        "must be within 10.0.0.0/8",
     ),
     (peer("toCIDRSet: [{cidr: 7}]"), "spec.egress[0].toCIDRSet[0].cidr", "must be a string"),
     (
         peer("toCIDR: [10.0.0.0/8], toEntities: [world]"),
         "spec.egress[0].toEntities",
-        "can't be combined with toCIDR in one rule",
+        "cannot be combined with toCIDR in one rule",
     ),
     (
         peer("toCIDR: [10.0.0.0/8], toCIDRSet: [{cidr: 10.0.0.0/8}]"),
         "spec.egress[0].toCIDRSet",
-        "can't be combined with toCIDR in one rule",
+        "cannot be combined with toCIDR in one rule",
     ),
     (
         peer("toNodes: [{}], toEndpoints: [{}]"),
         "spec.egress[0].toNodes",
-        "can't be combined with toEndpoints in one rule",
+        "cannot be combined with toEndpoints in one rule",
     ),
     (peer("toFQDNs: [{}]"), "spec.egress[0].toFQDNs[0]", "needs exactly one of matchName and matchPattern"),
-    (peer("toFQDNs: [{matchName: 'a b'}]"), "spec.egress[0].toFQDNs[0].matchName", "is no DNS name"),
-    (peer("toFQDNs: [{matchPattern: '('}]"), "spec.egress[0].toFQDNs[0].matchPattern", "is no pattern of DNS names"),
+    (peer("toFQDNs: [{matchName: 'a b'}]"), "spec.egress[0].toFQDNs[0].matchName", "is not a valid DNS name"),
+    (
+        peer("toFQDNs: [{matchPattern: '('}]"),
+        "spec.egress[0].toFQDNs[0].matchPattern",
+        "is not a valid DNS name pattern",
+    ),
     (
         peer("toFQDNs: [{matchName: a}], toCIDR: [10.0.0.0/8]"),
         "spec.egress[0].toFQDNs",
-        "can't be combined with toCIDR in one rule",
+        "cannot be combined with toCIDR in one rule",
     ),
     *(
         (
             peer(f"toServices: [{{k8sService: {fields}}}]"),
             f"spec.egress[0].toServices[0].k8sService.{field}",
-            "is no name",
+            "is not a valid name",
         )
         for fields, field in (
             ("{serviceName: ''}", "serviceName"),
@@ -253,7 +261,7 @@ MORE = [
     (
         cnp("ingress: [{icmps: [{fields: [{type: PacketTooBig}]}]}]"),
         "spec.ingress[0].icmps[0].fields[0].type",
-        "is no ICMP type of IPv4",
+        "is not a known ICMP type for IPv4",
     ),
     (
         cnp("ingress: [{icmps: [{fields: [{type: 8, code: 0}]}]}]"),
@@ -281,12 +289,12 @@ MORE = [
     (
         http("rules: {http: [{method: '['}]}"),
         "spec.egress[0].toPorts[0].rules.http[0].method",
-        "is no regular expression",
+        "is not a valid regular expression",
     ),
     (
         http("rules: {http: [], dns: []}"),
         "spec.egress[0].toPorts[0].rules.dns",
-        "can't stand beside http on the same ports",
+        "cannot be combined with http on the same ports",
     ),
     (http("serverNames: a"), "spec.egress[0].toPorts[0].serverNames", "must be a list"),
     (http("serverNames: ['']"), "spec.egress[0].toPorts[0].serverNames[0]", "must not be empty"),
@@ -306,7 +314,7 @@ MORE = [
     (np("ingress: [{from: [{podSelektor: {}}]}]"), "spec.ingress[0].from[0].podSelektor", "unknown field"),
     (np("ingress: [{ports: [{port: 65536}]}]"), "spec.ingress[0].ports[0].port", "must be 1 to 65535"),
     (np("ingress: [{ports: [{port: true}]}]"), "spec.ingress[0].ports[0].port", "must be a whole number"),
-    (np("ingress: [{ports: [{port: '80'}]}]"), "spec.ingress[0].ports[0].port", "is no port name"),
+    (np("ingress: [{ports: [{port: '80'}]}]"), "spec.ingress[0].ports[0].port", "is not a valid port name"),
     (
         np("ingress: [{ports: [{port: http, protocol: ICMP}]}]"),
         "spec.ingress[0].ports[0].protocol",
@@ -314,7 +322,7 @@ MORE = [
     ),
     (np("ingress: [{ports: [{port: 80, endPort: 65536}]}]"), "spec.ingress[0].ports[0].endPort", "must be 1 to 65535"),
     (np("ingress: [{ports: [{port: 80, name: x}]}]"), "spec.ingress[0].ports[0].name", "unknown field"),
-    (np("egress: [{to: [{ipBlock: {cidr: 10.0.0.1/33}}]}]"), "spec.egress[0].to[0].ipBlock.cidr", "is no CIDR"),
+    (np("egress: [{to: [{ipBlock: {cidr: 10.0.0.1/33}}]}]"), "spec.egress[0].to[0].ipBlock.cidr", "must be a CIDR"),
     (np("egress: [{to: [{ipBlock: {cidr: 7}}]}]"), "spec.egress[0].to[0].ipBlock.cidr", "must be a string"),
     (
         np("egress: [{to: [{ipBlock: {cidr: 10.0.0.0/8, except: {}}}]}]"),
@@ -329,19 +337,19 @@ MORE = [
     (
         np("egress: [{to: [{podSelector: {matchExpressions: [{key: a, operator: In, values: [b c]}]}}]}]"),
         "spec.egress[0].to[0].podSelector.matchExpressions[0].values[0]",
-        "is no label value",
+        "is not a valid label value",
     ),
     (NP + "  podSelector: 7", "spec.podSelector", "must be a mapping"),
     (NP + "  podSelector: {}\n  endpointSelector: {}", "spec.endpointSelector", "unknown field"),
     (
         ccnp("nodeSelector: {}\ningress: [{}]"),
         "spec.nodeSelector",
-        "stands beside endpointSelector; a rule is for endpoints or for nodes",
+        "cannot be combined with endpointSelector; select either endpoints or nodes",
     ),
     (
         ccnp("nodeSelector: 7\ningress: [{}]"),
         "spec.nodeSelector",
-        "stands beside endpointSelector; a rule is for endpoints or for nodes",
+        "cannot be combined with endpointSelector; select either endpoints or nodes",
     ),
     (ccnp("ingress: [{fromNodes: 7}]"), "spec.ingress[0].fromNodes", "must be a list"),
 ]

@@ -56,7 +56,7 @@ def test_what_is_right_is_said_not_to_be_enforced_yet(direction: str, rule: Json
 @pytest.mark.parametrize(
     ("direction", "rule", "field", "reason"),
     [
-        ("ingress", http(path="("), "toPorts[0].rules.http[0].path", "is no regular expression"),
+        ("ingress", http(path="("), "toPorts[0].rules.http[0].path", "is not a valid regular expression"),
         ("ingress", http(header="a"), "toPorts[0].rules.http[0].header", "unknown field"),
         (
             "ingress",
@@ -64,24 +64,24 @@ def test_what_is_right_is_said_not_to_be_enforced_yet(direction: str, rule: Json
             "toPorts[0].rules.http[0].headerMatches[0].mismatch",
             "must be one of LOG, ADD, DELETE, REPLACE",
         ),
-        ("ingress", on(WEB, rules={"kafka": []}), "toPorts[0].rules.kafka", "was removed"),
+        ("ingress", on(WEB, rules={"kafka": []}), "toPorts[0].rules.kafka", "no longer supported"),
         ("ingress", on(DNS, rules={"dns": [{"matchPattern": "*"}]}), "toPorts[0].rules.dns", "for egress only"),
-        ("egress", on(WEB, rules={"http": [], "dns": []}), "toPorts[0].rules.dns", "beside http"),
+        ("egress", on(WEB, rules={"http": [], "dns": []}), "toPorts[0].rules.dns", "combined with http"),
         ("ingress", on(DNS, rules={"http": [{}]}), "toPorts[0].ports[0].protocol", "to TCP only, not UDP"),
         ("ingress", on({"port": "0"}, rules={"http": [{}]}), "toPorts[0].ports[0].port", "need a port"),
         (
             "egress",
             on({**DNS, "endPort": 60}, rules={"dns": [{"matchPattern": "*"}]}),
             "toPorts[0].ports[0].endPort",
-            "no port ranges",
+            "do not support port ranges",
         ),
-        ("egress", on(WEB, listener=LISTENER, rules={"http": [{}]}), "toPorts[0].listener", "can't stand beside"),
+        ("egress", on(WEB, listener=LISTENER, rules={"http": [{}]}), "toPorts[0].listener", "cannot be combined"),
         ("egress", on(WEB, listener={**LISTENER, "priority": 101}), "toPorts[0].listener.priority", "1"),
         ("egress", on(WEB, serverNames=[""]), "toPorts[0].serverNames[0]", "must not be empty"),
         ("egress", on(WEB, serverNames=["a"], rules={"http": [{}]}), "toPorts[0].serverNames", "terminatingTLS"),
         ("egress", on(WEB, originatingTLS={"secret": {}}), "toPorts[0].originatingTLS.secret.name", "is required"),
         ("egress", {"toFQDNs": [{"matchName": "a", "matchPattern": "a"}]}, "toFQDNs[0]", "exactly one of"),
-        ("egress", {"toFQDNs": [{"matchName": "a b"}]}, "toFQDNs[0].matchName", "is no DNS name"),
+        ("egress", {"toFQDNs": [{"matchName": "a b"}]}, "toFQDNs[0].matchName", "is not a valid DNS name"),
         ("egress", {"toServices": [{}]}, "toServices[0]", "exactly one of"),
     ],
 )

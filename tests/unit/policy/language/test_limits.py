@@ -22,14 +22,14 @@ def cnp(**spec: object) -> str:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        (LAUGHS, "aliases stand for more than 524,288 characters"),
-        ("a: &a " + "x" * 60_000 + "\nb: [" + "*a, " * 9 + "]", "aliases stand for more than"),
+        (LAUGHS, "aliases expand to more than 524,288 characters"),
+        ("a: &a " + "x" * 60_000 + "\nb: [" + "*a, " * 9 + "]", "aliases expand to more than"),
         ("a: " + "[" * 20_000, "more than 64 levels"),
-        ("a: " * 65 + "1", "is no YAML"),
+        ("a: " * 65 + "1", "is not valid YAML"),
         ('{"a":' * 100 + "1" + "}" * 100, "more than 64 levels"),
         ("a: 1\n---\n" * 5001, "more than 5,000 documents"),
         (f"? {'k' * 2000}\n: 1", "more than 1,024 characters"),
-        ("a: *a", "no anchor"),
+        ("a: *a", "is not defined before this alias"),
     ],
 )
 def test_a_text_is_refused_before_it_costs_more_than_its_length(text: str, reason: str) -> None:
@@ -41,7 +41,7 @@ def test_the_aliases_of_all_documents_of_a_text_count_together(monkeypatch: pyte
     monkeypatch.setattr(texts, "MOST_UNFOLDED", 100)
     document = f"a: &a {'x' * 30}\nb: [*a, *a]\n"
     assert len(read_documents(document, "-")) == 1
-    with pytest.raises(BadPolicy, match="aliases stand for"):
+    with pytest.raises(BadPolicy, match="aliases expand to"):
         read_documents(f"{document}---\n{document}", "-")
 
 
@@ -60,11 +60,11 @@ def test_an_object_has_limits_that_are_named(monkeypatch: pytest.MonkeyPatch) ->
     with pytest.raises(BadPolicy, match=r"has 5,001 rules; at most 5,000"):
         parse_policies(cnp(ingress=[{}] * 5001))
     monkeypatch.setattr("cilia.policy.language.objects.MOST_CHARACTERS", 100)
-    with pytest.raises(BadPolicy, match=r"characters; at most 100 are stored"):
+    with pytest.raises(BadPolicy, match=r"characters; at most 100 are allowed"):
         parse_policies(cnp(ingress=[{}]))
 
 
 @pytest.mark.parametrize("namespace", ["a/b", "*", "a\n", ">", "a.b", "", "a b", "x" * 64])
 def test_a_namespace_is_checked_also_where_the_request_gives_it(namespace: str) -> None:
-    with pytest.raises(BadPolicy, match="is no namespace"):
+    with pytest.raises(BadPolicy, match="is not a valid namespace"):
         parse_policies(cnp(ingress=[{}]), namespace=namespace)

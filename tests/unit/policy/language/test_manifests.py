@@ -45,7 +45,7 @@ def test_an_error_has_its_value_once_and_says_what_to_do() -> None:
     assert "spec.endpointSelector.matchLables: unknown field; did you mean matchLabels?" in field
     assert port.count("99999") == 1
     assert "did you mean TCP?" in protocol
-    assert "--allow-unenforced stores it, and then spec.egress[0] allows nobody" in unenforced
+    assert "--allow-unenforced stores it, and then spec.egress[0] allows no traffic" in unenforced
 
 
 def test_json_has_places_too() -> None:
@@ -56,7 +56,7 @@ def test_json_has_places_too() -> None:
 
 def test_a_policy_in_two_files_names_both() -> None:
     (error,) = read(np(""), np("")).errors
-    assert str(error).startswith("b.yaml:4:12: metadata.name: 'p': comes twice: it is in a.yaml already")
+    assert str(error).startswith("b.yaml:4:12: metadata.name: 'p': is defined twice: it is also in a.yaml")
 
 
 @pytest.mark.parametrize("kind", ["Deployment", "Service", "CiliumNode", "PodSecurityPolicy", "Kustomization"])

@@ -52,7 +52,7 @@ def test_a_key_of_a_namespaces_label_is_as_long_as_any_other(own: str) -> None:
         rule = only_rule(cilium(ingress=[{"fromEndpoints": [{"matchLabels": {source + key: "red"}}]}]))
         assert rule.peers is not None
         assert key in {requirement.key for requirement in rule.peers[0].requirements}
-    with pytest.raises(BadPolicy, match="is no label key"):
+    with pytest.raises(BadPolicy, match="is not a valid label key"):
         cilium(ingress=[{"fromEndpoints": [{"matchLabels": {key + "a" * 64: "red"}}]}])
 
 

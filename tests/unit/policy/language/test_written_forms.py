@@ -40,8 +40,8 @@ def test_merge_keys_give_what_pyyaml_gives(text):
         ("a: {<<: }", "a merge key takes a mapping"),
         ("a: {<<: [{x: 1}, y]}", r"a\[<<\]\[1\]: 'y': a merge key takes a mapping"),
         ("a: {<<: {}, <<: {x: 1}}", "the key is given twice"),
-        ("a: &a {<<: *a}", "there is no anchor 'a'"),
-        (f"a: &a {{x: {'y' * 1000}}}\nb: [{'{<<: *a},' * 600}]", "aliases stand for more than"),
+        ("a: &a {<<: *a}", "the anchor 'a' is not defined"),
+        (f"a: &a {{x: {'y' * 1000}}}\nb: [{'{<<: *a},' * 600}]", "aliases expand to more than"),
     ],
     ids=range(6),
 )

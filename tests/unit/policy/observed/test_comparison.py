@@ -142,10 +142,10 @@ def test_people_get_a_table(flows: str, now: str) -> None:
         ("[", "Input data was truncated"),
         ("{}", "Expected `array`, got `object`"),
         ([flow(WEB, DB, "70000/TCP")], "flow 0: port: 70000 is not in 0..65535"),
-        ([flow(WEB, DB, "80/QUIC")], "flow 0: protocol: 'QUIC' is none of"),
+        ([flow(WEB, DB, "80/QUIC")], "flow 0: protocol: 'QUIC' must be one of"),
         ([flow(WEB, DB, "80/TCP", "perhaps")], "flow 0: verdict: 'perhaps'"),
         ([flow(WEB, outside("10.0.0.300"), "80/TCP")], "flow 0: '10.0.0.300' does not appear"),
-        ([flow(WEB, {"identity": 3}, "80/TCP")], "flow 0: an end has neither labels nor an address"),
+        ([flow(WEB, {"identity": 3}, "80/TCP")], "flow 0: the source or destination has neither labels nor an address"),
         ([flow(WEB, {"labels": [";"]}, "80/TCP")], "flow 0: label ';'"),
     ],
 )

@@ -112,8 +112,8 @@ async def test_what_does_not_fit_is_refused_with_policy_subject_node_and_numbers
     assert problem.code is ProblemCode.EXHAUSTED
     assert problem.field == key("big")
     assert problem.message == (
-        f"{key('big')}: its subject with identity 300 wants 252 entries; n2 would need 256 while it changes, "
-        "254 afterwards, and holds 250"
+        f"{key('big')}: identity 300 needs 252 policy map entries; n2 would need 256 during the update and "
+        "254 afterwards, but its map holds 250"
     )
 
 

@@ -47,7 +47,7 @@ async def test_nothing_is_stored_when_others_win_time_and_again() -> None:
         etcd.set(KEYS.policy(key("a")), msgspec.json.encode(row("a", str(etcd.revision))))
 
     etcd.before_txn += [win] * (2 * ATTEMPTS)
-    with pytest.raises(Refused, match=rf"busy.*changed {ATTEMPTS} times meanwhile"):
+    with pytest.raises(Refused, match=rf"busy.*other changes {ATTEMPTS} times"):
         await store.apply([row("a")])
 
 
@@ -138,7 +138,7 @@ async def test_a_rollback_goes_back_to_any_revision_and_not_before_the_oldest() 
         key("a"): ChangeAction.CREATED,
         key("b"): ChangeAction.DELETED,
     }
-    with pytest.raises(Refused, match=f"is kept from revision {one.revision} on"):
+    with pytest.raises(Refused, match=f"starts at revision {one.revision};"):
         await store.rollback(RollbackPolicies(Revision(one.revision - 2)))
     await store.rollback(RollbackPolicies(Revision(one.revision - 1)))
     assert not etcd.keys(KEYS.policies), "the first change is undone, too"
@@ -181,7 +181,7 @@ async def test_a_damaged_revision_is_listed_and_stops_only_rollbacks_across_it(v
         ("apply", 1),
     ]
     assert listed[2].change.applied_ns == 7
-    with pytest.raises(Refused, match=f"revision {listed[2].revision} of the history of policies is damaged"):
+    with pytest.raises(Refused, match=f"revision {listed[2].revision} of the policy history is damaged"):
         await store.rollback(RollbackPolicies(first.revision))
     await store.rollback(RollbackPolicies(third.revision))
     assert documents_at(await history.read(), third.revision) == {key("a"): "3"}

@@ -88,7 +88,7 @@ async def test_prefixes_count_before_they_have_an_identity_and_a_refused_change_
     async with replica(etcd, capacity=20) as one:
         before = one.rows()
         for dry_run in (True, False):
-            with pytest.raises(TooManyEntries, match="wants 22 entries"):
+            with pytest.raises(TooManyEntries, match="needs 22 policy map entries"):
                 await one.store.apply([wide], ApplyPolicies("", dry_run=dry_run))
             assert bool(etcd.keys(f"{KEYS.identities}{PREFIX_SCOPE >> 20}")) is not dry_run
         assert etcd.keys(KEYS.policies) == []
@@ -131,7 +131,7 @@ async def test_a_change_without_room_is_refused_and_leaves_no_trace() -> None:
     etcd = small_cluster()
     async with replica(etcd, capacity=3) as one:
         before = one.rows()
-        with pytest.raises(Refused, match="wants"):
+        with pytest.raises(Refused, match="policy map entries"):
             await one.store.apply([policy("db", "db", 80, 443)])
         assert one.rows() == before
         assert one.counts() == (1, 0, 1)

@@ -75,13 +75,13 @@ def test_what_is_applied_by_itself_stays_with_its_owner() -> None:
 @pytest.mark.parametrize("adopt", [False, True])
 def test_an_owner_never_takes_what_another_owner_keeps(adopt: bool) -> None:
     there = stored(row("a", owner="other"))
-    with pytest.raises(OwnedByOthers, match="a policy that other keeps"):
+    with pytest.raises(OwnedByOthers, match="is owned by other"):
         request({key("a"): row("a", "[]", owner="repo")}, owner="repo", adopt=adopt).plan(there)
 
 
 def test_an_owner_adopts_what_nobody_owns_only_if_told_to() -> None:
     there, mine = stored(row("a", author="ann")), {key("a"): row("a", owner="repo")}
-    with pytest.raises(OwnedByOthers, match="a policy that ann applied"):
+    with pytest.raises(OwnedByOthers, match="was applied by ann"):
         request(mine, owner="repo").plan(there)
     assert request(mine, owner="repo", adopt=True).plan(there).changes[0].action is ChangeAction.CHANGED
 

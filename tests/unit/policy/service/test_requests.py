@@ -50,8 +50,8 @@ async def test_policies_of_a_text_are_stored_and_removed_together() -> None:
     [
         ("kind: Pod", "kind", "web.yaml:1:1"),
         (text("a", ingress="all"), "spec.ingress", "must be a list"),
-        ("", "text", "web.yaml holds no policy"),
-        (f"{text('a')}\n---\n{text('a')}", "metadata.name", "comes twice in the text"),
+        ("", "text", "web.yaml contains no policy"),
+        (f"{text('a')}\n---\n{text('a')}", "metadata.name", "is defined twice in the input"),
     ],
 )
 async def test_a_wrong_text_is_refused_by_document_and_field(wrong: str, field: str, message: str) -> None:
@@ -116,10 +116,10 @@ async def test_a_sync_takes_the_files_of_one_owner() -> None:
 
 async def test_a_sync_without_owner_or_with_one_policy_in_two_files_is_refused() -> None:
     calls = requests(FakeEtcd())
-    with pytest.raises(Refused, match="'' is no owner"):
+    with pytest.raises(Refused, match="the owner must not be empty"):
         await calls.sync(SyncPolicies("", ()))
     files = (PolicyFile("a.yaml", text("a")), PolicyFile("b.yaml", text("a")))
-    with pytest.raises(Refused, match=f"b.yaml: {KEY}a is in a.yaml, too"):
+    with pytest.raises(Refused, match=f"b.yaml: {KEY}a is also defined in a.yaml"):
         await calls.sync(SyncPolicies("repo", files))
 
 
@@ -155,14 +155,14 @@ async def test_a_policy_that_cannot_be_read_is_replaced_and_deleted_by_its_name(
 async def test_an_edit_of_what_another_has_changed_meanwhile_is_refused() -> None:
     calls = requests(FakeEtcd())
     await calls.apply(ApplyPolicies(text("a"), based_on={f"{KEY}a": 0}))
-    with pytest.raises(Refused, match=r"has changed \S+/a meanwhile"):
+    with pytest.raises(Refused, match=r"\S+/a was changed by another request"):
         await calls.apply(ApplyPolicies(text("a", egress=[{}]), based_on={f"{KEY}a": 0}))
 
 
 async def test_the_history_has_cause_and_message_and_takes_only_lines() -> None:
     calls = requests(FakeEtcd())
     await calls.apply(ApplyPolicies(text("a"), cause="promote", message="tried for a week"))
-    with pytest.raises(Refused, match="message is not one line"):
+    with pytest.raises(Refused, match="message must be one line"):
         await calls.delete(DeletePolicies((f"{KEY}a",), message="a\nb"))
     (row,) = await calls.history.read()
     assert (row.change.cause, row.change.message) == ("promote", "tried for a week")
@@ -183,7 +183,7 @@ async def test_limits_are_waived_only_for_an_edit_of_a_stored_policy_that_exceed
         ApplyPolicies(edited),
         ApplyPolicies(f"{edited}\n---\n{text('small', **rules)}", based_on=based_on),
     ):
-        with pytest.raises(Refused, match="at most 2 are stored"):
+        with pytest.raises(Refused, match="at most 2 are allowed"):
             await calls.apply(refused)
     changed = await calls.apply(ApplyPolicies(edited, based_on={f"{KEY}big": based_on[f"{KEY}big"]}))
     assert [each.action for each in changed.changes] == [ChangeAction.CHANGED]

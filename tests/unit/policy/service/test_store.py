@@ -72,7 +72,7 @@ async def test_as_many_policies_as_etcd_takes_are_one_revision_that_can_be_rolle
             applied = await store.apply(many)
             records, _ = await etcd.range(keys.policies)
             assert sum(record.mod_revision == applied.revision for record in records) == 500
-            with pytest.raises(Refused, match=r"501 policies in one request; .* takes at most 500 \(max-txn-ops\)"):
+            with pytest.raises(Refused, match=r"501 policies in one request; .* allows at most 500 \(max-txn-ops\)"):
                 await store.apply([*many, policy("one too many")])
             back = await store.rollback(RollbackPolicies(first.revision))
             assert {change.action for change in back.changes} == {"deleted"}
@@ -88,7 +88,7 @@ async def test_documents_too_large_for_one_transaction_are_refused_whole_also_by
             large = [policy(f"p{number}", Random(number).randbytes(1_000).hex()) for number in range(50)]
             for dry_run in (True, False):
                 with pytest.raises(
-                    Refused, match=r"50 policies is 1\d\d,\d+ bytes in one .* 100,000 \(max-request-bytes\); nothing"
+                    Refused, match=r"50 policies needs 1\d\d,\d+ bytes in one .* 100,000 \(max-request-bytes\); nothing"
                 ):
                     await store.apply(large, ApplyPolicies("", dry_run=dry_run))
             assert (await etcd.range(Keys("test").policies))[0] == []

@@ -93,9 +93,9 @@ def test_policies_beside_a_description_count_too() -> None:
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"pods": [{"name": "a"}, {"name": "a"}]}, "cluster.json: the pod default/a comes twice"),
+        ({"pods": [{"name": "a"}, {"name": "a"}]}, "cluster.json: the pod default/a is defined twice"),
         ({"pods": [{"name": "a", "addresses": ["10.0.0.300"]}]}, "10.0.0.300"),
-        ({"entities": ["moon"]}, "'moon': is no pod, identity, entity or address"),
+        ({"entities": ["moon"]}, "'moon': is not a pod, identity, entity or address"),
         ({"identities": [{"id": 1, "labels": [";"]}]}, "label ';'"),
     ],
 )

@@ -99,8 +99,8 @@ def test_policies_are_read_from_files_beside_the_description(tmp_path: Path) -> 
     ("change", "message"),
     [
         ({"pod": []}, "unknown field `pod`"),
-        ({"pods": [{"name": "a"}, {"name": "a"}]}, "default/a comes twice"),
-        ({"probes": ["80/HTTP"]}, "no port/protocol"),
+        ({"pods": [{"name": "a"}, {"name": "a"}]}, "default/a is defined twice"),
+        ({"probes": ["80/HTTP"]}, "must be a port/protocol"),
         ({"probes": []}, "no probes"),
         ({"mode": "sometimes"}, "sometimes"),
         ({"entities": ["moon"]}, "'moon'"),

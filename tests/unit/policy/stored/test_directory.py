@@ -74,5 +74,5 @@ def test_a_workload_is_its_pods_unless_policy_tells_them_apart() -> None:
         for number, identity in enumerate((300, 300, 301))
     ]
     assert ClusterDirectory(pods[:2], (), {}).pod("shop/web") == Owner("shop/web", Identity(300))
-    with pytest.raises(UnknownParty, match="name one: shop/web-1, shop/web-2"):
+    with pytest.raises(UnknownParty, match="specify one of: shop/web-1, shop/web-2"):
         ClusterDirectory(pods, (), {}).pod("shop/web")
