@@ -36,11 +36,11 @@ def read_address(at: Field) -> str:
     if USUAL.fullmatch(text):
         return text
     if "%" in text:
-        at.refuse("a zone has no meaning in a cluster")
+        at.refuse("must not have an IPv6 zone (%)")
     try:
         address = ip_address(text)
     except ValueError:
-        at.refuse("is no address; one looks like 10.0.0.1 or fd00::1")
+        at.refuse("must be an IP address, such as 10.0.0.1 or fd00::1")
     refuse_special(at, address, address)
     return str(address)
 
@@ -51,7 +51,7 @@ def refuse_special(at: Field, first: Address, last: Address) -> None:
         if network.version == first.version and (
             first in network or int(first) <= int(network.network_address) <= int(last)
         ):
-            at.refuse(f"services can't use {kind} addresses ({network})")
+            at.refuse(f"Services cannot use {kind} addresses ({network})")
 
 
 def read_network(at: Field) -> str:

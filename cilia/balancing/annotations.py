@@ -98,7 +98,7 @@ def read_seconds(at: Field) -> float:
     """Read a duration."""
     found = _DURATION.fullmatch(at.text())
     if found is None:
-        at.refuse("is no duration; one looks like 2s or 500ms")
+        at.refuse("must be a duration, such as 2s or 500ms")
     seconds = float(found[1]) * _MILLISECONDS[found[2]] / 1000
     if not 0.1 <= seconds <= 3600:
         at.refuse("must be 100ms to 60m")

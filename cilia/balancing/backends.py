@@ -70,9 +70,9 @@ def read_slice(body: Mapping, name: str, namespace: str) -> SliceSpec:
     body.only("apiVersion", "kind", "metadata", "addressType", "endpoints", "ports")
     service, kind = body.inner("metadata").inner("labels").require(SERVICE_NAME), body.require("addressType")
     if not read_label(service):
-        service.refuse("must name a service")
+        service.refuse("must name a Service")
     if kind.value == "FQDN":
-        kind.refuse("slices of FQDNs are not supported: backends are addresses")
+        kind.refuse("FQDN EndpointSlices are not supported: backends must be IP addresses")
     family = FAMILIES[kind.one_of(tuple(FAMILIES))]
     weight = read_annotations(body, (WEIGHT,)).read(WEIGHT, lambda at: _weight(as_number(at)), DEFAULT_WEIGHT)
     limit(body, "ports", MOST_PORTS)
@@ -96,7 +96,7 @@ def _endpoint(at: Field, family: int, weight: int) -> ListedBackend:
         body.require("addresses").refuse("needs an address")
     for index, address in enumerate(addresses):
         if family_of(address) != family:
-            body.require("addresses").items()[index].refuse(f"is not of the slice's addressType, IPv{family}")
+            body.require("addresses").items()[index].refuse(f"does not match the slice's addressType, IPv{family}")
     for_zones, for_nodes = _hints(body.require("hints")) if "hints" in body else ((), ())
     return ListedBackend(
         address=addresses[0],  # the others have no meaning, says Kubernetes' API

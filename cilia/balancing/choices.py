@@ -75,7 +75,7 @@ def _of_mesh(annotations: Mapping, key: str, choices: dict[str, T], default: T) 
 def _clusters(at: Field) -> tuple[str, ...]:
     given = as_list(at)
     if len(given) > MOST_CLUSTERS or not all(each.value for each in given):
-        at.refuse(f"must be 1 to {MOST_CLUSTERS} names of clusters, with commas between them")
+        at.refuse(f"must be 1 to {MOST_CLUSTERS} cluster names, separated by commas")
     return tuple(sorted(set(read_each(given, read_label))))
 
 
@@ -106,7 +106,7 @@ def _check(annotations: Mapping, ports: Sequence[ServicePort]) -> HealthCheck | 
     if not is_http:
         forbid(annotations, (path,), f"needs {names.CHECK}: http")
     if port not in annotations and all(each.protocol != IpProtocol.TCP for each in ports):
-        kind.refuse(f"the service has no port of TCP; name one by {port}")
+        kind.refuse(f"the Service has no TCP port; specify one with {port}")
     return HealthCheck(
         path=annotations.read(path, _path, "/") if is_http else "",
         port=annotations.read(port, lambda at: read_port(as_number(at)), 0),
@@ -119,7 +119,7 @@ def _check(annotations: Mapping, ports: Sequence[ServicePort]) -> HealthCheck | 
 
 def _path(at: Field) -> str:
     if not _PATH.fullmatch(at.text()):
-        at.refuse("is no path of a URL, such as /healthz: percent-encoded, at most 1,024 characters")
+        at.refuse("must be a URL path, such as /healthz: percent-encoded, at most 1,024 characters")
     return at.text()
 
 

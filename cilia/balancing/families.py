@@ -21,7 +21,7 @@ class Stack(NamedTuple):
         """Read a further address of the service, which must be of a family that it may have."""
         address = read_address(at)
         if self.families and not self.prefers_dual_stack and family_of(address) not in self.families:
-            at.refuse(f"the service has only IPv{self.families[0]}; see spec.ipFamilies")
+            at.refuse(f"the Service has only IPv{self.families[0]}; see spec.ipFamilies")
         return address
 
 
@@ -35,14 +35,14 @@ def read_stack(spec: Mapping) -> Stack:
     refuse_twice(spec, "ipFamilies", "family", named)
     for at, address, family in zip(given, addresses, named, strict=False):
         if family_of(address) != family:
-            at.refuse(f"is not IPv{family}, which spec.ipFamilies has in its place")
+            at.refuse(f"is not IPv{family}, the family at the same position in spec.ipFamilies")
     policy = spec.read(
         "ipFamilyPolicy", lambda at: at.one_of(("SingleStack", "PreferDualStack", "RequireDualStack")), ""
     )
     required = FAMILIES.values() if policy == "RequireDualStack" else ()
     families = tuple(dict.fromkeys((*named, *map(family_of, addresses), *required)))
     if policy == "SingleStack" and len(families) > 1:
-        spec.require("ipFamilyPolicy").refuse("the service names two families")
+        spec.require("ipFamilyPolicy").refuse("does not allow two IP families, but the Service specifies both")
     return Stack(families, policy == "PreferDualStack", addresses, is_headless)
 
 

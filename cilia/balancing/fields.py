@@ -21,21 +21,21 @@ def read_port(at: Field) -> int:
 def read_protocol(at: Field) -> int:
     """Read a protocol that is balanced; return its number."""
     if at.value == "SCTP":
-        at.refuse("SCTP is not balanced; TCP and UDP are")
+        at.refuse("SCTP is not supported; use TCP or UDP")
     return int(TRANSPORTS[at.one_of(("TCP", "UDP"))])
 
 
 def read_label(at: Field) -> str:
     """Read a name without dots, or an empty text."""
     if at.text() and not is_label(at.text()):
-        at.refuse(f"is no name: {LABEL_IN_WORDS}")
+        at.refuse(f"is not a valid name: {LABEL_IN_WORDS}")
     return at.text()
 
 
 def read_subdomain(at: Field) -> str:
     """Read a name that may have dots."""
     if not is_subdomain(at.text()):
-        at.refuse(f"is no name: {SUBDOMAIN_IN_WORDS}")
+        at.refuse(f"is not a valid name: {SUBDOMAIN_IN_WORDS}")
     return at.text()
 
 
@@ -77,4 +77,4 @@ def refuse_twice(body: Mapping, key: str, field: str, values: Iterable[Hashable]
         if value is not None and seen.setdefault(value, index) != index:
             item = body.require(key).items()[index]
             inner = item.mapping().get(field) if isinstance(item.value, dict) else None
-            (inner or item).refuse(f"comes twice: {key}[{seen[value]}] has this {field} already")
+            (inner or item).refuse(f"is a duplicate: {key}[{seen[value]}] has the same {field}")

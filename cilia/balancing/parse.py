@@ -47,7 +47,7 @@ def parse_objects(
         for at in list_objects(document, KINDS):
             found = parse_object(at, namespace)
             if parsed.setdefault(found.spec.key, found) is not found:
-                name_field(at).refuse(f"{found.spec.key} comes twice in the text")
+                name_field(at).refuse(f"{found.spec.key} is defined twice in the input")
         for warning in document.document.warnings:
             warn(warning)
     return list(parsed.values())

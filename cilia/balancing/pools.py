@@ -65,9 +65,9 @@ def _block(at: Field, has_ends: bool) -> tuple[Address, Address]:
     stop = body.get("stop") or start
     first, last = ip_address(read_address(start)), ip_address(read_address(stop))
     if first.version != last.version:
-        stop.refuse(f"is of another family than the start, {first}")
+        stop.refuse(f"must have the same IP family as start ({first})")
     if int(last) < int(first):
-        stop.refuse(f"lies below the start, {first}")
+        stop.refuse(f"must not be less than start ({first})")
     refuse_special(stop, first, last)
     return first, last
 

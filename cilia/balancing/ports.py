@@ -23,7 +23,7 @@ def read_ports(spec: Mapping, kind: ServiceType) -> tuple[ServicePort, ...]:
         return ports
     for item, port in zip(spec.require("ports").items(), ports, strict=True):
         if not port.name:
-            item.refuse("needs a name, since the service has several ports")
+            item.refuse("needs a name, because the Service has several ports")
     refuse_twice(spec, "ports", "name", (each.name for each in ports))
     refuse_twice(spec, "ports", "port", ((each.port, each.protocol) for each in ports))
     refuse_twice(
@@ -61,5 +61,5 @@ def _target(at: Field) -> int | str:
     if not isinstance(at.value, str):
         return at.integer(0, LAST_PORT)
     if at.value.isdigit():
-        at.refuse("a number is written without quotes")
+        at.refuse("write a port number without quotes")
     return read_port_name(at)

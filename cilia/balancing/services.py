@@ -39,7 +39,7 @@ def read_service(body: Mapping, name: str, namespace: str) -> ServiceSpec:
     """Read a Service."""
     spec = body.only("apiVersion", "kind", "metadata", "spec", "status").require("spec").mapping()
     if spec.read("type", Field.text, "") == "ExternalName":
-        spec.require("type").refuse("ExternalName is a matter of DNS, and has nothing to balance")
+        spec.require("type").refuse("ExternalName is not supported: it is a DNS alias with no backends")
     read_label(name_field(body.at))
     kind = choose(spec.only(*_FIELDS), "type", _TYPES, ServiceType.CLUSTER_IP)
     annotations, stack, ports = read_annotations(body, names.OF_SERVICES), read_stack(spec), read_ports(spec, kind)
@@ -66,9 +66,7 @@ def read_service(body: Mapping, name: str, namespace: str) -> ServiceSpec:
         service = _with_balancer(service, body, annotations, stack)
     addresses = len(service.external_ips) + len(service.balancer_ips)
     if len(ports) * addresses > MAX_PUBLIC_PORTS:
-        reason = (
-            f"{len(ports):,} ports at {addresses:,} external addresses are more than {MAX_PUBLIC_PORTS:,} frontends"
-        )
+        reason = f"{len(ports):,} ports at {addresses:,} external addresses exceed {MAX_PUBLIC_PORTS:,} frontends"
         spec.require("ports").refuse(reason)
     return service
 
@@ -77,7 +75,7 @@ def _refuse_idle_fields(service: ServiceSpec, spec: Mapping, annotations: Mappin
     """Refuse what concerns frontends that the service hasn't: it would promise, and do nothing."""
     is_balancer, is_inner = service.type is ServiceType.LOAD_BALANCER, service.type is ServiceType.CLUSTER_IP
     if service.is_headless:
-        reason = "a headless service (clusterIP: None) has no frontend"
+        reason = "is not allowed for a headless Service (clusterIP: None)"
         forbid(spec, ("externalIPs",) if is_inner else ("type",), reason)
         spec.each("ports", lambda port: forbid(port.mapping(), ("hostPort",), reason))
     if not is_balancer:
@@ -96,7 +94,7 @@ def _with_balancer(service: ServiceSpec, body: Mapping, annotations: Mapping, st
     spec = body.inner("spec")
     foreign = spec.read("loadBalancerClass", _foreign_class, "")
     if foreign:
-        forbid(annotations, names.OF_IPAM, f"its address is given by {foreign}, its spec.loadBalancerClass")
+        forbid(annotations, names.OF_IPAM, f"is not allowed: {foreign} (spec.loadBalancerClass) assigns the address")
         given = _in_status(body)
     else:
         given = [spec.require("loadBalancerIP")] if spec.read("loadBalancerIP", Field.text, "") else []

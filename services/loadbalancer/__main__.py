@@ -56,17 +56,17 @@ async def run(config: Config) -> None:
 
 def _measure(cache: Cache) -> Metrics:
     metrics = Metrics()
-    metrics.gauge("services", "services of the cluster", lambda: len(cache.tables.services))
-    metrics.gauge("services_pending", "services that lack a LoadBalancer address", lambda: len(cache.catalog.pending))
-    metrics.gauge("service_backends", "backends of all services", lambda: len(cache.tables.backends))
+    metrics.gauge("services", "Services in the cluster", lambda: len(cache.tables.services))
+    metrics.gauge("services_pending", "Services that lack a LoadBalancer address", lambda: len(cache.catalog.pending))
+    metrics.gauge("service_backends", "backends of all Services", lambda: len(cache.tables.backends))
     metrics.gauge(
         "service_backends_left_out",
-        "backends of remote clusters that find no room in the nodes' maps",
+        "remote-cluster backends that do not fit into the nodes' maps",
         lambda: sum(cache.tables.left_out.values()),
     )
     metrics.gauge(
         "service_map_share",
-        "share of a node's fullest map of services that is needed, at most",
+        "upper estimate of the fill ratio of a node's fullest Service map",
         lambda: max(
             (own + remote) / each.max_entries
             for each, own, remote in zip(MAPS, cache.tables.demand, cache.tables.quota.demand, strict=True)

@@ -72,7 +72,7 @@ class Informer:
         if now <= self.publishers[0].changelog.heads.start or not await self._reaches(now, WATCH_SECONDS):
             now = await self.etcd.put(self.keys.progress(Role.LOADBALANCER), b"")
             if not await self._reaches(now, REACH_SECONDS):
-                raise Unavailable(Role.LOADBALANCER, f"it hasn't heard of revision {now} yet")
+                raise Unavailable(Role.LOADBALANCER, f"it has not received etcd revision {now} yet")
         return self.revision
 
     async def _reaches(self, revision: int, seconds: float) -> bool:

@@ -101,7 +101,7 @@ class Requests:
             keys = (key_of(request.service), *sorted(catalog.slices[request.service]))
             if found := tuple(catalog.objects[key] for key in keys if key in catalog.objects):
                 return ObjectsGot(found)
-        raise Missing("", "service", request.service, "is no service")
+        raise Missing("", "service", request.service, "is not a known Service")
 
     async def health(self, report: ReportHealth) -> Empty:
         """Begin and end quarantines; a checker says it again until the table agrees."""
@@ -133,7 +133,7 @@ def _read(request: ApplyServices, now_ns: int, warn: Callable[[str], None]) -> M
     except BadPolicy as error:
         raise Refused(Problem(ProblemCode.INVALID, str(error), error.path, error.value)) from error
     if not objects:
-        raise Refused(Problem(ProblemCode.INVALID, f"{request.source or 'the text'} holds no object", "text"))
+        raise Refused(Problem(ProblemCode.INVALID, f"{request.source or 'the input'} contains no object", "text"))
     return {each.spec.key: replace(each, author=request.author, applied_ns=now_ns) for each in objects}
 
 

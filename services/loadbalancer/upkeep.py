@@ -48,7 +48,7 @@ class Upkeep:
                     await self.store.change(partial(plan_objects, self.config, {}), cause)
                     tried = now
             except (Refused, KvstoreError) as error:
-                log.warning("marks and pending services are seen to later: %s", error)
+                log.warning("failed to clean up backend marks or allocate pending Services, will retry: %s", error)
             await asyncio.sleep(ROUND_SECONDS)
 
     async def _collect_marks(self) -> None:

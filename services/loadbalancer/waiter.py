@@ -74,7 +74,7 @@ class Waiter:
                 if (now := await self._informer.catch_up()) >= revision:
                     return revision or now
             except Unavailable as error:
-                log.info("a wait goes on: %s", error)
+                log.info("failed to catch up with etcd during a wait, will retry: %s", error)
             await asyncio.sleep(PAUSE_SECONDS)
 
     @contextmanager
@@ -121,7 +121,7 @@ class Waiter:
                     if self._questions.locked():  # others first
                         break
         except (Unavailable, Refused) as error:
-            log.debug("node %s doesn't say what it has in force: %s", node, error)
+            log.debug("failed to get the programmed Service revision of node %s: %s", node, error)
         finally:
             self._asked.discard(node)
 

@@ -26,12 +26,12 @@ def families_of(draft: Draft, spec: ServiceSpec, former: Sequence[str]) -> tuple
     asked = (*spec.families, *map(family_of, spec.cluster_ips)) or known[:1] or (4,)
     families = tuple(dict.fromkeys(asked + known * spec.prefers_dual_stack))
     for family in () if spec.is_imported else set(families).difference(known):
-        reason = "needs a pool of pods, and beside it one of the setting cluster_networks"
+        reason = "needs a pod pool of that family, and a network in the setting cluster_networks that overlaps no pool"
         raise BadObject(spec.key, "spec.ipFamilies", f"IPv{family}", reason)
     for field, addresses in (("spec.externalIPs", spec.external_ips), ("spec.loadBalancerIP", spec.balancer_ips)):
         for address in addresses:
             if family_of(address) not in families:
-                raise BadObject(spec.key, field, address, "is not of the service's families (spec.ipFamilies)")
+                raise BadObject(spec.key, field, address, "is not in the Service's IP families (spec.ipFamilies)")
     return families
 
 
@@ -75,7 +75,7 @@ def reserve_external_ips(draft: Draft, spec: ServiceSpec) -> None:
         check_external(draft, spec, field, address)
         for other in draft.holders(Claim(address))[:1]:  # all hold it in the same way
             if not (held := draft.allocation(other)) or address not in held.service.external_ips:
-                raise Taken(spec.key, field, address, f"is allocated to service {other}")
+                raise Taken(spec.key, field, address, f"is allocated to Service {other}")
         claim_frontends(draft, spec, address)
 
 
@@ -88,9 +88,9 @@ def check_external(draft: Draft, spec: ServiceSpec, field: str, address: str) ->
     if owner := draft.networks.owner_of(address):
         raise Taken(spec.key, field, address, f"belongs to {owner}")
     if not any(span.has(number_of(address)) for span in draft.networks.external):
-        raise BadObject(spec.key, field, address, "is in no network of the setting external_networks")
+        raise BadObject(spec.key, field, address, "is outside the networks in the setting external_networks")
     if (pool := pool_with(draft.pools.values(), address)) and (spec.balancer_class or not pool.selects(spec)):
-        raise Taken(spec.key, field, address, f"belongs to pool {pool.spec.name}, which isn't for this service")
+        raise Taken(spec.key, field, address, f"belongs to pool {pool.spec.name}, which this Service cannot use")
 
 
 def claim_frontends(draft: Draft, spec: ServiceSpec, address: str) -> None:
@@ -114,7 +114,7 @@ def check_backends(draft: Draft, spec: ServiceSpec | SliceSpec) -> None:
     for each in () if spec.is_imported else spec.backends:
         if _is_cluster_ip(draft, each.address):
             field = "endpoints" if isinstance(spec, SliceSpec) else "spec.backends"
-            raise BadObject(spec.key, field, each.address, "is a ClusterIP, and no service is another's backend")
+            raise BadObject(spec.key, field, each.address, "is a ClusterIP, which cannot be a backend")
 
 
 def _is_cluster_ip(draft: Draft, address: str) -> bool:

@@ -60,7 +60,7 @@ class Draft:
         """
         if holders := self.holders(claim):
             where = f"({protocol_name(claim.protocol)}) at {claim.place} " if claim.number else ""
-            raise Taken(spec.key, field, claim.number or claim.place, f"{where}is taken by service {min(holders)}")
+            raise Taken(spec.key, field, claim.number or claim.place, f"{where}is taken by Service {min(holders)}")
         self._holders[claim] = (service_of(spec),)
 
     def next_free(self, cursor: str, span: Span, is_free: Callable[[int], bool], *, start: int = 0) -> int | None:

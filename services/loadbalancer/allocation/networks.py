@@ -29,10 +29,10 @@ class Networks:
     def user_of(self, span: Span) -> str:
         """Return in words whom some of these addresses are meant for; empty: nobody."""
         if any(map(span.overlaps, self.cluster.values())):
-            return "the network of ClusterIPs"
+            return "the ClusterIP range"
         if any(map(span.overlaps, self._of_kubernetes)):
-            return "the network of Kubernetes' ClusterIPs"
-        return next((f"the pods' pool {name}" for name, pool in self._pod_pools.items() if pool.overlaps(span)), "")
+            return "the Kubernetes ClusterIP range"
+        return next((f"pod pool {name}" for name, pool in self._pod_pools.items() if pool.overlaps(span)), "")
 
     def owner_of(self, address: str) -> str:
         """Return in words whose traffic a frontend at an address would take; empty: nobody's."""

@@ -47,7 +47,7 @@ def check_pools_in_use(draft: Draft) -> Steps[None]:
     for name in draft.catalog.public if changed else ():
         for address in held.service.balancer_ips if (held := draft.allocation(name)) else ():
             if (pool := pool_with(changed, address)) and not pool_with(draft.pools.values(), address):
-                reason = f"is in use by service {name}; move or delete that, or disable the pool"
+                reason = f"is in use by Service {name}; move or delete the Service, or disable the pool"
                 raise Taken(pool.spec.key, "spec.blocks", address, reason)
         yield
 
@@ -66,7 +66,7 @@ def reserve_balancer_ips(draft: Draft, spec: ServiceSpec, former: Sequence[str])
             claim_frontends(draft, spec, address)
         return spec.balancer_ips
     if spec.pool and spec.pool not in draft.pools:
-        raise Missing(spec.key, POOL_FIELD, spec.pool, "is no pool" + suggest(spec.pool, draft.pools))
+        raise Missing(spec.key, POOL_FIELD, spec.pool, "is not a known pool" + suggest(spec.pool, draft.pools))
     for address in spec.balancer_ips:
         _check_request(draft, spec, address, is_new=address not in former)
     addresses = list(spec.balancer_ips)
@@ -90,7 +90,11 @@ def allocate_balancer_ips(draft: Draft, spec: ServiceSpec, service: Service) -> 
     if spec.type is not ServiceType.LOAD_BALANCER:
         return service
     if spec.balancer_class:
-        return service if service.balancer_ips else replace(service, pending=f"it is left to {spec.balancer_class}")
+        return (
+            service
+            if service.balancer_ips
+            else replace(service, pending=f"waiting for {spec.balancer_class} to assign an address")
+        )
     addresses, pending = service.balancer_ips, ""
     for family in map(family_of, service.cluster_ips):
         if family in map(family_of, addresses):
@@ -103,7 +107,7 @@ def allocate_balancer_ips(draft: Draft, spec: ServiceSpec, service: Service) -> 
                 (_why_closed(pool, spec), pool.spec.name) for pool in pools if spec.pool in ("", pool.spec.name)
             )
             reasons = "; ".join(f"pool {name} {reason or 'is exhausted'}" for reason, name in named[:3])
-            pending = f"no IPv{family} address: {reasons or 'there is no pool of such'}"
+            pending = f"no IPv{family} address: {reasons or 'no pool has addresses of this family'}"
     return replace(service, balancer_ips=addresses, pending=pending)
 
 
@@ -111,10 +115,10 @@ def _check_request(draft: Draft, spec: ServiceSpec, address: str, *, is_new: boo
     pool = pool_with(draft.pools.values(), address)
     if pool is None or spec.pool not in ("", pool.spec.name):
         raise BadObject(
-            spec.key, ADDRESS_FIELD, address, f"is outside of pool {spec.pool}" if spec.pool else "is in no pool"
+            spec.key, ADDRESS_FIELD, address, f"is outside of pool {spec.pool}" if spec.pool else "is not in any pool"
         )
     if is_new and (reason := _why_closed(pool, spec)):
-        raise BadObject(spec.key, ADDRESS_FIELD, address, f"is of pool {pool.spec.name}, which {reason}")
+        raise BadObject(spec.key, ADDRESS_FIELD, address, f"is in pool {pool.spec.name}, which {reason}")
     if is_new and (owner := draft.networks.owner_of(address)):
         raise Taken(spec.key, ADDRESS_FIELD, address, f"belongs to {owner}")
     if reason := why_not_shared(draft, spec, address):
@@ -123,10 +127,10 @@ def _check_request(draft: Draft, spec: ServiceSpec, address: str, *, is_new: boo
 
 def _why_closed(pool: BalancerPool, spec: ServiceSpec) -> str:
     if spec.pool not in ("", pool.spec.name):
-        return "is not asked for"
+        return "is not the requested pool"
     if pool.spec.is_disabled:
         return "is disabled"
-    return "" if pool.selects(spec) else "doesn't select the service"
+    return "" if pool.selects(spec) else "does not select the Service"
 
 
 def _free_address(draft: Draft, spec: ServiceSpec, family: int, pools: Sequence[BalancerPool]) -> str:

@@ -27,7 +27,7 @@ def reserve_ports(draft: Draft, spec: ServiceSpec, former: Service) -> tuple[tup
     ports = _inherit(list(spec.ports), spare)
     for index, port in enumerate(ports):
         if port.host_port in draft.networks.reserved_ports:
-            reason = "is a port of the nodes themselves (setting reserved_ports)"
+            reason = "is reserved for the nodes (setting reserved_ports)"
             raise Taken(spec.key, f"spec.ports[{index}].hostPort", port.host_port, reason)
         for field, number in (("nodePort", port.node_port), ("hostPort", port.host_port)):
             if number:

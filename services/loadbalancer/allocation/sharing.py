@@ -20,14 +20,14 @@ def why_not_shared(draft: Draft, spec: ServiceSpec, address: str) -> str:
     """Return why those who have an address don't let a service have it, ports aside."""
     ours = sharing_of(spec)
     for other in draft.holders(Claim(address)):
-        held, taken = draft.allocation(other), f"is taken by service {other}"
+        held, taken = draft.allocation(other), f"is taken by Service {other}"
         theirs = held.sharing if held and address in held.service.balancer_ips else None
         if ours is None or theirs is None or ours.key != theirs.key:
             return f"{taken}, and they have no sharing key in common"
         if not (_admits(ours, other) and _admits(theirs, service_of(spec))):
-            return f"{taken}, and not both share across their namespaces"
+            return f"{taken}, and both must allow sharing with the other's namespace"
         if ours.local_pods != theirs.local_pods:
-            return f"{taken}; with externalTrafficPolicy Local both must have it, and select the same pods"
+            return f"{taken}; if either has externalTrafficPolicy Local, both must have it and select the same pods"
     return ""
 
 

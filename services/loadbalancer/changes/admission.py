@@ -42,7 +42,7 @@ def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> 
                 yield
             demands[name] = demand_of(held.service, targets)
             if (most := max(counts.values(), default=0)) > MOST_BACKENDS and demands[name] > before:
-                raise NoRoom(spec.key, "spec", most, f"backends in one family are more than {MOST_BACKENDS:,}")
+                raise NoRoom(spec.key, "spec", most, f"backends in one IP family exceed the limit of {MOST_BACKENDS:,}")
         total = exchange(total, before, demands[name])
         yield
     for index in range(len(MAPS)):
@@ -58,7 +58,7 @@ def _check_room(index: int, entries: int, changed: Mapping[str, Demand], known: 
     spare = max(layout.max_entries // HEADROOM, *(each[index] for each in {**known, **changed}.values()))
     if entries + spare > layout.max_entries:
         largest = max(changed, key=lambda name: changed[name][index])
-        reason = f"entries of {layout.name} would be needed, and {spare:,} for changes; it holds {layout.max_entries:,}"
+        reason = f"entries of {layout.name} are needed, plus {spare:,} for updates; it holds {layout.max_entries:,}"
         raise NoRoom(key_of(largest), "spec", entries, reason)
 
 

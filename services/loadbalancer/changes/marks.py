@@ -25,14 +25,14 @@ def plan_mark(keys: OwnKeys, request: MarkBackend, cache: Cache) -> Steps[Plan]:
     """
     name, key, wanted = request.service, key_of(request.service), request.backend
     if name not in cache.tables.rosters:
-        raise Missing("", "service", name, "is no service")
+        raise Missing("", "service", name, "is not a known Service")
     if not 0 <= (request.weight or 0) <= 0xFFFF:
-        raise BadObject(key, "weight", request.weight, "is not from 0 to 65535")
+        raise BadObject(key, "weight", request.weight, "is not in the range 0 to 65535")
     with suppress(ValueError):
         wanted = address_at(number_of(wanted))
     members = [each for each in cache.tables.rosters[name] if wanted and wanted in (each.listed.address, each.pod_name)]
     if not members:
-        raise Missing(key, "backend", request.backend, "is none of its backends")
+        raise Missing(key, "backend", request.backend, "is not one of its backends")
     writes, warnings = {}, set()
     for member in members:
         old, _ = cache.catalog.marks[name].get(member.tag, (UNMARKED, 0))
@@ -42,7 +42,7 @@ def plan_mark(keys: OwnKeys, request: MarkBackend, cache: Cache) -> Steps[Plan]:
         if new != old:
             writes[keys.mark(name, member.tag)] = None if new == UNMARKED else new
         if request.state and SEVERITY(member.listed.state) > SEVERITY(request.state):
-            warnings.add(f"{key}: {wanted} stays {member.listed.state}, as it is listed")
+            warnings.add(f"{key}: {wanted} stays {member.listed.state}, because its source lists it in that state")
         yield
     document = cache.catalog.objects[key].document
     change = PolicyChange(key, ChangeAction.CHANGED if writes else ChangeAction.UNCHANGED, document, document)

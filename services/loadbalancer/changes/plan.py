@@ -59,7 +59,7 @@ def plan_objects(
     changes = tuple(_change_of(catalog, key, new, author) for key, new in desired.items())
     created = sum(each.action is ChangeAction.CREATED for each in changes)
     if created and (count := len(catalog.objects) + created) > MOST_OBJECTS:
-        raise NoRoom("", "text", count, f"objects would be stored; a cluster has at most {MOST_OBJECTS:,}")
+        raise NoRoom("", "text", count, f"objects would be stored; the limit per cluster is {MOST_OBJECTS:,}")
     changed = {each.key: desired[each.key] for each in changes if each.action is not ChangeAction.UNCHANGED}
     specs = {key: new.spec if new else None for key, new in changed.items()}
     draft = Draft(catalog, Networks(config, cache.pod_pools, cache.topology), cache.head.cursors)

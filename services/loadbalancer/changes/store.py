@@ -30,7 +30,7 @@ from services.loadbalancer.tables.cache import Cache
 
 ATTEMPTS: Final = 100
 """Transactions that are tried; each is lost only to another replica's, which is made."""
-CONTENDED: Final = Problem(ProblemCode.BUSY, "others change services all the time; try again")
+CONTENDED: Final = Problem(ProblemCode.BUSY, "the change kept conflicting with other changes of Services; try again")
 
 
 class Store:
@@ -95,6 +95,6 @@ class Store:
         try:
             self._informer.etcd.limits.check(txn.request())
         except TransactionTooLarge as error:
-            reason = f"objects are too many at once: {error}; nothing was changed, send them in parts"
+            reason = f"objects are too many for one request: {error}; nothing was changed, send them in smaller batches"
             raise BadObject("", "text", len(steps), reason) from error
         return txn

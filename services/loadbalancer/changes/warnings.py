@@ -32,7 +32,7 @@ def warnings_of(cache: Cache, draft: Draft, objects: Iterable[ServiceObject]) ->
         if not isinstance(spec, PoolSpec):
             found += (f"{spec.key}: {text}" for text in _of_object(cache, draft, spec))
         if len(found) > MOST_WARNINGS:
-            return (*found[:MOST_WARNINGS], "further warnings are left out")
+            return (*found[:MOST_WARNINGS], "further warnings are omitted")
         yield
     return tuple(found)
 
@@ -40,25 +40,25 @@ def warnings_of(cache: Cache, draft: Draft, objects: Iterable[ServiceObject]) ->
 def _of_object(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) -> Iterator[str]:
     held = draft.allocation(service_of(spec))
     if held is None:
-        yield f"there is no service {service_of(spec)} yet"
+        yield f"there is no Service {service_of(spec)} yet"
         return
     service, families = held.service, set(map(family_of, held.service.cluster_ips)) or {4, 6}
     for family in {family_of(each.address) for each in spec.backends} - families:
-        yield f"its backends of IPv{family} are not used: the service has no such address"
+        yield f"its IPv{family} backends are not used: the Service has no IPv{family} address"
     if isinstance(spec, SliceSpec):
         for name in sorted(spec.ports.keys() - {port.name for port in service.ports}):
-            yield f"the service has no port named {name!r}"
+            yield f"the Service has no port named {name!r}"
         return
     if service.pending:
         yield f"it is pending: {service.pending}"
     choices = service.balancing
     if not choices.is_global and (choices.clusters or choices.cluster_affinity is not Affinity.NONE):
-        yield f"it has no backends of other clusters: that needs {GLOBAL}: 'true'"
+        yield f"it uses no remote-cluster backends: that needs {GLOBAL}: 'true'"
     if former := cache.tables.services.get(service_of(spec)):
         for address in sorted(
             {*former.cluster_ips, *former.balancer_ips} - {*service.cluster_ips, *service.balancer_ips}
         ):
-            yield f"it gives up the address {address}"
+            yield f"it releases the address {address}"
     if spec.selector and not spec.is_imported:
         yield from _of_selector(cache, spec)
 
@@ -70,7 +70,7 @@ def _of_selector(cache: Cache, spec: ServiceSpec) -> Iterator[str]:
                 yield f"no selected pod has a port named {port.target!r}"
         return
     labels = frozenset(Label(DEFAULT_SOURCE, *each) for each in spec.selector.items())
-    text = f"spec.selector selects no pod of the namespace {spec.namespace}"
+    text = f"spec.selector selects no pod in namespace {spec.namespace}"
     if dropped := labels - _FILTER.identity_labels(labels):
-        text += f": identities don't keep the label {min(dropped).key}; list such pods in an EndpointSlice"
+        text += f": identities do not include the label {min(dropped).key}; list such pods in an EndpointSlice"
     yield text

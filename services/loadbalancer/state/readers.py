@@ -38,7 +38,7 @@ def read_object(key: str, value: bytes) -> ServiceObject:
     """Read an object, which must be the one that its key names."""
     found = decode(value, type=ServiceObject)
     if found.spec.key != key:
-        raise ValueError(f"it is {found.spec.key}")
+        raise ValueError(f"it contains a different object, {found.spec.key}")
     if isinstance(found.spec, PoolSpec):
         BalancerPool.of(found.spec)
         if label := _find_null_label(found.document):
@@ -70,7 +70,7 @@ def read_endpoint(value: bytes) -> Endpoint:
     found = decode(value, type=Endpoint)
     _check(*filter(None, (found.ipv4, found.ipv6)))
     if any(number >> 32 for number in (found.id, found.identity, *(port for _, _, port in found.named_ports))):
-        raise ValueError("it has a number beyond 32 bits")  # JSON's may have any size
+        raise ValueError("its ID, identity or a port exceeds 32 bits")  # JSON's may have any size
     return found
 
 

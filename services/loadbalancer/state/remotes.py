@@ -23,13 +23,13 @@ def read_shared(key: str, value: bytes) -> SharedBackend:
     """
     found, (cluster, _, rest) = decode(value, type=SharedBackend), key.partition("/")
     if not is_label(cluster) or rest != f"{found.service}/{found.address}":
-        raise ValueError(f"it is {found.address} of {found.service}")
+        raise ValueError(f"its key does not match backend {found.address} of {found.service}")
     if address_at(number_of(found.address)) != found.address:
-        raise ValueError(f"{found.address} is not written as usual")
+        raise ValueError(f"{found.address} is not in canonical form")
     if not all(0 <= number <= 0xFFFF for number in (found.weight, *(port for _, _, port in found.ports))):
-        raise ValueError("it has a port or a weight beyond 16 bits")
+        raise ValueError("a port or the weight exceeds 16 bits")
     if found.pod and not is_subdomain(found.pod):  # it becomes part of the key of a mark
-        raise ValueError("its pod has no name")
+        raise ValueError("its pod name is invalid")
     if max(len(found.node), len(found.zone)) > LONGEST_NAME:
         raise ValueError(f"its node or zone has more than {LONGEST_NAME} characters")
     return found

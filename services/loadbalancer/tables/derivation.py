@@ -31,7 +31,7 @@ FROZEN: Final = Service(
     ports=(),
     cluster_ips=(),
     has_backends=True,
-    pending="it can't be read; nodes keep what they have of it, and no wait ends, until it is applied again or deleted",
+    pending="it can't be read; until it is applied again or deleted, nodes keep its last state and waits time out",
 )
 """Row of a service that can't be read: no backends go with it, so no node takes it."""
 

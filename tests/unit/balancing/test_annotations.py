@@ -41,7 +41,7 @@ def test_the_current_spelling_wins():
 
 
 def test_a_wrong_value_under_an_older_spelling_is_refused_by_name():
-    with pytest.raises(BadPolicy, match=r"io.cilium/lb-ipam-ips\]: 'x': is no address"):
+    with pytest.raises(BadPolicy, match=r"io.cilium/lb-ipam-ips\]: 'x': must be an IP address"):
         read(balancer(notes="io.cilium/lb-ipam-ips: x"))
 
 

@@ -68,7 +68,7 @@ def test_an_eighth_stays_free(world: World) -> None:
 def test_the_largest_service_has_room_beside_its_successor(world: World) -> None:
     world.apply(service(), endpoint_slice(*addresses(7)))
     world.apply(endpoint_slice(*addresses(8)))
-    with pytest.raises(NoRoom, match="9 entries of cilia_backends would be needed, and 8 for changes"):
+    with pytest.raises(NoRoom, match="9 entries of cilia_backends are needed, plus 8 for updates"):
         world.apply(service("other", backends=addresses(1)))
 
 
@@ -84,7 +84,7 @@ def test_maps_that_pods_have_filled_can_be_emptied(world: World) -> None:
 def test_a_service_has_only_so_many_backends(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admission, "MOST_BACKENDS", 3)
     world.apply(service(backends=addresses(3)))
-    with pytest.raises(NoRoom, match="4 backends in one family"):
+    with pytest.raises(NoRoom, match="4 backends in one IP family"):
         world.apply(endpoint_slice("198.51.100.99"))
 
 

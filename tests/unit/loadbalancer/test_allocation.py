@@ -66,7 +66,7 @@ def test_a_family_that_pods_lack_may_be_preferred_and_not_required(world: World)
     world.write({KEYS.pool("six"): None})
     world.apply(service(ipFamilyPolicy="PreferDualStack"))
     assert world.row().cluster_ips == ("10.96.1.1",)
-    with pytest.raises(BadObject, match="IPv6 needs a pool of pods"):
+    with pytest.raises(BadObject, match="IPv6 needs a pod pool"):
         world.apply(service(ipFamilyPolicy="RequireDualStack"))
 
 
@@ -96,7 +96,7 @@ def test_what_a_later_service_of_the_change_asks_for_is_not_given_to_an_earlier(
 def test_two_services_swap_addresses_in_one_change(world: World) -> None:
     world.apply(service("a", clusterIP="10.96.0.1"), service("b", clusterIP="10.96.0.2"))
     world.apply(service("a", clusterIP="10.96.0.2"), service("b", clusterIP="10.96.0.1"))
-    with pytest.raises(BadObject, match="taken by service shop/a"):
+    with pytest.raises(BadObject, match="taken by Service shop/a"):
         world.apply(service("c", clusterIP="10.96.0.2"))
 
 

@@ -16,9 +16,9 @@ FIRST = ("203.0.113.1",)
 @pytest.mark.parametrize(
     ("before", "reason"),
     [
-        ([], "there is no pool of such"),
+        ([], "no pool has addresses of this family"),
         ([pool(disabled=True)], "pool public is disabled"),
-        ([pool(serviceSelector={"matchLabels": {"a": "b"}})], "pool public doesn't select the service"),
+        ([pool(serviceSelector={"matchLabels": {"a": "b"}})], "pool public does not select the Service"),
         ([pool(1, 1), balancer("first")], "pool public is exhausted"),
     ],
 )
@@ -82,7 +82,7 @@ def test_a_service_moves_to_the_pool_that_it_names(world: World) -> None:
     world.apply(pool(), pool(20, 29, "second"), balancer())
     plan = world.apply(balancer("web", {"service.cilia.io/pool": "second"}, selector=None))
     assert world.row().balancer_ips == ("203.0.113.20",)
-    assert plan.warnings == ("Service/shop/web: it gives up the address 203.0.113.1",)
+    assert plan.warnings == ("Service/shop/web: it releases the address 203.0.113.1",)
 
 
 def test_a_pool_is_split_under_its_services(world: World) -> None:
@@ -112,7 +112,7 @@ def test_announcements_follow_the_pool(world: World) -> None:
 def test_another_balancer_gives_the_address_of_its_services(world: World) -> None:
     foreign = balancer(loadBalancerClass="example.com/cloud")
     world.apply(pool(), foreign)
-    assert (world.row().balancer_ips, world.row().pending) == ((), "it is left to example.com/cloud")
+    assert (world.row().balancer_ips, world.row().pending) == ((), "waiting for example.com/cloud to assign an address")
     world.apply(foreign | {"status": {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}}})
     assert (world.row().balancer_ips, world.row().pending) == (("198.51.100.1",), "")
     world.apply(balancer())

@@ -8,7 +8,7 @@ from services.loadbalancer.errors import BadObject
 from tests.unit.loadbalancer.world import POOL, SHARED, World, balancer, endpoint_slice, pool, service
 
 NAMED = "service.cilia.io/pool"
-OLD = "taken by service shop/old"
+OLD = "taken by Service shop/old"
 THERE = (
     pool(),
     pool(10, 19, "off", disabled=True),
@@ -51,32 +51,32 @@ REFUSED = [
     (at_nodes(nodePort=30001), "nodePort", "30001", OLD),
     (at_nodes(hostPort=8080), "hostPort", "8080", OLD),
     (at_nodes(hostPort=30000), "hostPort", "30000", OLD),
-    (at_nodes(hostPort=22), "hostPort", "22", "of the nodes themselves"),
+    (at_nodes(hostPort=22), "hostPort", "22", "reserved for the nodes"),
     (balancer(externalTrafficPolicy="Local", healthCheckNodePort=30000), "healthCheckNodePort", "30000", OLD),
     (external("198.51.100.1"), "ports[0].port", "80", f"at 198.51.100.1 is {OLD}"),
-    (external("10.244.9.9"), "externalIPs", "10.244.9.9", "the pods' pool default"),
-    (external("10.96.0.10"), "externalIPs", "10.96.0.10", "network of ClusterIPs"),
+    (external("10.244.9.9"), "externalIPs", "10.244.9.9", "pod pool default"),
+    (external("10.96.0.10"), "externalIPs", "10.96.0.10", "the ClusterIP range"),
     (external("192.0.2.2"), "externalIPs", "192.0.2.2", "node n2"),
     (external("8.8.8.8"), "externalIPs", "8.8.8.8", "external_networks"),
-    (external("203.0.113.1"), "externalIPs", "203.0.113.1", "allocated to service shop/old"),
+    (external("203.0.113.1"), "externalIPs", "203.0.113.1", "allocated to Service shop/old"),
     (external("203.0.113.20"), "externalIPs", "203.0.113.20", "pool bank"),
     (external("2001:db8::1"), "externalIPs", "2001:db8::1", "families"),
-    (foreign("10.244.1.1"), "status", "10.244.1.1", "the pods' pool"),
+    (foreign("10.244.1.1"), "status", "10.244.1.1", "pod pool"),
     (foreign("203.0.113.5"), "status", "203.0.113.5", "pool public"),
     (balancer("web", {NAMED: "publik"}), NAMED, "publik", "public"),
-    (asking(99), "loadBalancerIP", "203.0.113.99", "in no pool"),
+    (asking(99), "loadBalancerIP", "203.0.113.99", "not in any pool"),
     (asking(5, {NAMED: "bank"}), "loadBalancerIP", "203.0.113.5", "outside of pool bank"),
     (asking(10), "loadBalancerIP", "203.0.113.10", "pool off, which is disabled"),
-    (asking(20), "loadBalancerIP", "203.0.113.20", "doesn't select"),
+    (asking(20), "loadBalancerIP", "203.0.113.20", "does not select"),
     (asking(1), "loadBalancerIP", "203.0.113.1", f"{OLD}, and they have no sharing key"),
     (asking(1, SHARED), "ports[0].port", "80", OLD),
-    (asking(1, SHARED, "bank/web"), "loadBalancerIP", "203.0.113.1", "namespaces"),
+    (asking(1, SHARED, "bank/web"), "loadBalancerIP", "203.0.113.1", "other's namespace"),
     (asking(1, SHARED, policy="Cluster"), "loadBalancerIP", "203.0.113.1", "externalTrafficPolicy"),
     (balancer(loadBalancerIP="192.0.2.1"), "loadBalancerIP", "192.0.2.1", "node n1"),
     (pool(9, 9, "new"), "blocks", "203.0.113.9-203.0.113.9", "overlaps pool public"),
-    (pool(2, 9), "blocks", "203.0.113.1", "in use by service shop/old"),
-    (address_pool("new", blocks=[{"cidr": "10.244.0.0/31"}]), "blocks", "10.244.0.0-10.244.0.1", "the pods' pool"),
-    (address_pool("new", blocks=[{"cidr": "10.96.0.0/31"}]), "blocks", "10.96.0.0-10.96.0.1", "ClusterIPs"),
+    (pool(2, 9), "blocks", "203.0.113.1", "in use by Service shop/old"),
+    (address_pool("new", blocks=[{"cidr": "10.244.0.0/31"}]), "blocks", "10.244.0.0-10.244.0.1", "pod pool"),
+    (address_pool("new", blocks=[{"cidr": "10.96.0.0/31"}]), "blocks", "10.96.0.0-10.96.0.1", "ClusterIP range"),
     (service(backends=["10.96.0.10"]), "backends", "10.96.0.10", "is a ClusterIP"),
     (endpoint_slice("10.96.0.10"), "endpoints", "10.96.0.10", "is a ClusterIP"),
 ]
@@ -97,7 +97,7 @@ def test_a_refusal_names_field_and_value_and_leaves_nothing(
 
 
 @pytest.mark.parametrize(
-    ("key", "words"), [(POOL, "conflict: .* in use by service shop/old"), ("x", "not_found: Service/shop/x")]
+    ("key", "words"), [(POOL, "conflict: .* in use by Service shop/old"), ("x", "not_found: Service/shop/x")]
 )
 def test_what_is_in_use_or_unknown_is_not_deleted(world: World, key: str, words: str) -> None:
     world.apply(*THERE)
@@ -117,12 +117,12 @@ def test_another_port_or_protocol_is_another_frontend(world: World) -> None:
 @pytest.mark.parametrize(
     ("documents", "words"),
     [
-        ([service(selector={"app": "wbe"})], "selects no pod of the namespace shop"),
-        ([service(selector={"pod-template-hash": "x"})], "identities don't keep the label pod-template-hash"),
+        ([service(selector={"app": "wbe"})], "selects no pod in namespace shop"),
+        ([service(selector={"pod-template-hash": "x"})], "identities do not include the label pod-template-hash"),
         ([service(ports=[{"port": 80, "targetPort": "http"}])], "no selected pod has a port named 'http'"),
-        ([service(backends=["2001:db8::1"])], "backends of IPv6 are not used"),
+        ([service(backends=["2001:db8::1"])], "IPv6 backends are not used"),
         ([balancer()], "pending: no IPv4 address"),
-        ([endpoint_slice("198.51.100.1")], "no service shop/web yet"),
+        ([endpoint_slice("198.51.100.1")], "no Service shop/web yet"),
         ([endpoint_slice("198.51.100.1"), service(ports=[{"port": 80}])], "no port named 'tcp'"),
     ],
 )

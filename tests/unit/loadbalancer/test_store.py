@@ -87,7 +87,9 @@ async def test_nothing_is_stored_after_the_caller_has_given_up() -> None:
 async def test_more_than_a_transaction_takes_is_refused_whole(dry_run: bool) -> None:
     async with running() as replica:
         replica.etcd.limits = Limits(16, 100_000)
-        with pytest.raises(Refused, match=r"8 objects are too many at once: .*max-txn-ops.*nothing was changed"):
+        with pytest.raises(
+            Refused, match=r"8 objects are too many for one request: .*max-txn-ops.*nothing was changed"
+        ):
             await replica.apply(*map(service, "abcdefgh"), dry_run=dry_run)
         assert await replica.rows() == {}
 
@@ -129,7 +131,7 @@ async def test_another_replica_gives_at_once_what_was_applied() -> None:
         got = await other.requests.get(GetObjects("shop/web"))
         assert [(each.spec.name, each.author) for each in got.objects] == [("web", "ann"), ("part", "ann")]
         assert (await other.requests.get(GetObjects())).used == {"public": 1, "spare": 0}
-        with pytest.raises(Refused, match="not_found: shop/x is no service"):
+        with pytest.raises(Refused, match="not_found: shop/x is not a known Service"):
             await other.requests.get(GetObjects("shop/x"))
 
 
