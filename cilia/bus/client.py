@@ -34,8 +34,8 @@ class BusCounters:
     """Losses of one connection."""
 
     disconnects: int = counter("connections to the bus that were lost")
-    reconnects: int = counter("connections to the bus that came back")
-    slow_consumer_drops: int = counter("messages that the client library dropped since a subscription lagged")
+    reconnects: int = counter("reconnections to the bus")
+    slow_consumer_drops: int = counter("messages that the client library dropped because a subscription lagged")
     refusals: int = counter("publications and subscriptions that the bus did not permit")
 
 
@@ -91,9 +91,9 @@ class Bus:
             self.check_size("the message", payload, carried)
             await heed(self._client.publish(subject, payload, reply=reply, headers=carried))
         except TooLarge as error:
-            raise Unavailable("bus", f"can't publish on {subject}: {error.problem.message}") from error
+            raise Unavailable("bus", f"failed to publish on {subject}: {error.problem.message}") from error
         except _BROKEN as error:
-            raise Unavailable("bus", f"can't publish on {subject}: {error or type(error).__name__}") from error
+            raise Unavailable("bus", f"failed to publish on {subject}: {error or type(error).__name__}") from error
 
     def check_size(self, what: str, payload: bytes, headers: Mapping[str, str] | None = None) -> None:
         """Let a message pass that the server takes; one that it doesn't would cost the connection.
@@ -117,7 +117,7 @@ class Bus:
         try:
             await heed(subscription.unsubscribe())
         except _BROKEN as error:
-            log.debug("unsubscribed too late: %s", error)
+            log.debug("failed to unsubscribe: %s", error)
 
     async def flush(self, timeout: float = 5.0) -> None:
         """Wait until the server has seen all that was sent.
@@ -127,7 +127,7 @@ class Bus:
         """
         self._require_opened()
         if not self.connected:  # nats-py would ask nobody, and say that all is well
-            raise Unavailable("bus", "the connection is away")
+            raise Unavailable("bus", "the connection is down")
         flush = asyncio.create_task(self._client.flush(timeout=86_400))
         lost = asyncio.create_task(self._lost.wait())
         flush.add_done_callback(_log_failure)
@@ -171,7 +171,9 @@ class Bus:
         except nats.errors.TimeoutError as error:
             raise Unavailable(service, f"no answer to {call!r} within {timeout:g} s") from error
         except _BROKEN as error:
-            raise Unavailable("bus", f"can't ask {service} for {call!r}: {error or type(error).__name__}") from error
+            raise Unavailable(
+                "bus", f"failed to send {call!r} to {service}: {error or type(error).__name__}"
+            ) from error
         return read_reply(answer.data, reply_type, service=service, call=call)
 
     def _require_opened(self) -> None:
@@ -190,7 +192,7 @@ class Bus:
     async def on_reconnected(self) -> None:
         """Note that the connection is back; called by nats-py."""
         self.counters.reconnects += 1
-        log.info("connected to the bus again", extra={"url": self._client.connected_url.netloc.rpartition("@")[2]})
+        log.info("reconnected to the bus", extra={"url": self._client.connected_url.netloc.rpartition("@")[2]})
         self.on_connect()
         for listener in self._listeners:
             listener()
@@ -207,7 +209,7 @@ class Bus:
             self.counters.slow_consumer_drops += 1
         elif self.refusals.note(str(error)):
             self.counters.refusals += 1
-            log.warning("the bus refuses: %s", error)
+            log.warning("the bus refuses an operation: %s", error)
         elif isinstance(error, nats.errors.Error | OSError):
             level = logging.WARNING if self.connected else logging.DEBUG
             log.log(level, "bus: %s", error or type(error).__name__)
@@ -225,7 +227,7 @@ class Bus:
         try:
             await self._client.close()
         except _BROKEN as error:
-            log.debug("closed already: %s", error)
+            log.debug("failed to close the bus connection: %s", error)
 
 
 def _log_failure(flush: "asyncio.Task[None]") -> None:

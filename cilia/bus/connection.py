@@ -67,7 +67,7 @@ async def open_bus(config: BusConfig, *, cluster: str, name: str) -> AsyncIterat
 
 def _subjects(cluster: str) -> Subjects:
     if not is_label(cluster):
-        reason = f"a cluster's name is {LABEL_IN_WORDS}"
+        reason = f"a cluster name must be {LABEL_IN_WORDS}"
         raise BadConfig("cluster", cluster, source="configuration", reason=reason)
     return Subjects(cluster)
 
@@ -89,7 +89,7 @@ async def _connect_in_the_end(client: Link, bus: Bus, config: BusConfig, name: s
             await _connect(client, bus, config, name)
             return
         except (nats.errors.Error, OSError) as error:
-            log.warning("no connection to the bus: %s", error or type(error).__name__)
+            log.warning("failed to connect to the bus, will retry: %s", error or type(error).__name__)
         await backoff.pause()
 
 

@@ -39,7 +39,7 @@ class Link(Client):  # type: ignore[misc]
         nats-py makes one for all, and would show an expired certificate for ever.
         """
         if self._credentials is None:
-            raise nats.errors.Error("the server wants TLS, and no credentials are configured")
+            raise nats.errors.Error("the server requires TLS, but no credentials are configured")
         try:
             return self._credentials.context()
         except Unavailable as error:

@@ -31,7 +31,7 @@ def address(subject: str, message: Message) -> str:
         return subject
     if not is_label(message.signer):
         field = "node" if isinstance(message, NodeMessage) else "author"
-        raise Refused(Problem(ProblemCode.INVALID, f"a name is {LABEL_IN_WORDS}", field, message.signer))
+        raise Refused(Problem(ProblemCode.INVALID, f"a name must be {LABEL_IN_WORDS}", field, message.signer))
     return f"{subject}.{message.signer}"
 
 
@@ -78,11 +78,11 @@ def read_reply(payload: bytes, reply_type: type[R], *, service: str, call: str) 
     try:
         reply: Reply[R] = _decoder(reply_type).decode(payload)  # type: ignore[arg-type]
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise Unavailable(service, f"garbled answer to {call!r}: {error}") from error
+        raise Unavailable(service, f"malformed response to {call!r}: {error}") from error
     if reply.problem is not None:
         raise Refused(reply.problem)
     if reply.ok is None:
-        raise Unavailable(service, f"empty answer to {call!r}")
+        raise Unavailable(service, f"empty response to {call!r}")
     return reply.ok
 
 

@@ -57,7 +57,7 @@ class Refusals:
         except TimeoutError:
             if not limit.expired():
                 raise
-            problem = Problem(ProblemCode.FORBIDDEN, f"these credentials do not permit to publish on {subject}")
+            problem = Problem(ProblemCode.FORBIDDEN, f"these credentials do not permit publishing on {subject}")
             raise Refused(problem) from None
         finally:
             waiting.discard(limit)

@@ -13,9 +13,9 @@ class PublisherCounters:
     delta_batches: int = counter("messages with the deltas of many shards published")
     batches: int = counter("batches of deltas published")
     beacons: int = counter("beacons published")
-    beacon_bytes: int = counter("bytes of beacons published, which every subscriber hears")
+    beacon_bytes: int = counter("bytes of beacons published, which every subscriber receives")
     answers: int = counter("snapshot requests answered")
-    answer_bytes: int = counter("bytes of answers to snapshot requests")
+    answer_bytes: int = counter("bytes of responses to snapshot requests")
     failures: int = counter("messages that did not reach the bus")
 
 
@@ -24,9 +24,9 @@ class SubscriberCounters:
     """Messages of a table that a subscriber received, requested or missed."""
 
     deltas: int = counter("deltas received")
-    changes: int = counter("changes of shards given to the reader")
+    changes: int = counter("shard changes delivered to the reader")
     requests: int = counter("snapshots requested")
     rows: int = counter("rows received in snapshots")
     useless_answers: int = counter("snapshots that were too old, or incomplete")
-    dropped: int = counter("messages dropped since the loop lagged")
-    assembly_timeouts: int = counter("transactions whose shards did not all come in time to be given at once")
+    dropped: int = counter("messages dropped because the subscriber lagged")
+    assembly_timeouts: int = counter("transactions whose shards did not all arrive in time to be delivered together")

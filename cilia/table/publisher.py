@@ -152,7 +152,9 @@ class TablePublisher(Generic[K, V]):
             except Unavailable as error:  # the beacon tells subscribers what they missed
                 self.counters.failures += 1
                 self._beacons.vouch_from(self.changelog.sequence)
-                log.warning("deltas of %s may be lost: %s", self._table.name, error)
+                log.warning(
+                    "failed to publish deltas of table %s, subscribers will resync: %s", self._table.name, error
+                )
             finally:
                 self._sending = False
 
@@ -202,7 +204,7 @@ class TablePublisher(Generic[K, V]):
             self.counters.beacon_bytes += len(payload)
         except Unavailable as error:  # the next second has another
             self.counters.failures += 1
-            log.debug("no beacon of %s: %s", self._table.name, error)
+            log.debug("failed to publish the beacon of table %s, will retry: %s", self._table.name, error)
 
     def _next_beacon(self, since: int) -> Beacon | None:
         """Return a beacon that reaches back to ``since``, if it may name so many shards, or else to

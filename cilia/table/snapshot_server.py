@@ -90,10 +90,10 @@ class SnapshotServer(Generic[K, V]):
                 await self._wait_for(request.at_least)
                 await self._answer(message, request)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-                log.warning("snapshot request on %s: %s", message.subject, error)
+                log.warning("ignoring an invalid snapshot request on %s: %s", message.subject, error)
             except Unavailable as error:  # the subscriber asks again
                 self._counters.failures += 1
-                log.debug("an answer is lost: %s", error)
+                log.debug("failed to send a snapshot: %s", error)
 
     async def _answer(self, message: Msg, request: SnapshotRequest) -> None:
         async with self._turn:
@@ -110,4 +110,6 @@ class SnapshotServer(Generic[K, V]):
                 await self._advanced.wait_until(lambda: changelog.sequence >= sequence)
         except TimeoutError:
             changelog.expected = max(changelog.expected, sequence)
-            log.debug("%s is at %d, asked for %d", changelog.table.name, changelog.sequence, sequence)
+            log.debug(
+                "table %s is at sequence %d, but %d was requested", changelog.table.name, changelog.sequence, sequence
+            )

@@ -229,7 +229,7 @@ class TableSubscriber(Generic[K, V]):
             try:
                 take(message)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-                log.warning("message on %s: %s", message.subject, error)
+                log.warning("ignoring an invalid message on %s: %s", message.subject, error)
         if self._events:
             self._wake.set()
         self._advanced.notify()
@@ -289,7 +289,7 @@ class TableSubscriber(Generic[K, V]):
                 await self._bus.publish(subject, encode(self._shards.request(shard)), reply=f"{inbox}.{name}")
                 self.counters.requests += 1
             except Unavailable as error:
-                log.debug("can't request %s: %s", subject, error)
+                log.debug("failed to request %s, will retry: %s", subject, error)
 
     def _seconds_to_next_request(self) -> float | None:
         at = self._requests.next_time() if self._may_ask else None

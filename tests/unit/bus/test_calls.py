@@ -64,7 +64,7 @@ async def test_a_call_is_answered() -> None:
         ("empty", ProblemCode.EXHAUSTED, "all granted"),
         ("away", ProblemCode.UNAVAILABLE, "etcd is unavailable: gone"),
         ("bug", ProblemCode.INTERNAL, "KeyError: 'a bug'"),
-        ("large", ProblemCode.INVALID, "the answer to 'grow' has 2,000,"),
+        ("large", ProblemCode.INVALID, "the response to 'grow' has 2,000,"),
     ],
 )
 def test_what_goes_wrong_is_answered_by_its_kind(pool: str, code: ProblemCode, message: str) -> None:
@@ -165,7 +165,7 @@ async def test_each_call_is_served_by_one_replica_and_each_node_by_its_own() -> 
     await bus.request(bus.subjects.node(NodeName("n2"), "call"), Empty(), Empty)
     assert heard == ["a", "n2"]
     await end(*tasks)
-    with pytest.raises(Unavailable, match="ipam is unavailable: nobody serves 'call'"):
+    with pytest.raises(Unavailable, match="ipam is unavailable: no running instance serves 'call'"):
         await bus.request(bus.subjects.request("ipam", "call"), Empty(), Empty)
 
 
@@ -239,8 +239,8 @@ async def test_who_asks_for_another_node_than_its_subject_names_is_refused() -> 
     async with serving(Broker()) as bus:
         subject = bus.subjects.request("ipam", "grow")
         payload = msgspec.Raw(msgspec.json.encode(GrowBlocks(NodeName("b"), Incarnation(1), "default")))
-        with pytest.raises(Refused, match="a may not ask on behalf of 'b'") as refused:
+        with pytest.raises(Refused, match="a may not send requests on behalf of 'b'") as refused:
             await bus.request(f"{subject}.a", payload, Granted)  # type: ignore[arg-type]
         assert refused.value.problem.code is ProblemCode.FORBIDDEN
-        with pytest.raises(Refused, match="a name is"):
+        with pytest.raises(Refused, match="a name must be"):
             await bus.request(subject, GrowBlocks(NodeName("b c"), Incarnation(1)), Granted)

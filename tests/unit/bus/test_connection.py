@@ -74,9 +74,9 @@ async def test_too_many_requests_hear_busy(bus: Bus, served: str) -> None:
 async def test_what_is_too_large_for_the_bus_is_refused_with_its_size_and_the_limit(bus: Bus, served: str) -> None:
     with pytest.raises(Refused, match=r"the request ipam.grow has 2,000,\d+ bytes; the bus .* 1,048,576 \(max_payload"):
         await bus.request(served, want("x" * 2_000_000), Granted)
-    with pytest.raises(Refused, match=r"the answer to 'grow' has 2,000,\d+ bytes; the bus takes at most 1,048,576"):
+    with pytest.raises(Refused, match=r"the response to 'grow' has 2,000,\d+ bytes; the bus allows at most 1,048,576"):
         await bus.request(served, want("large"), Granted)
-    with pytest.raises(Unavailable, match=r"can't publish on a: the message has 2,000,000 bytes"):
+    with pytest.raises(Unavailable, match=r"failed to publish on a: the message has 2,000,000 bytes"):
         await bus.publish("a", bytes(2_000_000))
     assert (await bus.request(served, want("default"), Granted)).cidr == "10.0.0.0/26"
 
@@ -99,7 +99,7 @@ async def test_headers_count_and_what_is_just_small_enough_does_not_cost_the_con
 
 
 async def test_who_does_not_answer_is_named(bus: Bus, served: str) -> None:
-    with pytest.raises(Unavailable, match="policy is unavailable: nobody serves 'apply'"):
+    with pytest.raises(Unavailable, match="policy is unavailable: no running instance serves 'apply'"):
         await bus.request(bus.subjects.request("policy", "apply"), Empty(), Empty)
     with pytest.raises(Unavailable, match="ipam is unavailable: no answer to 'grow' within"):
         await bus.request(served, want("slow"), Granted, timeout=0.05)
@@ -137,7 +137,7 @@ async def test_a_server_that_is_gone_has_seen_nothing() -> None:
         async with connect_bus(BusConfig(urls=(server.url,)), cluster="test", name="tests") as bus:
             server.kill()
             await wait_until(lambda: not bus.connected)
-            with pytest.raises(Unavailable, match="the connection is away"):
+            with pytest.raises(Unavailable, match="the connection is down"):
                 await bus.flush()
 
 
@@ -197,7 +197,7 @@ async def test_a_connection_that_is_back_is_logged_without_its_password(caplog: 
             server.kill()
             server.start()
             await wait_until(lambda: bus.counters.reconnects)
-    (told,) = (vars(each) for each in caplog.records if each.message == "connected to the bus again")
+    (told,) = (vars(each) for each in caplog.records if each.message == "reconnected to the bus")
     assert told["url"] == server.url.removeprefix("nats://")
 
 

@@ -20,7 +20,7 @@ def test_a_message_fits_exactly_when_its_bytes_and_headers_as_the_server_counts_
     on_the_wire = b"NATS/1.0\r\n" + b"".join(f"{k}: {v}\r\n".encode() for k, v in headers.items()) + b"\r\n"
     counted = size + (len(on_the_wire) if headers else 0)
     require_fit("it", bytes(size), headers, counted)
-    with pytest.raises(TooLarge, match=f"it has {counted:,} bytes; the bus takes at most {counted - 1:,}"):
+    with pytest.raises(TooLarge, match=f"it has {counted:,} bytes; the bus allows at most {counted - 1:,}"):
         require_fit("it", bytes(size), headers, counted - 1)
 
 
@@ -44,7 +44,7 @@ def test_a_problem_is_raised_as_it_was_told() -> None:
 
 @pytest.mark.parametrize(
     ("payload", "text"),
-    [(b"{", "garbled answer to 'grow'"), (b"{}", "empty answer to 'grow'"), (b'{"ok": 7}', "garbled answer")],
+    [(b"{", "malformed response to 'grow'"), (b"{}", "empty response to 'grow'"), (b'{"ok": 7}', "malformed response")],
 )
 def test_what_is_no_reply_names_service_and_call(payload: bytes, text: str) -> None:
     with pytest.raises(Unavailable, match=f"ipam is unavailable: {text}"):

@@ -149,7 +149,7 @@ async def test_a_server_without_tls_hears_nothing_but_a_handshake(server: Server
 async def test_who_may_not_ask_is_told_so_instead_of_waiting(server: Server, pki: PkiDirectory) -> None:
     async with connect_bus(as_client_of(server, pki, "agent.node1"), cluster="test", name="agent.node1") as agent:
         request = GrowBlocks(NodeName("node2"), Incarnation(7))
-        with pytest.raises(Refused, match=r"do not permit to publish on .*ipam\.grow\.node2") as refused:
+        with pytest.raises(Refused, match=r"do not permit publishing on .*ipam\.grow\.node2") as refused:
             await agent.request(agent.subjects.request("ipam", "grow"), request, Granted, timeout=60)
         assert refused.value.problem.code is ProblemCode.FORBIDDEN
         assert agent.counters.refusals == 1
