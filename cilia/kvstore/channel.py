@@ -209,7 +209,7 @@ class Channel:
 
         answer = await self._ask_in_time(ask, method, idempotent=True)
         if answer is grpc.aio.EOF:
-            raise Unavailable(self.who, f"{method} ended without an answer")
+            raise Unavailable(self.who, f"{method} ended without a response")
         return answer
 
     async def follow(self, method: str, request: Any, reply: str) -> AsyncGenerator[Any, None]:
@@ -232,7 +232,7 @@ class Channel:
                     return
                 yield answer
         except TimeoutError:
-            raise Unavailable(self.who, f"{method} fell silent for {self.timeout_seconds:g} s") from None
+            raise Unavailable(self.who, f"{method} sent no data for {self.timeout_seconds:g} s") from None
         except grpc.aio.AioRpcError as error:
             raise self.translate(error, method) from error
         finally:

@@ -84,7 +84,7 @@ class Election:
             except Compacted:
                 continue
             except (Unavailable, LeaseNotFound) as error:
-                log.warning("election for %s: %s", self._key, error)
+                log.warning("failed to take part in the election for %s, will retry: %s", self._key, error)
             await backoff.pause()
 
     async def _wait_for_end(self, revision: int) -> None:
@@ -135,7 +135,7 @@ class Election:
                 await self._etcd.keep_alive(lease)
                 holder = await self._etcd.get(self._key)
         except (Unavailable, TimeoutError) as error:
-            log.info("%s is not renewed yet: %s", self._key, str(error) or "no answer")
+            log.info("failed to renew the lease of %s, will retry: %s", self._key, str(error) or "no answer")
             return False
         if holder is None or holder.lease != lease:
             raise LeaseNotFound(lease)
@@ -147,4 +147,4 @@ class Election:
             async with asyncio.timeout(1):
                 await self._etcd.revoke(lease)
         except (Unavailable, TimeoutError):
-            log.info("the lease of %s runs out by itself", self._key)
+            log.info("failed to revoke the lease of %s; it will expire", self._key)

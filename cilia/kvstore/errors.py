@@ -28,7 +28,7 @@ class OutOfSpace(Unavailable):
 
     def __init__(self, who: str) -> None:
         remedy = "compact and defragment it, then disarm its alarm"
-        super().__init__(who, f"its database is full, so it takes no changes; {remedy}")
+        super().__init__(who, f"its database is full, so it rejects writes; {remedy}")
 
 
 class KvstoreError(Failure):
@@ -58,7 +58,7 @@ class TransactionTooLarge(KvstoreError):
     """
 
     def __init__(self, found: str, limit: str) -> None:
-        super().__init__(f"{found} in one transaction; etcd takes at most {limit}")
+        super().__init__(f"{found} in one transaction; etcd allows at most {limit}")
         self.found = found
         self.limit = limit
 
@@ -70,7 +70,7 @@ class LimitsDiffer(KvstoreError):
 
     def __init__(self, details: str) -> None:
         settings = "etcd.max_txn_ops and etcd.max_request_bytes"
-        super().__init__(f"etcd takes less in one transaction than {settings} say: {details}")
+        super().__init__(f"etcd's transaction limits are lower than the settings {settings}: {details}")
 
 
 class NotAuthorised(KvstoreError):

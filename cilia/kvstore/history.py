@@ -16,7 +16,7 @@ class Restored(Unavailable):
     """
 
     def __init__(self, known: int, found: str) -> None:
-        super().__init__("etcd", f"it was restored from a backup: revision {known} was known, and {found}")
+        super().__init__("etcd", f"it was restored from a backup: revision {known} was seen earlier, but {found}")
         self.known = known
 
 

@@ -81,7 +81,7 @@ async def replicate(
         except Unavailable as error:
             if not revision:
                 raise
-            log.info("reading %s later: %s", root, error)
+            log.info("failed to read %s, will retry: %s", root, error)
             await backoff.pause()
 
 

@@ -86,7 +86,7 @@ def check_snapshot(path: Path) -> None:
     with path.open("rb") as opened:
         size = os.fstat(opened.fileno()).st_size
         if size <= CHECKSUM_BYTES or size % PAGE_BYTES != CHECKSUM_BYTES:
-            raise BadSnapshot(path, "no snapshot of etcd, or not all of one")
+            raise BadSnapshot(path, "not an etcd snapshot, or an incomplete one")
         digest, left, ours, end = hashlib.sha256(), size - CHECKSUM_BYTES, False, b""
         while chunk := opened.read(min(left, 1 << 20)):
             digest.update(chunk)
@@ -97,7 +97,7 @@ def check_snapshot(path: Path) -> None:
         if opened.read() != digest.digest():
             raise BadSnapshot(path, "its checksum is wrong: the file is damaged")
         if not ours:
-            raise BadSnapshot(path, "a snapshot of an etcd that has nothing of Cilia")
+            raise BadSnapshot(path, "the etcd snapshot contains no Cilia data")
 
 
 def check_snapshot_format(path: Path) -> None:

@@ -122,7 +122,7 @@ async def _renew(channel: Channel, token: str) -> None:
     try:
         await channel.authenticate(token)
     except Unavailable as error:
-        log.debug("the watch's token is renewed later: %s", error)
+        log.debug("failed to renew the etcd token of a watch, will retry: %s", error)
 
 
 @asynccontextmanager
@@ -212,7 +212,7 @@ async def _read(stream: Any, patience: int = 1) -> Any:
         raise Unavailable("etcd", "the watch ended") from None
     finally:
         reading.cancel()
-    raise Unavailable("etcd", "the watch hangs")
+    raise Unavailable("etcd", "the watch stopped responding")
 
 
 def _check(response: Any, start: int) -> None:

@@ -53,7 +53,7 @@ class Witnesses:
             except Restored:
                 raise
             except Unavailable as error:
-                log.debug("what etcd knows is looked at later: %s", error)
+                log.debug("failed to check whether etcd was restored, will retry: %s", error)
             await backoff.pause()
 
     async def check(self, etcd: Etcd, revision: int = 0) -> int:
@@ -72,9 +72,9 @@ class Witnesses:
         for event in reversed(events):
             record = found.get(event.key)
             if record is not None and record.mod_revision < event.revision:
-                raise Restored(event.revision, f"{event.key} is of {record.mod_revision}")
+                raise Restored(event.revision, f"{event.key} is at revision {record.mod_revision}")
             if record is None and not event.removed and not await _was_there(etcd, event):
-                raise Restored(event.revision, f"{event.key} has never been there")
+                raise Restored(event.revision, f"{event.key} does not exist in its history")
             if record is not None or not event.removed:
                 break
         return outcome.revision

@@ -35,7 +35,7 @@ class HistoryTooShort(Refused):
     """A revision lies before the history that is kept."""
 
     def __init__(self, noun: str, revision: int, oldest: int) -> None:
-        kept = f"is kept from revision {oldest} on" if oldest else "is empty"
+        kept = f"starts at revision {oldest}" if oldest else "is empty"
         text = f"the history of {noun} {kept}; revision {revision} is unknown"
         super().__init__(Problem(ProblemCode.NOT_FOUND, text, field="revision", value=str(revision)))
 
@@ -44,7 +44,7 @@ class HistoryDamaged(Refused):
     """A revision can't be read, so that nobody knows what it changed."""
 
     def __init__(self, revision: int) -> None:
-        text = f"revision {revision} of the history of policies is damaged: what was before it is unknown"
+        text = f"revision {revision} of the policy history is damaged, so the state before it is unknown"
         super().__init__(Problem(ProblemCode.CONFLICT, text, field="revision", value=str(revision)))
 
 
@@ -55,7 +55,7 @@ def check_text(field: str, text: str) -> None:
         Refused: Names the field.
     """
     if not is_text(text):
-        raise Refused(Problem(ProblemCode.INVALID, f"{field} is not {TEXT_IN_WORDS}", field, text[:MOST_TEXT]))
+        raise Refused(Problem(ProblemCode.INVALID, f"{field} must be {TEXT_IN_WORDS}", field, text[:MOST_TEXT]))
 
 
 def record_change(prefix: str, change: PolicyRevision) -> Op:
@@ -132,7 +132,7 @@ class History:
                 if leading():
                     await self.prune()
             except Unavailable as error:
-                log.warning("the history of %s is pruned later: %s", self._noun, error)
+                log.warning("failed to prune the history of %s, will retry: %s", self._noun, error)
 
 
 def _read_row(record: Record) -> HistoryRow:

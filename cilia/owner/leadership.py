@@ -70,7 +70,7 @@ async def run_while_elected(election: Elected, run: Callable[[], Awaitable[None]
                 await running
             backoff.reset()
         except Unavailable as error:
-            log.warning("the elected replica's work ended, and begins again: %s", error)
+            log.warning("failed to run the leader's tasks, will retry: %s", error)
             await backoff.pause()
         finally:
             await end(running, again_seconds=CLEANUP_SECONDS)

@@ -109,13 +109,13 @@ class Mirror:
                         await self._look_for_expected()
                 backoff.reset()
             except Restored as error:
-                log.error("%s; a new history begins", error)
+                log.error("%s; reloading all state from etcd", error)
                 self._etcd.begin_history(max(self._etcd.history, history_of(error.known)) + 1)
                 await self._carry_over(survivors if self._heard > -inf else None)
             except Unavailable as error:
                 if self._heard == -inf:
                     raise
-                log.warning("etcd is read later: %s", error)
+                log.warning("failed to read from etcd, will retry: %s", error)
                 await backoff.pause()
             finally:
                 self._taking_in = False
@@ -179,7 +179,7 @@ class Mirror:
             except Restored as error:
                 self._etcd.begin_history(max(self._etcd.history, history_of(error.known)) + 1)
             except Unavailable as error:
-                log.warning("what survives the restore is written later: %s", error)
+                log.warning("failed to write rows back to the restored etcd, will retry: %s", error)
             await backoff.pause()
 
 

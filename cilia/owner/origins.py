@@ -18,7 +18,7 @@ class OtherOrigin(Refused):
         if is_imported(author):
             text = f"{key} comes from Kubernetes; change or delete it with kubectl"
         else:
-            text = f"{key} was applied by {author or 'somebody'} with cilia, and stays until it is deleted with cilia"
+            text = f"{key} was applied by {author or 'a user'} with cilia, not kubectl; delete it with cilia first"
         super().__init__(Problem(ProblemCode.CONFLICT, text, "metadata.name", key.rpartition("/")[2]))
 
 
@@ -26,7 +26,7 @@ class Fenced(Refused):
     """A change in the name of Kubernetes' watcher isn't the newest of its leader."""
 
     def __init__(self, fence: Fence | None) -> None:
-        text = f"the author {Role.KUBERNETES} is the elected watcher of Kubernetes, and this isn't a request that it waits for"
+        text = f"the author {Role.KUBERNETES} is reserved for the current request of the elected Kubernetes watcher"
         super().__init__(Problem(ProblemCode.FORBIDDEN, text, "fence", f"{fence.term}.{fence.token}" if fence else ""))
 
 

@@ -59,7 +59,7 @@ async def write_survivors(etcd: Etcd, survivors: Survivors) -> None:
         records = [record for prefix in survivors.prefixes for record in (await etcd.range(prefix))[0]]
         steps = plan(rows, records)
         parts = [steps[at : at + KEYS_AT_ONCE] for at in range(0, len(steps), KEYS_AT_ONCE)]
-        log.warning("%d rows below %s survive the restore of etcd", len(steps), ", ".join(survivors.prefixes))
+        log.warning("writing %d rows below %s back to the restored etcd", len(steps), ", ".join(survivors.prefixes))
         outcomes = await asyncio.gather(*(etcd.txn(_transaction(part)) for part in parts))
         if all(outcome.succeeded for outcome in outcomes):
             return

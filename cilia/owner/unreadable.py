@@ -45,7 +45,7 @@ class Unreadable:
             value = read()
         except (ValueError, msgspec.MsgspecError, zlib.error, Refused) as error:
             if key not in self._keys:
-                log.error("the value of %s can't be read, and is left out: %s", key, error)
+                log.error("the value of %s can't be read, so it is ignored: %s", key, error)
             self._keys.add(key)
             return default
         self._keys.discard(key)
@@ -54,4 +54,6 @@ class Unreadable:
 
 def measure_unreadable(metrics: Metrics, unreadable: Unreadable) -> None:
     """Show how many values are left out."""
-    metrics.gauge("unreadable_values", "values in etcd that are left out, named in the log", lambda: len(unreadable))
+    metrics.gauge(
+        "unreadable_values", "unreadable values in etcd that are ignored; the log names them", lambda: len(unreadable)
+    )

@@ -21,9 +21,9 @@ class Vitals:
         """Return why the replica can't do its work, or an empty text."""
         etcd, bus = self.mirror.silence, self.bus.silence
         if self.bus.refused:
-            return f"the bus does not let it hear {', '.join(sorted(self.bus.refused))}"
+            return f"the bus denied its subscription to {', '.join(sorted(self.bus.refused))}"
         if etcd > SILENCE_SECONDS:
-            return "etcd has told nothing yet" if etcd == float("inf") else f"etcd has been silent for {etcd:.1f} s"
+            return "etcd has not responded yet" if etcd == float("inf") else f"etcd has been silent for {etcd:.1f} s"
         return f"the bus has not answered for {bus:.1f} s" if bus > SILENCE_SECONDS else ""
 
     async def run(self) -> None:

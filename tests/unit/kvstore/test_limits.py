@@ -71,7 +71,9 @@ async def test_groups_are_no_larger_than_an_etcd_that_takes_little(tmp_path: Pat
 async def test_an_etcd_that_takes_less_than_is_configured_is_told_so(tmp_path: Path) -> None:
     with start_etcd(tmp_path, ["--max-txn-ops=64", "--max-request-bytes=100000"]) as server:
         async with connect_kvstore(EtcdConfig(endpoints=(server.address,))) as etcd:
-            with pytest.raises(LimitsDiffer, match=r"than etcd\.max_txn_ops and .* say: .*too many operations"):
+            with pytest.raises(
+                LimitsDiffer, match=r"than the settings etcd\.max_txn_ops and .*: .*too many operations"
+            ):
                 await etcd.txn(Txn((), puts(65)))
             for size in (110_000, 1_000_000):  # etcd refuses the one, its gRPC server already the other
                 with pytest.raises(LimitsDiffer, match=r"too large|larger than max"):

@@ -77,7 +77,7 @@ async def test_an_idle_watch_fails_when_etcd_hangs(etcd: Etcd, server: Server) -
     async with aclosing(etcd.watch_once("i/", await etcd.put("i/0", b"") + 1)) as batches:
         await anext(batches)
         server.freeze()
-        with pytest.raises(Unavailable, match="the watch hangs"):
+        with pytest.raises(Unavailable, match="the watch stopped responding"):
             await anext(batches)
         server.thaw()
 
@@ -110,6 +110,6 @@ class _SlowStream:
 
 @in_fake_time
 async def test_a_slow_answer_is_taken_for_a_hang_but_by_a_patient_watch() -> None:
-    with pytest.raises(Unavailable, match="hangs"):
+    with pytest.raises(Unavailable, match="stopped responding"):
         await _read(_SlowStream(), 3)
     assert await _read(_SlowStream(), 4) == "answer"

@@ -18,7 +18,7 @@ async def test_a_replica_is_well_while_it_hears_both() -> None:
     bus, etcd = Broker().bus(), FakeEtcd(now)
     mirror = Mirror(etcd, KEYS, "tests", clock=now)
     vitals = Vitals(mirror, Pauses(bus, now))
-    assert vitals.ailment() == "etcd has told nothing yet"
+    assert vitals.ailment() == "etcd has not responded yet"
 
     async def follow() -> None:
         async for _ in mirror.follow((KEYS.nodes,)):
