@@ -153,7 +153,7 @@ class PkiDirectory:
         for principal in wanted:
             if principal.role in SERVERS:
                 raise NotRevocable(
-                    principal, "clients know servers by their authority alone; 'rotate --authority' changes it"
+                    principal, "clients check only a server's authority; replace that with 'rotate --authority'"
                 )
             found = {int(serial, 16) for serial, name in issued if name == str(principal)}
             if not found and principal not in known:
@@ -200,7 +200,7 @@ class PkiDirectory:
     def prepare_authority(self, now: datetime) -> None:
         """Make the next authority, and have everybody trust it beside the current one."""
         if self._former.exists():
-            raise WrongPhase("prepare", "the former authority is still trusted; 'retire' it first")
+            raise WrongPhase("prepare", "the previous authority is still trusted; 'retire' it first")
         if not self._next.exists():
             self._make_authority(self._next, now)
         self._spread_trust(self.holders())
@@ -214,13 +214,13 @@ class PkiDirectory:
                 self._current.rename(self._former)
             self._next.rename(self._current)
         elif not self._former.exists():
-            raise WrongPhase("switch", "there is no next authority; 'prepare' makes it")
+            raise WrongPhase("switch", "there is no next authority; create it with 'prepare'")
         return self.rotate(now)
 
     def retire_authority(self, now: datetime) -> None:
         """Have nobody trust the former authority any more."""
         if not self._former.exists():
-            raise WrongPhase("retire", "there is no former authority")
+            raise WrongPhase("retire", "there is no previous authority")
         current = key_id((self._current / CERTIFICATE).read_bytes())
         left = [str(principal) for principal, holder in self.holders().items() if holder.authority != current]
         if left:

@@ -21,28 +21,30 @@ class NotRevocable(Failure):
     exit_code = 2
 
     def __init__(self, principal: Principal, reason: str) -> None:
-        super().__init__(f"{principal}: nothing is revoked: {reason}")
+        super().__init__(f"{principal}: cannot be revoked: {reason}")
 
 
 class NoAuthority(Failure):
     """Error of a directory without an authority."""
 
     def __init__(self, directory: Path) -> None:
-        super().__init__(f"{directory} has no authority; 'cilia pki init' makes one")
+        super().__init__(f"{directory} has no certificate authority; create one with 'cilia pki init'")
 
 
 class AuthorityExpired(Failure):
     """Error of an authority that can't sign any more."""
 
     def __init__(self, day: str) -> None:
-        super().__init__(f"the authority expired on {day}; 'cilia pki rotate --authority prepare' makes the next one")
+        super().__init__(
+            f"the authority expired on {day}; create a new one with 'cilia pki rotate --authority prepare'"
+        )
 
 
 class DamagedCertificate(Failure):
     """Error of a certificate that is none of ours."""
 
     def __init__(self, file: Path, reason: str) -> None:
-        super().__init__(f"{file} is no certificate of 'cilia pki': {reason}")
+        super().__init__(f"{file} is not a certificate issued by 'cilia pki': {reason}")
 
 
 class WrongPhase(Failure):

@@ -44,14 +44,14 @@ def test_a_certificate_says_who_has_it_and_ends_with_its_authority() -> None:
     ("name", "reason"),
     [
         ("root", "there is no role 'root'"),
-        ("agent", "say whose it is: agent.NAME"),
-        ("policy.a", "'policy' has no name after it"),
-        ("agent.n1.n2", "'n1.n2' can't be a name"),
-        ("agent.*", r"'\*' can't be a name"),
-        ("agent.n1,CN=policy", "can't be a name"),
-        ("admin.kubernetes", "it is the author of what comes from Kubernetes"),
-        ("admin.", "'' can't be a name"),
-        ("agent." + "n" * 60, "it has 66 characters; a certificate takes 64"),
+        ("agent", "the role needs a name: agent.NAME"),
+        ("policy.a", "'policy' takes no name"),
+        ("agent.n1.n2", "'n1.n2' is not a valid name"),
+        ("agent.*", r"'\*' is not a valid name"),
+        ("agent.n1,CN=policy", "is not a valid name"),
+        ("admin.kubernetes", "it is reserved for objects imported from Kubernetes"),
+        ("admin.", "'' is not a valid name"),
+        ("agent." + "n" * 60, "it has 66 characters; a certificate name allows at most 64"),
     ],
 )
 def test_nobody_gets_a_name_that_means_something_else(name: str, reason: str) -> None:

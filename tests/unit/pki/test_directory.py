@@ -82,9 +82,9 @@ def test_a_revoked_name_may_nothing_until_it_gets_a_certificate_of_another_gener
     assert len(users() - before) == 2
 
 
-@pytest.mark.parametrize(("name", "reason"), [("nats", "by their authority alone"), ("agent.n2", "never had")])
+@pytest.mark.parametrize(("name", "reason"), [("nats", "only a server's authority"), ("agent.n2", "never had")])
 def test_whose_certificates_cannot_be_revoked_keeps_them(pki: PkiDirectory, name: str, reason: str) -> None:
-    with pytest.raises(NotRevocable, match=f"{name}: nothing is revoked: .*{reason}"):
+    with pytest.raises(NotRevocable, match=f"{name}: cannot be revoked: .*{reason}"):
         pki.revoke([AGENT, read_principal(name)], NOW)
     assert AGENT in pki.holders()
 
@@ -114,7 +114,7 @@ def test_all_that_is_trusted_in_each_step_fits_to_what_is_shown(pki: PkiDirector
 def test_no_step_comes_before_its_turn(pki: PkiDirectory) -> None:
     with pytest.raises(WrongPhase, match="there is no next authority"):
         pki.switch_authority(NOW)
-    with pytest.raises(WrongPhase, match="there is no former authority"):
+    with pytest.raises(WrongPhase, match="there is no previous authority"):
         pki.retire_authority(NOW)
     old = (pki.of(AGENT) / "tls.crt").read_bytes()
     pki.prepare_authority(NOW)
@@ -141,7 +141,7 @@ def test_a_new_certificate_of_a_server_keeps_its_names_and_a_damaged_one_is_name
     pki.issue([etcd], (), NOW)
     assert pki.holders()[etcd].hosts == ("127.0.0.1",)
     (pki.of(etcd) / "tls.crt").write_text("no certificate")
-    with pytest.raises(DamagedCertificate, match=r"etcd/tls\.crt is no certificate"):
+    with pytest.raises(DamagedCertificate, match=r"etcd/tls\.crt is not a certificate"):
         pki.holders()
 
 
