@@ -37,7 +37,7 @@ WAITING: Final = 8192
 """Requests that wait for their turn, some 3 KB each: a burst is not refused."""
 _ALWAYS_SIGNED: Final = ("register", "heartbeat", "grow", "publish")
 """Calls without an unsigned form, because that form needs a lease, which nodes do not have."""
-BUSY = Problem(ProblemCode.BUSY, "too many requests are under way; try again")
+BUSY = Problem(ProblemCode.BUSY, "too many requests are in progress; try again")
 
 
 async def serve(
@@ -117,7 +117,7 @@ async def _serve(
             async def deliver(message: Msg) -> None:
                 patience = patience_of(message.headers) - detector.longest_wait()
                 if patience <= LATE_SECONDS:
-                    log.warning("a request %r that waited for longer than whoever asked is given up", call)
+                    log.warning("dropped request %r: it timed out before it was received", call)
                     return
                 if len(accepted) >= concurrency + waiting:
                     await _reply(bus, message, Reply(problem=BUSY), call)
@@ -132,7 +132,7 @@ async def _serve(
                     async with asyncio.timeout(None if patience == inf else patience):
                         await turns.take()
                 except TimeoutError:
-                    log.debug("a request %r waited for its turn for longer than its caller", call)
+                    log.debug("dropped request %r: it timed out in the queue", call)
                     return
                 try:
                     await _handle(bus, message, call, decode, answer)
@@ -222,7 +222,7 @@ async def _reply(bus: Bus, message: Msg, reply: Reply[Any], call: str) -> None:
     try:
         await bus.publish(message.reply, _encode(bus, reply, call))
     except Unavailable as error:
-        log.warning("an answer is lost: %s", error)
+        log.warning("failed to send a response: %s", error)
 
 
 def _encode(bus: Bus, reply: Reply[Any], call: str) -> bytes:
@@ -231,7 +231,7 @@ def _encode(bus: Bus, reply: Reply[Any], call: str) -> bytes:
     """
     payload = msgspec.json.encode(reply)
     try:
-        bus.check_size(f"the answer to {call!r}", payload, {TRACEPARENT: traceparent()})
+        bus.check_size(f"the response to {call!r}", payload, {TRACEPARENT: traceparent()})
     except TooLarge as error:
         return msgspec.json.encode(Reply[Any](problem=error.problem))
     return payload
@@ -245,7 +245,7 @@ def check_asker(subject: str, request: Message) -> None:
     """
     asker = subject.rpartition(".")[2]
     if isinstance(request, SignedMessage) and request.signer != asker:
-        text = f"{asker} may not ask on behalf of {request.signer!r}"
+        text = f"{asker} may not send requests on behalf of {request.signer!r}"
         field = "node" if isinstance(request, NodeMessage) else "author"
         raise Refused(Problem(ProblemCode.FORBIDDEN, text, field, request.signer))
 

@@ -272,7 +272,7 @@ def _build(config_type: type[C], path: tuple[str, ...], values: _Values, present
         elif present is not None:
             arguments[field.name] = before
         elif field.required:
-            raise BadConfig(".".join(here), None, source="nowhere", reason="required, and not given")
+            raise BadConfig(".".join(here), None, source="not set", reason="required")
     try:
         return config_type(**arguments)
     except ValueError as error:

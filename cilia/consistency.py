@@ -33,11 +33,11 @@ def check_blocks(pools: Mapping[str, Pool], nodes: Iterable[Node]) -> Iterator[C
     widest = None
     for block, name in held:
         if widest is not None and block.version == widest[0].version and block[0] in widest[0]:
-            yield Contradiction(str(block), f"node {name} has it, and node {widest[1]} has {widest[0]}")
+            yield Contradiction(str(block), f"assigned to node {name}, but overlaps {widest[0]} of node {widest[1]}")
         else:
             widest = block, name
         if not any(block[0] in network and block[-1] in network for network in networks):
-            yield Contradiction(str(block), f"node {name} has it, and it is of no pool")
+            yield Contradiction(str(block), f"assigned to node {name}, but not in any pool")
 
 
 def check_endpoints(
@@ -52,12 +52,12 @@ def check_endpoints(
         for address in filter(None, (endpoint.ipv4, endpoint.ipv6)):
             former = owners.setdefault(address, pod)
             if former != pod:
-                yield Contradiction(address, f"pods {former} and {pod} have it")
+                yield Contradiction(address, f"assigned to both pods {former} and {pod}")
             reason = _problem(address, endpoint.node, members.get(endpoint.node))
             if reason:
-                yield Contradiction(address, f"pod {pod} has it, and {reason}")
+                yield Contradiction(address, f"assigned to pod {pod}, but {reason}")
             if any(ip_address(address) in network for network in excluded):
-                yield Contradiction(address, f"pod {pod} has it, and its pool excludes it")
+                yield Contradiction(address, f"assigned to pod {pod}, but excluded from its pool")
 
 
 def _problem(address: str, name: NodeName, node: Node | None) -> str:

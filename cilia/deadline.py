@@ -20,7 +20,7 @@ class TooLate(Unavailable):
     """Whoever asked has given up."""
 
     def __init__(self) -> None:
-        super().__init__("the service", "it came to this request after whoever asked had given up")
+        super().__init__("the component", "the request timed out in its queue")
 
 
 @contextmanager

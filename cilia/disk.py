@@ -48,8 +48,8 @@ def sync_files(paths: Iterable[Path]) -> None:
 def set_aside(path: Path, error: Exception) -> None:
     """Move a damaged file out of the way, beside its place, for whoever wants to look at it."""
     aside = path.with_name(path.name + ".damaged")
-    log.error("%s is damaged and is set aside as %s: %s", path, aside.name, error)
+    log.error("%s is damaged, moving it to %s: %s", path, aside.name, error)
     try:
         path.replace(aside)
     except OSError as failure:
-        log.warning("%s stays where it is: %s", path, failure)
+        log.warning("failed to move the damaged file %s: %s", path, failure)

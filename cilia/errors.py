@@ -60,7 +60,7 @@ class Unknown(Failure):
     exit_code = 2
 
     def __init__(self, kind: str, name: str, known: Iterable[str] = ()) -> None:
-        super().__init__(f"no {kind} {name!r}" + (suggest(name, known) or f"; 'cilia {kind} list' names them"))
+        super().__init__(f"no {kind} {name!r}" + (suggest(name, known) or f"; 'cilia {kind} list' shows all"))
 
 
 class Unavailable(Failure):
@@ -78,7 +78,7 @@ class NoResponders(Unavailable):
     """The bus knows nobody who serves a call."""
 
     def __init__(self, service: str, call: str) -> None:
-        super().__init__(service, f"nobody serves {call!r}")
+        super().__init__(service, f"no running instance serves {call!r}")
 
 
 class Refused(Failure):
@@ -94,5 +94,5 @@ class TooLarge(Refused):
     """A message has more bytes than the bus takes; it was not sent."""
 
     def __init__(self, what: str, size_bytes: int, most_bytes: int) -> None:
-        text = f"{what} has {size_bytes:,} bytes; the bus takes at most {most_bytes:,} (max_payload of nats-server)"
+        text = f"{what} has {size_bytes:,} bytes; the bus allows at most {most_bytes:,} (max_payload of nats-server)"
         super().__init__(Problem(ProblemCode.INVALID, text))

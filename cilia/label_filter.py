@@ -92,10 +92,10 @@ def _read(texts: Iterable[str], field: str) -> tuple[LabelRule, ...]:
         source, expression = (match["source"] or "", match["regex"]) if match else ("", "")
         leaves_out = match is not None and "!" in (match["out"], match["inner"])
         if not expression:
-            raise BadConfig(field, text, source="configuration", reason="a rule is written [source:][!]regex")
+            raise BadConfig(field, text, source="configuration", reason="a rule must have the form [source:][!]regex")
         try:
             rules.append(LabelRule(source, re.compile(expression), leaves_out))
         except re.error as error:
-            reason = f"is no regular expression: {error}"
+            reason = f"is not a valid regular expression: {error}"
             raise BadConfig(field, text, source="configuration", reason=reason) from error
     return tuple(rules)

@@ -77,7 +77,7 @@ async def _cancel(tasks: Mapping["asyncio.Task[None]", str]) -> list[LoopFailed]
 
 def _failure(task: "asyncio.Task[None]", name: str) -> LoopFailed:
     if task.cancelled():
-        return LoopFailed(name, asyncio.CancelledError("cancelled by none of ours"))
+        return LoopFailed(name, asyncio.CancelledError("cancelled unexpectedly"))
     return LoopFailed(name, task.exception())
 
 
@@ -152,7 +152,9 @@ def _log_foreign_variables(service: str, config_type: object) -> None:
     own = {setting.variable for setting in (*settings_of(config_type), *old_settings_of(config_type))}
     if foreign := sorted(SETTINGS.intersection(os.environ) - own):
         log.info(
-            "these variables are settings of other services, and cilia-%s ignores them: %s", service, ", ".join(foreign)
+            "these variables are settings of other components, and cilia-%s ignores them: %s",
+            service,
+            ", ".join(foreign),
         )
 
 

@@ -57,5 +57,5 @@ async def _next_connection(listening: socket.socket) -> socket.socket:
             with suppress(BlockingIOError, ConnectionError):
                 return listening.accept()[0]
         except OSError as error:
-            log.warning("no connection is accepted at %s: %s", listening.getsockname(), error)
+            log.warning("failed to accept a connection on %s, will retry: %s", listening.getsockname(), error)
             await asyncio.sleep(RETRY_SECONDS)

@@ -119,7 +119,7 @@ def _check(fd: int, path: str) -> None:
     try:
         kind = ioctl(fd, _NS_GET_NSTYPE)
     except OSError as error:
-        raise NoNetworkNamespace(path, "it is no namespace") from error
+        raise NoNetworkNamespace(path, "it is not a namespace") from error
     if kind != _CLONE_NEWNET:
         raise NoNetworkNamespace(path, "it is a namespace of another kind")
 

@@ -32,7 +32,7 @@ async def announce(bus: Bus, wanted: Callable[[], ObserveFlows]) -> None:
         try:
             await bus.publish(bus.subjects.observe(), msgspec.json.encode(replace(wanted(), age_seconds=now - began)))
         except Unavailable as error:
-            log.debug("interest in flows is not announced: %s", error)
+            log.debug("failed to request flows from the agents, will retry: %s", error)
         await asyncio.sleep(ANNOUNCE_SECONDS)
         now = clock()
 

@@ -91,7 +91,9 @@ class RunningSettings(Generic[C]):
                 raise Refused(Problem(ProblemCode.INVALID, error.reason, error.field, str(error.value))) from error
             for name, text in request.changes.items():
                 if name not in live:
-                    reason = f"it takes a restart; while it runs, a process takes {', '.join(sorted(live))}"
+                    reason = (
+                        f"changing it needs a restart; settings that can change at run time: {', '.join(sorted(live))}"
+                    )
                     raise Refused(Problem(ProblemCode.INVALID, reason, name, text))
             for each in self._live:
                 if not request.changes.keys().isdisjoint(each.names):

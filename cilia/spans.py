@@ -53,7 +53,7 @@ def number_of(address: str) -> int:
     try:
         return base + int.from_bytes(inet_pton(family, address))
     except OSError:
-        raise ValueError(f"{address!r} is no address") from None
+        raise ValueError(f"{address!r} is not an IP address") from None
 
 
 def address_at(number: int) -> str:

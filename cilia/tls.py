@@ -141,7 +141,7 @@ class Credentials:
         except OSError as error:
             self._pass_over(f"{error.strerror or error}")
         if self._pair is None:
-            raise Unavailable("credentials", f"{self._directory} has none that can be used")
+            raise Unavailable("TLS", f"{self._directory} has no usable credentials")
         return self._pair
 
     def _take(self, found: Pair) -> None:
@@ -152,11 +152,11 @@ class Credentials:
             self._pair, self._refused = found, None
         except (OSError, ValueError) as error:
             self._refused = found
-            self._pass_over(f"they are damaged, or don't fit together ({error})")
+            self._pass_over(f"the files are damaged or do not match ({error})")
 
     def _pass_over(self, reason: str) -> None:
-        kept = "the ones before stay in use" if self._pair else "there were none before"
-        log.warning("credentials in %s: %s; %s", self._directory, reason, kept)
+        kept = "keeping the previous ones" if self._pair else "there are no previous ones"
+        log.warning("failed to load the credentials in %s: %s; %s", self._directory, reason, kept)
 
 
 def common_name(certificate: Mapping[str, Any] | None) -> str:

@@ -44,7 +44,7 @@ class LabelSelector(NamedTuple):
         while at < len(text) or not terms:
             found = _TERM.match(text, at)
             if found is None:
-                raise ValueError(f"{text!r} is no selector, such as app=web,tier!=db or 'env in (a,b)'")
+                raise ValueError(f"{text!r} is not a valid selector; examples: app=web,tier!=db or 'env in (a,b)'")
             listed = found["value"] if found["sign"] else found["values"]
             values = None if listed is None else frozenset(map(str.strip, listed.split(",")))
             is_negated = bool(found["absent"]) or found["sign"] == "!=" or found["word"] == "notin"

@@ -104,10 +104,10 @@ def parse_labels(texts: Iterable[str]) -> Labels:
     given = tuple(texts)
     for text in given:
         if len(text) > MOST_LABEL or _CONTROL.search(text):
-            raise BadLabel(text[:MOST_LABEL], f"a label has no control characters, and at most {MOST_LABEL:,} others")
+            raise BadLabel(text[:MOST_LABEL], f"must have at most {MOST_LABEL:,} characters and no control characters")
     labels = frozenset(map(Label.parse, given))
     if len(labels) > MOST_LABELS:
-        raise BadLabel(given[-1], f"is one of {len(labels):,}; a set has at most {MOST_LABELS}")
+        raise BadLabel(given[-1], f"{len(labels):,} labels were given; at most {MOST_LABELS} are allowed")
     seen: dict[tuple[str, str], Label] = {}
     for label in labels:
         other = seen.setdefault((label.source, label.key), label)
@@ -145,7 +145,7 @@ def workload(namespace: str, labels: Mapping[str, str], namespace_labels: Mappin
     """
     for key, value in labels.items():
         if is_platform_key(key):
-            raise BadLabel(f"{key}={value}", "only the platform sets labels of this key")
+            raise BadLabel(f"{key}={value}", "only the platform may set labels with this key")
     of_namespace = {NAME_OF_NAMESPACE: namespace, **(namespace_labels or {})}
     return frozenset(
         {Label(DEFAULT_SOURCE, key, value) for key, value in labels.items()}

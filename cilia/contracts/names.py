@@ -17,8 +17,8 @@ LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 """RFC 1123 label: nodes, pools, namespaces, clusters."""
 SUBDOMAIN: Final = re.compile(r"(?=.{1,253}\Z)[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
 """RFC 1123 subdomain: policies, pods. Such a name is last in a key, and never in a subject."""
-LABEL_IN_WORDS: Final = "small letters, digits and '-', at most 63 characters"
-SUBDOMAIN_IN_WORDS: Final = "small letters, digits, '-' and '.', at most 253 characters"
+LABEL_IN_WORDS: Final = "lowercase letters, digits and '-', at most 63 characters"
+SUBDOMAIN_IN_WORDS: Final = "lowercase letters, digits, '-' and '.', at most 253 characters"
 
 _RANDOM: Final = "bcdfghjklmnpqrstvwxz2456789"
 _COPY: Final = re.compile(rf"(-[{_RANDOM}]{{8,10}})?-[{_RANDOM}]{{5}}$|-\d+$")

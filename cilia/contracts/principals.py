@@ -79,11 +79,13 @@ def read_principal(text: str) -> Principal:
     if role not in list(Role):
         raise ValueError(f"there is no role {role!r}; roles are {', '.join(Role)}")
     if (Role(role) in _NAMED) != bool(dot):
-        raise ValueError(f"say whose it is: {role}.NAME" if Role(role) in _NAMED else f"{role!r} has no name after it")
+        raise ValueError(
+            f"the role needs a name: {role}.NAME" if Role(role) in _NAMED else f"the role {role!r} takes no name"
+        )
     if dot and not is_label(name):
-        raise ValueError(f"{name!r} can't be a name: {LABEL_IN_WORDS}")
+        raise ValueError(f"{name!r} is not a valid name: {LABEL_IN_WORDS}")
     if Role(role) is Role.ADMIN and name == Role.KUBERNETES:
-        raise ValueError(f"{name!r} can't be an admin's name: it is the author of what comes from Kubernetes")
+        raise ValueError(f"{name!r} cannot be an admin's name: it is reserved for objects imported from Kubernetes")
     if len(text) > LONGEST_NAME:
-        raise ValueError(f"it has {len(text)} characters; a certificate takes {LONGEST_NAME}")
+        raise ValueError(f"it has {len(text)} characters; a certificate name allows at most {LONGEST_NAME}")
     return Principal(Role(role), name)

@@ -55,4 +55,4 @@ def protocol_number(name: str) -> int:
         return IpProtocol[name.upper()]
     except KeyError:
         names = ", ".join(IpProtocol.__members__)
-        raise ValueError(f"protocol: {name!r} is none of {names}, and no number below 256") from None
+        raise ValueError(f"protocol: {name!r} must be one of {names}, or a number below 256") from None

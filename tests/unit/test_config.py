@@ -36,7 +36,7 @@ def test_what_comes_later_wins(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("argv", "environment", "text"),
     [
-        ([], {}, "setting 'node' = None (nowhere): required"),
+        ([], {}, "setting 'node' = None (not set): required"),
         (["--node", "a", "--bus-connect-seconds", "soon"], {}, "'bus.connect_seconds' = 'soon' (flag --bus-connect"),
         (["--node", "a"], {"CILIA_VERBOSE": "maybe"}, "(environment CILIA_VERBOSE)"),
         (["--nodes", "a"], {}, "unrecognized arguments"),

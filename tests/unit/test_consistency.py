@@ -21,9 +21,9 @@ def pod(name: str, node: str, ipv4: str, ipv6: str = "") -> Endpoint:
 @pytest.mark.parametrize(
     ("cidr", "text"),
     [
-        ("10.1.0.16/28", "node n3 has it, and node n2 has 10.1.0.16/28"),
-        ("10.1.0.20/30", "node n3 has it, and node n2 has 10.1.0.16/28"),
-        ("10.9.0.0/28", "node n3 has it, and it is of no pool"),
+        ("10.1.0.16/28", "assigned to node n3, but overlaps 10.1.0.16/28 of node n2"),
+        ("10.1.0.20/30", "assigned to node n3, but overlaps 10.1.0.16/28 of node n2"),
+        ("10.9.0.0/28", "assigned to node n3, but not in any pool"),
     ],
 )
 def test_a_block_is_one_nodes_and_of_a_pool(cidr: str, text: str) -> None:
@@ -35,11 +35,11 @@ def test_a_block_is_one_nodes_and_of_a_pool(cidr: str, text: str) -> None:
 @pytest.mark.parametrize(
     ("other", "text"),
     [
-        (pod("db", "n1", "10.1.0.2"), "pods shop/web on n1 and shop/db on n1 have it"),
+        (pod("db", "n1", "10.1.0.2"), "assigned to both pods shop/web on n1 and shop/db on n1"),
         (pod("db", "n1", "10.1.0.17"), "the node's blocks are 10.1.0.0/28, fd00::/64"),
         (pod("db", "n1", "", "fd00::1"), "it is the gateway of the node's pods"),
         (pod("db", "n7", "10.1.0.3"), "there is no such node"),
-        (pod("db", "n1", "10.1.0.9"), "its pool excludes it"),
+        (pod("db", "n1", "10.1.0.9"), "excluded from its pool"),
     ],
 )
 def test_a_pod_has_an_address_of_its_own_and_of_its_node(other: Endpoint, text: str) -> None:

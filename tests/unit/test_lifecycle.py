@@ -136,7 +136,7 @@ async def test_a_loop_that_somebody_else_cancelled_is_a_failure() -> None:
     async def cancelled() -> None:
         raise asyncio.CancelledError
 
-    with pytest.raises(LoopFailed, match="cancelled by none of ours"):
+    with pytest.raises(LoopFailed, match="cancelled unexpectedly"):
         await supervise({"one": cancelled}, stop=asyncio.Event())
 
 

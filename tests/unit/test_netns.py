@@ -65,7 +65,7 @@ def test_what_is_no_network_namespace_is_named_with_the_reason(tmp_path: Path) -
     file.write_text("")
     for path, reason in (
         (tmp_path / "nothing", "No such file or directory"),
-        (file, "it is no namespace"),
+        (file, "it is not a namespace"),
         (Path("/proc/self/ns/mnt"), "it is a namespace of another kind"),
     ):
         with pytest.raises(NoNetworkNamespace, match=f"network namespace {path}: {reason}") as caught:

@@ -63,7 +63,7 @@ def test_selectors_mean_what_kubectls_do() -> None:
 
 @pytest.mark.parametrize("text", ["", "=web", "a=b=c", "a in b", "a in (b", "a b", ","])
 def test_what_is_no_selector_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="is no selector"):
+    with pytest.raises(ValueError, match="is not a valid selector"):
         LabelSelector.parse(text)
 
 

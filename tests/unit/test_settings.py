@@ -81,7 +81,7 @@ async def test_settings_that_go_together_are_changed_together() -> None:
         (
             {"rate": "7", "name": "two"},
             "name",
-            "takes a restart; while it runs, a process takes limit, log.level, rate",
+            "needs a restart; settings that can change at run time: limit, log.level, rate",
         ),
         ({"rate": "soon"}, "rate", "Expected `int`"),
         ({"rate": "11"}, "config", "rate is above limit"),

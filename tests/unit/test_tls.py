@@ -47,10 +47,10 @@ def test_the_last_good_ones_outlive_what_is_wrong(directory: Path, name: str, ca
         assert isinstance(credentials.context(), ssl.SSLContext)
     (directory / name).unlink()
     assert credentials.pair() == good
-    assert "the ones before stay in use" in caplog.text
+    assert "keeping the previous ones" in caplog.text
     assert "PRIVATE" not in caplog.text
 
 
 def test_without_any_the_directory_is_named(tmp_path: Path) -> None:
-    with pytest.raises(Unavailable, match=f"{tmp_path} has none that can be used"):
+    with pytest.raises(Unavailable, match=f"{tmp_path} has no usable credentials"):
         Credentials(tmp_path).context()

@@ -106,7 +106,7 @@ def test_a_protocol_without_a_name_goes_by_its_number(number: int) -> None:
 
 @pytest.mark.parametrize("text", ["", "QUIC", "256", "-1", "6.0", "tcp ", "0x6"])
 def test_what_is_no_protocol_is_refused_with_those_there_are(text: str) -> None:
-    with pytest.raises(ValueError, match="none of ICMP, IGMP, IPIP, TCP, ") as caught:
+    with pytest.raises(ValueError, match="one of ICMP, IGMP, IPIP, TCP, ") as caught:
         protocol_number(text)
     assert repr(text) in str(caught.value)
 
