@@ -30,7 +30,7 @@ PORT = RULE + "toPorts: [{ports: [{port: %s}]}]"
 NP = "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: p, namespace: shop}\nspec:\n"
 
 POLICIES = {
-    "no YAML": ("{a: [", "is no YAML"),
+    "no YAML": ("{a: [", "is not valid YAML"),
     "nothing at all": ("", "policy"),
     "a list instead of an object": ("- a\n- b\n", "mapping"),
     "a key twice": (CNP + "  endpointSelector: {}\n  endpointSelector: {}\n", "endpointSelector"),

@@ -52,7 +52,7 @@ async def test_what_does_not_fit_is_refused_by_name_and_nothing_changes(
     policies.apply(policy(20))
     run = policies.cilia("policy", "apply", "-f", "-", text=policy(120))
     assert run.returncode == 1
-    assert "CiliumNetworkPolicy/shop/many: its subject with identity" in run.stderr
-    assert f"and holds {ENTRIES}" in run.stderr
+    assert "CiliumNetworkPolicy/shop/many: identity" in run.stderr
+    assert f"but its map holds {ENTRIES}" in run.stderr
     assert policies.cilia("policy", "get", "shop/many").stdout.count("protocol: TCP") == 20
     assert await differences(cluster) == []

@@ -103,5 +103,5 @@ def test_what_the_bus_does_not_take_is_refused_with_its_size(policies: Policies)
     text = json.dumps([padded | {"metadata": padded["metadata"] | {"name": f"p{number}"}} for number in range(100)])
     run = policies.cilia("policy", "apply", "-f", "-", text=text)
     assert run.returncode == 2
-    assert f"bytes; the bus takes at most {MAX_PAYLOAD_BYTES:,} (max_payload of nats-server)" in run.stderr
+    assert f"bytes; the bus allows at most {MAX_PAYLOAD_BYTES:,} (max_payload of nats-server)" in run.stderr
     assert stored(policies) == 0

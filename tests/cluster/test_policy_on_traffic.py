@@ -142,5 +142,5 @@ async def test_what_is_stored_and_not_enforced_yet_opens_nothing_and_is_said(
         assert await differences(pods, everything) == []
         run = policies.cilia("policy", "apply", "-f", "-", "--wait", "--allow-unenforced", text=http)
         assert run.returncode == 0, run.stderr
-        assert "spec.ingress[0].toPorts[0].rules is not enforced yet: spec.ingress[0] allows nobody" in run.stderr
+        assert "spec.ingress[0].toPorts[0].rules is not enforced yet: spec.ingress[0] allows no traffic" in run.stderr
         assert await differences(pods, lambda attempt: app(attempt.destination) != "web") == []

@@ -87,5 +87,5 @@ def test_every_command_of_the_page_works(cluster: LocalCluster) -> None:
 
 async def test_what_takes_a_restart_is_refused_by_name(cluster: LocalCluster) -> None:
     run = config(cluster, "set", "--node", "node1", "routing=native", code=2)
-    assert "it takes a restart" in run.stderr
+    assert "it needs a restart" in run.stderr
     assert "(routing: 'native')" in run.stderr

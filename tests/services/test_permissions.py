@@ -194,7 +194,7 @@ async def test_an_agent_speaks_for_no_other_node(secure: Secure) -> None:
             subject = agent.subjects.request(service, call)
             with pytest.raises(Refused, match="these credentials do not permit"):
                 await agent.request(subject, message, Empty, timeout=60)
-            with pytest.raises(Refused, match="n1 may not ask on behalf of 'n2'") as refused:
+            with pytest.raises(Refused, match="n1 may not send requests on behalf of 'n2'") as refused:
                 await ask_as(agent, N1, subject, message)
             assert refused.value.problem.code is ProblemCode.FORBIDDEN
         after = await secure.stage.kvstore.range("cilia/")
@@ -254,7 +254,7 @@ async def test_only_admins_change_policies_and_under_their_own_names(secure: Sec
                 subject = bus.subjects.request("policy", call)
                 with pytest.raises(Refused, match="these credentials do not permit"):
                     await bus.request(subject, message, PoliciesChanged, timeout=60)
-                with pytest.raises(Refused, match=r"these credentials do not permit|may not ask on behalf of 'ann'"):
+                with pytest.raises(Refused, match=r"these credentials do not permit|requests on behalf of 'ann'"):
                     await ask_as(bus, own, subject, message)
     records, _ = await secure.stage.kvstore.range("cilia/history/v1/test/policies/")
     assert len(records) == 1
@@ -363,7 +363,7 @@ async def test_a_service_that_may_not_hear_its_requests_says_so(secure: Secure) 
         listen = f"127.0.0.1:{free_port()}"
         running = secure.stage.inside(service, "b", nats_tls=credentials, etcd_tls=credentials, telemetry_listen=listen)
         async with running, asyncio.timeout(60):
-            while "the bus does not let it hear" not in await asyncio.to_thread(health, listen):  # noqa: ASYNC110
+            while "the bus denied its subscription" not in await asyncio.to_thread(health, listen):  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
 
 

@@ -111,5 +111,5 @@ async def test_the_service_explains_flows_between_pods_that_live_in_the_cluster(
         assert [item.wanted for item in denied.ingress.nearest[0].mismatches] == ["app=web"]
         with pytest.raises(Refused, match="'shop/moon'"):
             await explain(stage, "shop/moon", "80/TCP")
-        with pytest.raises(Refused, match="'mysql' is no port that shop/db names"):
+        with pytest.raises(Refused, match="'mysql' is not a named port of shop/db"):
             await explain(stage, "shop/web", "mysql/TCP")

@@ -132,7 +132,7 @@ async def test_old_revisions_go_and_a_rollback_beyond_them_is_refused(tmp_path: 
             changes = [await store.apply([row("a", f'{{"step": {step}}}')]) for step in range(150)]
             assert await history.prune(keep=20) == 130
             assert [each.revision for each in await history.read()] == [each.revision for each in changes[130:]]
-            with pytest.raises(Refused, match=f"kept from revision {changes[130].revision} on"):
+            with pytest.raises(Refused, match=f"starts at revision {changes[130].revision};"):
                 await store.rollback(RollbackPolicies(changes[128].revision))
             await store.rollback(RollbackPolicies(changes[130].revision))
             assert await contents(etcd) == {key("a"): '{"step": 130}'}

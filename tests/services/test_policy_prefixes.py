@@ -97,7 +97,7 @@ async def test_prefixes_of_a_refused_change_are_collected_as_nobody_uses_them(st
         kept = await apply(stage, policy("kept", many[0]))
         await tell_room(stage, ROOM)
         await resolve(stage, kept)
-        with pytest.raises(Refused, match="wants 30"):
+        with pytest.raises(Refused, match="needs 30"):
             await apply(stage, policy("refused", *many))
         async with asyncio.timeout(60):
             while len(await prefixes_of(stage)) != 1:  # noqa: ASYNC110 - rounds of collection

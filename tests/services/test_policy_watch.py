@@ -150,12 +150,12 @@ async def test_what_others_applied_is_a_conflict_or_adopted_and_never_deleted(st
             stage.bus, "policy", "apply", ApplyPolicies(POLICY % ("web", "theirs"), author="eve"), PoliciesChanged
         )
         mine = (PolicyFile("web.yaml", POLICY % ("web", "mine")), PolicyFile("db.yaml", POLICY % ("db", "db")))
-        with pytest.raises(Refused, match=f"{key('web')} is a policy that eve applied"):
+        with pytest.raises(Refused, match=f"{key('web')} was applied by eve"):
             await sync(stage, files=mine)
         assert set(await held(stage)) == {"web"}, "all or nothing"
         await sync(stage, files=mine, adopt=True)
         assert (await held(stage))["web"].owner == "me"
-        with pytest.raises(Refused, match="a policy that me keeps"):
+        with pytest.raises(Refused, match="is owned by me"):
             await ask(stage.bus, "policy", "sync", SyncPolicies("you", mine, adopt=True), PoliciesChanged)
         await ask(stage.bus, "policy", "sync", SyncPolicies("you", ()), PoliciesChanged)
         assert set(await held(stage)) == {"web", "db"}
@@ -170,5 +170,5 @@ async def test_what_others_applied_is_a_conflict_or_adopted_and_never_deleted(st
 async def test_a_policy_in_two_files_is_refused_by_their_names(stage: Stage) -> None:
     async with policy_service(stage):
         text = POLICY % ("web", "web")
-        with pytest.raises(Refused, match=r"b.yaml: .* is in a.yaml, too"):
+        with pytest.raises(Refused, match=r"b.yaml: .* is also defined in a.yaml"):
             await sync(stage, files=(PolicyFile("a.yaml", text), PolicyFile("b.yaml", text)))

@@ -28,7 +28,7 @@ def test_a_thousand_services_come_at_once_or_not_at_all_and_follow_a_pod(site: S
     names = [f"s{number}" for number in range(1000)]
     documents = [service(name, selector={"app": "many"}) for name in names]
     pod = site.add_backend("node2", "many", app="many")
-    with pytest.raises(Refused, match="belongs to the pods' pool"):
+    with pytest.raises(Refused, match="belongs to pod pool"):
         site.services.apply(text_of(*documents, service("thief", externalIPs=[pod.ipv4])))
     changed = site.services.apply(text_of(*documents))
     try:

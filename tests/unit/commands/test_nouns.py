@@ -111,7 +111,7 @@ def test_one_identity_is_shown_by_its_number(cluster: FakeCluster, number: str, 
 def test_a_number_that_is_no_identity_is_named(cluster: FakeCluster) -> None:
     cluster.tables = TABLES
     run = cluster.run("identity", "get", "4711")
-    assert (run.code, run.out, run.err) == (2, "", "cilia: no identity '4711'; 'cilia identity list' names them\n")
+    assert (run.code, run.out, run.err) == (2, "", "cilia: no identity '4711'; 'cilia identity list' shows all\n")
 
 
 def test_addresses_are_listed_with_their_owners(cluster: FakeCluster) -> None:
@@ -176,7 +176,7 @@ def test_a_name_without_a_namespace_is_of_the_default_one(cluster: FakeCluster) 
 def test_an_endpoint_that_is_not_there_is_named(cluster: FakeCluster, verb: tuple[str, ...], name: str) -> None:
     cluster.tables = TABLES
     run = cluster.run("endpoint", *verb, name, *(("on",) if verb == ("audit",) else ()))
-    advice = "did you mean shop/web?" if name == "web" else "'cilia endpoint list' names them"
+    advice = "did you mean shop/web?" if name == "web" else "'cilia endpoint list' shows all"
     assert run.code == 2
     assert run.err.endswith(f"{name}'; {advice}\n")
     assert cluster.requests == []

@@ -118,11 +118,11 @@ def test_arguments_are_read_or_refused() -> None:
 @pytest.mark.parametrize(
     ("path", "expected"),
     [
-        ("spec.egress[0].toPorts[0].rules", "spec.egress[0] allows nobody"),
-        ("specs[2].ingress[1].fromNodes", "specs[2].ingress[1] allows nobody"),
-        ("spec.egressDeny[0].toGroups", "spec.egressDeny[0] denies everybody on its ports"),
-        ("spec.nodeSelector", "its spec selects nobody"),
-        ("spec.endpointSelector.matchLabels.node:a", "no pod has a label of this source"),
+        ("spec.egress[0].toPorts[0].rules", "spec.egress[0] allows no traffic"),
+        ("specs[2].ingress[1].fromNodes", "specs[2].ingress[1] allows no traffic"),
+        ("spec.egressDeny[0].toGroups", "spec.egressDeny[0] denies all peers on its ports"),
+        ("spec.nodeSelector", "its spec selects nothing"),
+        ("spec.endpointSelector.matchLabels.node:a", "no pod has a label from this source"),
     ],
 )
 def test_what_is_left_of_a_rule_that_is_not_enforced_yet(path: str, expected: str) -> None:

@@ -42,7 +42,7 @@ async def test_a_backup_follows_no_link_and_takes_no_file_that_others_have_laid(
 
 
 async def test_an_etcd_of_others_is_no_backup(tmp_path: Path) -> None:
-    with pytest.raises(BadSnapshot, match="nothing of Cilia"):
+    with pytest.raises(BadSnapshot, match="no Cilia data"):
         await save(tmp_path, "registry/pods/default/web")
     assert [name for name in os.listdir(tmp_path) if "backup" in name] == []
 

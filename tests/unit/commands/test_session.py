@@ -129,7 +129,7 @@ def test_an_endpoint_is_found_by_either_of_its_names(name: str, node: NodeName, 
 async def test_an_endpoint_that_is_not_there_is_named() -> None:
     broker = Broker()
     async with published(broker, ENDPOINT_TABLE, ENDPOINTS):
-        with pytest.raises(Unknown, match="no endpoint 'shop/cart'; 'cilia endpoint list' names them"):
+        with pytest.raises(Unknown, match="no endpoint 'shop/cart'; 'cilia endpoint list' shows all"):
             await Session(broker.bus(), "test").find_endpoint("shop/cart")
 
 

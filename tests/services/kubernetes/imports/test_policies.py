@@ -69,7 +69,7 @@ async def test_what_is_not_enforced_stays_closed_and_is_said(rig: Rig) -> None:
     rig.api.apply(cnp(ingress=[*cnp()["spec"]["ingress"], {"toPorts": [http]}]))
     async with rig.watcher():
         message = (await rig.wait_reason("Valid", "PartlyEnforced"))["message"]
-        assert message == "spec.ingress[1].toPorts[0].rules is not enforced, so spec.ingress[1] allows nobody"
+        assert message == "spec.ingress[1].toPorts[0].rules is not enforced, so spec.ingress[1] allows no traffic"
         assert await rig.wait_event("db", "PartlyEnforced") == message
         assert [await rig.allows("shop/web", "shop/db", port) for port in ("80/TCP", "81/TCP")] == [True, False]
 

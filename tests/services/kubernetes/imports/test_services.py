@@ -61,7 +61,7 @@ async def test_an_address_of_a_pool_goes_to_the_status_once_and_leaves_with_the_
         await wait_until(lambda: (rig.ingress("first"), rig.ingress("second")) == ([], ["203.0.113.1"]))
         rig.api.apply(pool(2, 2))
         assert (
-            "in use by service shop/second" in (await rig.wait_reason("Valid", "Conflict", "public", POOL))["message"]
+            "in use by Service shop/second" in (await rig.wait_reason("Valid", "Conflict", "public", POOL))["message"]
         )
         rig.api.delete("Service", "shop/second")
         await rig.wait_reason("Valid", "Accepted", "public", POOL)
@@ -108,7 +108,7 @@ async def test_a_refused_service_has_its_cluster_ip_and_the_rest_when_that_can_b
     async with rig.watcher():
         await rig.wait_row("first", external_ips=("198.51.100.1",))
         rig.api.apply(service("second", "10.111.0.2", **external))
-        assert "is taken by service shop/first" in await rig.wait_event("second", "Refused")
+        assert "is taken by Service shop/first" in await rig.wait_event("second", "Refused")
         await rig.wait_row("second", cluster_ips=("10.111.0.2",), external_ips=())
         rig.api.apply(
             marked(service("first", "10.111.0.1", **external), annotations={"service.cilium.io/lb-algorithm": "best"})

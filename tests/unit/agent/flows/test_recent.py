@@ -38,7 +38,7 @@ async def test_pages_miss_and_repeat_nothing_while_more_flows_come() -> None:
 
 async def test_a_filter_that_is_none_is_refused() -> None:
     wanted = ObserveFlows((FlowFilter(PeerFilter(labels=("=",))),))
-    with pytest.raises(Refused, match="is no selector"):
+    with pytest.raises(Refused, match="is not a valid selector"):
         await in_steps(ring(1, 1).recall(RecallFlows(wanted, 1)))
 
 

@@ -105,7 +105,7 @@ def test_what_is_not_enforced_yet_is_named_with_its_effect(cluster: FakeCluster)
     change = PolicyChange(DB, ChangeAction.CREATED, unenforced=("spec.egress[0].toPorts[0].rules",))
     cluster.answers[APPLY] = PoliciesChanged(Revision(41), (change,))
     run = cluster.run("policy", "apply", "-f", "-", "--allow-unenforced", text=TEXT)
-    assert "shop/db: spec.egress[0].toPorts[0].rules is not enforced yet: spec.egress[0] allows nobody\n" in run.err
+    assert "shop/db: spec.egress[0].toPorts[0].rules is not enforced yet: spec.egress[0] allows no traffic\n" in run.err
 
 
 @pytest.mark.parametrize("wait", [(), ("--wait",)], ids=["", "--wait"])
@@ -192,7 +192,7 @@ def test_policies_from_kubernetes_are_listed_as_such_and_left_to_kubectl(cluster
 @pytest.mark.parametrize(
     ("name", "said"),
     [
-        ("lab/cart", "no policy 'lab/cart'; 'cilia policy list' names them"),
+        ("lab/cart", "no policy 'lab/cart'; 'cilia policy list' shows all"),
         ("db", "no policy 'db'; did you mean shop/db?"),
         ("shop/twice", "use one of: CiliumNetworkPolicy/shop/twice, NetworkPolicy/shop/twice"),
     ],

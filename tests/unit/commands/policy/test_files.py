@@ -44,7 +44,7 @@ def test_all_errors_are_told_at_once_each_with_its_place_and_nothing_is_asked(cl
     assert wrong.count("10.0.0.0/33") == 1
     assert unenforced.startswith("b.yaml:7:5: spec.egress[0].toFQDNs: ")
     assert "--allow-unenforced stores it" in unenforced
-    assert "allows nobody" in unenforced
+    assert "allows no traffic" in unenforced
     assert broken.startswith("c.yaml:2:1: ")
     assert (run.code, closing, cluster.sessions) == (2, "cilia: 4 errors; nothing was changed", 0)
 

@@ -108,7 +108,7 @@ async def test_rows_and_verdicts_outlive_their_policies_and_pods(world: World) -
     assert await world.because(closed, "192.0.2.1") is VerdictReason.HOST
     assert await world.because(opened) is VerdictReason.OPEN
     assert await world.because(opened, "192.0.2.9") is VerdictReason.PROHIBITED
-    with pytest.raises(Refused, match=r"at \S+Z, 'shop/db' is no pod"):
+    with pytest.raises(Refused, match=r"at \S+Z, 'shop/db' is not a pod"):
         await world.because(gone)
 
 

@@ -26,12 +26,12 @@ KINDS: Final = {each.kind: each for each in DEFINITIONS}
 SAMPLES: Final[list[Json]] = list(yaml.safe_load_all((Path(__file__).parent / "objects.yaml").read_text()))
 ODD_VALUES: Final[tuple[Json, ...]] = ("", "no such/thing!", "0", "010", "0x50", "65536", 0, -1, 65536, True, [], {})
 LEFT_TO_THE_PARSER: Final = re.compile(
-    "is no label key|is no source of labels|services have no labels|' is no CIDR"  # keys of a mapping
-    "|lies below the|lies outside of|overlaps|another family|services can't use"  # two values compared
-    "|is no regular expression"
+    "not a valid label key|not a label source|Services have no labels|' is not a valid CIDR"  # keys of a mapping
+    "|not be less than|must be within|overlaps|the same IP family|Services cannot use"  # two values compared
+    "|is not a valid regular expression"
     r"|^metadata\."
     r"|(toPorts|http)\[\d+\]\.\w+ unknown field"  # beside a rare one
-    r"|^specs\[\d+\]\.\w+\[\d+\]\.\w+ .*(unknown field|can't be combined|can't stand beside toPorts)"
+    r"|^specs\[\d+\]\.\w+\[\d+\]\.\w+ .*(unknown field|cannot be combined with (\w+ in one|toPorts))"
 )
 """Refusals, as :func:`refusal` words them, that no schema can afford."""
 

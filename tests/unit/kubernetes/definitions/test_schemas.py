@@ -16,8 +16,8 @@ from tests.unit.kubernetes.definitions import corpus
 
 FORMATS = FormatChecker(("ipv4", "ipv6"))
 FOR_CEL = re.compile(
-    r"^(spec(s\[\d+\])?\.?)?(\w+\[\d+\]\.)?\w* (unknown field|can't be combined|can't stand beside toPorts"
-    r"|needs at least one rule|the object has neither|only a CiliumClusterwide|stands beside endpointSelector)"
+    r"^(spec(s\[\d+\])?\.?)?(\w+\[\d+\]\.)?\w* (unknown field|cannot be combined with (\w+ in one|toPorts)"
+    r"|needs at least one rule|the object has neither|only a CiliumClusterwide|cannot be combined with endpoint)"
     r"|endpointSelector is required"
 )
 

@@ -199,6 +199,6 @@ def test_nobody_takes_an_address_that_kubernetes_may_allocate() -> None:
     world = World(kubernetes_networks=("10.96.0.0/12",))
     world.apply(local.service("own"))
     assert world.row("own").cluster_ips[0].startswith("172.30.")
-    with pytest.raises(Taken, match="belongs to the network of Kubernetes' ClusterIPs"):
+    with pytest.raises(Taken, match="belongs to the Kubernetes ClusterIP range"):
         store(world, service(externalIPs=["10.111.0.99"]))
     assert KEYS.services + "Service/shop/web" not in world.records

@@ -129,8 +129,8 @@ async def ask_nobody(config: BusConfig, _etcd: EtcdConfig) -> str:
 
 def test_a_call_that_nobody_serves_is_told_at_once(tmp_path: Path) -> None:
     with servers(tmp_path) as (nats, etcd):
-        assert told_by_servers(ask_nobody, nats, etcd) == "a is unavailable: nobody serves 'b'"
-    assert told_by_doubles(ask_nobody) == "a is unavailable: nobody serves 'b'"
+        assert told_by_servers(ask_nobody, nats, etcd) == "a is unavailable: no running instance serves 'b'"
+    assert told_by_doubles(ask_nobody) == "a is unavailable: no running instance serves 'b'"
 
 
 @pytest.mark.parametrize(
