@@ -21,7 +21,7 @@ WIDTH, HEIGHT, MARGIN = 1080, 400, 24
 PANEL: Final = (WIDTH - 4 * MARGIN) // 3
 TOP: Final = 64
 ROW: Final = 24
-LONGEST_SPREAD: Final = 1.1
+MAX_SPREAD: Final = 1.1
 """Value of the longest bar; lines that would be longer end there."""
 OURS, OTHERS, FAINT, INK = "#0b7a75", "#9aa5b1", "#d9dee4", "#1f2933"
 Figures = Mapping[str, Figure]
@@ -87,7 +87,7 @@ def bars(left: int, title: str, rows: Iterable[tuple[str, str, str]], figures: F
     """Draw a panel of horizontal bars, each with its spread and its number."""
     rows = list(rows)
     label, number = 138, 52
-    most = max(figures[name].value for _, name, _ in rows) * LONGEST_SPREAD
+    most = max(figures[name].value for _, name, _ in rows) * MAX_SPREAD
     scale = (PANEL - label - number) / most
     parts = [text(left, TOP - 28, title, size=14, weight="bold")]
     for index, (caption, name, colour) in enumerate(rows):

@@ -45,7 +45,7 @@ QUICK_SIZE: Final = 300
 NODES: Final = 300
 CLIENTS: Final = 8
 CONNECTIONS: Final = 30
-LONGEST_SECONDS: Final = 300.0
+MAX_SECONDS: Final = 300.0
 T = TypeVar("T")
 
 
@@ -98,7 +98,7 @@ def watch_health(port: int, pipe: Connection) -> None:
             longest = 0.0
         started = time.perf_counter()
         try:
-            with urlopen(f"http://127.0.0.1:{port}/healthz", timeout=LONGEST_SECONDS):
+            with urlopen(f"http://127.0.0.1:{port}/healthz", timeout=MAX_SECONDS):
                 pass
         except HTTPError:  # it has begun, and can't do its work yet
             pass
@@ -139,7 +139,7 @@ class Arrivals:
 
     async def reach(self, shards: set[str], sequence: int) -> None:
         """Wait until these shards are there as of a sequence or later."""
-        async with asyncio.timeout(LONGEST_SECONDS):
+        async with asyncio.timeout(MAX_SECONDS):
             missing = list(shards)
             while missing:
                 while missing and self._sequences.get(missing[-1], 0) >= sequence:
@@ -165,7 +165,7 @@ async def _fill(kvstore: Etcd, keys: Keys, size: int) -> None:
 
 async def _apply(bus: Bus, text: str) -> PoliciesChanged:
     subject = bus.subjects.request("policy", "apply")
-    return await bus.request(subject, ApplyPolicies(text), PoliciesChanged, timeout=LONGEST_SECONDS)
+    return await bus.request(subject, ApplyPolicies(text), PoliciesChanged, timeout=MAX_SECONDS)
 
 
 @asynccontextmanager
@@ -248,7 +248,7 @@ async def _measure_changes(stage: Stage, arrivals: Arrivals, healths: list[Healt
 
     async def explain() -> None:
         flow = ExplainFlow(PeerSelector("257"), PeerSelector("258"), "1002/TCP")
-        await bus.request(bus.subjects.request("policy", "explain"), flow, Explained, timeout=LONGEST_SECONDS)
+        await bus.request(bus.subjects.request("policy", "explain"), flow, Explained, timeout=MAX_SECONDS)
 
     await measured("one_changed", change_one)
     await measured("all_changed", change_all)

@@ -13,6 +13,10 @@ def _moved(module: str, names: str) -> dict[str, str]:
     return {name: f"cilia.contracts.{module}:{name}" for name in names.split()}
 
 
+def _renamed(module: str, **names: str) -> dict[str, dict[str, str]]:
+    return {module: {old: f"{module}:{new}" for old, new in names.items()}}
+
+
 ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
     "cilia.cluster.local": {"LocalCluster": "laboratory.cluster:LocalCluster"},
     "cilia.contracts.explanations": {
@@ -45,6 +49,17 @@ ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
         **_moved("retired", "TABLES"),
         "Parcel": "cilia.contracts.distribution:DeltaBatch",
     },
+    **_renamed("cilia.bus.connection", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
+    **_renamed("cilia.contracts.ipam", MOST_NODE_ADDRESSES="MAX_NODE_ADDRESSES"),
+    **_renamed("cilia.contracts.labels", MOST_LABELS="MAX_LABELS", MOST_LABEL="MAX_LABEL_LENGTH"),
+    **_renamed("cilia.contracts.names", LONGEST_NODE="MAX_NODE_NAME_LENGTH", MOST_TEXT="MAX_TEXT_LENGTH"),
+    **_renamed("cilia.contracts.node_health", MOST_AILING="MAX_UNHEALTHY_PEERS"),
+    **_renamed("cilia.contracts.principals", LONGEST_NAME="MAX_NAME_LENGTH"),
+    **_renamed("cilia.contracts.services", MOST_BACKENDS="MAX_BACKENDS"),
+    **_renamed("cilia.kvstore", Witnesses="RestoreDetector"),
+    **_renamed("cilia.owner.leadership", office="leader_fence"),
+    **_renamed("cilia.table.resync", LONGEST_PAUSE_SECONDS="MAX_PAUSE_SECONDS"),
+    **_renamed("cilia.table.shards", MOST_ASKED="MAX_REQUESTED"),
 }
 """Module -> old name -> its current place, as ``module:name``."""
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 GROWTH: Final = 2.0
-LEAST_PART: Final = 0.5
+MIN_FRACTION: Final = 0.5
 """A pause is a random part of its full length, at least this much of it."""
 
 
@@ -35,7 +35,7 @@ class Backoff:
         """Return how long to pause after another failure."""
         full = min(self._longest, self._first * GROWTH ** min(self.failures, 64))
         self.failures += 1
-        return full * self._uniform(LEAST_PART, 1.0)
+        return full * self._uniform(MIN_FRACTION, 1.0)
 
     def reset(self) -> None:
         """Begin with the first pause again: an attempt succeeded."""

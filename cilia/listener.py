@@ -16,7 +16,7 @@ from cilia.notify import wait_readable
 
 log = logging.getLogger(__name__)
 
-MOST_HANDSHAKES: Final = 256
+MAX_HANDSHAKES: Final = 256
 RETRY_SECONDS: Final = 1.0
 
 
@@ -44,7 +44,7 @@ async def accept(
         while True:
             connection = await _next_connection(listening)
             handshakes = [each for each in handshakes if not each.done()]
-            if len(handshakes) >= MOST_HANDSHAKES:
+            if len(handshakes) >= MAX_HANDSHAKES:
                 handshakes.pop(0).cancel()
             handshakes.append(group.create_task(shake_hands(connection)))
 

@@ -16,9 +16,9 @@ from cilia.settings import RunningSettings
 
 _URL: Final = re.compile(r"(\w+://)(?:[^/\s,]*@)?([^/?\s,]*)[^\s,]*")
 """URL of which scheme and host are told: the rest may hold a password or a token."""
-MOST_LOG: Final = 256 << 10
+MAX_LOG_LENGTH: Final = 256 << 10
 """Characters of the log in a report: an answer must fit into a message."""
-MOST_METRICS: Final = 256 << 10
+MAX_METRICS: Final = 256 << 10
 """Bytes of metrics, likewise; those of flows, which may be many, come last."""
 
 
@@ -32,7 +32,7 @@ def report_calls(name: str, settings: RunningSettings[Any], metrics: Metrics) ->
             python=platform.python_version(),
             kernel=platform.release(),
             settings={each.name: redact(_URL.sub(r"\1\2", each.value)) for each in settings.show()},
-            metrics=b"".join(metrics.prometheus()[:MOST_METRICS].rpartition(b"\n")[:2]).decode(),
+            metrics=b"".join(metrics.prometheus()[:MAX_METRICS].rpartition(b"\n")[:2]).decode(),
             log=tuple(_newest(map(redact, latest_lines()))),
         )
 
@@ -45,7 +45,7 @@ def _newest(lines: Iterator[str]) -> list[str]:
     size = 0
     for line in reversed(tuple(lines)):
         size += len(line)
-        if size > MOST_LOG:
+        if size > MAX_LOG_LENGTH:
             break
         found.append(line)
     return found[::-1]

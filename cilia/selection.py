@@ -17,7 +17,7 @@ from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import workload_name
 from cilia.contracts.protocols import protocol_name
 
-MOST_VALUES: Final = 512
+MAX_VALUES: Final = 512
 _address = lru_cache(maxsize=1024)(ip_address)
 
 
@@ -132,7 +132,7 @@ def too_costly(wanted: ObserveFlows) -> str:
     """Return why no agent compares each of its flows with some filters, or an empty text."""
     filters = chain(wanted.filters, wanted.excluded, *wanted.required)
     values = len(wanted.required) + sum(1 + _values(each) for each in filters)
-    return f"{values} filters and values are more than the limit of {MOST_VALUES}" if values > MOST_VALUES else ""
+    return f"{values} filters and values are more than the limit of {MAX_VALUES}" if values > MAX_VALUES else ""
 
 
 def _values(wanted: FlowFilter | PeerFilter) -> int:

@@ -22,10 +22,10 @@ from cilia.contracts.names import POD_OF, in_cluster, workload_name
 Pair = tuple[str, str]
 """End that began, and the other: ``[cluster/]namespace/workload``, or such as ``world``."""
 
-MOST_PAIRS: Final = 10_000
+MAX_PAIRS: Final = 10_000
 OTHERS: Final[Pair] = ("others", "others")
 """Pair under which those are added up that find no room."""
-LONGEST_NAME: Final = 63 + 1 + 63 + 1 + 253
+MAX_NAME_LENGTH: Final = 63 + 1 + 63 + 1 + 253
 """Characters of ``cluster/namespace/name``: a node may send megabytes, and names are kept."""
 
 _workload = lru_cache(maxsize=4096)(workload_name)
@@ -53,7 +53,7 @@ class Tally:
         is_one_sided: No connection is told twice, since the flows are of one node or direction.
     """
 
-    def __init__(self, limit: int = MOST_PAIRS, *, is_one_sided: bool = False) -> None:
+    def __init__(self, limit: int = MAX_PAIRS, *, is_one_sided: bool = False) -> None:
         self._limit = limit
         self._is_one_sided = is_one_sided
         self._pairs: dict[Pair, Traffic] = {}
@@ -97,7 +97,7 @@ def entity_of(labels: Collection[str]) -> str:
 
 def _name(pod: str, labels: tuple[str, ...]) -> str:
     name = in_cluster(cluster_in(labels), pod) or entity_of(labels)
-    if not (0 < len(name) <= LONGEST_NAME and name.isprintable()):
+    if not (0 < len(name) <= MAX_NAME_LENGTH and name.isprintable()):
         return "unknown"
     return _workload(name) if pod else name
 

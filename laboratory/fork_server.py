@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-LONGEST_RUN: Final = 1 << 17
+MAX_RUN: Final = 1 << 17
 DESCRIPTORS: Final = 5
 CLONE_NEWNET: Final = 0x4000_0000
 
@@ -45,7 +45,7 @@ def serve(runs: socket.socket, programs: Sequence[str]) -> None:
     gc.freeze()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for the forks but by their reports
     while True:
-        message, descriptors, _, _ = socket.recv_fds(runs, LONGEST_RUN, DESCRIPTORS)
+        message, descriptors, _, _ = socket.recv_fds(runs, MAX_RUN, DESCRIPTORS)
         if not message:
             return
         if os.fork() == 0:

@@ -16,7 +16,7 @@ HUB_ADDRESS: Final = IPv4Address("172.31.0.1")
 UNDERLAY_PREFIX: Final = 16
 FIRST_NODE: Final = 10
 LARGEST: Final = 200
-MOST_REPLICAS: Final = 5
+MAX_REPLICAS: Final = 5
 HUB_IPV6: Final = IPv6Address("fd00:31::1")
 UNDERLAY_IPV6_PREFIX: Final = 64
 SEATS: Final = range(10)
@@ -54,7 +54,7 @@ class BadReplicaCount(Failure):
     exit_code = 2
 
     def __init__(self, replicas: int) -> None:
-        super().__init__(f"replicas = {replicas}: a service has 1 to {MOST_REPLICAS}")
+        super().__init__(f"replicas = {replicas}: a service has 1 to {MAX_REPLICAS}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +187,7 @@ def check_replicas(replicas: int) -> None:
     Raises:
         BadReplicaCount: The number is out of range.
     """
-    if not 1 <= replicas <= MOST_REPLICAS:
+    if not 1 <= replicas <= MAX_REPLICAS:
         raise BadReplicaCount(replicas)
 
 

@@ -19,7 +19,7 @@ from typing import Final
 MESSAGE: Final = b"sixteen letters."
 PATIENCE_SECONDS: Final = 0.9
 """Time of a connection: a SYN that is lost is sent again after a second, which would hide it."""
-MOST_FAILURES: Final = 20
+MAX_FAILURES: Final = 20
 
 
 def serve(ports: Sequence[int]) -> None:
@@ -43,7 +43,7 @@ def connect(address: str, ports: Sequence[int], count: int) -> dict[str, object]
     failures: list[str] = []
     began = time.perf_counter()
     for number in range(count):
-        if len(failures) == MOST_FAILURES:
+        if len(failures) == MAX_FAILURES:
             break
         try:
             with closing(socket.create_connection((address, ports[number % len(ports)]), PATIENCE_SECONDS)) as opened:

@@ -13,7 +13,7 @@ from functools import partial
 from statistics import quantiles
 from typing import Final
 
-from bench.mesh.cluster import LONGEST_SECONDS, RealCluster, real_cluster
+from bench.mesh.cluster import MAX_SECONDS, RealCluster, real_cluster
 from bench.mesh.population import Population
 from bench.mesh.progress import tell
 from bench.report import Figure, summarize
@@ -66,7 +66,7 @@ async def time_change(change: Callable[[], Awaitable[object]], *waits: Awaitable
         await wait
         return time.monotonic()
 
-    async with asyncio.timeout(LONGEST_SECONDS), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(MAX_SECONDS), asyncio.TaskGroup() as group:
         ends = [group.create_task(ended(wait)) for wait in waits]
         await asyncio.sleep(PAUSE_SECONDS)
         assert not any(each.done() for each in ends), "a wait has ended before its change"
@@ -111,4 +111,4 @@ async def _realises_peer(cluster: RealCluster, table: TableSubscriber[SubjectKey
     shard = str(cluster.probe.identity)
     known = set(table.rows(shard))
     await table.wait_until(lambda: not table.rows(shard).keys() <= known)
-    await cluster.ask_agent("policy-wait", AwaitPolicy(Revision(table.sequence(shard)), LONGEST_SECONDS), Empty)
+    await cluster.ask_agent("policy-wait", AwaitPolicy(Revision(table.sequence(shard)), MAX_SECONDS), Empty)

@@ -31,7 +31,7 @@ from laboratory.services import Stage
 T = TypeVar("T", bound=Message)
 
 SERVICES: Final = ("ipam", "identity", "policy", "loadbalancer", "mesh")
-LONGEST_SECONDS: Final = 240.0
+MAX_SECONDS: Final = 240.0
 LOOK_SECONDS: Final = 0.1
 POLICIES: Final = 100
 OF_CLIENTS: Final = f"""
@@ -89,12 +89,12 @@ class RealCluster:
     async def ask(self, service: str, call: str, request: Message, answer: type[T]) -> T:
         """Call a service."""
         bus = self.stage.bus
-        return await bus.request(bus.subjects.request(service, call), request, answer, timeout=LONGEST_SECONDS)
+        return await bus.request(bus.subjects.request(service, call), request, answer, timeout=MAX_SECONDS)
 
     async def ask_agent(self, call: str, request: Message, answer: type[T]) -> T:
         """Call the agent."""
         subject = self.stage.bus.subjects.node(node_name(self.probe.node), call)
-        return await self.stage.bus.request(subject, request, answer, timeout=LONGEST_SECONDS)
+        return await self.stage.bus.request(subject, request, answer, timeout=MAX_SECONDS)
 
     async def apply_policies(self) -> None:
         """Apply policies about its own pods, and OF_CLIENTS."""
@@ -105,7 +105,7 @@ class RealCluster:
         """Connect to remote clusters, and wait until all have been read whole."""
         for remote in remotes:
             await self.ask("mesh", "connect", Connect(remote), Empty)
-        async with asyncio.timeout(LONGEST_SECONDS):
+        async with asyncio.timeout(MAX_SECONDS):
             while not {each.membership.name for each in remotes} <= await self._ready():  # noqa: ASYNC110 - polled
                 await asyncio.sleep(LOOK_SECONDS)
 
@@ -120,7 +120,7 @@ class RealCluster:
 
     async def knows(self, pod: SimulatedPod) -> None:
         """Wait until the agent's kernel has the address of a pod of any cluster."""
-        request = AwaitAddresses((endpoint_row(pod).ipv4,), pod.identity, LONGEST_SECONDS)
+        request = AwaitAddresses((endpoint_row(pod).ipv4,), pod.identity, MAX_SECONDS)
         await self.ask_agent("addresses-wait", request, Empty)
 
     async def _ready(self) -> set[str]:

@@ -18,7 +18,7 @@ from typing import Final
 
 from bench.report import Figure, report_until_interrupted
 from bench.scale.estimates import Samples, figures_at, figures_for
-from bench.scale.measurements import ALONE, LONGEST_SECONDS, Effort, Measurement
+from bench.scale.measurements import ALONE, MAX_SECONDS, Effort, Measurement
 from bench.scale.population import Growth, SimulatedPod, Size, grow, pods_of, policies, probe
 from bench.scale.rows import rows_of_node, rows_of_pods
 from bench.scale.servers import CLUSTER, Servers, run_services, start_servers
@@ -94,7 +94,7 @@ class Cluster:
         text = "---\n".join(policies(self._plan.policies, self._plan.smallest.pods))
         async with run_services(stage):
             subject = stage.bus.subjects.request("policy", "apply")
-            await stage.bus.request(subject, ApplyPolicies(text), PoliciesChanged, timeout=LONGEST_SECONDS)
+            await stage.bus.request(subject, ApplyPolicies(text), PoliciesChanged, timeout=MAX_SECONDS)
 
 
 def measure(plan: Plan) -> Iterator[Figure]:

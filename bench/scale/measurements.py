@@ -29,7 +29,7 @@ from laboratory.services import Stage
 
 ALONE: Final = 3
 """Agents that have a process of their own, so that it is known what one takes."""
-LONGEST_SECONDS: Final = 60.0
+MAX_SECONDS: Final = 60.0
 FIRST_CLIENT: Final = 211
 CLIENTS: Final = 30
 """Clients on one node; their numbers are those of no other pod."""
@@ -163,9 +163,9 @@ class Measurement:
             realised: list[float] = []
             for port in range(1, 1 + self.effort.changes):
                 changed = await apply(bus, "spread", 1000 * turn + port)
-                request = WaitRealised(changed.revision, LONGEST_SECONDS)
+                request = WaitRealised(changed.revision, MAX_SECONDS)
                 wait = bus.subjects.request("policy", "wait")
-                answer = await bus.request(wait, request, Realised, timeout=LONGEST_SECONDS + 5)
+                answer = await bus.request(wait, request, Realised, timeout=MAX_SECONDS + 5)
                 assert answer.complete, answer.stragglers
                 realised += [node.milliseconds for node in answer.nodes]
             cuts = quantiles(realised, n=100)
@@ -187,7 +187,7 @@ class Measurement:
     async def _time_known(self, row: Endpoint, identity: Identity, agents: range) -> list[float]:
         """Return the ms from a pod's publication until each agent's kernel has its address."""
         bus = self.stage.bus
-        request = AwaitAddresses((row.ipv4,), identity, LONGEST_SECONDS)
+        request = AwaitAddresses((row.ipv4,), identity, MAX_SECONDS)
 
         async def known(agent: int) -> float:
             await bus.request(bus.subjects.node(node_name(agent), "addresses-wait"), request, Empty, timeout=65.0)
@@ -229,7 +229,7 @@ class Measurement:
         for number in lost:
             request = UnregisterNode(node_name(number), self.incarnations[number])
             subject = self.stage.bus.subjects.request("ipam", "unregister")
-            await self.stage.bus.request(subject, request, Revised, timeout=LONGEST_SECONDS)
+            await self.stage.bus.request(subject, request, Revised, timeout=MAX_SECONDS)
         await asyncio.sleep(max(0.0, began + self.effort.seconds - time.monotonic()))
         return since(before)
 

@@ -14,7 +14,7 @@ PORT: Final = 20_100
 """Port of frontends and backends; traffic without a service has another."""
 FIRST_FRONTEND: Final = IPv4Address("10.96.1.0")
 FIRST_BACKEND: Final = IPv4Address("100.64.0.0")
-MOST_BACKENDS: Final = 16
+MAX_BACKENDS: Final = 16
 
 
 class Numbered(NamedTuple):
@@ -61,6 +61,6 @@ class Numbered(NamedTuple):
 def numbered(numbers: Iterable[int], backends: int) -> list[Numbered]:
     """Return services with so many backends each, which no other has and nobody runs."""
     return [
-        Numbered(number, tuple(str(FIRST_BACKEND + number * MOST_BACKENDS + each) for each in range(backends)))
+        Numbered(number, tuple(str(FIRST_BACKEND + number * MAX_BACKENDS + each) for each in range(backends)))
         for number in numbers
     ]

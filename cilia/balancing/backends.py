@@ -6,7 +6,7 @@ from typing import Final
 from cilia.balancing.addresses import FAMILIES, USUAL, family_of, read_address
 from cilia.balancing.annotations import WEIGHT, as_number, read_annotations
 from cilia.balancing.fields import (
-    MOST_WEIGHT,
+    MAX_WEIGHT,
     choose,
     limit,
     read_label,
@@ -15,14 +15,14 @@ from cilia.balancing.fields import (
     read_subdomain,
     refuse_twice,
 )
-from cilia.balancing.ports import MOST_PORTS
+from cilia.balancing.ports import MAX_PORTS
 from cilia.contracts.service_objects import ListedBackend, SliceSpec
-from cilia.contracts.services import DEFAULT_WEIGHT, MOST_BACKENDS, BackendState
+from cilia.contracts.services import DEFAULT_WEIGHT, MAX_BACKENDS, BackendState
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.selectors import read_label_value
 
 SERVICE_NAME: Final = "kubernetes.io/service-name"
-MOST_HINTS: Final = 8
+MAX_HINTS: Final = 8
 _STATES: Final = {each.value: each for each in BackendState}
 _ENDPOINT: Final = (
     "addresses",
@@ -38,7 +38,7 @@ _ENDPOINT: Final = (
 
 def read_listed(spec: Mapping) -> tuple[ListedBackend, ...]:
     """Read ``spec.backends``."""
-    limit(spec, "backends", MOST_BACKENDS)
+    limit(spec, "backends", MAX_BACKENDS)
     backends = spec.each("backends", _listed)
     refuse_twice(spec, "backends", "address", ((each.address, each.port) for each in backends))
     return backends
@@ -62,7 +62,7 @@ def _listed(at: Field) -> ListedBackend:
 
 
 def _weight(at: Field) -> int:
-    return at.integer(0, MOST_WEIGHT)
+    return at.integer(0, MAX_WEIGHT)
 
 
 def read_slice(body: Mapping, name: str, namespace: str) -> SliceSpec:
@@ -75,8 +75,8 @@ def read_slice(body: Mapping, name: str, namespace: str) -> SliceSpec:
         kind.refuse("FQDN EndpointSlices are not supported: backends must be IP addresses")
     family = FAMILIES[kind.one_of(tuple(FAMILIES))]
     weight = read_annotations(body, (WEIGHT,)).read(WEIGHT, lambda at: _weight(as_number(at)), DEFAULT_WEIGHT)
-    limit(body, "ports", MOST_PORTS)
-    limit(body, "endpoints", MOST_BACKENDS)
+    limit(body, "ports", MAX_PORTS)
+    limit(body, "endpoints", MAX_BACKENDS)
     ports = body.each("ports", _slice_port)
     refuse_twice(body, "ports", "name", (called for called, _ in ports))
     backends = body.each("endpoints", partial(_endpoint, family=family, weight=weight))
@@ -122,8 +122,8 @@ def _state(at: Field) -> BackendState:
 
 def _hints(at: Field) -> tuple[tuple[str, ...], tuple[str, ...]]:
     body = at.mapping().only("forZones", "forNodes")
-    limit(body, "forZones", MOST_HINTS)
-    limit(body, "forNodes", MOST_HINTS)
+    limit(body, "forZones", MAX_HINTS)
+    limit(body, "forNodes", MAX_HINTS)
     return (
         body.each("forZones", lambda hint: read_label_value(hint.mapping().only("name").require("name"))),
         body.each("forNodes", lambda hint: read_subdomain(hint.mapping().only("name").require("name"))),

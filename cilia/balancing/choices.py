@@ -24,10 +24,10 @@ from cilia.policy.language.documents import Field, Mapping, read_each
 T = TypeVar("T")
 
 AFFINITY_SECONDS: Final = 10_800
-MOST_AFFINITY_SECONDS: Final = 86_400
-MOST_RANGES: Final = 8192
+MAX_AFFINITY_SECONDS: Final = 86_400
+MAX_RANGES: Final = 8192
 """An eighth of cilia_source_ranges; Kubernetes has no limit."""
-MOST_CLUSTERS: Final = 255
+MAX_CLUSTERS: Final = 255
 _AFFINITIES: Final = {each.value: each for each in Affinity}
 _TRUTHS: Final = {"true": True, "false": False}
 _ALGORITHMS: Final = {each.value: each for each in Algorithm}
@@ -74,8 +74,8 @@ def _of_mesh(annotations: Mapping, key: str, choices: dict[str, T], default: T) 
 
 def _clusters(at: Field) -> tuple[str, ...]:
     given = as_list(at)
-    if len(given) > MOST_CLUSTERS or not all(each.value for each in given):
-        at.refuse(f"must be 1 to {MOST_CLUSTERS} cluster names, separated by commas")
+    if len(given) > MAX_CLUSTERS or not all(each.value for each in given):
+        at.refuse(f"must be 1 to {MAX_CLUSTERS} cluster names, separated by commas")
     return tuple(sorted(set(read_each(given, read_label))))
 
 
@@ -84,15 +84,15 @@ def _affinity(spec: Mapping) -> int:
         forbid(spec, ("sessionAffinityConfig",), "needs sessionAffinity: ClientIP")
         return 0
     config = spec.inner("sessionAffinityConfig").only("clientIP").inner("clientIP").only("timeoutSeconds")
-    return config.read("timeoutSeconds", lambda at: at.integer(1, MOST_AFFINITY_SECONDS), AFFINITY_SECONDS)
+    return config.read("timeoutSeconds", lambda at: at.integer(1, MAX_AFFINITY_SECONDS), AFFINITY_SECONDS)
 
 
 def _ranges(spec: Mapping, annotations: Mapping) -> tuple[str, ...]:
     given = spec.read("loadBalancerSourceRanges", Field.items, list[Field]()) or annotations.read(
         names.RANGES, as_list, list[Field]()
     )
-    if len(given) > MOST_RANGES:
-        given[MOST_RANGES].refuse(f"at most {MOST_RANGES:,} ranges are allowed")
+    if len(given) > MAX_RANGES:
+        given[MAX_RANGES].refuse(f"at most {MAX_RANGES:,} ranges are allowed")
     return tuple(dict.fromkeys(read_each(given, read_network)))
 
 

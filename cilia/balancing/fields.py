@@ -10,7 +10,7 @@ from cilia.policy.language.ports import LAST_PORT
 from cilia.policy.language.selectors import kubernetes_key, read_label_value
 
 T = TypeVar("T")
-MOST_WEIGHT: Final = 0xFFFF
+MAX_WEIGHT: Final = 0xFFFF
 
 
 def read_port(at: Field) -> int:

@@ -13,7 +13,7 @@ from cilia.policy.language.addresses import read_prefix
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.selectors import kubernetes_key, read_selector
 
-MOST_BLOCKS: Final = 256
+MAX_BLOCKS: Final = 256
 _TERMS: Final = {
     Operator.IN: "{} in ({})",
     Operator.NOT_IN: "{} notin ({})",
@@ -27,7 +27,7 @@ def read_pool(body: Mapping, name: str, namespace: str) -> PoolSpec:
     spec = body.only("apiVersion", "kind", "metadata", "spec", "status").require("spec").mapping()
     spec.only("blocks", "serviceSelector", "disabled", "allowFirstLastIPs", "announce")
     read_annotations(body, ())
-    limit(spec, "blocks", MOST_BLOCKS)
+    limit(spec, "blocks", MAX_BLOCKS)
     has_ends = spec.read("allowFirstLastIPs", _is_yes, True)
     blocks = spec.each("blocks", lambda at: _block(at, has_ends))
     if not blocks:

@@ -9,7 +9,7 @@ from cilia.contracts.services import NODE_PORTS, ServicePort, ServiceType
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.ports import LAST_PORT, read_port_name
 
-MOST_PORTS: Final = 4096
+MAX_PORTS: Final = 4096
 """Kubernetes has no limit. This covers all NodePorts, and leaves each port 128 characters of the
 largest object that is stored.
 """
@@ -17,7 +17,7 @@ largest object that is stored.
 
 def read_ports(spec: Mapping, kind: ServiceType) -> tuple[ServicePort, ...]:
     """Read ``spec.ports``, of which no two share a name or a frontend."""
-    limit(spec, "ports", MOST_PORTS)
+    limit(spec, "ports", MAX_PORTS)
     ports = spec.each("ports", partial(_port, kind=kind))
     if len(ports) < 2:
         return ports

@@ -17,7 +17,7 @@ from cilia.policy.language.documents import Field, Mapping, read_each
 from cilia.policy.language.objects import name_field
 from cilia.policy.language.selectors import kubernetes_key, read_label_value
 
-MOST_ADDRESSES: Final = 1024
+MAX_ADDRESSES: Final = 1024
 """External addresses of a service, and those of its balancer."""
 MAX_PUBLIC_PORTS: Final = 32_768
 """Ports times external addresses. Each takes two entries of cilia_frontends, and one service may
@@ -46,7 +46,7 @@ def read_service(body: Mapping, name: str, namespace: str) -> ServiceSpec:
     if not ports and not stack.is_headless:
         spec.require("ports").refuse("needs a port")
     spec.read("publishNotReadyAddresses", Field.boolean, False)  # it is for the writer of slices
-    limit(spec, "externalIPs", MOST_ADDRESSES)
+    limit(spec, "externalIPs", MAX_ADDRESSES)
     service = ServiceSpec(
         name=name,
         namespace=namespace,
@@ -99,8 +99,8 @@ def _with_balancer(service: ServiceSpec, body: Mapping, annotations: Mapping, st
     else:
         given = [spec.require("loadBalancerIP")] if spec.read("loadBalancerIP", Field.text, "") else []
         given += annotations.read(spelling_of(annotations, names.IPS), as_list, list[Field]())
-    if len(given) > MOST_ADDRESSES:
-        given[MOST_ADDRESSES].refuse(f"at most {MOST_ADDRESSES:,} addresses are allowed")
+    if len(given) > MAX_ADDRESSES:
+        given[MAX_ADDRESSES].refuse(f"at most {MAX_ADDRESSES:,} addresses are allowed")
     sharing_key = spelling_of(annotations, names.SHARING_KEY)
     if sharing_key not in annotations:
         forbid(annotations, (names.SHARING_NAMESPACES,), f"needs {names.SHARING_KEY}")

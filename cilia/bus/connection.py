@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import nats.errors
 
+from cilia.aliases import keep_old_names
 from cilia.backoff import Backoff
 from cilia.bus.client import Bus
 from cilia.bus.config import BusConfig, authentication
@@ -22,7 +23,7 @@ from cilia.errors import BadConfig, Unavailable
 log = logging.getLogger(__name__)
 
 FIRST_PAUSE_SECONDS: Final = 0.05
-LONGEST_PAUSE_SECONDS: Final = 2.0
+MAX_PAUSE_SECONDS: Final = 2.0
 PINGS: Final = 2
 """Pings without an answer, after which the server is taken to be gone."""
 
@@ -83,7 +84,7 @@ async def _connect_in_time(client: Link, bus: Bus, config: BusConfig, name: str)
 
 
 async def _connect_in_the_end(client: Link, bus: Bus, config: BusConfig, name: str) -> None:
-    backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+    backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
     while True:
         try:
             await _connect(client, bus, config, name)
@@ -114,6 +115,9 @@ async def _connect(client: Link, bus: Bus, config: BusConfig, name: str) -> None
 def next_server(servers: list[Any], _info: object) -> tuple[Any, float]:
     """Choose the server that failed least; wait longer with each of its failures, with jitter."""
     server = min(servers, key=lambda each: (each.reconnects, random.random()))
-    backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+    backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
     backoff.failures = server.reconnects
     return server, backoff.next_seconds()
+
+
+keep_old_names(__name__)

@@ -6,6 +6,7 @@ Heartbeats only determine whether the node is ``stale`` (:class:`~.tables.Stalen
 
 from typing import Final
 
+from cilia.aliases import keep_old_names
 from cilia.contracts.ids import Incarnation, NodeName, Revision
 from cilia.contracts.messages import Message, NodeMessage
 from cilia.contracts.tables import Node, Pool
@@ -96,7 +97,7 @@ class Granted(Message, frozen=True):
     revision: Revision
 
 
-MOST_NODE_ADDRESSES: Final = 64
+MAX_NODE_ADDRESSES: Final = 64
 """Maximum number of addresses published for a node. A node with more has them for services."""
 
 
@@ -106,7 +107,7 @@ class TellAddresses(NodeMessage, frozen=True):
     node: NodeName
     incarnation: Incarnation
     addresses: tuple[str, ...]
-    """The complete list, at most MOST_NODE_ADDRESSES. It replaces the previous list."""
+    """The complete list, at most MAX_NODE_ADDRESSES. It replaces the previous list."""
 
 
 class ShrinkBlocks(NodeMessage, frozen=True):
@@ -149,3 +150,6 @@ class PoolUsages(Message, frozen=True):
     """Response to ``ipam.usage``: all pools, by name."""
 
     pools: tuple[PoolUsage, ...]
+
+
+keep_old_names(__name__)

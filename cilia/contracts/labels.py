@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
+from cilia.aliases import keep_old_names
 from cilia.contracts.ids import NamedPort
 
 DEFAULT_SOURCE: Final = "k8s"
@@ -32,9 +33,9 @@ numbers therefore get different identities.
 """
 
 
-MOST_LABELS: Final = 256
+MAX_LABELS: Final = 256
 """Maximum labels per set, because each set is an etcd key and is sent to identity subscribers."""
-MOST_LABEL: Final = 1024
+MAX_LABEL_LENGTH: Final = 1024
 """Maximum length of a label. The longest Kubernetes label has 420 characters with our prefixes."""
 
 _OF_CLUSTER: Final = f"{DEFAULT_SOURCE}:{CLUSTER}="
@@ -103,11 +104,13 @@ def parse_labels(texts: Iterable[str]) -> Labels:
     """
     given = tuple(texts)
     for text in given:
-        if len(text) > MOST_LABEL or _CONTROL.search(text):
-            raise BadLabel(text[:MOST_LABEL], f"must have at most {MOST_LABEL:,} characters and no control characters")
+        if len(text) > MAX_LABEL_LENGTH or _CONTROL.search(text):
+            raise BadLabel(
+                text[:MAX_LABEL_LENGTH], f"must have at most {MAX_LABEL_LENGTH:,} characters and no control characters"
+            )
     labels = frozenset(map(Label.parse, given))
-    if len(labels) > MOST_LABELS:
-        raise BadLabel(given[-1], f"{len(labels):,} labels were given; at most {MOST_LABELS} are allowed")
+    if len(labels) > MAX_LABELS:
+        raise BadLabel(given[-1], f"{len(labels):,} labels were given; at most {MAX_LABELS} are allowed")
     seen: dict[tuple[str, str], Label] = {}
     for label in labels:
         other = seen.setdefault((label.source, label.key), label)
@@ -173,3 +176,6 @@ def named_port_labels(ports: Iterable[NamedPort]) -> Labels:
     identity share one policy map state, so these labels ensure that they agree on the number.
     """
     return frozenset(Label(NAMED_PORT, f"{name}/{protocol.upper()}/{port}", "") for name, protocol, port in ports)
+
+
+keep_old_names(__name__)

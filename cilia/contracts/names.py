@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from difflib import get_close_matches
 from typing import Final
 
+from cilia.aliases import keep_old_names
 from cilia.contracts.ids import NodeName
 
 LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
@@ -24,10 +25,10 @@ _RANDOM: Final = "bcdfghjklmnpqrstvwxz2456789"
 _COPY: Final = re.compile(rf"(-[{_RANDOM}]{{8,10}})?-[{_RANDOM}]{{5}}$|-\d+$")
 """Suffixes that Kubernetes controllers add to pod names."""
 
-LONGEST_NODE: Final = 58
+MAX_NODE_NAME_LENGTH: Final = 58
 """Maximum length of a node name, so that ``agent.<name>`` fits a certificate's common name."""
-MOST_TEXT: Final = 1024
-TEXT_IN_WORDS: Final = f"one line of at most {MOST_TEXT:,} printable characters"
+MAX_TEXT_LENGTH: Final = 1024
+TEXT_IN_WORDS: Final = f"one line of at most {MAX_TEXT_LENGTH:,} printable characters"
 POD_OF: Final = "pod of "
 """Prefix of the display name of a remote pod of which only the cluster is known."""
 
@@ -45,14 +46,14 @@ def is_subdomain(text: str) -> bool:
 def node_name(in_kubernetes: str) -> NodeName:
     """Return Cilia's name for a Kubernetes node, whose name may have dots and 253 characters."""
     name = in_kubernetes.replace(".", "-")
-    if len(name) > LONGEST_NODE:
-        name = f"{name[: LONGEST_NODE - 9]}-{zlib.crc32(in_kubernetes.encode()):08x}"
+    if len(name) > MAX_NODE_NAME_LENGTH:
+        name = f"{name[: MAX_NODE_NAME_LENGTH - 9]}-{zlib.crc32(in_kubernetes.encode()):08x}"
     return NodeName(name)
 
 
 def is_text(text: str) -> bool:
     """Return True if the text is safe to display as the name of a user, an owner or a file."""
-    return len(text) <= MOST_TEXT and text.isprintable()
+    return len(text) <= MAX_TEXT_LENGTH and text.isprintable()
 
 
 def in_cluster(cluster: str, name: str) -> str:
@@ -70,6 +71,9 @@ def suggest(wrong: str, known: Iterable[str]) -> str:
     string if none is close.
     """
     by_lower = {name.lower(): name for name in known}
-    wrong = wrong[:MOST_TEXT].lower()
+    wrong = wrong[:MAX_TEXT_LENGTH].lower()
     near = [name for name in by_lower if name.endswith(f"/{wrong}")] or get_close_matches(wrong, by_lower, 1, 0.65)
     return f"; did you mean {by_lower[near[0]]}?" if near else ""
+
+
+keep_old_names(__name__)

@@ -8,12 +8,13 @@ describes the probes.
 from enum import StrEnum
 from typing import Final
 
+from cilia.aliases import keep_old_names
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Count, Message
 
 WHOLE_ROW: Final = 32
 """An agent lists all its peers if it has at most this many."""
-MOST_AILING: Final = 8
+MAX_UNHEALTHY_PEERS: Final = 8
 """Maximum number of peers listed in a larger cluster: only unhealthy ones, unreachable first."""
 
 
@@ -60,3 +61,6 @@ class NodeHealth(Message, frozen=True):
     peers: tuple[PeerHealth, ...]
     endpoint_error: str = ""
     """Reason why this node's health endpoint does not work; empty if it does."""
+
+
+keep_old_names(__name__)

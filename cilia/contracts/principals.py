@@ -8,6 +8,7 @@ have that role: ``policy``, ``agent.node1``, ``admin.ann``.
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from cilia.aliases import keep_old_names
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 
 
@@ -53,7 +54,7 @@ HUBBLE_HOST: Final = "hubble.localhost"
 """Host name in hubble's certificate. Browsers resolve it to the loopback address (RFC 6761)."""
 MESH_HOST: Final = "mesh.cilia"
 """Host name in the mesh gateway's certificate, whichever address remote clusters use."""
-LONGEST_NAME: Final = 64
+MAX_NAME_LENGTH: Final = 64
 """Maximum length of a certificate's common name (RFC 5280)."""
 ANONYMOUS: Final = "nobody"
 """Author recorded for a change that specifies none."""
@@ -86,6 +87,9 @@ def read_principal(text: str) -> Principal:
         raise ValueError(f"{name!r} is not a valid name: {LABEL_IN_WORDS}")
     if Role(role) is Role.ADMIN and name == Role.KUBERNETES:
         raise ValueError(f"{name!r} cannot be an admin's name: it is reserved for objects imported from Kubernetes")
-    if len(text) > LONGEST_NAME:
-        raise ValueError(f"it has {len(text)} characters; a certificate name allows at most {LONGEST_NAME}")
+    if len(text) > MAX_NAME_LENGTH:
+        raise ValueError(f"it has {len(text)} characters; a certificate name allows at most {MAX_NAME_LENGTH}")
     return Principal(Role(role), name)
+
+
+keep_old_names(__name__)

@@ -10,13 +10,14 @@ from collections.abc import Collection
 from enum import StrEnum
 from typing import Final
 
+from cilia.aliases import keep_old_names
 from cilia.contracts.tables import Row, Table
 
 SHARDS: Final = 16
 NODE_PORTS: Final = range(30_000, 32_768)
 MAGLEV_SIZES: Final = (251, 509, 1021, 2039, 4093, 8191, 16_381, 32_749, 65_521, 131_071)
 DEFAULT_WEIGHT: Final = 100
-MOST_BACKENDS: Final = 0xFFFF
+MAX_BACKENDS: Final = 0xFFFF
 """Maximum backends per service and IP family, because Maglev tables index them in 16 bits."""
 HOST_PORT_IDS: Final = 0xFFFF_0000
 """First ID that no service gets. A pod's host ports use this value plus its endpoint ID."""
@@ -205,3 +206,6 @@ SERVICES: Final = Table[str, Service]("services", "loadbalancer", str, Service, 
 BACKENDS: Final = Table[BackendKey, Backend](
     "backends", "loadbalancer", BackendKey, Backend, lambda key: shard_of(key.service)
 )
+
+
+keep_old_names(__name__)

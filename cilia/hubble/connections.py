@@ -19,8 +19,8 @@ from grpclib.protocol import H2Protocol
 
 from cilia.listener import accept
 
-MOST_CONNECTIONS: Final = 512
-MOST_OF_HOLDER: Final = 16
+MAX_CONNECTIONS: Final = 512
+MAX_PER_HOLDER: Final = 16
 LARGEST_REQUEST_BYTES: Final = 32 << 10
 Holder = Callable[[Any], str]
 """Function that says whose a client's certificate, or None, is."""
@@ -77,7 +77,7 @@ class _Connection(H2Protocol):
         self.connection.close = abort  # type: ignore[method-assign]
         own = self.transports[transport] = self.holder(transport.get_extra_info("peercert")) if self.holder else ""
         alike = [each for each, holder in self.transports.items() if holder == own]
-        if len(alike) > (MOST_OF_HOLDER if self.holder else MOST_CONNECTIONS):
+        if len(alike) > (MAX_PER_HOLDER if self.holder else MAX_CONNECTIONS):
             ended = alike[0] if self.holder else transport
             del self.transports[ended]
             ended.abort()

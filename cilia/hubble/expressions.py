@@ -6,8 +6,8 @@ from typing import Final
 
 from cilia.hubble.schema import POOL, Proto
 
-LONGEST: Final = 1024
-MOST_MACROS: Final = 2
+MAX_LENGTH: Final = 1024
+MAX_MACROS: Final = 2
 """Macros bind values, and each may multiply the size of one: the runtime bounds only iterations."""
 _MACRO: Final = re.compile(r"\b(?:all|exists|exists_one|map|filter)\s*(?:\(|//)")
 
@@ -19,9 +19,9 @@ def compile_expression(text: str) -> Callable[[Proto], bool]:
         ValueError: It is no condition, or there is no runtime.
     """
     loops = len(_MACRO.findall(text))
-    if len(text) > LONGEST or loops > MOST_MACROS or (loops and "+" in text):
+    if len(text) > MAX_LENGTH or loops > MAX_MACROS or (loops and "+" in text):
         raise ValueError(
-            f"use at most {LONGEST} characters and {MOST_MACROS} macros such as exists(); do not combine + with a macro"
+            f"use at most {MAX_LENGTH} characters and {MAX_MACROS} macros such as exists(); do not combine + with a macro"
         )
     try:
         from cel_expr_python import cel

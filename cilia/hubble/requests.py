@@ -19,8 +19,8 @@ from cilia.selection import Selection, too_costly
 
 ALL: Final = 1 << 31
 """Number from which on all flows are meant: ``--all`` is the largest there is."""
-MOST_FILTERS: Final = 64
-LEAST_RATE: Final = 1000
+MAX_FILTERS: Final = 64
+MIN_RATE: Final = 1000
 
 
 class _Filter:
@@ -59,14 +59,14 @@ def read_query(request: Proto, nodes: Collection[NodeName], encoder: FlowEncoder
     Raises:
         BadInput: Names the field that makes no sense.
     """
-    if (count := len(request.whitelist) + len(request.blacklist)) > MOST_FILTERS:
-        raise BadInput("whitelist, blacklist", f"{count} filters exceed the limit of {MOST_FILTERS}")
+    if (count := len(request.whitelist) + len(request.blacklist)) > MAX_FILTERS:
+        raise BadInput("whitelist, blacklist", f"{count} filters exceed the limit of {MAX_FILTERS}")
     allowing, denying = [*map(_Filter, request.whitelist)], [*map(_Filter, request.blacklist)]
     named = _named_nodes(request.whitelist, nodes)
     wanted = ObserveFlows(
         tuple(each for some in allowing for each in some.at_agents) if allowing else (FlowFilter(),),
         named,
-        rate=max(LEAST_RATE, FLOWS_PER_SECOND // max(1, len(named or nodes))),
+        rate=max(MIN_RATE, FLOWS_PER_SECOND // max(1, len(named or nodes))),
         excluded=tuple(each for some in denying if not some.checks for each in some.at_agents),
     )
 

@@ -30,7 +30,7 @@ Replies = AsyncGenerator[Sequence[Proto], None]
 Method = Callable[[Proto], Replies]
 Services = Mapping[str, Mapping[str, Method]]
 
-MOST_CALLS: Final = 256
+MAX_CALLS: Final = 256
 STATUSES: Final[dict[type[Exception], Status]] = {
     BadInput: Status.INVALID_ARGUMENT,
     DecodeError: Status.INVALID_ARGUMENT,
@@ -90,8 +90,8 @@ class GrpcServer:
 
     async def _guard(self, answer: Callable[[Any], Awaitable[None]], stream: Any) -> None:
         self._admit(stream)
-        if self.calls >= MOST_CALLS:
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, f"the limit of {MOST_CALLS} concurrent calls is reached")
+        if self.calls >= MAX_CALLS:
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, f"the limit of {MAX_CALLS} concurrent calls is reached")
         self.calls += 1
         try:
             with bounded_requests(stream):

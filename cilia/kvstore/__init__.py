@@ -4,6 +4,7 @@ Cilia has its own etcd v3 client, on grpc.aio, because every other Python client
 loses events when etcd fails.
 """
 
+from cilia.aliases import keep_old_names
 from cilia.kvstore.channel import Stranger
 from cilia.kvstore.client import Etcd, connect_kvstore
 from cilia.kvstore.config import EtcdConfig
@@ -41,8 +42,8 @@ from cilia.kvstore.operations import (
     value_is,
 )
 from cilia.kvstore.replica import Changes, Reset, replicate
+from cilia.kvstore.restore_detector import RestoreDetector
 from cilia.kvstore.watch import Batch
-from cilia.kvstore.witnesses import Witnesses
 
 __all__ = [
     "Batch",
@@ -63,12 +64,12 @@ __all__ = [
     "OutOfSpace",
     "Record",
     "Reset",
+    "RestoreDetector",
     "Restored",
     "Stranger",
     "TransactionTooLarge",
     "Txn",
     "TxnResult",
-    "Witnesses",
     "absent",
     "absent_prefix",
     "connect_kvstore",
@@ -84,3 +85,6 @@ __all__ = [
     "unchanged_prefix",
     "value_is",
 ]
+
+
+keep_old_names(__name__)

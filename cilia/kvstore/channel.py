@@ -32,7 +32,7 @@ from cilia.kvstore.schema import message
 from cilia.tls import Credentials, Pair
 
 FIRST_PAUSE_SECONDS: Final = 0.02
-LONGEST_PAUSE_SECONDS: Final = 0.5
+MAX_PAUSE_SECONDS: Final = 0.5
 _OPTIONS: Final = (
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 5_000),
@@ -251,7 +251,7 @@ class Channel:
     async def _ask_until_answered(
         self, ask: Callable[[], Awaitable[Any]], method: str, idempotent: bool, reasons: list[str]
     ) -> Any:
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             endpoint, token = self._current, self._token
             require_time()

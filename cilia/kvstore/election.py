@@ -26,7 +26,7 @@ LOOK_SECONDS: Final = 0.25
 SPREAD_SECONDS: Final = 0.05
 """Time over which candidates spread, so that most find the winner's key and write nothing."""
 FIRST_PAUSE_SECONDS: Final = 0.2
-LONGEST_PAUSE_SECONDS: Final = 1.0
+MAX_PAUSE_SECONDS: Final = 1.0
 
 
 def fit() -> str:
@@ -67,8 +67,8 @@ class Election:
         return self._clock() < self._until and not self._unfit()
 
     async def run(self) -> None:
-        """Stand for election and hold office, until cancelled; then step down at once."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        """Campaign for leadership and keep it until cancelled; then resign immediately."""
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             try:
                 while self._unfit():  # noqa: ASYNC110 - silence has no event to wait for

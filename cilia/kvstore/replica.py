@@ -16,12 +16,12 @@ from cilia.kvstore.client import Etcd
 from cilia.kvstore.errors import Compacted
 from cilia.kvstore.history import Restored
 from cilia.kvstore.operations import Event, Record
-from cilia.kvstore.witnesses import Witnesses
+from cilia.kvstore.restore_detector import RestoreDetector
 
 log = logging.getLogger(__name__)
 
 FIRST_PAUSE_SECONDS: Final = 0.2
-LONGEST_PAUSE_SECONDS: Final = 0.5
+MAX_PAUSE_SECONDS: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,35 +42,35 @@ class Changes:
 
 
 async def replicate(
-    etcd: Etcd, root: str, prefixes: Sequence[str], witnesses: Witnesses | None = None
+    etcd: Etcd, root: str, prefixes: Sequence[str], detector: RestoreDetector | None = None
 ) -> AsyncGenerator[Reset | Changes, None]:
     """Yield a :class:`Reset` and then :class:`Changes`, for ever.
 
     Args:
         root: What all of ``prefixes`` begin with; one watch on it keeps their order.
         prefixes: What to replicate.
-        witnesses: Takes note of the newest events, for others to look at, too.
+        detector: Receives the newest events, so that the caller can check for a restore too.
 
     Raises:
         Unavailable: etcd doesn't answer the first read; later it is waited for.
         Restored: It lacks something that was yielded.
     """
     interest = tuple(prefixes)
-    revision, backoff = 0, Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
-    witnesses = witnesses or Witnesses()
+    revision, backoff = 0, Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+    detector = detector or RestoreDetector()
     while True:
         try:
-            await witnesses.check(etcd, revision)
+            await detector.check(etcd, revision)
             reset = await _read(etcd, interest)
             yield reset
             revision = reset.revision
-            witnesses.begin(reset.records)
+            detector.begin(reset.records)
             backoff.reset()
             async with aclosing(etcd.watch(root, revision + 1)) as batches:
                 async for batch in batches:
                     if batch.resumed:
-                        await witnesses.check_in_the_end(etcd, revision)
-                    witnesses.add(batch.events)
+                        await detector.check_with_retry(etcd, revision)
+                    detector.add(batch.events)
                     events = tuple(event for event in batch.events if event.key.startswith(interest))
                     yield Changes(revision, batch.revision, events)
                     revision = batch.revision

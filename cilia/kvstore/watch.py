@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 
 _DELETE: Final = 1  # mvccpb.Event.EventType
 FIRST_PAUSE_SECONDS: Final = 0.05
-LONGEST_PAUSE_SECONDS: Final = 1.0
+MAX_PAUSE_SECONDS: Final = 1.0
 SILENCE_SECONDS: Final = 0.5
 """Silence of a stream after which it is asked whether it lives."""
 QUESTIONS: Final = 3
@@ -61,7 +61,7 @@ async def watch(channel: Channel, prefix: str, start: int) -> AsyncGenerator[Bat
         Compacted: The revision to go on from is no longer kept: read everything again.
         KvstoreRefused, NotAuthorised: etcd will not have it.
     """
-    backoff, resumed = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), False
+    backoff, resumed = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS), False
     while True:
         token = channel.token
         try:

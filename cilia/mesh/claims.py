@@ -10,9 +10,9 @@ from cilia.contracts.identities import CLUSTER_ID_BITS
 from cilia.contracts.mesh import Membership
 from cilia.contracts.names import LABEL_IN_WORDS, is_label
 
-MOST_NETWORKS: Final = 256
+MAX_NETWORKS: Final = 256
 """Networks of a cluster's pods, and likewise of its nodes."""
-SHORTEST_PREFIX: Final = {4: 8, 6: 16}
+MIN_PREFIX_LENGTH: Final = {4: 8, 6: 16}
 SHOWN: Final = 80
 """Characters of a bad value that are repeated."""
 _ROUTING: Final = re.compile(r"(native|vxlan:[0-9]{1,5})?")
@@ -59,8 +59,8 @@ def network_flaw(text: str) -> str:
         return "is not a valid CIDR"
     if str(network) != text or "%" in text:
         return "is not a canonical CIDR such as 10.1.0.0/16 or fd00:1::/64"
-    if network.prefixlen < SHORTEST_PREFIX[network.version]:
-        return f"is larger than a /{SHORTEST_PREFIX[network.version]}"
+    if network.prefixlen < MIN_PREFIX_LENGTH[network.version]:
+        return f"is larger than a /{MIN_PREFIX_LENGTH[network.version]}"
     return next((f"contains {purpose} addresses" for each, purpose in _SPECIAL.items() if each.overlaps(network)), "")
 
 
@@ -88,8 +88,8 @@ def _flaws(claims: Membership) -> Iterator[tuple[str, object, str]]:
     if not claims.pod_networks:
         yield "pod_networks", "", f"cluster {name} has no address pool yet; start its ipam component"
     for field, networks in (("pod_networks", claims.pod_networks), ("node_networks", claims.node_networks)):
-        if len(networks) > MOST_NETWORKS:
-            yield field, len(networks), f"cluster {name} has {len(networks):,} {field}; the limit is {MOST_NETWORKS}"
+        if len(networks) > MAX_NETWORKS:
+            yield field, len(networks), f"cluster {name} has {len(networks):,} {field}; the limit is {MAX_NETWORKS}"
         for network in networks:
             if reason := network_flaw(network):
                 yield field, network, f"{network[:SHOWN]!r}, one of the {field} of cluster {name}, {reason}"

@@ -1,7 +1,7 @@
 """Revision history of the objects that users apply, written in each change's own transaction.
 
 Entries are compressed, because they contain both the old and the new objects. The leader
-periodically deletes all but the newest ``MOST_REVISIONS``.
+periodically deletes all but the newest ``MAX_REVISIONS``.
 """
 
 import asyncio
@@ -19,14 +19,14 @@ from msgspec.structs import replace
 from cilia.contracts.history import HistoryQuery, HistoryRow, PolicyHistory, PolicyRevision, PolicyStep
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Problem, ProblemCode
-from cilia.contracts.names import MOST_TEXT, TEXT_IN_WORDS, is_text
+from cilia.contracts.names import MAX_TEXT_LENGTH, TEXT_IN_WORDS, is_text
 from cilia.contracts.tables import is_policy_called
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Etcd, Op, Record, put
 
 log = logging.getLogger(__name__)
 
-MOST_REVISIONS: Final = 500
+MAX_REVISIONS: Final = 500
 PRUNE_SECONDS: Final = 60.0
 _DECODER: Final = msgspec.json.Decoder(PolicyRevision)
 
@@ -55,7 +55,7 @@ def check_text(field: str, text: str) -> None:
         Refused: Names the field.
     """
     if not is_text(text):
-        raise Refused(Problem(ProblemCode.INVALID, f"{field} must be {TEXT_IN_WORDS}", field, text[:MOST_TEXT]))
+        raise Refused(Problem(ProblemCode.INVALID, f"{field} must be {TEXT_IN_WORDS}", field, text[:MAX_TEXT_LENGTH]))
 
 
 def record_change(prefix: str, change: PolicyRevision) -> Op:
@@ -115,7 +115,7 @@ class History:
             raise HistoryTooShort(self._noun, query.revision, oldest)
         return PolicyHistory(tuple(map(_without_documents, found)) if query.brief else found, oldest)
 
-    async def prune(self, keep: int = MOST_REVISIONS) -> int:
+    async def prune(self, keep: int = MAX_REVISIONS) -> int:
         """Remove the oldest revisions beyond ``keep``; returns how many."""
         surplus = (await self._newest_first(keys_only=True))[keep:]
         await self.etcd.delete_many([record.key for record in surplus])

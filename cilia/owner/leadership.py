@@ -5,6 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, Protocol
 
+from cilia.aliases import keep_old_names
 from cilia.backoff import Backoff
 from cilia.cancellation import CLEANUP_SECONDS, end
 from cilia.contracts.keys import Keys
@@ -16,10 +17,10 @@ log = logging.getLogger(__name__)
 
 POLL_SECONDS: Final = 0.25
 FIRST_PAUSE_SECONDS: Final = 0.5
-LONGEST_PAUSE_SECONDS: Final = 2.0
+MAX_PAUSE_SECONDS: Final = 2.0
 
 
-def office(keys: Keys, service: str, replica: str) -> Compare:
+def leader_fence(keys: Keys, service: str, replica: str) -> Compare:
     """Return the condition that a replica leads its service, for etcd to check."""
     return value_is(keys.leader(service), replica.encode())
 
@@ -57,7 +58,7 @@ async def publish_while_elected(election: Elected, publishers: Sequence[TablePub
 
 async def run_while_elected(election: Elected, run: Callable[[], Awaitable[None]]) -> None:
     """Have ``run`` run in each term of this replica, again after Unavailable; until cancelled."""
-    backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+    backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
     while True:
         if not election.leading:
             await asyncio.sleep(POLL_SECONDS)
@@ -74,3 +75,6 @@ async def run_while_elected(election: Elected, run: Callable[[], Awaitable[None]
             await backoff.pause()
         finally:
             await end(running, again_seconds=CLEANUP_SECONDS)
+
+
+keep_old_names(__name__)

@@ -19,7 +19,7 @@ from cilia.contracts.ids import history_of
 from cilia.contracts.keys import Keys
 from cilia.contracts.principals import Role
 from cilia.errors import Unavailable
-from cilia.kvstore import Changes, Etcd, Record, Reset, Restored, Witnesses, replicate
+from cilia.kvstore import Changes, Etcd, Record, Reset, Restored, RestoreDetector, replicate
 from cilia.owner.formats import check_formats, format_keys, upgrade_format
 from cilia.owner.survivors import Survivors, write_survivors
 
@@ -30,7 +30,7 @@ OWNERS: Final = ("ipam", "identity")
 OWNERS_SECONDS: Final = 5.0
 """Time that they are given to write them again."""
 FIRST_PAUSE_SECONDS: Final = 0.05
-LONGEST_PAUSE_SECONDS: Final = 0.5
+MAX_PAUSE_SECONDS: Final = 0.5
 
 
 class Mirror:
@@ -48,7 +48,7 @@ class Mirror:
         self._heard = -inf
         self._taking_in = False
         self._expected = 0
-        self._witnesses = Witnesses()
+        self._detector = RestoreDetector()
 
     @property
     def epoch(self) -> int:
@@ -75,7 +75,7 @@ class Mirror:
             Restored: It isn't; a new history will begin.
             Unavailable: It doesn't answer.
         """
-        return await self._witnesses.check(self._etcd)
+        return await self._detector.check(self._etcd)
 
     async def follow(
         self, prefixes: Sequence[str], survivors: Survivors | None = None
@@ -90,14 +90,12 @@ class Mirror:
             Unavailable: etcd doesn't answer the first read.
             UnsupportedFormat: A newer release has written to etcd. That step is not yielded.
         """
-        keys, backoff = self._keys, Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        keys, backoff = self._keys, Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             try:
                 await self._enter_newest_history()
-                self._witnesses = Witnesses()
-                told = replicate(
-                    self._etcd, keys.root, (*prefixes, keys.histories, *format_keys(keys)), self._witnesses
-                )
+                self._detector = RestoreDetector()
+                told = replicate(self._etcd, keys.root, (*prefixes, keys.histories, *format_keys(keys)), self._detector)
                 async with aclosing(told) as steps:
                     async for step in steps:
                         check_formats(keys, _written(step))
@@ -163,7 +161,7 @@ class Mirror:
 
     async def _carry_over(self, survivors: Survivors | None) -> None:
         """Write down what survives, and the number of the history; wait until all owners have."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         until = self._clock() + OWNERS_SECONDS
         while True:
             try:

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-LONGEST_DATAGRAM: Final = 65_535
+MAX_DATAGRAM_BYTES: Final = 65_535
 PKTINFO_BYTES: Final = 20
 """``struct in6_pktinfo``: an address, and the index of a device."""
 SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33
-MOST_AT_ONCE: Final = 64
+MAX_CONCURRENT: Final = 64
 """Datagrams that are answered before others on the loop have their turn."""
 BUFFER_BYTES: Final = 1 << 23
 """Room for datagrams that wait for a processor with other work: the answers to all clients would be
@@ -58,9 +58,9 @@ class UdpEcho:
 
     def _answer(self) -> None:
         """Answer all that has come: one at a time would fall behind on a loop with other work."""
-        for _ in range(MOST_AT_ONCE):
+        for _ in range(MAX_CONCURRENT):
             try:
-                data, ancillary, _, sender = self._socket.recvmsg(LONGEST_DATAGRAM, socket.CMSG_SPACE(PKTINFO_BYTES))
+                data, ancillary, _, sender = self._socket.recvmsg(MAX_DATAGRAM_BYTES, socket.CMSG_SPACE(PKTINFO_BYTES))
             except BlockingIOError:
                 return
             came_to = [(level, kind, value[:16] + bytes(4)) for level, kind, value in ancillary]  # by any device

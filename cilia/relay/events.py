@@ -12,7 +12,7 @@ from cilia.relay.notices import Horizon, Listening, Loss, LossCause, NodeNotice,
 from cilia.relay.past import CHUNK
 from cilia.relay.query import FlowQuery
 
-MOST_RECALLED: Final = 100_000
+MAX_RECALLED: Final = 100_000
 """Events that are asked of all nodes together."""
 
 
@@ -25,7 +25,7 @@ async def agent_events(agents: Agents, query: FlowQuery) -> AsyncGenerator[list[
     nodes = query.wanted.nodes
     async with AsyncExitStack() as stack:
         coming = await stack.enter_async_context(agents.events()) if query.follow else None
-        most = MOST_RECALLED // max(1, len(nodes or agents.nodes()))
+        most = MAX_RECALLED // max(1, len(nodes or agents.nodes()))
         last = min(most, query.number) if query.is_backwards and not query.until_ns else most
         request = RecallEvents(last, query.since_ns)
         answers = await ask_all(agents, "events", request, AgentEvents, nodes) if query.looks_back else {}

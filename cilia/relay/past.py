@@ -22,7 +22,7 @@ from cilia.relay.agents import Agents, ask_all
 from cilia.relay.notices import Caveat, Horizon, Item, Loss, LossCause, NodeNotice, NodeState
 from cilia.relay.query import FlowQuery
 
-MOST_LAST: Final = 100_000
+MAX_LAST: Final = 100_000
 """Latest flows that one query gets: they are held, to be given the oldest first."""
 PAGES_FLOWS: Final = 20_000
 """Flows in one page of each node, all together; and as many again for pages that grow."""
@@ -65,7 +65,7 @@ class Past:
             Unavailable: The history fell silent midway.
         """
         query, found, count = self._query, list[Flow](), 0
-        number = min(query.number, MOST_LAST) if query.is_backwards else query.number
+        number = min(query.number, MAX_LAST) if query.is_backwards else query.number
         sources = await self._open()
         if self.silent:
             yield NodeNotice(NodeState.UNAVAILABLE, tuple(sorted(self.silent)))

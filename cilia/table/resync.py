@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
+from cilia.aliases import keep_old_names
 from cilia.backoff import Backoff
 from cilia.table.shards import ResyncReason
 
@@ -13,7 +14,7 @@ MAX_IN_FLIGHT: Final = 8
 CHUNK_SECONDS: Final = 3.0
 """Silence after which a request has failed: no chunk of its snapshot came for so long."""
 FIRST_PAUSE_SECONDS: Final = 0.05
-LONGEST_PAUSE_SECONDS: Final = 5.0
+MAX_PAUSE_SECONDS: Final = 5.0
 NEXT_BEACON_SECONDS: Final = 1.2
 """Time in which the next beacon comes, which clears most suspicions."""
 PROOF_SECONDS: Final = 30.0
@@ -52,7 +53,7 @@ class ResyncSchedule:
         for shard, reason in stale.items():
             known = self._requests.get(shard)
             if known is None or (known.deadline is None and reason.value < known.reason.value):
-                backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS, self._random.uniform)
+                backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, self._random.uniform)
                 due = now + self._random.uniform(*DELAY_SECONDS[reason])
                 self._requests[shard] = _Request(reason, due if known is None else min(due, known.due), backoff)
         for shard, request in self._requests.items():
@@ -90,3 +91,6 @@ class ResyncSchedule:
     def settle(self, shard: str) -> None:
         """Note that a request had its answer: another one of the shard begins anew."""
         self._requests.pop(shard, None)
+
+
+keep_old_names(__name__)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, Generic, TypeVar
 
+from cilia.aliases import keep_old_names
 from cilia.contracts.distribution import Beacon, Delta, SnapshotRequest
 from cilia.contracts.subjects import EVERY_SHARD
 from cilia.contracts.tables import Table
@@ -20,7 +21,7 @@ V = TypeVar("V")
 
 REQUEST_EVERY: Final = 8
 """Stale shards beyond which one request for all of them is cheaper."""
-MOST_ASKED: Final = 4096
+MAX_REQUESTED: Final = 4096
 """Shards that one request names; the others follow."""
 
 
@@ -141,8 +142,8 @@ class SubscribedShards(Generic[K, V]):
         known = self.shards.values()
         stale = [each for each in known if each.behind or each.suspect]
         if len(stale) > REQUEST_EVERY:
-            return ([each for each in stale if not each.complete] or stale)[:MOST_ASKED]
-        return [each for each in known if each.unproven][:MOST_ASKED]
+            return ([each for each in stale if not each.complete] or stale)[:MAX_REQUESTED]
+        return [each for each in known if each.unproven][:MAX_REQUESTED]
 
     def _all(self) -> Iterable[SubscribedShard[K, V]]:
         return (*self.shards.values(), self._rest) if self.every else self.shards.values()
@@ -168,3 +169,6 @@ def _reason(known: SubscribedShard[K, V]) -> ResyncReason:
     if not known.complete:
         return ResyncReason.NEW
     return ResyncReason.GAP if known.behind else ResyncReason.SUSPECT
+
+
+keep_old_names(__name__)

@@ -11,7 +11,7 @@ from contextlib import suppress
 from threading import Thread
 from typing import Any, Final
 
-from cilia.reach.echo import LONGEST_DATAGRAM, UdpEcho
+from cilia.reach.echo import MAX_DATAGRAM_BYTES, UdpEcho
 from cilia.reach.sockets import listen
 from laboratory.balancing.clients import reset_on_close
 from laboratory.balancing.manifests import TARGET_PORT
@@ -95,7 +95,7 @@ class _Server:
 
     def _read(self, opened: socket.socket, client: tuple[Any, ...]) -> None:
         with suppress(OSError):
-            if part := opened.recv(LONGEST_DATAGRAM):
+            if part := opened.recv(MAX_DATAGRAM_BYTES):
                 *questions, self._begun[opened] = (self._begun[opened] + part).split(b"\n")
                 for question in questions:
                     opened.sendall(self._answer(question + b"\n", client))

@@ -6,7 +6,7 @@ from contextlib import closing
 from itertools import cycle
 from typing import Final, NamedTuple
 
-from cilia.reach.echo import LONGEST_DATAGRAM
+from cilia.reach.echo import MAX_DATAGRAM_BYTES
 from laboratory.machine import Machine
 
 ANSWER_SECONDS: Final = 10.0
@@ -83,7 +83,7 @@ class Flow:
         self.socket.sendall(b"\n".rjust(size))
         heard = b""
         while not heard.endswith(b"\n"):
-            if not (part := self.socket.recv(LONGEST_DATAGRAM)):
+            if not (part := self.socket.recv(MAX_DATAGRAM_BYTES)):
                 raise ConnectionResetError("the backend hung up")
             heard += part
         if len(heard) < size:

@@ -23,11 +23,11 @@ from cilia.telemetry import TelemetryConfig
 
 LARGEST_MAP = 1 << 26
 """Entries; the kernel counts the bytes of a map in 32 bits."""
-LONGEST_PAUSE_SECONDS = 86_400
+MAX_PAUSE_SECONDS = 86_400
 """Pauses are counted in 32 bits, in ticks of a thousandth of a second or more."""
-MOST_EVENTS = 1_000_000
+MAX_EVENTS = 1_000_000
 """Reports per second; the programs count seconds of them, times ticks per second, in 32 bits."""
-MOST_SERIES = 16_384
+MAX_SERIES = 16_384
 """Series of flow metrics; the agent does nothing else while it writes them for a scrape."""
 MIN_MTU_BYTES, MAX_MTU_BYTES = 576, 65_535
 _DEVICE_NAME: Final = re.compile(r"[^\s/:]{1,15}\+?")
@@ -181,10 +181,8 @@ class HealthConfig(Struct, frozen=True, kw_only=True):
     """
 
     def __post_init__(self) -> None:
-        if self.period_seconds and not 0.1 <= self.period_seconds <= LONGEST_PAUSE_SECONDS:
-            _refuse(
-                "health.period_seconds", self.period_seconds, f"must be 0.1 to {LONGEST_PAUSE_SECONDS} seconds, or 0"
-            )
+        if self.period_seconds and not 0.1 <= self.period_seconds <= MAX_PAUSE_SECONDS:
+            _refuse("health.period_seconds", self.period_seconds, f"must be 0.1 to {MAX_PAUSE_SECONDS} seconds, or 0")
         if not 0.01 <= self.timeout_seconds <= 60:
             _refuse("health.timeout_seconds", self.timeout_seconds, "must be 0.01 to 60 seconds")
         if not 0 < self.port <= 65_535:
@@ -214,8 +212,8 @@ class FlowMetricsConfig(Struct, frozen=True, kw_only=True):
         for label in self.context:
             if label not in CONTEXT_LABELS:
                 _refuse("flow_metrics.context", label, f"must be one of {', '.join(CONTEXT_LABELS)}")
-        if not 0 <= self.most_series <= MOST_SERIES:
-            _refuse("flow_metrics.most_series", self.most_series, f"must be 0 to {MOST_SERIES} series")
+        if not 0 <= self.most_series <= MAX_SERIES:
+            _refuse("flow_metrics.most_series", self.most_series, f"must be 0 to {MAX_SERIES} series")
         if not self.sweep_seconds > 0:
             _refuse("flow_metrics.sweep_seconds", self.sweep_seconds, "must be above 0 seconds")
 
@@ -463,16 +461,16 @@ class Config(Struct, frozen=True, kw_only=True):
             _check_address("masquerade_exclude", cidr, ip_network)
         for address in self.barred:
             _check_address("barred", address, ip_address)
-        if not 0 <= self.trace_seconds <= LONGEST_PAUSE_SECONDS:
-            _refuse("trace_seconds", self.trace_seconds, f"must be 0 to {LONGEST_PAUSE_SECONDS} seconds")
+        if not 0 <= self.trace_seconds <= MAX_PAUSE_SECONDS:
+            _refuse("trace_seconds", self.trace_seconds, f"must be 0 to {MAX_PAUSE_SECONDS} seconds")
         for name in ("conntrack_sweep_seconds", "drift_seconds", "routes_refresh_seconds"):
-            if not 0 < getattr(self, name) <= LONGEST_PAUSE_SECONDS:
-                _refuse(name, getattr(self, name), f"must be above 0 and up to {LONGEST_PAUSE_SECONDS} seconds")
+            if not 0 < getattr(self, name) <= MAX_PAUSE_SECONDS:
+                _refuse(name, getattr(self, name), f"must be above 0 and up to {MAX_PAUSE_SECONDS} seconds")
         if not 0 < self.event_share <= 1:
             _refuse("event_share", self.event_share, "must be a fraction of a CPU core, above 0 and up to 1")
         for name in ("event_limit", "node_event_limit"):
-            if not 0 <= getattr(self, name) <= MOST_EVENTS:
-                _refuse(name, getattr(self, name), f"must be 0 to {MOST_EVENTS} events per second")
+            if not 0 <= getattr(self, name) <= MAX_EVENTS:
+                _refuse(name, getattr(self, name), f"must be 0 to {MAX_EVENTS} events per second")
         try:
             node_labels(self.labels)
         except BadLabel as error:

@@ -34,8 +34,8 @@ from services.identity.numbers import pick_number
 
 ATTEMPTS: Final = 12
 FIRST_PAUSE_SECONDS: Final = 0.002
-LONGEST_PAUSE_SECONDS: Final = 0.1
-MOST_RECENT: Final = 4096
+MAX_PAUSE_SECONDS: Final = 0.1
+MAX_RECENT: Final = 4096
 """Numbers that were found in etcd and are remembered until the cache has long heard of them."""
 
 Use = Callable[[Identity], Op]
@@ -125,7 +125,7 @@ class Allocator:
     def _remember(self, canonical: str, number: Identity) -> None:
         self._recent.pop(canonical, None)
         self._recent[canonical] = number
-        if len(self._recent) > MOST_RECENT:
+        if len(self._recent) > MAX_RECENT:
             del self._recent[next(iter(self._recent))]
 
     async def _attempt_until_done(
@@ -133,7 +133,7 @@ class Allocator:
     ) -> tuple[Identity, Revision]:
         known = self._number_of(canonical)
         lost: set[Identity] = set()
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS, self.random.uniform)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, self.random.uniform)
         for _ in range(ATTEMPTS):
             number = self._free_number(lost) if known is None or self.cache.is_stray(known) else known
             outcome = await self.etcd.txn(self._transaction(number, canonical, use, member, known=known))

@@ -63,7 +63,7 @@ from services.identity.numbers import reserved_identity
 WORKLOAD_SOURCES: Final = frozenset({DEFAULT_SOURCE, "container"})
 """Sources of the labels that workloads have by themselves or by their namespace."""
 
-MOST_NAMED_PORTS: Final = 256
+MAX_NAMED_PORTS: Final = 256
 
 WORKLOAD_RESERVED: Final = frozenset({Reserved.INIT.label, Reserved.HEALTH.label})
 
@@ -258,9 +258,9 @@ def check_endpoint(row: Endpoint) -> None:
         raise BadField("endpoint.namespace", row.namespace, f"a namespace must consist of {LABEL_IN_WORDS}")
     if row.name and not is_subdomain(row.name):
         raise BadField("endpoint.name", row.name, f"an endpoint name must consist of {SUBDOMAIN_IN_WORDS}")
-    if len(row.named_ports) > MOST_NAMED_PORTS:
+    if len(row.named_ports) > MAX_NAMED_PORTS:
         raise BadField(
-            "endpoint.named_ports", str(len(row.named_ports)), f"at most {MOST_NAMED_PORTS} named ports are allowed"
+            "endpoint.named_ports", str(len(row.named_ports)), f"at most {MAX_NAMED_PORTS} named ports are allowed"
         )
     for name, protocol, port in row.named_ports:  # each becomes a label, in which ";" would begin another
         if not (is_label(name.lower()) and is_label(protocol.lower()) and 1 <= port <= 65_535):

@@ -12,7 +12,7 @@ from cilia.contracts.tables import NODES, POOLS, STALE_NODES
 from cilia.lifecycle import run_service
 from cilia.metrics import Metrics
 from cilia.owner.informer import Informer
-from cilia.owner.leadership import office, run_while_elected
+from cilia.owner.leadership import leader_fence, run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
@@ -49,7 +49,7 @@ async def run(config: Config) -> None:
             keys=keys,
             cache=cache,
             removal=removal,
-            office=office(keys, "ipam", config.replica),
+            leader_fence=leader_fence(keys, "ipam", config.replica),
             stale_seconds=config.stale_seconds,
             dead_seconds=config.dead_seconds,
         )

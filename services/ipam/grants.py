@@ -41,7 +41,7 @@ from services.ipam.pools import AddressPool, check_assigned, choose_block
 
 ATTEMPTS: Final = 20
 FIRST_PAUSE_SECONDS: Final = 0.002
-LONGEST_PAUSE_SECONDS: Final = 0.1
+MAX_PAUSE_SECONDS: Final = 0.1
 
 _NODE: Final = msgspec.json.Decoder(Node)
 _ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
@@ -367,7 +367,7 @@ class Grants:
         return pool
 
     def _backoff(self) -> Backoff:
-        return Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS, self.random.uniform)
+        return Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, self.random.uniform)
 
 
 def _check_unused(cidr: str, endpoints: Iterable[Endpoint]) -> None:

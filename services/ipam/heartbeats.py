@@ -47,7 +47,7 @@ class Heartbeats:
     """Listener to heartbeats. ``run`` is for the elected replica, for as long as it is that.
 
     Attributes:
-        office: Condition under which this replica is the elected one, for etcd to check.
+        leader_fence: Condition under which this replica is the elected one, for etcd to check.
         stale_seconds, dead_seconds: See :class:`Liveness`.
     """
 
@@ -56,7 +56,7 @@ class Heartbeats:
     keys: Keys
     cache: IpamCache
     removal: Removal
-    office: Compare
+    leader_fence: Compare
     stale_seconds: float
     dead_seconds: float
     clock: Callable[[], float] = time.monotonic
@@ -141,9 +141,9 @@ class Heartbeats:
             case Stale(node, seconds):
                 since_ns = self.wall_ns() - int(seconds * 1e9)
                 mark = put(key, msgspec.json.encode(Staleness(since_ns, self.dead_seconds)))
-                return Txn((self.office, present(self.keys.node(node)), absent(key)), (mark,))
+                return Txn((self.leader_fence, present(self.keys.node(node)), absent(key)), (mark,))
             case Fresh():
-                return Txn((self.office, present(key)), (delete(key),))
+                return Txn((self.leader_fence, present(key)), (delete(key),))
             case _:
                 assert_never(step)
 
@@ -151,7 +151,7 @@ class Heartbeats:
         mark = self.cache.stale.get(dead.node)
         if mark is None:
             return
-        conditions = (self.office, unchanged(self.keys.stale_node(dead.node), mark.revision))
+        conditions = (self.leader_fence, unchanged(self.keys.stale_node(dead.node), mark.revision))
         removed = await self.removal.remove(dead.node, conditions=conditions)
         if removed is None:
             return

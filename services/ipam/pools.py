@@ -17,11 +17,11 @@ from services.ipam.ranges import BlockRange, Network, lies_in
 
 SMALLEST_BLOCK_BITS: Final = 2
 """A block holds at least four addresses: its network's, the gateway's, and some pods'."""
-MOST_NODE_ADDRESSES: Final = 4096
+MAX_NODE_ADDRESSES: Final = 4096
 """Addresses of a pool that one node gets: more than it has pods, and few enough that a compromised
 agent leaves others some.
 """
-LEAST_SHARE: Final = 16
+MIN_SHARE: Final = 16
 """Blocks of a pool that a node gets in any case, however large they are."""
 
 
@@ -81,7 +81,7 @@ class AddressPool:
     @property
     def share(self) -> int:
         """Most blocks that one node gets."""
-        return max(LEAST_SHARE, MOST_NODE_ADDRESSES >> (self.networks[0].max_prefixlen - self.block_prefix))
+        return max(MIN_SHARE, MAX_NODE_ADDRESSES >> (self.networks[0].max_prefixlen - self.block_prefix))
 
     def offers(self, cidr: str) -> bool:
         """Tell whether a block of this pool is one that nodes get without asking for an address."""

@@ -20,7 +20,7 @@ from services.ipam.errors import NodeLives, NoSuchPool, TooContended
 
 ATTEMPTS: Final = 20
 FIRST_PAUSE_SECONDS: Final = 0.002
-LONGEST_PAUSE_SECONDS: Final = 0.1
+MAX_PAUSE_SECONDS: Final = 0.1
 BLOCKS_AT_ONCE: Final = 64
 """Blocks that one transaction frees; a node that has more loses them piece by piece."""
 
@@ -72,7 +72,7 @@ class Removal:
         Raises:
             TooContended, Unavailable: Try again.
         """
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS, self.random.uniform)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, self.random.uniform)
         for _ in range(ATTEMPTS):
             found = await self.etcd.get(self.keys.node(node))
             if found is None:

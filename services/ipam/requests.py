@@ -9,7 +9,7 @@ from typing import Final
 
 from cilia.calls import Calls
 from cilia.contracts.ipam import (
-    MOST_NODE_ADDRESSES,
+    MAX_NODE_ADDRESSES,
     DrainNode,
     Granted,
     GrowBlocks,
@@ -82,8 +82,8 @@ class Requests:
     async def tell_addresses(self, request: TellAddresses) -> Revised:
         """Enter the addresses of a node's devices."""
         _check_name("node", request.node)
-        if len(request.addresses) > MOST_NODE_ADDRESSES:
-            raise BadField("addresses", str(len(request.addresses)), f"at most {MOST_NODE_ADDRESSES} are allowed")
+        if len(request.addresses) > MAX_NODE_ADDRESSES:
+            raise BadField("addresses", str(len(request.addresses)), f"at most {MAX_NODE_ADDRESSES} are allowed")
         for address in request.addresses:
             _check_address("addresses", address)
         return Revised(await self.grants.tell_addresses(request.node, request.incarnation, request.addresses))

@@ -23,7 +23,7 @@ from services.kubernetes.fitness import Fitness
 from services.kubernetes.imports.subsystem import Imports
 from services.kubernetes.node import read_node
 from services.kubernetes.nodes.subsystem import Nodes
-from services.kubernetes.term import Work, in_office
+from services.kubernetes.term import Work, while_leading
 from services.kubernetes.watches import Watches
 from services.kubernetes.workloads.subsystem import Workloads
 
@@ -41,7 +41,7 @@ async def run(config: Config) -> None:
                 **following,
                 "fitness": lambda: fitness.run(resources.bus),
                 "etcd": lambda: _follow_etcd(resources, ready),
-                **{name: in_office(resources, client, work) for name, work in elected.items()},
+                **{name: while_leading(resources, client, work) for name, work in elected.items()},
             }
             owner = Owner(
                 resources=resources,

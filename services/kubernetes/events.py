@@ -16,9 +16,9 @@ from services.kubernetes.api.writer import Writer
 
 log = logging.getLogger(__name__)
 
-MOST_WAITING: Final = 1024
-MOST_MESSAGE: Final = 1024
-MOST_NAME: Final = 200
+MAX_WAITING: Final = 1024
+MAX_MESSAGE_LENGTH: Final = 1024
+MAX_NAME_LENGTH: Final = 200
 """Characters of an object's name that stand in its Event's, which has 253 at most."""
 AWAY_SECONDS: Final = 2.0
 
@@ -46,8 +46,8 @@ class Events:
             occasion: Tells it from other warnings of that reason, such as the object's generation.
         """
         digest = hashlib.sha256(f"{about.uid}/{reason}/{occasion}".encode()).hexdigest()[:16]
-        name, namespace = f"{about.name[:MOST_NAME].rstrip('.-')}.{digest}", about.namespace or "default"
-        if len(self._waiting) >= MOST_WAITING and (namespace, name) not in self._waiting:
+        name, namespace = f"{about.name[:MAX_NAME_LENGTH].rstrip('.-')}.{digest}", about.namespace or "default"
+        if len(self._waiting) >= MAX_WAITING and (namespace, name) not in self._waiting:
             self.dropped += 1
             return
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
@@ -57,7 +57,7 @@ class Events:
             "involvedObject": {"apiVersion": resource.api_version, "kind": resource.kind, **involved},
             "type": "Warning",
             "reason": reason,
-            "message": message[:MOST_MESSAGE],
+            "message": message[:MAX_MESSAGE_LENGTH],
             "source": {"component": "cilia"},
             "firstTimestamp": now,
             "lastTimestamp": now,

@@ -32,7 +32,7 @@ Work = Callable[[Term], Awaitable[None]]
 """The work of a subsystem. It runs until it is cancelled, and restarts after Unavailable."""
 
 
-def in_office(resources: Resources, client: Client, work: Work) -> Loop:
+def while_leading(resources: Resources, client: Client, work: Work) -> Loop:
     """Return the loop that does a subsystem's work in each of this replica's terms."""
     election = resources.election
 

@@ -35,7 +35,7 @@ from cilia.policy.errors import BadPolicy
 from services.loadbalancer.changes.marks import is_stand_in, judge_health, plan_mark, plan_quarantines
 from services.loadbalancer.changes.plan import OVERHEAD, plan_objects
 from services.loadbalancer.changes.store import Store
-from services.loadbalancer.changes.warnings import MOST_WARNINGS
+from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from services.loadbalancer.config import Config
 from services.loadbalancer.errors import Missing
 from services.loadbalancer.informer import Informer
@@ -75,7 +75,7 @@ class Requests:
         cause = replace(cause, applied_ns=time.time_ns())
         planner = partial(plan_objects, self.config, objects, author=request.author)
         changed = await self.store.change(planner, cause, dry_run=request.dry_run, fence=request.fence)
-        return replace(changed, warnings=(*warnings[:MOST_WARNINGS], *changed.warnings))
+        return replace(changed, warnings=(*warnings[:MAX_WARNINGS], *changed.warnings))
 
     async def delete(self, request: DeleteServices) -> ServicesChanged:
         """Remove objects, all or none."""

@@ -23,7 +23,7 @@ from services.loadbalancer.informer import Informer
 
 log = logging.getLogger(__name__)
 
-LONGEST_SECONDS: Final = 60.0
+MAX_SECONDS: Final = 60.0
 ASK_SECONDS: Final = 1.0
 PAUSE_SECONDS: Final = 0.25
 QUESTIONS: Final = 256
@@ -46,7 +46,7 @@ class Waiter:
         revision, asked_ns = request.revision, time.time_ns()
         with ExitStack() as stack:
             try:
-                async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), LONGEST_SECONDS)):
+                async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), MAX_SECONDS)):
                     revision = await self._reach(revision)
                     stack.enter_context(self._wanting(revision))
                     await self._wait_for_nodes(revision)

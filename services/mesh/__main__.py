@@ -11,7 +11,7 @@ from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
 from cilia.lifecycle import Loop, run_service
 from cilia.metrics import Metrics
 from cilia.owner.informer import Informer
-from cilia.owner.leadership import office, run_while_elected
+from cilia.owner.leadership import leader_fence, run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
@@ -33,21 +33,21 @@ async def run(config: Config) -> None:
     cache = MeshCache(keys, config)
     shares = Shares(cache.choice)
     async with open_resources("mesh", config) as resources:
-        bus, etcd, leads = resources.bus, resources.etcd, office(keys, "mesh", config.replica)
+        bus, etcd, leads = resources.bus, resources.etcd, leader_fence(keys, "mesh", config.replica)
         tables = (TablePublisher(bus, CLUSTERS), TablePublisher(bus, REMOTE_NODES))
         informer = Informer(resources.mirror, cache.prefixes, cache, tables, cache.survivors)
         exporter = Exporter(
             etcd=etcd,
             keys=keys,
             config=config,
-            office=leads,
+            leader_fence=leads,
             backlog=cache.choice.backlog,
             shares=shares,
             revision=lambda: tables[0].changelog.sequence,
             is_numbered=lambda: cache.membership.numbering.cluster_id > 0,
             is_current=lambda: not resources.vitals.ailment(),
         )
-        imports = Imports(etcd=etcd, keys=keys, config=config, cache=cache, office=leads)
+        imports = Imports(etcd=etcd, keys=keys, config=config, cache=cache, leader_fence=leads)
         reporter = Reporter(bus, config, cache, imports.reports)
         imports.measure(metrics)
         exporter.measure(metrics)

@@ -12,8 +12,8 @@ from cilia.contracts.messages import Problem, ProblemCode
 from cilia.errors import Refused
 from cilia.mesh.claims import SHOWN
 
-MOST_ENDPOINTS: Final = 16
-MOST_SECONDS: Final = 366 * 86_400
+MAX_ENDPOINTS: Final = 16
+MAX_SECONDS: Final = 366 * 86_400
 _ENDPOINT: Final = re.compile(r"(?!unix:)([A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):(?P<port>[0-9]{1,5})")
 
 
@@ -29,7 +29,7 @@ def check_seconds(field: str, seconds: float) -> None:
     Raises:
         Refused: Names the field.
     """
-    if not 0 <= seconds <= MOST_SECONDS:
+    if not 0 <= seconds <= MAX_SECONDS:
         raise _invalid(field, f"{seconds:g}", "must be between 0 and a year")
 
 
@@ -40,8 +40,8 @@ def check_connect(request: Connect) -> None:
         Refused: Names the field.
     """
     remote = request.remote
-    if not 0 < len(remote.endpoints) <= MOST_ENDPOINTS:
-        raise _invalid("endpoints", str(len(remote.endpoints)), f"must list 1 to {MOST_ENDPOINTS} etcd members")
+    if not 0 < len(remote.endpoints) <= MAX_ENDPOINTS:
+        raise _invalid("endpoints", str(len(remote.endpoints)), f"must list 1 to {MAX_ENDPOINTS} etcd members")
     for endpoint in remote.endpoints:
         if not is_endpoint(endpoint):
             raise _invalid("endpoints", endpoint.rpartition("@")[2][:SHOWN], "must each be host:port")

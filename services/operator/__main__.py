@@ -13,7 +13,7 @@ from cilia.contracts.tables import FINDINGS
 from cilia.lifecycle import run_service
 from cilia.metrics import Metrics
 from cilia.owner.informer import Informer
-from cilia.owner.leadership import office, run_while_elected
+from cilia.owner.leadership import leader_fence, run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
@@ -41,7 +41,7 @@ async def run(config: Config) -> None:
             cache=cache,
             certificates=certificates,
             config=config,
-            office=office(keys, "operator", config.replica),
+            leader_fence=leader_fence(keys, "operator", config.replica),
             compaction=CompactionMonitor(etcd, keys.progress("operator"), asyncio.get_running_loop().time),
         )
         metrics.gauge(

@@ -38,8 +38,8 @@ class Rounds:
     """Looks at the cluster. ``run`` is for the elected replica.
 
     Attributes:
-        office: Condition under which this replica is the elected one, for etcd to check: a leader
-            that hung and is succeeded writes nothing.
+        leader_fence: Condition that this replica leads, for etcd to check. It keeps a stalled
+            leader from writing after another replica has taken over.
     """
 
     bus: Bus
@@ -48,7 +48,7 @@ class Rounds:
     cache: OperatorCache
     certificates: Certificates
     config: Config
-    office: Compare
+    leader_fence: Compare
     wall_ns: Callable[[], int] = time.time_ns
     compaction: CompactionMonitor | None = None
 
@@ -84,7 +84,7 @@ class Rounds:
         for name, finding in list(changes(found, self.cache.findings, self.wall_ns())):
             key = self.keys.finding(name)
             act = delete(key) if finding is None else put(key, msgspec.json.encode(finding))
-            if (await self.etcd.txn(Txn((self.office,), (act,)))).succeeded:
+            if (await self.etcd.txn(Txn((self.leader_fence,), (act,)))).succeeded:
                 log.warning("%s: %s", name, finding.text if finding else "resolved")
 
     async def _look_at_pools(self) -> Found:

@@ -18,7 +18,7 @@ from cilia.contracts.labels import NAMESPACE, cluster_in, cluster_label
 from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import protocol_name
 
-MOST_ON_A_PAGE: Final = 1000
+MAX_PER_PAGE: Final = 1000
 MAKE_ROOM: Final = 50
 """Flows of which one goes when there are too many, so that finding the oldest costs each little."""
 
@@ -75,7 +75,7 @@ class FlowTable:
 
     def page(self, query: ListFlows) -> FlowPage:
         """Return the flows that a query means, in the order of their keys."""
-        limit = min(max(query.limit, 1), MOST_ON_A_PAGE)
+        limit = min(max(query.limit, 1), MAX_PER_PAGE)
         keys = list(islice(self._matching(query), limit + 1))
         flows = tuple(self.rows[key] for key in keys[:limit])
         return FlowPage(flows, keys[limit - 1] if len(keys) > limit else "", self.since_ns, self.evicted)

@@ -16,7 +16,7 @@ from tests.chaos.world import Role, Rule
 
 FAULTS_SECONDS: Final = 14.0
 """Time of a round in which faults and changes begin."""
-MOST_FAULTS: Final = 7
+MAX_FAULTS: Final = 7
 SHORT_SECONDS: Final = (0.2, 1.5)
 LONG_SECONDS: Final = (7.0, 11.0)
 """Longer than every timer of the driver's cluster: a silent node is stale after 2 s, a leader
@@ -117,7 +117,7 @@ class Shape:
 def plan_round(seed: int, number: int, kinds: Collection[Kind], shape: Shape) -> tuple[Act, ...]:
     """Return the acts of a round in order."""
     chance = Random(f"{seed}/{number}")
-    faults = [_fault(chance, sorted(kinds), shape) for _ in range(chance.randint(1, MOST_FAULTS) if kinds else 0)]
+    faults = [_fault(chance, sorted(kinds), shape) for _ in range(chance.randint(1, MAX_FAULTS) if kinds else 0)]
     changes = [_change(chance, shape) for _ in range(chance.randint(6, 20))]
     acts = [Act(round(chance.uniform(0, FAULTS_SECONDS), 2), what) for what in (*faults, *changes)]
     return tuple(sorted(acts, key=lambda act: act.at))

@@ -20,7 +20,7 @@ from cilia.errors import NoResponders, Unavailable
 from cilia.notify import Broadcast
 
 R = TypeVar("R")
-MOST_BYTES = 1_048_576
+MAX_BYTES = 1_048_576
 
 
 @dataclass(frozen=True)
@@ -123,7 +123,7 @@ class FakeBus(Bus):
         await self._broker.route(Sent(subject, payload, reply, headers))
 
     def check_size(self, what: str, payload: bytes, headers: Mapping[str, str] | None = None) -> None:
-        require_fit(what, payload, headers, MOST_BYTES)
+        require_fit(what, payload, headers, MAX_BYTES)
 
     async def subscribe(self, subject: str, deliver: Deliver, *, queue: str = "") -> Subscription:
         made = _Subscription(tuple(subject.split(".")), deliver, queue, self)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
-from cilia.policy.language.parse import MOST_RULES
+from cilia.policy.language.parse import MAX_RULES
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.wait import wait_until
 from services.kubernetes.api.client import Request, connect_api
@@ -95,7 +95,7 @@ async def test_a_slip_is_refused_with_its_place(api: Writer, fields: Json, words
 
 
 async def test_the_largest_policy_is_within_the_servers_budget(api: Writer) -> None:
-    rules = [{"fromEntities": ["host"], "toPorts": [{"ports": [{"port": port + 1}]}]} for port in range(MOST_RULES)]
+    rules = [{"fromEntities": ["host"], "toPorts": [{"ports": [{"port": port + 1}]}]} for port in range(MAX_RULES)]
     largest = POLICY | {"spec": SOUND | {"ingress": rules}}
     assert not corpus.refusal(largest)
     assert isinstance(await offer(api, largest), dict)

@@ -13,7 +13,7 @@ MEDIAN_FILE: Final = 120
 LARGE_FILE: Final = 350
 """Lines that 95 of 100 files don't exceed; models of this code have a few giants, and so may we."""
 LARGE_SHARE: Final = 0.95
-LONGEST_FUNCTION: Final = 60
+MAX_FUNCTION_LINES: Final = 60
 """Lines of the longest function: one screen."""
 
 
@@ -22,8 +22,8 @@ def faults(figures: Figures) -> Iterator[str]:
     yield from _sizes("files", figures.files.values())
     yield from _sizes("test files", figures.test_files.values())
     for each in figures.functions:
-        if each.lines > LONGEST_FUNCTION:
-            yield f"{each.path}:{each.line}: {each.name} has {each.lines} lines, more than {LONGEST_FUNCTION}"
+        if each.lines > MAX_FUNCTION_LINES:
+            yield f"{each.path}:{each.line}: {each.name} has {each.lines} lines, more than {MAX_FUNCTION_LINES}"
     for copy in figures.copies:
         places = f"{copy.first}:{copy.first_line}: and {copy.second}:{copy.second_line}"
         yield f"{places} share {copy.lines} lines of code, more than {LONGEST}"

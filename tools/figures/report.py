@@ -27,8 +27,8 @@ def _rows(figures: Figures) -> Iterator[tuple[str, str, str]]:
         yield f"{name}: largest", f"{max(files.values(), default=0)}", ""
     sizes = [each.lines for each in figures.functions]
     yield "functions: median lines", f"{percentile(sizes, 0.5)}", ""
-    yield "functions: longest", f"{max(sizes, default=0)}", f"{limits.LONGEST_FUNCTION}"
-    yield "functions too long", f"{sum(size > limits.LONGEST_FUNCTION for size in sizes)}", "0"
+    yield "functions: longest", f"{max(sizes, default=0)}", f"{limits.MAX_FUNCTION_LINES}"
+    yield "functions too long", f"{sum(size > limits.MAX_FUNCTION_LINES for size in sizes)}", "0"
     yield "contracts kept", f"{figures.contracts.kept}" if figures.contracts else "?", ""
     yield "contracts broken", f"{figures.contracts.broken}" if figures.contracts else "?", "0"
     yield "import cycles", f"{len(figures.cycles)}", "0"
@@ -73,6 +73,6 @@ def as_json(now: Figures, base: Figures | None = None) -> str:
 def _plain(figures: Figures) -> dict[str, object]:
     plain: dict[str, object] = msgspec.to_builtins(figures)
     plain["functions"] = [
-        msgspec.to_builtins(each) for each in figures.functions if each.lines > limits.LONGEST_FUNCTION
+        msgspec.to_builtins(each) for each in figures.functions if each.lines > limits.MAX_FUNCTION_LINES
     ]
     return {"rows": {name: value for name, (value, _) in rows(figures).items()}, **plain}

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 import type { Box } from "../src/map/geometry.ts";
-import { fold, type Graph, MOST_EDGES, MOST_IN_GROUP, MOST_NAMESPACES } from "../src/map/graph.ts";
+import { fold, type Graph, MAX_EDGES, MAX_IN_GROUP, MAX_NAMESPACES } from "../src/map/graph.ts";
 import { layOut } from "../src/map/layout.ts";
 import type { Link, Verdict } from "../src/messages.ts";
 import { bytes } from "../src/words.ts";
@@ -23,7 +23,7 @@ test("many workloads fold into namespaces, with their drops and volumes", () => 
 test("in a big namespace a workload with drops keeps its card, and the rest is counted", () => {
   const graph = fold(MANY, [], "a/", []);
   assert.ok(ids(graph).includes("a/late"));
-  assert.equal(graph.cards.find((card) => card.kind === "rest")!.members, 101 - MOST_IN_GROUP);
+  assert.equal(graph.cards.find((card) => card.kind === "rest")!.members, 101 - MAX_IN_GROUP);
 });
 
 test("entities that a node makes up are bounded too", () => {
@@ -33,7 +33,7 @@ test("entities that a node makes up are bounded too", () => {
     "",
     [],
   );
-  assert.equal(graph.cards.length, MOST_IN_GROUP + 1);
+  assert.equal(graph.cards.length, MAX_IN_GROUP + 1);
 });
 
 test("a focus leaves a workload and its neighbours", () => {
@@ -48,7 +48,7 @@ test("a mesh of many namespaces is bounded, and says so", () => {
     "",
     [],
   );
-  assert.deepEqual([graph.cards.length, graph.edges.length, graph.hiddenEdges], [MOST_NAMESPACES + 1, MOST_EDGES, 500]);
+  assert.deepEqual([graph.cards.length, graph.edges.length, graph.hiddenEdges], [MAX_NAMESPACES + 1, MAX_EDGES, 500]);
   const { width, height } = layOut({
     cards: graph.cards.map((card) => [card.id, ""]),
     edges: graph.edges.map((edge) => [edge.id, edge.source, edge.target]),

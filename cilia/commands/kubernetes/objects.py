@@ -10,7 +10,7 @@ from cilia.errors import BadInput, Unknown
 T = TypeVar("T")
 
 CONTROL_PLANE: Final = "node-role.kubernetes.io/control-plane"
-MOST_CHOSEN: Final = 3
+MAX_CHOSEN: Final = 3
 TAINT: Final = "node.cilium.io/agent-not-ready"
 CONDITION: Final = "NetworkUnavailable"
 
@@ -100,7 +100,7 @@ def choose_control_plane(nodes: Sequence[Node], named: Sequence[str]) -> list[di
     """
     by_name = {node.metadata.name: node for node in nodes}
     own = [name for name, node in by_name.items() if CONTROL_PLANE in node.metadata.labels]
-    chosen = dict.fromkeys(named or sorted(own or by_name)[:MOST_CHOSEN])
+    chosen = dict.fromkeys(named or sorted(own or by_name)[:MAX_CHOSEN])
     for name in chosen:
         if name not in by_name:
             raise Unknown("node", name, by_name)

@@ -22,7 +22,7 @@ COLUMNS: Final = {"TIME": 12, "NODE": 10, "SOURCE": 30, "DESTINATION": 30, "PACK
 NARROW_COLUMNS: Final = {"TIME": 12, "SOURCE": 21, "DESTINATION": 21, "VERDICT": 0}
 NARROW: Final = 140
 """Width below which a terminal gets fewer columns."""
-LEAST_REST: Final = 12
+MIN_REST: Final = 12
 REMEMBERED: Final = 64
 """Commands of ``explain`` that are not printed again."""
 
@@ -99,7 +99,7 @@ class FlowPrinter:
             cells[-1] = " ".join(texts[-2:])
         widths = [*columns.values()]
         if width:
-            widths[-1] = max(width - sum(widths) - len(GAP) * (len(widths) - 1), LEAST_REST)
+            widths[-1] = max(width - sum(widths) - len(GAP) * (len(widths) - 1), MIN_REST)
         else:
             widths = [max(least, len(cell)) for least, cell in zip(widths, cells, strict=True)]
         if not self.printed:

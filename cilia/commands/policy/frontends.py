@@ -15,7 +15,7 @@ from cilia.contracts.services import BACKENDS, SERVICES, Backend, BackendKey, Se
 from cilia.errors import BadInput, Failure
 from cilia.policy.explain.packet import read_port
 
-MOST_JUDGED: Final = 256
+MAX_EVALUATED: Final = 256
 
 
 class Frontend(NamedTuple):
@@ -62,11 +62,11 @@ async def explain_in_cluster(session: Session, request: ExplainFlow) -> Explaine
     )
     if not backends:
         raise NoBackend(frontend.name, request.port)
-    if len(backends) > MOST_JUDGED:
-        warn(f"only the first {MOST_JUDGED} of {len(backends)} backends are evaluated")
+    if len(backends) > MAX_EVALUATED:
+        warn(f"only the first {MAX_EVALUATED} of {len(backends)} backends are evaluated")
     protocol = protocol_name(frontend.service.ports[frontend.place].protocol)
     judged = [
-        await _judge(session, request, address, f"{port}/{protocol}") for address, port, _ in backends[:MOST_JUDGED]
+        await _judge(session, request, address, f"{port}/{protocol}") for address, port, _ in backends[:MAX_EVALUATED]
     ]
     verdicts = tuple(BackendVerdict(*backend, each.allowed) for backend, each in zip(backends, judged, strict=False))
     return replace(min(judged, key=lambda each: each.allowed), service=frontend.name, backends=verdicts)

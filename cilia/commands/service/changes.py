@@ -3,7 +3,7 @@
 import argparse
 from functools import partial
 
-from cilia.balancing.fields import MOST_WEIGHT
+from cilia.balancing.fields import MAX_WEIGHT
 from cilia.balancing.manifests import ServiceManifests
 from cilia.balancing.warnings import object_warnings
 from cilia.commands.arguments import Nouns, add_namespace, command, parse_number, qualify
@@ -64,7 +64,7 @@ def add_verbs(verbs: Nouns) -> None:
     mark.add_argument("--state", choices=MARKS, metavar="STATE", help=f"{', '.join(MARKS)}; active clears the override")
     mark.add_argument(
         "--weight",
-        type=partial(parse_number, MOST_WEIGHT),
+        type=partial(parse_number, MAX_WEIGHT),
         help="relative share of new flows; the normal weight is 100",
     )
     mark.set_defaults(dry_run="none")

@@ -27,7 +27,7 @@ from cilia.contracts.loadbalancer import ServiceTraced, TracedBackend, TraceServ
 from cilia.contracts.protocols import protocol_name
 from cilia.errors import BadInput
 
-MOST_JUDGED = 16
+MAX_EVALUATED = 16
 """Backends, the likeliest, about which policy is asked."""
 
 
@@ -105,7 +105,7 @@ async def _find_flow(arguments: argparse.Namespace, session: Session) -> tuple[C
 
 async def _judge(session: Session, flow: TraceService, backends: Sequence[TracedBackend]) -> list[JudgedBackend]:
     judged = [JudgedBackend(**asdict(each), is_hairpin=each.address == flow.source) for each in backends]
-    for index, each in enumerate(judged[:MOST_JUDGED]):
+    for index, each in enumerate(judged[:MAX_EVALUATED]):
         if each.is_hairpin:
             continue
         port = f"{each.port}/{protocol_name(flow.protocol)}"
@@ -127,8 +127,8 @@ def _print_trace(output: Output, result: ServiceTrace) -> None:
     for each in backends:
         if each.why_not not in ("", each.state):
             say(f"skipped {each.pod or each.address}{each.cluster and f' of {each.cluster}'}: {each.why_not}")
-    if len(backends) > MOST_JUDGED:
-        note(f"policy was evaluated for the first {MOST_JUDGED} backends; use 'cilia policy explain' for the others")
+    if len(backends) > MAX_EVALUATED:
+        note(f"policy was evaluated for the first {MAX_EVALUATED} backends; use 'cilia policy explain' for the others")
     if verdicts := [each.policy for each in backends if each.chance and each.policy]:
         say("\n".join(("", *describe_explanation(min(verdicts, key=lambda each: each.allowed)))))
 

@@ -9,7 +9,7 @@ from cilia.contracts.services import Affinity, Algorithm, Balancing, Service, Se
 
 OURS = "(this)"
 """Word for this cluster among remote ones; no name has brackets."""
-MOST_NAMED = 4
+MAX_NAMED = 4
 
 
 def describe_port(port: ServicePort) -> str:
@@ -66,7 +66,7 @@ def describe_reach(chosen: Balancing, clusters: Collection[str]) -> str:
     """Return the clusters in which a global service has backends; ours is the empty name."""
     if not chosen.is_global:
         return "-"
-    if len(clusters) > MOST_NAMED:
+    if len(clusters) > MAX_NAMED:
         return f"{len(clusters)} clusters"
     return ",".join(each or OURS for each in sorted(clusters)) or "none"
 

@@ -25,7 +25,7 @@ from cilia.contracts.agent import AgentStatus
 from cilia.errors import Unavailable
 
 PAUSE_SECONDS: Final = 1.0
-MOST_ROWS: Final = 30
+MAX_ROWS: Final = 30
 """Rows of each table, unless all are asked for."""
 
 
@@ -94,7 +94,7 @@ def report_on(survey: Survey, cluster: str, local: Sequence[Check] = ()) -> Stat
 
 
 def _print(output: Output, report: StatusReport) -> None:
-    most = None if output.form == "wide" else MOST_ROWS
+    most = None if output.form == "wide" else MAX_ROWS
     say()
     rows = [(check.part, check.level.upper(), check.detail) for check in report.checks[:most]]
     output.table(("part", "state", "detail"), rows, empty="")

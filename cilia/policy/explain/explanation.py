@@ -33,7 +33,7 @@ from cilia.policy.explain.packet import Packet, read_port
 from cilia.policy.explain.parties import Directory, Party, UnknownParty, find_parties
 from cilia.policy.explain.suggestion import allow_policy
 
-MOST_NEAR: Final = 3
+MAX_NEAR: Final = 3
 SUBJECT_WEIGHT: Final = 2
 """A policy for somebody else is less likely what its author meant than a rule for another peer or
 port.
@@ -129,7 +129,7 @@ def _nearest(engine: Engine, subject: Party, peer: Party, packet: Packet, *, egr
             names_nobody = rule.peers == () and not rule.services
             weight = SUBJECT_WEIGHT * len(of_subject) + len(of_flow) + (NOBODY_WEIGHT if names_nobody else 0)
             found.append((weight, key, rule.path, NearRule(key, rule.path, (*of_subject, *of_flow))))
-    return [near for *_, near in sorted(found, key=lambda item: item[:3])[:MOST_NEAR]]
+    return [near for *_, near in sorted(found, key=lambda item: item[:3])[:MAX_NEAR]]
 
 
 def _differ(rule: Rule, subject: Party, peer: Party, packet: Packet) -> tuple[Mismatch, ...]:

@@ -13,10 +13,10 @@ from cilia.policy.engine.engine import INIT, Engine
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.rules import Operator, Requirement, Selector
 
-MOST_ISOLATING: Final = 4
-MOST_COMPARED: Final = 200
+MAX_ISOLATING: Final = 4
+MAX_COMPARED: Final = 200
 """Identities whose labels are compared with a requirement."""
-LEAST_LIKENESS: Final = 0.7
+MIN_LIKENESS: Final = 0.7
 
 
 def find_isolation(engine: Engine, subject: Identity, *, egress: bool) -> Isolation | None:
@@ -27,7 +27,7 @@ def find_isolation(engine: Engine, subject: Identity, *, egress: bool) -> Isolat
         return None
     is_enforced = is_closed or not all(audit for audit, _ in specs)
     keys = dict.fromkeys(key for audit, key in specs if not (audit and is_enforced))
-    return Isolation(tuple(keys)[:MOST_ISOLATING], audited=engine.audit or not is_enforced)
+    return Isolation(tuple(keys)[:MAX_ISOLATING], audited=engine.audit or not is_enforced)
 
 
 def guess_label(engine: Engine, selector: Selector, living: Container[Identity]) -> str:
@@ -39,7 +39,7 @@ def guess_label(engine: Engine, selector: Selector, living: Container[Identity])
         if wanted.operator is Operator.IN and wanted.values:
             rest = replace(selector, requirements=tuple(each for each in selector.requirements if each != wanted))
             others = (identity for identity in engine.select(rest) if identity in living)
-            for identity in islice(others, MOST_COMPARED):
+            for identity in islice(others, MAX_COMPARED):
                 guesses += _alike(engine, wanted, identity)
     return max(guesses)[1]
 
@@ -50,5 +50,5 @@ def _alike(engine: Engine, wanted: Requirement, identity: Identity) -> Iterator[
         if key == wanted.key:
             text = f"namespace {value}" if key == NAMESPACE else f"{key}={value}"
             yield SequenceMatcher(None, value, wanted.values[0]).ratio(), text
-        elif value in wanted.values and (likeness := SequenceMatcher(None, key, wanted.key).ratio()) > LEAST_LIKENESS:
+        elif value in wanted.values and (likeness := SequenceMatcher(None, key, wanted.key).ratio()) > MIN_LIKENESS:
             yield likeness, f"{key}={value}"

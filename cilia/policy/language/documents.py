@@ -14,7 +14,7 @@ _PLAIN_KEY: Final = re.compile(r"[A-Za-z][A-Za-z0-9]*")
 
 _RULE: Final = re.compile(r".*?\b(ingress|egress)(?P<deny>Deny)?\[\d+\]")
 _LAST_STEP: Final = re.compile(r"\[[^\[]*$|\.?[^.\[]*$")
-MOST_ERRORS: Final = 50
+MAX_ERRORS: Final = 50
 """Errors of an object after which no more are looked for."""
 
 T = TypeVar("T")
@@ -138,7 +138,7 @@ def read_each(items: Iterable[T], read: Callable[[T], U]) -> list[U]:
             found.append(read(item))
         except BadPolicy as error:
             errors += (error, *error.others)
-            if len(errors) >= MOST_ERRORS:
+            if len(errors) >= MAX_ERRORS:
                 break
     if errors:
         errors[0].others = errors[1:]

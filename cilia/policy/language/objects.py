@@ -9,7 +9,7 @@ from cilia.contracts.names import LABEL_IN_WORDS, SUBDOMAIN_IN_WORDS, is_label, 
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Field, Mapping, Value
 
-MOST_CHARACTERS: Final = 1 << 19
+MAX_CHARACTERS: Final = 1 << 19
 """Characters of an object as it is stored, and sent to whoever hears of it."""
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _METADATA: Final = (
@@ -99,8 +99,8 @@ def write_object(at: Field, namespace: str, *, keeps_status: bool = False) -> st
     if namespace:
         kept["namespace"] = namespace
     text = write_json(body | {"metadata": kept})
-    if len(text) > MOST_CHARACTERS and not at.document.is_stored:
-        name_field(at).refuse(f"the object has {len(text):,} characters; at most {MOST_CHARACTERS:,} are allowed")
+    if len(text) > MAX_CHARACTERS and not at.document.is_stored:
+        name_field(at).refuse(f"the object has {len(text):,} characters; at most {MAX_CHARACTERS:,} are allowed")
     if not text.isascii() and _SURROGATE.search(text):
         name_field(at).refuse("the object contains invalid Unicode (a lone surrogate)")
     return text

@@ -30,7 +30,7 @@ KINDS: Final = {
 CLUSTERWIDE: Final = (CCNP, CIDR_GROUP, ENFORCEMENT)
 SHADOW: Final = "cilia.io/shadow"
 """Annotation of a policy that shall not be in force, only tell what it would do: ``"true"``."""
-MOST_RULES: Final = 5000
+MAX_RULES: Final = 5000
 """Rules of an object."""
 
 
@@ -176,8 +176,8 @@ def parse_object(at: Field, default_namespace: str) -> ParsedPolicy:
         specs = tuple(replace(spec, audit=True) for spec in specs)
     key = policy_object_key(kind, namespace, name)
     text, rules = write_object(at, namespace), sum(len(spec.rules) for spec in specs)
-    if rules > MOST_RULES and not at.document.is_stored:
-        name_field(at).refuse(f"the object has {rules:,} rules; at most {MOST_RULES:,} are allowed")
+    if rules > MAX_RULES and not at.document.is_stored:
+        name_field(at).refuse(f"the object has {rules:,} rules; at most {MAX_RULES:,} are allowed")
     return ParsedPolicy(
         kind,
         namespace,

@@ -17,13 +17,13 @@ import yaml
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.documents import Document, Field, Places, Value, join
 
-MOST_DOCUMENTS: Final = 5000
+MAX_DOCUMENTS: Final = 5000
 """Documents of one text."""
-MOST_UNFOLDED: Final = 1 << 19
+MAX_EXPANDED_LENGTH: Final = 1 << 19
 """Characters that all aliases of a text stand for."""
-MOST_PATH: Final = 1024
+MAX_PATH_LENGTH: Final = 1024
 """Characters of the path of a field."""
-MOST_DEPTH: Final = 64
+MAX_DEPTH: Final = 64
 _DECIMAL: Final = re.compile(r"[-+]?(0|[1-9][0-9]{0,18})")
 _NESTING: Final = (dict, list)
 _TRUE: Final = frozenset({"true", "yes", "on"})
@@ -79,7 +79,7 @@ def _read_json(text: str, source: str, *, is_stored: bool) -> Field:
     level, depth = [value], 0
     while level and not is_stored:
         depth += 1
-        if depth > MOST_DEPTH + 1:
+        if depth > MAX_DEPTH + 1:
             _refuse_depth(document, "")
         level = [item for each in level if isinstance(each, _NESTING) for item in _items(each)]
     return Field(document, "", value)
@@ -90,7 +90,7 @@ def _items(value: dict[str, Value] | list[Value]) -> Iterator[Value]:
 
 
 def _refuse_depth(document: Document, path: str) -> NoReturn:
-    Field(document, path, None).refuse(f"is nested too deeply: it has more than {MOST_DEPTH} levels")
+    Field(document, path, None).refuse(f"is nested too deeply: it has more than {MAX_DEPTH} levels")
 
 
 def _read_yaml(text: str, source: str) -> Iterator[Field]:
@@ -101,8 +101,8 @@ def _read_yaml(text: str, source: str) -> Iterator[Field]:
             loader.get_event()  # the document's beginning
             number += 1
             document = Document(source)
-            if number > MOST_DOCUMENTS:
-                Field(document, "", None).refuse(f"the input has more than {MOST_DOCUMENTS:,} documents")
+            if number > MAX_DOCUMENTS:
+                Field(document, "", None).refuse(f"the input has more than {MAX_DOCUMENTS:,} documents")
             builder = _Builder(document, loader, builder.unfolded if builder is not None else 0)
             value, _ = builder.build("", 0)
             loader.get_event()  # the document's end
@@ -141,10 +141,10 @@ class _Builder:
         """Return the next value, and the characters that it unfolds to."""
         event: Any = self.loader.get_event()
         self.document.places.setdefault(path, _place(event.start_mark))
-        if depth > MOST_DEPTH:
+        if depth > MAX_DEPTH:
             _refuse_depth(self.document, path)
-        if len(path) > MOST_PATH:
-            self._refuse(path[:MOST_PATH], f"its path has more than {MOST_PATH:,} characters")
+        if len(path) > MAX_PATH_LENGTH:
+            self._refuse(path[:MAX_PATH_LENGTH], f"its path has more than {MAX_PATH_LENGTH:,} characters")
         if isinstance(event, yaml.AliasEvent):
             if event.anchor not in self.anchors:
                 self._refuse(path, f"the anchor {event.anchor!r} is not defined before this alias")
@@ -193,8 +193,8 @@ class _Builder:
 
     def _unfold(self, path: str, value: Value, characters: int) -> tuple[Value, int]:
         self.unfolded += characters
-        if self.unfolded > MOST_UNFOLDED:
-            self._refuse(path, f"is too big: aliases expand to more than {MOST_UNFOLDED:,} characters")
+        if self.unfolded > MAX_EXPANDED_LENGTH:
+            self._refuse(path, f"is too big: aliases expand to more than {MAX_EXPANDED_LENGTH:,} characters")
         return value, characters
 
     def _kind(self, event: Any) -> str:

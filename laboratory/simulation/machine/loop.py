@@ -20,7 +20,7 @@ from warnings import catch_warnings
 
 START_SECONDS: Final = 1_000.0
 """Time at which a simulation begins, as a machine that has been up for some minutes."""
-LONGEST_WORK_SECONDS: Final = 0.02
+MAX_WORK_SECONDS: Final = 0.02
 """Most time that a thread takes."""
 
 
@@ -219,7 +219,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
                 outcome, settle = func(*args), result.set_result
             except Exception as error:
                 outcome, settle = error, result.set_exception
-            self.call_later(self._chance.random() * LONGEST_WORK_SECONDS, _unless_done, result, settle, outcome)
+            self.call_later(self._chance.random() * MAX_WORK_SECONDS, _unless_done, result, settle, outcome)
 
         self.call_soon(work)
         return result

@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from laboratory.simulation.machine.loop import SimulatedLoop
 
-LEAST_LATENCY_SECONDS: Final = 50e-6
-MOST_LATENCY_SECONDS: Final = 800e-6
+MIN_LATENCY_SECONDS: Final = 50e-6
+MAX_LATENCY_SECONDS: Final = 800e-6
 LONG_LATENCY_SECONDS: Final = 0.05
 """Latency of one message in LONG_ONES."""
 LONG_ONES: Final = 200
@@ -48,8 +48,8 @@ class Network:
     def latency(self) -> float:
         """Return the seconds that a message takes."""
         if self._chance.randrange(LONG_ONES) == 0:
-            return self._chance.uniform(MOST_LATENCY_SECONDS, LONG_LATENCY_SECONDS)
-        return self._chance.uniform(LEAST_LATENCY_SECONDS, MOST_LATENCY_SECONDS)
+            return self._chance.uniform(MAX_LATENCY_SECONDS, LONG_LATENCY_SECONDS)
+        return self._chance.uniform(MIN_LATENCY_SECONDS, MAX_LATENCY_SECONDS)
 
     def pass_on(self, source: str, target: str, arrive: Callable[[], None]) -> None:
         """Call ``arrive`` at once, or when the way is open again."""

@@ -18,8 +18,8 @@ PORT: Final = 4222
 PING_SECONDS: Final = 2.0
 PINGS: Final = 2
 """Pings without an answer, after which a client is gone; as laboratory.processes has it."""
-MOST_PAYLOAD_BYTES: Final = 1 << 20
-MOST_UNREAD_BYTES: Final = 64 << 20
+MAX_PAYLOAD_BYTES: Final = 1 << 20
+MAX_UNREAD_BYTES: Final = 64 << 20
 """Bytes that may wait for a client before it is cut off as a slow consumer."""
 NO_RESPONDERS: Final = b"NATS/1.0 503\r\nNats-Subject: %b\r\n\r\n"
 END: Final = b"\r\n"
@@ -137,7 +137,7 @@ class Client(asyncio.Protocol):
         assert isinstance(transport, Stream)
         self._stream = transport
         self._server.clients[self] = None
-        info = {"server_id": "S", "version": "2.11.0", "headers": True, "proto": 1, "max_payload": MOST_PAYLOAD_BYTES}
+        info = {"server_id": "S", "version": "2.11.0", "headers": True, "proto": 1, "max_payload": MAX_PAYLOAD_BYTES}
         transport.write(b"INFO " + json.dumps({**info, "client_id": self._number}).encode() + END)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -168,7 +168,7 @@ class Client(asyncio.Protocol):
             self._stream.write(b"HMSG " + head + sizes + END + headers + payload + END)
         else:
             self._stream.write(b"MSG " + head + b" %d" % len(payload) + END + payload + END)
-        if self._stream.peer.unread_bytes > MOST_UNREAD_BYTES:
+        if self._stream.peer.unread_bytes > MAX_UNREAD_BYTES:
             self._cut("slow consumer")
 
     def data_received(self, data: bytes) -> None:
@@ -192,7 +192,7 @@ class Client(asyncio.Protocol):
     def _publish(self, command: bytes, words: list[bytes], body: bytes) -> None:
         header_size = int(words[-2]) if command == b"HPUB" else 0
         names = words[: -2 if header_size else -1]
-        if len(body) > MOST_PAYLOAD_BYTES:
+        if len(body) > MAX_PAYLOAD_BYTES:
             self._cut("maximum payload violation")
             return
         reply = names[1].decode() if len(names) > 1 else ""

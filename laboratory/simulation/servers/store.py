@@ -18,7 +18,7 @@ KeyValue, Event, RangeResponse = message("KeyValue"), message("Event"), message(
 PUT, DELETE = 0, 1  # mvccpb.Event.EventType
 RESULTS: Final[tuple[Callable[[Any, Any], bool], ...]] = (eq, gt, lt, ne)
 TARGETS: Final = ("version", "create_revision", "mod_revision", "value", "lease")
-MOST_OPERATIONS: Final = EtcdConfig().max_txn_ops
+MAX_OPERATIONS: Final = EtcdConfig().max_txn_ops
 """The server's --max-txn-ops."""
 
 
@@ -42,7 +42,7 @@ class Store:
         log: Events of all revisions that are kept, in order.
     """
 
-    def __init__(self, most_operations: int = MOST_OPERATIONS) -> None:
+    def __init__(self, most_operations: int = MAX_OPERATIONS) -> None:
         self.revision = 1
         self.compacted = 0
         self.log: list[Any] = []

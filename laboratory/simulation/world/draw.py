@@ -14,12 +14,12 @@ from laboratory.simulation.world.history import Act
 APPS: Final = ("a", "b", "c", "d")
 POLICIES: Final = ("p1", "p2", "p3")
 EXPOSED: Final = ("s1", "s2", "s3")
-MOST_PODS: Final = 10
+MAX_PODS: Final = 10
 FIRST_PODS: Final = 4
 """Pods that are there from the beginning."""
-SHORTEST_PAUSE, LONGEST_PAUSE = 0.3, 6.0
+MIN_PAUSE, MAX_PAUSE = 0.3, 6.0
 """Bounds of the mean seconds between two acts of people."""
-LONGEST_FAULT_SECONDS: Final = 60.0
+MAX_FAULT_SECONDS: Final = 60.0
 
 Fault = Callable[[Random, tuple[str, ...]], tuple[tuple[str, ...], tuple[str, ...]]]
 """Draws an act that begins a fault, and the one that ends it."""
@@ -89,12 +89,12 @@ def _time(act: Act) -> float:
 
 def _people(chance: Random, seconds: float, nodes: tuple[str, ...]) -> Iterator[Act]:
     """Yield what people do: pods come, go and change, policies, too."""
-    pause, at, number = chance.uniform(SHORTEST_PAUSE, LONGEST_PAUSE), 0.0, FIRST_PODS
+    pause, at, number = chance.uniform(MIN_PAUSE, MAX_PAUSE), 0.0, FIRST_PODS
     pods = [f"w{each}" for each in range(1, FIRST_PODS + 1)]
     yield from (Act(0.0, "pod", (chance.choice(nodes), pod, chance.choice(APPS))) for pod in pods)
     while (at := at + chance.expovariate(1 / pause)) < seconds:
         kind = chance.choices(("pod", "gone", "relabel", "apply", "delete"), (5, 2, 2, 5, 1))[0]
-        if kind == "pod" and len(pods) < MOST_PODS:
+        if kind == "pod" and len(pods) < MAX_PODS:
             number += 1
             pods.append(f"w{number}")
             yield Act(at, "pod", (chance.choice(nodes), pods[-1], chance.choice(APPS)))
@@ -111,7 +111,7 @@ def _people(chance: Random, seconds: float, nodes: tuple[str, ...]) -> Iterator[
 
 def _exposures(chance: Random, seconds: float) -> Iterator[Act]:
     """Yield services that come, change and go."""
-    pause, at = 2 * chance.uniform(SHORTEST_PAUSE, LONGEST_PAUSE), 0.0
+    pause, at = 2 * chance.uniform(MIN_PAUSE, MAX_PAUSE), 0.0
     while at < seconds:
         name, app, policy = chance.choice(EXPOSED), chance.choice(APPS), chance.choice(("Cluster", "Local"))
         yield Act(at, "expose", (name, app, policy)) if chance.randrange(4) else Act(at, "withdraw", (name,))
@@ -121,7 +121,7 @@ def _exposures(chance: Random, seconds: float) -> Iterator[Act]:
 def _faults(chance: Random, seconds: float, processes: tuple[str, ...]) -> Iterator[Act]:
     """Yield faults of the kinds that this history has, and their ends."""
     kinds = chance.sample(list(FAULTS), chance.choice((0, 1, 1, 2, 2, 3, len(FAULTS))))
-    pause, longest, at = chance.uniform(3, 40), chance.uniform(1, LONGEST_FAULT_SECONDS), 0.0
+    pause, longest, at = chance.uniform(3, 40), chance.uniform(1, MAX_FAULT_SECONDS), 0.0
     while kinds and (at := at + chance.expovariate(1 / pause)) < seconds:
         (begin, *words), (end, *others) = FAULTS[chance.choice(kinds)](chance, processes)
         yield Act(at, begin, tuple(words))

@@ -20,9 +20,9 @@ HEAD: Final = Struct("!4s8sBHHB")
 ADDRESS_BYTES: Final = 16
 PAGE_ADDRESSES: Final = 75
 """Addresses that fit the least MTU of IPv6."""
-LONGEST_LIFE_SECONDS: Final = 5.0
-MOST_PAGES: Final = 8192
-MOST_CLAIMS: Final = 65_536
+MAX_LIFE_SECONDS: Final = 5.0
+MAX_PAGES: Final = 8192
+MAX_CLAIMS: Final = 65_536
 
 
 class Advert(NamedTuple):
@@ -43,7 +43,7 @@ class Advert(NamedTuple):
         packed = payload[HEAD.size : HEAD.size + number * ADDRESS_BYTES]
         if magic != MAGIC or standing > Standing.CUT_OFF or len(packed) != number * ADDRESS_BYTES:
             return None
-        return cls(Candidate(sender, Standing(standing)), page, min(life_ms / 1000, LONGEST_LIFE_SECONDS), packed)
+        return cls(Candidate(sender, Standing(standing)), page, min(life_ms / 1000, MAX_LIFE_SECONDS), packed)
 
     def pack(self) -> bytes:
         """Return it as a frame's payload."""
@@ -99,7 +99,7 @@ class Claims:
         changed: set[bytes] = set()
         if self._pages.get(key) != advert:
             changed = self._forget(key) if key in self._pages else changed
-            if not advert.packed or len(self._pages) >= MOST_PAGES or self._bytes >= MOST_CLAIMS * ADDRESS_BYTES:
+            if not advert.packed or len(self._pages) >= MAX_PAGES or self._bytes >= MAX_CLAIMS * ADDRESS_BYTES:
                 return changed
             self._pages[key] = advert
             self._bytes += len(advert.packed)

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Set
 from itertools import islice, takewhile
 from typing import Final, NamedTuple
 
-from services.agent.announcer.adverts import LONGEST_LIFE_SECONDS, Advert, Claims, Holdings
+from services.agent.announcer.adverts import MAX_LIFE_SECONDS, Advert, Claims, Holdings
 from services.agent.announcer.rank import Candidate, Standing
 
 BEAT_SECONDS: Final = 0.3
@@ -20,7 +20,7 @@ LISTEN_SECONDS: Final = 2.5 * BEAT_SECONDS
 REPEAT_SECONDS: Final = 1.0
 FAREWELL_PAGES: Final = 0x8000
 """First page of a farewell, which the successor's pages don't replace while they still grow."""
-MOST_ANNOUNCED: Final = 128
+MAX_ANNOUNCED: Final = 128
 """Announcements of one step."""
 
 
@@ -98,7 +98,7 @@ class Election:
 
     def farewell(self) -> list[Advert]:
         """Return the last advertisements of an agent: its successor has time to go on."""
-        adverts = self._adverts(self._holdings.pages, LONGEST_LIFE_SECONDS)
+        adverts = self._adverts(self._holdings.pages, MAX_LIFE_SECONDS)
         return [each._replace(page=FAREWELL_PAGES + each.page) for each in adverts]
 
     def _contend(self, address: bytes, now: float) -> bool:
@@ -115,13 +115,13 @@ class Election:
         return [Advert(self._own, page, life_seconds, b"".join(self._holdings.pages.get(page, ()))) for page in pages]
 
     def _take_announcements(self, now: float) -> list[bytes]:
-        first = list(islice(self._unannounced, MOST_ANNOUNCED))
+        first = list(islice(self._unannounced, MAX_ANNOUNCED))
         for address in first:
             del self._unannounced[address]
             self._repeat_at.pop(address, None)  # they stand in the order of their times
             self._repeat_at[address] = now + REPEAT_SECONDS
         due = takewhile(lambda address: self._repeat_at[address] <= now, self._repeat_at)
-        again = list(islice(due, MOST_ANNOUNCED - len(first)))
+        again = list(islice(due, MAX_ANNOUNCED - len(first)))
         for address in again:
             del self._repeat_at[address]
         return [address for address in first + again if address in self.held]

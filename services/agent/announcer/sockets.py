@@ -20,7 +20,7 @@ ADVERT_GROUP: Final = b"\x03cilia"
 SOL_PACKET, PACKET_ADD_MEMBERSHIP, SO_ATTACH_FILTER, SO_RCVBUFFORCE = 263, 1, 26, 33
 ADVERT_BUFFER_BYTES: Final = 1 << 20
 FRAME_BYTES: Final = 1514
-MOST_FRAMES: Final = 256
+MAX_FRAMES: Final = 256
 """Frames that are read of a socket at a time."""
 GROUPS_PER_SOCKET: Final = 256
 """Memberships that fit the least default of net.core.optmem_max."""
@@ -94,7 +94,7 @@ class LinkSockets:
 def receive(opened: socket.socket) -> Iterator[bytes]:
     """Yield frames that wait at a socket, but none for another host or of another VLAN."""
     with suppress(OSError):  # there is no more, or the device went down
-        for _ in range(MOST_FRAMES):
+        for _ in range(MAX_FRAMES):
             frame, (_, _, kind, *_) = opened.recvfrom(FRAME_BYTES)
             if kind != socket.PACKET_OTHERHOST:
                 yield frame

@@ -30,7 +30,7 @@ T = TypeVar("T")
 RETRY_SECONDS: Final = 2.0
 REST_SECONDS: Final = 0.05
 """Least pause between two looks at an uplink: each pod's link makes notices, too."""
-MOST_NOTED: Final = 64
+MAX_NOTED: Final = 64
 """Addresses of one change that become events."""
 
 
@@ -114,5 +114,5 @@ class AnnouncerSubsystem(Subsystem):
     def _note(self, device: str, changed: Wakeup, gained: Collection[bytes], lost: Collection[bytes]) -> None:
         changed.set()
         for kind, addresses in ((AgentEventKind.ADDRESS_GAINED, gained), (AgentEventKind.ADDRESS_LOST, lost)):
-            for address in islice(addresses, MOST_NOTED):
+            for address in islice(addresses, MAX_NOTED):
                 self._events.add(kind, text(unpacked(address)), detail=f"on {device}")

@@ -17,7 +17,7 @@ from services.agent.node.subsystem import NodeSubsystem
 from services.agent.subsystem import Subsystem
 
 VERSION: Final = "0.1.0"
-MOST_NAMED: Final = 50
+MAX_NAMED: Final = 50
 """Most containers without policy that are named; the metric has the number of all."""
 STARTING_SECONDS: Final = 10.0
 """Time for which a missing answer of a service counts as a start; after that, as a degradation."""
@@ -89,7 +89,7 @@ class Status:
             defences_off=self._defences_off,
             ipv6=self._config.ipv6,
             settings=self.settings.digest,
-            unprotected_containers=self._unprotected()[:MOST_NAMED],
+            unprotected_containers=self._unprotected()[:MAX_NAMED],
             health=self._health(),
             ailment=self.degraded(),
             endpoints_audited=sum(pod.audit for pod in self._endpoints.endpoints),

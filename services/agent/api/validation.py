@@ -11,8 +11,8 @@ from cilia.contracts.names import LABEL_IN_WORDS, SUBDOMAIN_IN_WORDS, is_label, 
 from cilia.contracts.protocols import TRANSPORTS
 from services.agent.errors import BadField
 
-LEAST_RATE: Final = 8_000
-MOST_RATE: Final = 100_000_000_000
+MIN_RATE: Final = 8_000
+MAX_RATE: Final = 100_000_000_000
 _PORT_NAME: Final = re.compile(r"(?=.{1,15}$)(?=.*[a-z])[a-z0-9]+(-[a-z0-9]+)*")
 _INTERFACE: Final = re.compile(r"[^/\s:]{1,15}")
 _ATTACHMENT: Final = re.compile(r"[^/\s]+/[^/\s]+/[^/\s]+")
@@ -36,8 +36,8 @@ def check_endpoint(request: CreateEndpoint) -> None:
         raise BadField("attachment", request.attachment, "must have the form network/container/interface")
     _check_addresses(request.addresses)
     for field, rate in (("ingress_rate", request.ingress_rate), ("egress_rate", request.egress_rate)):
-        if rate and not LEAST_RATE <= rate <= MOST_RATE:
-            raise BadField(field, rate, f"must be {LEAST_RATE:,} to {MOST_RATE:,} bits per second, or 0 for no limit")
+        if rate and not MIN_RATE <= rate <= MAX_RATE:
+            raise BadField(field, rate, f"must be {MIN_RATE:,} to {MAX_RATE:,} bits per second, or 0 for no limit")
     if request.timeout_seconds <= 0:
         raise BadField("timeout_seconds", request.timeout_seconds, "must be above 0")
     for name, protocol, port in request.named_ports:

@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 BATCH: Final = 64
 LONG_BACKLOG: Final = 4 * BATCH
 FIRST_RETRY_SECONDS: Final = 0.1
-LONGEST_RETRY_SECONDS: Final = 5.0
+MAX_RETRY_SECONDS: Final = 5.0
 
 
 class ServiceReconciler(Reconciler[int, Entries]):
@@ -55,7 +55,7 @@ class ServiceReconciler(Reconciler[int, Entries]):
         self.names: dict[int, str] = {}
         self.unreadable: dict[str, str] = {}
         self.realised_ns = 0
-        plan = Plan(self._wanted, maps.held, new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, LONGEST_RETRY_SECONDS))
+        plan = Plan(self._wanted, maps.held, new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS))
         super().__init__(
             "service",
             plan,

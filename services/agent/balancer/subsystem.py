@@ -36,7 +36,7 @@ from services.agent.kernel import Kernel
 from services.agent.node.subsystem import NodeSubsystem
 from services.agent.subsystem import Entries, Subsystem
 
-LONGEST_WAIT_SECONDS: Final = 10.0
+MAX_WAIT_SECONDS: Final = 10.0
 SWEEP_SECONDS: Final = 0.1
 """Least pause between two sweeps of retired sets."""
 
@@ -160,7 +160,7 @@ class BalancerSubsystem(Subsystem):
 
     async def _await(self, wanted: AwaitServices) -> ServicesInForce:
         try:
-            async with asyncio.timeout(min(wanted.timeout_seconds, LONGEST_WAIT_SECONDS)):
+            async with asyncio.timeout(min(wanted.timeout_seconds, MAX_WAIT_SECONDS)):
                 await self._wait_in_force(wanted)
         except TimeoutError:
             return ServicesInForce(complete=False)

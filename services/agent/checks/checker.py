@@ -21,15 +21,15 @@ from services.agent.keyed_loops import KeyedLoops
 
 log = logging.getLogger(__name__)
 
-MOST_AT_ONCE: Final = 256
-MOST_OF_A_SERVICE: Final = 32
+MAX_CONCURRENT: Final = 256
+MAX_PER_SERVICE: Final = 32
 """Checks of one service at once: its backends may all hang, and others' still get their turn."""
-MOST_OF_A_NAMESPACE: Final = 128
+MAX_PER_NAMESPACE: Final = 128
 """Checks of one namespace at once: its owner chooses how many services hang, and how long."""
 GAP_SECONDS: Final = 0.002
 """Least time between the beginnings of two checks; beyond that rate, intervals stretch."""
-MOST_REPORTED: Final = 256
-FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.2, 2.0
+MAX_REPORTED: Final = 256
+FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS = 0.2, 2.0
 
 
 @dataclass(slots=True)
@@ -62,7 +62,7 @@ class Checker:
         self._news: dict[Target, Finding] = {}
         self._due = Wakeup()
         self._gap = asyncio.Lock()
-        self._turns = asyncio.Semaphore(MOST_AT_ONCE)
+        self._turns = asyncio.Semaphore(MAX_CONCURRENT)
         self._shares = WeakValueDictionary[str, asyncio.Semaphore]()
         self.probes = KeyedLoops(self._watch)
         self.counters = CheckCounters()
@@ -84,14 +84,14 @@ class Checker:
         """Tell the loadbalancer the findings that its table lacks, until cancelled."""
         while True:
             await self._due.wait()
-            backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+            backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
             while self._news:
                 await self._report_some()
                 await backoff.pause()
             self.last_error = ""
 
     async def _report_some(self) -> None:
-        some = {target: self._news.pop(target) for target in list(islice(self._news, MOST_REPORTED))}
+        some = {target: self._news.pop(target) for target in list(islice(self._news, MAX_REPORTED))}
         self._news |= some  # behind the others, for the next time
         failing = tuple(target.backend for target, finding in some.items() if not finding.passes)
         passing = tuple(target.backend for target, finding in some.items() if finding.passes)
@@ -104,9 +104,9 @@ class Checker:
 
     async def _watch(self, target: Target) -> None:
         clock, interval = asyncio.get_running_loop().time, target.check.interval_seconds
-        share = self._shares.setdefault(target.backend.service, asyncio.Semaphore(MOST_OF_A_SERVICE))
+        share = self._shares.setdefault(target.backend.service, asyncio.Semaphore(MAX_PER_SERVICE))
         namespace = target.backend.service.partition("/")[0]
-        namespace_share = self._shares.setdefault(f"{namespace}/", asyncio.Semaphore(MOST_OF_A_NAMESPACE))
+        namespace_share = self._shares.setdefault(f"{namespace}/", asyncio.Semaphore(MAX_PER_NAMESPACE))
         await asyncio.sleep(random.uniform(0, interval))
         while True:
             async with share, namespace_share, self._turns:

@@ -15,10 +15,10 @@ from services.agent.balancer.directory import ServiceView
 from services.agent.checks.answer import answers_of
 from services.agent.keyed_loops import KeyedLoops
 
-MOST_CONNECTIONS: Final = 256
+MAX_CONNECTIONS: Final = 256
 """Connections at all ports together; one more ends the oldest."""
-MOST_BYTES: Final = 8192
-FIRST_RETRY_SECONDS, LONGEST_RETRY_SECONDS = 0.1, 5.0
+MAX_BYTES: Final = 8192
+FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.1, 5.0
 
 
 class HealthPorts:
@@ -65,7 +65,7 @@ class HealthPorts:
             await accept(listening, partial(_Exchange, partial(self._answer, port), self._connections), None)
 
     async def _open(self, port: int) -> socket.socket:
-        backoff = Backoff(FIRST_RETRY_SECONDS, LONGEST_RETRY_SECONDS)
+        backoff = Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS)
         while True:
             try:
                 return _listen(port)
@@ -100,14 +100,14 @@ class _Exchange(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         self._timer = asyncio.get_running_loop().call_later(REQUEST_SECONDS, self._transport.abort)
         self._connections[self._transport] = None
-        if len(self._connections) > MOST_CONNECTIONS:
+        if len(self._connections) > MAX_CONNECTIONS:
             oldest = next(iter(self._connections))
             del self._connections[oldest]
             oldest.abort()
 
     def data_received(self, data: bytes) -> None:
         self._request += data
-        if len(self._request) > MOST_BYTES:
+        if len(self._request) > MAX_BYTES:
             self._transport.abort()
         elif b"\n\r\n" in self._request or b"\n\n" in self._request:
             is_ipv6 = "." not in self._transport.get_extra_info("sockname")[0]

@@ -12,8 +12,8 @@ from cilia.backoff import Backoff
 from cilia.reach.patience import patience
 from services.agent.checks.findings import Target
 
-MOST_BYTES: Final = 4096
-FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.01, 1.0
+MAX_BYTES: Final = 4096
+FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS = 0.01, 1.0
 STATUS: Final = re.compile(rb"(?:HTTP/1\.1 1\d\d(?:[^\r]*+\r\n)(?:[^\r]++\r\n)*+\r\n)*+HTTP/1\.[01] ([2-9]\d\d)\s")
 """Final status of an answer, behind interim ones (RFC 9110, 15.2)."""
 OWN_FAULTS: Final = frozenset((errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM))
@@ -57,8 +57,8 @@ def _request(target: Target) -> bytes:
 
 
 async def _judge_answer(opened: socket.socket) -> str:
-    answer, backoff = b"", Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
-    while len(answer) < MOST_BYTES and (more := await asyncio.get_running_loop().sock_recv(opened, MOST_BYTES)):
+    answer, backoff = b"", Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
+    while len(answer) < MAX_BYTES and (more := await asyncio.get_running_loop().sock_recv(opened, MAX_BYTES)):
         answer += more
         if status := STATUS.match(answer):
             return "" if status[1].startswith((b"2", b"3")) else f"status {status[1].decode()}"

@@ -10,7 +10,7 @@ from services.agent.api.listener import Listener
 
 log = logging.getLogger(__name__)
 
-MOST_BYTES: Final = 4 << 20
+MAX_BYTES: Final = 4 << 20
 LINE_LIMIT: Final = 1 << 16
 FINISHED_ALONE: Final = frozenset({"DEL", "GC"})
 """Commands that are carried out though nobody waits for them any more."""
@@ -37,7 +37,7 @@ def sizes_of(line: bytes) -> tuple[int, int]:
         ValueError: It is none, or they are too many.
     """
     environment, configuration = map(int, line.split())
-    if min(environment, configuration) < 0 or environment + configuration > MOST_BYTES:
+    if min(environment, configuration) < 0 or environment + configuration > MAX_BYTES:
         raise ValueError(
             f"invalid request size: {environment:,} bytes of environment, {configuration:,} of configuration"
         )

@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 PAUSE_SECONDS: Final = 1.0
 """Pause before a look, in which more changes come."""
 RETRY_SECONDS: Final = 5.0
-LONGEST_RETRY_SECONDS: Final = 600.0
+MAX_RETRY_SECONDS: Final = 600.0
 """First and longest time after which a link is followed again that led to no process yet."""
 _OURS: Final = re.compile(r"lxc\d+")
 _CONTAINER: Final = re.compile(r"[0-9a-f]{64}")
@@ -84,7 +84,7 @@ class UnprotectedContainers:
         while True:
             is_complete = await self._look()
             has_changed = await self._changed.wait(None if is_complete else patience)
-            patience = RETRY_SECONDS if has_changed else min(2 * patience, LONGEST_RETRY_SECONDS)
+            patience = RETRY_SECONDS if has_changed else min(2 * patience, MAX_RETRY_SECONDS)
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def _look(self) -> bool:

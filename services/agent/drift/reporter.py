@@ -18,7 +18,7 @@ from cilia.metrics import counter
 
 log = logging.getLogger(__name__)
 
-MOST_REPORTED: Final = 20
+MAX_REPORTED: Final = 20
 QUEUE_SIZE: Final = 64
 
 
@@ -38,7 +38,7 @@ class Drift(NamedTuple):
 
 def some_of(part: str, differences: Iterable[str], total: int) -> Drift:
     """Return a drift of which no more is put in words than is reported; ``total`` in all."""
-    told = tuple(islice(differences, MOST_REPORTED))
+    told = tuple(islice(differences, MAX_REPORTED))
     return Drift(part, told, total - len(told))
 
 
@@ -73,11 +73,11 @@ class DriftReporter:
             return
         self.counters.foreign += drift.total
         self.last = f"{part}: {found[0]}"
-        log.error("repaired an external change to the %s: %s", part, "; ".join(found[:MOST_REPORTED]))
+        log.error("repaired an external change to the %s: %s", part, "; ".join(found[:MAX_REPORTED]))
         for listener in self.listeners:
             listener(drift)
         if not self._unpublished.full():
-            change = ForeignChange(self._node, self._unix_ns(), part, found[:MOST_REPORTED], drift.total)
+            change = ForeignChange(self._node, self._unix_ns(), part, found[:MAX_REPORTED], drift.total)
             self._unpublished.put_nowait(change)
 
     async def run(self) -> None:

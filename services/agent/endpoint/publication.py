@@ -27,16 +27,16 @@ ATTEMPTS: Final = 5
 ATTEMPT_SECONDS: Final = 1.5
 """Wait for an answer: a replica that hangs is asked no more before all attempts are over."""
 PAUSE_SECONDS: Final = 0.1
-LONGEST_PAUSE_SECONDS: Final = 0.5
+MAX_PAUSE_SECONDS: Final = 0.5
 """Full length of the first and the longest pause between attempts."""
 ANSWER_SECONDS: Final = 0.2
 """Time that whoever waits for us has to answer in the end."""
-MOST_ASKED: Final = 64
+MAX_REQUESTED: Final = 64
 """Nodes that are asked for a pod's addresses; of an identity that more of them name, whose policies
 are for all, each hears by itself.
 """
 RETRY_SECONDS: Final = 2.0
-LONGEST_RETRY_SECONDS: Final = 5.0
+MAX_RETRY_SECONDS: Final = 5.0
 
 
 class NotKnown(Exception):
@@ -58,7 +58,7 @@ class Publication:
         """Identity -> nodes whose policy names it, which have that in force."""
         self._unaware: dict[Identity, tuple[NodeName, ...]] = {}
         self._wake = Wakeup()
-        self._backoff = Backoff(RETRY_SECONDS, LONGEST_RETRY_SECONDS)
+        self._backoff = Backoff(RETRY_SECONDS, MAX_RETRY_SECONDS)
 
     @property
     def pending(self) -> int:
@@ -74,7 +74,7 @@ class Publication:
         row = row_of(self._node, pod)
         subject = self._bus.subjects.request("identity", "publish")
         request = PublishEndpoint(row, pod.labels, incarnation)
-        backoff = Backoff(PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         for attempt in range(1, ATTEMPTS):
             try:
                 return await self._bus.request(subject, request, Published, timeout=ATTEMPT_SECONDS)
@@ -104,7 +104,7 @@ class Publication:
                 nodes = self._aware.get(pod.identity)
                 if nodes is None:
                     nodes = self._aware[pod.identity] = await self._wait_identity(pod.identity, revision, seconds)
-                if len(nodes) <= MOST_ASKED:
+                if len(nodes) <= MAX_REQUESTED:
                     await asyncio.gather(*(self._wait_addresses(node, pod, seconds) for node in nodes))
             self._unaware.pop(pod.identity, None)
         except NotKnown as error:

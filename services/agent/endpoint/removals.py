@@ -13,7 +13,7 @@ from services.agent.errors import AgentError
 log = logging.getLogger(__name__)
 
 RETRY_SECONDS: Final = 1.0
-LONGEST_RETRY_SECONDS: Final = 30.0
+MAX_RETRY_SECONDS: Final = 30.0
 
 
 class Removals:
@@ -27,7 +27,7 @@ class Removals:
         self._finish = finish
         self._pending: set[EndpointId] = set()
         self._wake = Wakeup()
-        self._backoff = Backoff(RETRY_SECONDS, LONGEST_RETRY_SECONDS)
+        self._backoff = Backoff(RETRY_SECONDS, MAX_RETRY_SECONDS)
 
     @property
     def pending(self) -> int:

@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 AT_ONCE: Final = 32
 """Rows that are under way at a time."""
 RETRY_SECONDS: Final = 1.0
-LONGEST_RETRY_SECONDS: Final = 5.0
+MAX_RETRY_SECONDS: Final = 5.0
 SETTLE_SECONDS: Final = 1.0
 """Time for which a row must differ, with no change of it or its pod: an answer may be under way."""
 
@@ -85,7 +85,7 @@ class Republication:
         self._unchecked: set[EndpointId] = set()
         self._unpublished: set[EndpointId] = set()
         self._wake = Wakeup()
-        self._backoff = Backoff(RETRY_SECONDS, LONGEST_RETRY_SECONDS)
+        self._backoff = Backoff(RETRY_SECONDS, MAX_RETRY_SECONDS)
 
     @property
     def pending(self) -> int:

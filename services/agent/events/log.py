@@ -17,7 +17,7 @@ from cilia.notify import Wakeup
 
 RING_BYTES: Final = 32_768
 """JSON that is kept of each kind: 100 to 250 events."""
-LONGEST_TEXT: Final = 2048
+MAX_TEXT_LENGTH: Final = 2048
 """Characters that an event keeps of its detail, and of its labels together."""
 
 
@@ -49,10 +49,12 @@ class EventLog:
         detail: str = "",
     ) -> None:
         """Note what has happened just now."""
-        fitting = sum(length <= LONGEST_TEXT for length in accumulate(map(len, labels)))
+        fitting = sum(length <= MAX_TEXT_LENGTH for length in accumulate(map(len, labels)))
         if fitting < len(labels):
             detail += f" (labels omitted: {len(labels) - fitting})"
-        event = AgentEvent(self._unix_ns(), self.node, kind, subject, number, labels[:fitting], detail[:LONGEST_TEXT])
+        event = AgentEvent(
+            self._unix_ns(), self.node, kind, subject, number, labels[:fitting], detail[:MAX_TEXT_LENGTH]
+        )
         self.sequence += 1
         ring = self._rings[kind]
         ring.append(_Entry(self.sequence, len(msgspec.json.encode(event)), event))

@@ -26,7 +26,7 @@ FRESH_SECONDS: Final = 1.0
 REFRESH_SECONDS: Final = 10.0
 ANSWER_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 2.0
-LONGEST_RETRY_SECONDS: Final = 4.0
+MAX_RETRY_SECONDS: Final = 4.0
 BATCH_FLOWS: Final = 500
 """Flows of a batch: some 150 KB, well below what a message may hold."""
 
@@ -48,7 +48,7 @@ class FlowExport:
         self._flows = flows
         self._random = random or Random()
         self._clock = clock
-        self._backoff = Backoff(RETRY_SECONDS, LONGEST_RETRY_SECONDS, self._random.uniform)
+        self._backoff = Backoff(RETRY_SECONDS, MAX_RETRY_SECONDS, self._random.uniform)
         self._life = f"{time.time_ns():x}"
         self._batches = 0
         self._refreshed = clock()

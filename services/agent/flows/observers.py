@@ -19,7 +19,7 @@ from services.agent.flows.stream import Stream
 
 log = logging.getLogger(__name__)
 
-MOST_STREAMS: Final = 32
+MAX_STREAMS: Final = 32
 """Streams that are served at once; who finds no room is told so, and heard again a second later."""
 LARGEST_BYTES: Final = 256 << 10
 """Size of an announcement beyond which it is not read: its filters would take too long."""
@@ -86,7 +86,7 @@ class Observers:
         now, name = self._clock(), local or wanted.stream
         stream = self.streams().get(name)
         if stream is None:
-            if len(self._streams) == MOST_STREAMS:
+            if len(self._streams) == MAX_STREAMS:
                 self._refused.add(name)
                 return
             stream = self._streams[name] = self._begin(name, wanted, now)
@@ -120,7 +120,7 @@ class Observers:
         now = self._clock()
         if lapsed := {name: stream for name, stream in self._streams.items() if stream.ends < now}:
             self._streams = {name: stream for name, stream in self._streams.items() if name not in lapsed}
-            self._lapsed = dict([*self._lapsed.items(), *lapsed.items()][-MOST_STREAMS:])
+            self._lapsed = dict([*self._lapsed.items(), *lapsed.items()][-MAX_STREAMS:])
         return self._streams
 
     def batches(self) -> list[tuple[str, FlowBatch]]:

@@ -20,7 +20,7 @@ from cilia.selection import Selection, too_costly
 ANSWER_BYTES: Final = 256 << 10
 RATE_SECONDS: Final = 60
 NAMESPACE_SECONDS: Final = 3600
-MOST_NAMESPACES: Final = 4096
+MAX_NAMESPACES: Final = 4096
 
 
 class RecentFlows:
@@ -52,7 +52,7 @@ class RecentFlows:
         for namespace in {pod.partition("/")[0] for pod in pods}:
             self._namespaces[namespace] = second
             self._namespaces.move_to_end(namespace)
-        while len(self._namespaces) > MOST_NAMESPACES:
+        while len(self._namespaces) > MAX_NAMESPACES:
             self._namespaces.popitem(last=False)
 
     @property

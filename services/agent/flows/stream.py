@@ -12,7 +12,7 @@ STEP: Final = 32
 BATCH_FLOWS: Final = 512
 RATE_SECONDS: Final = 2.5
 """Time for which a rate holds against lower ones: observers share streams."""
-LONGEST_SECONDS: Final = 30.0
+MAX_SECONDS: Final = 30.0
 """Time after which an observer is forgotten in any case unless he repeats himself."""
 COUNTS_SECONDS: Final = 1.0
 """Pause between two batches that only tell what was lost."""
@@ -40,7 +40,7 @@ class Stream:
 
     def renew(self, wanted: ObserveFlows, now: float) -> None:
         """Go on for as long as an announcement says."""
-        self.ends = max(self.ends, now + min(wanted.seconds, LONGEST_SECONDS))
+        self.ends = max(self.ends, now + min(wanted.seconds, MAX_SECONDS))
         if wanted.rate >= self.rate or now - self._rated > RATE_SECONDS:
             self.rate, self._rated = wanted.rate, now
 

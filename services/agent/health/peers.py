@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from heapq import nsmallest
 
 from cilia.contracts.ids import NodeName
-from cilia.contracts.node_health import MOST_AILING, WHOLE_ROW, NodeHealth, PeerHealth, Reachability
+from cilia.contracts.node_health import MAX_UNHEALTHY_PEERS, WHOLE_ROW, NodeHealth, PeerHealth, Reachability
 from cilia.contracts.tables import Node
 
 
@@ -67,6 +67,8 @@ class Peers:
         counts = Counter(cell.state for cell in cells)
         if len(cells) > WHOLE_ROW:
             ailing = (cell for cell in cells if cell.failing)
-            cells = nsmallest(MOST_AILING, ailing, key=lambda cell: (cell.state is Reachability.IMPAIRED, cell.node))
+            cells = nsmallest(
+                MAX_UNHEALTHY_PEERS, ailing, key=lambda cell: (cell.state is Reachability.IMPAIRED, cell.node)
+            )
         listed = tuple(sorted(cells, key=lambda cell: cell.node))
         return NodeHealth(period_seconds, {state.value: counts[state] for state in Reachability}, listed)

@@ -30,7 +30,7 @@ RECOVERY_SECONDS: Final = 0.05
 """Pause after a peer that has recovered: the others probably have, too."""
 HEAD_START_SECONDS: Final = 0.005
 """Lead of a visit's first probe, whose time would else include the work of sending the others."""
-LONGEST_RECHECK_SECONDS: Final = 30.0
+MAX_RECHECK_SECONDS: Final = 30.0
 """Longest pause between two rounds of the ailing. It grows with the cluster, since in the end all
 agents recheck the same node.
 """
@@ -93,7 +93,7 @@ class Prober:
         """Visit the peers that ail, until cancelled."""
         pause = self._config.period_seconds / VISITS_PER_PERIOD
         while True:
-            await asyncio.sleep(min(self.round_seconds / VISITS_PER_PERIOD, LONGEST_RECHECK_SECONDS))
+            await asyncio.sleep(min(self.round_seconds / VISITS_PER_PERIOD, MAX_RECHECK_SECONDS))
             for peer in filter(self._peers.__contains__, self._peers.ailing()):
                 await self._visit(peer)
                 await asyncio.sleep(pause if peer.health.failing else RECOVERY_SECONDS)

@@ -19,7 +19,7 @@ from cilia.notify import Wakeup
 log = logging.getLogger(__name__)
 
 FIRST_PAUSE_SECONDS: Final = 0.5
-LONGEST_PAUSE_SECONDS: Final = 10.0
+MAX_PAUSE_SECONDS: Final = 10.0
 REST_SECONDS: Final = 1.0
 """Rest after a publication: an address that comes and goes all the time costs all nodes no more."""
 
@@ -54,7 +54,7 @@ class AddressPublication:
 
     async def run(self) -> None:
         """Tell the addresses after each change, until cancelled."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             await self._due.wait()
             if await self._tell():

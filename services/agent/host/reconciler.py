@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 BATCH: Final = 4096
 FIRST_RETRY_SECONDS: Final = 1.0
-LONGEST_RETRY_SECONDS: Final = 5.0
+MAX_RETRY_SECONDS: Final = 5.0
 GATHER_SECONDS: Final = 0.05
 """Rest after a reading: a device that comes up gets its addresses one by one."""
 
@@ -59,7 +59,7 @@ class HostAddressReconciler(Reconciler[int, HostAddressKind]):
         changed: Callable[[], None],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        new_backoff = lambda: Backoff(FIRST_RETRY_SECONDS, LONGEST_RETRY_SECONDS)  # noqa: E731
+        new_backoff = lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS)  # noqa: E731
         super().__init__(
             "host address",
             Plan(addresses.desired, table.read(), new_backoff=new_backoff),

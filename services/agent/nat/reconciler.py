@@ -17,7 +17,7 @@ from services.agent.nat.desired import NonMasqueradeCidrs
 
 BATCH: Final = 4096
 FIRST_RETRY_SECONDS: Final = 1.0
-LONGEST_RETRY_SECONDS: Final = 5.0
+MAX_RETRY_SECONDS: Final = 5.0
 
 
 class NonMasqueradeTable(Target[Prefix, int], Protocol):
@@ -40,7 +40,7 @@ class NonMasqueradeReconciler(Reconciler[Prefix, int]):
         plan = Plan(
             cidrs.desired,
             table.read(),
-            new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, LONGEST_RETRY_SECONDS),
+            new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS),
             matches=lambda present, wanted: True,
         )
         super().__init__(

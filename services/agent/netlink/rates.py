@@ -14,12 +14,12 @@ TC_H_ROOT: Final = 0xFFFF_FFFF
 HANDLE: Final = 0xC11A_0000
 TCA_TBF_PARMS, TCA_TBF_RATE64, TCA_TBF_BURST = 1, 4, 6
 LINKLAYER_ETHERNET: Final = 1
-MOST_U32: Final = 0xFFFF_FFFF
+MAX_U32: Final = 0xFFFF_FFFF
 
 BURST_SECONDS: Final = 0.01
-LEAST_BURST_BYTES: Final = 16_384
+MIN_BURST_BYTES: Final = 16_384
 QUEUE_SECONDS: Final = 0.05
-LEAST_QUEUE_BYTES: Final = 65_536
+MIN_QUEUE_BYTES: Final = 65_536
 """Sizes of the burst after a pause and of the queue, by the time that they take, and at least."""
 
 _PARAMETERS: Final = struct.Struct("=BBHhHI12xIII")
@@ -29,10 +29,10 @@ _PARAMETERS: Final = struct.Struct("=BBHhHI12xIII")
 def limit_rate(ifindex: int, bits_per_second: int) -> Request:
     """Have a device send no more than so much in the long run; it has no other queue yet."""
     rate = bits_per_second // 8
-    burst = max(int(rate * BURST_SECONDS), LEAST_BURST_BYTES)
-    limit = max(int(rate * QUEUE_SECONDS), LEAST_QUEUE_BYTES)
+    burst = max(int(rate * BURST_SECONDS), MIN_BURST_BYTES)
+    limit = max(int(rate * QUEUE_SECONDS), MIN_QUEUE_BYTES)
     options = attribute(
-        TCA_TBF_PARMS, _PARAMETERS.pack(0, LINKLAYER_ETHERNET, 0, 0, 0, min(rate, MOST_U32), limit, 0, 0)
+        TCA_TBF_PARMS, _PARAMETERS.pack(0, LINKLAYER_ETHERNET, 0, 0, 0, min(rate, MAX_U32), limit, 0, 0)
     )
     options += attribute(TCA_TBF_RATE64, struct.pack("=Q", rate))
     options += attribute(TCA_TBF_BURST, struct.pack("=I", burst))

@@ -25,7 +25,7 @@ COOKIE: Final = struct.Struct("=40xII")
 OPERATION: Final = struct.Struct("=BBH")
 HOST_CONDITION: Final = struct.Struct("=BB2xi")
 MAPPED: Final = bytes(10) + b"\xff\xff"
-MOST_FILTERED: Final = 256
+MAX_FILTERED: Final = 256
 """Most peers that the kernel is asked to compare each socket with."""
 
 Peer = tuple[bytes, int]
@@ -56,7 +56,7 @@ class SockDiag(RtNetlink):
             peers: Sockets that are connected to none of these may be left out.
         """
         options = attribute(REQ_STORAGES, attribute(REQ_MAP_FD, struct.pack("=I", storage)))
-        if 0 < len(peers) <= MOST_FILTERED:
+        if 0 < len(peers) <= MAX_FILTERED:
             options += attribute(REQ_BYTECODE, _any_of(peers))
         for family in (AF_INET, AF_INET6):
             for answer in self.dump(SOCK_DIAG_BY_FAMILY, REQUEST.pack(family, protocol, CONNECTED, b"") + options):

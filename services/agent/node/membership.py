@@ -26,10 +26,10 @@ from cilia.errors import Refused, Unavailable
 
 NOT_YET: Final = "not registered yet"
 FIRST_PAUSE_SECONDS: Final = 0.2
-LONGEST_PAUSE_SECONDS: Final = 10.0
+MAX_PAUSE_SECONDS: Final = 10.0
 BEATS: Final = 3
 """Heartbeats in the time after which a node without one is stale."""
-LEAST_ANSWER_SECONDS: Final = 1.0
+MIN_ANSWER_SECONDS: Final = 1.0
 ATTEMPTS: Final = 3
 """Tries of one heartbeat: the replica that was asked may be about to be succeeded."""
 
@@ -57,7 +57,7 @@ class Membership:
         """Answer to the registration that holds; None: the node is no member."""
         self.last_error = NOT_YET
         self._uniform = uniform
-        self._backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS, uniform)
+        self._backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, uniform)
         self._has_failed = False
         self._is_due = False
         self._tries = 0
@@ -70,7 +70,7 @@ class Membership:
     @property
     def answer_seconds(self) -> float:
         """Longest wait for the answer to one try of a heartbeat."""
-        return max(LEAST_ANSWER_SECONDS, self._beat_seconds / ATTEMPTS / 2)
+        return max(MIN_ANSWER_SECONDS, self._beat_seconds / ATTEMPTS / 2)
 
     def next_action(self, *, is_connected: bool) -> Action:
         """Return what to do next, after :meth:`pause_seconds`.

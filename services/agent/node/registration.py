@@ -23,7 +23,7 @@ from cilia.disk import replace_file, set_aside, sync_files
 from cilia.errors import Refused, Unavailable
 from cilia.notify import Broadcast, Wakeup
 from services.agent.errors import AddressTaken, NodeDrains, PoolExhausted
-from services.agent.node.membership import LONGEST_PAUSE_SECONDS, NOT_YET, Action, Membership
+from services.agent.node.membership import MAX_PAUSE_SECONDS, NOT_YET, Action, Membership
 from services.agent.node.pool import ANY, Addresses, AddressPool, Wish
 
 log = logging.getLogger(__name__)
@@ -186,7 +186,7 @@ class Registration:
 
     async def request_blocks(self) -> None:
         """Ask for another block as soon as addresses run low, until cancelled."""
-        backoff = Backoff(LONGEST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(MAX_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             await self._low.wait()
             async with self._growing:

@@ -28,11 +28,11 @@ from services.agent.kernel import Kernel
 from services.agent.probes.probe import NodeEcho, ProbePod
 from services.agent.subsystem import Subsystem
 
-MOST: Final = 16
+MAX_PROBES: Final = 16
 """Probes of a node at a time."""
 IDLE_SECONDS: Final = 120.0
 LOOK_SECONDS: Final = 10.0
-LONGEST_ATTEMPT_SECONDS: Final = 10.0
+MAX_ATTEMPT_SECONDS: Final = 10.0
 TCP_BYTES: Final = 20_000
 """Data of a TCP attempt. It fills packets at any usual MTU, so that a wrong MTU shows."""
 
@@ -85,8 +85,8 @@ class ProbeSubsystem(Subsystem):
         name = f"{request.namespace}/{request.name}"
         if name in self._probes:
             raise Refused(Problem(ProblemCode.CONFLICT, f"probe {name} already exists", "name", request.name))
-        if len(self._probes) >= MOST:
-            raise Refused(Problem(ProblemCode.EXHAUSTED, f"a node can have at most {MOST} probes"))
+        if len(self._probes) >= MAX_PROBES:
+            raise Refused(Problem(ProblemCode.EXHAUSTED, f"a node can have at most {MAX_PROBES} probes"))
         reference = EndpointReference(namespace=request.namespace, name=request.name)
         self._probes[name] = opened = _Open(reference, _now())
         self._opened.set()
@@ -121,8 +121,8 @@ class ProbeSubsystem(Subsystem):
         return pod, endpoint
 
     async def _attempt(self, request: Attempt) -> Attempted:
-        if not 0 < request.seconds <= LONGEST_ATTEMPT_SECONDS:
-            raise BadField("seconds", request.seconds, f"must be above 0 and up to {LONGEST_ATTEMPT_SECONDS:g}")
+        if not 0 < request.seconds <= MAX_ATTEMPT_SECONDS:
+            raise BadField("seconds", request.seconds, f"must be above 0 and up to {MAX_ATTEMPT_SECONDS:g}")
         client: Host | ProbePod = Host()
         if request.source:
             probe = self._probes.get(request.source)

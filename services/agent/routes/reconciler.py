@@ -22,7 +22,7 @@ from services.agent.routes.table import RouteTable, is_as_wanted
 
 BATCH: Final = 512
 FIRST_RETRY_SECONDS: Final = 1.0
-LONGEST_RETRY_SECONDS: Final = 5.0
+MAX_RETRY_SECONDS: Final = 5.0
 
 
 class Table(Target[Network, Route], Protocol):
@@ -58,7 +58,7 @@ class RouteReconciler(Reconciler[Network, Route]):
         plan = Plan(
             routes.desired,
             applied,
-            new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, LONGEST_RETRY_SECONDS),
+            new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS),
             matches=is_as_wanted,
         )
         super().__init__(

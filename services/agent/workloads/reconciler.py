@@ -30,7 +30,7 @@ AT_ONCE: Final = 32
 CHANGE_SECONDS: Final = 10.0
 """Longest wait for a pod's new identity and its policy; then the change is undone, and retried."""
 FIRST_RETRY_SECONDS: Final = 0.5
-LONGEST_RETRY_SECONDS: Final = 10.0
+MAX_RETRY_SECONDS: Final = 10.0
 
 
 class LabelReconciler:
@@ -47,7 +47,7 @@ class LabelReconciler:
         self._lifecycle = lifecycle
         self._row_of = row_of
         self._desired: dict[EndpointId, Workload] = {}
-        self._plan = Plan(self._desired, {}, new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, LONGEST_RETRY_SECONDS))
+        self._plan = Plan(self._desired, {}, new_backoff=lambda: Backoff(FIRST_RETRY_SECONDS, MAX_RETRY_SECONDS))
         self._wakeup = Wakeup()
         endpoints.listeners.append(lambda _, pod: self.look_at([pod]))
 

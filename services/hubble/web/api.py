@@ -20,7 +20,7 @@ from services.hubble.web.what_if import judge
 
 PATIENCE_SECONDS: Final = 20.0
 """Time for a browser to take an update, or to send a body."""
-MOST_EXPLANATIONS: Final = 4
+MAX_EXPLANATIONS: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class Api:
             web.get("/api/flows", _bounded(self._flows, viewers), allow_head=False),
             web.get("/api/timeline", _bounded(self._timeline, viewers)),
             web.get("/api/cluster", _bounded(self._cluster, viewers)),
-            web.get("/api/explain", _bounded(self._explain, MOST_EXPLANATIONS)),
+            web.get("/api/explain", _bounded(self._explain, MAX_EXPLANATIONS)),
             web.post("/api/what-if", _bounded(self._what_if, 1)),
         ]
 

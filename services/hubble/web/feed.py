@@ -19,7 +19,7 @@ from cilia.relay.relay import Relay
 from cilia.selection import Selection
 from services.hubble.web.choice import Choice
 from services.hubble.web.messages import Update
-from services.hubble.web.view import MOST_ROWS, RECORDS_SECONDS, View
+from services.hubble.web.view import MAX_ROWS, RECORDS_SECONDS, View
 
 FLOWS_PER_SECOND: Final = 3000
 """Flows that a viewer takes from all nodes together."""
@@ -27,7 +27,7 @@ UPDATE_SECONDS: Final = 0.01
 """Least pause between two updates."""
 WINDOW_NS: Final = 300 * 10**9
 """Time before a moment of the past whose flows are its map."""
-MOST_PAST: Final = 10_000
+MAX_PAST: Final = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,20 +62,20 @@ class Feed:
         """
         view, found, pace = View(choice, 0.0, counts_past=True), 0, Pace()
         wanted = replace(choice.wanted, records_seconds=RECORDS_SECONDS)  # for connections that began earlier
-        query = FlowQuery(wanted, MOST_PAST, since_ns=max(1, time_ns - WINDOW_NS), until_ns=time_ns)
+        query = FlowQuery(wanted, MAX_PAST, since_ns=max(1, time_ns - WINDOW_NS), until_ns=time_ns)
         async with aclosing(self.relay.flows(query)) as items:
             async for item in items:
                 view.hear(item)
                 found += len(item) if isinstance(item, list) else 0
                 await pace.keep()
-        if found >= MOST_PAST:
-            view.remarks.append(f"The map shows only the last {MOST_PAST:,} flows before that time.")
+        if found >= MAX_PAST:
+            view.remarks.append(f"The map shows only the last {MAX_PAST:,} flows before that time.")
         return view.take(0.0)
 
     async def _read_relay(self, choice: Choice, view: View, news: Wakeup) -> None:
         nodes = len(choice.wanted.nodes or self.relay.agents.nodes()) or 1
         wanted = replace(choice.wanted, rate=max(1, FLOWS_PER_SECOND // nodes), records_seconds=RECORDS_SECONDS)
-        query = FlowQuery(wanted, MOST_ROWS if choice.is_recorded else 10 * MOST_ROWS, follow=True)
+        query = FlowQuery(wanted, MAX_ROWS if choice.is_recorded else 10 * MAX_ROWS, follow=True)
         async with aclosing(self.relay.flows(query)) as items:
             async for item in items:
                 view.hear(item)

@@ -12,8 +12,8 @@ from cilia.traffic import Pair, goes_on_to_a_pod, pair_of
 from services.hubble.web.messages import Link
 from services.hubble.web.rows import cause_of, port_of, question_of
 
-MOST_LINKS: Final = 5000
-MOST_PORTS: Final = 16
+MAX_LINKS: Final = 5000
+MAX_PORTS: Final = 16
 """Ports of a pair that are links of their own: a scan must not fill the map."""
 OTHER_PORTS: Final = "others"
 WEIGHT_NS: Final = 10**9
@@ -69,10 +69,10 @@ class Links:
     def _place(self, flow: Flow) -> Key | None:
         pair = pair_of(flow)
         key = (*pair, port_of(flow))
-        if key not in self._links and self._ports[pair] >= MOST_PORTS:
+        if key not in self._links and self._ports[pair] >= MAX_PORTS:
             key = (*pair, OTHER_PORTS)
         if key not in self._links:
-            if len(self._links) >= MOST_LINKS:
+            if len(self._links) >= MAX_LINKS:
                 return None
             self._ports[pair] += 1
         return key

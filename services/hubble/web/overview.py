@@ -17,7 +17,7 @@ from cilia.errors import Failure, Refused, Unavailable
 from cilia.notify import Broadcast, Wakeup
 from services.hubble.web.messages import NodeRow, Overview, Path
 
-MOST_ROWS: Final = 32
+MAX_ROWS: Final = 32
 NODES_PER_SECOND: Final = 200
 """Agents that are asked, in the long run: the bigger a cluster, the longer an overview stands."""
 PROPAGATION_SECONDS: Final = 1.0
@@ -65,12 +65,12 @@ def summarize(
     paths = [_path(node, peer) for node, peer in probed if peer.state is not Reachability.PENDING]
     failures = Counter(node for path in paths if not path.is_well for node in (path.source, path.destination))
     rows = [_row(name, agent) for name, agent in agents.items()]
-    rows = sorted(rows, key=lambda row: (row.state == AgentState.READY, -failures[row.name], row.name))[:MOST_ROWS]
+    rows = sorted(rows, key=lambda row: (row.state == AgentState.READY, -failures[row.name], row.name))[:MAX_ROWS]
     shown = {row.name for row in rows}
     return Overview(
         verdict=report.verdict,
         summary=report.summary,
-        checks=sorted(report.checks, key=lambda check: -[*Level].index(check.level))[:MOST_ROWS],
+        checks=sorted(report.checks, key=lambda check: -[*Level].index(check.level))[:MAX_ROWS],
         node_count=len(agents),
         nodes=rows,
         paths=[path for path in paths if {path.source, path.destination} <= shown],

@@ -17,10 +17,10 @@ from cilia.errors import Refused, Unavailable
 from cilia.policy.stored.recovery import decode_document
 from services.hubble.web.messages import Change, Citation, Explanation, Question, Ruling, Timeline
 
-MOST_DOCUMENTS: Final = 16
-LONGEST_DOCUMENT: Final = 1 << 14
+MAX_DOCUMENTS: Final = 16
+MAX_DOCUMENT_LENGTH: Final = 1 << 14
 """Characters of a policy that is still shown: the loop waits while YAML is written."""
-MOST_CHANGES: Final = 100
+MAX_CHANGES: Final = 100
 
 
 async def explain(session: Session, question: Question, time_ns: int) -> Explanation:
@@ -36,8 +36,10 @@ async def explain(session: Session, question: Question, time_ns: int) -> Explana
         explained = await session.request("policy", "explain", flow, Explained)
     sides = [ruling_of(explained.egress), ruling_of(explained.ingress)]
     cited = [*dict.fromkeys(each.policy for side in sides for each in (*side.deciding, *side.nearest))]
-    documents = await _read_documents(session, cited[:MOST_DOCUMENTS], time_ns) if cited else {}
-    texts = {key: dump_yaml(decode_document(each)) for key, each in documents.items() if len(each) <= LONGEST_DOCUMENT}
+    documents = await _read_documents(session, cited[:MAX_DOCUMENTS], time_ns) if cited else {}
+    texts = {
+        key: dump_yaml(decode_document(each)) for key, each in documents.items() if len(each) <= MAX_DOCUMENT_LENGTH
+    }
     return Explanation(explained.allowed, sides, texts)
 
 
@@ -78,6 +80,6 @@ async def read_timeline(session: Session) -> Timeline | None:
         kept = await session.request("hubble", "timeline", Empty(), timeline.Timeline)
     except (Refused, Unavailable):
         return None
-    moments = kept.moments[-MOST_CHANGES:]
+    moments = kept.moments[-MAX_CHANGES:]
     changes = [Change(each.time_ns // 10**6, f"{policy_name(each.key)} {each.change}") for each in moments]
     return Timeline(kept.spans[0].since_ns // 10**6 + 1, time.time_ns() // 10**6, changes) if kept.spans else None

@@ -20,7 +20,7 @@ from cilia.selection import End
 from cilia.traffic import pair_of
 from services.hubble.web.messages import Party, Question, Row
 
-LONGEST_TEXT: Final = 400
+MAX_TEXT_LENGTH: Final = 400
 """Characters of a node's text that a link keeps; every name of a pod or policy fits."""
 
 
@@ -63,7 +63,7 @@ def question_of(flow: Flow) -> Question | None:
 
 
 def _cut(text: str) -> str:
-    return text if len(text) <= LONGEST_TEXT else f"{text[:LONGEST_TEXT]}..."
+    return text if len(text) <= MAX_TEXT_LENGTH else f"{text[:MAX_TEXT_LENGTH]}..."
 
 
 def _party(flow: Flow, end: End, workload: str) -> Party:

@@ -34,8 +34,8 @@ log = logging.getLogger(__name__)
 log.addFilter(lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError)))
 
 STATIC: Final = Path(__file__).with_name("static")
-MOST_BODY_BYTES: Final = 1 << 18
-MOST_STRANGERS: Final = 128
+MAX_BODY_BYTES: Final = 1 << 18
+MAX_STRANGERS: Final = 128
 EVICTION_SECONDS: Final = 1.0
 
 Admitted = dict[web.RequestHandler, web.Request]
@@ -93,7 +93,7 @@ def _evict(gate: Gate, connections: list[web.RequestHandler], admitted: Admitted
     for gone in admitted.keys() - connections:
         del admitted[gone]
     revoked = [each for each, request in admitted.items() if not gate.admits(request)]
-    for stranger in revoked + [each for each in connections if each not in admitted][:-MOST_STRANGERS]:
+    for stranger in revoked + [each for each in connections if each not in admitted][:-MAX_STRANGERS]:
         if stranger.transport:
             stranger.transport.abort()
 
@@ -115,7 +115,7 @@ def _application(gate: Gate, api: Api, admitted: Admitted) -> web.Application:
         if request.path.startswith("/assets/") and response.status == 200:  # named by their content
             response.headers["Cache-Control"] = "max-age=31536000, immutable"
 
-    application = web.Application(middlewares=[guard], client_max_size=MOST_BODY_BYTES)
+    application = web.Application(middlewares=[guard], client_max_size=MAX_BODY_BYTES)
     application.on_response_prepare.append(add_headers)
     application.add_routes(api.routes(gate.config.viewers))
     return application

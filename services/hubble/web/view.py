@@ -15,11 +15,11 @@ from cilia.contracts.ids import NodeName
 from cilia.relay.notices import Caveat, Horizon, Item, Listening, Loss, LossCause, NodeNotice, NodeState
 from cilia.traffic import Pair, Tally
 from services.hubble.web.choice import Choice
-from services.hubble.web.links import MOST_LINKS, Links
+from services.hubble.web.links import MAX_LINKS, Links
 from services.hubble.web.messages import Update, Volume
 from services.hubble.web.rows import row_of
 
-MOST_ROWS: Final = 100
+MAX_ROWS: Final = 100
 LARGEST_FLOW_BYTES: Final = 32 << 10
 """Flow that is still shown: a node may send megabytes, and browsers keep thousands of rows."""
 RECORDS_SECONDS: Final = 2.0
@@ -42,10 +42,10 @@ class View:
         self.links = Links(is_one_sided=choice.is_one_sided)
         self.remarks: list[str] = []
         self._counts = counts_past
-        self._rows = deque[Flow](maxlen=MOST_ROWS)
+        self._rows = deque[Flow](maxlen=MAX_ROWS)
         self._lists_records = bool(choice.wanted.records_seconds)
         self._numbers = itertools.count()
-        self._tally = Tally(MOST_LINKS, is_one_sided=choice.is_one_sided)
+        self._tally = Tally(MAX_LINKS, is_one_sided=choice.is_one_sided)
         self._periods = deque[tuple[float, dict[Pair, int]]](maxlen=PERIODS)
         self._period_began = now
         self._losses = Counter[LossCause]()
@@ -96,5 +96,5 @@ class View:
         if self._losses:
             notices.append(f"Not shown: {', '.join(f'{count:,} {cause}' for cause, count in self._losses.items())}.")
         if self.links.refused:
-            notices.append(f"The map is limited to {MOST_LINKS:,} links; use a filter to see the others.")
+            notices.append(f"The map is limited to {MAX_LINKS:,} links; use a filter to see the others.")
         return notices

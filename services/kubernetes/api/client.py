@@ -22,7 +22,7 @@ JSON: Final = "application/json"
 CONNECT_SECONDS: Final = 3.0
 CREDENTIALS_SECONDS: Final = 300.0
 """Age at which credentials are read again; the shortest token of a service account lives 600."""
-LONGEST_RETRY_AFTER_SECONDS: Final = 30.0
+MAX_RETRY_AFTER_SECONDS: Final = 30.0
 ATTEMPTS: Final = 3
 """Attempts of a request beside one for each further server."""
 
@@ -167,7 +167,7 @@ async def _status_of(response: aiohttp.ClientResponse) -> Status:
 
 def _retry_after(response: aiohttp.ClientResponse) -> float:
     seconds = response.headers.get("Retry-After", "")
-    return min(float(seconds), LONGEST_RETRY_AFTER_SECONDS) if seconds.isdecimal() else 1.0
+    return min(float(seconds), MAX_RETRY_AFTER_SECONDS) if seconds.isdecimal() else 1.0
 
 
 @asynccontextmanager

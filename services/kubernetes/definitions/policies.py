@@ -5,7 +5,7 @@ from typing import Final
 from cilia.contracts.names import LABEL
 from cilia.policy.language.cilium import SECTIONS
 from cilia.policy.language.entities import ENTITIES
-from cilia.policy.language.parse import MOST_RULES
+from cilia.policy.language.parse import MAX_RULES
 from services.kubernetes.definitions.blocks import (
     ANYTHING,
     BOOLEAN,
@@ -73,7 +73,7 @@ def _spec(*, clusterwide: bool, rules_with_cel: bool) -> Schema:
     subjects = ("endpointSelector", "nodeSelector") if clusterwide else ("endpointSelector",)
     fields = {
         **dict.fromkeys(subjects, SELECTOR),
-        **{section: items(_rule(section, with_cel=rules_with_cel), MOST_RULES) for section in SECTIONS},
+        **{section: items(_rule(section, with_cel=rules_with_cel), MAX_RULES) for section in SECTIONS},
         "enableDefaultDeny": mapping({"ingress": BOOLEAN, "egress": BOOLEAN}),
         "labels": items(_LABEL),
         "description": TEXT,
@@ -93,7 +93,7 @@ def policy_fields(*, clusterwide: bool) -> dict[str, Schema]:
     """
     return {
         "spec": _spec(clusterwide=clusterwide, rules_with_cel=True),
-        "specs": items(_spec(clusterwide=clusterwide, rules_with_cel=False), MOST_RULES),
+        "specs": items(_spec(clusterwide=clusterwide, rules_with_cel=False), MAX_RULES),
     }
 
 

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from cilia.balancing.pools import MOST_BLOCKS
+from cilia.balancing.pools import MAX_BLOCKS
 from services.kubernetes.definitions.blocks import (
     ANYTHING,
     BOOLEAN,
@@ -18,7 +18,7 @@ _BLOCK: Final = mapping(
     {"cidr": CIDR, "start": ADDRESS, "stop": ADDRESS}, exactly_one("cidr", "start"), never(having(cidr={}, stop={}))
 )
 _FIELDS: Final = {
-    "blocks": items(_BLOCK, MOST_BLOCKS) | {"minItems": 1},
+    "blocks": items(_BLOCK, MAX_BLOCKS) | {"minItems": 1},
     "serviceSelector": SELECTOR,
     "disabled": BOOLEAN,
     "allowFirstLastIPs": ANYTHING | {"enum": ["Yes", "No", True, False]},  # YAML makes booleans of them

@@ -30,9 +30,9 @@ TOKEN_REVIEWS: Final = Resource("authentication.k8s.io/v1", "TokenReview", "toke
 AUDIENCE: Final = "cilia-issuer"
 ACCOUNT: Final = "cilia-agent"
 NODE_NAME: Final = "authentication.kubernetes.io/node-name"
-MOST_REVIEWS: Final = 16
+MAX_REVIEWS: Final = 16
 """Tokens that the API server is asked about at a time; whoever comes then is told to come again."""
-MOST_BYTES: Final = 8192
+MAX_BYTES: Final = 8192
 
 
 class User(Part, frozen=True):
@@ -79,12 +79,12 @@ class Enrolment:
 
     def __init__(self, client: Client, config: Config, issuer: Issuer) -> None:
         self._client, self._config, self._issuer = client, config, issuer
-        self._reviews = asyncio.Semaphore(MOST_REVIEWS)
+        self._reviews = asyncio.Semaphore(MAX_REVIEWS)
 
     async def serve(self) -> None:
         """Answer until cancelled, with nats-server's certificate: it is for the same addresses."""
         await self._issuer.is_serving.wait()
-        application = web.Application(client_max_size=MOST_BYTES)
+        application = web.Application(client_max_size=MAX_BYTES)
         application.router.add_post(ENROLMENT_PATH, self._answer)
         runner = web.AppRunner(application, access_log=None, shutdown_timeout=1, keepalive_timeout=10)
         await runner.setup()

@@ -15,7 +15,7 @@ from cilia.contracts.identities import Reserved
 from cilia.contracts.labels import cluster_in
 from cilia.contracts.tables import policy_name
 
-MOST_TOLD: Final = 3
+MAX_LISTED: Final = 3
 """Distinct flows that an Event names."""
 
 
@@ -65,6 +65,6 @@ class Denials:
         for turn in zip_longest(*by_namespace.values()):
             for pod in filter(None, turn):
                 flows = self._by_pod[pod]
-                told = [f"{words} ({count}x)" for words, count in flows.most_common(MOST_TOLD)]
-                more = [f"{len(flows) - MOST_TOLD} more"] if len(flows) > MOST_TOLD else []
+                told = [f"{words} ({count}x)" for words, count in flows.most_common(MAX_LISTED)]
+                more = [f"{len(flows) - MAX_LISTED} more"] if len(flows) > MAX_LISTED else []
                 yield pod, f"Policy denied {'; '.join(told + more)}"

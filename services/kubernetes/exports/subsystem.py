@@ -38,7 +38,7 @@ from services.kubernetes.workqueue import WorkQueue
 
 WORKERS: Final = 4
 """Workers of a kind; so each kind has its share of the rate."""
-LONGEST_PAUSE_SECONDS: Final = 30.0
+MAX_PAUSE_SECONDS: Final = 30.0
 
 
 class Exports:
@@ -83,7 +83,7 @@ class Exports:
             WorkQueue(
                 each.present.resource.kind,
                 partial(each.look, term.api, rate),
-                longest_pause_seconds=LONGEST_PAUSE_SECONDS,
+                longest_pause_seconds=MAX_PAUSE_SECONDS,
             )
             for each in self._exports
         ]

@@ -16,8 +16,8 @@ from services.kubernetes.imports.services import SATISFIED
 VALID: Final = "Valid"
 IN_FORCE: Final = "InForce"
 TRUE, FALSE = "True", "False"
-MOST_NAMED: Final = 3
-MOST_MESSAGE: Final = 2048
+MAX_NAMED: Final = 3
+MAX_MESSAGE_LENGTH: Final = 2048
 
 Wanted = Mapping[str, Condition | None]
 """Type -> condition, without generation and time; None: there shall be none."""
@@ -37,7 +37,7 @@ ACCEPTED: Final = Condition(VALID, TRUE, "Accepted", "accepted")
 
 def refused(problem: Problem) -> Condition:
     """Return the condition of an object that is refused."""
-    return Condition(VALID, FALSE, _REASONS.get(problem.code, "Invalid"), problem.message[:MOST_MESSAGE])
+    return Condition(VALID, FALSE, _REASONS.get(problem.code, "Invalid"), problem.message[:MAX_MESSAGE_LENGTH])
 
 
 def of_refused_policy(problem: Problem, *, has_former: bool) -> Wanted:
@@ -54,9 +54,9 @@ def of_policy(found: Imported, state: PolicyState, spread: Spread) -> Wanted:
 
 def describe_unenforced(paths: Sequence[str]) -> str:
     """Return what becomes of the rules with fields that Cilia doesn't enforce."""
-    told = [f"{path} is not enforced, so {describe_enforced_part(path)}" for path in paths[:MOST_NAMED]]
-    others = [f"{len(paths) - MOST_NAMED} more fields are not enforced"] if len(paths) > MOST_NAMED else []
-    return "; ".join(told + others)[:MOST_MESSAGE]
+    told = [f"{path} is not enforced, so {describe_enforced_part(path)}" for path in paths[:MAX_NAMED]]
+    others = [f"{len(paths) - MAX_NAMED} more fields are not enforced"] if len(paths) > MAX_NAMED else []
+    return "; ".join(told + others)[:MAX_MESSAGE_LENGTH]
 
 
 def _in_force(found: Imported, state: PolicyState, spread: Spread) -> Condition:

@@ -26,7 +26,7 @@ from services.kubernetes.imports.sources import Sources, kind_of
 log = logging.getLogger(__name__)
 
 FIRST_PAUSE_SECONDS: Final = 0.05
-LONGEST_PAUSE_SECONDS: Final = 1.0
+MAX_PAUSE_SECONDS: Final = 1.0
 SHORT_TEXT: Final = 4096
 """Characters that are read sooner than a thread is woken."""
 CONFIRMED_AT_ONCE: Final = 16
@@ -95,7 +95,7 @@ class Importer:
         Raises:
             TermOver: Nothing more may be sent.
         """
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         await self._inventory.reach(1)
         while True:
             keys = [*filter(self._sources.is_known, await self._rounds.take())]

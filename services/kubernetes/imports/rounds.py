@@ -8,7 +8,7 @@ from typing import Final
 from cilia.notify import Wakeup
 
 FIRST_PAUSE_SECONDS: Final = 0.5
-LONGEST_PAUSE_SECONDS: Final = 16.0
+MAX_PAUSE_SECONDS: Final = 16.0
 
 
 class Rounds:
@@ -38,7 +38,7 @@ class Rounds:
         The pause ends at a multiple of its length, so that keys meet in one round: two services
         that exchange their ports are accepted only together.
         """
-        pause = self._pauses[key] = min(2 * self._pauses.get(key, FIRST_PAUSE_SECONDS / 2), LONGEST_PAUSE_SECONDS)
+        pause = self._pauses[key] = min(2 * self._pauses.get(key, FIRST_PAUSE_SECONDS / 2), MAX_PAUSE_SECONDS)
         self._due[key] = math.floor(self._clock() / pause + 1.5) * pause
         heapq.heappush(self._by_time, (self._due[key], key))
         self._wakeup.set()

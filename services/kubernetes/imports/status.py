@@ -23,7 +23,7 @@ from services.kubernetes.imports.sources import Sources, kind_of
 from services.kubernetes.imports.survey import SURVEYED, Survey
 from services.kubernetes.workqueue import WorkQueue
 
-LONGEST_PAUSE_SECONDS: Final = 30.0
+MAX_PAUSE_SECONDS: Final = 30.0
 WRITTEN_AT_ONCE: Final = 8
 WITHOUT_STATUS: Final = (NP, SliceSpec.kind)
 
@@ -39,7 +39,7 @@ class StatusWriter:
     def __init__(
         self, api: Writer, *, sources: Sources, inventory: Inventory, survey: Survey, refusals: Mapping[str, Refusal]
     ) -> None:
-        self.queue = WorkQueue("the status of", self._look, longest_pause_seconds=LONGEST_PAUSE_SECONDS)
+        self.queue = WorkQueue("the status of", self._look, longest_pause_seconds=MAX_PAUSE_SECONDS)
         self.events = Events(api)
         self._api, self._sources, self._inventory = api, sources, inventory
         self._survey, self._refusals = survey, refusals

@@ -38,7 +38,7 @@ log = logging.getLogger(__name__)
 
 WORKERS: Final = 16
 ANSWER_SECONDS: Final = 2.0
-LONGEST_PAUSE_SECONDS: Final = 3.0
+MAX_PAUSE_SECONDS: Final = 3.0
 
 
 class Nodes:
@@ -59,7 +59,7 @@ class Nodes:
         """Keep Nodes and members as the other says, until cancelled."""
         for each in (self._nodes, self.members, self._stale):
             await each.complete.wait()
-        queue = WorkQueue("node", partial(self._look, term), longest_pause_seconds=LONGEST_PAUSE_SECONDS)
+        queue = WorkQueue("node", partial(self._look, term), longest_pause_seconds=MAX_PAUSE_SECONDS)
         with (
             self._nodes.subscribe(lambda key: queue.add(node_name(key))),
             self.members.subscribe(queue.add),

@@ -6,7 +6,7 @@ from typing import Final
 
 from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.service_objects import AnySpec, ServiceSpec, SliceSpec
-from cilia.contracts.services import MOST_BACKENDS
+from cilia.contracts.services import MAX_BACKENDS
 from cilia.pace import Steps
 from cilia.spans import family_of
 from services.loadbalancer.allocation.draft import Draft
@@ -41,8 +41,8 @@ def admit(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> 
                 targets += member.targets
                 yield
             demands[name] = demand_of(held.service, targets)
-            if (most := max(counts.values(), default=0)) > MOST_BACKENDS and demands[name] > before:
-                raise NoRoom(spec.key, "spec", most, f"backends in one IP family exceed the limit of {MOST_BACKENDS:,}")
+            if (most := max(counts.values(), default=0)) > MAX_BACKENDS and demands[name] > before:
+                raise NoRoom(spec.key, "spec", most, f"backends in one IP family exceed the limit of {MAX_BACKENDS:,}")
         total = exchange(total, before, demands[name])
         yield
     for index in range(len(MAPS)):

@@ -23,8 +23,8 @@ from services.loadbalancer.state.catalog import Catalog, service_of
 from services.loadbalancer.state.records import OwnKeys
 from services.loadbalancer.tables.cache import Cache
 
-MOST_OBJECTS: Final = 131_072
-MOST_SERVED: Final = 500
+MAX_OBJECTS: Final = 131_072
+MAX_SERVED: Final = 500
 """Pending services that get their addresses in one transaction."""
 OVERHEAD: Final = 2
 """Operations of a transaction beside its plan's: the head, and the revision."""
@@ -58,12 +58,12 @@ def plan_objects(
     catalog, keys = cache.catalog, OwnKeys(config.cluster)
     changes = tuple(_change_of(catalog, key, new, author) for key, new in desired.items())
     created = sum(each.action is ChangeAction.CREATED for each in changes)
-    if created and (count := len(catalog.objects) + created) > MOST_OBJECTS:
-        raise NoRoom("", "text", count, f"objects would be stored; the limit per cluster is {MOST_OBJECTS:,}")
+    if created and (count := len(catalog.objects) + created) > MAX_OBJECTS:
+        raise NoRoom("", "text", count, f"objects would be stored; the limit per cluster is {MAX_OBJECTS:,}")
     changed = {each.key: desired[each.key] for each in changes if each.action is not ChangeAction.UNCHANGED}
     specs = {key: new.spec if new else None for key, new in changed.items()}
     draft = Draft(catalog, Networks(config, cache.pod_pools, cache.topology), cache.head.cursors)
-    yield from allocate(draft, specs, room=min(config.etcd.max_txn_ops - OVERHEAD - 2 * len(changed), MOST_SERVED))
+    yield from allocate(draft, specs, room=min(config.etcd.max_txn_ops - OVERHEAD - 2 * len(changed), MAX_SERVED))
     forecast = yield from admit(cache, draft, specs)
     warnings = yield from warnings_of(cache, draft, [each for each in desired.values() if each])
     writes: dict[str, Struct | None] = {keys.services + key: new for key, new in changed.items()}

@@ -17,22 +17,22 @@ from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.derivation import FROZEN
 from services.loadbalancer.tables.members import target_of
 
-MOST_WARNINGS: Final = 20
+MAX_WARNINGS: Final = 20
 _FILTER: Final = read_label_filter(())
 
 
 def warnings_of(cache: Cache, draft: Draft, objects: Iterable[ServiceObject]) -> Steps[tuple[str, ...]]:
     """Return the first warnings about objects as they will be."""
     frozen = sorted(cache.tables.frozen.difference(draft.allocations))
-    found = [f"{key_of(name)}: {FROZEN.pending}" for name in frozen[:MOST_WARNINGS]]
+    found = [f"{key_of(name)}: {FROZEN.pending}" for name in frozen[:MAX_WARNINGS]]
     for each in objects:
         spec = each.spec
         if not spec.is_imported:  # the importer reports these as Kubernetes Events
             found += object_warnings(each)
         if not isinstance(spec, PoolSpec):
             found += (f"{spec.key}: {text}" for text in _of_object(cache, draft, spec))
-        if len(found) > MOST_WARNINGS:
-            return (*found[:MOST_WARNINGS], "further warnings are omitted")
+        if len(found) > MAX_WARNINGS:
+            return (*found[:MAX_WARNINGS], "further warnings are omitted")
         yield
     return tuple(found)
 

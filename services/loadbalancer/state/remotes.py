@@ -12,7 +12,7 @@ from cilia.contracts.names import is_label, is_subdomain
 from cilia.spans import address_at, number_of
 from services.loadbalancer.state.index import Index
 
-LONGEST_NAME: Final = 253
+MAX_NAME_LENGTH: Final = 253
 
 
 def read_shared(key: str, value: bytes) -> SharedBackend:
@@ -30,8 +30,8 @@ def read_shared(key: str, value: bytes) -> SharedBackend:
         raise ValueError("a port or the weight exceeds 16 bits")
     if found.pod and not is_subdomain(found.pod):  # it becomes part of the key of a mark
         raise ValueError("its pod name is invalid")
-    if max(len(found.node), len(found.zone)) > LONGEST_NAME:
-        raise ValueError(f"its node or zone has more than {LONGEST_NAME} characters")
+    if max(len(found.node), len(found.zone)) > MAX_NAME_LENGTH:
+        raise ValueError(f"its node or zone has more than {MAX_NAME_LENGTH} characters")
     return found
 
 

@@ -10,7 +10,7 @@ from bisect import bisect_left, insort
 from collections.abc import Iterator
 from typing import Final
 
-from cilia.contracts.services import MOST_BACKENDS, Service
+from cilia.contracts.services import MAX_BACKENDS, Service
 from cilia.spans import family_of
 from services.loadbalancer.state.index import assign
 from services.loadbalancer.tables.demand import MAPS, NO_DEMAND, Demand, demand_of, exchange
@@ -90,7 +90,7 @@ class Quota:
 
     Attributes:
         level: Index of the limit that is in force.
-        ceilings: Service -> index of the greatest limit with which it has MOST_BACKENDS at most.
+        ceilings: Service -> index of the greatest limit with which it has MAX_BACKENDS at most.
     """
 
     def __init__(self) -> None:
@@ -110,7 +110,7 @@ class Quota:
 
     def claim(self, name: str, service: Service, queues: Queues, own: int) -> None:
         """Take the demands of a service that has ``own`` members of this cluster."""
-        ceiling = max(level for level, count in enumerate(queues.counts) if count <= max(MOST_BACKENDS - own, 0))
+        ceiling = max(level for level, count in enumerate(queues.counts) if count <= max(MAX_BACKENDS - own, 0))
         counts, bare = [min(count, queues.counts[ceiling]) for count in queues.counts], demand_of(service, 0)
         demands = {
             count: exchange(NO_DEMAND, bare, demand_of(service, count * len(service.ports))) for count in {*counts}

@@ -67,7 +67,7 @@ class Exporter:
     etcd: Etcd
     keys: Keys
     config: Config
-    office: Compare
+    leader_fence: Compare
     backlog: Backlog
     shares: Shares
     revision: Callable[[], int]
@@ -143,7 +143,7 @@ class Exporter:
 
     async def _write(self, writes: list[Write]) -> None:
         operations = [delete(key) if value is None else put(key, value) for key, value in writes]
-        outcome = await self.etcd.txn(Txn((self.office, *self._fences.values()), operations))
+        outcome = await self.etcd.txn(Txn((self.leader_fence, *self._fences.values()), operations))
         if not outcome.succeeded:
             raise Unavailable(Role.MESH, "this replica is no longer the leader, or another writer changed the export")
         if writes[0][0] == self.keys.export.membership:

@@ -22,7 +22,7 @@ from cilia.kvstore.schema import message
 from services.mesh.gateway.peers import Peers
 from services.mesh.gateway.requests import confine_range, confine_watch
 
-MOST_CALLS: Final = 16
+MAX_CALLS: Final = 16
 """Calls of one peer that are under way."""
 KEEPALIVE_SECONDS: Final = 10.0
 QUESTION_SECONDS: Final = 0.1
@@ -56,8 +56,8 @@ class Gateway:
     async def _guard(self, answer: Callable[[Any, Any, Any], Awaitable[None]], stream: Any) -> None:
         certificate = stream.peer.cert()
         peer = self._peers.admit(certificate)
-        if self._calls[peer] >= MOST_CALLS:
-            raise GRPCError(Status.UNAVAILABLE, f"{peer} has reached the limit of {MOST_CALLS} concurrent calls")
+        if self._calls[peer] >= MAX_CALLS:
+            raise GRPCError(Status.UNAVAILABLE, f"{peer} has reached the limit of {MAX_CALLS} concurrent calls")
         self._calls[peer] += 1
         try:
             with bounded_requests(stream):

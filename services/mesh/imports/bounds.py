@@ -12,15 +12,15 @@ from cilia.spans import Span
 from services.mesh.imports.networks import Networks
 
 ADVICE: Final = "if this is intended, reconnect the cluster"
-MOST_SHOWN: Final = 120
+MAX_SHOWN: Final = 120
 """Characters of a stranger's words that are repeated."""
 
 
 def shown(words: object) -> str:
     """Return a stranger's words as they may be shown: short, on one line, without escapes."""
     text = str(words)
-    printable = "".join(each if each.isprintable() else "?" for each in text[:MOST_SHOWN])
-    return printable + "..." * (len(text) > MOST_SHOWN)
+    printable = "".join(each if each.isprintable() else "?" for each in text[:MAX_SHOWN])
+    return printable + "..." * (len(text) > MAX_SHOWN)
 
 
 @dataclass(frozen=True)

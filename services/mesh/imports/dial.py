@@ -14,7 +14,7 @@ from cilia.kvstore import Etcd, EtcdConfig, Stranger, connect_kvstore
 from cilia.pki.authority import expiry
 from cilia.tls import Pair
 
-MOST_MESSAGE_BYTES: Final = 32 << 20
+MAX_MESSAGE_BYTES: Final = 32 << 20
 """Size of one answer of a remote cluster, and of the changes of one revision."""
 
 
@@ -38,7 +38,7 @@ class Dialler:
         pair, endpoints = self._pair(), self.remote.endpoints
         first = attempt % len(endpoints)
         config = EtcdConfig(endpoints=endpoints[first:] + endpoints[:first], server_name=MESH_HOST if pair else "")
-        return connect_kvstore(config, stranger=Stranger(pair, MOST_MESSAGE_BYTES))
+        return connect_kvstore(config, stranger=Stranger(pair, MAX_MESSAGE_BYTES))
 
     def expires_ns(self) -> int:
         """Return the Unix time in ns at which our certificate ends; 0: there is no good one."""

@@ -27,14 +27,14 @@ from services.mesh.imports.turns import Turns
 log = logging.getLogger(__name__)
 
 FIRST_PAUSE_SECONDS: Final = 0.1
-LONGEST_PAUSE_SECONDS: Final = 10.0
+MAX_PAUSE_SECONDS: Final = 10.0
 STEADY_SECONDS: Final = 30.0
 """Time that a connection must have lasted for the pauses to begin anew."""
 FIRST_PAGE: Final = 5000
-LEAST_PAGE: Final = 100
+MIN_PAGE: Final = 100
 QUICK_SECONDS: Final = 1.0
 """Time of a page beyond which a cluster takes its turns among the slow ones, for good."""
-MOST_PATIENCE: Final = 16
+MAX_TIMEOUT_FACTOR: Final = 16
 NO_PULSE: Final = "it is reachable, but its mesh component has not marked its export as complete"
 Page: TypeAlias = tuple[list[Record], int]
 Dial: TypeAlias = Callable[[int], AbstractAsyncContextManager[Etcd]]
@@ -100,7 +100,7 @@ class Follower:
 
     async def run(self) -> None:
         """Follow until cancelled, whatever the remote cluster does."""
-        backoff, clock = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), asyncio.get_running_loop().time
+        backoff, clock = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS), asyncio.get_running_loop().time
         for attempt in count():
             began = clock()
             try:
@@ -135,7 +135,7 @@ class Follower:
         patience = self._patience
         async with aclosing(etcd.watch_once(self._keys.root, cursor.revision + 1, patience)) as batches:
             await anext(batches)
-            self._patience = min(2 * patience, MOST_PATIENCE)  # if it brings nothing, the link may be slow
+            self._patience = min(2 * patience, MAX_TIMEOUT_FACTOR)  # if it brings nothing, the link may be slow
             if not await self._is_known(etcd, cursor, cluster_id):  # another may answer since we looked
                 raise Restored(cursor.revision, "a different etcd cluster responded")
             self.news.trouble = NO_PULSE
@@ -163,7 +163,7 @@ class Follower:
     async def _list(self, etcd: Etcd, cluster_id: int) -> _Cursor:
         self.counters.lists += 1
         cursor = _Cursor(cluster_id, 0, Proof(self.bounds, self.most_bytes))
-        page, self._page = self._page, max(LEAST_PAGE, self._page // 2)  # if it fails, the link may be slow
+        page, self._page = self._page, max(MIN_PAGE, self._page // 2)  # if it fails, the link may be slow
         async with aclosing(etcd.pages(self._keys.root, page=page)) as pages:
             while (found := await self._in_turn(pages)) is not None:
                 records, cursor.revision = found

@@ -32,9 +32,9 @@ from services.mesh.imports.turns import Turns
 
 log = logging.getLogger(__name__)
 
-MOST_LISTS: Final = 8
-MOST_RECALLS: Final = 2
-MOST_REFUSALS: Final = 10
+MAX_CONCURRENT_LISTS: Final = 8
+MAX_RECALLS: Final = 2
+MAX_REFUSALS: Final = 10
 """Refused rows that a report names."""
 JUDGEMENT_BYTES: Final = 20
 """Bytes of the allowance that it costs to judge a row: one change may put many in question."""
@@ -56,9 +56,9 @@ class Commons:
     config: Config
     addresses: NodeAddresses
     dial: Callable[[Dialler], Dial]
-    lists: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MOST_LISTS))
-    slow_lists: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MOST_LISTS))
-    recalls: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MOST_RECALLS))
+    lists: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MAX_CONCURRENT_LISTS))
+    slow_lists: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MAX_CONCURRENT_LISTS))
+    recalls: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MAX_RECALLS))
     turns: Turns = field(default_factory=Turns)
 
 
@@ -85,7 +85,7 @@ class Importer:
     def report(self) -> RemoteReport:
         """Tell how the remote cluster is."""
         timers, admission = self._timers, self._admission
-        refusals = admission.refusals(MOST_REFUSALS)
+        refusals = admission.refusals(MAX_REFUSALS)
         counts, refused = admission.counts, len(admission.refused)
         return RemoteReport(
             self._remote, timers.standing, counts, timers.age_seconds, refused, refusals, self._expires_ns

@@ -16,7 +16,7 @@ from cilia.errors import Failure
 from services.mesh.imports.admission import Rows
 from services.mesh.imports.bounds import Bounds
 from services.mesh.imports.quota import weight
-from services.mesh.imports.rows import MOST_VALUE_BYTES, OVERSIZED
+from services.mesh.imports.rows import MAX_VALUE_BYTES, OVERSIZED
 
 MEMBERSHIP: Final = "membership"
 PULSE: Final = "pulse"
@@ -64,7 +64,7 @@ class Proof:
         Raises:
             Overflow: Too much is held back.
         """
-        if value is not None and len(value) > MOST_VALUE_BYTES:
+        if value is not None and len(value) > MAX_VALUE_BYTES:
             value = OVERSIZED
         if key == MEMBERSHIP:
             self._has_membership = value is not None

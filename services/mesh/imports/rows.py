@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from cilia.balancing.fields import MOST_WEIGHT
-from cilia.balancing.ports import MOST_PORTS
+from cilia.balancing.fields import MAX_WEIGHT
+from cilia.balancing.ports import MAX_PORTS
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import CLUSTER, DEFAULT_SOURCE, NAMED_PORT, Label, canonical, parse_labels
 from cilia.contracts.mesh import SharedBackend, remote_node
@@ -23,10 +23,10 @@ from cilia.spans import Span
 from services.mesh.imports.bounds import ADVICE, Bounds, shown
 from services.mesh.imports.networks import canonical_number_of
 
-MOST_VALUE_BYTES: Final = 32_768
-MOST_ADDRESSES: Final = 16
+MAX_VALUE_BYTES: Final = 32_768
+MAX_ADDRESSES: Final = 16
 """Further addresses of a node that are imported."""
-LEAST_BLOCK: Final = 4
+MIN_BLOCK: Final = 4
 """Addresses of the smallest block: its network's, the gateway's, and some pods'."""
 OVERSIZED: Final = b"\0"
 """Value that is kept in place of one that is too large."""
@@ -86,8 +86,8 @@ class _Bad(ValueError):
 def read_row(bounds: Bounds, key: str, value: bytes) -> Candidate | Refusal:
     """Check a row of a known kind against its cluster's bounds."""
     kind, _, name = key.partition("/")
-    if value == OVERSIZED or len(value) > MOST_VALUE_BYTES:
-        return Refusal(f"its value is larger than {MOST_VALUE_BYTES:,} bytes")
+    if value == OVERSIZED or len(value) > MAX_VALUE_BYTES:
+        return Refusal(f"its value is larger than {MAX_VALUE_BYTES:,} bytes")
     try:
         return _READERS[kind](bounds, name, value)
     except _Bad as error:
@@ -133,7 +133,7 @@ def _node(bounds: Bounds, name: str, value: bytes) -> Candidate:
     for field, address, number in own:
         _require(_is_for_nodes(bounds, number), field, address, f"is outside of its node networks; {ADVICE}")
     further = {each: _number("addresses", each) for each in row.addresses}
-    kept = [each for each, number in further.items() if _is_for_nodes(bounds, number)][:MOST_ADDRESSES]
+    kept = [each for each, number in further.items() if _is_for_nodes(bounds, number)][:MAX_ADDRESSES]
     blocks = tuple(_block(bounds, each) for each in row.pod_cidrs)
     _require(len(set(blocks)) == len(blocks), "pod_cidrs", row.pod_cidrs, "contain a duplicate block")
     ours = Node(_our_name(bounds, name), row.ipv4, row.ipv6, (), row.pod_cidrs, tuple(kept), routing=row.routing)
@@ -146,7 +146,7 @@ def _block(bounds: Bounds, block: str) -> Span:
     _require(_NUMBER.fullmatch(length), "block", block, "has no prefix length")
     _number("block", address)
     span = Span.of(block)
-    _require(span.last - span.first + 1 >= LEAST_BLOCK, "block", block, "is too small for pods")
+    _require(span.last - span.first + 1 >= MIN_BLOCK, "block", block, "is too small for pods")
     _require(bounds.pods.holds(*span), "block", block, f"is outside of its pod networks; {ADVICE}")
     _require(not bounds.ours.overlaps(*span), "block", block, "overlaps a block of a local node")
     return span
@@ -166,7 +166,7 @@ def _identity(bounds: Bounds, name: str, value: bytes) -> Candidate:
             port = _PORT_LABEL.fullmatch(label.key)
             _require(port and _is_port(int(port[1])) and not label.value, "label", label, "is not a valid named port")
     stored = canonical(parse_labels(map(str, (*labels, cluster)))).encode()  # the limits hold with our label
-    _require(len(stored) <= MOST_VALUE_BYTES, "labels", value, f"are larger than {MOST_VALUE_BYTES:,} bytes")
+    _require(len(stored) <= MAX_VALUE_BYTES, "labels", value, f"are larger than {MAX_VALUE_BYTES:,} bytes")
     return Candidate(stored)
 
 
@@ -198,8 +198,8 @@ def _backend(bounds: Bounds, name: str, value: bytes) -> Candidate:
     _require(name == claimed, "service and address", claimed, "do not match its key")
     namespace, _, service = row.service.partition("/")
     _require(is_label(namespace) and is_subdomain(service), "service", row.service, "is not namespace/name")
-    _require(0 <= row.weight <= MOST_WEIGHT, "weight", row.weight, f"must be 0 to {MOST_WEIGHT}")
-    _require(len(row.ports) <= MOST_PORTS, "ports", len(row.ports), f"exceed the limit of {MOST_PORTS}")
+    _require(0 <= row.weight <= MAX_WEIGHT, "weight", row.weight, f"must be 0 to {MAX_WEIGHT}")
+    _require(len(row.ports) <= MAX_PORTS, "ports", len(row.ports), f"exceed the limit of {MAX_PORTS}")
     for port in row.ports:
         _require(
             (not port[0] or is_label(port[0])) and 0 < port[1] < 256 and _is_port(port[2]), "port", port, "is invalid"

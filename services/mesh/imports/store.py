@@ -23,7 +23,7 @@ from services.mesh.removal import imported_prefixes, remove_remote
 log = logging.getLogger(__name__)
 
 FIRST_PAUSE_SECONDS: Final = 0.05
-LONGEST_PAUSE_SECONDS: Final = 1.0
+MAX_PAUSE_SECONDS: Final = 1.0
 OPERATION_BYTES: Final = 256
 """Bytes of an operation beside its row: our prefix, and protobuf's framing."""
 RESERVED_BYTES: Final = 4096
@@ -130,8 +130,8 @@ class Store:
             yield operations
 
     async def _commit(self, operations: Sequence[Op], *, with_standing: bool = False) -> None:
-        """Carry operations out; without the office that is never, and this is soon cancelled."""
-        key, backoff = self._standing_key, Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        """Commit operations. A replica that has lost leadership retries until it is cancelled."""
+        key, backoff = self._standing_key, Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             fence = self._fence
             standing = [put(key, msgspec.json.encode(self._standing))] if with_standing else []

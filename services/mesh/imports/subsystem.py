@@ -43,7 +43,7 @@ class Imports:
     """Importers of all connections.
 
     Args:
-        office: Condition that this replica leads.
+        leader_fence: Condition that this replica leads.
         dial: Returns how to connect, given the way that a connection describes.
     """
 
@@ -54,13 +54,13 @@ class Imports:
         keys: Keys,
         config: Config,
         cache: MeshCache,
-        office: Compare,
+        leader_fence: Compare,
         dial: Callable[[Dialler], Dial] = lambda dialler: dialler,
     ) -> None:
         self._etcd = etcd
         self._keys = keys
         self._cache = cache
-        self._office = office
+        self._leader_fence = leader_fence
         self._commons = Commons(config, NodeAddresses(self._suspect), dial)
         self._imports: dict[str, _Import] = {}
         self._counters: dict[str, Counters] = {}
@@ -122,7 +122,7 @@ class Imports:
             each.task = each.task or asyncio.create_task(each.importer.run(), name=f"import of {name}")
 
     def _importer(self, name: str, connection: Connection, bounds: Bounds) -> Importer:
-        conditions = self._office, unchanged(self._keys.remotes + name, connection.revision)
+        conditions = self._leader_fence, unchanged(self._keys.remotes + name, connection.revision)
         store, counters = Store(self._etcd, self._keys, name, conditions), self._counters.setdefault(name, Counters())
         return Importer(connection.remote, bounds, store=store, commons=self._commons, counters=counters)
 
@@ -151,7 +151,7 @@ class Imports:
             records, _ = await self._etcd.range(prefix, keys_only=True)
             names.update(record.key.removeprefix(prefix) for record in records)
         for name in sorted(names - self._imports.keys()):
-            await self._etcd.txn(Txn((self._office, absent(keys.remotes + name)), remove_remote(keys, name)))
+            await self._etcd.txn(Txn((self._leader_fence, absent(keys.remotes + name)), remove_remote(keys, name)))
 
     def _suspect(self, address: int) -> None:
         for each in self._imports.values():

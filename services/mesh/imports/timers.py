@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from cilia.contracts.mesh import Reach, Remote, Standing
 
 TICK_SECONDS: Final = 0.25
-LONGEST_TICK_SECONDS: Final = 1.0
+MAX_TICK_SECONDS: Final = 1.0
 """Time of one tick that counts: beyond it we were paused, and have not listened."""
-LEAST_NOTE_SECONDS: Final = 2.0
+MIN_NOTE_SECONDS: Final = 2.0
 NOTE_PART: Final = 0.1
 """Growth of a count after which it is stored again: both so many seconds, and this part of it."""
 
@@ -56,7 +56,7 @@ class Timers:
             contradiction: Claim of its membership that it wasn't connected with.
             trouble: Reason to give if there are no pulses.
         """
-        seconds, former = min(seconds, LONGEST_TICK_SECONDS), self.standing
+        seconds, former = min(seconds, MAX_TICK_SECONDS), self.standing
         self._silence = 0.0 if has_pulsed else self._silence + seconds
         self._left += seconds if self._remote.leave_seconds else 0.0
         reach = Reach.REFUSED if contradiction else self._reach(has_pulsed)
@@ -87,4 +87,4 @@ class Timers:
 
 
 def _is_stale(stored: float, counted: float) -> bool:
-    return counted < stored or counted - stored >= max(LEAST_NOTE_SECONDS, stored * NOTE_PART)
+    return counted < stored or counted - stored >= max(MIN_NOTE_SECONDS, stored * NOTE_PART)

@@ -20,7 +20,7 @@ from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
 from cilia.kvstore import TransactionTooLarge
 
-MOST_POLICIES: Final = 50_000
+MAX_POLICIES: Final = 50_000
 ATTEMPTS: Final = 40
 """Transactions that are tried before a change is refused as contended: some seconds. Only other
 replicas are in the way, since requests to one queue up.
@@ -39,7 +39,7 @@ class TooManyStored(Refused):
     """There would be more policies than every agent can keep the names of."""
 
     def __init__(self, count: int) -> None:
-        text = f"there would be {count:,} policies; the limit per cluster is {MOST_POLICIES:,}"
+        text = f"there would be {count:,} policies; the limit per cluster is {MAX_POLICIES:,}"
         super().__init__(Problem(ProblemCode.EXHAUSTED, text, field="text", value=str(count)))
 
 

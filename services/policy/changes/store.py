@@ -27,7 +27,7 @@ from cilia.owner.history import History
 from cilia.owner.origins import require_fence
 from services.policy.changes.errors import (
     ATTEMPTS,
-    MOST_POLICIES,
+    MAX_POLICIES,
     ChangeTooLarge,
     PoliciesContended,
     TooManyPolicies,
@@ -42,7 +42,7 @@ from services.policy.resolution.stored import StoredPolicy
 from services.policy.resolution.trial import DesiredPolicies
 
 FIRST_PAUSE_SECONDS: Final = 0.005
-LONGEST_PAUSE_SECONDS: Final = 0.1
+MAX_PAUSE_SECONDS: Final = 0.1
 """Pauses after a transaction that was lost to another replica."""
 PLAINLY: Final = ApplyPolicies("")
 
@@ -173,7 +173,7 @@ class Store:
         Args:
             is_old: What this replica knows of the policies may be old.
         """
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         fence = fence_of(self.keys, request.cause)
         for attempt in range(ATTEMPTS):
             is_read = bool(attempt or is_old or request.needs_reading or request.of_other_origin(self.known))
@@ -215,7 +215,7 @@ class Store:
             ChangeTooLarge: etcd would not take it.
         """
         created = sum(each.action is ChangeAction.CREATED for each in plan.changes)
-        if created and len(self.known) + created > MOST_POLICIES:
+        if created and len(self.known) + created > MAX_POLICIES:
             raise TooManyStored(len(self.known) + created)
         txn = write_change(self.keys, plan)
         try:

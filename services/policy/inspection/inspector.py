@@ -52,8 +52,8 @@ AT_ONCE: Final = 64
 """Policies, or identities, that are looked at in one turn."""
 PROOF_SECONDS: Final = 0.8
 """Time in which a node that seems late is asked: its acknowledgement may have been lost."""
-MOST_STRAGGLERS: Final = 3
-MOST_HINTS: Final = 10
+MAX_STRAGGLERS: Final = 3
+MAX_HINTS: Final = 10
 
 
 class Inspector:
@@ -108,7 +108,7 @@ class Inspector:
             engine, living = self._informer.resolver.current(), self._informer.nodes.counts
             return max((guess_label(engine, each, living) for each in policies[key].subjects or ()), default="")
 
-        hints |= {key: hint async for key, hint in self._in_turns([*hints][:MOST_HINTS], guess)}
+        hints |= {key: hint async for key, hint in self._in_turns([*hints][:MAX_HINTS], guess)}
         return IdlePolicies(hints, tuple({each for state in states.values() for each in state.conditions}))
 
     async def selectors(self, request: InspectPolicies) -> SelectorUses:
@@ -140,7 +140,7 @@ class Inspector:
             traits = policies[key]
             has_subjects = traits.subjects is not None
             lacking = (node for node in late if self._lacks(node, key, identities if has_subjects else None))
-            stragglers = tuple(islice(lacking, MOST_STRAGGLERS))
+            stragglers = tuple(islice(lacking, MAX_STRAGGLERS))
             conditions = find_conditions(traits, cluster, endpoints=endpoints, is_late=bool(stragglers))
             states[key] = PolicyState(conditions, endpoints if has_subjects else None, stragglers, traits.unenforced)
             await pace.keep()

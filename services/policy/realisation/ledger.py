@@ -23,7 +23,7 @@ REMEMBERED_IDENTITIES: Final = 1024
 TIMED_CHANGES: Final = 16
 """Newest changes of which it is known when each node had them in force."""
 
-MOST_LATE: Final = 256
+MAX_LATE: Final = 256
 """Changes of one subject that may be late and are told apart: the first, and the newest."""
 
 NOTHING: Final = Sequences()
@@ -125,7 +125,7 @@ class RealisationLedger:
         for subject in changed.subjects:
             unsettled = self._unsettled.setdefault(subject, [])
             unsettled.append(revision)
-            del unsettled[1 : 1 - MOST_LATE]
+            del unsettled[1 : 1 - MAX_LATE]
         self._times[revision] = {}
         if len(self._times) > TIMED_CHANGES:
             self._times.popitem(last=False)

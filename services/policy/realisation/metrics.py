@@ -11,7 +11,7 @@ from cilia.metrics import Histogram, Metrics
 from cilia.notify import Broadcast
 
 PAUSE_SECONDS: Final = 1.0
-MOST_OF_THE_TIME: Final = 0.05
+MAX_TIME_FRACTION: Final = 0.05
 """Share of the time in which the nodes are looked at."""
 
 
@@ -49,7 +49,7 @@ class NewestRevision:
             started = time.monotonic()
             self.progress = await self._find(self._number())
             self._found(self.progress)
-            await asyncio.sleep(max(PAUSE_SECONDS, (time.monotonic() - started) / MOST_OF_THE_TIME))
+            await asyncio.sleep(max(PAUSE_SECONDS, (time.monotonic() - started) / MAX_TIME_FRACTION))
 
     def _may_differ(self) -> bool:
         return not self.progress.complete or self.progress.revision != self._number()

@@ -27,7 +27,7 @@ from services.policy.realisation.ledger import RealisationLedger
 
 log = logging.getLogger(__name__)
 
-LONGEST_SECONDS: Final = 60.0
+MAX_SECONDS: Final = 60.0
 ASK_AFTER_SECONDS: Final = 0.5
 """A node that did not acknowledge for so long is asked."""
 ASK_TIMEOUT_SECONDS: Final = 2.0
@@ -55,7 +55,7 @@ class RevisionWaiter:
         revision = request.revision or self.ledger.newest
         has_realised = partial(self.ledger.has_realised, revision=revision)
         try:
-            async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), LONGEST_SECONDS)):
+            async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), MAX_SECONDS)):
                 await self.reach(revision)
                 while not ((progress := await self.progress(revision)).complete and await self._is_current()):
                     late = list(progress.stragglers)
@@ -82,7 +82,7 @@ class RevisionWaiter:
         """
         knows_identity = partial(self.ledger.knows_identity, identity=request.identity)
         try:
-            async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), LONGEST_SECONDS)):
+            async with asyncio.timeout(min(max(request.timeout_seconds, 0.0), MAX_SECONDS)):
                 await self.reach(request.revision)
                 while not (progress := await self._progress_of(request.identity)).complete:
                     await self._some_progress(list(progress.stragglers), knows_identity)

@@ -20,7 +20,7 @@ ERRORS: Final = {ICMP: (3, 11, 12), ICMP6: (1, 2, 3, 4)}
 HOP_BY_HOP, ROUTING, FRAGMENT, DESTINATION = 0, 43, 44, 60
 EXTENSIONS: Final = (HOP_BY_HOP, ROUTING, FRAGMENT, DESTINATION)
 END_OF_OPTIONS, NOOP, LOOSE_ROUTE, STRICT_ROUTE = 0, 1, 131, 137
-MOST_EXTENSIONS: Final = 4
+MAX_EXTENSIONS: Final = 4
 FARTHEST: Final = 512
 """Offset in the frame behind which nobody looks for a port."""
 MAPPED: Final = 0xFFFF << 32
@@ -157,7 +157,7 @@ def read_ipv6(ip: bytes, at: int, *, is_quoted: bool = False) -> Header:
     if any(address >> 32 == MAPPED >> 32 for address in (header.source, header.destination)):
         raise Unreadable(DropReason.INVALID_ADDRESS)
     offset, fragment = 40, None
-    for index in range(MOST_EXTENSIONS):
+    for index in range(MAX_EXTENSIONS):
         if header.protocol not in EXTENSIONS or fragment is not None:
             break
         if header.protocol == ROUTING or (index and header.protocol == HOP_BY_HOP):

@@ -13,7 +13,7 @@ from cilia.abi.structs import Backend
 from cilia.datapath.raw_map import RawMap
 from cilia.netns import inside
 from services.agent.address import parse_packed
-from services.agent.netlink.sock_diag import MOST_FILTERED, Connected, Peer, SockDiag
+from services.agent.netlink.sock_diag import MAX_FILTERED, Connected, Peer, SockDiag
 from services.agent.sockets.stale import CONNECTIONS, UDP_BACKENDS, destroy_stale
 from tests.bpf.sockets.node import KINDS, ONE, TWO, VIP4, VIPS, Node
 
@@ -27,7 +27,7 @@ def connected(node: Node) -> dict[Backend, int]:
         return dict(marks.items())
 
 
-@pytest.mark.parametrize("others", [0, MOST_FILTERED - 2, 3000])
+@pytest.mark.parametrize("others", [0, MAX_FILTERED - 2, 3000])
 def test_only_the_sockets_of_backends_that_went_end(node: Node, others: int) -> None:
     """Removing a backend destroys the sockets connected to it, and no others."""
     pod = node.add_pod()

@@ -40,10 +40,10 @@ class Forger:
 
 @contextmanager
 def forging(site: Site) -> Iterator[Forger]:
-    """Take the exporter's office for the block; the mesh service is then a gateway and no more."""
-    office, ended = Keys(site.name).leader("mesh"), Event()
+    """Take leadership from the exporter for the block, which leaves mesh only its gateway."""
+    leader_key, ended = Keys(site.name).leader("mesh"), Event()
     site.cluster.kill(MESH)
-    as_root(site, "put", office, "forger")
+    as_root(site, "put", leader_key, "forger")
     site.cluster.start(MESH)
     forger = Forger(site)
     pulsing = Thread(target=forger.pulse, args=(ended,), name="forged pulses")
@@ -53,7 +53,7 @@ def forging(site: Site) -> Iterator[Forger]:
     finally:
         ended.set()
         pulsing.join()
-        as_root(site, "del", office)
+        as_root(site, "del", leader_key)
 
 
 def as_root(site: Site, *words: str, given: bytes = b"") -> None:

@@ -86,7 +86,7 @@ class Pair:
 
 @pytest.fixture
 async def pair(stage: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pair]:
-    monkeypatch.setattr(follower, "LONGEST_PAUSE_SECONDS", 0.1)
+    monkeypatch.setattr(follower, "MAX_PAUSE_SECONDS", 0.1)
     async with AsyncExitStack() as stack:
         stack.push_async_callback(stage.kvstore.delete_prefix, KEYS.root)
         server = stack.enter_context(start_etcd(tmp_path, LARGE))
@@ -216,7 +216,7 @@ async def test_huge_values_are_refused_in_a_watch_and_in_a_list(pair: Pair, monk
     for number in (7, 8):
         await pair.export.write((f"nodes/n{number}", b"x" * 10_000_000))
     await home.until(lambda: home.metric("refused_rows") == 2)
-    monkeypatch.setattr(dial, "MOST_MESSAGE_BYTES", 15_000_000)
+    monkeypatch.setattr(dial, "MAX_MESSAGE_BYTES", 15_000_000)
     await home.resign()
     await pair.export.write(endpoint(6))
     home.lead()

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cilia.bus.config import BusConfig, authentication
-from cilia.bus.connection import FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS, next_server
+from cilia.bus.connection import FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, next_server
 from cilia.bus.payload import read_reply, require_fit, with_trace
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import Empty, Problem, ProblemCode, Reply, Revised
@@ -65,7 +65,7 @@ def test_the_server_that_failed_least_is_tried_next_and_pauses_grow_with_its_fai
     assert chosen.name == "b"
     assert FIRST_PAUSE_SECONDS <= pause <= 2 * FIRST_PAUSE_SECONDS
     _, longest = next_server([Known("a", 10_000)], None)
-    assert LONGEST_PAUSE_SECONDS / 2 <= longest <= LONGEST_PAUSE_SECONDS
+    assert MAX_PAUSE_SECONDS / 2 <= longest <= MAX_PAUSE_SECONDS
 
 
 def test_who_connects_shows_only_what_is_configured() -> None:

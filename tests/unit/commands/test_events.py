@@ -52,7 +52,7 @@ def test_no_node_speaks_for_another(cluster: FakeCluster) -> None:
 
 
 def test_many_nodes_are_asked_for_fewer_each(cluster: FakeCluster) -> None:
-    cluster.monkeypatch.setattr("cilia.relay.events.MOST_RECALLED", 4)
+    cluster.monkeypatch.setattr("cilia.relay.events.MAX_RECALLED", 4)
     assert "events of node1, node2 are available only since" in cluster.run("events", "--since", "1h").err
     (request,) = cluster.messages("node.node1.events")
     assert (request.last, request.since_ns > 0) == (2, True)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from cilia.contracts.labels import MOST_LABELS, BadLabel, parse_labels
-from cilia.contracts.names import MOST_TEXT, is_label, is_subdomain, is_text
+from cilia.contracts.labels import MAX_LABELS, BadLabel, parse_labels
+from cilia.contracts.names import MAX_TEXT_LENGTH, is_label, is_subdomain, is_text
 
 POISON = ("", "a/b", "a\n", "\na", "a b", "*", ">", "a*", "..", ".", "a\0", "ä", "A", "-a", "a-", "x" * 254)
 
@@ -21,10 +21,10 @@ def test_dots_are_for_names_that_stand_last() -> None:
 
 def test_a_text_for_people_is_one_line() -> None:
     assert is_text("Ann Ä. <ann@example.org>")
-    assert not any(map(is_text, ("a\nb", "a\x1b[2J", "x" * (MOST_TEXT + 1))))
+    assert not any(map(is_text, ("a\nb", "a\x1b[2J", "x" * (MAX_TEXT_LENGTH + 1))))
 
 
-@pytest.mark.parametrize("texts", [["a=b\nc"], ["a=" + "x" * 1024], [f"a{each}" for each in range(MOST_LABELS + 1)]])
+@pytest.mark.parametrize("texts", [["a=b\nc"], ["a=" + "x" * 1024], [f"a{each}" for each in range(MAX_LABELS + 1)]])
 def test_a_set_of_labels_has_limits(texts: list[str]) -> None:
     with pytest.raises(BadLabel):
         parse_labels(texts)

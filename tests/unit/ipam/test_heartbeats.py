@@ -17,7 +17,7 @@ from cilia.contracts.tables import Pool, Staleness
 from cilia.errors import Refused, Unavailable
 from cilia.kvstore import Reset, replicate
 from cilia.owner.informer import fold
-from cilia.owner.leadership import office
+from cilia.owner.leadership import leader_fence
 from cilia.owner.unreadable import Unreadable
 from services.ipam.cache import IpamCache
 from services.ipam.grants import Grants
@@ -92,7 +92,7 @@ class Leader:
             keys=KEYS,
             cache=self.cache,
             removal=Removal(cluster.etcd, KEYS, self.cache, Random(1)),
-            office=office(KEYS, "ipam", replica),
+            leader_fence=leader_fence(KEYS, "ipam", replica),
             stale_seconds=STALE,
             dead_seconds=DEAD,
             clock=now,

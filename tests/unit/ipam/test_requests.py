@@ -7,7 +7,7 @@ import pytest
 
 from cilia.contracts.ids import Incarnation, NodeName
 from cilia.contracts.ipam import (
-    MOST_NODE_ADDRESSES,
+    MAX_NODE_ADDRESSES,
     GrowBlocks,
     RegisterNode,
     ShrinkBlocks,
@@ -127,7 +127,7 @@ async def test_a_node_tells_its_addresses_anew_and_the_same_ones_write_nothing()
         (("192.0.2.1", "eth0"), "'eth0'"),
         (("192.0.2.0/24",), "'192.0.2.0/24'"),
         (("",), "addresses ''"),
-        (("192.0.2.1",) * (MOST_NODE_ADDRESSES + 1), f"at most {MOST_NODE_ADDRESSES} are allowed"),
+        (("192.0.2.1",) * (MAX_NODE_ADDRESSES + 1), f"at most {MAX_NODE_ADDRESSES} are allowed"),
     ],
 )
 def test_impossible_addresses_are_refused_and_the_former_ones_stay(addresses: tuple[str, ...], message: str) -> None:
@@ -135,7 +135,7 @@ def test_impossible_addresses_are_refused_and_the_former_ones_stay(addresses: tu
     async def run() -> None:
         requests = service()
         incarnation = (await requests.register(GOOD)).incarnation
-        most = tuple(f"192.0.2.{number}" for number in range(MOST_NODE_ADDRESSES))
+        most = tuple(f"192.0.2.{number}" for number in range(MAX_NODE_ADDRESSES))
         await requests.tell_addresses(TellAddresses(N1, incarnation, most))
         with pytest.raises(Refused, match=message) as caught:
             await requests.tell_addresses(TellAddresses(N1, incarnation, addresses))

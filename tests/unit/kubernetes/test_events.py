@@ -9,7 +9,7 @@ from services.kubernetes.api.config import ApiConfig
 from services.kubernetes.api.objects import Metadata
 from services.kubernetes.api.resources import PODS
 from services.kubernetes.api.writer import Writer
-from services.kubernetes.events import MOST_WAITING, Events
+from services.kubernetes.events import MAX_WAITING, Events
 from tests.fakes.clock import end
 
 WEB = Metadata("w" * 253, "shop", "uid")
@@ -32,6 +32,6 @@ async def test_a_successor_repeats_no_event_and_one_that_is_refused_holds_up_no_
 async def test_a_flood_of_events_is_dropped_and_counted(api: Double) -> None:
     async with connect_api(ApiConfig(kubeconfig=str(api.kubeconfig))) as client:
         events = Events(Writer(client, lambda: True))
-        for occasion in range(MOST_WAITING + 7):
+        for occasion in range(MAX_WAITING + 7):
             events.warn(PODS, WEB, "Denied", "", occasion=occasion)
     assert events.dropped == 7

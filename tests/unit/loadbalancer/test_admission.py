@@ -82,14 +82,14 @@ def test_maps_that_pods_have_filled_can_be_emptied(world: World) -> None:
 
 
 def test_a_service_has_only_so_many_backends(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission, "MOST_BACKENDS", 3)
+    monkeypatch.setattr(admission, "MAX_BACKENDS", 3)
     world.apply(service(backends=addresses(3)))
     with pytest.raises(NoRoom, match="4 backends in one IP family"):
         world.apply(endpoint_slice("198.51.100.99"))
 
 
 def test_slices_of_no_service_are_bounded_too(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(plan, "MOST_OBJECTS", 1)
+    monkeypatch.setattr(plan, "MAX_OBJECTS", 1)
     world.apply(endpoint_slice())
     with pytest.raises(NoRoom, match="2 objects would be stored"):
         world.apply(endpoint_slice(name="more"))

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from cilia.contracts.mesh import Reach, SharedBackend
-from cilia.contracts.services import MOST_BACKENDS, Backend, BackendKey, BackendState
+from cilia.contracts.services import MAX_BACKENDS, Backend, BackendKey, BackendState
 from services.loadbalancer.errors import Missing
 from services.loadbalancer.tables import quota
 from tests.unit.loadbalancer.mesh import GLOBAL, PORTS, Mesh, key_of, shrink_maps
@@ -141,8 +141,8 @@ def test_a_flood_gets_the_room_that_is_left_and_yields_it_to_ours(mesh: Mesh, mo
 
 
 def test_no_service_gets_more_backends_than_maglev_can_number(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert quota.LIMITS[-1] > MOST_BACKENDS
-    monkeypatch.setattr(quota, "MOST_BACKENDS", 10)
+    assert quota.LIMITS[-1] > MAX_BACKENDS
+    monkeypatch.setattr(quota, "MAX_BACKENDS", 10)
     mesh.share("b", *many("10.2.0", 6))
     mesh.share("c", *many("10.3.0", 6))
     assert Counter(mesh.column("cluster").values()) == {"": 1, "b": 4, "c": 4}

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from cilia.balancing.choices import MOST_RANGES
-from cilia.balancing.ports import MOST_PORTS
-from cilia.balancing.services import MOST_ADDRESSES
+from cilia.balancing.choices import MAX_RANGES
+from cilia.balancing.ports import MAX_PORTS
+from cilia.balancing.services import MAX_ADDRESSES
 from cilia.table.wire import BLOCK_BYTES, encode
 from tests.unit.loadbalancer.world import World
 
@@ -25,11 +25,11 @@ def manifest(**spec: object) -> dict[str, object]:
 
 LARGE = {
     "101 ports": manifest(ports=ports(101)),
-    "ports": manifest(ports=ports(MOST_PORTS)),
+    "ports": manifest(ports=ports(MAX_PORTS)),
     "node ports": manifest(type="NodePort", ports=ports(2768)),
-    "addresses": manifest(externalIPs=[f"198.18.{n // 200}.{n % 200 + 1}" for n in range(MOST_ADDRESSES)]),
+    "addresses": manifest(externalIPs=[f"198.18.{n // 200}.{n % 200 + 1}" for n in range(MAX_ADDRESSES)]),
     "ranges": manifest(
-        type="LoadBalancer", loadBalancerSourceRanges=[f"198.18.{n // 256}.{n % 256}/32" for n in range(MOST_RANGES)]
+        type="LoadBalancer", loadBalancerSourceRanges=[f"198.18.{n // 256}.{n % 256}/32" for n in range(MAX_RANGES)]
     ),
 }
 
@@ -47,8 +47,8 @@ def test_a_slice_gives_its_backend_all_ports_of_a_large_service(world: World) ->
         "kind": "EndpointSlice",
         "metadata": {"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}},
         "addressType": "IPv4",
-        "ports": [{"name": each["name"], "port": each["port"], "protocol": "UDP"} for each in ports(MOST_PORTS)],
+        "ports": [{"name": each["name"], "port": each["port"], "protocol": "UDP"} for each in ports(MAX_PORTS)],
         "endpoints": [{"addresses": ["198.51.100.7"]}],
     }
     world.apply(LARGE["ports"], part)
-    assert world.column("ports") == {"198.51.100.7": tuple(range(10_000, 10_000 + MOST_PORTS))}
+    assert world.column("ports") == {"198.51.100.7": tuple(range(10_000, 10_000 + MAX_PORTS))}

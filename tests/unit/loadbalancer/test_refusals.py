@@ -3,7 +3,7 @@
 import pytest
 
 from laboratory.balancing.manifests import Manifest, address_pool
-from services.loadbalancer.changes.warnings import MOST_WARNINGS
+from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from services.loadbalancer.errors import BadObject
 from tests.unit.loadbalancer.world import POOL, SHARED, World, balancer, endpoint_slice, pool, service
 
@@ -133,4 +133,4 @@ def test_warnings(world: World, documents: list[Manifest], words: str) -> None:
 
 
 def test_warnings_are_bounded(world: World) -> None:
-    assert len(world.apply(*(service(f"s{number}") for number in range(30))).warnings) == MOST_WARNINGS + 1
+    assert len(world.apply(*(service(f"s{number}") for number in range(30))).warnings) == MAX_WARNINGS + 1

@@ -11,7 +11,7 @@ import msgspec
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES, Pulse
 from cilia.owner.informer import Informer
-from cilia.owner.leadership import office, run_while_elected
+from cilia.owner.leadership import leader_fence, run_while_elected
 from cilia.owner.mirror import Mirror
 from cilia.table.publisher import TablePublisher
 from services.mesh.cache import MeshCache
@@ -53,7 +53,7 @@ class Replica:
             etcd=etcd,
             keys=KEYS,
             config=config,
-            office=office(KEYS, "mesh", "one"),
+            leader_fence=leader_fence(KEYS, "mesh", "one"),
             backlog=self.cache.choice.backlog,
             shares=self.shares,
             revision=lambda: tables[0].changelog.sequence,

@@ -7,7 +7,7 @@ import msgspec
 from cilia.contracts.ipam import PoolUsage, PoolUsages
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Finding, Pool
-from cilia.owner.leadership import office
+from cilia.owner.leadership import leader_fence
 from services.operator.cache import OperatorCache
 from services.operator.certificates import Certificates
 from services.operator.compaction import CompactionMonitor
@@ -30,7 +30,7 @@ def rounds(etcd: FakeEtcd, meanwhile: Callable[[], object]) -> Rounds:
     bus, config = ScriptedBus(ipam_usage=answer).as_bus(), Config(cluster="test", replica="a")
     certificates = Certificates(bus, config, lambda: 0.0)
     compaction = CompactionMonitor(etcd, KEYS.progress("operator"), lambda: 0.0)
-    fence = office(KEYS, "operator", "a")
+    fence = leader_fence(KEYS, "operator", "a")
     return Rounds(bus, etcd, KEYS, OperatorCache(KEYS), certificates, config, fence, compaction=compaction)
 
 

@@ -10,7 +10,7 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from cilia.relay.notices import Listening, Loss, LossCause, NodeNotice
 from cilia.relay.query import FlowQuery
-from services.agent.flows.observers import MOST_STREAMS
+from services.agent.flows.observers import MAX_STREAMS
 from tests.fakes.clock import in_fake_time
 from tests.unit.relay.nodes import ALL, START, by_time, flows_of, only, running_nodes, unix_ns
 
@@ -125,7 +125,7 @@ async def test_nodes_that_fall_silent_return_join_and_go_are_said_once() -> None
 @in_fake_time
 async def test_a_node_with_too_many_observers_says_so_and_serves_when_there_is_room() -> None:
     async with running_nodes() as nodes:
-        for number in range(MOST_STREAMS):
+        for number in range(MAX_STREAMS):
             nodes[0].observers.hear(ObserveFlows((FlowFilter(protocols=(number,)),)))
         async with nodes.following() as items:
             await asyncio.sleep(12)

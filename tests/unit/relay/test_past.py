@@ -133,7 +133,7 @@ async def test_the_beginning_of_the_history_is_said_to_who_asks_for_more() -> No
 
 @in_fake_time
 async def test_more_of_the_latest_than_are_held_are_cut_and_that_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cilia.relay.past.MOST_LAST", 5)
+    monkeypatch.setattr("cilia.relay.past.MAX_LAST", 5)
     async with running_nodes() as nodes:
         flows = await by_turns(nodes, 9)
         assert await nodes.ask(number=8) == [flows[4:], Horizon(flows[4].time_ns, tuple(nodes.rows), 0)]

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from cilia.table.resync import (
     CHUNK_SECONDS,
     DELAY_SECONDS,
-    LONGEST_PAUSE_SECONDS,
     MAX_IN_FLIGHT,
+    MAX_PAUSE_SECONDS,
     ResyncSchedule,
 )
 from cilia.table.shards import ResyncReason
@@ -82,7 +82,7 @@ def test_each_failure_doubles_the_pause_up_to_the_longest() -> None:
         pauses.append(due - now)
         now = due
     assert pauses[:3] == pytest.approx([0.05, 0.1, 0.2])
-    assert pauses[-1] == pytest.approx(LONGEST_PAUSE_SECONDS)
+    assert pauses[-1] == pytest.approx(MAX_PAUSE_SECONDS)
 
 
 def test_failures_of_what_is_not_requested_mean_nothing() -> None:

@@ -6,7 +6,7 @@ import { age, bytes, count } from "../words.ts";
 import { Matrix } from "./Matrix.tsx";
 
 const REFRESH_MS = 2000;
-const MOST_BARS = 12;
+const MAX_BARS = 12;
 
 /** Health of the cluster, as `cilia status` finds it. */
 export function Cluster() {
@@ -79,7 +79,7 @@ function Nodes({ nodes, total }: { nodes: NodeRow[]; total: number }) {
 
 function Propagation({ realised }: { realised: Realised | null }) {
   const { nodes = [], stragglers = [] } = realised ?? {};
-  const slowest = nodes.toSorted((a, b) => b.milliseconds - a.milliseconds).slice(0, MOST_BARS);
+  const slowest = nodes.toSorted((a, b) => b.milliseconds - a.milliseconds).slice(0, MAX_BARS);
   const total = nodes.length + stragglers.length;
   const state = total
     ? `is enforced on ${nodes.length} of ${count(total, "affected node")}, slowest first`
@@ -93,7 +93,7 @@ function Propagation({ realised }: { realised: Realised | null }) {
         </p>
       </div>
       <ul class="bars">
-        {stragglers.slice(0, MOST_BARS).map((node) => (
+        {stragglers.slice(0, MAX_BARS).map((node) => (
           <li>
             <span class="name">{node}</span>
             <span class="muted">not enforced yet</span>

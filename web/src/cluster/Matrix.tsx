@@ -1,7 +1,7 @@
 import type { Path } from "../messages.ts";
 import { Table } from "../shell/parts.tsx";
 
-const MOST_FAILURES = 8;
+const MAX_FAILURES = 8;
 
 /** Health matrix: what the agent of each row finds when it probes the node of each column. */
 export function Matrix({ nodes, paths }: { nodes: string[]; paths: Path[] }) {
@@ -24,7 +24,7 @@ export function Matrix({ nodes, paths }: { nodes: string[]; paths: Path[] }) {
       </Table>
       {paths
         .filter((path) => !path.is_well)
-        .slice(0, MOST_FAILURES)
+        .slice(0, MAX_FAILURES)
         .map((path) => (
           <p class="muted">
             {path.source} to {path.destination}: {path.detail}

@@ -8,7 +8,7 @@ import { Why } from "../policy/Why.tsx";
 import { Badge, Icon, IconButton, Name } from "../shell/parts.tsx";
 import { bytes, count, moment } from "../words.ts";
 
-const MOST_LINKS = 30;
+const MAX_LINKS = 30;
 const keyOf = (link: Link) => `${link.source} ${link.destination} ${link.port}`;
 
 interface Shared {
@@ -54,7 +54,7 @@ export function EdgeDetails({ edge, at, onTry, onClose }: Shared & { edge: Edge 
     <Panel from={edge.source} to={edge.target} onClose={onClose}>
       {edge.rate > 0 && <p class="muted">{bytes(edge.rate)}/s, total of both directions</p>}
       <ul class="links">
-        {edge.links.slice(0, MOST_LINKS).map((link) => (
+        {edge.links.slice(0, MAX_LINKS).map((link) => (
           <li key={keyOf(link)}>
             <button aria-pressed={link === chosen} onClick={() => setKey(keyOf(link))}>
               {(link.source !== edge.source || link.destination !== edge.target) && (
@@ -70,7 +70,7 @@ export function EdgeDetails({ edge, at, onTry, onClose }: Shared & { edge: Edge 
             </button>
           </li>
         ))}
-        {edge.links.length > MOST_LINKS && <li class="muted">and {edge.links.length - MOST_LINKS} more</li>}
+        {edge.links.length > MAX_LINKS && <li class="muted">and {edge.links.length - MAX_LINKS} more</li>}
       </ul>
       {chosen.cause && <p class="muted">Last seen: {chosen.cause}</p>}
       {chosen.question && <Why key={key + chosen.verdict} question={chosen.question} at={at} onTry={onTry} />}

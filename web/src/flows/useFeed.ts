@@ -5,7 +5,7 @@ import { messagesOf, path, Refusal, request } from "../api.ts";
 import type { Link, Row, Update, Volume } from "../messages.ts";
 
 /** Rows that are kept, for a focus to choose from. */
-const MOST_ROWS = 2000;
+const MAX_ROWS = 2000;
 const DRAW_MS = 300;
 const RETRY_MS = 2000;
 /** Silence after which a stream is taken for dead; the service speaks every few seconds. */
@@ -37,7 +37,7 @@ async function read(call: string, signal: AbortSignal, show: (feed: Feed) => voi
       await request(call, { signal: AbortSignal.any([signal, silence.signal]) }),
     )) {
       for (const link of update.links) links.set(`${link.source} ${link.destination} ${link.port}`, link);
-      rows = [...update.rows.reverse(), ...rows].slice(0, MOST_ROWS);
+      rows = [...update.rows.reverse(), ...rows].slice(0, MAX_ROWS);
       volumes = update.volumes ?? volumes;
       notices = update.notices;
       if (links.size > 1.1 * drawnLinks) {

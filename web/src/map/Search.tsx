@@ -2,7 +2,7 @@ import { useState } from "preact/hooks";
 import { go, useKey } from "../address.ts";
 import { Icon, Name } from "../shell/parts.tsx";
 
-const MOST_FOUND = 8;
+const MAX_FOUND = 8;
 
 export function beginSearch() {
   document.getElementById("search")!.focus();
@@ -15,7 +15,7 @@ export function Search({ names }: { names: string[] }) {
     ? names
         .filter((name) => name.includes(text.trim().toLowerCase()))
         .sort()
-        .slice(0, MOST_FOUND)
+        .slice(0, MAX_FOUND)
     : [];
   useKey("f", beginSearch);
   useKey("Escape", () => setText(""));

@@ -4,9 +4,9 @@ import { split } from "../words.ts";
 
 /** Workloads up to which namespaces begin unfolded. */
 const FEW = 24;
-export const MOST_IN_GROUP = 20;
-export const MOST_NAMESPACES = 24;
-export const MOST_EDGES = 100;
+export const MAX_IN_GROUP = 20;
+export const MAX_NAMESPACES = 24;
+export const MAX_EDGES = 100;
 
 export interface Card {
   id: string;
@@ -60,19 +60,19 @@ function deal(ends: string[], focus: string, toggled: string[]): Map<string, Car
   }
   const groups = Map.groupBy(ends, (end) => split(end)[0]);
   const entities = groups.get("") ?? [];
-  for (const end of entities.slice(0, MOST_IN_GROUP)) add([end], end, "entity", end);
+  for (const end of entities.slice(0, MAX_IN_GROUP)) add([end], end, "entity", end);
   groups.delete("");
-  for (const [namespace, members] of [...groups].slice(0, MOST_NAMESPACES)) {
+  for (const [namespace, members] of [...groups].slice(0, MAX_NAMESPACES)) {
     const isFew = ends.length <= FEW && !focus.endsWith("/");
     const beginsOpen = isFew || groups.size === 1 || namespace === split(focus)[0];
     if (beginsOpen === toggled.includes(namespace)) {
       add(members, `${namespace}/`, "namespace", namespace);
       continue;
     }
-    for (const end of members.slice(0, MOST_IN_GROUP)) add([end], end, "workload", split(end)[1], namespace);
-    add(members.slice(MOST_IN_GROUP), `${namespace}/*`, "rest", "others", namespace);
+    for (const end of members.slice(0, MAX_IN_GROUP)) add([end], end, "workload", split(end)[1], namespace);
+    add(members.slice(MAX_IN_GROUP), `${namespace}/*`, "rest", "others", namespace);
   }
-  add(entities.slice(MOST_IN_GROUP).concat(...[...groups.values()].slice(MOST_NAMESPACES)), "*/*", "rest", "elsewhere");
+  add(entities.slice(MAX_IN_GROUP).concat(...[...groups.values()].slice(MAX_NAMESPACES)), "*/*", "rest", "elsewhere");
   return dealt;
 }
 
@@ -99,7 +99,7 @@ export function fold(all: Link[], volumes: Volume[], focus: string, toggled: str
   }
   return {
     cards: [...new Set(cards.values())].sort(byId),
-    edges: [...edges.values()].slice(0, MOST_EDGES).sort(byId),
-    hiddenEdges: Math.max(0, edges.size - MOST_EDGES),
+    edges: [...edges.values()].slice(0, MAX_EDGES).sort(byId),
+    hiddenEdges: Math.max(0, edges.size - MAX_EDGES),
   };
 }

@@ -4,7 +4,7 @@ import type { FlowChange, Trial } from "../messages.ts";
 import { Name, Problem, Table } from "../shell/parts.tsx";
 import { policyName } from "../words.ts";
 
-const MOST_ROWS = 200;
+const MAX_ROWS = 200;
 const EXAMPLE = `apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
 metadata: {name: db, namespace: shop}
@@ -113,7 +113,7 @@ function Changes({ title, changes }: { title: string; changes: FlowChange[] }) {
     <>
       <h2>{title}</h2>
       <Table label={title} columns={["Source", "Destination", "Port", "Seen", "Because of"]}>
-        {changes.slice(0, MOST_ROWS).map((change) => (
+        {changes.slice(0, MAX_ROWS).map((change) => (
           <tr>
             <td>
               <Name name={change.source} />
@@ -129,9 +129,9 @@ function Changes({ title, changes }: { title: string; changes: FlowChange[] }) {
           </tr>
         ))}
       </Table>
-      {changes.length > MOST_ROWS && (
+      {changes.length > MAX_ROWS && (
         <p class="muted">
-          These are the {MOST_ROWS} most frequent; <code>cilia policy diff</code> lists all.
+          These are the {MAX_ROWS} most frequent; <code>cilia policy diff</code> lists all.
         </p>
       )}
     </>

@@ -5,8 +5,8 @@ from typing import Final
 
 from services.agent.flows.records.meter import Reading, has_moved, is_since
 
-LONGEST_SECONDS: Final = 60
-MOST_READINGS: Final = 4096
+MAX_SECONDS: Final = 60
+MAX_READINGS: Final = 4096
 """Readings from which on a backlog is sent before its time."""
 
 
@@ -20,7 +20,7 @@ class Backlog:
     """
 
     def __init__(self, wanted_seconds: float, began: int) -> None:
-        self.period = round(min(max(wanted_seconds, 1), LONGEST_SECONDS))
+        self.period = round(min(max(wanted_seconds, 1), MAX_SECONDS))
         self.began = began
         self.due = 0.0
         self.is_new = True
@@ -29,7 +29,7 @@ class Backlog:
     @property
     def is_full(self) -> bool:
         """Tell whether it can't wait."""
-        return len(self._readings) >= MOST_READINGS
+        return len(self._readings) >= MAX_READINGS
 
     def add(self, readings: Iterable[Reading]) -> None:
         """Take readings, without the bytes that were sent before the stream began."""

@@ -14,7 +14,7 @@ from cilia.abi.structs import CT_ENTRY, CtEntry
 from cilia.datapath.clock import TICKS_PER_SECOND, TICKS_WRAP
 from services.agent.conntrack.gc import STEP, is_closed
 
-MOST_CONNECTIONS: Final = 65_536
+MAX_CONNECTIONS: Final = 65_536
 """Connections that are remembered, some 20 MB. Those that idle get half: they blind nobody."""
 SETTLE_TICKS: Final = TICKS_PER_SECOND // 10
 """Silence after which a closed connection has ended: it is closed before its last ACK."""
@@ -48,7 +48,7 @@ class Meter:
         lost: Readings that were missed, or lack their bytes, since there was no room.
     """
 
-    def __init__(self, since: int, limit: int = MOST_CONNECTIONS) -> None:
+    def __init__(self, since: int, limit: int = MAX_CONNECTIONS) -> None:
         self._since = self._now = since
         self._limit = limit
         self._seen: dict[bytes, bytes] = {}

@@ -9,7 +9,7 @@ import msgspec
 
 from cilia.contracts.flow_events import Flow, FlowBatch
 from cilia.metrics import counter
-from services.hubble.history.flows.rows import MOST_SHIFT_NS
+from services.hubble.history.flows.rows import MAX_SHIFT_NS
 from services.hubble.history.flows.writing import Placed
 
 BACKLOG_BYTES: Final = 16 << 20
@@ -69,7 +69,7 @@ class Backlog:
     def _place(self, flow: Flow) -> int:
         """Spread a node's flows of one time, as records are, so that a page can end among them."""
         time_ns, place = self._latest.get(flow.node, (0, 0))
-        place = place + 1 if time_ns <= flow.time_ns <= place < flow.time_ns + MOST_SHIFT_NS else flow.time_ns
+        place = place + 1 if time_ns <= flow.time_ns <= place < flow.time_ns + MAX_SHIFT_NS else flow.time_ns
         self._latest[flow.node] = flow.time_ns, place
         return place
 

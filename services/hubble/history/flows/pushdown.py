@@ -17,7 +17,7 @@ F = TypeVar("F", FlowFilter, PeerFilter)
 Terms = Callable[[str], Mapping[int, Any]]
 """Gives at least the terms, by id, that a column has among the rows in question."""
 
-MOST_FILTERS: Final = 64
+MAX_FILTERS: Final = 64
 """Filters beyond which none is pushed down."""
 _OF_CONTEXT: Final = (
     "verdicts",
@@ -46,7 +46,7 @@ class Pushdown:
         self._check_time = check_time
         self._groups = [wanted.filters, *wanted.required]
         self._excluded = [*filter(_is_exact, wanted.excluded)]
-        if sum(len(group) or 1 for group in self._groups) + len(self._excluded) > MOST_FILTERS:
+        if sum(len(group) or 1 for group in self._groups) + len(self._excluded) > MAX_FILTERS:
             self._groups, self._excluded = [], []
         self._matches: dict[FlowFilter | PeerFilter, dict[int, bool]] = {}
 

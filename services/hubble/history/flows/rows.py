@@ -50,7 +50,7 @@ END;
 CONTEXTS: Final = "terms WHERE json >= '{'"
 PEERS: Final = "terms WHERE json < '{'"
 """Kinds of terms: objects and arrays."""
-MOST_SHIFT_NS: Final = 1_000_000
+MAX_SHIFT_NS: Final = 1_000_000
 """Greatest distance of a flow's place from its time."""
 
 

@@ -16,11 +16,11 @@ from cilia.errors import Refused
 from cilia.selection import Selection, too_costly
 from services.hubble.history.database import FOREVER, PAGE_BYTES, scalar, select, to_json
 from services.hubble.history.flows.pushdown import Pushdown
-from services.hubble.history.flows.rows import CONTEXTS, MOST_SHIFT_NS, PEERS, Row, decode_flow, decode_term
+from services.hubble.history.flows.rows import CONTEXTS, MAX_SHIFT_NS, PEERS, Row, decode_flow, decode_term
 
 PAGE_SECONDS: Final = 1.0
 """Time after which a page ends, even an empty one: the writer and other callers wait."""
-MOST_SECONDS: Final = 4.0
+MAX_SECONDS: Final = 4.0
 """Time after which a page that finds no end is refused."""
 FIRST_WINDOW: Final = 512
 LARGEST_WINDOW: Final = 32_768
@@ -70,11 +70,11 @@ class Search:
         return self._answer(found, 0)
 
     def _check_time(self) -> None:
-        if self._clock() > self._began + MOST_SECONDS:
+        if self._clock() > self._began + MAX_SECONDS:
             raise Refused(
                 Problem(
                     ProblemCode.EXHAUSTED,
-                    f"the search timed out after {MOST_SECONDS:g} s; use simpler filters",
+                    f"the search timed out after {MAX_SECONDS:g} s; use simpler filters",
                     "wanted",
                 )
             )
@@ -86,7 +86,7 @@ class Search:
     def _places(self) -> Iterator[tuple[int, list[Flow]]]:
         """Yield places up to which all was searched, each with the wanted flows that it has."""
         request, size = self._request, FIRST_WINDOW
-        limits = (request.since_ns, (request.until_ns or FOREVER) + MOST_SHIFT_NS)
+        limits = (request.since_ns, (request.until_ns or FOREVER) + MAX_SHIFT_NS)
         start, stop = limits[:: self._step]
         start, stop = (min(max(each, 0), FOREVER) for each in (request.before or start, stop))
         order = "ASC" if request.oldest_first else "DESC"

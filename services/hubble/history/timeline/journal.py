@@ -14,7 +14,7 @@ State = Mapping[str, Mapping[Any, Any]]
 
 SILENCE_NS: Final = 3 * 10**9
 """Longest time within a span in which the tables were not seen to be current."""
-MOST_CHANGES: Final = 100_000
+MAX_CHANGES: Final = 100_000
 
 
 class RowChange(NamedTuple):
@@ -47,7 +47,7 @@ class Journal:
         if self._entry is None:
             return
         changes = self._entry.changes
-        if len(changes) >= MOST_CHANGES or change.time_ns < (changes[-1].time_ns if changes else self._confirmed_ns):
+        if len(changes) >= MAX_CHANGES or change.time_ns < (changes[-1].time_ns if changes else self._confirmed_ns):
             self.interrupt()
         else:
             changes.append(change)

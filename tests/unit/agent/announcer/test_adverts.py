@@ -3,7 +3,7 @@
 import pytest
 
 from services.agent.announcer import adverts
-from services.agent.announcer.adverts import LONGEST_LIFE_SECONDS, PAGE_ADDRESSES, Advert, Claims, Holdings
+from services.agent.announcer.adverts import MAX_LIFE_SECONDS, PAGE_ADDRESSES, Advert, Claims, Holdings
 from services.agent.announcer.rank import Candidate, Standing
 from tests.unit.agent.announcer.link import addresses
 
@@ -24,7 +24,7 @@ def test_damaged_and_foreign_frames_are_no_advertisements() -> None:
 
 
 def test_nobody_claims_for_long_with_one_frame() -> None:
-    assert Advert.parse(ADVERT._replace(life_seconds=60).pack()) == ADVERT._replace(life_seconds=LONGEST_LIFE_SECONDS)
+    assert Advert.parse(ADVERT._replace(life_seconds=60).pack()) == ADVERT._replace(life_seconds=MAX_LIFE_SECONDS)
 
 
 def test_a_page_is_prolonged_replaced_and_expires() -> None:
@@ -38,7 +38,7 @@ def test_a_page_is_prolonged_replaced_and_expires() -> None:
     assert not claims.rivals(THREE)
 
 
-@pytest.mark.parametrize(("bound", "kept"), [("MOST_PAGES", 10), ("MOST_CLAIMS", 5)])
+@pytest.mark.parametrize(("bound", "kept"), [("MAX_PAGES", 10), ("MAX_CLAIMS", 5)])
 def test_a_flood_is_bounded_and_displaces_no_holder(bound: str, kept: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(adverts, bound, 10)
     claims = Claims()

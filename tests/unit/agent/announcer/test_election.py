@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from services.agent.announcer.adverts import LONGEST_LIFE_SECONDS
-from services.agent.announcer.election import BEAT_SECONDS, MOST_ANNOUNCED, Election
+from services.agent.announcer.adverts import MAX_LIFE_SECONDS
+from services.agent.announcer.election import BEAT_SECONDS, MAX_ANNOUNCED, Election
 from services.agent.announcer.rank import DOUBT_SECONDS, GROUPS, Candidate, Contact, Standing
 from tests.unit.agent.announcer.link import STEP_SECONDS, Link, addresses
 
@@ -67,7 +67,7 @@ def test_a_restart_moves_nothing_though_the_tables_come_in_parts(link: Link) -> 
 
 def test_a_farewell_without_a_successor_ends(link: Link) -> None:
     link.under_way += link.nodes.pop("a").farewell()
-    link.run(LONGEST_LIFE_SECONDS + 0.5)
+    link.run(MAX_LIFE_SECONDS + 0.5)
     assert len(link.holders()) == len(ALL)
 
 
@@ -116,10 +116,10 @@ def test_few_of_a_thousand_nodes_claim_an_address() -> None:
 
 
 def test_each_gain_is_announced_twice_in_bounded_bursts() -> None:
-    many = set(addresses(3 * MOST_ANNOUNCED))
+    many = set(addresses(3 * MAX_ANNOUNCED))
     election = Election(Candidate(bytes(8), Standing.CONNECTED), many, 0)
     bursts = [election.step(float(second)).announced for second in range(0, 20, 2)]
-    assert max(map(len, bursts)) == MOST_ANNOUNCED
+    assert max(map(len, bursts)) == MAX_ANNOUNCED
     assert Counter(address for burst in bursts for address in burst) == dict.fromkeys(many, 2)
 
 

@@ -14,7 +14,7 @@ from cilia.contracts.services import Backend, BackendState, Balancing, HealthChe
 from cilia.errors import Unavailable
 from laboratory.service_maps import service_view
 from services.agent.balancer.directory import ServiceView
-from services.agent.checks.checker import GAP_SECONDS, MOST_AT_ONCE, MOST_OF_A_SERVICE, MOST_REPORTED, Checker
+from services.agent.checks.checker import GAP_SECONDS, MAX_CONCURRENT, MAX_PER_SERVICE, MAX_REPORTED, Checker
 from services.agent.checks.findings import Target
 from tests.fakes.clock import in_fake_time, now
 from tests.unit.agent.loops import running
@@ -133,10 +133,10 @@ async def test_a_lack_of_sockets_counts_against_nobody() -> None:
 @in_fake_time
 async def test_backends_that_hang_delay_no_other_service() -> None:
     async with checking() as rig:
-        rig.put("hanging", count=2 * MOST_AT_ONCE)
+        rig.put("hanging", count=2 * MAX_CONCURRENT)
         rig.put("ill")
         assert await rig.reported_in(3.5) == {"ill fails"}
-    assert sum(name == "hanging" for name, _ in rig.probed) == MOST_OF_A_SERVICE
+    assert sum(name == "hanging" for name, _ in rig.probed) == MAX_PER_SERVICE
 
 
 @in_fake_time
@@ -145,7 +145,7 @@ async def test_checks_at_once_are_bounded() -> None:
         for number in range(20):
             rig.put(f"hanging{number}", count=20)
         await asyncio.sleep(10)
-        assert len(rig.probed) == MOST_AT_ONCE
+        assert len(rig.probed) == MAX_CONCURRENT
 
 
 @in_fake_time
@@ -156,7 +156,7 @@ async def test_many_checks_are_spread_and_all_are_reported_in_bounded_messages()
     times = [at for _, at in rig.probed]
     assert min(later - at for at, later in pairwise(times)) == pytest.approx(GAP_SECONDS)
     assert times[299] > 0.9
-    assert max(len(report.failing) for report in rig.reports) == MOST_REPORTED
+    assert max(len(report.failing) for report in rig.reports) == MAX_REPORTED
     assert len({key for report in rig.reports for key in report.failing}) == 300
 
 
@@ -164,6 +164,6 @@ async def test_many_checks_are_spread_and_all_are_reported_in_bounded_messages()
 async def test_services_that_hang_delay_no_other_namespace() -> None:
     async with checking() as rig:
         for number in range(10):
-            rig.put(f"hanging/{number}", count=MOST_OF_A_SERVICE)
+            rig.put(f"hanging/{number}", count=MAX_PER_SERVICE)
         rig.put("shop/ill")
         assert await rig.reported_in(4) == {"shop/ill fails"}

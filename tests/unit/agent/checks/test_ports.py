@@ -17,7 +17,7 @@ from laboratory.service_maps import service_view
 from laboratory.wait import wait_until, wait_while
 from services.agent.checks import ports as module
 from services.agent.checks.answer import answers_of
-from services.agent.checks.ports import MOST_BYTES, HealthPorts
+from services.agent.checks.ports import MAX_BYTES, HealthPorts
 from tests.fakes.clock import settle
 from tests.unit.agent.loops import running
 
@@ -113,7 +113,7 @@ async def test_a_taken_port_is_told_once_and_opened_when_it_is_free(namespace: s
 
 
 async def test_silent_and_endless_clients_keep_nobody_out(namespace: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MOST_CONNECTIONS", 4)
+    monkeypatch.setattr(module, "MAX_CONNECTIONS", 4)
     monkeypatch.setattr(module, "REQUEST_SECONDS", 3600)
     async with serving(namespace), asyncio.timeout(30):
         with ExitStack() as stack:
@@ -122,4 +122,4 @@ async def test_silent_and_endless_clients_keep_nobody_out(namespace: str, monkey
                 stack.callback(writer.close)
             assert await fetch()
             assert await silent[0][0].read() == b""
-            assert not await fetch(b"x" * (MOST_BYTES + 1))
+            assert not await fetch(b"x" * (MAX_BYTES + 1))

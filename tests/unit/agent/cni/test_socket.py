@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from services.agent.cni.socket import MOST_BYTES, PluginSocket, read_message, sizes_of
+from services.agent.cni.socket import MAX_BYTES, PluginSocket, read_message, sizes_of
 from tests.unit.agent.cni.calls import message
 from tests.unit.agent.loops import running, until
 
@@ -62,7 +62,7 @@ async def test_what_becomes_of_a_call_whose_caller_was_killed(tmp_path: Path, co
         await until(lambda: slow.journal == [f"{command} begun", f"{command} {end}"])
 
 
-@pytest.mark.parametrize("line", [b"", b"\n", b"7\n", b"a b\n", b"-1 5\n", b"1 %d\n" % MOST_BYTES])
+@pytest.mark.parametrize("line", [b"", b"\n", b"7\n", b"a b\n", b"-1 5\n", b"1 %d\n" % MAX_BYTES])
 async def test_who_speaks_otherwise_is_hung_up_on(tmp_path: Path, line: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011
         sizes_of(line)

@@ -14,7 +14,7 @@ from cilia.contracts.subjects import Subjects
 from cilia.datapath.errors import MapError
 from cilia.errors import Unavailable
 from services.agent.drift.loop import DriftLoop, differences, read_undisturbed
-from services.agent.drift.reporter import MOST_REPORTED, QUEUE_SIZE, Drift, DriftReporter
+from services.agent.drift.reporter import MAX_REPORTED, QUEUE_SIZE, Drift, DriftReporter
 from tests.unit.agent.loops import running, until
 
 NODE = NodeName("node1")
@@ -75,7 +75,7 @@ async def test_of_many_differences_all_are_counted_and_some_are_told() -> None:
     reporter.report(Drift("ipcache", tuple(map(str, range(100)))))
     async with running(reporter.run):
         await until(lambda: bool(bus.published))
-    assert (bus.published[0][1].count, len(bus.published[0][1].found)) == (100, MOST_REPORTED)
+    assert (bus.published[0][1].count, len(bus.published[0][1].found)) == (100, MAX_REPORTED)
 
 
 async def test_a_bus_that_is_away_loses_reports_and_the_next_ones_come() -> None:

@@ -6,9 +6,9 @@ import msgspec
 
 from cilia.contracts.agent_events import AgentEventKind, AgentEvents
 from cilia.contracts.ids import NodeName
-from cilia.contracts.labels import MOST_LABEL, MOST_LABELS
+from cilia.contracts.labels import MAX_LABEL_LENGTH, MAX_LABELS
 from services.agent.events.log import EventLog
-from tests.fakes.bus import MOST_BYTES
+from tests.fakes.bus import MAX_BYTES
 
 NODE = NodeName("n1")
 
@@ -35,9 +35,9 @@ def test_a_flood_of_one_kind_displaces_only_its_own_oldest() -> None:
 def test_the_largest_events_are_kept_and_fit_into_one_message() -> None:
     log = EventLog(NODE)
     for kind in [*AgentEventKind] * 20:
-        log.add(kind, labels=("\U00010000" * MOST_LABEL,) * MOST_LABELS, detail="\0" * 100_000)
+        log.add(kind, labels=("\U00010000" * MAX_LABEL_LENGTH,) * MAX_LABELS, detail="\0" * 100_000)
     assert {event.kind for event in log.after(0)} == set(AgentEventKind)
-    assert len(msgspec.json.encode(AgentEvents(NODE, log.after(0)))) < MOST_BYTES
+    assert len(msgspec.json.encode(AgentEvents(NODE, log.after(0)))) < MAX_BYTES
 
 
 def test_labels_that_find_no_room_are_counted() -> None:

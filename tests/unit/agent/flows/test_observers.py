@@ -6,7 +6,7 @@ from cilia.abi.structs import Event
 from cilia.contracts.flow_events import FlowBatch, FlowFilter, FlowVerdict, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.observation import announce, decode_batch, encode_batch
-from services.agent.flows.observers import MOST_STREAMS, Observers
+from services.agent.flows.observers import MAX_STREAMS, Observers
 from tests.fakes.bus import Broker
 from tests.fakes.clock import end, in_fake_time, now, settle
 from tests.unit.agent.flows.test_naming import event, named
@@ -68,9 +68,9 @@ def test_above_the_rate_flows_are_counted_and_told_and_so_is_what_was_lost_meanw
 
 def test_no_more_streams_are_served_than_there_is_room_for() -> None:
     setting = Setting()
-    for number in range(MOST_STREAMS + 3):
+    for number in range(MAX_STREAMS + 3):
         setting.observers.hear(ObserveFlows((FlowFilter(protocols=(number,)),)))
-    assert len(setting.observers.streams()) == MOST_STREAMS
+    assert len(setting.observers.streams()) == MAX_STREAMS
 
 
 @in_fake_time

@@ -6,7 +6,7 @@ from random import Random
 import msgspec
 
 from cilia.contracts.ids import NodeName
-from cilia.contracts.node_health import MOST_AILING, PeerHealth, Reachability
+from cilia.contracts.node_health import MAX_UNHEALTHY_PEERS, PeerHealth, Reachability
 from cilia.contracts.tables import Node
 from services.agent.health.peers import Member, Peers
 from tests.unit.agent.health.nodes import table
@@ -44,5 +44,5 @@ def test_of_5000_nodes_a_row_counts_all_and_lists_a_few_with_the_worst() -> None
         peer.health = PeerHealth(peer.row.name, state, ("pods/tcp/ipv4",) * 8)
     row = peers.summarize(1)
     assert row.counts == {"pending": 0, "reachable": 0, "impaired": 4998, "unreachable": 1}
-    assert (len(row.peers), row.peers[-1].node) == (MOST_AILING, "n999")
+    assert (len(row.peers), row.peers[-1].node) == (MAX_UNHEALTHY_PEERS, "n999")
     assert len(msgspec.json.encode(row)) < 2500

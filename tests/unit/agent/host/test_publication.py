@@ -17,7 +17,7 @@ ME = NodeName("node1")
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    for pause in ("FIRST_PAUSE_SECONDS", "LONGEST_PAUSE_SECONDS", "REST_SECONDS"):
+    for pause in ("FIRST_PAUSE_SECONDS", "MAX_PAUSE_SECONDS", "REST_SECONDS"):
         monkeypatch.setattr(publication, pause, 0.0)
 
 

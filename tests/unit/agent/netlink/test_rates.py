@@ -8,14 +8,14 @@ import pytest
 from cilia.netns import inside
 from laboratory.layout import netns_path
 from laboratory.namespaces import create_namespace, delete_namespace
-from services.agent.api.validation import LEAST_RATE, MOST_RATE
+from services.agent.api.validation import MAX_RATE, MIN_RATE
 from services.agent.netlink.rates import limit_rate
 from services.agent.netlink.rtnetlink import RtNetlink
 
 NAME = "cilia-test-rates"
 
 
-@pytest.mark.parametrize("rate", [LEAST_RATE, 20_000_000, MOST_RATE])
+@pytest.mark.parametrize("rate", [MIN_RATE, 20_000_000, MAX_RATE])
 def test_a_device_gets_its_rate(rate: int) -> None:
     create_namespace(NAME)
     try:

@@ -9,7 +9,7 @@ from cilia.contracts.ipam import Heartbeat, Registered, RegisterNode
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.contracts.tables import Node
 from cilia.errors import Refused, Unavailable
-from services.agent.node.membership import ATTEMPTS, FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS, Action, Membership
+from services.agent.node.membership import ATTEMPTS, FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, Action, Membership
 
 N1 = NodeName("node1")
 OWN = RegisterNode(N1, "192.0.2.1")
@@ -56,7 +56,7 @@ def test_pauses_between_registrations_double_up_to_the_longest() -> None:
         membership.not_registered(AWAY)
         pauses.append(membership.pause_seconds())
     assert pauses[:4] == [FIRST_PAUSE_SECONDS * factor for factor in (1, 2, 4, 8)]
-    assert pauses[-1] == LONGEST_PAUSE_SECONDS
+    assert pauses[-1] == MAX_PAUSE_SECONDS
 
 
 def test_the_return_of_the_bus_begins_the_pauses_anew() -> None:
@@ -138,7 +138,7 @@ def test_whatever_happens_a_member_has_an_incarnation_and_pauses_are_bounded(eve
         is_member = membership.answer is not None
         assert membership.incarnation == incarnation
         assert (membership.next_action(is_connected=True) is Action.HEARTBEAT) == is_member
-        assert 0 <= membership.pause_seconds() <= LONGEST_PAUSE_SECONDS
+        assert 0 <= membership.pause_seconds() <= MAX_PAUSE_SECONDS
 
 
 @pytest.mark.parametrize("stale_seconds", [1, 30, 60])

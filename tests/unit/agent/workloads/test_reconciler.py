@@ -7,15 +7,15 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.agent import EndpointReference, RelabelEndpoint
-from cilia.contracts.labels import MOST_LABELS
+from cilia.contracts.labels import MAX_LABELS
 from cilia.errors import Unavailable
 from services.agent.errors import BadField
-from services.agent.workloads.reconciler import CHANGE_SECONDS, LONGEST_RETRY_SECONDS, LabelReconciler
+from services.agent.workloads.reconciler import CHANGE_SECONDS, MAX_RETRY_SECONDS, LabelReconciler
 from tests.fakes.clock import in_fake_time
 from tests.unit.agent.loops import running
 from tests.unit.agent.workloads.node import Kubelet, row
 
-LONG_ENOUGH = 2 * (CHANGE_SECONDS + LONGEST_RETRY_SECONDS)
+LONG_ENOUGH = 2 * (CHANGE_SECONDS + MAX_RETRY_SECONDS)
 
 
 async def with_web(directory: Path) -> Kubelet:
@@ -118,12 +118,12 @@ async def test_a_pod_with_too_many_labels_keeps_its_former_and_holds_nobody_up(t
     kubelet.tell(row("two", app="db"), "db-0")
     await kubelet.add("two", uid="two", name="db-0")
     async with running(kubelet.labels.run):
-        kubelet.tell(row(app="other", **{f"key{number}": "" for number in range(MOST_LABELS)}))
+        kubelet.tell(row(app="other", **{f"key{number}": "" for number in range(MAX_LABELS)}))
         await asyncio.sleep(LONG_ENOUGH)
         kubelet.tell(row("two", app="cache"), "db-0")
         await asyncio.sleep(0.01)
         assert (kubelet.app(), kubelet.app("two")) == ("web", "cache")
-        assert f"at most {MOST_LABELS}" in kubelet.labels.status().last_error
+        assert f"at most {MAX_LABELS}" in kubelet.labels.status().last_error
         await kubelet.runtime.call("DEL")
         await asyncio.sleep(0.01)
     status = kubelet.labels.status()

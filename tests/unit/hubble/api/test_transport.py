@@ -118,7 +118,7 @@ async def test_a_hostile_request_is_refused(client: HubbleClient, request_: byte
 async def test_no_more_calls_are_served_than_there_is_room_for(
     client: HubbleClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cilia.hubble.transport.MOST_CALLS", 1)
+    monkeypatch.setattr("cilia.hubble.transport.MAX_CALLS", 1)
     async with client.following():
         with pytest.raises(grpc.aio.AioRpcError, match="RESOURCE_EXHAUSTED"):
             await client.flows()

@@ -121,7 +121,7 @@ def test_a_clock_that_steps_back_rewrites_nothing(recording: Recording) -> None:
 
 
 def test_too_many_changes_give_way_to_a_checkpoint(recording: Recording, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("services.hubble.history.timeline.journal.MOST_CHANGES", 2)
+    monkeypatch.setattr("services.hubble.history.timeline.journal.MAX_CHANGES", 2)
     for key in "abcd":
         recording.put(12, key, "1")
     recording.tick(13)

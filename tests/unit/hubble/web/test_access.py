@@ -69,7 +69,7 @@ async def test_files_are_for_all_under_a_strict_policy_and_nothing_beside_them(c
 async def test_silent_strangers_make_room_and_viewers_stay(
     client: ClientSession, port: int, sources: Sources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server, "MOST_STRANGERS", 1)
+    monkeypatch.setattr(server, "MAX_STRANGERS", 1)
     sources.items.put_nowait([])
     async with client.get("/api/flows"):
         (old, first), (new, second) = [await asyncio.open_connection("127.0.0.1", port) for _ in range(2)]

@@ -87,7 +87,7 @@ async def test_no_session_is_resumed_for_its_certificate_would_not_be_verified(p
 
 
 async def test_who_never_shakes_hands_makes_room(port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cilia.listener.MOST_HANDSHAKES", 1)
+    monkeypatch.setattr("cilia.listener.MAX_HANDSHAKES", 1)
     silent, writer = await asyncio.open_connection("127.0.0.1", port)
     assert await ask(port, tmp_path / "ours", tmp_path / "ours/observer.ann") == 200
     await wait_until(silent.at_eof)

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
-from services.hubble.web.links import MOST_PORTS, OTHER_PORTS, Links
+from services.hubble.web.links import MAX_PORTS, OTHER_PORTS, Links
 from services.hubble.web.messages import Link, Question
 from services.hubble.web.rows import row_of
 from tests.unit.hubble.web.samples import DENIED, LET_IN, LET_OUT, RECORD
@@ -47,7 +47,7 @@ def test_what_was_only_let_out_is_no_link_unless_nobody_else_is_heard() -> None:
 
 def test_a_scan_takes_few_links_and_all_of_it_is_counted() -> None:
     links = links_of(replace(DENIED, destination_port=port) for port in range(1000))
-    assert (len(links), links[-1].port, sum(link.drops for link in links)) == (MOST_PORTS + 1, OTHER_PORTS, 1000)
+    assert (len(links), links[-1].port, sum(link.drops for link in links)) == (MAX_PORTS + 1, OTHER_PORTS, 1000)
 
 
 def test_a_reply_is_told_from_the_end_that_began() -> None:

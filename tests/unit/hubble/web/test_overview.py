@@ -31,7 +31,7 @@ def test_of_five_thousand_nodes_those_in_trouble_are_shown() -> None:
     found = overview.summarize(conclude(checks, agents, ""), answers, None)
     assert [row.name for row in found.nodes[:3]] == ["z", "n998", "n999"]
     assert (found.node_count, found.nodes[0].state, found.checks[0].part) == (5001, "silent", "z")
-    assert len(found.nodes) == len(found.checks) == overview.MOST_ROWS
+    assert len(found.nodes) == len(found.checks) == overview.MAX_ROWS
     assert found.paths == [Path("n998", "n999", False, None, "no answer")]
 
 

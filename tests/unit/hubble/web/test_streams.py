@@ -77,7 +77,7 @@ async def test_a_viewer_who_does_not_read_is_cut_off(
 async def test_the_past_is_one_update_that_says_if_it_is_cut_short(
     client: ClientSession, sources: Sources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(feed, "MOST_PAST", 2)
+    monkeypatch.setattr(feed, "MAX_PAST", 2)
     sources.items.put_nowait([DENIED, DENIED])
     update = await (await client.get("/api/flows?at=1970-01-01T01:00:00Z")).json()
     assert [(query.since_ns, query.until_ns) for query in sources.queries] == [(3300 * 10**9, 3600 * 10**9)]

@@ -11,9 +11,9 @@ from cilia.contracts.flow_events import Flow, FlowKind, Totals
 from cilia.relay.notices import Loss, LossCause, NodeNotice, NodeState
 from cilia.selection import Selection
 from services.hubble.web.choice import read_filter
-from services.hubble.web.links import MOST_LINKS
+from services.hubble.web.links import MAX_LINKS
 from services.hubble.web.messages import Update, Volume
-from services.hubble.web.view import MOST_ROWS, View
+from services.hubble.web.view import MAX_ROWS, View
 from tests.unit.hubble.web.samples import DENIED, LET_IN, NODE, RECORD
 
 
@@ -23,10 +23,10 @@ def view() -> View:
 
 
 def test_of_a_flood_the_latest_rows_and_a_full_map_are_left(view: View) -> None:
-    view.hear([replace(DENIED, source_endpoint=f"shop/w{number}") for number in range(MOST_LINKS + 1)])
+    view.hear([replace(DENIED, source_endpoint=f"shop/w{number}") for number in range(MAX_LINKS + 1)])
     update = view.take(0.0)
-    assert (len(update.links), len(update.rows)) == (MOST_LINKS, MOST_ROWS)
-    assert update.rows[-1].source.name == f"shop/w{MOST_LINKS}"
+    assert (len(update.links), len(update.rows)) == (MAX_LINKS, MAX_ROWS)
+    assert update.rows[-1].source.name == f"shop/w{MAX_LINKS}"
     assert "map is limited to" in update.notices[0]
     assert view.take(0.0) == Update([], [], None, update.notices)
 

@@ -11,13 +11,13 @@ from cilia.errors import BadInput, Unavailable
 from cilia.relay.live import meanwhile
 from laboratory.wait import wait_until
 from services.hubble.web import what_if
-from services.hubble.web.server import MOST_BODY_BYTES
+from services.hubble.web.server import MAX_BODY_BYTES
 from services.hubble.web.what_if import judge
 
 
 async def test_a_body_is_bounded(client: ClientSession) -> None:
     assert await (await client.post("/api/what-if", data=b"[1]")).json() == {"diff": [1], "notes": []}
-    async with client.post("/api/what-if", data=bytes(MOST_BODY_BYTES + 1)) as answer:
+    async with client.post("/api/what-if", data=bytes(MAX_BODY_BYTES + 1)) as answer:
         assert answer.status == 413
 
 

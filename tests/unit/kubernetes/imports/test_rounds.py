@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from services.kubernetes.imports.rounds import LONGEST_PAUSE_SECONDS, Rounds
+from services.kubernetes.imports.rounds import MAX_PAUSE_SECONDS, Rounds
 from tests.fakes.clock import in_fake_time, now
 
 
@@ -18,7 +18,7 @@ async def test_keys_that_fail_again_and_again_meet_and_wait_no_longer_than_the_l
         for key in taken[-1][0] + ["b"] * (number == 2):
             rounds.retry(key)
     assert taken[-1][0] == ["a", "b"]
-    assert taken[-1][1] - taken[-2][1] == pytest.approx(LONGEST_PAUSE_SECONDS, abs=0.01)
+    assert taken[-1][1] - taken[-2][1] == pytest.approx(MAX_PAUSE_SECONDS, abs=0.01)
 
 
 @in_fake_time

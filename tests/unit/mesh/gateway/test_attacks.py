@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from cilia.bus import BusConfig, connect_bus
 from cilia.contracts.principals import MESH_HOST, read_principal
 from cilia.errors import Failure, Unavailable
-from cilia.hubble.connections import MOST_OF_HOLDER
+from cilia.hubble.connections import MAX_PER_HOLDER
 from cilia.kvstore import EtcdConfig, NotAuthorised, connect_kvstore
 from cilia.kvstore.client import PAGE
 from cilia.kvstore.operations import prefix_end
@@ -24,7 +24,7 @@ from cilia.tls import Credentials
 from laboratory.secured import start_secure_nats
 from services.mesh.gateway.peers import Peers
 from services.mesh.gateway.requests import Denied, confine_range
-from services.mesh.gateway.server import MOST_CALLS
+from services.mesh.gateway.server import MAX_CALLS
 from tests.unit.mesh.gateway.conftest import EXPORT, KEYS, SECRET, East
 from tests.unit.mesh.gateway.test_following import next_keys
 
@@ -167,7 +167,7 @@ async def test_a_peer_takes_no_others_calls_or_connections(east: East, west: Etc
     async with AsyncExitStack() as stack:
         north = await stack.enter_async_context(connect_kvstore(east.connect("north", tmp_path / "north")))
         readers = []
-        for _ in range(MOST_OF_HOLDER + 1):
+        for _ in range(MAX_PER_HOLDER + 1):
             tls = Credentials(west.tls).context()
             reader, writer = await asyncio.open_connection(host, port, ssl=tls, server_hostname=MESH_HOST)
             stack.callback(writer.close)
@@ -176,7 +176,7 @@ async def test_a_peer_takes_no_others_calls_or_connections(east: East, west: Etc
         async with asyncio.timeout(30):
             await asyncio.gather(readers[0].read(), return_exceptions=True)  # to its end
         channel = await stack.enter_async_context(raw_channel(west))
-        for _ in range(MOST_CALLS):
+        for _ in range(MAX_CALLS):
             stack.callback((watch := channel.stream_stream("/etcdserverpb.Watch/Watch")()).cancel)
             await watch.write(watch_of(ROOT, b""))
             await watch.read()

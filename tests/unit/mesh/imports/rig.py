@@ -17,7 +17,7 @@ from cilia.kvstore import Batch, Etcd, KvstoreRefused, Record, Txn, delete, put
 from cilia.kvstore.watch import QUESTIONS, SILENCE_SECONDS
 from cilia.metrics import Metrics
 from cilia.owner.informer import fold
-from cilia.owner.leadership import office
+from cilia.owner.leadership import leader_fence
 from cilia.owner.mirror import Mirror
 from cilia.owner.unreadable import Unreadable
 from services.mesh.cache import MeshCache
@@ -119,8 +119,10 @@ class Home:
         self.remotes: dict[str, FakeRemote] = {}
         self.diallers: list[Dialler] = []
         self.metrics = Metrics()
-        leads = office(KEYS, "mesh", "one")
-        self.imports = Imports(etcd=etcd, keys=KEYS, config=config, cache=self.cache, office=leads, dial=self._dial)
+        leads = leader_fence(KEYS, "mesh", "one")
+        self.imports = Imports(
+            etcd=etcd, keys=KEYS, config=config, cache=self.cache, leader_fence=leads, dial=self._dial
+        )
         self.imports.measure(self.metrics)
         self.vanished: list[str] = []
         """Keys of the imported rows that were ever removed."""

@@ -13,7 +13,7 @@ from cilia.errors import BadInput, Unavailable
 from cilia.kvstore import Txn, TxnResult, put
 from cilia.pki.authority import expiry, make_authority
 from services.mesh.imports.dial import Dialler
-from services.mesh.imports.importer import MOST_LISTS
+from services.mesh.imports.importer import MAX_CONCURRENT_LISTS
 from tests.fakes.clock import in_fake_time, now
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.mesh.imports.exports import (
@@ -307,7 +307,7 @@ async def test_many_remotes_return_spread_out_and_list_in_turns() -> None:
         while not all(each.standing.reach is Reach.READY for each in home.imports.reports()):
             most = max(most, sum(remote.listing for remote in home.remotes.values()))
             await asyncio.sleep(0.1)
-        assert (most, now() < 30) == (MOST_LISTS, True)
+        assert (most, now() < 30) == (MAX_CONCURRENT_LISTS, True)
         assert len({remote.dials[-1] for remote in home.remotes.values()}) == 20
 
 

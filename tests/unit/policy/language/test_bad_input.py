@@ -195,7 +195,7 @@ def test_the_same_object_twice_in_a_text_is_refused() -> None:
 
 
 def test_a_text_that_unfolds_without_end_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(texts, "MOST_UNFOLDED", 20_000)
+    monkeypatch.setattr(texts, "MAX_EXPANDED_LENGTH", 20_000)
     bomb = "a0: &a0 [x]\n" + "".join(f"a{i}: &a{i} [{', '.join([f'*a{i - 1}'] * 9)}]\n" for i in range(1, 9))
     with pytest.raises(BadPolicy, match="too big"):
         parse_policies(bomb)

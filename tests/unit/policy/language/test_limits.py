@@ -38,7 +38,7 @@ def test_a_text_is_refused_before_it_costs_more_than_its_length(text: str, reaso
 
 
 def test_the_aliases_of_all_documents_of_a_text_count_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(texts, "MOST_UNFOLDED", 100)
+    monkeypatch.setattr(texts, "MAX_EXPANDED_LENGTH", 100)
     document = f"a: &a {'x' * 30}\nb: [*a, *a]\n"
     assert len(read_documents(document, "-")) == 1
     with pytest.raises(BadPolicy, match="aliases expand to"):
@@ -59,7 +59,7 @@ def test_a_number_without_end_is_none(text: str) -> None:
 def test_an_object_has_limits_that_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(BadPolicy, match=r"has 5,001 rules; at most 5,000"):
         parse_policies(cnp(ingress=[{}] * 5001))
-    monkeypatch.setattr("cilia.policy.language.objects.MOST_CHARACTERS", 100)
+    monkeypatch.setattr("cilia.policy.language.objects.MAX_CHARACTERS", 100)
     with pytest.raises(BadPolicy, match=r"characters; at most 100 are allowed"):
         parse_policies(cnp(ingress=[{}]))
 

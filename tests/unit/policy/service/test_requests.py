@@ -177,7 +177,7 @@ async def test_limits_are_waived_only_for_an_edit_of_a_stored_policy_that_exceed
         rows[KEY + row.name] = row
     calls = replace(calls, store=replace(calls.store, known={key: SimpleNamespace(row=rows[key]) for key in rows}))
     based_on = {key: row.applied_ns for key, row in rows.items()}
-    monkeypatch.setattr("cilia.policy.language.parse.MOST_RULES", 2)
+    monkeypatch.setattr("cilia.policy.language.parse.MAX_RULES", 2)
     edited = text("big", description="edited", **rules)
     for refused in (
         ApplyPolicies(edited),

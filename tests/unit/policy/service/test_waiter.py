@@ -12,7 +12,7 @@ from cilia.kvstore import Restored
 from cilia.notify import Broadcast
 from services.policy.realisation.acknowledgements import hear_acknowledgements
 from services.policy.realisation.ledger import RealisationLedger
-from services.policy.realisation.waiter import LONGEST_SECONDS, RevisionWaiter
+from services.policy.realisation.waiter import MAX_SECONDS, RevisionWaiter
 from tests.fakes.bus import Broker, FakeBus
 from tests.fakes.clock import in_fake_time, now, settle
 from tests.unit.policy.service.agents import answer
@@ -79,7 +79,7 @@ async def test_nobody_waits_longer_than_a_minute_or_less_than_nothing() -> None:
     assert not (await waits.waiter.wait(WaitRealised(Revision(10), -1))).complete
     assert now() == 0
     await waits.waiter.wait(WaitRealised(Revision(10), 9999))
-    assert now() == LONGEST_SECONDS
+    assert now() == MAX_SECONDS
 
 
 @in_fake_time

@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.tools.figures.trees import numbered, python
 from tools.figures.figures import measure_sources
-from tools.figures.limits import LARGE_FILE, LONGEST_FUNCTION, MEDIAN_FILE, faults
+from tools.figures.limits import LARGE_FILE, MAX_FUNCTION_LINES, MEDIAN_FILE, faults
 from tools.tree import Source
 
 
@@ -21,9 +21,9 @@ def function(lines: int) -> str:
 
 
 def test_a_function_may_be_as_long_as_the_limit() -> None:
-    (fault,) = found(python(function(LONGEST_FUNCTION + 1)))
-    assert fault == f"cilia/one.py:1: long has {LONGEST_FUNCTION + 1} lines, more than {LONGEST_FUNCTION}"
-    assert found(python(function(LONGEST_FUNCTION))) == []
+    (fault,) = found(python(function(MAX_FUNCTION_LINES + 1)))
+    assert fault == f"cilia/one.py:1: long has {MAX_FUNCTION_LINES + 1} lines, more than {MAX_FUNCTION_LINES}"
+    assert found(python(function(MAX_FUNCTION_LINES))) == []
 
 
 def test_half_of_the_files_may_be_longer_than_the_median_and_one_in_twenty_large() -> None:

@@ -135,7 +135,7 @@ async def test_the_heaviest_get_through_and_the_others_are_counted(monkeypatch: 
 
 @in_fake_time
 async def test_a_full_backlog_is_sent_early_and_a_refused_read_is_made_up_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(backlog, "MOST_READINGS", 4)
+    monkeypatch.setattr(backlog, "MAX_READINGS", 4)
     async with running() as node:
         records = node.observe(60)
         await node.go_on(1)

@@ -1,6 +1,6 @@
 """The check that detects a restored etcd, while the watch keeps delivering events."""
 
-from cilia.kvstore import Etcd, Event, Witnesses
+from cilia.kvstore import Etcd, Event, RestoreDetector
 
 
 async def write(etcd: Etcd, key: str) -> Event:
@@ -12,14 +12,14 @@ async def write(etcd: Etcd, key: str) -> Event:
 
 async def test_an_event_that_arrives_during_the_check_is_not_taken_for_a_restore(etcd: Etcd, monkeypatch) -> None:
     """A key that is written often, such as a mesh's pulse, overtakes the reply to the check."""
-    witnesses, txn = Witnesses(), etcd.txn
-    witnesses.add([await write(etcd, "pulse")])
+    detector, txn = RestoreDetector(), etcd.txn
+    detector.add([await write(etcd, "pulse")])
 
     async def overtaken(request):
         monkeypatch.undo()
         reply = await txn(request)
-        witnesses.add([await write(etcd, "pulse")])
+        detector.add([await write(etcd, "pulse")])
         return reply
 
     monkeypatch.setattr(type(etcd), "txn", lambda _, request: overtaken(request))
-    assert await witnesses.check(etcd) > 0
+    assert await detector.check(etcd) > 0

@@ -19,33 +19,33 @@ from cilia.kvstore.operations import Event, Record, Txn, get
 log = logging.getLogger(__name__)
 
 FIRST_PAUSE_SECONDS: Final = 0.05
-LONGEST_PAUSE_SECONDS: Final = 0.5
-MOST: Final = 8
-"""Events that are kept: those of removals may prove nothing."""
+MAX_PAUSE_SECONDS: Final = 0.5
+MAX_EVENTS: Final = 8
+"""Several events are kept, because a deletion may prove nothing."""
 
 
-class Witnesses:
-    """The newest events, one for each key."""
+class RestoreDetector:
+    """Remembers the most recent event of a few keys, and checks that etcd still has them."""
 
     def __init__(self) -> None:
         self._events: dict[str, Event] = {}
 
     def begin(self, records: Iterable[Record]) -> None:
-        """Begin anew with what there is."""
+        """Forget all events, and remember the newest of these records."""
         newest = max(records, key=lambda record: record.mod_revision, default=None)
         self._events = {} if newest is None else {newest.key: Event(newest, removed=False)}
 
     def add(self, events: Iterable[Event]) -> None:
-        """Take note of events, in their order."""
+        """Remember events, given in revision order."""
         for event in events:
             self._events.pop(event.key, None)
             self._events[event.key] = event
-            if len(self._events) > MOST:
+            if len(self._events) > MAX_EVENTS:
                 del self._events[next(iter(self._events))]
 
-    async def check_in_the_end(self, etcd: Etcd, revision: int) -> None:
-        """Make sure likewise, as soon as etcd answers."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+    async def check_with_retry(self, etcd: Etcd, revision: int) -> None:
+        """Run :meth:`check`, and retry with backoff while etcd is unavailable."""
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             try:
                 await self.check(etcd, revision)
