@@ -202,7 +202,7 @@ def test_an_age_becomes_the_time_since_which_flows_are_wanted(cluster: FakeClust
 
 @pytest.mark.usefixtures("impatient")
 def test_a_recorder_that_takes_over_is_waited_for(cluster: FakeCluster) -> None:
-    away = Unavailable("recorder", "nobody serves 'flows'")
+    away = Unavailable("recorder", "no running instance serves 'flows'")
     cluster.answers["request.recorder.flows"] = [*[away] * 20, FlowPage((), since_ns=START)]
     run = cluster.run("flows")
     assert run.code == 0
@@ -214,4 +214,4 @@ def test_a_recorder_that_stays_away_is_given_up(cluster: FakeCluster) -> None:
     run = cluster.run("flows")
     assert run.code == 3
     assert 45 < len(cluster.requests) < 55, "some ten seconds of virtual time"
-    assert run.err.endswith("cilia: recorder is unavailable: nobody serves 'flows'\n")
+    assert run.err.endswith("cilia: recorder is unavailable: no running instance serves 'flows'\n")

@@ -173,7 +173,7 @@ def test_filters_that_would_hold_the_writer_up_are_refused() -> None:
 
 def test_filters_that_no_agent_takes_are_refused() -> None:
     wanted = ObserveFlows((FlowFilter(PeerFilter(pods=("shop/web",) * 600)),))
-    with in_memory([]) as sql, pytest.raises(Refused, match="more than 512"):
+    with in_memory([]) as sql, pytest.raises(Refused, match="more than the limit of 512"):
         pages(sql, replace(ALL, wanted=wanted))
 
 
