@@ -74,7 +74,8 @@ def test_the_health_port_follows_the_local_backend_and_the_service(site: Site) -
 
     with listen(site.cluster.host("node3"), PORT):
         expose("web2")
-        block_until(lambda: f"shop/web: healthCheckNodePort {PORT}" in events(site, "node3", AgentEventKind.PORT_TAKEN))
+        failure = f"shop/web: failed to open healthCheckNodePort {PORT}"
+        block_until(lambda: failure in events(site, "node3", AgentEventKind.PORT_TAKEN))
     block_until(lambda: (poll(site, "node2"), poll(site, "node3")) == ({(200, 1)}, {(503, 0)}))
     site.services.mark("shop/web", "web2", BackendState.TERMINATING)
     assert poll(site, "node2") == {(503, 0)}
