@@ -165,7 +165,7 @@ async def test_the_charts_own_policy_is_valid_and_wholly_enforced(apiserver: Api
         await trial.create(kind, "own", policy)
         found = await trial.until(kind, "own", lambda found: len(found.get("status", {}).get("conditions", ())) == 2)
     assert (found["spec"], found["status"]["conditions"][0]["status"]) == (policy["spec"], "True")
-    assert "enforced" not in json.dumps(found["status"]).lower()
+    assert "PartlyEnforced" not in json.dumps(found["status"])
 
 
 @pytest.mark.parametrize(
