@@ -13,6 +13,8 @@ key                                            value                      lease 
 ``<root>/ipam/pools/<pool>``                   :class:`~.tables.Pool`     none       ipam
 ``<root>/ipam/blocks/<pool>/<address>-<len>``  :class:`Block`             none       ipam
 ``<root>/ipam/held/<node>``                    :class:`FormerGrant`       none       ipam
+``<root>/ipam/labels/<node>``                  :class:`~.node_labels.     none       ipam
+                                               NodeLabels`
 ``<root>/ipam/stale/<node>``                   :class:`~.tables.          none       ipam
                                                Staleness`
 ``<root>/identities/id/<number>``              canonical labels (text)    none       identity
@@ -139,6 +141,7 @@ class Keys:
         self.blocks = self.ipam + "blocks/"
         self.former_grants = self.ipam + "held/"
         self.stale = self.ipam + "stale/"
+        self.node_labels = self.ipam + "labels/"
         self.all_identities = self.root + "identities/"
         """Prefix of all keys about identities."""
         self.identities = self.all_identities + "id/"

@@ -1,0 +1,31 @@
+"""The labels that node selectors match.
+
+A node's row goes to every agent, so it has only a few labels. All labels of a Kubernetes Node are
+stored separately, and only the central components read them.
+"""
+
+from typing import Final
+
+from msgspec import Struct
+
+from cilia.contracts.tables import Node
+
+HOSTNAME_LABEL: Final = "kubernetes.io/hostname"
+OS_LABEL: Final = "kubernetes.io/os"
+
+
+class NodeLabels(Struct, frozen=True):
+    """All labels of a Kubernetes Node, under ``<root>/ipam/labels/<node>``. Writer: ipam."""
+
+    labels: dict[str, str]
+
+
+def selectable_labels(node: Node, stored: NodeLabels | None) -> dict[str, str] | None:
+    """Return a node's labels for selectors; None while those of its Kubernetes Node are unknown.
+
+    Outside Kubernetes, a node gets the two labels that manifests most often rely on.
+    """
+    own = dict(label.partition("=")[::2] for label in node.labels)
+    if not node.in_kubernetes:
+        return {HOSTNAME_LABEL: node.name, OS_LABEL: "linux", **own}
+    return own | stored.labels if stored else None
