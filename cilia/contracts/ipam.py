@@ -136,6 +136,21 @@ class DrainNode(NodeMessage, frozen=True):
     draining: bool = True
 
 
+class LabelNode(Message, frozen=True):
+    """``ipam.label``: store all labels of a node's Kubernetes Node. Idempotent.
+
+    The subject does not end with the node's name, so that no agent may send this request.
+    """
+
+    node: NodeName
+    labels: dict[str, str] | None
+    """The complete set. None deletes the labels of a node that is no longer registered."""
+    based_on: Revision = Revision(0)
+    """Revision that wrote the stored labels; 0 if there are none. Any other fails with
+    ``conflict``, so that a late request cannot undo a newer one.
+    """
+
+
 class PoolUsage(Message, frozen=True):
     """Usage of a pool's blocks."""
 

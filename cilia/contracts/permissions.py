@@ -210,6 +210,7 @@ def of_kubernetes(subjects: Subjects) -> Permissions:
             *(f"{subjects.request(owner, call)}.{Role.KUBERNETES}" for owner in owners for call in ("apply", "delete")),
             *(subjects.request("policy", call) for call in ("states", "wait")),
             f"{subjects.request('ipam', 'unregister')}.*",
+            subjects.request("ipam", "label"),
             subjects.request("kubernetes", "up-to-date"),
             subjects.observe(),
         ),

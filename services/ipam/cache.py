@@ -11,12 +11,14 @@ import msgspec
 
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.keys import Block, FormerGrant, Keys
+from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES, Node, Pool, Staleness
 from cilia.owner.cache import RowChange
 from cilia.owner.survivors import Survivors
 from services.ipam.pools import AddressPool
 
 _NODE: Final = msgspec.json.Decoder(Node)
+_NODE_LABELS: Final = msgspec.json.Decoder(NodeLabels)
 _POOL: Final = msgspec.json.Decoder(Pool)
 _BLOCK: Final = msgspec.json.Decoder(Block)
 _STALENESS: Final = msgspec.json.Decoder(Staleness)
@@ -57,7 +59,7 @@ class IpamCache:
 
     def __init__(self, keys: Keys) -> None:
         self._keys = keys
-        self.prefixes = (keys.nodes, keys.pools, keys.blocks, keys.former_grants, keys.stale)
+        self.prefixes = (keys.nodes, keys.pools, keys.blocks, keys.former_grants, keys.stale, keys.node_labels)
         """Prefixes of the keys that it folds."""
         self._known_pools: dict[str, AddressPool] = {}
         self.clear()
@@ -74,18 +76,22 @@ class IpamCache:
         """Last grants of all nodes, also of those that are gone."""
         self.stale: dict[NodeName, Mark] = {}
         """Nodes whose agents are silent."""
+        self.node_labels: dict[NodeName, NodeLabels] = {}
+        """Labels of the Kubernetes Nodes."""
 
     @property
     def survivors(self) -> Survivors:
-        """Nodes, their blocks, and pools, which a restore of etcd must not undo."""
+        """Nodes, their labels and blocks, and pools, which a restore of etcd must not undo."""
         keys = self._keys
-        return Survivors((keys.nodes, keys.pools, keys.blocks, keys.former_grants), self._surviving_rows)
+        prefixes = (keys.nodes, keys.pools, keys.blocks, keys.former_grants, keys.node_labels)
+        return Survivors(prefixes, self._surviving_rows)
 
     def _surviving_rows(self) -> dict[str, bytes]:
         rows = {
             **{self._keys.node(name): node for name, node in self._nodes.items()},
             **{self._keys.pool(name): pool.row for name, pool in self._pools.items()},
             **self._blocks,
+            **{self._keys.node_labels + name: labels for name, labels in self.node_labels.items()},
             **{self._keys.former_grant(name): memory.row for name, memory in self.former_grants.items()},
         }
         return {key: msgspec.json.encode(row) for key, row in rows.items()}
@@ -167,6 +173,8 @@ class IpamCache:
         elif key.startswith(keys.former_grants):
             name = NodeName(key.removeprefix(keys.former_grants))
             self.former_grants[name] = Memory(_FORMER_GRANT.decode(value), revision)
+        elif key.startswith(keys.node_labels):
+            self.node_labels[NodeName(key.removeprefix(keys.node_labels))] = _NODE_LABELS.decode(value)
         return ()
 
     def delete(self, key: str) -> Iterable[Change]:
@@ -191,4 +199,6 @@ class IpamCache:
                 self._taken[block.pool].discard(block.cidr)
         elif key.startswith(keys.former_grants):
             self.former_grants.pop(NodeName(key.removeprefix(keys.former_grants)), None)
+        elif key.startswith(keys.node_labels):
+            self.node_labels.pop(NodeName(key.removeprefix(keys.node_labels)), None)
         return ()

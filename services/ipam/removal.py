@@ -1,4 +1,4 @@
-"""Removes a node's row, blocks and endpoints in one transaction.
+"""Removes a node's row, labels, blocks and endpoints in one transaction.
 
 A block is therefore never granted again while endpoints of its previous owner remain.
 """
@@ -92,10 +92,11 @@ class Removal:
         key, row = self.keys.node(node), _NODE.decode(found.value)
         kept, freed = row.pod_cidrs[:-BLOCKS_AT_ONCE], row.pod_cidrs[-BLOCKS_AT_ONCE:]
         rest = msgspec.structs.replace(row, pod_cidrs=kept)
+        own_keys = (key, self.keys.stale_node(node), self.keys.node_labels + node)
         ops = [
             delete_prefix(self.keys.endpoints_of(node)),
             *(delete(self._block_key(cidr)) for cidr in freed),
-            *([put(key, msgspec.json.encode(rest))] if kept else [delete(key), delete(self.keys.stale_node(node))]),
+            *([put(key, msgspec.json.encode(rest))] if kept else map(delete, own_keys)),
         ]
         return Txn((unchanged(key, found.mod_revision), *conditions), ops, (get(key),))
 
@@ -103,7 +104,8 @@ class Removal:
         """Remove endpoints and then blocks of a name, on condition that there is no such node."""
         is_no_node, mark = absent(self.keys.node(node)), self.keys.stale_node(node)
         endpoints = delete_prefix(self.keys.endpoints_of(node))
-        outcome = await self.etcd.txn(Txn((is_no_node, *conditions), (endpoints, delete(mark))))
+        labels = delete(self.keys.node_labels + node)
+        outcome = await self.etcd.txn(Txn((is_no_node, *conditions), (endpoints, labels, delete(mark))))
         if not outcome.succeeded:
             return None
         for block in [block for block in self.cache.blocks if block.node == node]:

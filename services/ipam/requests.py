@@ -13,6 +13,7 @@ from cilia.contracts.ipam import (
     DrainNode,
     Granted,
     GrowBlocks,
+    LabelNode,
     PoolUsages,
     Registered,
     RegisterNode,
@@ -25,6 +26,7 @@ from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_name
 from services.ipam.errors import BadField
 from services.ipam.grants import Grants
+from services.ipam.labels import store_labels
 from services.ipam.removal import Removal
 from services.ipam.usage import usages
 
@@ -49,6 +51,7 @@ class Requests:
             "shrink": (ShrinkBlocks, self.shrink),
             "unregister": (UnregisterNode, self.unregister),
             "drain": (DrainNode, self.drain),
+            "label": (LabelNode, self.label),
             "usage": (Empty, self.usage),
         }
 
@@ -104,6 +107,13 @@ class Requests:
         """Have a node take no new pods, or take them again."""
         _check_name("node", request.node)
         return Revised(await self.grants.drain(request.node, draining=request.draining))
+
+    async def label(self, request: LabelNode) -> Revised:
+        """Store the labels of a node's Kubernetes Node."""
+        _check_name("node", request.node)
+        for key, value in (request.labels or {}).items():  # a Node may have any number of them
+            _check_labels((f"{key}={value}",))
+        return Revised(await store_labels(self.grants.etcd, self.grants.keys, request))
 
     async def usage(self, _: Empty) -> PoolUsages:
         """Tell how much of each pool nodes have, and when it will be all."""

@@ -9,6 +9,7 @@ import asyncio
 from typing import NoReturn
 
 from cilia.bus import Bus
+from cilia.contracts.keys import Keys
 from cilia.lifecycle import Loop, run_service
 from cilia.metrics import Metrics
 from cilia.owner.resources import Resources, open_resources
@@ -69,6 +70,7 @@ def _subsystems(
         "imports": imports.run,
         "workloads": imports.behind_policies(workloads.publish),
         "nodes": members.keep,
+        "node labels": lambda term: members.send_labels(Keys(config.cluster), term),
     }
     if config.exports:
         exports = Exports(bus, watches, config, pods=workloads.pods, nodes=nodes, members=members.members)

@@ -1,1 +1,1 @@
-"""Manages the taint and network condition of Kubernetes Nodes, and handles their deletion."""
+"""Handles the labels, taint, network condition and deletion of Kubernetes Nodes."""

@@ -21,6 +21,7 @@ from cilia.bus import Bus
 from cilia.contracts.agent import AgentState, AgentStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.ipam import UnregisterNode
+from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Empty, Revised
 from cilia.contracts.names import node_name
 from cilia.contracts.tables import NODES, STALE_NODES
@@ -29,6 +30,7 @@ from services.kubernetes.api.objects import Metadata
 from services.kubernetes.api.reflector import Reflector
 from services.kubernetes.api.writer import Patch
 from services.kubernetes.node import Node
+from services.kubernetes.nodes.labels import LabelSender
 from services.kubernetes.nodes.marks import has_network, is_tainted, with_network, with_taint, without_taint
 from services.kubernetes.tables import TableStore
 from services.kubernetes.term import Term
@@ -66,6 +68,12 @@ class Nodes:
             self._stale.subscribe(queue.add),
         ):
             await queue.run(WORKERS)
+
+    async def send_labels(self, keys: Keys, term: Term) -> None:
+        """Have ipam store the labels of the Nodes, until cancelled."""
+        for each in (self._nodes, self.members):
+            await each.complete.wait()
+        await LabelSender(term, keys, self._nodes, self.members).run()
 
     async def _look(self, term: Term, name: str) -> bool:
         if (member := self.members.objects.get(name)) is None:

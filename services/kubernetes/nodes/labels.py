@@ -1,0 +1,83 @@
+"""Sends the labels of each Kubernetes Node to ipam, which stores them for node selectors.
+
+The leader compares the Nodes with etcd instead of remembering what it sent. A new leader therefore
+resends nothing, and labels that were deleted with a node return when the node registers again.
+"""
+
+import asyncio
+from typing import Final
+
+import msgspec
+
+from cilia.contracts import tables
+from cilia.contracts.ids import NodeName, Revision
+from cilia.contracts.ipam import LabelNode
+from cilia.contracts.keys import Keys
+from cilia.contracts.messages import Revised
+from cilia.contracts.names import node_name
+from cilia.contracts.node_labels import NodeLabels
+from cilia.kvstore import Record, Reset, replicate
+from services.kubernetes.api.store import Store
+from services.kubernetes.node import Node
+from services.kubernetes.term import Term
+from services.kubernetes.workqueue import WorkQueue
+
+WORKERS: Final = 8
+MAX_PAUSE_SECONDS: Final = 10.0
+
+
+class LabelSender:
+    """Keeps the stored labels equal to those of the Nodes, for one leadership term."""
+
+    def __init__(self, term: Term, keys: Keys, nodes: Store[Node], members: Store[tables.Node]) -> None:
+        self._term, self._keys, self._nodes, self._members = term, keys, nodes, members
+        self._stored: Store[Record] = Store()
+        self._loaded = asyncio.Event()
+
+    async def run(self) -> None:
+        """Send differences until cancelled.
+
+        Raises:
+            Unavailable: etcd does not respond at first, or was restored.
+        """
+        queue = WorkQueue("the labels of node", self._reconcile, longest_pause_seconds=MAX_PAUSE_SECONDS)
+        with (
+            self._nodes.subscribe(lambda key: queue.add(node_name(key)), from_now=True),
+            self._members.subscribe(queue.add),
+            self._stored.subscribe(queue.add),
+        ):
+            try:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(self._watch())
+                    await self._loaded.wait()
+                    await queue.run(WORKERS)
+            except ExceptionGroup as errors:  # the caller retries after a plain Unavailable
+                raise errors.exceptions[0] from None
+
+    async def _watch(self) -> None:
+        prefix = self._keys.node_labels
+        async for step in replicate(self._term.etcd, self._keys.root, (prefix,)):
+            if isinstance(step, Reset):
+                changes: dict[str, Record | None] = {prefix + name: None for name in self._stored.objects}
+                changes |= {record.key: record for record in step.records}
+            else:
+                changes = {event.key: None if event.removed else event.record for event in step.events}
+            for key, record in changes.items():
+                self._stored.put(key.removeprefix(prefix), record)
+            self._loaded.set()
+
+    async def _reconcile(self, name: str) -> bool:
+        member, stored = self._members.objects.get(name), self._stored.objects.get(name)
+        if member is None:
+            # An older ipam removes a node without its labels.
+            if stored and await self._term.etcd.get(self._keys.node(NodeName(name))) is None:
+                await self._send(name, None, stored)
+        elif node := self._nodes.objects.get(member.in_kubernetes):
+            wanted = msgspec.json.encode(NodeLabels(node.metadata.labels), order="deterministic")
+            if stored is None or stored.value != wanted:
+                await self._send(name, node.metadata.labels, stored)
+        return True
+
+    async def _send(self, name: str, labels: dict[str, str] | None, stored: Record | None) -> None:
+        bus, based_on = self._term.bus, Revision(stored.mod_revision if stored else 0)
+        await bus.request(bus.subjects.request("ipam", "label"), LabelNode(NodeName(name), labels, based_on), Revised)
