@@ -59,6 +59,17 @@ PROVISIONAL_SCOPE: Final = 3 << 24
 """First of the temporary identities that prefixes get during a dry run. Nodes never see them."""
 
 
+HOST_SCOPE: Final = 4 << 24
+"""Scope of the identities of a pod's own node with more labels than ``reserved:host``. Only the
+policy lookup uses them; flow events and conntrack entries have ``host``.
+"""
+
+
+def host_range() -> range:
+    """Return the range from which identities of a pod's own node are allocated."""
+    return range(HOST_SCOPE + 1, HOST_SCOPE + PREFIX_SCOPE)
+
+
 TUNNEL_BITS: Final = 24
 """Width of a pod's identity, which is the width of the VXLAN VNI."""
 CLUSTER_ID_BITS: Final = range(2, 13)
@@ -99,6 +110,11 @@ def is_remote_node(identity: Identity) -> bool:
     """Return True for ``remote-node`` and for the identity of another node's labels."""
     # as plain numbers: a range looks for a member of an enum by walking
     return int(identity) == Reserved.REMOTE_NODE or int(identity) in node_range()
+
+
+def is_own_node(identity: int) -> bool:
+    """Return True for ``host`` and for the identities of a pod's own node with more labels."""
+    return identity == Reserved.HOST or HOST_SCOPE < identity < HOST_SCOPE + PREFIX_SCOPE
 
 
 def is_pod(identity: Identity) -> bool:

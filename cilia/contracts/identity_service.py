@@ -2,6 +2,7 @@
 
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
 from cilia.contracts.messages import Message, NodeMessage
+from cilia.contracts.node_addresses import Criterion
 from cilia.contracts.tables import Endpoint
 
 
@@ -31,6 +32,8 @@ class AllocatePrefixes(Message, frozen=True):
     """
 
     prefixes: tuple[str, ...]
+    node_criteria: tuple[Criterion, ...] = ()
+    """Criteria by which the policy distinguishes nodes. The response waits for their labels."""
 
 
 class ReleaseIdentity(Message, frozen=True):

@@ -70,6 +70,8 @@ class IdlePolicies(Message, frozen=True):
     """Key -> a similar label, such as ``app=web``, that would select endpoints; empty if none."""
     conditions: tuple[Condition, ...] = ()
     """Conditions that any of the inspected policies has, without considering late nodes."""
+    lacks_api_server: bool = False
+    """A policy names the entity ``kube-apiserver``, and no address belongs to that entity."""
 
 
 class SelectorUse(Message, frozen=True):

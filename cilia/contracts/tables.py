@@ -88,6 +88,10 @@ class PrefixRow(Row, frozen=True):
     """
 
     identity: Identity
+    host: Identity = Identity(0)
+    """Identity of a node's address for the pods of that node; 0 means ``host``."""
+    is_api_server: bool = False
+    """The entity ``kube-apiserver`` includes the address."""
 
 
 class Endpoint(Row, frozen=True):

@@ -22,6 +22,7 @@ SERVICE_ADDRESS: Final = "10.96.0.1"
 """ClusterIP of the service ``kubernetes``."""
 POD_CIDRS: Final = ("10.244.0.0/16", "fd00:244::/48")
 ETCD: Final = "http://127.0.0.1:2379"
+ETCD_FOR_NODES: Final = f"http://{HUB_ADDRESS}:2379"
 ETCD_OPTIONS: Final = ("--unsafe-no-fsync", "--experimental-watch-progress-notify-interval=5s")
 """Options of etcd; the second, kubeadm's, keeps the caches of quiet kinds new."""
 START_SECONDS: Final = 180.0
@@ -43,18 +44,21 @@ class ControlPlane:
         self.credentials.create([str(HUB_ADDRESS), str(SPARE_ADDRESS), SERVICE_ADDRESS])
         self.credentials.write_kubeconfig("admin", URL, self.credentials.admin_token)
 
-    def start(self, advertised: IPv4Address = HUB_ADDRESS) -> None:
+    def start(self, advertised: IPv4Address = HUB_ADDRESS, *, is_backend: bool = True) -> None:
         """Start what doesn't run, and wait until the API server is ready.
 
         Args:
             advertised: Backend of the service ``kubernetes``.
+            is_backend: False leaves that Service to other API servers.
         """
         if not self.etcd.pid:
-            self.etcd.start([*self.enter, "etcd", f"--data-dir={self._data}", *ETCD_OPTIONS])
+            urls = (f"--listen-client-urls={ETCD},{ETCD_FOR_NODES}", f"--advertise-client-urls={ETCD}")
+            self.etcd.start([*self.enter, "etcd", f"--data-dir={self._data}", *urls, *ETCD_OPTIONS])
         if not self.apiserver.pid:
             options = {
                 "etcd-servers": ETCD,
                 "advertise-address": advertised,
+                "endpoint-reconciler-type": "lease" if is_backend else "none",
                 "secure-port": PORT,
                 "kubelet-preferred-address-types": "InternalIP",
             }

@@ -7,17 +7,19 @@ replicas can run, and each can be killed at any time.
 from random import Random
 from typing import NoReturn
 
-from cilia.contracts.identities import node_range, prefix_range
+from cilia.contracts.identities import host_range, node_range, prefix_range
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import ADDRESSES, ENDPOINTS, IDENTITIES, PREFIXES
 from cilia.label_filter import read_label_filter
 from cilia.lifecycle import run_service
 from cilia.metrics import Metrics
 from cilia.owner.informer import Informer
+from cilia.owner.leadership import run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
 from cilia.table.publisher import TablePublisher
+from services.identity.address_writer import AddressWriter
 from services.identity.allocator import Allocator
 from services.identity.backfill import Backfill
 from services.identity.cache import IdentityCache
@@ -35,7 +37,7 @@ async def run(config: Config) -> None:
     numbers = number_range(config.numbering, config.identities)
     label_filter = read_label_filter(config.labels)
     keys, metrics, collected = Keys(config.cluster), Metrics(), GCCounters()
-    cache = IdentityCache(keys, config.numbering)
+    cache = IdentityCache(keys, config.numbering, cidrs_match_nodes="nodes" in config.policy_cidr_match_mode)
     metrics.count("identity_gc", collected)
     text = "identities allocated in this cluster"
     metrics.gauges("cilium_identity", text, lambda: [({"type": "cluster_local"}, len(cache.identities))])
@@ -49,11 +51,15 @@ async def run(config: Config) -> None:
         await settle_numbering(etcd, keys, config.numbering, config.former_numbering)
         tables = tuple(TablePublisher(bus, table) for table in (IDENTITIES, ENDPOINTS, ADDRESSES, PREFIXES))
         informer = Informer(resources.mirror, cache.prefixes, cache, tables, survivors_of(keys, cache))
-        pods, cidrs, nodes = (
-            Allocator(etcd, keys, cache, each, Random()) for each in (numbers, prefix_range(), node_range())
+        pods, cidrs, nodes, hosts = (
+            Allocator(etcd, keys, cache, each, Random())
+            for each in (numbers, prefix_range(), node_range(), host_range())
         )
         requests = Requests(etcd, keys, pods, cidrs, label_filter, cache, lambda: tables[0].changelog.sequence)
-        backfill = Backfill(cidrs, nodes, cache, elected=lambda: election.leading)
+        backfill = Backfill(cidrs, nodes, hosts, cache, elected=lambda: election.leading)
+        addresses = AddressWriter(
+            etcd, keys, cache, backfill.allocator_of, config.configured_servers, config.kube_apiserver_linger_seconds
+        )
         gc = IdentityGC(
             etcd,
             keys,
@@ -70,7 +76,13 @@ async def run(config: Config) -> None:
             unreadable=informer.unreadable,
             publishers=tables,
             calls=requests.calls,
-            loops={"informer": informer.run, "gc": gc.run, "backfill": backfill.run, "renumbering": renumbering.run},
+            loops={
+                "informer": informer.run,
+                "gc": gc.run,
+                "backfill": backfill.run,
+                "renumbering": renumbering.run,
+                "addresses": lambda: run_while_elected(election, addresses.run),
+            },
             ready=informer.ready,
             metrics=metrics,
         )

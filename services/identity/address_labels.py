@@ -42,9 +42,14 @@ def node_labels(texts: tuple[str, ...]) -> str:
     return canonical(node(texts))
 
 
+def has_reserved(labels: str, reserved: Reserved) -> bool:
+    """Return True if canonical labels include the label of a reserved identity."""
+    return f";{reserved.label}=;" in f";{labels}"
+
+
 def is_of_node(labels: str) -> bool:
-    """Tell whether canonical labels are those of a node."""
-    return f"{Reserved.REMOTE_NODE.label}=;" in labels
+    """Return True if canonical labels are those of another node."""
+    return has_reserved(labels, Reserved.REMOTE_NODE)
 
 
 def node_prefixes(row: Node) -> tuple[str, ...]:

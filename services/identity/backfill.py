@@ -12,8 +12,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from cilia.contracts.identities import Reserved
 from cilia.errors import Refused, Unavailable
-from services.identity.address_labels import is_of_node
+from services.identity.address_labels import has_reserved, is_of_node
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
 
@@ -28,6 +29,7 @@ class Backfill:
 
     prefixes: Allocator
     nodes: Allocator
+    hosts: Allocator
     cache: IdentityCache
     elected: Callable[[], bool]
 
@@ -43,11 +45,16 @@ class Backfill:
             if self.elected():
                 await self._backfill()
 
+    def allocator_of(self, labels: str) -> Allocator:
+        """Return the allocator for the canonical labels of a prefix or a node."""
+        if has_reserved(labels, Reserved.HOST):
+            return self.hosts
+        return self.nodes if is_of_node(labels) else self.prefixes
+
     async def _backfill(self) -> None:
         for labels in self.cache.missing():
-            allocator = self.nodes if is_of_node(labels) else self.prefixes
             try:
-                identity, _ = await allocator.reserve(labels)
+                identity, _ = await self.allocator_of(labels).reserve(labels)
             except (Refused, Unavailable) as error:
                 log.warning("failed to allocate an identity for %s, will retry: %s", labels, error)
                 return

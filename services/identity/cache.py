@@ -9,11 +9,13 @@ from typing import Any, Final
 
 import msgspec
 
-from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE, Numbering, node_range, prefix_range
+from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE, Numbering, Reserved, node_range, prefix_range
 from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import from_canonical
 from cilia.contracts.mesh import cluster_of
+from cilia.contracts.node_addresses import AddressLabels, Criterion, CriterionKind, address_keys, held_keys
+from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.service_parts import read_part
 from cilia.contracts.tables import (
     IDENTITIES,
@@ -25,19 +27,25 @@ from cilia.contracts.tables import (
     PolicyObject,
     PrefixRow,
 )
+from cilia.notify import Broadcast
 from cilia.owner.cache import RowChange
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import listed_prefixes
-from cilia.policy.stored.policies import services_of
-from services.identity.address_labels import node_labels, node_prefixes, prefix_labels, prefix_of
+from cilia.policy.stored.policies import node_criteria_of, services_of
+from services.identity.address_labels import has_reserved, node_labels, node_prefixes, prefix_labels, prefix_of
 from services.identity.endpoints import EndpointIndex
+from services.identity.holds import read_criterion
 from services.identity.member import Blocks
+from services.identity.node_addresses import NodeAddresses, Stored
 from services.identity.numbering import NUMBERING
 from services.identity.remote_identities import RemoteIdentities
 
 _ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
 _NODE: Final = msgspec.json.Decoder(Node)
+_NODE_LABELS: Final = msgspec.json.Decoder(NodeLabels)
+_ADDRESS_LABELS: Final = msgspec.json.Decoder(AddressLabels)
 _POLICY: Final = msgspec.json.Decoder(PolicyObject)
+API_SERVICE: Final = "default/kubernetes"
 
 
 Change = RowChange[Any, Any]
@@ -50,8 +58,13 @@ class IdentityCache:
         numbering: The one that holds until etcd tells one; None: the default.
     """
 
-    def __init__(self, keys: Keys, numbering: Numbering | None = None) -> None:
+    def __init__(self, keys: Keys, numbering: Numbering | None = None, *, cidrs_match_nodes: bool = False) -> None:
         self._keys = keys
+        self._cidrs_match_nodes = cidrs_match_nodes
+        self._about_addresses = (keys.node_labels, address_keys(keys), held_keys(keys))
+        self.addresses_changed = Broadcast()
+        self.address_changes = 0
+        """Number of notifications of ``addresses_changed``."""
         self.numbering = numbering or Numbering()
         """Numbering that was stored last; it outlives the removal of its key."""
         self.prefixes = (
@@ -65,6 +78,7 @@ class IdentityCache:
             keys.numbering,
             keys.remote_identities,
             keys.remote_endpoints,
+            *self._about_addresses,
         )
         """Prefixes of the keys that it folds."""
         self.on_listed: Callable[[], None] = lambda: None
@@ -74,6 +88,9 @@ class IdentityCache:
     def clear(self) -> None:
         """Forget everything; the whole state follows."""
         self.endpoints = EndpointIndex()
+        self.addresses = NodeAddresses(cidrs_match_nodes=self._cidrs_match_nodes)
+        self._addresses_with: dict[str, set[str]] = {}
+        """Canonical labels -> the addresses for which they are stored."""
         self.numbering_revision = Revision(0)
         """Revision of the numbering's key; 0: there is none."""
         self.strays: set[Identity] = set()
@@ -138,6 +155,15 @@ class IdentityCache:
         """Return canonical labels of policies' prefixes and of nodes without lasting identity."""
         return tuple(labels for labels in self._required if self._lasting(labels) is None)
 
+    def listed_servers(self) -> set[Criterion]:
+        """Return the addresses that Kubernetes lists for its API servers."""
+        parts = [part for part in self._services.parts_of(API_SERVICE) if part.is_imported]
+        return {Criterion(CriterionKind.LISTED_SERVER, str(each)) for each in listed_prefixes(parts)}
+
+    def default_labels(self, address: str) -> str:
+        """Return the canonical labels that a node's row gives its address; empty if none."""
+        return self._node_of_address.get(address, ("", ""))[1]
+
     def _lasting(self, labels: str) -> Identity | None:
         """Return the identity of canonical labels, unless it is about to go."""
         identity = self._numbers.get(labels)
@@ -161,13 +187,18 @@ class IdentityCache:
         elif key.startswith(keys.policies):
             policy = _POLICY.decode(value)
             self._require(key, tuple(map(prefix_labels, policy.prefixes)))
+            self._put_criteria(key, node_criteria_of(policy))
             self._require_listed(self._services.refer(key, services_of(policy)))
         elif key.startswith(keys.services):
             self._require_listed(self._services.put(key, read_part(value)))
         elif key.startswith(keys.nodes):
             row = _NODE.decode(value)
             self.blocks[row.name] = Blocks(revision, row.pod_cidrs)
-            return self._put_node(key, node_labels(row.labels), node_prefixes(row))
+            labels = node_labels(row.labels)
+            self.addresses.put_node(key.removeprefix(keys.nodes), row)
+            return self._put_node(key, labels, node_prefixes(row))
+        elif key.startswith(self._about_addresses):
+            return self._fold_address_key(key, value, revision)
         elif key == keys.numbering:
             self._put_numbering(NUMBERING.decode(value), revision)
         else:
@@ -190,17 +221,59 @@ class IdentityCache:
             return self._prefix_changes(identity)
         elif key.startswith(keys.policies):
             self._require(key, ())
+            self._put_criteria(key, ())
             self._require_listed(self._services.refer(key, frozenset()))
         elif key.startswith(keys.services):
             self._require_listed(self._services.put(key, None))
         elif key.startswith(keys.nodes):
             self.blocks.pop(NodeName(key.removeprefix(keys.nodes)), None)
+            self.addresses.put_node(key.removeprefix(keys.nodes), None)
             return self._put_node(key, "", ())
+        elif key.startswith(self._about_addresses):
+            return self._fold_address_key(key, None, Revision(0))
         elif key == keys.numbering:
             self.numbering_revision = Revision(0)
         else:
             return self._delete_remote(key)
         return ()
+
+    def _fold_address_key(self, key: str, value: bytes | None, revision: Revision) -> tuple[Change, ...]:
+        """Apply a key with the labels of a Node or an address, or with a held criterion."""
+        of_nodes, of_addresses, held = self._about_addresses
+        self._notify_addresses()
+        if key.startswith(of_addresses):
+            stored = None if value is None else Stored(_read_address_labels(value), revision)
+            return (self._put_address(key, key.removeprefix(of_addresses), stored),)
+        if key.startswith(of_nodes):
+            self.addresses.put_labels(key.removeprefix(of_nodes), None if value is None else _NODE_LABELS.decode(value))
+            return ()
+        criterion = read_criterion(*key.removeprefix(held).partition("/")[::2])
+        self.addresses.held.pop(criterion, None)
+        if value is not None:
+            self.addresses.held[criterion] = revision
+        self._put_criteria(key, () if value is None else (criterion,))
+        return ()
+
+    def _put_address(self, key: str, address: str, stored: Stored | None) -> Change:
+        prefix_labels(address)  # raises for an unreadable key, before any state changes
+        needed = tuple({stored.labels.labels, stored.labels.host} - {""}) if stored else ()
+        for labels in self._required_by.get(key, ()):
+            self._addresses_with[labels].discard(address)
+            if not self._addresses_with[labels]:
+                del self._addresses_with[labels]
+        for labels in needed:
+            self._addresses_with.setdefault(labels, set()).add(address)
+        self._require(key, needed)
+        self.addresses.put_stored(address, stored)
+        return self._change_at(address)
+
+    def _put_criteria(self, source: str, criteria: Iterable[Criterion]) -> None:
+        self.addresses.put_criteria(source, criteria)
+        self._notify_addresses()
+
+    def _notify_addresses(self) -> None:
+        self.address_changes += 1
+        self.addresses_changed.notify()
 
     def _put_remote(self, key: str, value: bytes, revision: Revision) -> tuple[Change, ...]:
         """Fold a remote cluster's row into the tables, and into nothing that allocates or collects.
@@ -260,19 +333,28 @@ class IdentityCache:
 
     def _change_at(self, prefix: str) -> Change:
         """Return the prefix's row of now: a node's identity if it is one's address, or its own."""
-        _, labels = self._node_of_address.get(prefix, ("", ""))
-        identity = self._lasting(labels or prefix_labels(prefix))
+        stored = self.addresses.stored.get(prefix)
+        # Stored labels keep their identities, so a late mark of garbage collection does not count.
+        if stored and (identity := self.number_of(stored.labels.labels)):
+            host = self.number_of(stored.labels.host) or Identity(0)
+            is_api_server = has_reserved(stored.labels.labels, Reserved.KUBE_APISERVER)
+            return RowChange(PREFIXES, prefix, PrefixRow(identity, host, is_api_server))
+        identity = self._lasting(self.default_labels(prefix) or prefix_labels(prefix))
         return RowChange(PREFIXES, prefix, None if identity is None else PrefixRow(identity))
 
     def _prefixes_of(self, identity: Identity) -> tuple[str, ...]:
         """Return the prefixes that an identity is of; none for those of pods."""
         canonical = self._canonical.get(identity, "")
+        found = sorted(self._addresses_with.get(canonical, ()))
         if identity in node_range():
-            return tuple(prefix for prefix, (_, labels) in self._node_of_address.items() if labels == canonical)
-        return (prefix_of(from_canonical(canonical)),) if canonical and identity in prefix_range() else ()
+            found.extend(prefix for prefix, (_, labels) in self._node_of_address.items() if labels == canonical)
+        elif canonical and identity in prefix_range():
+            found.append(prefix_of(from_canonical(canonical)))
+        return tuple(dict.fromkeys(found))
 
     def _put_node(self, key: str, labels: str, prefixes: tuple[str, ...]) -> tuple[Change, ...]:
         """Note the labels and addresses of a node; of one without labels, nothing."""
+        self._notify_addresses()
         node = (labels, prefixes) if labels else ("", ())
         _, before = former = self._nodes.pop(key, ("", ()))
         if labels:
@@ -291,6 +373,9 @@ class IdentityCache:
         for service in services:
             listed = listed_prefixes(self._services.parts_of(service)) if self._services.is_named(service) else []
             self._require(service, tuple(prefix_labels(str(prefix)) for prefix in listed))
+            self.addresses.put_criteria(service, (Criterion(CriterionKind.CIDR, str(prefix)) for prefix in listed))
+            if listed or service == API_SERVICE:
+                self._notify_addresses()
             if listed:
                 self.on_listed()
 
@@ -316,6 +401,14 @@ class IdentityCache:
         self._users[identity] -= 1
         if not self._users[identity]:
             del self._users[identity]
+
+
+def _read_address_labels(value: bytes) -> AddressLabels:
+    """Decode stored labels. Unreadable ones become empty, so that the leader replaces them."""
+    try:
+        return _ADDRESS_LABELS.decode(value)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return AddressLabels("")
 
 
 def _endpoint_key(path: str) -> EndpointKey:

@@ -1,7 +1,13 @@
 """Settings of the identity component."""
 
+from contextlib import suppress
+from ipaddress import ip_address, ip_network
+
 from cilia.contracts.identities import Numbering
+from cilia.contracts.node_addresses import Criterion, CriterionKind
+from cilia.errors import BadConfig
 from cilia.owner.config import OwnerConfig
+from cilia.policy.explain.prohibited import is_martian
 
 
 class Config(OwnerConfig, frozen=True, kw_only=True):
@@ -34,6 +40,16 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     Each has the form ``[!][source:]regex`` and matches from the start of a label's key. ``!``
     excludes a label. If you give a rule without ``!``, labels that match no rule are excluded too.
     """
+    kube_apiserver_addresses: tuple[str, ...] = ()
+    """IP addresses of the entity ``kube-apiserver``, in addition to those that Kubernetes lists for
+    the Service ``default/kubernetes``. It must be equal on all replicas.
+    """
+    kube_apiserver_linger_seconds: float = 60.0
+    """Time for which a removed address stays part of the entity ``kube-apiserver``."""
+    policy_cidr_match_mode: tuple[str, ...] = ()
+    """With ``nodes``, the CIDR rules of Cilium's policy kinds also match the addresses of nodes. A
+    NetworkPolicy's ``ipBlock`` always matches them. It must be equal on all replicas.
+    """
     gc_seconds: float = 300.0
     """Interval of garbage collection rounds. An unused identity is deleted in the third round."""
     gc_per_second: float = 100.0
@@ -42,7 +58,17 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         OwnerConfig.__post_init__(self)
-        self.require_positive("gc_seconds", "gc_per_second", "renumber_seconds")
+        self.require_positive("gc_seconds", "gc_per_second", "renumber_seconds", "kube_apiserver_linger_seconds")
+        for mode in self.policy_cidr_match_mode:
+            if mode != "nodes":
+                raise BadConfig("policy_cidr_match_mode", mode, source="configuration", reason="must be nodes or empty")
+        for address in self.kube_apiserver_addresses:
+            _read_server(address)
+
+    @property
+    def configured_servers(self) -> frozenset[Criterion]:
+        """The API servers of ``kube_apiserver_addresses``."""
+        return frozenset(map(_read_server, self.kube_apiserver_addresses))
 
     @property
     def numbering(self) -> Numbering:
@@ -53,3 +79,13 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     def former_numbering(self) -> Numbering:
         """Numbering that may be replaced by it."""
         return Numbering(self.former_cluster_id, self.former_cluster_id_bits)
+
+
+def _read_server(text: str) -> Criterion:
+    with suppress(ValueError):
+        address = ip_address(text)
+        prefix = ip_network(getattr(address, "ipv4_mapped", None) or address)
+        if "%" not in text and not is_martian(prefix):
+            return Criterion(CriterionKind.CONFIGURED_SERVER, str(prefix))
+    reason = "must be a unicast IP address that pods can reach, without a port, a prefix length or a zone"
+    raise BadConfig("kube_apiserver_addresses", text, source="configuration", reason=reason)

@@ -54,6 +54,7 @@ from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Op, Txn, put
 from cilia.label_filter import LabelFilter
 from services.identity.address_labels import prefix_labels
+from services.identity.address_writer import reserve_criteria
 from services.identity.allocator import Allocator
 from services.identity.cache import IdentityCache
 from services.identity.errors import BadField
@@ -153,7 +154,8 @@ class Requests:
         """Have identities for prefixes that a policy is about to name."""
         wanted = sorted(map(prefix_labels, request.prefixes))
         reserved = await asyncio.gather(*map(self.cidrs.reserve, wanted))  # at once: together they are few requests
-        return Revised(max((revision for _, revision in reserved), default=Revision(0)))
+        of_nodes = await reserve_criteria(self.etcd, self.keys, self.cache, request.node_criteria)
+        return Revised(max([of_nodes, *(revision for _, revision in reserved)]))
 
     async def release(self, request: ReleaseIdentity) -> Revised:
         """Give up a holder's reference; one that is not there is given up already."""

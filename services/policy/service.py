@@ -59,7 +59,9 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
         prefixes = PrefixReservation(bus, nodes, informer.named_prefixes, informer.reach)
         admission = Admission(resolver, turns, nodes, capacities.of)
         services = ResolvedServices(informer)
-        store = Store(etcd, keys, admission, prefixes.reserve, informer.stored, services.prefixes_of)
+        store = Store(
+            etcd, keys, admission, prefixes.reserve, informer.stored, services.prefixes_of, prefixes.distinguish_nodes
+        )
         _measure(metrics, informer)
         measure(metrics, lambda: newest.progress, propagation)
         measure_unreadable(metrics, informer.unreadable)

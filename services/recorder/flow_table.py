@@ -12,7 +12,7 @@ from msgspec import structs
 
 from cilia.contracts.flow_events import labels_in_flows
 from cilia.contracts.flows import DistinctFlow, FlowPage, FlowPeer, ListFlows, RecordedFlow, RecordedPeer
-from cilia.contracts.identities import Reserved, is_remote_node, is_reserved
+from cilia.contracts.identities import Reserved, is_own_node, is_remote_node, is_reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, cluster_in, cluster_label
 from cilia.contracts.names import in_cluster
@@ -153,6 +153,8 @@ def _end(seen: FlowPeer, labels_of: LabelsOf, ports: tuple[tuple[str, str, int],
     labels: tuple[str, ...] | None
     if seen.address and not (is_reserved(identity) or is_remote_node(identity)):
         labels = (Reserved.WORLD.label,)  # prefixes are what the policies of the day name
+        if Reserved.KUBE_APISERVER.label in (labels_of(identity) or ()):
+            labels = (Reserved.KUBE_APISERVER.label, *labels)
     elif is_reserved(identity):
         labels = (_RESERVED.get(identity, Reserved.UNMANAGED.label),)
     else:
@@ -161,4 +163,5 @@ def _end(seen: FlowPeer, labels_of: LabelsOf, ports: tuple[tuple[str, str, int],
             labels = (cluster_label(seen.cluster),)
         elif labels and cluster_in(labels):  # a stranger's must not fill the pages that tell of ours
             labels = labels_in_flows(labels)
-    return None if labels is None else RecordedPeer(labels, seen.workload, seen.address, identity, ports)
+    number = int(Reserved.HOST) if is_own_node(identity) else identity
+    return None if labels is None else RecordedPeer(labels, seen.workload, seen.address, number, ports)

@@ -53,6 +53,7 @@ PARTS: Final[dict[str, Callable[[KubernetesCluster], bool]]] = {
     "workloads": partial(check_scenarios, "services pods exports hubble kube_proxy"),
     "rates": partial(check_scenarios, "rates"),
     "upstream": check_conformance,
+    "entity": partial(check_scenarios, "api_entity"),
     "faults": partial(check_scenarios, "control_plane api_faults nodes"),
     "maintenance": partial(check_scenarios, "maintenance"),
     "release": partial(check_scenarios, "release"),  # the last: it uninstalls

@@ -144,6 +144,15 @@ static __always_inline bool is_local_at(const struct address *address, __u32 ifi
 	return locate_local(address, &location) && location.ifindex == ifindex;
 }
 
+/* Scope of the identities that the ipcache gives this node's own addresses if policy needs more
+ * labels than reserved:host. Only the policy lookup uses them; a location has IDENTITY_HOST. */
+#define IDENTITY_SCOPE_HOST 4
+
+static __always_inline bool is_labelled_host(__u32 identity)
+{
+	return identity >> IDENTITY_SCOPE_SHIFT == IDENTITY_SCOPE_HOST;
+}
+
 /* Locate any address. */
 static __always_inline void locate(const struct address *address, struct location *location)
 {
@@ -162,7 +171,7 @@ static __always_inline void locate(const struct address *address, struct locatio
 	entry = bpf_map_lookup_elem(&cilia_ipcache, &key);
 	if (!entry)
 		return;
-	location->identity = entry->identity;
+	location->identity = is_labelled_host(entry->identity) ? IDENTITY_HOST : entry->identity;
 	location->owner = entry->owner;
 	location->is_blocked = entry->flags & IPCACHE_BARRED;
 	location->has_no_node = entry->flags & IPCACHE_UNPLACED;
@@ -180,7 +189,7 @@ static __always_inline bool is_remote_node(__u32 identity)
 static __always_inline bool is_external_identity(__u32 identity)
 {
 	return identity > IDENTITY_HOST && identity != IDENTITY_HEALTH &&
-	       !is_remote_node(identity) && !is_pod(identity);
+	       !is_remote_node(identity) && !is_pod(identity) && !is_labelled_host(identity);
 }
 
 /* Return true if the identity that a tunnel packet claims agrees with the ipcache's identity for

@@ -28,7 +28,8 @@ struct policy_result {
 	__s32 verdict; /* 0 or a negated drop reason */
 	__u32 cookie;
 	__u8 audited;
-	__u8 pad[3];
+	__u8 is_final; /* the entry has the precedence of a deny rule, which nothing overrules */
+	__u8 pad[2];
 };
 
 static __always_inline __u32 policy_epoch(void)
@@ -196,6 +197,7 @@ __noinline int lookup_policy(const struct policy_query *query, struct policy_res
 	if (entry) {
 		result->cookie = entry->cookie;
 		result->verdict = entry->deny ? -DROP_DENIED_BY_RULE : 0;
+		result->is_final = entry->precedence == PRECEDENCE_DENY;
 		is_audited |= entry->audit;
 	}
 	result->audited = result->verdict && is_audited;

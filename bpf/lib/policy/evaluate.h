@@ -7,6 +7,7 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/address.h"
 #include "lib/base/barrier.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/base/packet.h"
@@ -27,9 +28,40 @@ static __always_inline bool is_health_endpoint(const struct location *end)
 	return end->identity == IDENTITY_HEALTH && end->ifindex && !end->endpoint;
 }
 
-/* Look up the policy of one local end about the other end; returns 0 or a verdict. */
+/* Return the identity under which policy knows an address of this node. */
+__noinline __u32 host_identity_of(const struct address *address)
+{
+	struct ipcache_info known = {};
+
+	if (address)
+		lookup_tunnel_node(address, &known);
+	return is_labelled_host(known.identity) ? known.identity : IDENTITY_HOST;
+}
+
+/* Look up a policy about this node, whose address has `identity`.
+ *
+ * The default that a node reaches its pods is stored only under IDENTITY_HOST. For ingress, that
+ * identity therefore decides, unless a deny rule selects the node by its further labels. */
+static __always_inline void lookup_host_policy(struct policy_query *query, __u32 identity,
+					       struct policy_result *result)
+{
+	struct policy_result labelled = {};
+
+	if (query->direction == POLICY_INGRESS) {
+		lookup_policy(query, result);
+		if (result->is_final || identity == IDENTITY_HOST)
+			return;
+	}
+	query->identity = identity;
+	lookup_policy(query, &labelled);
+	if (query->direction == POLICY_EGRESS || labelled.is_final)
+		*result = labelled;
+}
+
+/* Look up the policy of one local end about the peer at `address`; returns 0 or a verdict. */
 static __always_inline int evaluate_end(struct policy_query *query, const struct location *local,
-					const struct location *peer, struct event_info *info)
+					const struct location *peer, const struct address *address,
+					struct event_info *info)
 {
 	struct policy_result result = {};
 
@@ -38,7 +70,10 @@ static __always_inline int evaluate_end(struct policy_query *query, const struct
 	query->slot = local->policy_slot;
 	query->identity = peer->identity;
 	query->is_audited = local->flags & ENDPOINT_AUDIT;
-	lookup_policy(query, &result);
+	if (peer->identity == IDENTITY_HOST)
+		lookup_host_policy(query, host_identity_of(address), &result);
+	else
+		lookup_policy(query, &result);
 	info->direction = query->direction;
 	info->cookie = result.cookie;
 	info->audited |= result.audited;
@@ -81,7 +116,8 @@ __noinline int evaluate_direction(const struct packet *packet, struct decision *
 		int verdict;
 
 		query.direction = POLICY_EGRESS;
-		verdict = evaluate_end(&query, initiator, responder, info);
+		verdict = evaluate_end(&query, initiator, responder,
+				       is_reply ? &packet->source : &packet->destination, info);
 		if (verdict)
 			return verdict;
 	}
@@ -89,7 +125,8 @@ __noinline int evaluate_direction(const struct packet *packet, struct decision *
 		return 0;
 	query.version = ingress;
 	query.direction = POLICY_INGRESS;
-	return evaluate_end(&query, responder, initiator, info);
+	return evaluate_end(&query, responder, initiator,
+			    is_reply ? &packet->destination : &packet->source, info);
 }
 
 /* Evaluate a flow; returns 0 or a verdict. Either end may have opened a TCP connection that is

@@ -39,7 +39,7 @@ REASONS: Final = {
     for name in (ours, DROP_REASONS.get(number, ours))
 }
 """Reason by our name or by Hubble's -> ours."""
-ENTITIES: Final = ("world", "host", "remote-node", "unassigned")
+ENTITIES: Final = ("world", "host", "remote-node", "kube-apiserver", "unassigned")
 RECORDS_SECONDS: Final = 1.0
 NAMED: Final = ("pod", "workload", "endpoint")
 """Subjects whose values may be ``cluster/namespace/name``."""

@@ -186,6 +186,8 @@ async def _without_effect(session: Session, changed: PoliciesChanged, *, dry: bo
     ]
     if len(found) > SHOWN_IDLE:
         found[SHOWN_IDLE:] = [f"{len(found) - SHOWN_IDLE} more policies select no endpoint"]
+    if idle.lacks_api_server:
+        found.append("the entity kube-apiserver matches no address; set kube_apiserver_addresses of cilia-identity")
     if Condition.OFF in idle.conditions:
         found.append("the enforcement mode is 'never': no policy has any effect")
     elif Condition.AUDITED in idle.conditions:

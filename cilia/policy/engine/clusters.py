@@ -9,10 +9,11 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from cilia.contracts.labels import CLUSTER, NAMED_PORT, NODE, Label, Labels
+from cilia.contracts.node_addresses import NODE_CIDR
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.policy.engine.rules import ANY_SOURCE, CIDR, CIDR_GROUP, RESERVED, Clusters, Requirement, Selector
 
-_OF_NO_POD: Final = (RESERVED, CIDR, CIDR_GROUP, NODE)
+_OF_NO_POD: Final = (RESERVED, CIDR, CIDR_GROUP, NODE, NODE_CIDR)
 """Sources of labels that no pod bears."""
 
 

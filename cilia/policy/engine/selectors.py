@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, TypeVar
 from cilia.contracts.identities import Reserved, is_any_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, Labels
+from cilia.contracts.node_addresses import NODE_CIDR
 from cilia.contracts.tables import REMOTE_POD, UNKNOWN_PODS
 from cilia.policy.engine.clusters import NAMELESS, Home, asks_cluster, clusters_of, of_cluster, ports_named_by
 from cilia.policy.engine.pod_addresses import PodAddresses, are_listed
@@ -110,6 +111,8 @@ def view_peer(
             prefix = parse_prefix(label.key)
             prefixes = (*prefixes, prefix)
             view.update(_covering(prefix, named))
+        elif label.source == NODE_CIDR:
+            prefixes = (*prefixes, parse_prefix(label.key))
     # a user's filter of labels may leave the namespace out; an imagined pod has no number
     if cluster or is_any_pod(identity) or ("k8s", NAMESPACE) in view:
         view = _NAMESPACED | view | dict.fromkeys(_CLUSTER_KEYS, cluster or home.name)

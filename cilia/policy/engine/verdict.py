@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from cilia.contracts.identities import is_any_pod
+from cilia.contracts.identities import Reserved, is_any_pod, is_own_node
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import EVERY_POD, PolicyEntry, PolicyKey
 from cilia.policy.engine.mapstate import ANY_PEER, DENY
@@ -25,6 +25,11 @@ class Verdict:
     def audited(self) -> bool:
         """Tell whether it would be denied, were it not for an audit."""
         return self.entry is not None and self.entry.audit
+
+    @property
+    def is_final(self) -> bool:
+        """Whether the entry has the precedence of a deny rule, which nothing overrules."""
+        return self.entry is not None and self.entry.precedence == DENY
 
     @property
     def cookie(self) -> int:
@@ -65,6 +70,14 @@ class StateLookup:
             peer: Identity of the other party.
             port: Destination port, or ICMP type.
         """
+        verdict = self._look_up(peer, egress, protocol, port)
+        if egress or not is_own_node(peer):
+            return verdict
+        # Further labels of the own node can only add a denial (bpf/lib/policy/evaluate.h).
+        of_host = self._look_up(Identity(Reserved.HOST), egress, protocol, port)
+        return verdict if verdict.is_final and not of_host.is_final else of_host
+
+    def _look_up(self, peer: Identity, egress: bool, protocol: int, port: int) -> Verdict:
         own = self._longest(self._set_of(peer, egress), egress, protocol, port)
         if own is not None and own[1].precedence == DENY:  # nothing overrules it, so the search ends
             return Verdict(not own[1].deny or own[1].audit, *own)

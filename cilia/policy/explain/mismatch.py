@@ -123,6 +123,8 @@ def _kind(end: Party) -> str:
 def _addresses(end: Party) -> str:
     if end.address is not None:
         return str(end.address.network_address)
+    if (RESERVED, "host") in end.peer.labels or (RESERVED, "remote-node") in end.peer.labels:
+        return " in ".join((_kind(end), *map(str, end.peer.prefixes)))
     if end.namespace and not end.peer.prefixes:
         return f"a workload of {f'cluster {end.peer.cluster}' if end.peer.cluster else 'the cluster'}"
     return ", ".join(map(str, end.peer.prefixes)) or _kind(end)

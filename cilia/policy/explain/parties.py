@@ -9,7 +9,7 @@ from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple, Protocol
 
 from cilia.contracts.explanations import PeerSelector
-from cilia.contracts.identities import Reserved
+from cilia.contracts.identities import Reserved, is_own_node, prefix_range
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, NAMESPACE_LABELS, BadLabel, Label, Labels, parse_labels, workload
 from cilia.contracts.names import POD_OF
@@ -30,12 +30,14 @@ class Owner(NamedTuple):
     Attributes:
         name: ``namespace/name`` of a pod; a node's name.
         node: Name of the node that it is, or where it lives; empty: not known.
+        host: A node's identity for its own pods.
     """
 
     name: str
     identity: Identity
     node: str = ""
     is_node: bool = False
+    host: Identity = Identity(Reserved.HOST)
 
 
 class Directory(Protocol):
@@ -46,7 +48,7 @@ class Directory(Protocol):
         ...
 
     def at(self, address: str) -> Owner | None:
-        """Return the pod or the node that has an address."""
+        """Return the pod, the node or the external API server that has an address."""
         ...
 
 
@@ -107,7 +109,7 @@ def _as_seen_by(engine: Engine, party: Party, other: Party) -> Party:
     own, its = party.owner, other.owner
     if own is None or its is None or not own.is_node or its.is_node or own.node != its.node:
         return party
-    return replace(party_of_identity(engine, Identity(Reserved.HOST), party.name), owner=own)
+    return replace(party_of_identity(engine, own.host, party.name), owner=own)
 
 
 def find_party(engine: Engine, party: PeerSelector, directory: Directory) -> Party:
@@ -133,6 +135,8 @@ def find_party(engine: Engine, party: PeerSelector, directory: Directory) -> Par
     except ValueError:
         raise UnknownParty(party.name) from None
     owner = directory.at(str(address))
+    if owner is not None and int(owner.identity) in prefix_range():
+        return replace(party_of_identity(engine, owner.identity, owner.name), address=ip_network(address))
     return party_of_address(engine, ip_network(address)) if owner is None else _party_of(engine, owner)
 
 
@@ -162,17 +166,19 @@ def party_of_identity(engine: Engine, identity: Identity, name: str) -> Party:
     peer = engine.peer(identity)
     if peer is None:
         raise UnknownParty(name, "has an identity that is not known yet")
+    if is_own_node(identity):
+        peer = replace(peer, identity=Identity(Reserved.HOST))
     return Party(name, peer, identity in engine.subjects)
 
 
-def party_of_address(engine: Engine, address: Prefix) -> Party:
+def party_of_address(engine: Engine, address: Prefix, more_labels: Labels = frozenset()) -> Party:
     """Return an address outside of the cluster, which goes by the longest prefix that policies name
     for it.
     """
     covering = (address.supernet(new_prefix=length) for length in range(address.prefixlen, 0, -1))
     prefix = next((each for each in covering if each in engine.prefixes), address.supernet(new_prefix=0))
     dual_stack = engine.options.dual_stack
-    labels = labels_of_prefix(prefix, dual_stack=dual_stack)
+    labels = labels_of_prefix(prefix, dual_stack=dual_stack) | more_labels
     peer = view_peer(world_of(prefix, dual_stack=dual_stack), labels, named=engine.named)
     return Party(str(address.network_address), peer, False, address)
 

@@ -3,7 +3,7 @@
 from typing import Final
 
 from cilia.abi.defaults import TUNNEL_PORT
-from cilia.contracts.identities import Reserved, is_remote_node
+from cilia.contracts.identities import is_own_node, is_remote_node
 from cilia.contracts.ids import Identity
 from cilia.contracts.protocols import IpProtocol
 from cilia.policy.engine.rules import Prefix
@@ -25,7 +25,7 @@ def is_prohibited(peer: Identity, address: Prefix | None, packet: Packet, *, egr
         return True
     if not egress:
         return False
-    is_node = int(peer) == Reserved.HOST or is_remote_node(peer)
+    is_node = is_own_node(peer) or is_remote_node(peer)
     return packet == TUNNEL or (is_node and packet.protocol in WRAPPING)
 
 

@@ -12,6 +12,7 @@ import yaml
 
 from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.labels import CLUSTER, NAMESPACE, NAMESPACE_LABELS, NODE
+from cilia.contracts.node_addresses import OTHER_VALUE
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
 from cilia.policy.engine.clusters import NAMELESS, Home
 from cilia.policy.engine.rules import ANY_SOURCE, CIDR, RESERVED
@@ -49,17 +50,18 @@ def allow_policy(subject: Party, peer: Party, packet: Packet, *, egress: bool, h
 
 def _peers(subject: Party, peer: Party, home: Home) -> tuple[str, list[Any]] | None:
     """Return the kind of field for a peer, and its value."""
+    if (RESERVED, "kube-apiserver") in peer.peer.labels:
+        return "Entities", ["kube-apiserver"]
     if peer.address is not None:
         return "CIDR", [str(peer.address)]
-    if peer.peer.identity == int(Reserved.KUBE_APISERVER):  # its own entity is refused
-        return "Entities", ["remote-node"]
     if peer.peer.identity != NOT_ALLOCATED and is_reserved(peer.peer.identity):
         return "Entities", [Reserved(peer.peer.identity).label.removeprefix("reserved:")]
-    if any(source == CIDR for source, _ in peer.peer.labels):
-        return "CIDR", [str(next(iter(peer.peer.prefixes)))]
     if (RESERVED, "remote-node") in peer.peer.labels:
         own = {key: value for (source, key), value in sorted(peer.peer.labels.items()) if source == NODE}
-        return "Nodes", [{"matchLabels": own}]
+        own = {key: value for key, value in own.items() if value != OTHER_VALUE}
+        return ("Nodes", [{"matchLabels": own}]) if own else ("Entities", ["remote-node"])
+    if any(source == CIDR for source, _ in peer.peer.labels):
+        return "CIDR", [str(next(iter(peer.peer.prefixes)))]
     if not peer.namespace:  # nor for an unknown pod, which would be to let its whole cluster in
         return None
     selector = _select(peer)

@@ -106,9 +106,7 @@ def _excepts(at: Field | None, cidr: Prefix) -> tuple[Prefix, ...]:
 
 
 def read_ip_block(at: Field) -> Selector:
-    """Read ``ipBlock``, which counts pods' addresses as well; an exception must be a true part of
-    the block.
-    """
+    """Read ``ipBlock``, which also matches pods and nodes. An exception must not cover it all."""
     body = at.mapping().only("cidr", "except")
     cidr = read_prefix(body.require("cidr"), bare=False)
     excepts = _excepts(body.get("except"), cidr)

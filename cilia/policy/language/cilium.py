@@ -7,7 +7,7 @@ from cilia.policy.engine.rules import Ports, Rule, Selector, Spec, split_names
 from cilia.policy.language import layer7
 from cilia.policy.language.addresses import read_cidr_set, read_prefix, select_prefix
 from cilia.policy.language.documents import Field, Mapping, path_in_object, read_both, read_each
-from cilia.policy.language.entities import find_api_server, read_entities
+from cilia.policy.language.entities import read_entities
 from cilia.policy.language.ports import cilium_ports, icmp_types
 from cilia.policy.language.selectors import cilium_key, read_selector, read_subject, scope_peer, select_nodes
 from cilia.policy.language.services import read_service
@@ -124,9 +124,6 @@ def read_rule(at: Field, section: str, namespace: str) -> Rule:
         peers = ()  # an empty rule isolates and says nothing else
     elif len(present) == 1 and (services := _section(body, "toServices")):
         return Rule(egress, deny, (), ports, path_in_object(at), tuple(map(read_service, services)))
-    if (entities := body.get(f"{prefix}Entities")) is not None and (api_server := find_api_server(entities)):
-        api_server.mark_unenforced()
-        peers = None if deny else peers  # it selects nobody; the other entities stay allowed
     return Rule(egress, deny, peers, ports, path=path_in_object(at))
 
 

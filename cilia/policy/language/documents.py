@@ -157,8 +157,6 @@ def describe_enforced_part(path: str) -> str:
     rule = _RULE.match(path)
     if rule is None:
         return "its spec selects nothing" if path.endswith("nodeSelector") else "no pod has a label from this source"
-    if "Entities[" in path and not rule["deny"]:
-        return f"{rule[0]} allows only its other entities; select the API server with toServices, or as a node"
     return f"{rule[0]} denies all peers on its ports" if rule["deny"] else f"{rule[0]} allows no traffic"
 
 

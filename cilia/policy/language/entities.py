@@ -30,14 +30,5 @@ def read_entities(at: Field) -> tuple[Selector, ...] | None:
     return tuple(dict.fromkeys(selectors))
 
 
-def find_api_server(at: Field) -> Field | None:
-    """Return the element ``kube-apiserver`` of a list of entities, unless the others imply it.
-
-    No address has that identity yet: an API server is a node, or the world.
-    """
-    items = {item.text(): item for item in at.items()}
-    return None if items.keys() & {_ALL, "cluster"} else items.get("kube-apiserver")
-
-
 def _reserved(name: str) -> Selector:
     return Selector((Requirement(RESERVED, name, Operator.EXISTS),))

@@ -4,10 +4,11 @@ from dataclasses import replace
 from ipaddress import ip_network
 
 from cilia.contracts.flows import RecordedPeer
-from cilia.contracts.ids import Identity
 from cilia.contracts.labels import parse_labels
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.policy.engine.engine import INIT, Engine
+from cilia.policy.engine.node_criteria import API_SERVER, HOST_LABEL
+from cilia.policy.engine.peer_classes import HOST
 from cilia.policy.engine.rules import RESERVED
 from cilia.policy.engine.selectors import ContainerPort, view_peer
 from cilia.policy.explain.parties import ENTITIES, NOT_ALLOCATED, Party, party_of_address
@@ -43,18 +44,26 @@ class RecordedParties:
 
     def _make(self, end: RecordedPeer) -> Party:
         labels = parse_labels(end.labels)
-        reserved = next((label.key for label in labels if label.source == RESERVED), "")
+        reserved = next(
+            (label.key for label in sorted(labels, key=lambda each: each == API_SERVER) if label.source == RESERVED), ""
+        )
         if self._engine.home.remote_of(labels):
             return Party(name_of(end), view_peer(NOT_ALLOCATED, labels, home=self._engine.home), is_subject=False)
         if end.address and (not reserved or reserved.startswith("world")):
-            return party_of_address(self._engine, ip_network(end.address))
+            return party_of_address(self._engine, ip_network(end.address), labels & {API_SERVER})
         identity = ENTITIES.get(reserved, NOT_ALLOCATED) if len(labels) == 1 else NOT_ALLOCATED
         ports = frozenset(
             ContainerPort(name, TRANSPORTS[protocol.upper()], port)
             for name, protocol, port in end.ports
             if protocol.upper() in TRANSPORTS
         )
-        peer = view_peer(Identity(identity), labels, ports=ports, home=self._engine.home)
+        peer = view_peer(
+            HOST if HOST_LABEL in labels else identity,
+            labels,
+            ports=ports,
+            named=self._engine.named,
+            home=self._engine.home,
+        )
         if end.prefixes:
             peer = replace(peer, prefixes=tuple(map(ip_network, end.prefixes)))
         return Party(name_of(end), peer, is_subject=not reserved or identity == INIT)

@@ -12,6 +12,7 @@ from ipaddress import collapse_addresses, ip_network
 from typing import Any, Final
 
 from cilia.contracts.flows import PolicyVerdict, RecordedPeer
+from cilia.contracts.identities import Reserved
 from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, NAMESPACE_LABELS, Label, parse_labels
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
 from cilia.policy.engine.clusters import NAMELESS, Home
@@ -217,6 +218,8 @@ def _peer_key(end: RecordedPeer, every_label: bool, home: Home) -> PeerKey:
         namespace, labels = _selection_of(end, every_label)
         cluster = _remote(end) or home.needed_name
         return "Endpoints", (namespace, (*labels, (f"k8s:{CLUSTER}", cluster)) if cluster else labels)
+    if Reserved.KUBE_APISERVER.label in end.labels:
+        return "Entities", "kube-apiserver"
     if end.address and _reserved(end) in ("", *WORLD_ENTITIES):
         return "CIDR", str(ip_network(end.address))
     return "Entities", _reserved(end)

@@ -4,15 +4,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 
-from cilia.contracts.identities import Numbering, Reserved, node_range, prefix_range
+from cilia.contracts.identities import Numbering, Reserved, host_range, node_range, prefix_range
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Labels, named_port_labels, node, parse_labels, workload
 from cilia.contracts.names import POD_OF
+from cilia.contracts.node_labels import HOSTNAME_LABEL, OS_LABEL
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.clusters import cluster_label
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import EndpointsChanged, IdentityPut, PolicyPut, ServiceChanged
+from cilia.policy.engine.node_criteria import API_SERVER, NodeCriteria, criteria_of
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.reserved import labels_of_prefix, world_of
 from cilia.policy.engine.rules import Policy, Prefix, within
@@ -23,7 +25,13 @@ from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import ENTITIES, Owner, find_unknown_pod
 from cilia.policy.explain.prohibited import is_prohibited
 from cilia.policy.language.parse import ParsedPolicy, parse_policies
-from cilia.policy.simulate.description import BadDescription, DescribedPort, DescribedService, Description
+from cilia.policy.simulate.description import (
+    BadDescription,
+    DescribedNode,
+    DescribedPort,
+    DescribedService,
+    Description,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,12 +41,16 @@ class DescribedParty:
     Attributes:
         ports: The ports that it names.
         address: Of someone outside of the cluster who goes by it.
+        node: Name of the node that it is or runs on; empty if none is described.
+        host: A node's identity for its own pods; None if it is not a node.
     """
 
     name: str
     identity: Identity
     ports: frozenset[ContainerPort] = frozenset()
     address: Prefix | None = None
+    node: str = ""
+    host: Identity | None = None
 
     def number(self, port: str, protocol: int) -> int | None:
         """Return the number of a port that may go by a name; None if it has none of that name."""
@@ -73,14 +85,19 @@ class DescribedCluster:
         self._numberings = {"": Numbering()}
         """Numberings by remote cluster; the first of them has the id 2."""
         self._members: dict[Identity, tuple[set[str], set[ContainerPort]]] = {}
-        self._prefixes = dict(zip(_sorted(_prefixes(self.policies.values())), prefix_range(), strict=False))
-        self.parties = {party.name: party for party in (*self._identities(), *self._pods(), *self._nodes())}
+        self._servers = {*map(_read_server, description.kube_apiserver_addresses)}
+        named = _prefixes(self.policies.values()) | self._servers
+        self._prefixes = dict(zip(_sorted(named), prefix_range(), strict=False))
+        self._criteria = NodeCriteria(cidrs_match_nodes=description.policy_cidr_match_mode == "nodes")
+        for key, policy in self.policies.items():
+            self._criteria.put(key, criteria_of(policy))
+        nodes = (self._node(item, *item.addresses[:1]) for item in description.nodes)
+        self.parties = {party.name: party for party in (*self._identities(), *self._pods(), *nodes)}
+        self._at = dict(self._addresses())
         self._unknown_pods = dict(self._find_unknown_pods())
         modes = [each.event for item in policies if (each := item.enforcement) is not None]
         self.engine.apply([*map(PolicyPut, self.policies.values()), *modes, *self._facts()])
         self.pods = {name: party.identity for name, party in self.parties.items()}
-        self._node_names = {item.name for item in description.nodes}
-        self._owners = dict(self._addresses())
         outside = (*description.addresses, *description.entities)
         self.parties |= {name: self.find(name) for name in outside}
         self._states: dict[Identity, StateLookup] = {}
@@ -89,15 +106,11 @@ class DescribedCluster:
         """Return a pod by ``namespace/name``, or a node (:class:`.Directory` of explanations)."""
         if name.count("/") == 2:
             name = name.removeprefix(f"{self.description.cluster}/")
-        identity = self.pods.get(name)
-        if identity is None:
-            return None
-        is_node = name in self._node_names
-        return Owner(name, identity, name if is_node else "", is_node)
+        return _owner(self.parties[name]) if name in self.pods else None
 
     def at(self, address: str) -> Owner | None:
         """Return who of the cluster has an address, likewise."""
-        return self._owners.get(address)
+        return _owner(self._at[address]) if address in self._at else None
 
     def find(self, name: str) -> DescribedParty:
         """Return a party by name: a pod, an identity's number, an entity, an address.
@@ -117,12 +130,8 @@ class DescribedCluster:
             address = ip_network(ip_address(name))
         except ValueError:
             raise BadDescription(repr(name), "is not a pod, identity, entity or address of this cluster") from None
-        owner = self.at(str(address.network_address))
-        return (
-            DescribedParty(name, self.identity_of(address), address=address)
-            if owner is None
-            else self.parties[owner.name]
-        )
+        known = self._at.get(str(address.network_address))
+        return known or DescribedParty(name, self.identity_of(address), address=address)
 
     def identity_of(self, address: Prefix) -> Identity:
         """Return the identity of an address outside: that of the longest prefix that a policy
@@ -142,7 +151,8 @@ class DescribedCluster:
                 return None
             if is_prohibited(peer.identity, peer.address, Packet(protocol, port), egress=egress):
                 return Verdict(False)
-            return state.decide(peer.identity, egress=egress, protocol=protocol, port=port)
+            identity = peer.host if peer.host and peer.node == subject.node else peer.identity
+            return state.decide(identity, egress=egress, protocol=protocol, port=port)
 
         return FlowVerdict(side(source, destination, True), side(destination, source, False))
 
@@ -168,7 +178,7 @@ class DescribedCluster:
             labels |= _port_labels(pod.ports)
             identity, ports = self._allocate(labels), _named(pod.ports)
             self._join(identity, pod.addresses, ports)
-            yield DescribedParty(self.description.name_of(pod), identity, ports)
+            yield DescribedParty(self.description.name_of(pod), identity, ports, node=pod.node)
 
     def _allocate(self, labels: Labels) -> Identity:
         if labels not in self._labels:
@@ -188,21 +198,28 @@ class DescribedCluster:
                 )
                 yield from ((identity, unknown), (unknown, unknown))
 
-    def _addresses(self) -> Iterator[tuple[str, Owner]]:
-        pods = ((self.description.name_of(pod), pod.addresses) for pod in self.description.pods)
-        nodes = ((item.name, item.addresses) for item in self.description.nodes)
-        for name, addresses in (*pods, *nodes):
-            owner = self.pod(name)
-            if owner is not None:
-                yield from ((str(ip_address(address)), owner) for address in addresses)
-
-    def _nodes(self) -> Iterator[DescribedParty]:
-        numbers = iter(node_range())
+    def _addresses(self) -> Iterator[tuple[str, DescribedParty]]:
+        for server in self._servers:
+            yield str(server[0]), DescribedParty(str(server[0]), self.identity_of(server), address=server)
+        for pod in self.description.pods:
+            yield from ((str(ip_address(each)), self.parties[self.description.name_of(pod)]) for each in pod.addresses)
         for item in self.description.nodes:
-            labels = node(f"{key}={value}" for key, value in item.labels.items())
-            if labels and labels not in self._labels:
-                self._labels[labels] = Identity(next(numbers))
-            yield DescribedParty(item.name, self._labels[labels] if labels else Identity(Reserved.REMOTE_NODE))
+            yield from ((str(ip_address(each)), self._node(item, each)) for each in item.addresses)
+
+    def _node(self, item: DescribedNode, address: str = "") -> DescribedParty:
+        """Return a node as the peer at one of its addresses."""
+        node(f"{key}={value}" for key, value in item.labels.items())  # refuses invalid labels
+        labels = self._criteria.selected_labels({HOSTNAME_LABEL: item.name, OS_LABEL: "linux"}) | item.labels
+        prefixes = {each: ip_network(ip_address(each)) for each in item.addresses}
+        is_api_server = not self._servers.isdisjoint(prefixes.values())
+        remote, host = self._criteria.labels_of(prefixes.get(address), labels, is_api_server=is_api_server)
+        identity = self._number(remote, node_range(), Reserved.REMOTE_NODE)
+        return DescribedParty(item.name, identity, node=item.name, host=self._number(host, host_range(), Reserved.HOST))
+
+    def _number(self, labels: Labels, numbers: range, default: Reserved) -> Identity:
+        if labels and labels not in self._labels:
+            self._labels[labels] = Identity(numbers[sum(each in numbers for each in self._labels.values())])
+        return self._labels[labels] if labels else Identity(default)
 
     def _join(self, identity: Identity, addresses: Iterable[str], ports: frozenset[ContainerPort]) -> None:
         held, named = self._members.setdefault(identity, (set(), set()))
@@ -215,7 +232,8 @@ class DescribedCluster:
         for identity, (addresses, ports) in self._members.items():
             yield EndpointsChanged(identity, frozenset(addresses), frozenset(ports))
         for prefix, number in self._prefixes.items():
-            yield IdentityPut(Identity(number), labels_of_prefix(prefix, dual_stack=self.description.dual_stack))
+            labels = labels_of_prefix(prefix, dual_stack=self.description.dual_stack)
+            yield IdentityPut(Identity(number), labels | {API_SERVER} if prefix in self._servers else labels)
 
 
 def build_cluster(description: Description, *, source: str = "", more_policies: str = "") -> DescribedCluster:
@@ -235,10 +253,25 @@ def build_cluster(description: Description, *, source: str = "", more_policies: 
     for name in names:
         if names.count(name) > 1:
             raise BadDescription(source, f"the pod {name} is defined twice")
+    nodes = {"", *(item.name for item in description.nodes)}
+    for pod in description.pods:
+        if pod.node not in nodes:
+            raise BadDescription(source, f"the node {pod.node!r} of pod {description.name_of(pod)} is not in nodes")
     try:
         return DescribedCluster(description, parsed)
     except ValueError as error:  # labels and addresses
         raise BadDescription(source, str(error)) from error
+
+
+def _read_server(text: str) -> Prefix:
+    try:
+        return ip_network(ip_address(text))
+    except ValueError as error:
+        raise ValueError(f"kube_apiserver_addresses: {error}") from error
+
+
+def _owner(party: DescribedParty) -> Owner:
+    return Owner(party.name, party.identity, party.node, party.host is not None, party.host or Identity(Reserved.HOST))
 
 
 def _service(item: DescribedService) -> ServiceChanged:

@@ -49,6 +49,8 @@ class DescribedPod(Described, frozen=True, kw_only=True):
     ports: tuple[DescribedPort, ...] = ()
     cluster: str = ""
     """Cluster of the mesh that it lives in; empty: the one that is described."""
+    node: str = ""
+    """Name of the described node that it runs on; empty: none of them."""
 
 
 class DescribedIdentity(Described, frozen=True, kw_only=True):
@@ -61,7 +63,7 @@ class DescribedIdentity(Described, frozen=True, kw_only=True):
 
 
 class DescribedNode(Described, frozen=True, kw_only=True):
-    """Node other than those of the pods, as ``fromNodes`` selects them."""
+    """A node. Its name stands for its first address."""
 
     name: str
     labels: dict[str, str] = {}
@@ -110,6 +112,7 @@ class Description(Described, frozen=True, kw_only=True):
         policies: Objects as users write them.
         probes: Ports to judge, as in :class:`Expectation`.
         cluster: Its name, by which selectors may mean its pods.
+        kube_apiserver_addresses, policy_cidr_match_mode: As the identity component's settings.
         cases: What ``cilia policy test`` asserts.
     """
 
@@ -125,6 +128,8 @@ class Description(Described, frozen=True, kw_only=True):
     mode: Mode = Mode.DEFAULT
     dual_stack: bool = False
     cluster: str = ""
+    kube_apiserver_addresses: tuple[str, ...] = ()
+    policy_cidr_match_mode: Literal["", "nodes"] = ""
     allow_unenforced: bool = False
     cases: tuple[Expectation, ...] = ()
 

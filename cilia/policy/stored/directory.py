@@ -8,11 +8,12 @@ from dataclasses import dataclass, field
 from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 
-from cilia.contracts.identities import Reserved
+from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.ids import Identity
-from cilia.contracts.labels import Labels, node
+from cilia.contracts.labels import Labels, from_canonical, node
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.names import workload_name
+from cilia.contracts.node_addresses import AddressLabels
 from cilia.contracts.tables import Endpoint, Node
 from cilia.policy.explain.parties import Owner, UnknownParty, find_unknown_pod
 
@@ -45,6 +46,8 @@ class ClusterDirectory:
     """Our cluster's name."""
     pod_networks: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """Networks of remote clusters' pods, by cluster."""
+    addresses: Mapping[str, AddressLabels] = field(default_factory=dict)
+    """Stored labels of the addresses of nodes and API servers, by prefix."""
 
     def pod(self, name: str) -> Owner | None:
         """Return a pod by ``namespace/name`` or ``node/id``, the pods of a workload, or a node. The
@@ -58,7 +61,7 @@ class ClusterDirectory:
         if cluster == self.cluster:
             cluster, place = "", scope
         if not slash:
-            return next((self._node(machine) for machine in self.nodes if machine.name == name), None)
+            return next((self._node(machine, machine.ipv4) for machine in self.nodes if machine.name == name), None)
         near = [row for row in self.endpoints if row.namespace == scope or row.node == place]
         near = [row for row in near if cluster_of(row.node) == cluster]
         exact = [
@@ -74,24 +77,31 @@ class ClusterDirectory:
         return _pod(rows[0]) if rows else None
 
     def at(self, address: str) -> Owner | None:
-        """Return the pod or the node that has an address."""
+        """Return the pod, the node or the external API server that has an address."""
         for row in self.endpoints:
             if address in (row.ipv4, row.ipv6):
                 return _pod(row)
         for machine in self.nodes:
             if address in (machine.ipv4, machine.ipv6, *machine.gateways, *machine.addresses):
-                return self._node(machine)
+                return self._node(machine, address)
+        stored = self.addresses.get(str(ip_network(address)))
+        if stored and (identity := self._find(from_canonical(stored.labels), Reserved.UNKNOWN)):
+            return Owner(address, identity)
         holders = (name for name, networks in self.pod_networks.items() if has_address(networks, address))
         return next((find_unknown_pod(self.labels, name) for name in holders), None)
 
-    def _node(self, machine: Node) -> Owner:
-        return Owner(machine.name, self._identity(machine), machine.name, is_node=True)
+    def _node(self, machine: Node, address: str) -> Owner:
+        is_remote = bool(cluster_of(machine.name))
+        labels, host = node(() if is_remote else machine.labels), node(())
+        if not is_remote and (stored := self.addresses.get(str(ip_network(address)))):
+            labels, host = from_canonical(stored.labels), from_canonical(stored.host)
+        identity = self._find(labels, Reserved.REMOTE_NODE)
+        return Owner(machine.name, identity, machine.name, is_node=True, host=self._find(host, Reserved.HOST))
 
-    def _identity(self, machine: Node) -> Identity:
-        """Return the identity that a node has to other nodes: that of its labels, if it has any."""
-        own = node(() if cluster_of(machine.name) else machine.labels)
-        known = (identity for identity, labels in self.labels.items() if own and labels == own)
-        return next(known, Identity(Reserved.REMOTE_NODE))
+    def _find(self, labels: Labels, default: Reserved) -> Identity:
+        # The reserved identity kube-apiserver has the same labels as a node with an API server.
+        known = (identity for identity, each in self.labels.items() if each == labels and not is_reserved(identity))
+        return next(known, Identity(default))
 
 
 def _pod(row: Endpoint) -> Owner:

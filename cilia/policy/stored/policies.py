@@ -3,10 +3,12 @@
 import logging
 from collections.abc import Callable
 
+from cilia.contracts.node_addresses import Criterion, CriterionKind
 from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.events import ModeSet, PolicyPut
+from cilia.policy.engine.node_criteria import criteria_of
 from cilia.policy.engine.rules import ServiceReference
-from cilia.policy.language.parse import ParsedPolicy
+from cilia.policy.language.parse import NP, SHADOW, ParsedPolicy
 from cilia.policy.stored.recovery import load_policy
 
 log = logging.getLogger(__name__)
@@ -26,6 +28,23 @@ def unreadable_row(key: str) -> PolicyObject:
     """Return the row for a value that cannot be decoded: it has a key, but no document."""
     kind, namespace, name = (*key.split("/", 2), "", "")[:3]
     return PolicyObject(kind, namespace, name, "")
+
+
+def has_unlisted_criteria(row: PolicyObject) -> bool:
+    """Return True if a row must be parsed to find the criteria by which it distinguishes nodes.
+
+    A row lists its prefixes, unless their length is 0 or it is a shadow policy.
+    """
+    return any(text in row.document for text in ('Nodes"', '"node:', "/0", SHADOW))
+
+
+def node_criteria_of(row: PolicyObject) -> set[Criterion]:
+    """Return the criteria by which a stored policy distinguishes nodes."""
+    kind = CriterionKind.BLOCK if row.kind == NP else CriterionKind.CIDR
+    found = {Criterion(kind, prefix) for prefix in row.prefixes}
+    if has_unlisted_criteria(row):
+        found.update(criteria_of(load_policy(row).policy))
+    return found
 
 
 def may_name_services(row: PolicyObject | None) -> bool:

@@ -5,9 +5,11 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from cilia.contracts.explanations import Explained, ExplainFlow, RulePath
+from cilia.contracts.identities import is_remote_node
 from cilia.contracts.ids import Identity, NodeName
-from cilia.contracts.labels import Label
-from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node, PolicyObject
+from cilia.contracts.labels import Label, canonical
+from cilia.contracts.node_addresses import AddressLabels
+from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node, PolicyObject, PrefixRow
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import Event, IdentityPut, PolicyPut
 from cilia.policy.engine.options import Options
@@ -34,6 +36,7 @@ class StoredState(NamedTuple):
     identities: Mapping[Identity, IdentityRow]
     endpoints: Mapping[EndpointKey, Endpoint]
     nodes: Mapping[NodeName, Node]
+    prefixes: Mapping[str, PrefixRow] = {}
 
     def explain(self, request: ExplainFlow, options: Options) -> Explained:
         """Explain a flow by an engine that is made for it.
@@ -43,7 +46,14 @@ class StoredState(NamedTuple):
         """
         engine = Engine(options)
         engine.apply(self._events())
-        directory = ClusterDirectory(self.endpoints.values(), [*self.nodes.values()], engine.labels, options.cluster)
+        addresses = {
+            prefix: AddressLabels(*(canonical(engine.labels.get(each, ())) for each in (row.identity, row.host)))
+            for prefix, row in self.prefixes.items()
+            if row.is_api_server or is_remote_node(row.identity)
+        }
+        directory = ClusterDirectory(
+            self.endpoints.values(), [*self.nodes.values()], engine.labels, options.cluster, addresses=addresses
+        )
         explained = explain_flow(engine, request, directory)
         passes = _passes(explained)
         if naming := [policy for policy in engine.policies.values() if policy.services]:

@@ -24,6 +24,7 @@ from cilia.contracts.agent import (
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.kernel_drops import EndpointPlace
 from cilia.contracts.messages import Empty, OwnCertificate, Problem, ProblemCode
+from cilia.contracts.node_addresses import AwaitNodeAddresses
 from cilia.datapath.objects import LoadedObject
 from cilia.errors import Refused
 from cilia.netns import boot_id, own_netns_cookie
@@ -84,6 +85,7 @@ class Api:
             "endpoint-place": (EndpointReference, refusing(self._place)),
             "policy-get": (EndpointReference, refusing(self._policy_of)),
             "prefixes-wait": (AwaitPrefixes, refusing(self._await_prefixes)),
+            "nodes-wait": (AwaitNodeAddresses, refusing(self._await_nodes)),
             "addresses-wait": (AwaitAddresses, refusing(self._await_addresses)),
             "policy-wait": (AwaitPolicy, refusing(self._await_policy)),
             "map-list": (Empty, self._maps),
@@ -132,6 +134,11 @@ class Api:
     async def _await_prefixes(self, request: AwaitPrefixes) -> Empty:
         async with asyncio.timeout(request.timeout_seconds):
             await self._ipcache.reconciler.wait_prefixes(request.prefixes)
+        return Empty()
+
+    async def _await_nodes(self, request: AwaitNodeAddresses) -> Empty:
+        async with asyncio.timeout(request.timeout_seconds):
+            await self._ipcache.reconciler.wait_prefix_change(request.revision)
         return Empty()
 
     async def _await_addresses(self, request: AwaitAddresses) -> Empty:

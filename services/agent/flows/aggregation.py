@@ -65,9 +65,16 @@ class Row:
 
 
 class DistinctFlows:
-    """The node's distinct flows, at most ``limit``."""
+    """The node's distinct flows, at most ``limit``.
 
-    def __init__(self, limit: int, ports_of: PortsOf) -> None:
+    Args:
+        host_identity: Returns the identity under which policy knows an address of this node.
+    """
+
+    def __init__(
+        self, limit: int, ports_of: PortsOf, host_identity: Callable[[str], int] = lambda _: Reserved.HOST.value
+    ) -> None:
+        self._host_identity = host_identity
         self._limit = limit
         self._ports_of = ports_of
         self._inside: OrderedDict[Key, Row] = OrderedDict()
@@ -86,7 +93,7 @@ class DistinctFlows:
 
     def add(self, event: Event, flow: Flow) -> None:
         """Count an event, which is also given as a flow with names."""
-        key = key_of(event, flow)
+        key = key_of(event, flow, self._host_identity)
         if key is None:
             return
         rows = self._outside if key[0].address or key[1].address else self._inside
@@ -134,7 +141,7 @@ class DistinctFlows:
         self._fresh -= not row.is_known
 
 
-def key_of(event: Event, flow: Flow) -> Key | None:
+def key_of(event: Event, flow: Flow, host_identity: Callable[[str], int]) -> Key | None:
     """Return what makes a flow distinct; None for what is no verdict of policy.
 
     An answer counts as its question.
@@ -144,6 +151,10 @@ def key_of(event: Event, flow: Flow) -> Key | None:
         return None
     source = _end(flow.source_identity, flow.source_endpoint, flow.source, flow.source_labels)
     destination = _end(flow.destination_identity, flow.destination_endpoint, flow.destination, flow.destination_labels)
+    if source.identity == Reserved.HOST:
+        source = FlowPeer(host_identity(flow.source))
+    if destination.identity == Reserved.HOST:
+        destination = FlowPeer(host_identity(flow.destination))
     port = flow.destination_port
     if event.is_reply:
         source, destination = destination, source

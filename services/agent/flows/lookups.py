@@ -2,19 +2,19 @@
 
 import asyncio
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Final
 
 from cilia.abi.enums import DropReason, Hook, PolicyDirection
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import UNASSIGNED, labels_in_flows
-from cilia.contracts.identities import Reserved, is_pod, is_remote_node
+from cilia.contracts.identities import PREFIX_SCOPE, Reserved, is_pod, is_remote_node
 from cilia.contracts.ids import EndpointId, Identity
 from cilia.contracts.labels import cluster_label
 from cilia.contracts.mesh import Cluster
-from cilia.contracts.tables import Pool
-from services.agent.address import Prefix, number, prefix, unpacked
+from cilia.contracts.tables import Pool, PrefixRow
+from services.agent.address import Prefix, cidr_of, number, prefix, unpacked
 from services.agent.endpoint.store import Endpoints, Pod
 from services.agent.flows.aggregation import NamedPorts
 from services.agent.flows.clusters import RemoteClusters
@@ -24,6 +24,7 @@ from services.agent.node.directory import Directory, Subject
 _VAGUE: Final = (Reserved.UNKNOWN, Reserved.POD)
 """Identities by which the programs don't tell who it is."""
 _number = lru_cache(maxsize=8192)(number)
+_cidr = lru_cache(maxsize=8192)(cidr_of)
 _labels = lru_cache(maxsize=1024)(labels_in_flows)
 
 
@@ -35,6 +36,7 @@ class Lookup:
         clusters: Gives the clusters of the mesh.
         in_force: Gives the sequence of the policy that is in force for a subject.
         service_at: Gives the service at an address, a port and a protocol.
+        prefixes: Gives the rows of the prefixes table.
     """
 
     def __init__(
@@ -46,7 +48,9 @@ class Lookup:
         clusters: Callable[[], Iterable[Cluster]],
         in_force: Callable[[Identity], int],
         service_at: Callable[[bytes, int, int], str],
+        prefixes: Callable[[], Mapping[str, PrefixRow]] = dict,
     ) -> None:
+        self._prefixes = prefixes
         self._local = local
         self._directory = directory
         self._pools = pools
@@ -111,11 +115,27 @@ class Lookup:
         if identity == Reserved.UNKNOWN:
             return ()
         if identity == Reserved.HOST or is_remote_node(Identity(identity)):
-            return (Reserved.HOST.label if identity == Reserved.HOST else Reserved.REMOTE_NODE.label,)
+            return (
+                Reserved.HOST.label if identity == Reserved.HOST else Reserved.REMOTE_NODE.label,
+                *self._api_server(identity, address),
+            )
         if is_pod(Identity(identity)):
             is_nobody = identity == Reserved.POD and self._directory.pods.is_absent(address)
             return (UNASSIGNED if is_nobody else Reserved.POD.label,)
-        return (UNASSIGNED if self._is_for_pods(address) else Reserved.WORLD.label,)
+        if self._is_for_pods(address):
+            return (UNASSIGNED,)
+        return (Reserved.WORLD.label, *self._api_server(identity, address))
+
+    def _api_server(self, identity: int, address: int) -> tuple[str, ...]:
+        """Return the label of the entity ``kube-apiserver`` if the entity includes an address."""
+        may_have_row = identity == Reserved.HOST or identity >= PREFIX_SCOPE
+        row = self._prefixes().get(_cidr(Prefix(address))) if may_have_row else None
+        return (Reserved.KUBE_APISERVER.label,) if row and row.is_api_server else ()
+
+    def host_identity(self, address: str) -> int:
+        """Return the identity under which policy knows an address of this node."""
+        row = self._prefixes().get(_cidr(Prefix(_number(address))))
+        return row.host if row and row.host else Reserved.HOST.value
 
     def _may_be_pod(self, identity: int, address: int) -> bool:
         if identity:

@@ -53,10 +53,11 @@ class FlowSubsystem(Subsystem):
             clusters=lambda: node.clusters.rows(ONE_SHARD).values(),
             in_force=lambda subject: policy.realised.get(subject, 0),
             service_at=balancer.service_at,
+            prefixes=lambda: node.tables.prefixes.rows(ONE_SHARD),
         )
         self._records = bool(config.distinct_flows)
         self._recent = RecentFlows(config.recent_flows)
-        self._distinct = DistinctFlows(config.distinct_flows, lookup.named_ports)
+        self._distinct = DistinctFlows(config.distinct_flows, lookup.named_ports, lookup.host_identity)
         self._export = FlowExport(node.bus, config.node, self._distinct)
         self._reader = EventReader(
             self._ring,

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import Final
 
 from cilia.abi.enums import IpcacheFlag
-from cilia.contracts.identities import Reserved, is_remote_node
+from cilia.contracts.identities import NODE_SCOPE, Reserved, is_own_node, is_remote_node
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import Node, PodAddresses, PodKey, PrefixRow, owner_number
@@ -52,6 +52,10 @@ class Ipcache:
         self._own = dict(WORLD_LOCATIONS)
         self._host_addresses: frozenset[int] = frozenset()
         self._outside: dict[Prefix, Location] = {}
+        self._as_host: dict[Prefix, int] = {}
+        """Identities that node addresses have for the pods of their own node, unless ``host``."""
+        self._adopted: dict[Prefix, int] = {}
+        """Identities of node addresses in the kernel at the start, until their rows arrive."""
         self._sorted: list[Prefix] | None = None
         """Prefixes of these and addresses of known owners, in order; None: to be sorted when they
         are looked through.
@@ -68,6 +72,18 @@ class Ipcache:
         """Return the entries that changed since the last call; None: desired no more."""
         changed, self._changed = self._changed, set()
         return {prefix: self.desired.get(prefix) for prefix in changed}
+
+    def adopt(self, entries: Mapping[Prefix, Location]) -> None:
+        """Keep the identities of node addresses, so that a restart changes no verdict on them."""
+        self._adopted = {prefix: each.identity for prefix, each in entries.items() if each.identity > NODE_SCOPE}
+        for prefix in self._adopted:
+            self._update(prefix)
+
+    def drop_adopted(self, rows: Iterable[str]) -> None:
+        """Forget the adopted identities of the addresses that the complete prefixes table lacks."""
+        for prefix in self._adopted.keys() - map(parse_prefix, rows):
+            del self._adopted[prefix]
+            self._update(prefix)
 
     def set_host(self, address: int) -> None:
         """Note an address of this node itself."""
@@ -157,12 +173,15 @@ class Ipcache:
     def feed_prefixes(self, upserts: Mapping[str, PrefixRow], removes: Iterable[str]) -> None:
         """Take changes of the table of prefixes; of pods and nodes, only labels of nodes change."""
         self._sorted = None
-        for text in removes:
-            self._outside.pop(parse_prefix(text), None)
-            self._update(parse_prefix(text))
-        for text, row in upserts.items():
-            self._outside[parse_prefix(text)] = Location(row.identity)
-            self._update(parse_prefix(text))
+        for text in (*removes, *upserts):
+            prefix, row = parse_prefix(text), upserts.get(text)
+            for each in (self._outside, self._as_host, self._adopted):
+                each.pop(prefix, None)
+            if row is not None:
+                self._outside[prefix] = Location(row.identity)
+                if row.host:
+                    self._as_host[prefix] = row.host
+            self._update(prefix)
 
     def has_prefix(self, cidr: str) -> bool:
         """Tell whether a prefix outside of the cluster is known."""
@@ -204,6 +223,8 @@ class Ipcache:
         if wanted is None and prefix.length == HOST_BITS:
             wanted = self._pod(prefix.address) or self._host(prefix)
         wanted = wanted or self._block(prefix) or self._abroad(prefix) or self._outside.get(prefix)
+        if wanted is not None and wanted.identity in (Reserved.HOST, Reserved.REMOTE_NODE):
+            wanted = self._with_labels(prefix, wanted)
         if wanted == self.desired.get(prefix):
             return
         if wanted is None:
@@ -211,6 +232,13 @@ class Ipcache:
         else:
             self.desired[prefix] = wanted
         self._changed.add(prefix)
+
+    def _with_labels(self, prefix: Prefix, node: Location) -> Location:
+        """Replace a node's reserved identity by the adopted one, or by that for its own pods."""
+        adopted = Identity(self._adopted.get(prefix, 0))
+        if node.identity == Reserved.REMOTE_NODE:
+            return node._replace(identity=adopted) if is_remote_node(adopted) else node
+        return Location(adopted if is_own_node(adopted) else self._as_host.get(prefix, Reserved.HOST))
 
     def _pod(self, address: int) -> Location | None:
         if address in self._local:

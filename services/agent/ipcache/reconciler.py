@@ -12,9 +12,10 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from cilia.backoff import Backoff
-from cilia.contracts.identities import Reserved, is_remote_node
+from cilia.contracts.identities import Reserved, is_own_node, is_remote_node, is_reserved
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.tables import ONE_SHARD, Node, PodAddresses, PodKey, PrefixRow
+from cilia.notify import Broadcast
 from cilia.reconcile.plan import Plan, Status
 from cilia.reconcile.reconciler import Reconciler, Target
 from cilia.table.subscriber import TableSubscriber
@@ -74,6 +75,7 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         policy: PolicyInForce,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
+        ipcache.adopt(table.entries)
         plan = Plan(ipcache.desired, table.entries, new_backoff=lambda: Backoff(1.0, RETRY_SECONDS))
         super().__init__(
             "ipcache entry",
@@ -88,6 +90,9 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         self._ipcache = ipcache
         self._sources = sources
         self._policy = policy
+        self._prefixes_sequence = 0
+        """Sequence of the last change of the prefixes table that is part of the desired state."""
+        self._prefixes_fed = Broadcast()
 
     def set_local(self, addresses: Iterable[int], identity: Identity | None) -> None:
         """Note a pod of this node, or that it is gone, and write it at once."""
@@ -149,19 +154,28 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
             log.warning("the prefixes table has not synced after %g s", PREFIXES_SECONDS)
             return
         new = {cidr: row for cidr, row in prefixes.rows(ONE_SHARD).items() if not self._is_applied(cidr, row)}
-        self._policy.inherit({row.identity: self._former_identity(cidr, row) for cidr, row in new.items()})
+        heirs = {self._identity_here(cidr, row): self._former_identity(cidr, row) for cidr, row in new.items()}
+        in_use = {each.identity for each in self.plan.applied.values()}
+        self._policy.inherit({heir: old for heir, old in heirs.items() if not (heir in in_use or is_reserved(heir))})
         self._ipcache.feed_prefixes(new, ())
         await self.write_all()
 
+    def _identity_here(self, cidr: str, row: PrefixRow) -> Identity:
+        """Return the identity that a row gives its prefix on this node."""
+        found = self.plan.applied.get(parse_prefix(cidr))
+        return Identity(row.host or Reserved.HOST) if found and is_own_node(found.identity) else row.identity
+
     def _former_identity(self, cidr: str, row: PrefixRow) -> Identity:
         """Return the identity that the addresses of a prefix had until now."""
+        if (found := self.plan.applied.get(parse_prefix(cidr))) is not None:
+            return Identity(found.identity)
         if is_remote_node(row.identity):
             return Identity(Reserved.REMOTE_NODE)
         return covering(self.plan.applied, parse_prefix(cidr))
 
     def _is_applied(self, cidr: str, row: PrefixRow) -> bool:
         found = self.plan.applied.get(parse_prefix(cidr))
-        return found is not None and found.identity in (row.identity, Reserved.UNKNOWN)  # or it is barred
+        return found is not None and found.identity in (self._identity_here(cidr, row), Reserved.UNKNOWN)  # barred
 
     async def watch_prefixes(self) -> None:
         """Take changes of the table of prefixes, until cancelled.
@@ -176,6 +190,13 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
                 await self._policy.wait_reached(Revision(change.sequence))
                 self._ipcache.feed_prefixes(change.upserts, ())
                 self.wake()
+                self._prefixes_sequence = change.sequence
+                self._prefixes_fed.notify()
+
+    async def wait_prefix_change(self, revision: Revision) -> None:
+        """Wait until the kernel has the rows that a revision changed; bound it with a timeout."""
+        await self._prefixes_fed.wait_until(lambda: self._prefixes_sequence >= revision)
+        await self.write_all()
 
     async def wait_policy(self, revision: Revision) -> None:
         """Wait until policy here knows of the identities that there were at a revision."""
@@ -200,3 +221,5 @@ class IpcacheReconciler(Reconciler[Prefix, Location]):
         await sources.nodes.wait_complete()
         await sources.prefixes.wait_complete()
         await self._policy.wait_reached(Revision(sources.prefixes.sequence(ONE_SHARD)))
+        self._ipcache.drop_adopted(sources.prefixes.rows(ONE_SHARD))
+        self.wake()

@@ -4,7 +4,7 @@ A node that received the policy first would classify those addresses as the worl
 policy denies for the CIDR but allows for the world would briefly pass. This module therefore
 requests the identities, waits until the current policies are resolved with them, and then waits for
 the nodes' ipcaches. A node that does not confirm in time is skipped, because it is disconnected or
-starting.
+starting. The same applies to the prefixes and labels by which a policy distinguishes nodes.
 """
 
 import asyncio
@@ -18,15 +18,18 @@ from cilia.contracts.agent import AwaitPrefixes
 from cilia.contracts.identity_service import AllocatePrefixes
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import Empty, Revised
+from cilia.contracts.node_addresses import AwaitNodeAddresses, Criterion, CriterionKind
 from cilia.errors import Refused, Unavailable
+from cilia.policy.stored.policies import has_unlisted_criteria, node_criteria_of
 from services.policy.resolution.identity_nodes import IdentityNodes
+from services.policy.resolution.trial import DesiredPolicies
 
 log = logging.getLogger(__name__)
 
 WAIT_SECONDS: Final = 2.0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class PrefixReservation:
     """Reservation of identities for prefixes that are about to be named.
 
@@ -39,6 +42,8 @@ class PrefixReservation:
     nodes: IdentityNodes
     named: Callable[[], Set[str]]
     reach: Callable[[Revision], Awaitable[None]]
+    _nodes_confirmed: int = 0
+    """Revision of the node labels for which the agents were last awaited."""
 
     async def reserve(self, prefixes: Iterable[str]) -> None:
         """Have identities for prefixes that are about to be named, and every node tell the new ones
@@ -57,6 +62,26 @@ class PrefixReservation:
         if new:
             await self._spread(new, made.revision)
 
+    async def distinguish_nodes(self, desired: DesiredPolicies, prefixes: Iterable[str]) -> None:
+        """Have the nodes labelled as a change needs it, and wait until the agents have the labels.
+
+        Raises:
+            Refused, Unavailable: The identity component does not do it; the change must wait.
+        """
+        criteria = {Criterion(CriterionKind.CIDR, prefix) for prefix in prefixes}
+        for row in filter(None, desired.values()):
+            criteria |= (
+                await asyncio.to_thread(node_criteria_of, row) if has_unlisted_criteria(row) else node_criteria_of(row)
+            )
+        if not criteria:
+            return
+        subject = self.bus.subjects.request("identity", "prefixes")
+        made = await self.bus.request(subject, AllocatePrefixes((), tuple(sorted(criteria))), Revised)
+        if made.revision > self._nodes_confirmed:
+            request = AwaitNodeAddresses(made.revision, WAIT_SECONDS)
+            await asyncio.gather(*(self._ask(node, "nodes-wait", request) for node in self.nodes.nodes))
+            self._nodes_confirmed = made.revision
+
     async def _spread(self, prefixes: tuple[str, ...], revision: Revision) -> None:
         try:
             async with asyncio.timeout(WAIT_SECONDS):
@@ -64,10 +89,10 @@ class PrefixReservation:
         except TimeoutError:
             log.warning("revision %d is not resolved after %g s", revision, WAIT_SECONDS)
         request = AwaitPrefixes(prefixes, WAIT_SECONDS)
-        await asyncio.gather(*(self._ask(node, request) for node in self.nodes.nodes))
+        await asyncio.gather(*(self._ask(node, "prefixes-wait", request) for node in self.nodes.nodes))
 
-    async def _ask(self, node: NodeName, request: AwaitPrefixes) -> None:
-        subject = self.bus.subjects.node(node, "prefixes-wait")
+    async def _ask(self, node: NodeName, call: str, request: AwaitPrefixes | AwaitNodeAddresses) -> None:
+        subject = self.bus.subjects.node(node, call)
         try:
             await self.bus.request(subject, request, Empty, timeout=request.timeout_seconds + 1)
         except (Refused, Unavailable) as error:

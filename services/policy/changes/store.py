@@ -75,6 +75,7 @@ class Store:
         known: Policies of which this replica has heard; etcd may be ahead. Enough to begin with: a
             transaction says what it builds on.
         listed: Gives the prefixes that a change names by way of services.
+        distinguish_nodes: Labels the nodes for a change and its prefixes, before it is stored.
     """
 
     etcd: Etcd
@@ -83,6 +84,7 @@ class Store:
     reserve: Reserve
     known: Mapping[str, StoredPolicy]
     listed: Callable[[DesiredPolicies], Awaitable[Iterable[str]]]
+    distinguish_nodes: Callable[[DesiredPolicies, Iterable[str]], Awaitable[None]] | None = None
     queues: KeyQueues = field(default_factory=KeyQueues)
 
     async def apply(self, objects: Sequence[PolicyObject], request: ApplyPolicies = PLAINLY) -> PoliciesChanged:
@@ -189,6 +191,8 @@ class Store:
                 return PoliciesChanged(now, plan.shown, await self.admission.forecast(plan.changed))
             prefixes = (*plan.prefixes, *await self.listed(plan.changed))
             await self.reserve(prefixes)  # before it is tried: what is tried, is what comes
+            if self.distinguish_nodes is not None:
+                await self.distinguish_nodes(plan.changed, prefixes)
             outcome = await self._make(plan.changed, txn)
             if outcome.succeeded:
                 return PoliciesChanged(Revision(outcome.revision), plan.changes)

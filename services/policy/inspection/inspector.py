@@ -5,6 +5,7 @@ listing does not delay a change.
 """
 
 import asyncio
+import re
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
@@ -54,6 +55,7 @@ PROOF_SECONDS: Final = 0.8
 """Time in which a node that seems late is asked: its acknowledgement may have been lost."""
 MAX_STRAGGLERS: Final = 3
 MAX_HINTS: Final = 10
+_NAMES_API_SERVER: Final = re.compile(r'Entities":\s*\[[^\]]*"kube-apiserver"')
 
 
 class Inspector:
@@ -109,7 +111,10 @@ class Inspector:
             return max((guess_label(engine, each, living) for each in policies[key].subjects or ()), default="")
 
         hints |= {key: hint async for key, hint in self._in_turns([*hints][:MAX_HINTS], guess)}
-        return IdlePolicies(hints, tuple({each for state in states.values() for each in state.conditions}))
+        conditions = tuple({each for state in states.values() for each in state.conditions})
+        is_named = any(_NAMES_API_SERVER.search(each.row.document) for each in policies.values())
+        lacks_api_server = is_named and not await self._informer.turns.run(self._informer.resolver.has_api_server)
+        return IdlePolicies(hints, conditions, lacks_api_server)
 
     async def selectors(self, request: InspectPolicies) -> SelectorUses:
         """Tell how many each selector of some policies selects."""

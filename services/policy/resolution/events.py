@@ -10,6 +10,7 @@ from cilia.contracts.identities import FIRST_ALLOCATED, PREFIX_SCOPE
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.keys import Cause, Keys
 from cilia.contracts.labels import Labels, from_canonical
+from cilia.contracts.node_addresses import AddressLabels, address_keys
 from cilia.contracts.service_parts import read_part, unreadable_part
 from cilia.contracts.tables import Endpoint, EndpointKey, PolicyObject
 from cilia.policy.engine.clusters import of_cluster
@@ -19,6 +20,7 @@ from cilia.policy.stored.policies import unreadable_row
 
 _ENDPOINT: Final = msgspec.json.Decoder(Endpoint)
 _POLICY: Final = msgspec.json.Decoder(PolicyObject)
+_ADDRESS_LABELS: Final = msgspec.json.Decoder(AddressLabels)
 _CAUSE: Final = msgspec.json.Decoder(Cause)
 
 
@@ -45,7 +47,15 @@ class CauseEvent:
     cause: Cause
 
 
-Event = PolicyEvent | IdentityEvent | EndpointEvent | ServiceChanged | CauseEvent
+@dataclass(frozen=True, slots=True)
+class AddressEvent:
+    """The address of a node or an API server got labels, or lost them (None)."""
+
+    prefix: str
+    labels: AddressLabels | None
+
+
+Event = PolicyEvent | AddressEvent | IdentityEvent | EndpointEvent | ServiceChanged | CauseEvent
 
 
 def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
@@ -59,6 +69,8 @@ def read_event(keys: Keys, key: str, value: bytes | None) -> Event | None:
         return _read_remote_identity(key.removeprefix(keys.remote_identities), value)
     if key.startswith(keys.services):
         return ServiceChanged(key.removeprefix(keys.services), None if value is None else read_part(value))
+    if key.startswith(prefix := address_keys(keys)):
+        return AddressEvent(key.removeprefix(prefix), None if value is None else _ADDRESS_LABELS.decode(value))
     if key == keys.policy_cause:
         return None if value is None else CauseEvent(_CAUSE.decode(value))
     if key.startswith(keys.endpoints):

@@ -21,6 +21,7 @@ from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
+from cilia.contracts.node_addresses import address_keys
 from cilia.contracts.tables import ONE_SHARD, Node, PolicyEntry, PolicyObject, SubjectKey
 from cilia.errors import Unavailable
 from cilia.kvstore import Changes, Etcd, Reset
@@ -36,6 +37,7 @@ from cilia.policy.stored.identity_endpoints import EndpointEvent
 from cilia.table.publisher import TablePublisher
 from services.policy.realisation.ledger import RealisationLedger
 from services.policy.resolution.events import (
+    AddressEvent,
     CauseEvent,
     Event,
     IdentityEvent,
@@ -73,6 +75,10 @@ class Resolver(Trials, Protocol):
 
     def current(self) -> Engine:
         """Return the engine, to look at."""
+        ...
+
+    def has_api_server(self) -> bool:
+        """Return True if any address belongs to the entity ``kube-apiserver``."""
         ...
 
     def load(self, events: Sequence[Event]) -> None:
@@ -124,6 +130,7 @@ class PolicyInformer:
             keys.endpoints,
             keys.services,
             keys.remote_identities,
+            address_keys(keys),
         )
         async for step in self.mirror.follow(prefixes):
             if isinstance(step, Reset):
@@ -286,7 +293,5 @@ def _may_mean_node(request: ExplainFlow) -> bool:
 
 
 def _is_outside(event: Event) -> bool:
-    """Tell whether an identity of a prefix came or went: agents wait until every subject knows of
-    it.
-    """
-    return isinstance(event, IdentityEvent) and event.identity >= PREFIX_SCOPE
+    """Return True if the prefixes table changes: agents wait for resolved policy to get as far."""
+    return isinstance(event, AddressEvent) or (isinstance(event, IdentityEvent) and event.identity >= PREFIX_SCOPE)

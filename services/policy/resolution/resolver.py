@@ -18,12 +18,15 @@ from itertools import count
 from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.identities import PREFIX_SCOPE, PROVISIONAL_SCOPE
 from cilia.contracts.ids import Identity
+from cilia.contracts.labels import from_canonical
 from cilia.contracts.messages import Problem, ProblemCode
+from cilia.contracts.node_addresses import AddressLabels
 from cilia.contracts.tables import Node, PolicyEntry, PolicyObject, SubjectKey
 from cilia.errors import Refused
 from cilia.metrics import counter
 from cilia.policy.engine import events as engine
 from cilia.policy.engine.engine import Engine
+from cilia.policy.engine.node_criteria import API_SERVER
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.reserved import labels_of_prefix
 from cilia.policy.engine.rules import parse_prefix
@@ -34,7 +37,7 @@ from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.stored.directory import ClusterDirectory, RemoteRows
 from cilia.policy.stored.identity_endpoints import EndpointEvent, IdentityEndpoints
 from cilia.policy.stored.policies import put_policy, services_of
-from services.policy.resolution.events import CauseEvent, Event, IdentityEvent, PolicyEvent
+from services.policy.resolution.events import AddressEvent, CauseEvent, Event, IdentityEvent, PolicyEvent
 from services.policy.resolution.parse_cache import ParseCache
 from services.policy.resolution.subject_changes import NO_CHANGES, Differences, ResolvedChanges, resolved_changes
 from services.policy.resolution.trial import DesiredPolicies, Sizes
@@ -108,6 +111,11 @@ class EngineResolver:
         self._engine = Engine(self._options)
         self._trials: list[Trial] = []
         self._endpoints = IdentityEndpoints()
+        self._addresses: dict[str, AddressLabels] = {}
+
+    def has_api_server(self) -> bool:
+        """Return True if any address belongs to the entity ``kube-apiserver``."""
+        return any(API_SERVER in from_canonical(each.labels) for each in set(self._addresses.values()))
 
     def load(self, events: Sequence[Event]) -> None:
         """Fold in all that there is."""
@@ -244,7 +252,9 @@ class EngineResolver:
         engine = self._settle()
         pods, machines, networks = remote or RemoteRows([], [], {})
         endpoints = [*self._endpoints.rows, *pods] if pods else self._endpoints.rows
-        directory = ClusterDirectory(endpoints, [*nodes, *machines], engine.labels, engine.home.name, networks)
+        directory = ClusterDirectory(
+            endpoints, [*nodes, *machines], engine.labels, engine.home.name, networks, self._addresses
+        )
         try:
             return explain_flow(engine, request, directory)
         except PolicyError as error:
@@ -262,6 +272,10 @@ class EngineResolver:
                     yield engine.IdentityPut(identity, labels)
                 case engine.ServiceChanged():
                     yield event
+                case AddressEvent(prefix, stored):
+                    self._addresses.pop(prefix, None)
+                    if stored is not None:
+                        self._addresses[prefix] = stored
                 case EndpointEvent():
                     endpoints.append(event)
         yield from self._endpoints.take(endpoints)

@@ -20,7 +20,7 @@ async def test_a_listed_backend_waits_for_a_round_only_if_nobody_led(leads: bool
         return 1, 1
 
     parts: Any = SimpleNamespace(reserve=reserve, missing=missing.copy, leads=leads)
-    running = asyncio.create_task(Backfill(parts, parts, parts, lambda: parts.leads).run())
+    running = asyncio.create_task(Backfill(parts, parts, parts, parts, lambda: parts.leads).run())
     await settle()
     parts.on_listed()
     await settle()

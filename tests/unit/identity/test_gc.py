@@ -8,7 +8,7 @@ from random import Random
 
 import msgspec
 
-from cilia.contracts.identities import node_range, prefix_range
+from cilia.contracts.identities import host_range, node_range, prefix_range
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Node, PolicyObject
@@ -47,7 +47,11 @@ class Replica:
         )
         self.pods = self._allocator(range(256, 400))
         self.backfill = Backfill(
-            self._allocator(prefix_range()), self._allocator(node_range()), self.cache, elected=lambda: self.leading
+            self._allocator(prefix_range()),
+            self._allocator(node_range()),
+            self._allocator(host_range()),
+            self.cache,
+            elected=lambda: self.leading,
         )
 
     def _allocator(self, numbers: range) -> Allocator:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from cilia.bus import Bus
-from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, Table
+from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, PREFIXES, Table
 from cilia.errors import Unavailable
 from cilia.lifecycle import Loop
 from cilia.notify import Broadcast, Wakeup
@@ -22,7 +22,7 @@ from services.hubble.history.timeline.writing import SCHEMA, append, trim
 
 log = logging.getLogger(__name__)
 
-TABLES: Final[tuple[Table[Any, Any], ...]] = (POLICIES, IDENTITIES, ENDPOINTS, NODES)
+TABLES: Final[tuple[Table[Any, Any], ...]] = (POLICIES, IDENTITIES, ENDPOINTS, NODES, PREFIXES)
 TICK_SECONDS: Final = 0.5
 
 

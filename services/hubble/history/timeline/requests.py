@@ -10,7 +10,7 @@ import msgspec
 from cilia.calls import Calls
 from cilia.contracts.explanations import Explained
 from cilia.contracts.messages import Empty, Problem, ProblemCode
-from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, Table
+from cilia.contracts.tables import ENDPOINTS, IDENTITIES, NODES, POLICIES, PREFIXES, Table
 from cilia.contracts.timeline import ExplainAt, ListAt, Page, PastEndpoint, PastIdentity, PastPolicy
 from cilia.contracts.times import format_rfc3339
 from cilia.errors import Refused
@@ -59,6 +59,7 @@ class TimelineRequests:
                 await self._rows(IDENTITIES, request.time_ns),
                 await self._rows(ENDPOINTS, request.time_ns),
                 await self._rows(NODES, request.time_ns),
+                await self._rows(PREFIXES, request.time_ns),
             )
             try:
                 return await asyncio.to_thread(state.explain, request.flow, self._options)

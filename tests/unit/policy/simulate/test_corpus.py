@@ -20,7 +20,6 @@ from cilia.policy.engine.rules import Policy, PortRange
 from cilia.policy.engine.selectors import ContainerPort
 from cilia.policy.engine.verdict import StateLookup
 from cilia.policy.errors import BadPolicy
-from cilia.policy.language import cilium
 from cilia.policy.language.parse import parse_policies
 from tests.unit.policy.corpus import PROTOCOLS, Json, directory, identities_of, load, unknown_pods_of
 
@@ -108,8 +107,7 @@ def _differences(cluster: Json, probes: list[tuple[int, int]]) -> list[str]:
 
 
 @pytest.mark.parametrize("name", ["cilium-networkpolicy.json", "cilium-networkpolicy-edge.json"])
-def test_every_verdict_on_cilium_policies_is_the_peers(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cilium, "find_api_server", lambda _: None)  # these clusters have its identity
+def test_every_verdict_on_cilium_policies_is_the_peers(name: str) -> None:
     data = load(name)
     probes = [(PROTOCOLS[protocol], port) for protocol, port in data["probes"]]
     judged = [item for item in data["clusters"] if not item["name"].startswith(REFUSED_CLUSTERS)]

@@ -1,0 +1,137 @@
+"""Stores the labels of node and API server addresses, after allocating their identities.
+
+An address keeps its stored labels until the new ones have identities. It therefore never loses a
+label in between, even if this component restarts.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from cilia.contracts.ids import Revision
+from cilia.contracts.keys import Keys
+from cilia.contracts.node_addresses import Criterion, address_keys
+from cilia.errors import Refused
+from cilia.kvstore import Etcd, Txn, absent, delete, put, unchanged
+from cilia.policy.engine.node_criteria import SERVER_KINDS
+from services.identity.allocator import Allocator
+from services.identity.cache import IdentityCache
+from services.identity.errors import BadField
+from services.identity.holds import Expiry, held_key, read_criterion
+
+log = logging.getLogger(__name__)
+
+ROUND_SECONDS: Final = 2.0
+KEYS_AT_ONCE: Final = 100
+COMPARISONS_AT_ONCE: Final = 256
+RESERVE_SECONDS: Final = 2.0
+"""Longest time that a policy change waits for the leader to store new labels."""
+
+
+@dataclass(frozen=True, slots=True)
+class AddressWriter:
+    """The leader's loop.
+
+    Attributes:
+        allocator_of: Returns the allocator for canonical labels.
+        configured: The API servers of the settings.
+    """
+
+    etcd: Etcd
+    keys: Keys
+    cache: IdentityCache
+    allocator_of: Callable[[str], Allocator]
+    configured: frozenset[Criterion]
+    linger_seconds: float
+
+    async def run(self) -> None:
+        """Write after each change, until cancelled.
+
+        Raises:
+            Unavailable: etcd does not respond.
+        """
+        expiry = Expiry(self.linger_seconds)
+        while True:
+            seen = self.cache.address_changes
+            try:
+                await self._write_holds(expiry)
+                await self._write_labels()
+            except Refused as error:
+                log.warning("failed to store the labels of node addresses, will retry: %s", error)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ROUND_SECONDS):
+                    if seen == self.cache.address_changes:
+                        await self.cache.addresses_changed.wait()
+
+    async def _write_holds(self, expiry: Expiry) -> None:
+        held, servers = self.cache.addresses.held, self.configured | self.cache.listed_servers()
+        await _hold(self.etcd, self.keys, [*servers.difference(held)])
+        for criterion, revision in expiry.expired(held, servers, asyncio.get_running_loop().time()):
+            key = held_key(self.keys, criterion)
+            outcome = await self.etcd.txn(Txn((unchanged(key, revision),), (delete(key),)))
+            if outcome.succeeded and criterion.kind in SERVER_KINDS:
+                log.info("removed %s from the entity kube-apiserver", criterion.value)
+
+    async def _write_labels(self) -> None:
+        """Write one batch. Its events start the next round."""
+        await _compare(self.cache)
+        conditions, changes, needed = [], [], set[str]()
+        for address, labels in islice(self.cache.addresses.pending.items(), KEYS_AT_ONCE):
+            key, stored = address_keys(self.keys) + address, self.cache.addresses.stored.get(address)
+            conditions.append(unchanged(key, stored.revision) if stored else absent(key))
+            changes.append(put(key, msgspec.json.encode(labels)) if labels else delete(key))
+            needed |= {labels.labels, labels.host} if labels else {self.cache.default_labels(address)}
+        if changes:
+            await asyncio.gather(*(self.allocator_of(each).reserve(each) for each in sorted(needed) if each))
+            await self.etcd.txn(Txn(conditions, changes))
+
+
+async def reserve_criteria(etcd: Etcd, keys: Keys, cache: IdentityCache, criteria: Iterable[Criterion]) -> Revision:
+    """Put a policy's criteria into effect, and wait until the leader has labelled the nodes.
+
+    Returns:
+        The revision of the labels; 0 if the criteria concern no node.
+
+    Raises:
+        BadField: A criterion is invalid.
+    """
+    relevant = cache.addresses.relevant(map(_check, criteria))
+    if not relevant:
+        return Revision(0)
+    await _hold(etcd, keys, sorted(relevant))
+    try:
+        async with asyncio.timeout(RESERVE_SECONDS):
+            await cache.addresses_changed.wait_until(lambda: relevant <= cache.addresses.held.keys())
+            while await _compare(cache):
+                await cache.addresses_changed.wait()
+    except TimeoutError:
+        log.warning("the nodes lack the labels for a new policy after %g s; they follow later", RESERVE_SECONDS)
+    return cache.addresses.revision
+
+
+def _check(criterion: Criterion) -> Criterion:
+    if criterion.kind in SERVER_KINDS:
+        raise BadField("node_criteria", criterion.kind, "a policy cannot add an API server")
+    try:
+        return read_criterion(*criterion)
+    except ValueError as error:
+        raise BadField("node_criteria", criterion.value, str(error)) from error
+
+
+async def _hold(etcd: Etcd, keys: Keys, criteria: Sequence[Criterion]) -> None:
+    for first in range(0, len(criteria), KEYS_AT_ONCE):
+        await etcd.txn(Txn((), [put(held_key(keys, each), b"") for each in criteria[first : first + KEYS_AT_ONCE]]))
+
+
+async def _compare(cache: IdentityCache) -> bool:
+    """Compare all marked addresses, and let other tasks run; return True if any labels differ."""
+    while True:
+        if cache.addresses.compare(COMPARISONS_AT_ONCE):
+            return bool(cache.addresses.pending)
+        await asyncio.sleep(0)

@@ -1,0 +1,100 @@
+"""Nodes and API servers as peers: map entries, explanations and recorded flows must agree."""
+
+import pytest
+
+from cilia.contracts.explanations import PeerSelector
+from cilia.contracts.flows import RecordedPeer
+from cilia.policy.explain.judgement import Judge
+from cilia.policy.explain.packet import Packet
+from cilia.policy.explain.parties import find_parties
+from cilia.policy.observed.judge import FlowJudge
+from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
+from cilia.policy.simulate.description import BadDescription, read_description
+
+OWN, OWN6, SECOND, THIRD, OUTSIDE = "192.0.2.1", "2001:db8::1", "192.0.2.2", "192.0.2.3", "203.0.113.9"
+PEERS = {OWN, OWN6, SECOND, THIRD, OUTSIDE}
+CLUSTER = f"""
+dual_stack: true
+pods: [{{name: client, node: n1}}]
+nodes:
+- {{name: n1, addresses: [{OWN}, "{OWN6}"]}}
+- {{name: n2, addresses: [{SECOND}], labels: {{rack: a}}}}
+- {{name: n3, addresses: [{THIRD}]}}
+"""
+CILIUM = "{apiVersion: cilium.io/v2, kind: CiliumNetworkPolicy, metadata: {name: p}, spec: {endpointSelector: {}, %s}}"
+KUBERNETES = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: p}, spec: {podSelector: {}, %s}}"
+
+
+def recorded(cluster: DescribedCluster, name: str) -> RecordedPeer:
+    party = cluster.find(name)
+    identity = party.host if party.host and party.node == "n1" else party.identity
+    return RecordedPeer(tuple(sorted(map(str, cluster.engine.labels[identity]))), address=name if party.address else "")
+
+
+def allowed(policy: str, settings: str = "", *, egress: bool = True) -> set[str]:
+    cluster, found = build_cluster(read_description(CLUSTER + settings, "test"), more_policies=policy), set()
+    for peer in PEERS:
+        one, other = ("default/client", peer) if egress else (peer, "default/client")
+        verdict = cluster.judge(cluster.find(one), cluster.find(other), protocol=6, port=443).allowed
+        parties = find_parties(cluster.engine, PeerSelector(name=one), PeerSelector(name=other), cluster)
+        assert Judge(cluster.engine).judge(*parties, Packet(6, 443)).allowed == verdict, peer
+        ends = recorded(cluster, one), recorded(cluster, other)
+        assert FlowJudge(cluster.policies.values()).judge(*ends, Packet(6, 443)).allowed == verdict, peer
+        found |= {peer} if verdict else set()
+    return found
+
+
+@pytest.mark.parametrize(("server", "entity"), [(OWN, "host"), (SECOND, "remote-node"), (OUTSIDE, "world")])
+def test_the_entity_matches_only_the_api_server_which_keeps_its_other_entity(server: str, entity: str) -> None:
+    settings, members = f"kube_apiserver_addresses: [{server}]", {OWN, OWN6} if server == OWN else {server}
+    assert allowed(CILIUM % "egress: [{toEntities: [kube-apiserver]}]", settings) == members
+    assert allowed(CILIUM % "ingress: [{fromEntities: [kube-apiserver]}]", settings, egress=False) == members | {
+        OWN,
+        OWN6,
+    }
+    for wider in (entity, "cluster"):
+        assert allowed(CILIUM % f"egress: [{{toEntities: [{wider}]}}]", settings) >= members
+    for side, field in (("egress", "toEntities"), ("ingress", "fromEntities")):
+        denial = CILIUM % f"{side}: [{{{field}: [all]}}], {side}Deny: [{{{field}: [kube-apiserver]}}]"
+        assert allowed(denial, settings, egress=side == "egress") == PEERS - members
+
+
+@pytest.mark.parametrize(
+    ("block", "covered"),
+    [
+        ("{cidr: 0.0.0.0/0}", PEERS - {OWN6}),
+        ("{cidr: '::/0'}", {OWN6}),
+        ("{cidr: 192.0.2.1/32}", {OWN}),
+        ("{cidr: 192.0.2.0/24, except: [192.0.2.1/32]}", {SECOND, THIRD}),
+        ("{cidr: 0.0.0.0/0, except: [192.0.2.2/31]}", {OWN, OUTSIDE}),
+    ],
+)
+def test_an_ip_block_matches_nodes_and_a_cidr_set_only_with_the_setting(block: str, covered: set[str]) -> None:
+    assert allowed(KUBERNETES % f"egress: [{{to: [{{ipBlock: {block}}}]}}]") == covered
+    ingress = KUBERNETES % f"ingress: [{{from: [{{ipBlock: {block}}}]}}]"
+    assert allowed(ingress, egress=False) == covered | {OWN, OWN6}
+    cidr_set = CILIUM % f"egress: [{{toCIDRSet: [{block}]}}]"
+    assert allowed(f"{cidr_set}\n---\n{ingress}") == covered & {OUTSIDE}
+    assert allowed(cidr_set, "policy_cidr_match_mode: nodes") == covered
+
+
+@pytest.mark.parametrize(
+    ("condition", "selected"),
+    [("In, values: [n1, n2]", {SECOND}), ("NotIn, values: [n2]", {THIRD}), ("Exists", {SECOND, THIRD})],
+)
+def test_node_selectors_match_the_host_name_of_other_nodes(condition: str, selected: set[str]) -> None:
+    selector = f"{{matchExpressions: [{{key: kubernetes.io/hostname, operator: {condition}}}]}}"
+    assert allowed(CILIUM % f"egress: [{{toNodes: [{selector}]}}]") == selected
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("pods: [{name: a, node: n9}]", "node 'n9' of pod default/a"),
+        ("kube_apiserver_addresses: [api]", "kube_apiserver_addresses: 'api'"),
+        ("policy_cidr_match_mode: pods", "'pods'.*policy_cidr_match_mode"),
+    ],
+)
+def test_an_invalid_description_is_refused_with_its_field_and_value(text: str, reason: str) -> None:
+    with pytest.raises(BadDescription, match=reason):
+        build_cluster(read_description(text, "test"))
