@@ -3,14 +3,22 @@
 from collections.abc import Hashable, Iterable
 from typing import Final, TypeVar
 
+from cilia.balancing.annotations import read_annotations
 from cilia.contracts.names import LABEL_IN_WORDS, SUBDOMAIN_IN_WORDS, is_label, is_subdomain
 from cilia.contracts.protocols import TRANSPORTS
+from cilia.policy.engine.rules import Operator
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.ports import LAST_PORT
-from cilia.policy.language.selectors import kubernetes_key, read_label_value
+from cilia.policy.language.selectors import kubernetes_key, read_label_value, read_selector
 
 T = TypeVar("T")
 MAX_WEIGHT: Final = 0xFFFF
+_TERMS: Final = {
+    Operator.IN: "{} in ({})",
+    Operator.NOT_IN: "{} notin ({})",
+    Operator.EXISTS: "{}",
+    Operator.ABSENT: "!{}",
+}
 
 
 def read_port(at: Field) -> int:
@@ -44,6 +52,18 @@ def read_labels(at: Field) -> dict[str, str]:
     labels = at.mapping()
     fields = {key: labels.require(key) for key in (at.value if isinstance(at.value, dict) else ())}
     return {kubernetes_key(item, key)[1]: read_label_value(item) for key, item in fields.items()}
+
+
+def read_selector_text(at: Field) -> str:
+    """Read a label selector; return it in the syntax of ``kubectl -l``."""
+    terms = read_selector(at, kubernetes_key).requirements
+    return ",".join(_TERMS[each.operator].format(each.key, ",".join(each.values)) for each in terms)
+
+
+def read_spec(body: Mapping, *fields: str, annotations: tuple[str, ...] = ()) -> Mapping:
+    """Return an object's ``spec``, which may have only the given fields."""
+    read_annotations(body, annotations)
+    return body.only("apiVersion", "kind", "metadata", "spec", "status").require("spec").mapping().only(*fields)
 
 
 def choose(body: Mapping, key: str, choices: dict[str, T], default: T) -> T:

@@ -1,4 +1,4 @@
-"""Parses Services, EndpointSlices and pools from YAML or JSON, including kubectl's output."""
+"""Parses the loadbalancer component's objects from YAML or JSON, including kubectl's output."""
 
 from collections.abc import Callable
 from typing import Final
@@ -6,18 +6,38 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.balancing.backends import read_slice
+from cilia.balancing.bgp.advertisement import read_advertisement
+from cilia.balancing.bgp.instances import read_cluster_config, read_override
+from cilia.balancing.bgp.peer_config import read_peer_config
+from cilia.balancing.l2 import read_l2_policy
 from cilia.balancing.pools import read_pool
 from cilia.balancing.services import read_service
+from cilia.contracts.announcement_objects import (
+    ANNOUNCEMENT_KINDS,
+    AdvertisementSpec,
+    ClusterConfigSpec,
+    L2PolicySpec,
+    OverrideSpec,
+    PeerConfigSpec,
+)
 from cilia.contracts.names import display_key
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.objects import check_namespace, list_objects, name_field, read_name, write_object
 from cilia.policy.language.texts import read_documents
 
+_CILIUM: Final = ("cilium.io/v2", "cilium.io/v2alpha1")
+CLUSTER_KINDS: Final = (PoolSpec.kind, *ANNOUNCEMENT_KINDS)
+"""Kinds without a namespace."""
 KINDS: Final[dict[str, tuple[tuple[str, ...], Callable[[Mapping, str, str], AnySpec]]]] = {
     ServiceSpec.kind: (("v1",), read_service),
     SliceSpec.kind: (("discovery.k8s.io/v1",), read_slice),
-    PoolSpec.kind: (("cilium.io/v2", "cilium.io/v2alpha1"), read_pool),
+    PoolSpec.kind: (_CILIUM, read_pool),
+    L2PolicySpec.kind: (_CILIUM, read_l2_policy),
+    ClusterConfigSpec.kind: (_CILIUM, read_cluster_config),
+    PeerConfigSpec.kind: (_CILIUM, read_peer_config),
+    AdvertisementSpec.kind: (_CILIUM, read_advertisement),
+    OverrideSpec.kind: (_CILIUM, read_override),
 }
 """Kind -> its versions, and its reader."""
 
@@ -65,7 +85,7 @@ def parse_object(at: Field, default_namespace: str) -> ServiceObject:
     kind = body.require("kind").one_of(tuple(KINDS))
     versions, read = KINDS[kind]
     body.require("apiVersion").one_of(versions)
-    spec = read(body, *read_name(body, "" if kind == PoolSpec.kind else default_namespace))
+    spec = read(body, *read_name(body, "" if kind in CLUSTER_KINDS else default_namespace))
     spec = replace(spec, is_imported=at.document.is_imported)
     keeps_status = isinstance(spec, ServiceSpec) and bool(spec.balancer_class)
     return ServiceObject(spec, write_object(at, spec.namespace, keeps_status=keeps_status))

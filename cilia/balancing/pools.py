@@ -6,20 +6,12 @@ from typing import Final
 
 from cilia.balancing.addresses import Address, read_address, refuse_special
 from cilia.balancing.annotations import read_annotations
-from cilia.balancing.fields import limit
+from cilia.balancing.fields import limit, read_selector_text
 from cilia.contracts.service_objects import PoolSpec
-from cilia.policy.engine.rules import Operator
 from cilia.policy.language.addresses import read_prefix
 from cilia.policy.language.documents import Field, Mapping
-from cilia.policy.language.selectors import kubernetes_key, read_selector
 
 MAX_BLOCKS: Final = 256
-_TERMS: Final = {
-    Operator.IN: "{} in ({})",
-    Operator.NOT_IN: "{} notin ({})",
-    Operator.EXISTS: "{}",
-    Operator.ABSENT: "!{}",
-}
 
 
 def read_pool(body: Mapping, name: str, namespace: str) -> PoolSpec:
@@ -42,7 +34,7 @@ def read_pool(body: Mapping, name: str, namespace: str) -> PoolSpec:
         name=name,
         namespace=namespace,
         ranges=tuple((str(first), str(last)) for first, last in blocks),
-        selector=spec.read("serviceSelector", _selector, ""),
+        selector=spec.read("serviceSelector", read_selector_text, ""),
         is_disabled=spec.read("disabled", Field.boolean, False),
         announces=spec.read("announce", Field.boolean, False),
     )
@@ -70,8 +62,3 @@ def _block(at: Field, has_ends: bool) -> tuple[Address, Address]:
         stop.refuse(f"must not be less than start ({first})")
     refuse_special(stop, first, last)
     return first, last
-
-
-def _selector(at: Field) -> str:
-    terms = read_selector(at, kubernetes_key).requirements
-    return ",".join(_TERMS[each.operator].format(each.key, ",".join(each.values)) for each in terms)

@@ -11,6 +11,7 @@ from cilia.balancing.choices import read_balancing
 from cilia.balancing.families import Stack, read_stack
 from cilia.balancing.fields import choose, forbid, limit, read_label, read_labels, read_subdomain, refuse_twice
 from cilia.balancing.ports import read_node_port, read_ports
+from cilia.contracts.announcements import BGP_CLASS, L2_CLASS
 from cilia.contracts.service_objects import ServiceSpec
 from cilia.contracts.services import ServiceType
 from cilia.policy.language.documents import Field, Mapping, read_each
@@ -23,7 +24,7 @@ MAX_PUBLIC_PORTS: Final = 32_768
 """Ports times external addresses. Each takes two entries of cilia_frontends, and one service may
 fill a quarter of that map.
 """
-OUR_CLASSES: Final = ("io.cilium/l2-announcer", "io.cilium/bgp-control-plane")
+OUR_CLASSES: Final = (L2_CLASS, BGP_CLASS)
 """Classes that get their addresses from pools, as in Cilium."""
 _TYPES: Final = {each.value: each for each in ServiceType}
 _OF_BALANCERS: Final = ("loadBalancerIP", "loadBalancerClass", "allocateLoadBalancerNodePorts")

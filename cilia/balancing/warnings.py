@@ -1,10 +1,13 @@
-"""Warnings about parts of an accepted service, slice or pool that have no effect."""
+"""Warnings about parts of an accepted load-balancing object that have no effect."""
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterator, Mapping
 
 from cilia.balancing.annotations import WEIGHT, used_by_service
+from cilia.balancing.bgp.advertisement import describe_idle_entries
+from cilia.balancing.bgp.peer_config import BFD
+from cilia.contracts.announcement_objects import AdvertisementSpec, L2PolicySpec, PeerConfigSpec
 from cilia.contracts.names import display_key
-from cilia.contracts.service_objects import ServiceObject, ServiceSpec, SliceSpec
+from cilia.contracts.service_objects import AnySpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.services import ServiceType
 from cilia.policy.language.warnings import document_warnings
 
@@ -17,6 +20,17 @@ def object_warnings(found: ServiceObject) -> tuple[str, ...]:
         if isinstance(spec, ServiceSpec):
             uses_pools = spec.type is ServiceType.LOAD_BALANCER and not spec.balancer_class
             return used_by_service(annotations, uses_pools=uses_pools)
+        if isinstance(spec, PeerConfigSpec):
+            return (BFD,)
         return (WEIGHT,) if isinstance(spec, SliceSpec) else ()
 
-    return tuple(f"{display_key(spec.key)}: {text}" for text in document_warnings(found.document, used))
+    texts = (*document_warnings(found.document, used), *describe_idle_parts(spec))
+    return tuple(f"{display_key(spec.key)}: {text}" for text in texts)
+
+
+def describe_idle_parts(spec: AnySpec) -> Iterator[str]:
+    """Yield a warning for each part of an L2 policy or advertisement that announces nothing."""
+    if isinstance(spec, AdvertisementSpec):
+        yield from describe_idle_entries(spec)
+    if isinstance(spec, L2PolicySpec) and not (spec.rule.services.balancer_ips or spec.rule.services.external_ips):
+        yield "it announces nothing: set spec.loadBalancerIPs or spec.externalIPs to true"

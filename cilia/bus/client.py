@@ -112,6 +112,23 @@ class Bus:
         await self._opened.wait()
         return await heed(self._client.subscribe(subject, queue=queue, cb=deliver))
 
+    async def may_subscribe(self, subject: str) -> bool:
+        """Return True if the server permits a subscription. Waits until the server responds."""
+
+        async def ignore(_: object) -> None: ...
+
+        while True:
+            await self.wait_connected()
+            self.refusals.probes[subject.lower()] = True
+            subscription = await self.subscribe(subject, ignore)
+            try:
+                await self.flush()
+                return self.refusals.probes.pop(subject.lower())
+            except Unavailable:
+                await asyncio.sleep(1)
+            finally:
+                await self.unsubscribe(subscription)
+
     async def unsubscribe(self, subscription: Subscription) -> None:
         """End a subscription; harmless after the connection has closed."""
         try:

@@ -27,6 +27,8 @@ class Refusals:
 
         What it may not publish is no ailment: others choose on what subject they want an answer.
         """
+        self.probes: dict[str, bool] = {}
+        """Subject of a trial subscription -> whether it is permitted so far."""
         self._waiting: dict[str, set[asyncio.Timeout]] = defaultdict(set)
 
     def note(self, error: str) -> bool:
@@ -35,7 +37,9 @@ class Refusals:
         if found is None:
             return False
         verb, subject = found.groups()
-        if verb == "subscription":
+        if verb == "subscription" and subject in self.probes:
+            self.probes[subject] = False
+        elif verb == "subscription":
             self.subscriptions.add(subject)
         for waiting in self._waiting.get(subject, ()):
             waiting.reschedule(asyncio.get_running_loop().time())

@@ -37,6 +37,11 @@ OBJECT_KINDS: Final = {
     **_aliases("Service", "svc"),
     **_aliases("EndpointSlice"),
     **_aliases("CiliumLoadBalancerIPPool", "ippool", "ippools", "lbippool", "lbippools"),
+    **_aliases("CiliumL2AnnouncementPolicy", "l2announcement"),
+    **_aliases("CiliumBGPClusterConfig", "cbgpcluster"),
+    **_aliases("CiliumBGPPeerConfig", "cbgppeer"),
+    **_aliases("CiliumBGPAdvertisement", "cbgpadvert"),
+    **_aliases("CiliumBGPNodeConfigOverride", "cbgpnodeoverride"),
 }
 """Names of all kinds that ``cilia apply`` stores."""
 OBJECT_COMMANDS: Final = {
@@ -57,6 +62,7 @@ NOUNS: Final = {
     "ipam": Noun("inspect pod address pools", ("pool", "pools")),
     "policy": Noun("manage, explain and test network policies", ("policies", "pol", *KINDS)),
     "service": Noun("manage load-balanced Services", ("services", "svc")),
+    "bgp": Noun("show BGP sessions and advertised routes"),
     "map": Noun("inspect the BPF maps of a node", ("maps",)),
     "monitor": Noun("show live flows, verdicts and drops"),
     "flows": Noun("list recorded flows, with counts"),

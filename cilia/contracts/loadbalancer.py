@@ -4,6 +4,7 @@
 of the policy component (:mod:`~.realisation`, :mod:`~.history`).
 """
 
+from cilia.contracts.announcements import Condition
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.messages import AuthoredMessage, Count, Message, Natural, NodeMessage
 from cilia.contracts.origins import Fence
@@ -88,6 +89,10 @@ class ObjectsGot(Message, frozen=True):
     """Pool name -> number of its addresses that are allocated to services."""
     has_more: bool | None = None
     """Whether another page follows; None if the response is not a page."""
+    conditions: dict[str, tuple[Condition, ...]] = {}
+    """With the pools: object key -> conditions, of all pools, L2 policies and BGP objects."""
+    warning: str = ""
+    """With the pools: why L2 policies and BGP objects have no effect."""
 
 
 class ReportHealth(NodeMessage, frozen=True):

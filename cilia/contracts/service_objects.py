@@ -6,25 +6,10 @@ Addresses and networks are in canonical text form. A selector is a string that
 
 from typing import ClassVar
 
+from cilia.contracts.announcement_objects import AnnouncementSpec
 from cilia.contracts.messages import Message
 from cilia.contracts.services import DEFAULT_WEIGHT, BackendState, Balancing, ServicePort, ServiceType
-
-
-class Spec(Message, frozen=True, kw_only=True, tag=True, tag_field="spec", omit_defaults=True):
-    """Base class of services, slices and pools."""
-
-    kind: ClassVar[str]
-    name: str
-    namespace: str = ""
-    is_imported: bool = False
-    """The object comes from Kubernetes, which allocates ClusterIPs and NodePorts and lists all
-    backends in EndpointSlices.
-    """
-
-    @property
-    def key(self) -> str:
-        """``<kind>/<namespace>/<name>``; a pool has no namespace."""
-        return f"{self.kind}/{self.namespace}/{self.name}"
+from cilia.contracts.specs import Spec
 
 
 class ListedBackend(Message, frozen=True, omit_defaults=True):
@@ -99,7 +84,7 @@ class PoolSpec(Spec, frozen=True, kw_only=True):
     """A node replies to ARP and neighbour discovery for pool addresses (``spec.announce``)."""
 
 
-AnySpec = ServiceSpec | SliceSpec | PoolSpec
+AnySpec = ServiceSpec | SliceSpec | PoolSpec | AnnouncementSpec
 
 
 class ServiceObject(Message, frozen=True):

@@ -152,13 +152,17 @@ class Service(Row, frozen=True):
     external_ips: tuple[str, ...] = ()
     balancer_ips: tuple[str, ...] = ()
     announced_ips: tuple[str, ...] = ()
-    """The service's addresses for which one node replies to ARP and neighbour discovery."""
+    """The service's addresses from pools with ``announce``, which need no L2 policy."""
     health_port: int = 0
     """``healthCheckNodePort``."""
     pending: str = ""
     """Why the service has no LoadBalancer address yet."""
     is_imported: bool = False
     """The service comes from Kubernetes."""
+    labels: tuple[tuple[str, str], ...] = ()
+    """Labels for L2 and BGP selectors; empty without LoadBalancer or external addresses."""
+    balancer_class: str = ""
+    """``loadBalancerClass``; empty without such addresses."""
 
 
 class BackendKey(Row, frozen=True):

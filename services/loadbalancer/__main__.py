@@ -1,7 +1,7 @@
 """The loadbalancer component: stores Services, allocates their addresses, and computes backends.
 
-It writes the tables services and backends. All state is in etcd, so any number of replicas can run,
-and each can be killed at any time.
+It writes the tables services, backends, announcements and conditions. All state is in etcd, so any
+number of replicas can run, and each can be killed at any time.
 """
 
 from typing import NoReturn
@@ -44,6 +44,9 @@ async def run(config: Config) -> None:
             },
             loops={
                 "informer": informer.run,
+                "announcements": lambda: informer.publication.run(
+                    resources.election, lambda: bool(informer.cache.advertising.specs)
+                ),
                 "waiter": waiter.run,
                 "upkeep": lambda: run_while_elected(resources.election, Upkeep(config, informer, store).run),
                 "history": lambda: history.prune_while(lambda: resources.election.leading),

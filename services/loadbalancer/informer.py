@@ -20,6 +20,7 @@ from cilia.owner.informer import commit_step
 from cilia.owner.mirror import Mirror
 from cilia.pace import in_steps
 from cilia.table.publisher import TablePublisher
+from services.loadbalancer.advertising.publication import Publication
 from services.loadbalancer.state.records import OwnKeys
 from services.loadbalancer.tables.cache import Cache
 
@@ -42,6 +43,7 @@ class Informer:
             TablePublisher(bus, SERVICES),
             TablePublisher(bus, BACKENDS),
         )
+        self.publication = Publication(bus)
         self.turn = asyncio.Lock()
         self.ready = asyncio.Event()
         self.advanced = Broadcast()
@@ -88,6 +90,8 @@ class Informer:
         else:
             self.cache.heard_ns = time.time_ns()
             difference = await in_steps(self.cache.fold(step.events))
+        advertised = await in_steps(self.cache.advertising.settle(difference.services))
+        self.publication.commit(advertised, step, self._mirror.epoch)
         services, backends = self.publishers
         commit_step(services, difference.services, step, self._mirror.epoch)
         commit_step(backends, difference.backends, step, self._mirror.epoch)

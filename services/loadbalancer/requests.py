@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from cilia.balancing.parse import KINDS, parse_objects
 from cilia.calls import Calls
+from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.history import PolicyRevision
 from cilia.contracts.loadbalancer import (
     ApplyServices,
@@ -32,6 +33,7 @@ from cilia.kvstore import OutOfSpace
 from cilia.owner.history import check_text
 from cilia.pace import Steps, in_steps
 from cilia.policy.errors import BadPolicy
+from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.marks import is_stand_in, judge_health, plan_mark, plan_quarantines
 from services.loadbalancer.changes.plan import OVERHEAD, plan_objects
 from services.loadbalancer.changes.store import Store
@@ -74,6 +76,8 @@ class Requests:
         warnings: list[str] = []
         read = partial(_read, request, cause.applied_ns, warnings.append)
         objects = read() if len(request.text) <= SHORT_TEXT else await asyncio.to_thread(read)
+        if self.informer.publication.is_refused and any(key.startswith(ANNOUNCEMENT_KINDS) for key in objects):
+            warnings.insert(0, NOT_PERMITTED)
         cause = replace(cause, applied_ns=time.time_ns())
         planner = partial(plan_objects, self.config, objects, author=request.author)
         changed = await self.store.change(planner, cause, dry_run=request.dry_run, fence=request.fence)
@@ -101,7 +105,9 @@ class Requests:
             if request.kinds:
                 return await in_steps(_page(catalog, request))
             if not request.service:
-                return await in_steps(_pools(catalog))
+                pools, advertising = await in_steps(_pools(catalog)), self.informer.cache.advertising
+                warning = NOT_PERMITTED if advertising.specs and self.informer.publication.is_refused else ""
+                return replace(pools, conditions=advertising.conditions, warning=warning)
             keys = (key_of(request.service), *sorted(catalog.slices[request.service]))
             if found := tuple(catalog.objects[key] for key in keys if key in catalog.objects):
                 return ObjectsGot(found)

@@ -5,12 +5,13 @@ from collections.abc import AsyncIterator, Mapping, Sequence, Set
 
 from msgspec import Struct
 
+from cilia.balancing.parse import CLUSTER_KINDS
 from cilia.balancing.parse import KINDS as SERVICE_KINDS
 from cilia.commands.grammar import OBJECT_KINDS
 from cilia.commands.session import Session
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
 from cilia.contracts.names import display_key, suggest
-from cilia.contracts.service_objects import PoolSpec, ServiceObject
+from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import POLICIES, PolicyObject
 from cilia.errors import BadInput, Failure
 from cilia.policy.language.parse import CLUSTERWIDE
@@ -42,7 +43,7 @@ def key_of(name: str, kind: str, namespace: str | None) -> str:
     first, _, rest = name.partition("/")
     if rest and first in OBJECT_KINDS.values():
         kind, name = first, rest
-    scope = "" if kind in (*CLUSTERWIDE, PoolSpec.kind) else namespace or "default"
+    scope = "" if kind in (*CLUSTERWIDE, *CLUSTER_KINDS) else namespace or "default"
     return f"{kind}/{name}" if "/" in name else f"{kind}/{scope}/{name}"
 
 

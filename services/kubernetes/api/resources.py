@@ -24,6 +24,7 @@ NAMESPACES: Final = Resource("v1", "Namespace", "namespaces")
 PODS: Final = Resource("v1", "Pod", "pods")
 NODES: Final = Resource("v1", "Node", "nodes")
 SERVICES: Final = Resource("v1", "Service", "services")
+SECRETS: Final = Resource("v1", "Secret", "secrets")
 EVENTS: Final = Resource("v1", "Event", "events")
 ENDPOINT_SLICES: Final = Resource("discovery.k8s.io/v1", "EndpointSlice", "endpointslices")
 NETWORK_POLICIES: Final = Resource("networking.k8s.io/v1", "NetworkPolicy", "networkpolicies")
@@ -35,6 +36,13 @@ CLUSTERWIDE_POLICIES: Final = Resource(
 )
 CIDR_GROUPS: Final = Resource("cilium.io/v2", "CiliumCIDRGroup", "ciliumcidrgroups")
 BALANCER_POOLS: Final = Resource("cilium.io/v2", "CiliumLoadBalancerIPPool", "ciliumloadbalancerippools")
+ANNOUNCEMENT_RESOURCES: Final = (
+    Resource("cilium.io/v2alpha1", "CiliumL2AnnouncementPolicy", "ciliuml2announcementpolicies"),
+    Resource("cilium.io/v2", "CiliumBGPClusterConfig", "ciliumbgpclusterconfigs"),
+    Resource("cilium.io/v2", "CiliumBGPPeerConfig", "ciliumbgppeerconfigs"),
+    Resource("cilium.io/v2", "CiliumBGPAdvertisement", "ciliumbgpadvertisements"),
+    Resource("cilium.io/v2", "CiliumBGPNodeConfigOverride", "ciliumbgpnodeconfigoverrides"),
+)
 CILIUM_ENDPOINTS: Final = Resource("cilium.io/v2", "CiliumEndpoint", "ciliumendpoints")
 CILIUM_IDENTITIES: Final = Resource("cilium.io/v2", "CiliumIdentity", "ciliumidentities")
 CILIUM_NODES: Final = Resource("cilium.io/v2", "CiliumNode", "ciliumnodes")

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from services.kubernetes.definitions import announcements
 from services.kubernetes.definitions.blocks import TEXT, Schema, choice, explained, items, lenient
 from services.kubernetes.definitions.policies import CIDR_GROUP, HAS_SPEC, policy_fields
 from services.kubernetes.definitions.pools import POOL
@@ -66,6 +67,7 @@ class Definition:
     is_namespaced: bool = False
     has_status: bool = True
     versions: Sequence[str] = (STORED,)
+    """The first is stored. It is the one that Cilium stores, so that Cilium can come back."""
     categories: Sequence[str] = ("cilium",)
 
     @property
@@ -93,11 +95,24 @@ class Definition:
         return {
             "name": name,
             "served": True,
-            "storage": name == STORED,
+            "storage": name == self.versions[0],
             "schema": {"openAPIV3Schema": self.schema},
             "subresources": {"status": {}} if self.has_status else {},
             "additionalPrinterColumns": list(self.columns),
         }
+
+
+def _of_bgp(kind: str, short_name: str, spec: Schema) -> Definition:
+    schema, versions = _imported({"spec": spec}), (STORED, "v2alpha1")
+    return Definition(
+        kind,
+        f"{kind.lower()}s",
+        (short_name,),
+        schema,
+        (_VALID, _AGE),
+        versions=versions,
+        categories=("cilium", "ciliumbgp"),
+    )
 
 
 _EXPORTED: Final = lenient(_HEAD)
@@ -136,6 +151,18 @@ DEFINITIONS: Final = (
         (_column("Disabled", ".spec.disabled", "boolean"), _VALID, _AGE),
         versions=(STORED, "v2alpha1"),
     ),
+    Definition(
+        "CiliumL2AnnouncementPolicy",
+        "ciliuml2announcementpolicies",
+        ("l2announcement",),
+        _imported({"spec": announcements.L2_POLICY}),
+        (_VALID, _AGE),
+        versions=("v2alpha1", STORED),
+    ),
+    _of_bgp("CiliumBGPClusterConfig", "cbgpcluster", announcements.CLUSTER_CONFIG),
+    _of_bgp("CiliumBGPPeerConfig", "cbgppeer", announcements.PEER_CONFIG),
+    _of_bgp("CiliumBGPAdvertisement", "cbgpadvert", announcements.ADVERTISEMENT),
+    _of_bgp("CiliumBGPNodeConfigOverride", "cbgpnodeoverride", announcements.OVERRIDE),
     Definition(
         "CiliumEndpoint",
         "ciliumendpoints",

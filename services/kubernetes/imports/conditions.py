@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.contracts import inspection
+from cilia.contracts import announcements, inspection
 from cilia.contracts.inspection import PolicyState, Spread
 from cilia.contracts.messages import Problem, ProblemCode
 from cilia.policy.language.documents import describe_enforced_part
@@ -38,6 +38,14 @@ ACCEPTED: Final = Condition(VALID, TRUE, "Accepted", "accepted")
 def refused(problem: Problem) -> Condition:
     """Return the condition of an object that is refused."""
     return Condition(VALID, FALSE, _REASONS.get(problem.code, "Invalid"), problem.message[:MAX_MESSAGE_LENGTH])
+
+
+def of_derived(derived: Sequence[announcements.Condition]) -> Wanted:
+    """Return the conditions that the loadbalancer component has computed for an object."""
+    return {
+        each.type: Condition(each.type, TRUE if each.status else FALSE, each.reason, each.message[:MAX_MESSAGE_LENGTH])
+        for each in derived
+    }
 
 
 def of_refused_policy(problem: Problem, *, has_former: bool) -> Wanted:

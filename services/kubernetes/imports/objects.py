@@ -12,6 +12,8 @@ from typing import Final
 import msgspec
 from msgspec import Raw, Struct
 
+from cilia.balancing.bgp.peer_config import BFD
+from cilia.contracts.announcement_objects import PeerConfigSpec
 from cilia.contracts.service_objects import PoolSpec
 from cilia.policy.language.objects import write_json
 from cilia.policy.language.warnings import describe_unused_annotations, policy_annotations
@@ -128,5 +130,6 @@ def read_specified(resource: Resource, text: Raw | bytes | str) -> Imported:
     annotations = {} if is_pool else {key: value for key, value in about.annotations.items() if key.startswith(OURS)}
     fields = {name: json.loads(bytes(raw)) for name, raw in _FIELDS.decode(text).items() if name not in _FRAME}
     document = write_document(resource, about, about.labels, annotations, **fields)
-    unused = tuple(describe_unused_annotations(about.annotations, policy_annotations(resource.kind)))
+    used = (BFD,) if resource.kind == PeerConfigSpec.kind else policy_annotations(resource.kind)
+    unused = tuple(describe_unused_annotations(about.annotations, used))
     return Imported(about.brief, document, found.status, Rank.POOL if is_pool else Rank.USUAL, unused)

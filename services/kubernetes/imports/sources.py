@@ -19,6 +19,7 @@ _SPECIFIED: Final = (
     resources.CLUSTERWIDE_POLICIES,
     resources.CIDR_GROUPS,
     resources.BALANCER_POOLS,
+    *resources.ANNOUNCEMENT_RESOURCES,
 )
 
 

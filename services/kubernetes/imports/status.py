@@ -9,6 +9,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
 
+from cilia.contracts.announcements import Condition
 from cilia.contracts.service_objects import ServiceSpec, SliceSpec
 from cilia.policy.language.parse import NP
 from services.kubernetes.api.errors import Conflict
@@ -37,12 +38,19 @@ class StatusWriter:
     """
 
     def __init__(
-        self, api: Writer, *, sources: Sources, inventory: Inventory, survey: Survey, refusals: Mapping[str, Refusal]
+        self,
+        api: Writer,
+        *,
+        sources: Sources,
+        inventory: Inventory,
+        survey: Survey,
+        refusals: Mapping[str, Refusal],
+        derived: Mapping[str, tuple[Condition, ...]],
     ) -> None:
         self.queue = WorkQueue("the status of", self._look, longest_pause_seconds=MAX_PAUSE_SECONDS)
         self.events = Events(api)
         self._api, self._sources, self._inventory = api, sources, inventory
-        self._survey, self._refusals = survey, refusals
+        self._survey, self._refusals, self._derived = survey, refusals, derived
         self._outdated: dict[str, str] = {}
         """Versions of objects that we know to be replaced, while the watch hasn't told by what."""
         self._warned: dict[str, set[int]] = {}
@@ -77,7 +85,8 @@ class StatusWriter:
         if kind == ServiceSpec.kind:
             return patch_service(found, self._addresses(key), now)
         if kind not in SURVEYED:
-            return patch_conditions(found, {VALID: conditions.refused(refusal.problem) if refusal else ACCEPTED}, now)
+            valid = conditions.refused(refusal.problem) if refusal else ACCEPTED
+            return patch_conditions(found, {VALID: valid, **conditions.of_derived(self._derived.get(key, ()))}, now)
         if refusal:
             wanted = conditions.of_refused_policy(refusal.problem, has_former=key in self._inventory.stored)
             return patch_conditions(found, wanted, now)

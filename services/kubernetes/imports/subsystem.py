@@ -5,6 +5,7 @@ import logging
 from collections import ChainMap
 from typing import Final
 
+from cilia.contracts.announcements import CONDITIONS
 from cilia.contracts.keys import Keys
 from cilia.errors import Unavailable
 from cilia.lifecycle import Loop, LoopFailed, supervise
@@ -15,6 +16,7 @@ from services.kubernetes.imports.owners import LOADBALANCER, POLICY, Client
 from services.kubernetes.imports.sources import Sources
 from services.kubernetes.imports.status import StatusWriter
 from services.kubernetes.imports.survey import Survey
+from services.kubernetes.tables import TableStore
 from services.kubernetes.term import Term, Work
 from services.kubernetes.watches import Watches
 
@@ -97,8 +99,14 @@ class _Parts:
             for owner in (POLICY, LOADBALANCER)
         }
         self.refusals = ChainMap[str, Refusal](*(each.refusals for each in self._importers.values()))
+        self._derived = TableStore(term.bus, CONDITIONS, lambda key, _: key)
         self._status = StatusWriter(
-            term.api, sources=sources, inventory=inventory, survey=self._survey, refusals=self.refusals
+            term.api,
+            sources=sources,
+            inventory=inventory,
+            survey=self._survey,
+            refusals=self.refusals,
+            derived=self._derived.objects,
         )
 
     def loops(self) -> dict[str, Loop]:
@@ -109,6 +117,7 @@ class _Parts:
             **{f"imports of {role}": each.run for role, each in self._importers.items()},
             "survey": self._survey.run,
             "sweep": self._survey.sweep,
+            "conditions": self._follow_conditions,
             "status": self._status.run,
             "events": self._status.events.run,
         }
@@ -120,6 +129,10 @@ class _Parts:
             for key in await self._sources.listed(kind):
                 while self._sources.get(key) and key not in self._inventory.stored and key not in self.refusals:  # noqa: ASYNC110
                     await asyncio.sleep(LOOK_SECONDS)
+
+    async def _follow_conditions(self) -> None:
+        with self._derived.subscribe(self._report):
+            await self._derived.run()
 
     def _look_at(self, key: str) -> None:
         """Have an object compared with what is stored, and its status with what it should be."""

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec
+from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec, SliceSpec
 from cilia.contracts.services import HOST_PORT_IDS, Service
 from cilia.pace import Steps
 from cilia.spans import Span, family_of
@@ -40,7 +40,7 @@ def allocate(draft: Draft, changed: Mapping[str, AnySpec | None], *, room: int) 
     for spec in changed.values():
         if isinstance(spec, PoolSpec):
             yield from pools.check_pool(draft, draft.pools[spec.name])
-        elif spec is not None:
+        elif isinstance(spec, ServiceSpec | SliceSpec):
             addresses.check_backends(draft, spec)
             yield
     specs = [spec for spec in changed.values() if isinstance(spec, ServiceSpec)]

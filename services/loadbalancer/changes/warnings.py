@@ -6,7 +6,7 @@ from typing import Final
 from cilia.balancing.annotations import GLOBAL
 from cilia.balancing.warnings import object_warnings
 from cilia.contracts.labels import DEFAULT_SOURCE, Label
-from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec, SliceSpec
+from cilia.contracts.service_objects import ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.services import Affinity
 from cilia.label_filter import read_label_filter
 from cilia.pace import Steps
@@ -29,7 +29,7 @@ def warnings_of(cache: Cache, draft: Draft, objects: Iterable[ServiceObject]) ->
         spec = each.spec
         if not spec.is_imported:  # the importer reports these as Kubernetes Events
             found += object_warnings(each)
-        if not isinstance(spec, PoolSpec):
+        if isinstance(spec, ServiceSpec | SliceSpec):
             found += (f"{spec.key}: {text}" for text in _of_object(cache, draft, spec))
         if len(found) > MAX_WARNINGS:
             return (*found[:MAX_WARNINGS], "further warnings are omitted")

@@ -6,7 +6,9 @@ from typing import NamedTuple
 from msgspec.json import decode
 from msgspec.structs import replace
 
-from cilia.contracts.service_objects import PoolSpec, ServiceObject
+from cilia.contracts.announcement_objects import AdvertisementSpec, ClusterConfigSpec, L2PolicySpec, PeerConfigSpec
+from cilia.contracts.announcements import selects
+from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.tables import Endpoint, Pool
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
 from cilia.spans import Span, number_of
@@ -44,9 +46,31 @@ def read_object(key: str, value: bytes) -> ServiceObject:
         if label := _find_null_label(found.document):
             log.warning("%s is disabled until it is applied again: its selector's label %r has no value", key, label)
             return replace(found, spec=replace(found.spec, is_disabled=True))
-    else:
+    elif isinstance(found.spec, ServiceSpec | SliceSpec):
         _check(*(each.address for each in found.spec.backends))
+    for selector in _selectors_of(found.spec):
+        selects(selector, {})
     return found
+
+
+def _selectors_of(spec: AnySpec) -> list[str]:
+    match spec:
+        case L2PolicySpec():
+            return [spec.node_selector, spec.rule.services.selector]
+        case ClusterConfigSpec():
+            return [spec.node_selector]
+        case PeerConfigSpec():
+            return [selector for _, selector in spec.advertisements]
+        case AdvertisementSpec():
+            return [entry.selector or "" for entry in spec.entries]
+    return []
+
+
+def balancer_class_of(document: str) -> str:
+    """Return a Service's ``loadBalancerClass``. Its stored spec has only third-party classes."""
+    if "loadBalancerClass" not in document:
+        return ""
+    return str(lenient_mapping(decode_document(document), "spec").get("loadBalancerClass") or "")
 
 
 def _find_null_label(document: str) -> str:

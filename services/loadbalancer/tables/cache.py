@@ -11,10 +11,13 @@ from typing import Final, TypeVar
 
 from msgspec.json import Decoder
 
+from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.service_objects import PoolSpec
+from cilia.contracts.tables import Node
 from cilia.kvstore import Event, Record
 from cilia.owner.unreadable import Unreadable
 from cilia.pace import Steps
+from services.loadbalancer.advertising.derivation import Advertising
 from services.loadbalancer.state.catalog import Catalog
 from services.loadbalancer.state.index import assign
 from services.loadbalancer.state.pods import Pods, read_terms
@@ -30,6 +33,8 @@ T = TypeVar("T")
 RECENT_CHANGES: Final = 1024
 _HEAD: Final = Decoder(Head)
 _MARK: Final = Decoder(Mark)
+_NODE: Final = Decoder(Node)
+_NODE_LABELS: Final = Decoder(NodeLabels)
 
 
 class Cache:
@@ -52,6 +57,7 @@ class Cache:
             keys.head: self._fold_head,
             keys.precedence: self._fold_precedence,
             keys.nodes: self._fold_node,
+            keys.node_labels: self._fold_node_labels,
             keys.stale: self._fold_staleness,
             keys.pools: self._fold_pod_pool,
             keys.remote_backends: self._fold_shared,
@@ -65,6 +71,7 @@ class Cache:
         self.unreadable.clear()
         self.catalog, self.pods, self.topology, self.remotes = Catalog(), Pods(), Topology(), Remotes()
         self.tables = Derivation(self.catalog, self.pods, self.topology, self.remotes)
+        self.advertising = Advertising(self.catalog, self.tables.services)
         self.pod_pools: dict[str, PodPool] = {}
         self.head, self.precedence = Head(), 0
         self.head_record: Record | None = None
@@ -97,6 +104,7 @@ class Cache:
         found = self._read(event, partial(read_object, key))
         (self.catalog.damaged.discard if found or event.removed else self.catalog.damaged.add)(key)
         self.tables.outdated.update(self.catalog.set_object(key, found))
+        self.advertising.note_object(key)
         if key.startswith(PoolSpec.kind):
             for service in self.catalog.public:
                 self.tables.touch(service)
@@ -128,7 +136,11 @@ class Cache:
 
     def _fold_node(self, node: str, event: Event) -> None:
         site = self._read(event, Site.read)
+        self.advertising.set_node(node, _NODE.decode(event.record.value) if site else None)
         self.tables.touch_spans(self.topology.update(node, site, is_stale=node in self.topology.stale))
+
+    def _fold_node_labels(self, node: str, event: Event) -> None:
+        self.advertising.set_labels(node, self._read(event, _NODE_LABELS.decode))
 
     def _fold_staleness(self, node: str, event: Event) -> None:
         self.tables.touch_spans(self.topology.update(node, self.topology.sites.get(node), is_stale=not event.removed))

@@ -17,6 +17,7 @@ from cilia.spans import Span
 from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
 from services.loadbalancer.state.index import Index, assign
 from services.loadbalancer.state.pods import Pod, Pods
+from services.loadbalancer.state.readers import balancer_class_of
 from services.loadbalancer.state.remotes import Remotes
 from services.loadbalancer.state.topology import Topology
 from services.loadbalancer.tables.demand import NO_DEMAND, Demand, demand_of, exchange
@@ -185,6 +186,9 @@ class Derivation:
             row = replace(
                 roster.service, has_backends=bool(self._derived[name]), announced_ips=self._announced(roster.service)
             )
+            if row.balancer_ips or row.external_ips:
+                labels, document = self._catalog.specs[name].labels, self._catalog.objects[key_of(name)].document
+                row = replace(row, labels=tuple(sorted(labels.items())), balancer_class=balancer_class_of(document))
         elif name in self._catalog.specs or key_of(name) in self._catalog.damaged:
             row = FROZEN
         (self.frozen.add if row is FROZEN else self.frozen.discard)(name)

@@ -1,5 +1,6 @@
 {{- if not .Values.cleanup }}
 {{- $imported := list "ciliumnetworkpolicies" "ciliumclusterwidenetworkpolicies" "ciliumcidrgroups" "ciliumloadbalancerippools" }}
+{{- $imported = concat $imported (list "ciliuml2announcementpolicies" "ciliumbgpclusterconfigs" "ciliumbgppeerconfigs" "ciliumbgpadvertisements" "ciliumbgpnodeconfigoverrides") }}
 {{- $exported := list "ciliumendpoints" "ciliumidentities" "ciliumnodes" }}
 apiVersion: v1
 kind: ServiceAccount

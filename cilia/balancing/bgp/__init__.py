@@ -1,0 +1,1 @@
+"""Parsers of Cilium's BGP objects."""

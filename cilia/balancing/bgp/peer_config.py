@@ -1,0 +1,69 @@
+"""Parses CiliumBGPPeerConfig."""
+
+import re
+from typing import Final
+
+from cilia.balancing.bgp.values import read_family, read_interface
+from cilia.balancing.fields import read_port, read_selector_text, read_spec, read_subdomain, refuse_twice
+from cilia.contracts.announcement_objects import PeerConfigSpec
+from cilia.contracts.announcements import Bfd, PeerOptions
+from cilia.policy.language.documents import Field, Mapping
+
+BFD: Final = "cilia.io/bfd"
+"""Annotation that turns BFD on. With a new field, Cilium would refuse the object."""
+_FIELDS: Final = ("transport", "timers", "authSecretRef", "gracefulRestart", "ebgpMultihop", "families")
+_DEFAULT: Final = PeerOptions()
+
+
+def read_peer_config(body: Mapping, name: str, _namespace: str) -> PeerConfigSpec:
+    """Read a CiliumBGPPeerConfig."""
+    spec = read_spec(body, *_FIELDS, annotations=(BFD,))
+    transport = spec.inner("transport").only("peerPort", "localPort", "sourceInterface")
+    if port := transport.get("localPort"):  # v2alpha1
+        port.warn("has no effect; the kernel chooses the source port")
+    timers = spec.inner("timers").only("connectRetryTimeSeconds", "holdTimeSeconds", "keepAliveTimeSeconds")
+    hold = _read_number(timers, "holdTimeSeconds", range(3, 1 << 16), _DEFAULT.hold_seconds)
+    keepalive = min(hold // 3, _DEFAULT.keepalive_seconds)
+    families = spec.each("families", _read_family)
+    refuse_twice(spec, "families", "afi", (family for family, _ in families))
+    options = PeerOptions(
+        families=tuple(sorted(family for family, _ in families)) or _DEFAULT.families,
+        port=transport.read("peerPort", read_port, _DEFAULT.port),
+        source_interface=transport.read("sourceInterface", read_interface, ""),
+        hold_seconds=hold,
+        keepalive_seconds=_read_number(timers, "keepAliveTimeSeconds", range(1, hold + 1), keepalive),
+        connect_retry_seconds=_read_number(
+            timers, "connectRetryTimeSeconds", range(1, 1 << 31), _DEFAULT.connect_retry_seconds
+        ),
+        multihop=_read_number(spec, "ebgpMultihop", range(1, 256), 1),
+        restart_seconds=spec.read("gracefulRestart", _read_restart, 0),
+        secret=spec.read("authSecretRef", read_subdomain, ""),
+        bfd=body.inner("metadata").inner("annotations").read(BFD, _read_bfd, None),
+    )
+    selectors = tuple((family, selector) for family, selector in families if selector is not None)
+    return PeerConfigSpec(name=name, options=options, advertisements=selectors)
+
+
+def _read_number(body: Mapping, key: str, allowed: range, default: int) -> int:
+    return body.read(key, lambda at: at.integer(allowed[0], allowed[-1]), default)
+
+
+def _read_family(at: Field) -> tuple[int, str | None]:
+    body = at.mapping().only("afi", "safi", "advertisements")
+    body.require("safi").one_of(("unicast",))
+    return read_family(body.require("afi")), body.read("advertisements", read_selector_text, None)
+
+
+def _read_restart(at: Field) -> int:
+    body = at.mapping().only("enabled", "restartTimeSeconds")
+    seconds = _read_number(body, "restartTimeSeconds", range(1, 4096), 120)
+    return seconds if body.require("enabled").boolean() else 0
+
+
+def _read_bfd(at: Field) -> Bfd | None:
+    if at.text() in ("true", "false"):
+        return Bfd() if at.value == "true" else None
+    found = re.fullmatch(r"([0-9]{1,3})x([0-9]{1,5})ms", at.text())
+    if not (found and 2 <= int(found[1]) <= 255 and 10 <= int(found[2]) <= 60_000):
+        at.refuse('must be "true", "false", or a multiplier (2 to 255) and an interval (10 to 60000 ms), as in 3x300ms')
+    return Bfd(int(found[2]), int(found[1]))

@@ -1,0 +1,43 @@
+"""Parses CiliumL2AnnouncementPolicy."""
+
+import re
+import warnings
+from typing import Final
+
+from cilia.balancing.fields import limit, read_selector_text, read_spec
+from cilia.contracts.announcement_objects import L2PolicySpec
+from cilia.contracts.announcements import L2_CLASS, L2Rule, ServiceChoice
+from cilia.policy.language.documents import Field, Mapping
+
+MAX_PATTERNS: Final = 32
+MAX_PATTERN_LENGTH: Final = 128
+MAX_REPEATS: Final = 6
+"""Python's engine backtracks, so patterns are limited to what it matches quickly."""
+
+
+def read_l2_policy(body: Mapping, name: str, _namespace: str) -> L2PolicySpec:
+    """Read a CiliumL2AnnouncementPolicy."""
+    spec = read_spec(body, "serviceSelector", "nodeSelector", "interfaces", "loadBalancerIPs", "externalIPs")
+    limit(spec, "interfaces", MAX_PATTERNS)
+    services = ServiceChoice(
+        L2_CLASS,
+        spec.read("serviceSelector", read_selector_text, ""),
+        balancer_ips=spec.read("loadBalancerIPs", Field.boolean, False),
+        external_ips=spec.read("externalIPs", Field.boolean, False),
+    )
+    rule = L2Rule(name, services, spec.each("interfaces", _read_pattern))
+    return L2PolicySpec(name=name, node_selector=spec.read("nodeSelector", read_selector_text, ""), rule=rule)
+
+
+def _read_pattern(at: Field) -> str:
+    text = at.text()
+    if len(text) > MAX_PATTERN_LENGTH:
+        at.refuse(f"has more than {MAX_PATTERN_LENGTH} characters")
+    if re.search(r"\)[*+{]", text) or max(sum(map(text.count, "*+{")), text.count("(")) > MAX_REPEATS:
+        at.refuse(f"is too complex: repeat no group, and use at most {MAX_REPEATS} repetitions; list more patterns")
+    try:
+        with warnings.catch_warnings(action="error"):  # such as for [[:digit:]]
+            re.compile(text)
+    except (re.error, OverflowError, Warning) as error:
+        at.refuse(f"is not a supported regular expression: {error}")
+    return text

@@ -1,0 +1,1 @@
+"""Starts, configures and queries BIRD 2, the BGP speaker."""

@@ -1,0 +1,103 @@
+"""``cilia bgp``: shows BGP sessions and advertised routes, and runs a node's speaker."""
+
+import argparse
+import time
+from ipaddress import get_mixed_type_key, ip_network
+from pathlib import Path
+
+from cilia.bird.speaker import DEFAULT_DIRECTORY, become_speaker
+from cilia.commands.arguments import Nouns, add_output, command, noun
+from cilia.commands.output import format_age, note
+from cilia.commands.session import Session, with_session
+from cilia.contracts.bgp import ESTABLISHED, BgpPeer, BgpPeers, BgpRoute, BgpRoutes, ListBgpRoutes
+from cilia.contracts.ids import NodeName
+from cilia.contracts.messages import Empty
+from cilia.errors import BadInput
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the command."""
+    verbs = noun(nouns, "bgp")
+    peers = command(
+        verbs, "peers", with_session(show_peers), "list the BGP sessions of the nodes", "  cilia bgp peers\n"
+    )
+    example = "  cilia bgp routes --node node1 --peer 192.0.2.1\n"
+    routes = command(verbs, "routes", with_session(show_routes), "list the routes that the nodes advertise", example)
+    for parser, result in ((peers, list[BgpPeer]), (routes, list[BgpRoute])):
+        parser.add_argument("--node", action="append", default=[], help="only this node; may be repeated")
+        parser.add_argument("--peer", default="", help="only the peer with this name or address")
+        add_output(parser, result)
+    summary = "run this node's BGP speaker (BIRD 2) in the foreground"
+    speaker = command(verbs, "speaker", lambda given: become_speaker(given.directory), summary, "  cilia bgp speaker\n")
+    speaker.add_argument(
+        "--directory",
+        type=Path,
+        default=DEFAULT_DIRECTORY,
+        help=f"the directory 'bgp' in the agent's state directory (default: {DEFAULT_DIRECTORY})",
+    )
+
+
+async def show_peers(arguments: argparse.Namespace, session: Session) -> int:
+    """Print the sessions. The exit code is 3 if an agent does not respond."""
+    peers, code = await _read_peers(arguments, session)
+    if arguments.output.is_data:
+        arguments.output.data(peers)
+        return code
+    columns = ("node", "peer", "address", "local as", "peer as", "state", "since", "routes", "bfd")
+    arguments.output.table(columns, [*map(_peer_row, peers)], empty="no BGP peers", extra=("local as", "peer as"))
+    for each in peers:
+        if each.error:
+            note(f"{each.node}: {each.name}: {each.error}")
+    return code
+
+
+async def show_routes(arguments: argparse.Namespace, session: Session) -> int:
+    """Print the routes of the established sessions."""
+    peers, code = await _read_peers(arguments, session)
+    routes: list[BgpRoute] = []
+    for peer in peers:
+        if peer.state == ESTABLISHED:
+            routes += await _read_routes(session, peer)
+        else:
+            note(f"{peer.node}: the session with {peer.name} is {peer.state}; see 'cilia bgp peers'")
+    if arguments.output.is_data:
+        arguments.output.data(routes)
+    else:
+        columns = ("node", "peer", "prefix", "communities", "local pref")
+        arguments.output.table(columns, [*map(_route_row, routes)], empty="no advertised routes")
+    return code
+
+
+async def _read_peers(arguments: argparse.Namespace, session: Session) -> tuple[list[BgpPeer], int]:
+    await session.require_nodes(arguments.node)
+    nodes = arguments.node or [node.name for node in await session.nodes()]
+    peers, code = list[BgpPeer](), 0
+    for node, answer in (await session.ask_nodes(nodes, "bgp-peers", Empty(), BgpPeers, 10.0)).items():
+        if isinstance(answer, BgpPeers):
+            peers += (each for each in answer.peers if arguments.peer in ("", each.name, each.address))
+        else:
+            note(f"failed to get the sessions of {node}: {answer}")
+            code = 3
+    if arguments.peer and not peers and not code:
+        raise BadInput(f"--peer {arguments.peer!r}", "no peer has this name or address; 'cilia bgp peers' lists all")
+    return peers, code
+
+
+async def _read_routes(session: Session, peer: BgpPeer) -> list[BgpRoute]:
+    routes, page = list[BgpRoute](), BgpRoutes(has_more=True)
+    while page.has_more:
+        request = ListBgpRoutes(peer.instance, peer.name, routes[-1].prefix if routes else "")
+        page = await session.ask_node(NodeName(peer.node), "bgp-routes", request, BgpRoutes)
+        routes += page.routes
+    return sorted(routes, key=lambda each: get_mixed_type_key(ip_network(each.prefix)))
+
+
+def _peer_row(peer: BgpPeer) -> tuple[object, ...]:
+    since = format_age(max(0, time.time() - peer.since_ns / 1e9)) if peer.since_ns else "-"
+    ends = peer.node, peer.name, peer.address or "-", peer.local_asn, peer.peer_asn or "any"
+    return *ends, peer.state, since, peer.advertised, peer.bfd or "-"
+
+
+def _route_row(route: BgpRoute) -> tuple[object, ...]:
+    preference = "-" if route.local_preference is None else route.local_preference
+    return route.node, route.peer, route.prefix, ",".join(route.communities) or "-", preference

@@ -1,0 +1,88 @@
+"""Cilium's L2 announcement and BGP objects, parsed and validated. All are cluster-wide."""
+
+from enum import StrEnum
+from typing import ClassVar
+
+from cilia.contracts.announcements import Attributes, L2Rule, Peering, PeerOptions
+from cilia.contracts.messages import Message
+from cilia.contracts.specs import Spec
+
+
+class L2PolicySpec(Spec, frozen=True, kw_only=True):
+    """``CiliumL2AnnouncementPolicy``."""
+
+    kind: ClassVar[str] = "CiliumL2AnnouncementPolicy"
+    node_selector: str = ""
+    rule: L2Rule
+
+
+class ClusterConfigSpec(Spec, frozen=True, kw_only=True):
+    """``CiliumBGPClusterConfig``: the peers of the selected nodes."""
+
+    kind: ClassVar[str] = "CiliumBGPClusterConfig"
+    node_selector: str = ""
+    peerings: tuple[Peering, ...] = ()
+    """The peers of all instances, without options and overrides."""
+
+
+class PeerConfigSpec(Spec, frozen=True, kw_only=True):
+    """``CiliumBGPPeerConfig``."""
+
+    kind: ClassVar[str] = "CiliumBGPPeerConfig"
+    options: PeerOptions = PeerOptions()
+    advertisements: tuple[tuple[int, str], ...] = ()
+    """An IP family, and the selector of the CiliumBGPAdvertisements for it."""
+
+
+class AdvertisementType(StrEnum):
+    """Source of advertised routes."""
+
+    POD_CIDR = "PodCIDR"
+    POD_POOL = "CiliumPodIPPool"
+    SERVICE = "Service"
+    INTERFACE = "Interface"
+
+
+class Advertisement(Message, frozen=True, omit_defaults=True):
+    """One entry of a CiliumBGPAdvertisement."""
+
+    type: AdvertisementType
+    selector: str | None = None
+    """None selects nothing, and an empty selector selects all."""
+    addresses: tuple[str, ...] = ()
+    """``LoadBalancerIP``, ``ExternalIP`` or ``ClusterIP``."""
+    aggregation_ipv4: int | None = None
+    aggregation_ipv6: int | None = None
+    interface: str = ""
+    attributes: Attributes = Attributes()
+
+
+class AdvertisementSpec(Spec, frozen=True, kw_only=True):
+    """``CiliumBGPAdvertisement``."""
+
+    kind: ClassVar[str] = "CiliumBGPAdvertisement"
+    labels: dict[str, str] = {}
+    entries: tuple[Advertisement, ...] = ()
+
+
+class InstanceOverride(Message, frozen=True, omit_defaults=True):
+    """A node's own values for one BGP instance. Empty values override nothing."""
+
+    router_id: str = ""
+    local_asn: int = 0
+    local_port: int = 0
+    peers: dict[str, tuple[str, int]] = {}
+    """Name of a peer -> local address and local port."""
+
+
+class OverrideSpec(Spec, frozen=True, kw_only=True):
+    """``CiliumBGPNodeConfigOverride``. It has the name of its node."""
+
+    kind: ClassVar[str] = "CiliumBGPNodeConfigOverride"
+    instances: dict[str, InstanceOverride] = {}
+
+
+AnnouncementSpec = L2PolicySpec | ClusterConfigSpec | PeerConfigSpec | AdvertisementSpec | OverrideSpec
+ANNOUNCEMENT_KINDS = tuple(
+    each.kind for each in (L2PolicySpec, ClusterConfigSpec, PeerConfigSpec, AdvertisementSpec, OverrideSpec)
+)

@@ -1,0 +1,159 @@
+"""What each node announces to the network by ARP, neighbour discovery and BGP.
+
+The loadbalancer resolves node selectors and references between objects. Agents match the service
+selectors, so that a changed selector is one atomic change of one row. No row contains a password.
+"""
+
+from functools import lru_cache
+from typing import Final
+
+from cilia.contracts.label_selectors import LabelSelector
+from cilia.contracts.services import Service
+from cilia.contracts.tables import ONE_SHARD, Row, Table
+
+L2_CLASS: Final = "io.cilium/l2-announcer"
+BGP_CLASS: Final = "io.cilium/bgp-control-plane"
+
+
+@lru_cache(maxsize=1024)
+def _parse(selector: str) -> LabelSelector:
+    return LabelSelector.parse(selector) if selector else LabelSelector()
+
+
+def selects(selector: str, labels: dict[str, str]) -> bool:
+    """Return True if a selector matches the labels. An empty selector matches all.
+
+    Raises:
+        ValueError: The selector is not valid.
+    """
+    return all(
+        (term.key in labels and (term.values is None or labels[term.key] in term.values)) is not term.is_negated
+        for term in _parse(selector).terms
+    )
+
+
+class ServiceChoice(Row, frozen=True):
+    """Selects Services, and some of their addresses."""
+
+    balancer_class: str
+    """The ``loadBalancerClass`` that a selected Service may have, if it has one."""
+    selector: str = ""
+    balancer_ips: bool = False
+    external_ips: bool = False
+
+    def addresses_of(self, name: str, service: Service) -> tuple[str, ...]:
+        """Return the selected addresses of the Service ``namespace/name``."""
+        is_ours = service.balancer_class in ("", self.balancer_class)
+        found = service.balancer_ips if self.balancer_ips and is_ours else ()
+        if self.external_ips and (is_ours or self.balancer_class == BGP_CLASS):  # as in Cilium
+            found += service.external_ips
+        namespace, _, short = name.partition("/")
+        names = {"io.kubernetes.service.name": short, "io.kubernetes.service.namespace": namespace}
+        return found if found and selects(self.selector, dict(service.labels) | names) else ()
+
+
+class L2Rule(Row, frozen=True):
+    """A CiliumL2AnnouncementPolicy on a node that it selects."""
+
+    name: str
+    services: ServiceChoice
+    interfaces: tuple[str, ...] = ()
+    """Regular expressions for the names of uplinks; empty means all uplinks."""
+
+
+class Attributes(Row, frozen=True, order=True):
+    """Path attributes of a route."""
+
+    communities: tuple[tuple[int, ...], ...] = ()
+    """Sorted. A standard community has two numbers, and a large one has three."""
+    local_preference: int = -1
+    """-1 means the default."""
+
+    def merge(self, other: "Attributes") -> "Attributes":
+        """Return the communities of both, with the higher preference."""
+        communities = tuple(sorted({*self.communities, *other.communities}))
+        return Attributes(communities, max(self.local_preference, other.local_preference))
+
+
+class Bfd(Row, frozen=True):
+    """Timers of a BFD session."""
+
+    interval_ms: int = 300
+    multiplier: int = 3
+
+
+class PeerOptions(Row, frozen=True):
+    """The session settings of a CiliumBGPPeerConfig."""
+
+    families: tuple[int, ...] = (4, 6)
+    port: int = 179
+    source_interface: str = ""
+    hold_seconds: int = 90
+    keepalive_seconds: int = 30
+    connect_retry_seconds: int = 120
+    multihop: int = 1
+    restart_seconds: int = 0
+    """Graceful restart time; 0 turns graceful restart off."""
+    secret: str = ""
+    """Name of the secret with the TCP MD5 password."""
+    bfd: Bfd | None = None
+
+
+class Peering(Row, frozen=True):
+    """A BGP session that a node should have."""
+
+    instance: str
+    name: str
+    local_asn: int
+    peer_asn: int
+    """0 accepts any external AS."""
+    address: str = ""
+    gateway_family: int = 0
+    """If there is no address, the peer is the default gateway of this IP family."""
+    peer_config: str = ""
+    local_port: int = 0
+    local_address: str = ""
+    router_id: str = ""
+    options: PeerOptions = PeerOptions()
+
+
+class Export(Row, frozen=True):
+    """Routes of one IP family for all peers that use a CiliumBGPPeerConfig."""
+
+    peer_config: str
+    family: int
+    attributes: Attributes = Attributes()
+    networks: tuple[str, ...] = ()
+    interface: str = ""
+    services: ServiceChoice | None = None
+    aggregation: int | None = None
+    """Prefix length for Service addresses; None means host routes."""
+
+
+class Announcements(Row, frozen=True):
+    """Everything that one node announces. Writer: loadbalancer. Key: the node's name."""
+
+    l2: tuple[L2Rule, ...] = ()
+    peerings: tuple[Peering, ...] = ()
+    exports: tuple[Export, ...] = ()
+    draining: bool = False
+    unknown: str = ""
+    """Why the row cannot be computed. The node then keeps what it has."""
+
+
+class Condition(Row, frozen=True):
+    """A status condition of a stored object."""
+
+    type: str
+    status: bool
+    reason: str
+    message: str = ""
+    is_problem: bool = False
+
+
+ANNOUNCEMENTS: Final = Table[str, Announcements]("announcements", "loadbalancer", str, Announcements, lambda key: key)
+"""One shard per node. A node that announces nothing has no row."""
+CONDITIONS: Final = Table[str, tuple[Condition, ...]](
+    "conditions", "loadbalancer", str, tuple[Condition, ...], lambda _: ONE_SHARD
+)
+"""Conditions of pools, L2 policies and BGP objects, by object key. Agents do not read it."""

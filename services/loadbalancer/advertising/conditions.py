@@ -1,0 +1,68 @@
+"""Computes the status conditions of pools, L2 policies and BGP objects. No I/O."""
+
+from collections.abc import Collection, Iterator
+from heapq import nsmallest
+from typing import Final
+
+from cilia.balancing.warnings import describe_idle_parts
+from cilia.contracts.announcements import Condition
+from services.loadbalancer.advertising.objects import Objects
+from services.loadbalancer.state.index import Index
+
+MAX_NAMED: Final = 3
+NO_NODE: Final = "cilium.io/NoMatchingNode"
+IDLE: Final = "cilia.io/Ineffective"
+ANNOUNCED: Final = "cilia.io/Announced"
+Nodes = Index[str, str, bool]
+"""Key of an object -> names of nodes."""
+
+
+def of_objects(objects: Objects, matches: Nodes, conflicts: Nodes) -> Iterator[tuple[str, tuple[Condition, ...]]]:
+    """Yield the key and the conditions of each object."""
+
+    def no_node(key: str, message: str = "spec.nodeSelector matches no node") -> Condition:
+        return _problem(NO_NODE, "" if matches[key] else message)
+
+    for policy in objects.l2_policies.values():
+        yield policy.key, (no_node(policy.key), _problem(IDLE, "; ".join(describe_idle_parts(policy))))
+    for config in objects.cluster_configs.values():
+        missing = _name_some({each.peer_config for each in config.peerings} - {"", *objects.peer_configs})
+        missing = missing and f"there is no CiliumBGPPeerConfig {missing}, so the peers that use it get no session"
+        lost = _name_some(conflicts[config.key])
+        lost = lost and f"it has no effect on {lost}, where a CiliumBGPClusterConfig with an earlier name applies"
+        others = _problem("cilium.io/MissingPeerConfigs", missing), _problem("cilium.io/ConflictingClusterConfig", lost)
+        yield config.key, (no_node(config.key), *others)
+    for name, peer_config in objects.peer_configs.items():
+        idle = (
+            "" if objects.selected[name] else "spec.families selects no CiliumBGPAdvertisement; its peers get no route"
+        )
+        yield peer_config.key, (_problem(IDLE, idle),)
+    used = {each.name for pairs in objects.selected.values() for _, each in pairs}
+    for name, each in objects.advertisements.items():
+        idle = "; ".join(describe_idle_parts(each)) if name in used else "no CiliumBGPPeerConfig selects its labels"
+        yield each.key, (_problem(IDLE, idle),)
+    for override in objects.overrides.values():
+        yield override.key, (no_node(override.key, "no node of this name has all the instances and peers in it"),)
+
+
+def of_pool(silent: Collection[str], *, has_announcer: bool) -> Condition:
+    """Return whether a pool is announced. That is no error: a router may have a static route.
+
+    Args:
+        silent: Services with an address from the pool that no node is configured to announce.
+    """
+    if not has_announcer:
+        advice = "add a CiliumL2AnnouncementPolicy or BGP objects, or route the pool to the nodes"
+        return Condition(ANNOUNCED, False, "NothingAnnounces", f"nothing announces its addresses; {advice}")
+    if silent:
+        return Condition(ANNOUNCED, False, "ServicesLeftOut", f"nothing announces the address of {_name_some(silent)}")
+    return Condition(ANNOUNCED, True, "Announced")
+
+
+def _problem(kind: str, message: str) -> Condition:
+    reason = kind.partition("/")[2] if message else "AsExpected"
+    return Condition(kind, bool(message), reason, message, is_problem=bool(message))
+
+
+def _name_some(names: Collection[str]) -> str:
+    return ", ".join(nsmallest(MAX_NAMED, names)) + (" and others" if len(names) > MAX_NAMED else "")

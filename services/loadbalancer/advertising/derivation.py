@@ -1,0 +1,132 @@
+"""Updates the tables ``announcements`` and ``conditions`` incrementally.
+
+A changed node or Service costs one row. A changed L2 policy or BGP object recomputes all nodes.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS, AnnouncementSpec
+from cilia.contracts.announcements import Announcements, Condition, ServiceChoice
+from cilia.contracts.node_labels import NodeLabels, selectable_labels
+from cilia.contracts.service_objects import PoolSpec
+from cilia.contracts.services import Service
+from cilia.contracts.tables import Node
+from cilia.pace import Steps
+from cilia.spans import family_of
+from services.loadbalancer.advertising import conditions
+from services.loadbalancer.advertising.objects import Objects, Resolution
+from services.loadbalancer.state.catalog import Catalog, pool_with
+from services.loadbalancer.state.index import Index, assign
+
+
+class Changed(NamedTuple):
+    """Rows that changed; None marks a removed row."""
+
+    announcements: dict[str, Announcements | None]
+    conditions: dict[str, tuple[Condition, ...] | None]
+
+
+class Advertising:
+    """Both tables. The setters mark data as outdated, and ``settle`` recomputes it."""
+
+    def __init__(self, catalog: Catalog, services: Mapping[str, Service]) -> None:
+        self.specs: dict[str, AnnouncementSpec] = {}
+        self.conditions: dict[str, tuple[Condition, ...]] = {}
+        self._catalog, self._services = catalog, services
+        self._nodes: dict[str, Node] = {}
+        self._labels: dict[str, NodeLabels] = {}
+        self._objects = Objects({})
+        self._resolved: dict[str, Resolution] = {}
+        self._matches, self._conflicts = conditions.Nodes(), conditions.Nodes()
+        self._choices = Counter[tuple[ServiceChoice, int]]()
+        """Services and IP family -> number of rules on all nodes that announce them."""
+        self._silent = Index[str, str, bool]()
+        self._outdated_nodes: set[str] = set()
+        self._has_new_objects = self._has_new_pools = False
+
+    def set_node(self, name: str, node: Node | None) -> None:
+        """Record a changed node."""
+        assign(self._nodes, name, node)
+        self._outdated_nodes.add(name)
+
+    def set_labels(self, name: str, labels: NodeLabels | None) -> None:
+        """Record the changed labels of a Kubernetes Node."""
+        assign(self._labels, name, labels)
+        self._outdated_nodes.add(name)
+
+    def note_object(self, key: str) -> None:
+        """Record that an object of the catalog has changed."""
+        kind, found = key.partition("/")[0], self._catalog.objects.get(key)
+        self._has_new_pools |= kind == PoolSpec.kind
+        if kind in ANNOUNCEMENT_KINDS:
+            assign(self.specs, key, found.spec if found and isinstance(found.spec, AnnouncementSpec) else None)
+            self._has_new_objects = True
+
+    def settle(self, changed_services: Iterable[str]) -> Steps[Changed]:
+        """Bring both tables up to date."""
+        changed, choices = Changed({}, {}), set(self._choices)
+        if self._has_new_objects:
+            self._objects = Objects(self.specs)
+            self._outdated_nodes.update(self._nodes)
+        is_due = self._has_new_objects or self._has_new_pools
+        for name in sorted(self._outdated_nodes):
+            is_due |= self._derive_node(name, changed.announcements)
+            yield
+        if self._has_new_pools or choices != self._choices.keys():
+            self._silent.groups.clear()
+            changed_services, is_due = self._catalog.public, True
+        for name in changed_services:
+            is_due |= self._derive_service(name)
+            yield
+        if is_due:
+            self._derive_conditions(changed.conditions)
+        self._outdated_nodes, self._has_new_objects, self._has_new_pools = set(), False, False
+        return changed
+
+    def _resolve(self, node: Node) -> Resolution:
+        if damaged := min((key for key in self._catalog.damaged if key.startswith(ANNOUNCEMENT_KINDS)), default=""):
+            return Resolution(Announcements(unknown=f"{damaged} cannot be read; apply it again, or delete it"))
+        return self._objects.resolve(node, selectable_labels(node, self._labels.get(node.name)))
+
+    def _derive_node(self, name: str, changed: dict[str, Announcements | None]) -> bool:
+        """Recompute a node's row; return True if other objects apply to the node now."""
+        old = self._resolved.get(name, Resolution())
+        new = self._resolve(self._nodes[name]) if name in self._nodes else Resolution()
+        assign(self._resolved, name, None if new == Resolution() else new)
+        for each, value in ((old, None), (new, True)):
+            for key in each.matches:
+                self._matches.set(key, name, value)
+            for key in each.conflicts:
+                self._conflicts.set(key, name, value)
+        if old.row != new.row:
+            changed[name] = None if new.row == Announcements() else new.row
+            self._choices.update(_choices_of(new.row))
+            self._choices -= Counter(_choices_of(old.row))
+        return (old.matches, old.conflicts) != (new.matches, new.conflicts)
+
+    def _derive_service(self, name: str) -> bool:
+        """Find the pools in which a Service is not announced; return True if they changed."""
+        old, new = {pool for pool, names in self._silent.groups.items() if name in names}, set[str]()
+        if (service := self._services.get(name)) and service.balancer_ips:
+            silent = set(service.balancer_ips).difference(service.announced_ips)
+            for choice, family in self._choices:
+                silent -= {each for each in choice.addresses_of(name, service) if family_of(each) == family}
+            new = {pool.spec.name for each in silent if (pool := pool_with(self._catalog.pools.values(), each))}
+        for each in old ^ new:
+            self._silent.set(each, name, each in new or None)
+        return old != new
+
+    def _derive_conditions(self, changed: dict[str, tuple[Condition, ...] | None]) -> None:
+        new = dict(conditions.of_objects(self._objects, self._matches, self._conflicts))
+        has_rule = any(choice.balancer_ips for choice, _ in self._choices)
+        for name, (pool, *_) in self._catalog.pools.items():
+            new[pool.key] = (conditions.of_pool(self._silent[name], has_announcer=has_rule or pool.announces),)
+        changed.update((key, new.get(key)) for key in self.conditions | new if new.get(key) != self.conditions.get(key))
+        self.conditions = new
+
+
+def _choices_of(row: Announcements) -> Iterator[tuple[ServiceChoice, int]]:
+    yield from ((rule.services, family) for rule in row.l2 for family in (4, 6))
+    yield from ((export.services, export.family) for export in row.exports if export.services)
