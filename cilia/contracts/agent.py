@@ -381,3 +381,5 @@ class AgentStatus(Message, frozen=True):
     """The node's row of the connectivity matrix; None if it probes no other nodes."""
     docker_problems: tuple[str, ...] = ()
     """Problems of the Docker network driver on this machine, and of its containers."""
+    warnings: tuple[str, ...] = ()
+    """Problems that do not make the agent unready, such as a BGP session that is down."""

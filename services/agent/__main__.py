@@ -16,11 +16,13 @@ from cilia.lifecycle import run_service, stop_on_signals, supervise
 from cilia.metrics import Metrics
 from cilia.settings import RunningSettings
 from cilia.telemetry import open_telemetry
+from services.agent.announcements import AnnouncementsSubsystem
 from services.agent.announcer.subsystem import AnnouncerSubsystem
 from services.agent.api.docker import DockerSubsystem
 from services.agent.api.status import Status
 from services.agent.api.subsystem import ApiSubsystem
 from services.agent.balancer.subsystem import BalancerSubsystem
+from services.agent.bgp.subsystem import BgpSubsystem
 from services.agent.checks.subsystem import CheckSubsystem
 from services.agent.cni.deletions import Deletions
 from services.agent.cni.subsystem import CniSubsystem
@@ -162,7 +164,7 @@ async def open_subsystems(
     subsystems: list[Subsystem] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints]
     subsystems += [flows, cni, balancer, mesh, sockets, probes, events, health, *filter(None, [workloads])]
     subsystems.append(_close_with(stack, CheckSubsystem(config, node, balancer.directory, events.log)))
-    subsystems.append(AnnouncerSubsystem(config.cluster, kernel, bus, balancer.directory, events.log))
+    subsystems += _announcing_subsystems(config, kernel, bus, balancer, events)
     subsystems += [_close_with(stack, each) for each in _optional_subsystems(config, flows, events)]
     subsystems.append(docker := DockerSubsystem(node))
     status = _status(config, kernel, node, endpoints, cni, docker, health, subsystems)
@@ -205,6 +207,16 @@ def _measure(metrics: Metrics, kernel: Kernel, status: Status, subsystems: list[
     status.measure(metrics)
     entries = {name: read for subsystem in subsystems for name, read in subsystem.map_entries().items()}
     Pressure(kernel.objects, entries).measure(metrics)
+
+
+def _announcing_subsystems(
+    config: Config, kernel: Kernel, bus: Bus, balancer: BalancerSubsystem, events: EventSubsystem
+) -> list[Subsystem]:
+    announcements = AnnouncementsSubsystem(bus, config.node)
+    announcer = AnnouncerSubsystem(config.cluster, kernel, bus, balancer.directory, events.log)
+    bgp = BgpSubsystem(config, kernel, bus, balancer)
+    announcements.listeners += [announcer.follow, bgp.follow]
+    return [announcements, announcer, bgp]
 
 
 def _optional_subsystems(config: Config, flows: FlowSubsystem, events: EventSubsystem) -> Iterator[Subsystem]:

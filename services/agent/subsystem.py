@@ -37,6 +37,10 @@ class Subsystem:
         """Return why it can't do all of its work; empty texts count for nothing."""
         return ()
 
+    def warnings(self) -> Iterable[str]:
+        """Return problems that do not make the agent unready; empty texts are ignored."""
+        return ()
+
     def measure(self, metrics: Metrics) -> None:
         """Show its counters and gauges."""
 

@@ -22,6 +22,7 @@ from cilia.datapath.migration import OURS, SWITCHING
 from cilia.datapath.objects import NEXT
 from cilia.errors import Refused, Unavailable
 from cilia.lifecycle import run_service
+from services.agent.bgp.speaker import remove_bgp
 from services.agent.cni.installation import uninstall
 from services.agent.config import Config
 from services.agent.endpoint.records import PodRecords
@@ -88,6 +89,7 @@ def _tear_down(config: Config) -> None:
     endpoints = Path(config.state_directory) / "endpoints"
     records = PodRecords(endpoints)
     links = [*(pod.host_interface for pod in records.load()), *map(host_interface, records.lost)]
+    remove_bgp(config.state_directory)
     drop_all_links(Path(config.pin_directory))
     with TrafficControl() as control:
         drop_filters(control)

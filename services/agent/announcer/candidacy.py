@@ -1,10 +1,12 @@
 """Computes the Service addresses that this node is eligible to announce. No I/O."""
 
+import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
+from cilia.contracts.announcements import L2Rule
 from cilia.contracts.services import BackendState
 from services.agent.address import parse_packed
 from services.agent.balancer.directory import ServiceView
@@ -12,31 +14,54 @@ from services.agent.balancer.directory import ServiceView
 SERVING: Final = (BackendState.ACTIVE, BackendState.TERMINATING)
 
 
+def applies_to(rule: L2Rule, interface: str) -> bool:
+    """Return True if a rule announces on an interface. As in Cilium, patterns are not anchored."""
+    with suppress(re.error):
+        return not rule.interfaces or any(re.search(pattern, interface) for pattern in rule.interfaces)
+    return False
+
+
 class Candidacy:
-    """Votes of the services that share an address: it takes one for this node, and none against."""
+    """The addresses that this node may announce on one uplink.
+
+    Services that share an address vote. The node needs one vote for it, and none against it.
+    """
 
     def __init__(self, node: str) -> None:
         self._node = node
         self._votes = Counter[tuple[bytes, bool]]()
+        self._rules: tuple[L2Rule, ...] = ()
         self.addresses: set[bytes] = set()
 
-    def follow(self, before: ServiceView | None, after: ServiceView | None) -> set[bytes]:
-        """Take a change of a service; return the addresses that came or went by it."""
+    def follow(self, before: ServiceView | None, after: ServiceView | None, name: str = "") -> set[bytes]:
+        """Take a change of a Service; return the addresses that were added or removed."""
+        return self._decide(self._count(name, before, -1) | self._count(name, after, 1))
+
+    def recount(self, rules: tuple[L2Rule, ...], views: Mapping[str, ServiceView]) -> set[bytes]:
+        """Take the uplink's L2 rules; return the addresses that were added or removed."""
+        self._rules = rules
+        self._votes.clear()
+        return self._decide(self.addresses.union(*(self._count(name, view, 1) for name, view in views.items())))
+
+    def _count(self, name: str, view: ServiceView | None, step: int) -> set[bytes]:
         touched = set()
-        for view, step in ((before, -1), (after, 1)):
-            for vote in self._votes_of(view) if view else ():
-                touched.add(vote[0])
-                self._votes[vote] += step
-                if not self._votes[vote]:
-                    del self._votes[vote]
+        for vote in self._votes_of(name, view) if view else ():
+            touched.add(vote[0])
+            self._votes[vote] += step
+            if not self._votes[vote]:
+                del self._votes[vote]
+        return touched
+
+    def _decide(self, touched: set[bytes]) -> set[bytes]:
         wanted = {address for address in touched if self._votes[address, True] and not self._votes[address, False]}
         changed = wanted ^ (touched & self.addresses)
         self.addresses ^= changed
         return changed
 
-    def _votes_of(self, view: ServiceView) -> Iterator[tuple[bytes, bool]]:
+    def _votes_of(self, name: str, view: ServiceView) -> Iterator[tuple[bytes, bool]]:
         """Yield a vote for each address, but none under the policy Local if no node serves."""
-        for address in view.service.announced_ips:
+        selected = (address for rule in self._rules for address in rule.services.addresses_of(name, view.service))
+        for address in {*view.service.announced_ips, *selected}:
             nodes = _serving_nodes(view, ":" in address) if view.service.balancing.external_local else {self._node}
             if nodes:
                 with suppress(OSError, ValueError):  # the balancer tells of rows that can't be read

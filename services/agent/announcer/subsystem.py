@@ -1,6 +1,7 @@
 """L2 announcement subsystem: runs a speaker per uplink while the node may announce an address."""
 
 import asyncio
+import socket
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from itertools import islice
@@ -8,11 +9,12 @@ from typing import Final, TypeVar
 
 from cilia.bus import Bus
 from cilia.contracts.agent_events import AgentEventKind
+from cilia.contracts.announcements import Announcements, L2Rule
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from cilia.notify import Wakeup
 from services.agent.address import text, unpacked
-from services.agent.announcer.candidacy import Candidacy
+from services.agent.announcer.candidacy import Candidacy, applies_to
 from services.agent.announcer.neighbours import solicited_group
 from services.agent.announcer.rank import Candidate, Contact, Standing, candidate_id
 from services.agent.announcer.sockets import LinkSockets
@@ -39,13 +41,18 @@ class AnnouncerSubsystem(Subsystem):
 
     def __init__(self, cluster: str, kernel: Kernel, bus: Bus, directory: ServiceDirectory, events: EventLog) -> None:
         self._cluster, self._kernel, self._bus, self._events = cluster, kernel, bus, events
-        self._candidacy, self._contact = Candidacy(events.node), Contact()
+        self._directory, self._contact = directory, Contact()
+        self._rules: tuple[L2Rule, ...] = ()
+        self._applied: dict[int, tuple[str, tuple[L2Rule, ...]]] = {}
+        """Each current uplink -> its name and its rules."""
+        self._candidacies: dict[int, Candidacy] = {}
         self._uplinks = KeyedLoops(self._attend)
         self._speakers: dict[int, Speaker] = {}
         self._errors: dict[int, str] = {}
         self._attended: tuple[int, ...] = ()
-        directory.listeners.append(self._follow)
-        kernel.host.listeners.append(self._choose_uplinks)
+        directory.listeners.append(self._follow_service)
+        kernel.host.listeners.append(self._apply_rules)
+        self._apply_rules()
 
     def loops(self) -> dict[str, Loop]:
         """Return the loop of all uplinks."""
@@ -63,14 +70,44 @@ class AnnouncerSubsystem(Subsystem):
             lambda: sum(len(each.held) for each in self._speakers.values()),
         )
 
-    def _follow(self, _name: str, before: ServiceView | None, after: ServiceView | None) -> None:
-        if changed := self._candidacy.follow(before, after):
-            for speaker in self._speakers.values():
-                speaker.review(changed)
-            self._choose_uplinks()
+    def warnings(self) -> Iterable[str]:
+        """Return the L2 policies that match no uplink."""
+        names = [name for name, _ in self._applied.values()]
+        for rule in self._rules:
+            if not any(applies_to(rule, name) for name in names):
+                yield (
+                    f"CiliumL2AnnouncementPolicy {rule.name}: spec.interfaces matches no uplink ({', '.join(names)}); "
+                    "change it, or add the interface to the agent's setting 'uplinks'"
+                )
+
+    def follow(self, row: Announcements) -> None:
+        """Take the node's new L2 rules."""
+        self._rules = row.l2
+        self._apply_rules()
+
+    def _apply_rules(self) -> None:
+        former, self._applied = self._applied, {}
+        for uplink in self._kernel.devices.uplinks:
+            name = _name_of(uplink) if self._rules else ""
+            rules = tuple(rule for rule in self._rules if applies_to(rule, name))
+            self._applied[uplink] = name, rules
+            if former.get(uplink) != (name, rules):
+                candidacy = self._candidacies.setdefault(uplink, Candidacy(self._events.node))
+                self._review(uplink, candidacy.recount(rules, self._directory.views))
+        self._choose_uplinks()
+
+    def _follow_service(self, name: str, before: ServiceView | None, after: ServiceView | None) -> None:
+        for uplink in self._applied:
+            if changed := self._candidacies[uplink].follow(before, after, name):
+                self._review(uplink, changed)
+                self._choose_uplinks()
+
+    def _review(self, uplink: int, changed: set[bytes]) -> None:
+        if uplink in self._speakers:
+            self._speakers[uplink].review(changed)
 
     def _choose_uplinks(self) -> None:
-        wanted = self._kernel.devices.uplinks if self._candidacy.addresses else ()
+        wanted = tuple(uplink for uplink in self._applied if self._candidacies[uplink].addresses)
         for uplink in {*self._attended, *wanted}:
             self._uplinks.set(uplink, is_wanted=uplink in wanted)
         self._attended = wanted
@@ -79,7 +116,9 @@ class AnnouncerSubsystem(Subsystem):
         sockets = await self._insist(uplink, partial(self._kernel.links.run, LinkSockets, uplink))
         own, changed = Candidate(candidate_id(self._cluster, self._events.node, sockets.name)), Wakeup()
         tell = partial(self._note, sockets.name, changed)
-        speaker = self._speakers[uplink] = Speaker(sockets, own, self._candidacy.addresses, self._standing, tell)
+        speaker = self._speakers[uplink] = Speaker(
+            sockets, own, self._candidacies[uplink].addresses, self._standing, tell
+        )
         try:
             with self._kernel.notices(Subject.LINKS) as notices:
                 async with asyncio.TaskGroup() as group:
@@ -116,3 +155,10 @@ class AnnouncerSubsystem(Subsystem):
         for kind, addresses in ((AgentEventKind.ADDRESS_GAINED, gained), (AgentEventKind.ADDRESS_LOST, lost)):
             for address in islice(addresses, MAX_NOTED):
                 self._events.add(kind, text(unpacked(address)), detail=f"on {device}")
+
+
+def _name_of(uplink: int) -> str:
+    try:
+        return socket.if_indextoname(uplink)
+    except OSError:
+        return ""

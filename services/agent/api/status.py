@@ -93,6 +93,7 @@ class Status:
             settings=self.settings.digest,
             unprotected_containers=self._unprotected()[:MAX_NAMED],
             docker_problems=self._docker_problems()[:MAX_NAMED],
+            warnings=tuple(text for each in self._subsystems for text in each.warnings() if text)[:MAX_NAMED],
             health=self._health(),
             ailment=self.degraded(),
             endpoints_audited=sum(pod.audit for pod in self._endpoints.endpoints),

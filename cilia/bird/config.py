@@ -1,0 +1,137 @@
+"""Renders BIRD's configuration. No I/O.
+
+The agent keeps the prefixes to advertise in a kernel routing table that no rule uses. A route's
+metric identifies its *class*: which peers get it, and with which attributes. The configuration
+therefore changes only with the sessions and classes.
+
+Names from objects appear only as digests. Addresses are parsed and printed again. BIRD has no
+escapes in strings, so a password or interface name that it cannot quote is refused.
+"""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from hashlib import blake2b
+from ipaddress import IPv4Address, ip_address
+from typing import Final, NamedTuple
+
+from cilia.bird.speaker import BASE_CONFIG
+from cilia.contracts.announcements import Attributes, Peering
+from cilia.spans import family_of
+
+KERNEL_TABLE: Final = 3098
+SCAN_SECONDS: Final = 5
+"""Interval of BIRD's scans, which find the changes that overflowed its netlink socket."""
+SPARE_PORT: Final = 10179
+"""BIRD always listens. Without ``localPort`` it does so here, and leaves port 179 to the host."""
+
+RouteClass = tuple[tuple[str, Attributes], ...]
+"""Names of peer configs, sorted, each with the attributes that its peers get."""
+
+
+class Session(NamedTuple):
+    """A peering whose addresses are resolved, with the values that only the node knows."""
+
+    peering: Peering
+    password: str = ""
+    interface: str = ""
+    """Interface of a directly connected peer; empty for a peer that is reached by routing."""
+    other_next_hop: str = ""
+    """The node's address in the IP family that the session itself does not use."""
+
+
+def is_quotable(text: str) -> bool:
+    """Return True if the text can be a string in the configuration, and a TCP MD5 key."""
+    return re.fullmatch(r"[ !#-~]{1,80}", text) is not None
+
+
+def protocol_name(instance: str, peer: str) -> str:
+    """Return the name of a session in BIRD."""
+    return "peer_" + blake2b(f"{instance}\n{peer}".encode(), digest_size=8).hexdigest()
+
+
+def render_config(sessions: Sequence[Session], classes: Mapping[int, RouteClass]) -> str:
+    """Return the configuration for the sessions and the classes, which are keyed by metric.
+
+    Raises:
+        ValueError: An address is not valid, or a text cannot be quoted.
+    """
+    lines = [BASE_CONFIG]
+    for family in sorted({family for each in sessions for family in each.peering.options.families}):
+        source = f"kernel table {KERNEL_TABLE}; learn; scan time {SCAN_SECONDS};"
+        lines.append(f"protocol kernel routes{family:d} {{ {source} ipv{family:d} {{ import all; export none; }}; }}")
+    if any(each.peering.options.bfd for each in sessions):
+        lines.append("protocol bfd { }")
+    for session in sessions:
+        name = protocol_name(session.peering.instance, session.peering.name)
+        lines += (f"filter to_{name} {{", *(f"  {line}" for line in _filter(session.peering, classes)), "}")
+        body = (*_ends(session), *_options(session), *_channels(session, f"to_{name}"))
+        lines += (f"protocol bgp {name} {{", *(f"  {line};" for line in body), "}")
+    return "\n".join(lines) + "\n"
+
+
+def _address(text: str) -> str:
+    return str(ip_address(ip_address(text).packed))  # without a zone, which may hold any text
+
+
+def _quote(text: str) -> str:
+    if not is_quotable(text):
+        raise ValueError("a password or interface name has characters that BIRD cannot quote")
+    return f'"{text}"'
+
+
+def _is_internal(peering: Peering) -> bool:
+    return peering.local_asn == peering.peer_asn
+
+
+def _filter(peering: Peering, classes: Mapping[int, RouteClass]) -> Iterator[str]:
+    for metric, route_class in sorted(classes.items()):
+        if (attributes := dict(route_class).get(peering.peer_config)) is None:
+            continue
+        steps = ["bgp_origin = ORIGIN_IGP;"]
+        for numbers in attributes.communities:
+            name = "bgp_large_community" if len(numbers) == 3 else "bgp_community"
+            steps.append(f"{name}.add(({', '.join(f'{number:d}' for number in numbers)}));")
+        if attributes.local_preference >= 0 and _is_internal(peering):
+            steps.append(f"bgp_local_pref = {attributes.local_preference:d};")
+        yield f"if krt_metric = {metric:d} then {{ {' '.join(steps)} accept; }}"
+    yield "reject;"
+
+
+def _ends(session: Session) -> Iterator[str]:
+    peering = session.peering
+    local = f"{_address(peering.local_address)} " if peering.local_address else ""
+    remote_as = f"as {peering.peer_asn:d}" if peering.peer_asn else "external"
+    yield f"router id {IPv4Address(peering.router_id)}"
+    yield f"local {local}port {peering.local_port or SPARE_PORT:d} as {peering.local_asn:d}"
+    yield f"neighbor {_address(peering.address)} port {peering.options.port:d} {remote_as}"
+    if session.interface:
+        yield f"interface {_quote(session.interface)}"
+        yield "direct"
+    else:
+        yield f"multihop {255 if _is_internal(peering) else peering.options.multihop:d}"
+
+
+def _options(session: Session) -> Iterator[str]:
+    options = session.peering.options
+    yield f"hold time {options.hold_seconds:d}"
+    yield f"keepalive time {options.keepalive_seconds:d}"
+    yield f"connect retry time {options.connect_retry_seconds:d}"
+    yield "connect delay time 1"
+    yield "error wait time 1, 16"  # the default is 1 to 5 minutes
+    yield "interpret communities off"  # no-export is meant for the peer
+    yield "long lived graceful restart off"
+    yield f"graceful restart {'on' if options.restart_seconds else 'off'}"
+    if options.restart_seconds:
+        yield f"graceful restart time {options.restart_seconds:d}"
+    if session.password:
+        yield f"password {_quote(session.password)}"
+    if options.bfd:
+        yield f"bfd {{ interval {options.bfd.interval_ms:d} ms; multiplier {options.bfd.multiplier:d}; }}"
+
+
+def _channels(session: Session, export_filter: str) -> Iterator[str]:
+    for family in session.peering.options.families:
+        next_hop = "next hop self;"
+        if family != family_of(session.peering.address) and session.other_next_hop:
+            next_hop += f" next hop address {_address(session.other_next_hop)};"
+        yield f"ipv{family:d} {{ import none; export filter {export_filter}; {next_hop} }}"

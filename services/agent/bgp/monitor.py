@@ -1,0 +1,113 @@
+"""Reports the state of the node's BGP sessions, as the speaker sees it."""
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cilia.bird.config import Session, protocol_name
+from cilia.bird.control import CommandRefused, SessionState, parse_bfd, parse_routes, parse_sessions, run_command
+from cilia.contracts.announcements import Peering
+from cilia.contracts.bgp import ESTABLISHED, BgpPeer, BgpPeers, BgpRoute, BgpRoutes, ListBgpRoutes
+from cilia.contracts.messages import Empty
+from cilia.errors import Unavailable
+from cilia.metrics import Metrics
+
+PAGE_ROUTES: Final = 2500
+LIST_SECONDS: Final = 10.0
+
+
+class Monitor:
+    """Queries the speaker.
+
+    Attributes:
+        sessions: Each peering -> its session, or why it has none.
+    """
+
+    def __init__(self, node: str, directory: Path) -> None:
+        self.sessions: Mapping[Peering, Session | str] = {}
+        self._node, self._directory = node, directory
+        self._peers: tuple[BgpPeer, ...] = ()
+
+    async def read_peers(self, _: Empty | None = None) -> BgpPeers:
+        """Return the sessions, and keep them for the status and the metrics."""
+        states, bfd = dict[str, SessionState](), dict[str, str]()
+        absent = SessionState("unconfigured", error="the speaker has not loaded this session")
+        try:
+            if self.sessions:
+                states = parse_sessions(await run_command(self._directory, "show protocols all"))
+            if any(each.options.bfd for each in self.sessions):
+                with suppress(CommandRefused):  # no session with BFD is configured
+                    bfd = parse_bfd(await run_command(self._directory, "show bfd sessions"))
+        except (Unavailable, CommandRefused) as error:
+            absent = SessionState("unknown", error=str(error))
+        self._peers = tuple(
+            self._describe(peering, SessionState("unconfigured", error=session), bfd)
+            if isinstance(session, str)
+            else self._describe(session.peering, states.get(protocol_name(peering.instance, peering.name), absent), bfd)
+            for peering, session in self.sessions.items()
+        )
+        return BgpPeers(self._peers)
+
+    async def read_routes(self, request: ListBgpRoutes) -> BgpRoutes:
+        """Return one page of the routes that a peer gets.
+
+        Raises:
+            Unavailable: The speaker does not respond, or has no such session.
+        """
+        command = f"show route export {protocol_name(request.instance, request.peer)} all"
+        try:
+            output = await run_command(self._directory, command, LIST_SECONDS)
+        except CommandRefused as error:
+            raise Unavailable(f"the BGP session with {request.peer!r}", str(error)) from error
+        found = await asyncio.to_thread(
+            lambda: sorted(each for each in parse_routes(output) if each[0] > request.after)
+        )
+        routes = tuple(BgpRoute(self._node, request.peer, *each) for each in found[:PAGE_ROUTES])
+        return BgpRoutes(routes, has_more=len(found) > PAGE_ROUTES)
+
+    def warnings(self) -> Iterator[str]:
+        """Yield a sentence for each session that is not fully up."""
+        for each in self._peers:
+            if each.state != ESTABLISHED:
+                yield f"the BGP session with {each.name} is not established: {each.error or f'it is {each.state}'}"
+            elif each.bfd not in ("", "up"):
+                yield f"BFD with {each.name} is {each.bfd}; check that the peer has BFD turned on"
+
+    def measure(self, metrics: Metrics) -> None:
+        """Register the gauges of the sessions."""
+        metrics.gauges(
+            "cilia_bgp_session_up",
+            "1 while a BGP session is established",
+            lambda: [(_labels(each), int(each.state == ESTABLISHED)) for each in self._peers],
+        )
+        metrics.gauges(
+            "cilia_bgp_routes_advertised",
+            "routes advertised to a BGP peer",
+            lambda: [(_labels(each), each.advertised) for each in self._peers],
+        )
+        metrics.gauges(
+            "cilia_bgp_bfd_up",
+            "1 while the BFD session with a BGP peer is up",
+            lambda: [(_labels(each), int(each.bfd == "up")) for each in self._peers if each.bfd],
+        )
+
+    def _describe(self, peering: Peering, state: SessionState, bfd: Mapping[str, str]) -> BgpPeer:
+        return BgpPeer(
+            self._node,
+            peering.instance,
+            peering.name,
+            peering.address,
+            peering.local_asn,
+            peering.peer_asn,
+            state.state,
+            since_ns=state.since_seconds * 10**9,
+            advertised=state.exported,
+            bfd=bfd.get(peering.address, "down") if peering.options.bfd else "",
+            error="" if state.state == ESTABLISHED else state.error,
+        )
+
+
+def _labels(peer: BgpPeer) -> dict[str, str]:
+    return {"bgp_instance": peer.instance, "peer": peer.name}
