@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from cilia.contracts import services
+from cilia.contracts.announcements import ANNOUNCEMENTS, CONDITIONS
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
@@ -39,7 +40,7 @@ TABLES: Final[Mapping[str, tuple[Table[Any, Any], ...]]] = {
     "policy": (POLICIES, RESOLVED),
     "recorder": (),
     "operator": (FINDINGS,),
-    "loadbalancer": (services.SERVICES, services.BACKENDS),
+    "loadbalancer": (services.SERVICES, services.BACKENDS, ANNOUNCEMENTS, CONDITIONS),
     "kubernetes": (WORKLOADS, MACHINES),
     "mesh": (CLUSTERS, REMOTE_NODES),
 }
@@ -50,7 +51,7 @@ _READ_BY_AGENTS: Final = (
     *(NODES, POOLS, PREFIXES, ADDRESSES, RESOLVED),
     *(services.SERVICES, services.BACKENDS, CLUSTERS, REMOTE_NODES),
 )
-_BY_NODE: Final = (ENDPOINTS, WORKLOADS, MACHINES)
+_BY_NODE: Final = (ENDPOINTS, WORKLOADS, MACHINES, ANNOUNCEMENTS)
 """Tables of which an agent reads its own node's shard."""
 
 
@@ -139,6 +140,7 @@ def of_agent(subjects: Subjects, node: NodeName) -> Permissions:
         publish=(
             *(f"{subjects.request(service)}.{node}" for service in ("ipam", "identity", "recorder")),
             f"{subjects.request('loadbalancer', 'health')}.{node}",
+            f"{subjects.request('kubernetes', 'bgp-passwords')}.{node}",
             subjects.request("policy", "known"),
             subjects.request("policy", "names"),
             subjects.request("policy", "isolation"),
@@ -247,6 +249,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
             *asked,
             *(subjects.request("hubble", call) for call in ("flows", "status", "settings-get")),
             subjects.node(NodeName("*"), "flow-status"),
+            *(subjects.node(NodeName("*"), call) for call in ("bgp-peers", "bgp-routes")),
             subjects.request("identity", "locate"),
             subjects.request("ipam", "usage"),
             subjects.request("recorder", "flows"),
