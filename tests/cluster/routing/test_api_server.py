@@ -79,7 +79,10 @@ async def test_the_entity_matches_the_server_in_each_place_and_across_restarts(
             server = peers.others()[place]
             await move_server(shared, peers, place)
             assert is_explained_as_allowed(policies, server.ipv4)
-            assert server.ipv4 in policies.cilia("observe", "--identity", "kube-apiserver", "-o", "json").stdout
+            assert (
+                server.ipv4
+                in policies.cilia("observe", "--last", "100", "--identity", "kube-apiserver", "-o", "json").stdout
+            )
             async with steady_udp(peers.client, server.ipv4, PORT, per_second=100) as tally:
                 cidr = CILIUM % ("cidr", f"egress: [{{toCIDR: [{server.ipv4}/32]}}]")
                 await asyncio.to_thread(policies.apply, cidr)
