@@ -7,16 +7,13 @@ import os
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
 
 from cilia.localcluster.layout import netns_path
 from laboratory.kubernetes.apiserver import server_command
 from laboratory.kubernetes.cluster import KubernetesCluster
-from laboratory.kubernetes.control_plane import ETCD_FOR_NODES, START_SECONDS
+from laboratory.kubernetes.control_plane import ETCD_FOR_NODES, PORT, START_SECONDS
 from laboratory.kubernetes.daemon import Daemon
 from laboratory.wait import block_until
-
-PORT: Final = 6444
 
 
 class MovingServer:
@@ -26,8 +23,12 @@ class MovingServer:
         self._cluster = cluster
         self.daemons: list[Daemon] = []
 
-    def move(self, namespace: str, address: str) -> None:
-        """Start a server, wait until the Service lists it, and stop the previous one gracefully."""
+    def move(self, network: str, address: str) -> None:
+        """Start a server, wait until the Service lists it, and stop the previous one gracefully.
+
+        Args:
+            network: A network namespace other than the hub's, where the port is taken.
+        """
         options = {
             "etcd-servers": ETCD_FOR_NODES,
             "advertise-address": address,
@@ -37,7 +38,7 @@ class MovingServer:
         new = Daemon(self._cluster.directory, f"apiserver-{len(self.daemons)}")
         self.daemons.append(new)
         command = server_command(self._cluster.control_plane.credentials, options)
-        new.start(["nsenter", f"--net={netns_path(namespace)}", *command])
+        new.start(["nsenter", f"--net={netns_path(network)}", *command])
         block_until(lambda: self._is_listed(address), seconds=START_SECONDS)
         if len(self.daemons) > 1:
             old = self.daemons[-2]
@@ -48,9 +49,9 @@ class MovingServer:
 
     def _is_listed(self, address: str) -> bool:
         self.daemons[-1].check()
-        path = "jsonpath={.ports[*].port} {.endpoints[*].addresses[0]}"
+        path = "jsonpath={.endpoints[*].addresses[0]}"
         listed = self._cluster.kubectl("get", "-n", "default", "endpointslice/kubernetes", "-o", path)
-        return {str(PORT), address} <= set(listed.split())
+        return address in listed.split()
 
 
 @contextmanager

@@ -10,7 +10,8 @@ import pytest
 from cilia.localcluster.layout import HUB_ADDRESS
 from cilia.localcluster.machine import Machine
 from laboratory.kubernetes.cluster import KubernetesCluster
-from laboratory.kubernetes.moving_server import PORT, moving_server
+from laboratory.kubernetes.control_plane import PORT
+from laboratory.kubernetes.moving_server import moving_server
 from laboratory.wait import block_until
 from tests.kubernetes.scenarios.manifests import manifest, pod
 from tests.kubernetes.scenarios.namespace import SECONDS, Namespace
@@ -64,15 +65,15 @@ def test_a_node_is_selected_by_any_label_and_by_an_ip_block(cluster: KubernetesC
 
 
 def test_isolated_pods_lose_no_request_while_the_api_server_moves(
-    cluster: KubernetesCluster, namespace: Namespace, report: Callable[[str], None]
+    cluster: KubernetesCluster, namespace: Namespace, world: Machine, report: Callable[[str], None]
 ) -> None:
     """The server moves from outside to each node, so each pod meets it in all three places."""
     allow_only(namespace, toEntities=["kube-apiserver"])
     clients = namespace.start(*(pod(f"on-{node.name}", node.name) for node in cluster.nodes))
     with moving_server(cluster) as server:
-        server.move(cluster.layout.hub, str(HUB_ADDRESS))
-        block_until(lambda: f"{HUB_ADDRESS}:{PORT}" in cluster.cilia("service", "get", "default/kubernetes"))
-        assert all(connects(client, str(HUB_ADDRESS), PORT) for client in clients)
+        server.move(world.network, world.ipv4)
+        block_until(lambda: f"{HUB_ADDRESS}:{PORT}" not in cluster.cilia("service", "get", "default/kubernetes"))
+        assert all(connects(client, world.ipv4, PORT) for client in clients)
         with steady_api_requests(cluster, clients) as versions:
             for node in cluster.nodes:
                 assert not any(node.name in nodes_reached(cluster, client) for client in clients)
