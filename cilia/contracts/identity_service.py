@@ -2,7 +2,7 @@
 
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
 from cilia.contracts.messages import Message, NodeMessage
-from cilia.contracts.node_addresses import Criterion
+from cilia.contracts.node_addresses import CriterionKind
 from cilia.contracts.tables import Endpoint
 
 
@@ -32,7 +32,7 @@ class AllocatePrefixes(Message, frozen=True):
     """
 
     prefixes: tuple[str, ...]
-    node_criteria: tuple[Criterion, ...] = ()
+    node_criteria: tuple[tuple[CriterionKind, str], ...] = ()
     """Criteria by which the policy distinguishes nodes. The response waits for their labels."""
 
 

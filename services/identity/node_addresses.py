@@ -60,7 +60,7 @@ class NodeAddresses:
 
     def put_node(self, name: str, row: Node | None) -> None:
         """Apply a node's row, or its removal."""
-        old, new = self._members.get(name), row and _member(row)
+        old, new = self._members.get(name), None if row is None else _member(row)
         affected = {address for each in (old, new) if each for address in each.addresses}
         if new:
             self._members[name] = new
@@ -143,7 +143,7 @@ class NodeAddresses:
 
     def _owner(self, address: str) -> _Member | None:
         """Return the one node that has an address; None if several do, as with Docker's bridge."""
-        names = self._registered.get(address) or self._claims.get(address, ())
+        names = self._registered.get(address) or self._claims.get(address) or set()
         return self._members[next(iter(names))] if len(names) == 1 else None
 
     def _mark_nodes_at(self, address: str) -> None:
@@ -154,7 +154,7 @@ class NodeAddresses:
     def _within(self, cidr: str) -> list[str]:
         prefix = parse_prefix(cidr)
         first = bisect_left(self._sorted, _position(cidr), key=_position)
-        return self._sorted[first : bisect_right(self._sorted, (prefix.version, int(prefix[-1])), key=_position)]
+        return self._sorted[first : bisect_right(self._sorted, (int(prefix.version), int(prefix[-1])), key=_position)]
 
 
 def _member(row: Node) -> _Member:

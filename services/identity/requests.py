@@ -49,6 +49,7 @@ from cilia.contracts.names import (
     is_subdomain,
     is_text,
 )
+from cilia.contracts.node_addresses import Criterion
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Op, Txn, put
@@ -154,7 +155,7 @@ class Requests:
         """Have identities for prefixes that a policy is about to name."""
         wanted = sorted(map(prefix_labels, request.prefixes))
         reserved = await asyncio.gather(*map(self.cidrs.reserve, wanted))  # at once: together they are few requests
-        of_nodes = await reserve_criteria(self.etcd, self.keys, self.cache, request.node_criteria)
+        of_nodes = await reserve_criteria(self.etcd, self.keys, self.cache, map(Criterion._make, request.node_criteria))
         return Revised(max([of_nodes, *(revision for _, revision in reserved)]))
 
     async def release(self, request: ReleaseIdentity) -> Revised:

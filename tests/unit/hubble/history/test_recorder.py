@@ -37,6 +37,7 @@ ROWS: dict[str, dict[Any, Any]] = {
     "identities": {300: IdentityRow(LABELS)},
     "endpoints": {EndpointKey(NODE, DB.id): DB},
     "nodes": {NODE: Node(NODE, "192.0.2.1")},
+    "prefixes": {},
 }
 
 

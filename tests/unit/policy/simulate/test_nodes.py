@@ -2,14 +2,18 @@
 
 import pytest
 
-from cilia.contracts.explanations import PeerSelector
+from cilia.contracts.explanations import ExplainFlow, PeerSelector
 from cilia.contracts.flows import RecordedPeer
+from cilia.contracts.ids import EndpointId, Identity, NodeName
+from cilia.contracts.tables import Endpoint, EndpointKey, IdentityRow, Node, PolicyObject, PrefixRow
 from cilia.policy.explain.judgement import Judge
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import find_parties
+from cilia.policy.language.parse import parse_policies
 from cilia.policy.observed.judge import FlowJudge
 from cilia.policy.simulate.cluster import DescribedCluster, build_cluster
 from cilia.policy.simulate.description import BadDescription, read_description
+from cilia.policy.stored.state import StoredState
 
 OWN, OWN6, SECOND, THIRD, OUTSIDE = "192.0.2.1", "2001:db8::1", "192.0.2.2", "192.0.2.3", "203.0.113.9"
 PEERS = {OWN, OWN6, SECOND, THIRD, OUTSIDE}
@@ -98,3 +102,21 @@ def test_node_selectors_match_the_host_name_of_other_nodes(condition: str, selec
 def test_an_invalid_description_is_refused_with_its_field_and_value(text: str, reason: str) -> None:
     with pytest.raises(BadDescription, match=reason):
         build_cluster(read_description(text, "test"))
+
+
+@pytest.mark.parametrize("server", [OWN, SECOND, OUTSIDE])
+def test_a_past_verdict_uses_the_recorded_prefixes_table(server: str) -> None:
+    (policy,) = parse_policies(text := CILIUM % "egress: [{toEntities: [kube-apiserver]}]")
+    description = read_description(f"{CLUSTER}kube_apiserver_addresses: [{server}]", "test")
+    cluster = build_cluster(description, more_policies=text)
+    pod = Endpoint(NodeName("n1"), EndpointId(1), cluster.find("client").identity, "", "", "default", "client")
+    party = cluster.find(server)
+    state = StoredState(
+        {policy.key: PolicyObject("CiliumNetworkPolicy", "default", "p", policy.document)},
+        {number: IdentityRow(tuple(map(str, labels))) for number, labels in cluster.engine.labels.items()},
+        {EndpointKey(pod.node, pod.id): pod},
+        {NodeName(each.name): Node(NodeName(each.name), each.addresses[0]) for each in description.nodes},
+        {f"{server}/32": PrefixRow(party.identity, party.host or Identity(0), is_api_server=True)},
+    )
+    flows = {peer: ExplainFlow(PeerSelector("default/client"), PeerSelector(peer), "443/TCP") for peer in PEERS}
+    assert {peer for peer, flow in flows.items() if state.explain(flow, cluster.engine.options).allowed} == {server}
