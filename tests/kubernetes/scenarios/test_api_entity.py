@@ -83,6 +83,6 @@ def test_isolated_pods_lose_no_request_while_the_api_server_moves(
             block_until(lambda: all(nodes_reached(cluster, client) == last for client in clients), seconds=SECONDS)
         assert versions
         drops = cluster.cilia(
-            "observe", "-n", namespace.name, "--verdict", "DROPPED", "--port", str(PORT), "-o", "json"
+            "observe", "--last", "100", "-n", namespace.name, "--verdict", "DROPPED", "--port", str(PORT), "-o", "json"
         )
         report(f"{len(versions)} requests, none lost; {len(drops.splitlines())} packets to an API server denied")
