@@ -172,6 +172,22 @@ services:
     environment: {<<: *environment, CILIA_NODE: node3}
     volumes: ["pins3:/sys/fs/bpf", "state3:/var/lib/cilia", *pods, *cgroups, {<<: *tls, volume: {subpath: agent.node3}}]
 
+  # The profile `bgp`: a BGP speaker on each node (docs/services/bgp.md).
+  bgp1:
+    <<: &speaker
+      <<: *container
+      image: cilia
+      pull_policy: never
+      profiles: [bgp]
+      command: cilia bgp speaker
+      user: root
+      cap_add: [NET_BIND_SERVICE, NET_RAW]
+      stop_signal: SIGKILL  # SIGTERM would withdraw all routes, despite graceful restart
+    network_mode: service:node1
+    volumes: ["state1:/var/lib/cilia"]
+  bgp2: {<<: *speaker, network_mode: "service:node2", volumes: ["state2:/var/lib/cilia"]}
+  bgp3: {<<: *speaker, network_mode: "service:node3", volumes: ["state3:/var/lib/cilia"]}
+
   frontend:
     <<: &example
       <<: *container

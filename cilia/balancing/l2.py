@@ -33,7 +33,7 @@ def _read_pattern(at: Field) -> str:
     text = at.text()
     if len(text) > MAX_PATTERN_LENGTH:
         at.refuse(f"has more than {MAX_PATTERN_LENGTH} characters")
-    if re.search(r"\)[*+{]", text) or max(sum(map(text.count, "*+{")), text.count("(")) > MAX_REPEATS:
+    if re.search(r"\)[*+{]", text) or max(len(re.findall(r"(?<!\()[*+?{]", text)), text.count("(")) > MAX_REPEATS:
         at.refuse(f"is too complex: repeat no group, and use at most {MAX_REPEATS} repetitions; list more patterns")
     try:
         with warnings.catch_warnings(action="error"):  # such as for [[:digit:]]

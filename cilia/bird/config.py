@@ -12,15 +12,18 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from hashlib import blake2b
 from ipaddress import IPv4Address, ip_address
+from math import ceil
 from typing import Final, NamedTuple
 
 from cilia.bird.speaker import BASE_CONFIG
-from cilia.contracts.announcements import Attributes, Peering
+from cilia.contracts.announcements import Attributes, Peering, PeerOptions
 from cilia.spans import family_of
 
 KERNEL_TABLE: Final = 3098
 SCAN_SECONDS: Final = 5
 """Interval of BIRD's scans, which find the changes that overflowed its netlink socket."""
+RECOVERY_SECONDS: Final = 15
+"""Time for all peers to reconnect after a graceful restart. Until then, none gets updates."""
 SPARE_PORT: Final = 10179
 """BIRD always listens. Without ``localPort`` it does so here, and leaves port 179 to the host."""
 
@@ -55,7 +58,8 @@ def render_config(sessions: Sequence[Session], classes: Mapping[int, RouteClass]
     Raises:
         ValueError: An address is not valid, or a text cannot be quoted.
     """
-    lines = [BASE_CONFIG]
+    delay = max((_connect_delay_seconds(each.peering.options) for each in sessions), default=0)
+    lines = [BASE_CONFIG, f"graceful restart wait {delay + RECOVERY_SECONDS};"]
     for family in sorted({family for each in sessions for family in each.peering.options.families}):
         source = f"kernel table {KERNEL_TABLE}; learn; scan time {SCAN_SECONDS};"
         lines.append(f"protocol kernel routes{family:d} {{ {source} ipv{family:d} {{ import all; export none; }}; }}")
@@ -116,7 +120,7 @@ def _options(session: Session) -> Iterator[str]:
     yield f"hold time {options.hold_seconds:d}"
     yield f"keepalive time {options.keepalive_seconds:d}"
     yield f"connect retry time {options.connect_retry_seconds:d}"
-    yield "connect delay time 1"
+    yield f"connect delay time {_connect_delay_seconds(options)}"
     yield "error wait time 1, 16"  # the default is 1 to 5 minutes
     yield "interpret communities off"  # no-export is meant for the peer
     yield "long lived graceful restart off"
@@ -127,6 +131,17 @@ def _options(session: Session) -> Iterator[str]:
         yield f"password {_quote(session.password)}"
     if options.bfd:
         yield f"bfd {{ interval {options.bfd.interval_ms:d} ms; multiplier {options.bfd.multiplier:d}; }}"
+
+
+def _connect_delay_seconds(options: PeerOptions) -> int:
+    """Return the wait before a connection attempt, which BIRD shortens by up to a quarter.
+
+    After a graceful restart, the peer's old BFD session must expire first. If it expired after
+    the new BGP session is up, the peer would close that one and drop its routes.
+    """
+    if not (options.bfd and options.restart_seconds):
+        return 1
+    return 1 + min(ceil(options.bfd.interval_ms * options.bfd.multiplier / 750), options.restart_seconds // 2)
 
 
 def _channels(session: Session, export_filter: str) -> Iterator[str]:

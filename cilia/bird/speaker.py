@@ -16,7 +16,6 @@ BASE_CONFIG: Final = """\
 log stderr { info, remote, warning, error, auth, fatal, bug };
 router id 0.0.0.1; # each session has its own
 timeformat protocol "%s";
-graceful restart wait 5; # a peer that is down must not delay the others
 protocol device { }
 """
 

@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 
 from cilia.bus import BusConfig, connect_bus
 from cilia.commands.session import Session
+from cilia.contracts.announcement_objects import ANNOUNCEMENT_KINDS
 from cilia.contracts.ids import Revision
 from cilia.contracts.loadbalancer import (
     ApplyServices,
@@ -77,8 +78,9 @@ class Services:
         return self.run(lambda session: session.read(table, self._seconds))
 
     def delete_all(self) -> None:
-        """Remove all services with their slices, and all pools."""
+        """Remove all services with their slices, all pools, L2 policies and BGP objects."""
         answers = [self.call("get", GetObjects(name), ObjectsGot) for name in (*self.read(SERVICES), "")]
+        answers.append(self.call("get", GetObjects(kinds=ANNOUNCEMENT_KINDS), ObjectsGot))
         if keys := [each.spec.key for answer in answers for each in answer.objects]:
             self.delete(*keys)
 

@@ -1,5 +1,8 @@
 """Settings of the kubernetes component."""
 
+from cilia.contracts.names import LABEL_IN_WORDS, is_label
+from cilia.contracts.services import Algorithm, Forwarding
+from cilia.errors import BadConfig
 from cilia.owner.config import OwnerConfig
 from services.kubernetes.api.config import ApiConfig
 
@@ -18,7 +21,16 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """Maximum number of writes per second for ``exports``, for all kinds together."""
     flow_events: bool = False
     """Give pods Kubernetes Events about flows that policy denies."""
+    service_forwarding: Forwarding = Forwarding.SNAT
+    """Forwarding mode of the Services that are reachable from outside and do not choose one."""
+    service_algorithm: Algorithm = Algorithm.RANDOM
+    """Load-balancing algorithm of those Services, unless they choose one."""
+    bgp_secrets_namespace: str = "kube-system"
+    """Namespace of the Secrets that ``authSecretRef`` of a CiliumBGPPeerConfig names."""
 
     def __post_init__(self) -> None:
         OwnerConfig.__post_init__(self)
         self.require_positive("exports_per_second")
+        if not is_label(namespace := self.bgp_secrets_namespace):
+            reason = f"is not a valid namespace: {LABEL_IN_WORDS}"
+            raise BadConfig("bgp_secrets_namespace", namespace, source="configuration", reason=reason)

@@ -45,7 +45,7 @@ class Suite:
 _PYTEST: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
 _BY_CLUSTER: Final = "--dist loadgroup --no-loadscope-reorder"
 """Options of pytest-xdist that keep the tests of one cluster on one worker."""
-_OWN_SUITES: Final = ("tests/cluster/balancing", "tests/cluster/cni", "tests/cluster/mesh", "tests/cluster/programs")
+_OWN_SUITES: Final = tuple(f"tests/cluster/{each}" for each in ("balancing", "bgp", "cni", "mesh", "programs"))
 
 SUITES: Final = (
     Suite(
@@ -73,6 +73,14 @@ SUITES: Final = (
         f"python -m tests.cluster.balancing -n 2 {_BY_CLUSTER}",
         minutes=4,
         tests=("tests/cluster/balancing",),
+    ),
+    Suite(
+        "bgp",
+        "BGP and BFD against FRR, with a client behind it; restarts of the agent and the speaker",
+        "pytest tests/cluster/bgp",
+        minutes=5,
+        tests=("tests/cluster/bgp",),
+        packages=("bgp",),
     ),
     Suite(
         "cni",

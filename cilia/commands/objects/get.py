@@ -16,7 +16,7 @@ from cilia.commands.session import Session, with_session
 from cilia.contracts.names import display_key, suggest
 from cilia.errors import BadInput
 
-_KINDS = "all, policies, cnp, ccnp, netpol, ccg, services, endpointslices or ippools"
+_KINDS = "all, policies, cnp, ccnp, netpol, ccg, services, endpointslices, ippools, or a kind's name"
 
 
 def add_parser(nouns: Nouns) -> None:

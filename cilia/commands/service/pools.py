@@ -7,7 +7,9 @@ from msgspec import Struct
 
 from cilia.commands.arguments import Nouns, add_output, command
 from cilia.commands.origins import with_origins
+from cilia.commands.output import note
 from cilia.commands.session import Session, with_session
+from cilia.contracts.announcements import Condition
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
 from cilia.contracts.service_objects import PoolSpec
 
@@ -27,6 +29,7 @@ class BalancerPool(Struct, frozen=True):
     announces: bool
     document: str
     is_imported: bool
+    conditions: tuple[Condition, ...] = ()
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -41,7 +44,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
     """Print the table of pools."""
     got = await session.request("loadbalancer", "get", GetObjects(), ObjectsGot)
     pools = [
-        _view(each.spec, each.document, got.used.get(each.spec.name, 0))
+        _view(each.spec, each.document, got.used.get(each.spec.name, 0), got.conditions.get(each.spec.key, ()))
         for each in sorted(got.objects, key=lambda each: each.spec.name)
         if isinstance(each.spec, PoolSpec)
     ]
@@ -51,9 +54,11 @@ async def show(arguments: argparse.Namespace, session: Session) -> None:
         columns = ("pool", "blocks", "used", "free", "announced", "services")
         shown = with_origins(columns, [(_row(each), each.is_imported) for each in pools])
         arguments.output.table(*shown, empty="no pools", extra=columns[4:])
+        for text in (f"pool {pool.name}: {each.message}" for pool in pools for each in pool.conditions if each.message):
+            note(text)
 
 
-def _view(spec: PoolSpec, document: str, used: int) -> BalancerPool:
+def _view(spec: PoolSpec, document: str, used: int, conditions: tuple[Condition, ...]) -> BalancerPool:
     blocks, size = [], 0
     for first, last in spec.ranges:
         networks = [*summarize_address_range(ip_address(first), ip_address(last))]
@@ -70,9 +75,12 @@ def _view(spec: PoolSpec, document: str, used: int) -> BalancerPool:
         spec.announces,
         document,
         spec.is_imported,
+        conditions,
     )
 
 
 def _row(pool: BalancerPool) -> tuple[object, ...]:
     free = "disabled" if pool.is_disabled else "plenty" if pool.free == PLENTY else pool.free
-    return pool.name, ",".join(pool.blocks), pool.used, free, "yes" if pool.announces else "no", pool.selector or "all"
+    is_announced = pool.announces or any(each.status for each in pool.conditions)
+    announced = "yes" if is_announced else "no"
+    return pool.name, ",".join(pool.blocks), pool.used, free, announced, pool.selector or "all"

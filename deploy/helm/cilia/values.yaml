@@ -76,6 +76,23 @@ agent:
     # Where the runtime keeps pods' network namespaces.
     namespaces: /var/run/netns
 
+# Defaults for Services that are reachable from outside and have no annotation of their own (docs/services/external.md).
+loadBalancer:
+  # snat, dsr or hybrid.
+  mode: snat
+  # random, maglev or least-loaded.
+  algorithm: random
+
+bgp:
+  # Run the BGP speaker on every node (docs/services/bgp.md).
+  enabled: false
+  # Namespace of the Secrets that `authSecretRef` names, and those that Cilia may read there; empty allows all.
+  secretsNamespace: kube-system
+  secretNames: []
+  # OnDelete: an upgrade ends no session, and you replace the speakers when you choose. Or RollingUpdate.
+  updateStrategy: OnDelete
+  resources: {requests: {cpu: 10m, memory: 16Mi}}
+
 # Replicas of each service, on different nodes of controlPlane; no more than it has.
 replicas: 2
 

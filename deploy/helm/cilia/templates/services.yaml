@@ -20,6 +20,13 @@
   "mesh" (dict "listen" (printf "$(NODE_ADDRESS):%d" (int .Values.ports.mesh)))
   "hubble" (dict "api.listen" (printf "0.0.0.0:%d" (int .Values.ports.hubble)) "api.tls" "/tls")
 }}
+{{- with .Values.loadBalancer }}
+{{- $_ := set $special.kubernetes "service_forwarding" .mode }}
+{{- $_ := set $special.kubernetes "service_algorithm" .algorithm }}
+{{- end }}
+{{- if (.Values.bgp).enabled }}
+{{- $_ := set $special.kubernetes "bgp_secrets_namespace" .Values.bgp.secretsNamespace }}
+{{- end }}
 {{- range $name, $service := .Values.services }}
 {{- if dig "enabled" true $service }}
 ---

@@ -1,0 +1,1 @@
+"""BGP on a local cluster: FRR as the router, and a speaker on each node."""

@@ -1,0 +1,39 @@
+"""CiliumL2AnnouncementPolicy on a real link."""
+
+import pytest
+
+from cilia.contracts.agent import AgentStatus
+from cilia.contracts.messages import Empty
+from laboratory.balancing.clients import Target, ask
+from laboratory.balancing.manifests import EXTERNAL_IPS, PORT
+from laboratory.balancing.segment import Segment
+from laboratory.bgp.manifests import l2_policy
+from laboratory.wait import block_until
+
+pytestmark = pytest.mark.cluster
+
+
+def on(node):
+    return {"nodeSelector": {"matchLabels": {"kubernetes.io/hostname": node}}}
+
+
+def test_a_policy_chooses_the_nodes_interfaces_and_addresses(site, policies):
+    segment, apply = Segment(site), site.services.apply
+    ipv4, ipv6 = site.expose(externalIPs=EXTERNAL_IPS).balancer_ips
+    assert not segment.arping(ipv4)
+    assert "nothing announces" in policies.cilia("service", "pools").stderr
+
+    for node in ("node2", "node3"):
+        apply(l2_policy(interfaces=["^eth[0-9]+"], **on(node)))
+        block_until(lambda node=node: segment.arping(ipv4) == [node])
+        assert all(ask(site.world, Target(each, PORT)) for each in (ipv4, ipv6))
+    assert not segment.arping(EXTERNAL_IPS[0])
+    assert "nothing announces" not in policies.cilia("service", "pools").stderr
+
+    apply(l2_policy(loadBalancerIPs=False, externalIPs=True, **on("node1")))
+    block_until(lambda: segment.arping(EXTERNAL_IPS[0]) == ["node1"] and not segment.arping(ipv4))
+
+    apply(l2_policy(externalIPs=True, interfaces=["^bond"]))
+    (warning,) = block_until(lambda: site.cluster.agent_call("node1", "status", Empty(), AgentStatus).warnings)
+    assert "matches no uplink (eth0)" in warning
+    block_until(lambda: not segment.arping(EXTERNAL_IPS[0]))

@@ -1,0 +1,29 @@
+"""A bus with the permissions of a release that had no BGP."""
+
+import re
+
+import pytest
+
+from laboratory.bgp.manifests import cluster_config
+from laboratory.wait import block_until
+
+pytestmark = pytest.mark.cluster
+ALTERS_CLUSTER = True
+
+
+def test_services_work_and_bgp_starts_once_the_permissions_are_updated(network):
+    cluster = network.cluster
+    config = cluster.layout.credentials / "nats/nats.conf"
+    config.write_text(re.sub(r"\.(announcements|conditions)\b", ".unknown", config.read_text()))
+    restarted = ("nats", "service/loadbalancer-1", "agent/node1", "agent/node2", "agent/node3")
+    for name in restarted:
+        cluster.kill(name)
+    for name in restarted:
+        cluster.start(name)
+    addresses = network.site.expose().balancer_ips
+    block_until(lambda: not any(cluster.problems().values()))
+    assert "cilia pki init" in network.apply(cluster_config()).warnings[0]
+    network.connect()
+    network.cilia("pki", "init")
+    cluster.take_credentials(restart_etcd=False)
+    network.wait_for(addresses)

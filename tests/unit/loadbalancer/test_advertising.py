@@ -1,0 +1,105 @@
+"""The announcements of each node, and the conditions of the objects."""
+
+import pytest
+
+from cilia.contracts.node_labels import NodeLabels
+from cilia.contracts.services import ZONE_LABEL
+from cilia.contracts.tables import Node
+from laboratory.bgp.manifests import POD_NETWORKS, advertisement, cilium_object, cluster_config, l2_policy, peer_config
+from tests.unit.loadbalancer.world import KEYS, POOL, World, balancer, finish, pool
+
+EAST = {"matchLabels": {ZONE_LABEL: "east"}}
+
+
+class AdvertisingWorld(World):
+    """After every write, it checks that a restarted replica computes the same tables."""
+
+    def __init__(self):
+        self.rows, self.conditions = {}, {}
+        super().__init__()
+
+    def write(self, values):
+        difference = super().write(values)
+        self.changed = finish(self.cache.advertising.settle(difference.services))
+        self.rows = {key: row for key, row in (self.rows | self.changed.announcements).items() if row}
+        self.conditions = {key: row for key, row in (self.conditions | self.changed.conditions).items() if row}
+        fresh = self.restarted()
+        assert finish(fresh.advertising.settle(fresh.tables.services)) == (self.rows, self.conditions)
+        return difference
+
+    def problems(self):
+        found = ((key, each) for key, conditions in self.conditions.items() for each in conditions)
+        return {(key.rpartition("/")[2], each.reason) for key, each in found if each.is_problem}
+
+
+@pytest.fixture
+def world():
+    return AdvertisingWorld()
+
+
+def test_a_node_gets_its_own_networks_and_override_and_changes_only_its_row(world):
+    override = cilium_object("BGPNodeConfigOverride", "n2", {"bgpInstances": [{"name": "main", "localASN": 7}]})
+    world.apply(cluster_config(), peer_config(), advertisement(POD_NETWORKS), override)
+    assert [(row.peerings[0].local_asn, row.peerings[0].router_id) for row in world.rows.values()] == [
+        (64513, "192.0.2.1"),
+        (7, "192.0.2.2"),
+    ]
+    world.node(1, "east", "fd00:244:0:1::/64")
+    assert [*world.changed.announcements] == ["n1"]
+    assert [each.networks for each in world.rows["n1"].exports] == [("10.244.1.0/24",), ("fd00:244:0:1::/64",)]
+    assert not world.problems()
+    world.write({KEYS.node("n2"): None})
+    assert ([*world.rows], world.problems()) == (["n1"], {("n2", "NoMatchingNode")})
+
+
+def test_selectors_see_every_label_of_a_kubernetes_node_and_wait_for_them(world):
+    world.apply(l2_policy(nodeSelector={"matchExpressions": [{"key": "example.com/edge", "operator": "DoesNotExist"}]}))
+    world.write({KEYS.node("n3"): Node("n3", "192.0.2.3", in_kubernetes="n3")})
+    assert (bool(world.rows["n3"].unknown), world.rows["n3"].l2) == (True, ())
+    world.write({KEYS.node_labels + "n3": NodeLabels({"example.com/edge": ""})})
+    assert "n3" not in world.rows
+    world.write({KEYS.node_labels + "n3": NodeLabels({})})
+    assert world.rows["n3"].l2
+
+
+def test_conditions_name_what_is_missing_or_in_conflict(world):
+    world.apply(cluster_config(nodeSelector=EAST), advertisement())
+    assert (world.rows, world.problems()) == ({}, {("racks", "MissingPeerConfigs"), ("public", "Ineffective")})
+    world.apply(peer_config(), cluster_config(name="second"))
+    assert world.problems() == {("second", "ConflictingClusterConfig")}
+    world.node(1, "west")
+    assert world.problems() == {("racks", "NoMatchingNode")}
+
+
+def test_an_unreadable_object_freezes_the_nodes(world):
+    world.apply(cluster_config(), peer_config(), advertisement())
+    world.write({KEYS.services + "CiliumBGPPeerConfig//tor": b"{"})
+    assert "CiliumBGPPeerConfig//tor cannot be read" in world.rows["n1"].unknown
+    world.apply(peer_config())
+    assert world.rows["n1"].peerings
+
+
+def test_a_pool_says_what_nothing_announces(world):
+    def reason():
+        return world.conditions[POOL][0].reason
+
+    world.apply(pool(), balancer(), l2_policy(nodeSelector={"matchLabels": {"no": "node"}}))
+    assert reason() == "NothingAnnounces"
+    world.apply(l2_policy())
+    assert reason() == "Announced"
+    world.apply(balancer("routed", loadBalancerClass="io.cilium/bgp-control-plane"))
+    assert world.conditions[POOL][0].message.endswith("shop/routed")
+    world.apply(cluster_config(), peer_config(), advertisement())
+    assert reason() == "Announced"
+    world.delete("CiliumBGPAdvertisement//public")
+    assert reason() == "ServicesLeftOut"
+    world.delete("routed")
+    assert reason() == "Announced"
+
+
+def test_a_label_selects_a_service_but_cannot_pose_as_its_namespace(world):
+    labelled = balancer()
+    labelled["metadata"]["labels"] = {"tier": "edge", "io.kubernetes.service.namespace": "other"}
+    for labels, is_announced in (({"tier": "edge"}, True), ({"io.kubernetes.service.namespace": "other"}, False)):
+        world.apply(pool(), labelled, l2_policy(serviceSelector={"matchLabels": labels}))
+        assert world.conditions[POOL][0].status is is_announced
