@@ -208,3 +208,10 @@ groups:
         annotations:
           summary: "The timeline of {{ $labels.instance }} ended {{ $value | humanizeDuration }} ago."
           description: Nothing later is known to 'cilia at'. Look at its disk, and at 'cilia status'.
+      - alert: CiliaBgpSessionDown
+        expr: cilia_bgp_session_up == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The BGP session between {{ $labels.instance }} and {{ $labels.peer }} is down."
+          description: The peer gets no routes from this node. 'cilia bgp peers' shows the reason.

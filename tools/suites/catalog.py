@@ -163,7 +163,7 @@ SUITES: Final = (
         minutes=60,
         in_ci=InCi.NEVER,
         tests=("tests/kubernetes/scenarios",),
-        packages=("runtimes",),
+        packages=("runtimes", "bgp"),
     ),
     Suite(
         "kernels",

@@ -28,13 +28,12 @@ from cilia.tls import AUTHORITIES, CERTIFICATE
 from services.kubernetes.api.client import Client, Request
 from services.kubernetes.api.errors import Conflict, NotFound
 from services.kubernetes.api.objects import Metadata, Part
-from services.kubernetes.api.resources import Resource
+from services.kubernetes.api.resources import SECRETS
 from services.kubernetes.enrolment.certificates import Files, Signer
 from services.kubernetes.enrolment.config import Config
 
 log = logging.getLogger(__name__)
 
-SECRETS: Final = Resource("v1", "Secret", "secrets")
 ADMIN: Final = Principal(Role.ADMIN, "kubectl")
 """Whoever may read its Secret."""
 

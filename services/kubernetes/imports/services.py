@@ -5,7 +5,7 @@ therefore omitted and reported, whereas ``cilia service apply`` would reject the
 """
 
 import json
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from cilia.balancing import annotations as names
 from cilia.balancing.addresses import FAMILIES, family_of
 from cilia.balancing.services import OUR_CLASSES
-from cilia.contracts.services import ServiceType
+from cilia.contracts.services import Algorithm, Forwarding, ServiceType
 from cilia.policy.language.objects import write_json
 from cilia.policy.language.warnings import describe_unused_annotations
 from services.kubernetes.api.objects import Part
@@ -78,8 +78,12 @@ class _Service(Part, frozen=True):
 _SERVICE: Final = msgspec.json.Decoder(_Service)
 
 
-def read_service(text: Raw | bytes | str) -> Imported:
-    """Read a Service."""
+def read_service(text: Raw | bytes | str, defaults: Mapping[str, str] | None = None) -> Imported:
+    """Read a Service.
+
+    Args:
+        defaults: Annotations that it gets if it is reachable from outside and lacks them.
+    """
     found = _SERVICE.decode(text)
     about, spec = found.metadata, found.spec
     is_headless, is_balancer = spec.cluster_ip == "None", spec.type == ServiceType.LOAD_BALANCER
@@ -96,10 +100,18 @@ def read_service(text: Raw | bytes | str) -> Imported:
         spec = replace(spec, load_balancer_class=foreign, load_balancer_ip=None)
     heeded = _heeded(is_balancer=is_balancer, is_foreign=bool(foreign))
     annotations = {key: value for key, value in about.annotations.items() if key in heeded and value.strip()}
+    if defaults and (spec.external_ips or spec.type != ServiceType.CLUSTER_IP):
+        annotations = {**defaults, **annotations}
     status = {"loadBalancer": Balancer(ingress)} if foreign else None
     document = write_document(SERVICES, about, about.labels, annotations, spec=spec, status=status)
     rank = Rank.USUAL if foreign or not is_balancer else Rank.HOLDER if ingress else Rank.BALANCER
     return Imported(about.brief, document, found.status, rank, omissions, is_foreign=bool(foreign))
+
+
+def default_annotations(forwarding: Forwarding, algorithm: Algorithm) -> dict[str, str]:
+    """Return the annotations that stand for the cluster's defaults; none for the built-in ones."""
+    chosen = {names.FORWARDING: forwarding.value, names.ALGORITHM: algorithm.value}
+    return {key: value for key, value in chosen.items() if value not in (Forwarding.SNAT, Algorithm.RANDOM)}
 
 
 def text_of(found: Imported) -> str:

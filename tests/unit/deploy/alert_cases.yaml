@@ -69,3 +69,5 @@ CiliaHistoryNotWritten:
   cilia_history_failures_total: ["0+0x22 1+0x7", "0+1x30"]
 CiliaHistoryLags:
   cilia_history_lag_seconds: ["60+0x30", "0+60x30"]
+CiliaBgpSessionDown:
+  cilia_bgp_session_up: ["1+0x28 0 0", "0+0x30"]
