@@ -38,8 +38,8 @@ class Session(NamedTuple):
     password: str = ""
     interface: str = ""
     """Interface of a directly connected peer; empty for a peer that is reached by routing."""
-    other_next_hop: str = ""
-    """The node's address in the IP family that the session itself does not use."""
+    next_hops: tuple[str, ...] = ()
+    """Next hops for the IP families in which the session's own address cannot serve as one."""
 
 
 def is_quotable(text: str) -> bool:
@@ -146,7 +146,6 @@ def _connect_delay_seconds(options: PeerOptions) -> int:
 
 def _channels(session: Session, export_filter: str) -> Iterator[str]:
     for family in session.peering.options.families:
-        next_hop = "next hop self;"
-        if family != family_of(session.peering.address) and session.other_next_hop:
-            next_hop += f" next hop address {_address(session.other_next_hop)};"
+        given = (f" next hop address {_address(each)};" for each in session.next_hops if family_of(each) == family)
+        next_hop = "next hop self;" + next(given, "")
         yield f"ipv{family:d} {{ import none; export filter {export_filter}; {next_hop} }}"

@@ -78,9 +78,9 @@ SUITES: Final = (
         "bgp",
         "BGP and BFD against FRR, with a client behind it; restarts of the agent and the speaker",
         "pytest tests/cluster/bgp",
-        minutes=5,
+        minutes=6,
         tests=("tests/cluster/bgp",),
-        packages=("bgp",),
+        packages=("bgp", "systemd"),
     ),
     Suite(
         "cni",

@@ -43,7 +43,7 @@ def resolve_session(peering: Peering, host: Host, passwords: Passwords, own: tup
         replace(peering, address=address, local_address=local, options=replace(options, families=families)),
         _password(options.secret, passwords) if options.secret else "",
         link if is_direct else "",
-        next_hop,
+        own if ip_address(address).is_loopback else tuple(filter(None, [next_hop])),
     )
 
 

@@ -36,3 +36,8 @@ class Network:
 
     def sessions_opened(self):
         return [self.router.neighbours()[each]["connectionsEstablished"] for each in self.fabric.ipv4]
+
+    def write_password(self, node, text, name="tor"):
+        directory = self.cluster.layout.node_state(node) / "bgp-secrets"
+        directory.mkdir(exist_ok=True)
+        (directory / name).write_text(f"{text}\n")

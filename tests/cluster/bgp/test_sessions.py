@@ -24,15 +24,9 @@ pytestmark = pytest.mark.cluster
 PASSWORD = r"p#ss;w}or\d$'"
 
 
-def write_password(network, node, text):
-    directory = network.cluster.layout.node_state(node) / "bgp-secrets"
-    directory.mkdir(exist_ok=True)
-    (directory / "tor").write_text(f"{text}\n")
-
-
 def test_only_the_right_password_opens_a_session(network, tmp_path):
-    write_password(network, "node1", PASSWORD)
-    write_password(network, "node2", "wrong")
+    network.write_password("node1", PASSWORD)
+    network.write_password("node2", "wrong")
     network.connect(f"password {PASSWORD}", authSecretRef="tor")
     addresses = network.site.expose().balancer_ips
     network.wait_for(addresses, ["node1"])
@@ -40,7 +34,7 @@ def test_only_the_right_password_opens_a_session(network, tmp_path):
     assert wrong["state"] != "established"
     assert (missing["state"], missing["error"][:33]) == ("unconfigured", "authSecretRef tor: failed to read")
     for node in NODES:
-        write_password(network, node, PASSWORD)
+        network.write_password(node, PASSWORD)
     network.wait_for(addresses)
 
     network.cilia("sysdump", "--file", str(tmp_path / "dump.tar.gz"))

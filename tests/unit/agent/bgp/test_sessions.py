@@ -37,7 +37,7 @@ def test_the_host_completes_a_session():
     assert resolve().peering.options.families == (4,)
     assert resolve(options=PeerOptions(source_interface="lo")).peering.local_address == "10.9.9.9"
     found = resolve(address="", gateway_family=6)
-    assert (found.peering.address, found.interface, found.other_next_hop) == ("fe80::1", "eth0", "192.0.2.2")
+    assert (found.peering.address, found.interface, found.next_hops) == ("fe80::1", "eth0", ("192.0.2.2",))
 
 
 @pytest.mark.parametrize(

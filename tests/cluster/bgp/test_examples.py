@@ -1,0 +1,92 @@
+"""The manual's example and the network objects of examples/migration, with real traffic.
+
+Only addresses are replaced, by those of the test cluster.
+"""
+
+import subprocess
+
+import pytest
+
+from cilia.contracts.services import SERVICES
+from cilia.localcluster import processes
+from laboratory.balancing.manifests import address_pool, service
+from laboratory.wait import block_until
+from tests.cluster.bgp.network import NODES
+from tools.tree import ROOT
+
+pytestmark = pytest.mark.cluster
+ALTERS_CLUSTER = True
+ADDRESSES = {
+    "192.0.2.1,": "172.31.0.1,",
+    "2001:db8::1": "fd00:31::1",
+    "192.0.2.": "172.31.2.",
+    "198.51.100.": "203.0.113.",
+    "2001:db8:100:": "2001:db8:80:",
+    "${PUBLIC_NETWORK}": "203.0.113.0/24",
+    "${SITE_ASN}": "65000",
+}
+HOST_DAEMON = """
+router id 192.0.2.99;
+protocol device { }
+protocol bgp { local port 1790 as 65020; neighbor 127.0.0.1 as 65020; passive; ipv4 { import all; }; }
+"""
+
+
+def example(name):
+    return (ROOT / "examples/migration" / name / "network.yaml").read_text()
+
+
+def expose(network, text, family="IPv4"):
+    for theirs, ours in ADDRESSES.items():
+        text = text.replace(theirs, ours)
+    network.apply(text)
+    probe = service("probe", ipFamilyPolicy=None, ipFamilies=[family])
+    probe["metadata"]["labels"] = {"example.com/exposed": "true"}
+    network.apply(probe)
+    return network.site.services.read(SERVICES)["shop/probe"].balancer_ips[0]
+
+
+def check(network, address, nodes=NODES):
+    network.wait_for([address], nodes)
+    assert network.backends(address) == {"web1", "web2", "web3"}
+
+
+def test_the_manuals_example(network):
+    network.router.configure("remote-as external", peers=network.fabric.ipv4)
+    network.apply(address_pool())
+    check(network, expose(network, (ROOT / "docs/services/bgp.md").read_text().split("```")[1].removeprefix("yaml")))
+
+
+@pytest.mark.parametrize("name", ["argo-l2", "flux-l2"])
+def test_l2(network, name):
+    assert network.backends(expose(network, example(name))) == {"web1", "web2", "web3"}
+
+
+@pytest.mark.parametrize(("name", "family"), [("flux-bgp", "IPv4"), ("ipv6-bgp", "IPv6")])
+def test_ebgp(network, name, family):
+    network.router.configure("remote-as 65010", asn=65000, peers=getattr(network.fabric, family.lower()))
+    check(network, expose(network, example(name), family))
+
+
+def test_a_password_on_control_plane_nodes(network):
+    network.write_password("node2", "secret", name="firewall-password")
+    network.cluster.restart("agent/node2", settings={"labels": "node-role.kubernetes.io/control-plane="})
+    network.router.configure("remote-as 65010", "password secret", asn=65000, peers=network.fabric.ipv4)
+    check(network, expose(network, example("kustomize-gateway")), ["node2"])
+
+
+def test_two_instances_with_a_routing_daemon_on_the_host(network):
+    layout = network.cluster.layout
+    config, control = layout.directory / "host.conf", str(layout.directory / "host.ctl")
+    config.write_text(HOST_DAEMON)
+    daemon = processes.start(
+        layout, "host", layout.namespace("node1"), ("bird", "-f", "-c", str(config), "-s", control)
+    )
+    try:
+        network.router.configure("remote-as 65000", asn=65000, peers=network.fabric.ipv4)
+        check(network, address := expose(network, example("multi-pool")))
+        command = ["birdc", "-s", control, "show", "route", f"{address}/32", "all"]
+        next_hop = f"BGP.next_hop: {network.fabric.ipv4[0]}"
+        block_until(lambda: next_hop in subprocess.run(command, capture_output=True, text=True, check=False).stdout)
+    finally:
+        processes.end([daemon])
