@@ -16,12 +16,18 @@
 
 #include "maps/address.h"
 
+enum frontend_scope {
+	FRONTEND_SCOPE_INTERNAL = 0, /* for pods and the node */
+	FRONTEND_SCOPE_EXTERNAL = 1, /* for packets from an uplink */
+	FRONTEND_SCOPE_REDIRECT = 2, /* replaces an internal frontend; see lib/lb/redirect.h */
+};
+
 /* Each LoadBalancer IP or external IP also has an entry with port 0 and protocol 0. */
 struct frontend_key {
 	struct address address; /* 0.0.0.0 or :: for a NodePort or HostPort */
 	__be16 port;
 	__u8 protocol;
-	__u8 is_external; /* 1: for packets from an uplink; 0: for pods and the node */
+	__u8 is_external; /* enum frontend_scope */
 };
 
 enum frontend_flag {
@@ -31,6 +37,8 @@ enum frontend_flag {
 	FRONTEND_DENIES_RANGES = 0x08, /* the source ranges are a deny list */
 	FRONTEND_HOST_PORT = 0x10,     /* a port of this node only, not of every node */
 	FRONTEND_LEAST_LOADED = 0x20,
+	FRONTEND_HAS_REDIRECT = 0x40,  /* also has an entry with FRONTEND_SCOPE_REDIRECT */
+	FRONTEND_ONLY_REDIRECT = 0x80, /* a redirected address that belongs to no service */
 };
 
 struct frontend {
@@ -80,6 +88,12 @@ enum backend_flag {
 	BACKEND_IN_LOCAL_SET = 2,   /* gets new flows of frontends with FRONTEND_LOCAL */
 	BACKEND_KEEPS_FLOWS = 4,    /* its existing flows may continue */
 	BACKEND_IS_REMOTE = 8, /* in a remote cluster, whose nodes lack this cluster's frontends */
+	BACKEND_IN_REDIRECT_SET = 16, /* gets new flows of a local redirect policy */
+	/* Its flows move with their next packet, but its connected sockets stay open, so that they
+	 * still get the replies that they wait for. */
+	BACKEND_SHEDS_FLOWS = 32,
+	/* The pod with this address is not redirected at the frontend with this port. */
+	BACKEND_SKIPS_REDIRECT = 64,
 };
 
 struct source_range_key {

@@ -47,11 +47,18 @@ def read_address(at: Field) -> str:
 
 def refuse_special(at: Field, first: Address, last: Address) -> None:
     """Refuse a range that holds an address which no service can use."""
+    if special := describe_special(first, last):
+        at.refuse(f"Services cannot use {special}")
+
+
+def describe_special(first: Address, last: Address) -> str:
+    """Name the special-purpose addresses in a range; empty if it has none."""
     for network, kind in _SPECIAL.items():
         if network.version == first.version and (
             first in network or int(first) <= int(network.network_address) <= int(last)
         ):
-            at.refuse(f"Services cannot use {kind} addresses ({network})")
+            return f"{kind} addresses ({network})"
+    return ""
 
 
 def read_network(at: Field) -> str:

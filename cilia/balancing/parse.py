@@ -10,7 +10,9 @@ from cilia.balancing.bgp.advertisement import read_advertisement
 from cilia.balancing.bgp.instances import read_cluster_config, read_override
 from cilia.balancing.bgp.peer_config import read_peer_config
 from cilia.balancing.l2 import read_l2_policy
+from cilia.balancing.pod_pools import read_pod_pool
 from cilia.balancing.pools import read_pool
+from cilia.balancing.redirects import read_redirect
 from cilia.balancing.services import read_service
 from cilia.contracts.announcement_objects import (
     ANNOUNCEMENT_KINDS,
@@ -21,13 +23,15 @@ from cilia.contracts.announcement_objects import (
     PeerConfigSpec,
 )
 from cilia.contracts.names import display_key
+from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.objects import check_namespace, list_objects, name_field, read_name, write_object
 from cilia.policy.language.texts import read_documents
 
 _CILIUM: Final = ("cilium.io/v2", "cilium.io/v2alpha1")
-CLUSTER_KINDS: Final = (PoolSpec.kind, *ANNOUNCEMENT_KINDS)
+CLUSTER_KINDS: Final = (PoolSpec.kind, PodPoolSpec.kind, *ANNOUNCEMENT_KINDS)
 """Kinds without a namespace."""
 KINDS: Final[dict[str, tuple[tuple[str, ...], Callable[[Mapping, str, str], AnySpec]]]] = {
     ServiceSpec.kind: (("v1",), read_service),
@@ -38,6 +42,8 @@ KINDS: Final[dict[str, tuple[tuple[str, ...], Callable[[Mapping, str, str], AnyS
     PeerConfigSpec.kind: (_CILIUM, read_peer_config),
     AdvertisementSpec.kind: (_CILIUM, read_advertisement),
     OverrideSpec.kind: (_CILIUM, read_override),
+    PodPoolSpec.kind: (_CILIUM, read_pod_pool),
+    RedirectSpec.kind: (("cilium.io/v2",), read_redirect),
 }
 """Kind -> its versions, and its reader."""
 

@@ -7,6 +7,7 @@ from cilia.balancing.bgp.advertisement import describe_idle_entries
 from cilia.balancing.bgp.peer_config import BFD
 from cilia.contracts.announcement_objects import AdvertisementSpec, L2PolicySpec, PeerConfigSpec
 from cilia.contracts.names import display_key
+from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.service_objects import AnySpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.services import ServiceType
 from cilia.policy.language.warnings import document_warnings
@@ -29,7 +30,9 @@ def object_warnings(found: ServiceObject) -> tuple[str, ...]:
 
 
 def describe_idle_parts(spec: AnySpec) -> Iterator[str]:
-    """Yield a warning for each part of an L2 policy or advertisement that announces nothing."""
+    """Yield a warning for each part of an object's spec that has no effect."""
+    for field in spec.idle_fields if isinstance(spec, PodPoolSpec) else ():
+        yield f"spec.{field} has no effect: pods never get the first or last address of a block"
     if isinstance(spec, AdvertisementSpec):
         yield from describe_idle_entries(spec)
     if isinstance(spec, L2PolicySpec) and not (spec.rule.services.balancer_ips or spec.rule.services.external_ips):

@@ -42,6 +42,8 @@ OBJECT_KINDS: Final = {
     **_aliases("CiliumBGPPeerConfig", "cbgppeer"),
     **_aliases("CiliumBGPAdvertisement", "cbgpadvert"),
     **_aliases("CiliumBGPNodeConfigOverride", "cbgpnodeoverride"),
+    **_aliases("CiliumPodIPPool", "cpip"),
+    **_aliases("CiliumLocalRedirectPolicy", "clrp"),
 }
 """Names of all kinds that ``cilia apply`` stores."""
 OBJECT_COMMANDS: Final = {

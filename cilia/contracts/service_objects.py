@@ -8,6 +8,8 @@ from typing import ClassVar
 
 from cilia.contracts.announcement_objects import AnnouncementSpec
 from cilia.contracts.messages import Message
+from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.services import DEFAULT_WEIGHT, BackendState, Balancing, ServicePort, ServiceType
 from cilia.contracts.specs import Spec
 
@@ -84,7 +86,7 @@ class PoolSpec(Spec, frozen=True, kw_only=True):
     """A node replies to ARP and neighbour discovery for pool addresses (``spec.announce``)."""
 
 
-AnySpec = ServiceSpec | SliceSpec | PoolSpec | AnnouncementSpec
+AnySpec = ServiceSpec | SliceSpec | PoolSpec | AnnouncementSpec | PodPoolSpec | RedirectSpec
 
 
 class ServiceObject(Message, frozen=True):

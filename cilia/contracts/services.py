@@ -11,6 +11,7 @@ from enum import StrEnum
 from typing import Final
 
 from cilia.aliases import keep_old_names
+from cilia.contracts.redirects import Redirect
 from cilia.contracts.tables import Row, Table
 
 SHARDS: Final = 16
@@ -163,6 +164,8 @@ class Service(Row, frozen=True):
     """Labels for L2 and BGP selectors; empty without LoadBalancer or external addresses."""
     balancer_class: str = ""
     """``loadBalancerClass``; empty without such addresses."""
+    redirects: tuple[Redirect, ...] = ()
+    """Local redirect policies for the service, or the policy for an address that this row is."""
 
 
 class BackendKey(Row, frozen=True):

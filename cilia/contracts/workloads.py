@@ -8,6 +8,7 @@ means that nothing is known; it causes no change to a pod or a node.
 from typing import Final
 
 from cilia.contracts.ids import NamedPort, NodeName
+from cilia.contracts.pod_pools import NO_CHOICE, PoolChoice
 from cilia.contracts.tables import Row, Table
 
 Pairs = tuple[tuple[str, str], ...]
@@ -32,6 +33,10 @@ class Workload(Row, frozen=True):
     namespace_labels: Pairs = ()
     service_account: str = ""
     named_ports: tuple[NamedPort, ...] = ()
+    pools: PoolChoice = NO_CHOICE
+    """The address pools that the annotations of the pod and its namespace name."""
+    is_ready: bool = False
+    """The pod is ready and not terminating, so a local redirect policy may send it new flows."""
 
 
 class Machine(Row, frozen=True):

@@ -23,6 +23,7 @@ from services.ipam.config import Config
 from services.ipam.grants import Grants
 from services.ipam.heartbeats import Heartbeats
 from services.ipam.orphans import Orphans
+from services.ipam.pool_objects import PoolObjects
 from services.ipam.pool_store import keep_pools, store_pools
 from services.ipam.pools import keep_back, parse_pools
 from services.ipam.removal import Removal
@@ -69,6 +70,7 @@ async def run(config: Config) -> None:
                 "heartbeats": lambda: run_while_elected(resources.election, heartbeats.run),
                 "collection": lambda: run_while_elected(resources.election, collection.run),
                 "pools": lambda: run_while_elected(resources.election, lambda: keep_pools(etcd, keys, cache)),
+                "pool objects": lambda: run_while_elected(resources.election, PoolObjects(etcd, keys, cache).run),
                 "orphans": lambda: run_while_elected(resources.election, orphans.run),
             },
             ready=informer.ready,

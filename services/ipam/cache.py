@@ -9,10 +9,15 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from cilia.balancing.pod_pool_rows import check_stored
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.keys import Block, FormerGrant, Keys
+from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.node_labels import NodeLabels
+from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES, Node, Pool, Staleness
+from cilia.notify import Wakeup
 from cilia.owner.cache import RowChange
 from cilia.owner.survivors import Survivors
 from services.ipam.pools import AddressPool
@@ -40,6 +45,16 @@ def read_node(value: bytes) -> Node:
     return row
 
 
+def _read_pool_object(name: str, value: bytes) -> PodPoolSpec:
+    spec = msgspec.json.decode(value, type=ServiceObject).spec
+    if not isinstance(spec, PodPoolSpec) or spec.name != name:
+        raise ValueError(f"it contains a different object, {spec.key}")
+    check_stored(spec)
+    for family in spec.families:
+        AddressPool.from_row(name, family)
+    return spec
+
+
 class Mark(NamedTuple):
     """Mark of a stale node, and the revision that wrote it."""
 
@@ -59,9 +74,13 @@ class IpamCache:
 
     def __init__(self, keys: Keys) -> None:
         self._keys = keys
-        self.prefixes = (keys.nodes, keys.pools, keys.blocks, keys.former_grants, keys.stale, keys.node_labels)
+        self._objects_prefix = f"{keys.services}{PodPoolSpec.kind}//"
+        own = (keys.nodes, keys.pools, keys.blocks, keys.former_grants, keys.stale, keys.node_labels)
+        self.prefixes = (*own, self._objects_prefix, keys.remotes)
         """Prefixes of the keys that it folds."""
         self._known_pools: dict[str, AddressPool] = {}
+        self.pools_changed = Wakeup()
+        """Set when a pool or a CiliumPodIPPool changes."""
         self.clear()
 
     def clear(self) -> None:
@@ -78,6 +97,11 @@ class IpamCache:
         """Nodes whose agents are silent."""
         self.node_labels: dict[NodeName, NodeLabels] = {}
         """Labels of the Kubernetes Nodes."""
+        self.pool_objects: dict[str, PodPoolSpec | None] = {}
+        """The CiliumPodIPPools by name; None if one is unreadable, so that its pools stay."""
+        self.remotes: dict[str, Membership] = {}
+        self.revision = Revision(0)
+        """Revision of the latest write that the cache has."""
 
     @property
     def survivors(self) -> Survivors:
@@ -108,8 +132,11 @@ class IpamCache:
 
     @property
     def lost_pools(self) -> Mapping[str, AddressPool]:
-        """Pools of which we have heard, and whose keys are gone."""
-        return {name: pool for name, pool in self._known_pools.items() if name not in self._pools}
+        """Pools of which we have heard, and whose keys are gone. An object's pool without blocks is
+        not lost, because the object decides whether it exists.
+        """
+        missing = ((name, pool) for name, pool in self._known_pools.items() if name not in self._pools)
+        return {name: pool for name, pool in missing if pool.row.is_configured or self._taken.get(name)}
 
     @property
     def blocks(self) -> Iterable[Block]:
@@ -153,6 +180,7 @@ class IpamCache:
     def put(self, key: str, value: bytes, revision: Revision) -> Iterable[Change]:
         """Fold a written key in; return the changes of tables that it means."""
         keys = self._keys
+        self.revision = max(self.revision, revision)
         if key.startswith(keys.nodes):
             node = read_node(value)
             self._nodes[node.name] = node
@@ -161,6 +189,7 @@ class IpamCache:
             name, row = key.removeprefix(keys.pools), _POOL.decode(value)
             self._pools[name] = self._known_pools[name] = AddressPool.from_row(name, row)
             self.pool_values[name] = value
+            self.pools_changed.set()
             return (RowChange(POOLS, name, row),)
         if key.startswith(keys.stale):
             silent, mark = NodeName(key.removeprefix(keys.stale)), _STALENESS.decode(value)
@@ -175,6 +204,13 @@ class IpamCache:
             self.former_grants[name] = Memory(_FORMER_GRANT.decode(value), revision)
         elif key.startswith(keys.node_labels):
             self.node_labels[NodeName(key.removeprefix(keys.node_labels))] = _NODE_LABELS.decode(value)
+        elif key.startswith(keys.remotes):
+            self.remotes[key] = msgspec.json.decode(value, type=Remote).membership
+        elif key.startswith(self._objects_prefix):
+            name = key.removeprefix(self._objects_prefix)
+            self.pool_objects[name] = None
+            self.pool_objects[name] = _read_pool_object(name, value)
+            self.pools_changed.set()
         return ()
 
     def delete(self, key: str) -> Iterable[Change]:
@@ -188,6 +224,7 @@ class IpamCache:
             pool = key.removeprefix(keys.pools)
             self._pools.pop(pool, None)
             self.pool_values.pop(pool, None)
+            self.pools_changed.set()
             return (RowChange(POOLS, pool, None),)
         if key.startswith(keys.stale):
             silent = NodeName(key.removeprefix(keys.stale))
@@ -201,4 +238,9 @@ class IpamCache:
             self.former_grants.pop(NodeName(key.removeprefix(keys.former_grants)), None)
         elif key.startswith(keys.node_labels):
             self.node_labels.pop(NodeName(key.removeprefix(keys.node_labels)), None)
+        elif key.startswith(keys.remotes):
+            self.remotes.pop(key, None)
+        elif key.startswith(self._objects_prefix):
+            self.pool_objects.pop(key.removeprefix(self._objects_prefix), None)
+            self.pools_changed.set()
         return ()

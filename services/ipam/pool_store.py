@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import product
 from typing import Final
@@ -55,6 +56,9 @@ async def store_pools(
         found = (unreadable.guard(each.key, partial(_read, keys, each.key, each.value), None) for each in records)
         stored = {pool.name: pool for pool in found if pool is not None}
         wanted = configured or await _implicit_pools(etcd, keys, stored)
+        wanted = {
+            name: _keep_binding(pool, stored.get(name)) for name, pool in wanted.items() if pool.row.is_configured
+        }
         wanted = keep_back(wanted, reserved=reserved, excluded=excluded)
         changed = [pool for pool in wanted.values() if stored.get(pool.name) != pool]
         pools = stored | dict(wanted)
@@ -74,6 +78,13 @@ async def store_pools(
                 log.warning("replaced the unused pool %s with %s", old, new)
             return
     raise Unavailable("etcd", f"failed to store the pools because of repeated write conflicts{advice}")
+
+
+def _keep_binding(pool: AddressPool, stored: AddressPool | None) -> AddressPool:
+    """Return a configured pool that still belongs to the stored pool's CiliumPodIPPool."""
+    if stored is None or stored.binding is None or stored.binding.is_retired:
+        return pool
+    return replace(pool, binding=msgspec.structs.replace(stored.binding, is_configured=True))
 
 
 async def _implicit_pools(etcd: Etcd, keys: Keys, stored: Mapping[str, AddressPool]) -> Mapping[str, AddressPool]:

@@ -10,7 +10,7 @@ from typing import Final
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import is_label
-from cilia.contracts.tables import Pool
+from cilia.contracts.tables import Pool, PoolBinding
 from cilia.errors import BadConfig
 from services.ipam.errors import BadField, PoolExhausted
 from services.ipam.ranges import BlockRange, Network, lies_in
@@ -38,6 +38,7 @@ class AddressPool:
     block_prefix: int
     reserved: tuple[str, ...] = ()
     excluded: tuple[str, ...] = ()
+    binding: PoolBinding | None = None
 
     @classmethod
     def from_row(cls, name: str, row: Pool) -> "AddressPool":
@@ -54,13 +55,13 @@ class AddressPool:
             longest = network.max_prefixlen - SMALLEST_BLOCK_BITS
             if not network.prefixlen <= row.block_prefix <= longest:
                 raise ValueError(f"the block size must be /{network.prefixlen} to /{longest}, got /{row.block_prefix}")
-        return cls(name, networks, row.block_prefix, row.reserved, row.excluded)
+        return cls(name, networks, row.block_prefix, row.reserved, row.excluded, row.binding)
 
     @property
     def row(self) -> Pool:
         """The pool as the row of its table."""
         first, *further = map(str, self.networks)
-        return Pool(first, self.block_prefix, self.reserved, self.excluded, tuple(further))
+        return Pool(first, self.block_prefix, self.reserved, self.excluded, tuple(further), self.binding)
 
     @property
     def version(self) -> int:

@@ -21,12 +21,16 @@ class Config(OwnerConfig, frozen=True, kw_only=True):
     """
     external_networks: tuple[str, ...] = ("0.0.0.0/0", "::/0")
     """Networks in which Services may have external IPs."""
+    redirect_networks: tuple[str, ...] = ()
+    """Networks in which the ``addressMatcher`` of a local redirect policy may take addresses. If
+    empty, only policies with a ``serviceMatcher`` are accepted.
+    """
     reserved_ports: tuple[int, ...] = (22, 2379, 2380, 4222, 4240, 6443, 8472, 10_250)
     """Ports that cannot be host ports, because the nodes need them."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        for field in ("cluster_networks", "kubernetes_networks", "external_networks"):
+        for field in ("cluster_networks", "kubernetes_networks", "external_networks", "redirect_networks"):
             for cidr in getattr(self, field):
                 try:
                     ip_network(cidr)

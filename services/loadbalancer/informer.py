@@ -91,6 +91,7 @@ class Informer:
             self.cache.heard_ns = time.time_ns()
             difference = await in_steps(self.cache.fold(step.events))
         advertised = await in_steps(self.cache.advertising.settle(difference.services))
+        advertised.conditions.update(self.cache.tables.conditions.take_changes())
         self.publication.commit(advertised, step, self._mirror.epoch)
         services, backends = self.publishers
         commit_step(services, difference.services, step, self._mirror.epoch)

@@ -107,7 +107,10 @@ class Requests:
             if not request.service:
                 pools, advertising = await in_steps(_pools(catalog)), self.informer.cache.advertising
                 warning = NOT_PERMITTED if advertising.specs and self.informer.publication.is_refused else ""
-                return replace(pools, conditions=advertising.conditions, warning=warning)
+                conditions = advertising.conditions | self.informer.cache.tables.conditions.rows
+                return replace(pools, conditions=conditions, warning=warning)
+            if redirect := catalog.address_redirects.get(request.service):
+                return ObjectsGot((catalog.objects[redirect.key],))
             keys = (key_of(request.service), *sorted(catalog.slices[request.service]))
             if found := tuple(catalog.objects[key] for key in keys if key in catalog.objects):
                 return ObjectsGot(found)

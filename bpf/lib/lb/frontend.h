@@ -142,5 +142,6 @@ static __always_inline __u32 backend_flags(const struct backend *backend)
 /* Return true if the existing flows of a backend may continue. */
 static __always_inline bool keeps_flows(const struct backend *backend)
 {
-	return backend_flags(backend) & BACKEND_KEEPS_FLOWS;
+	return (backend_flags(backend) & (BACKEND_KEEPS_FLOWS | BACKEND_SHEDS_FLOWS)) ==
+	       BACKEND_KEEPS_FLOWS;
 }

@@ -21,6 +21,7 @@
 #include "lib/ct/quota.h"
 #include "lib/lb/backend.h"
 #include "lib/lb/frontend.h"
+#include "lib/lb/redirect.h"
 #include "lib/table/search.h"
 #include "maps/address.h"
 #include "maps/conntrack.h"
@@ -158,5 +159,10 @@ __noinline bool has_missed_frontend(const struct packet *packet, const struct ct
 	else
 		selection.to = (struct frontend_key){packet->source, packet->source_port,
 						     packet->protocol, false};
-	return find_frontend(&selection);
+	if (!find_frontend(&selection))
+		return false;
+	/* A redirected address has a real server, whose replies must still arrive. */
+	selection.client = packet->source;
+	return !(selection.frontend.flags & FRONTEND_ONLY_REDIRECT) ||
+	       (entry->initiator == from && takes_new_flows(&selection));
 }

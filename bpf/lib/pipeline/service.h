@@ -22,6 +22,7 @@
 #include "lib/lb/context.h"
 #include "lib/lb/frontend.h"
 #include "lib/lb/pair.h"
+#include "lib/lb/redirect.h"
 #include "lib/lb/service_entry.h"
 #include "lib/lb/translate.h"
 #include "lib/lookup/locate.h"
@@ -144,6 +145,16 @@ static __always_inline void restart_flow(struct pipeline *state)
 	state->packet.is_known = false;
 }
 
+/* Apply a frontend's local redirect to a pod's packet; returns false if it must not be translated.
+ * An established connection keeps its backend, also one that takes no new flows. */
+__noinline bool redirect_pod(const struct packet *packet, struct lb_context *lb)
+{
+	if (!packet || !lb)
+		return false;
+	lb->selection.client = packet->source;
+	return (lb->has_service_entry && !may_open_flow(packet)) || follow_redirect(&lb->selection);
+}
+
 /* Find the frontend that a pod's packet goes to. Only a node's address can have a NodePort, and the
  * policy stage needs the location anyway, so most packets are spared that lookup. */
 static __always_inline bool find_pod_frontend(struct pipeline *state)
@@ -151,7 +162,7 @@ static __always_inline bool find_pod_frontend(struct pipeline *state)
 	struct location *destination = &state->decision.destination;
 
 	if (find_exact_frontend(&state->lb.selection))
-		return true;
+		return redirect_pod(&state->packet, &state->lb);
 	locate_destination(&state->packet, destination);
 	return (destination->identity == IDENTITY_HOST || is_remote_node(destination->identity)) &&
 	       find_node_frontend(&state->lb.selection);

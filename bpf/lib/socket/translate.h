@@ -21,6 +21,7 @@
 #include "lib/base/config.h"
 #include "lib/lb/backend.h"
 #include "lib/lb/frontend.h"
+#include "lib/lb/redirect.h"
 #include "lib/socket/state.h"
 #include "maps/address.h"
 #include "maps/ipcache.h"
@@ -71,7 +72,8 @@ static __always_inline bool find_service(struct bpf_sock_addr *ctx, const struct
 {
 	selection->to = (struct frontend_key){peer->address, peer->port, ctx->protocol, false};
 	return find_client(ctx, is_ipv4(&peer->address), &selection->client) &&
-	       find_frontend(selection) && !is_control_plane(&peer->address);
+	       find_frontend(selection) && !is_control_plane(&peer->address) &&
+	       follow_redirect(selection);
 }
 
 /* Select a backend for a socket. Returns 0, -ECONNREFUSED if the frontend rejects the flow, or

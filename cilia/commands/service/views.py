@@ -3,6 +3,7 @@
 import argparse
 import asyncio
 from collections import defaultdict
+from collections.abc import Iterator
 
 from msgspec.structs import asdict
 
@@ -13,10 +14,13 @@ from cilia.commands.service.words import describe_choices, describe_port, descri
 from cilia.commands.service_names import find_services, with_port
 from cilia.commands.session import Session, with_session
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
+from cilia.contracts.protocols import protocol_name
+from cilia.contracts.redirects import Redirect, RedirectSpec
 from cilia.contracts.service_objects import ServiceSpec, SliceSpec
-from cilia.contracts.services import BACKENDS, SERVICES, Backend, BackendState, Service, shard_of
+from cilia.contracts.services import BACKENDS, SERVICES, Backend, BackendState, Service, ServicePort, shard_of
 from cilia.errors import Unknown
 
+LOCAL_REDIRECT = "LocalRedirect"
 COLUMNS = ("service", "type", "cluster-ip", "external-ip", "ports", "active", "algorithm")
 
 
@@ -88,7 +92,30 @@ async def _read_views(arguments: argparse.Namespace, session: Session) -> list[S
     return views
 
 
+def _address_redirect(view: ServiceView) -> Redirect | None:
+    return next((each for each in view.redirects if each.address), None)
+
+
+def _describe_redirects(view: ServiceView) -> Iterator[str]:
+    for policy in view.redirects:
+        for port in policy.ports:
+            frontend = f"{with_port(policy.address or 'ClusterIP', port.port)}/{protocol_name(port.protocol)}"
+            pods = f"local pods with {policy.selector or 'any labels'}"
+            yield f"policy {policy.name} redirects {frontend} to port {port.target} of {pods}"
+
+
 def _row(view: ServiceView) -> tuple[object, ...]:
+    if policy := _address_redirect(view):
+        ports = ",".join(describe_port(ServicePort(each.name, each.protocol, each.port)) for each in policy.ports)
+        return (
+            f"{view.namespace}/{view.name}",
+            LOCAL_REDIRECT,
+            policy.address,
+            "-",
+            ports,
+            "-",
+            view.balancing.algorithm,
+        )
     external = (*view.balancer_ips, *view.external_ips, *(["<pending>"] if view.pending else []))
     active = sum(each.state is BackendState.ACTIVE for each in view.backends)
     return (
@@ -107,9 +134,9 @@ async def _read_details(session: Session, view: ServiceView) -> ServiceDetails:
     objects = (await session.request("loadbalancer", "get", GetObjects(name), ObjectsGot)).objects
     slices = tuple(sorted(each.spec.name for each in objects if isinstance(each.spec, SliceSpec)))
     for each in objects:
-        if isinstance(each.spec, ServiceSpec):
+        if isinstance(each.spec, ServiceSpec | RedirectSpec):
             return ServiceDetails(
-                selector=each.spec.selector,
+                selector=each.spec.selector if isinstance(each.spec, ServiceSpec) else {},
                 slices=slices,
                 author=each.author,
                 applied_ns=each.applied_ns,
@@ -123,7 +150,12 @@ def _print_details(output: Output, one: ServiceDetails) -> None:
     if output.is_data:
         output.data(one)
         return
-    say(f"{one.namespace}/{one.name}: {one.type}, applied {format_time(one.applied_ns)} by {one.author or '-'}")
+    kind = LOCAL_REDIRECT if _address_redirect(one) else one.type
+    say(f"{one.namespace}/{one.name}: {kind}, applied {format_time(one.applied_ns)} by {one.author or '-'}")
+    for line in _describe_redirects(one):
+        say(f"  {line}")
+    if kind == LOCAL_REDIRECT:
+        return
     sources = {"selector": [*map("=".join, one.selector.items())], "slices": one.slices}
     for line in (*(f"{word}: {', '.join(some)}" for word, some in sources.items() if some), *describe_choices(one)):
         say(f"  {line}")

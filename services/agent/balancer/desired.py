@@ -10,7 +10,8 @@ from typing import Final
 
 from cilia.abi import structs
 from cilia.abi.codec import U32
-from cilia.abi.enums import BackendFlag, FrontendFlag
+from cilia.abi.enums import BackendFlag, FrontendFlag, FrontendScope
+from cilia.contracts.redirects import Redirect
 from cilia.contracts.services import Algorithm, BackendState, Balancing, Forwarding, Service
 from cilia.datapath.maglev import maglev_table
 from services.agent.address import packed, parse_packed, prefix
@@ -28,7 +29,7 @@ from services.agent.balancer.entries import (
     Pairs,
     join_pairs,
 )
-from services.agent.balancer.frontends import Frontend, Kind, Route, routes_of
+from services.agent.balancer.frontends import Frontend, Kind, Route, redirected_routes, routes_of
 
 PAGE_BYTES: Final = LAYOUTS[MAGLEV].value.size
 RANGES_BITS: Final = 96
@@ -43,6 +44,8 @@ def entries_of(view: ServiceView, here: Place) -> Entries:
     draft = _Draft(view.service)
     for route in routes_of(view, here.node):
         draft.add_route(route, here)
+    for policy, route in redirected_routes(view):
+        draft.add_redirect(policy, route)
     for address in view.service.balancer_ips + view.service.external_ips:
         draft.add_address(address, is_external=True)
     for address in view.service.cluster_ips + view.service.balancer_ips:
@@ -78,7 +81,7 @@ class _Draft:
         }
         for is_local in {frontend.is_local for frontend in route.frontends}:
             eligible = eligible_backends(route.backends, here, self._balancing, is_local=is_local)
-            name = self._add_set(eligible) if eligible else 0
+            name = self._add_set(eligible, self._maglev) if eligible else 0
             for target in eligible:
                 flags[target] |= IN_SET[is_local]
             for frontend in route.frontends:
@@ -87,6 +90,30 @@ class _Draft:
         for (address, port), bits in flags.items():
             key = structs.BACKEND_FORMAT.pack(self._id, address, htons(port), route.protocol)
             self._flags[key] = self._flags.get(key, 0) | bits
+
+    def add_redirect(self, policy: Redirect, route: Route) -> None:
+        """Add a redirected port after the service's own routes (bpf/lib/lb/redirect.h)."""
+        (frontend,), frontends = route.frontends, self._parts[FRONTENDS]
+        ready = {target: each for target, each in route.backends.items() if each.state is BackendState.ACTIVE}
+        for address, port in route.backends:
+            backend = structs.Backend(self._id, address, port, route.protocol)
+            flags = self._flags.get(backend.pack(), 0)
+            if (address, port) in ready:
+                flags |= BackendFlag.IN_REDIRECT_SET
+            elif route.protocol != IPPROTO_TCP and not flags & (IN_SET[False] | IN_SET[True]):
+                flags |= BackendFlag.SHEDS_FLOWS
+            self._flags[backend.pack()] = flags | KEEPS_FLOWS
+            if policy.skips_backends:
+                client = backend._replace(port=frontend.port).pack()
+                self._flags[client] = self._flags.get(client, 0) | BackendFlag.SKIPS_REDIRECT
+        key = structs.FrontendKey(parse_packed(frontend.address), frontend.port, route.protocol, FrontendScope.INTERNAL)
+        value = structs.Frontend(self._id, 0, self._add_set(ready, 0) if ready else 0, 0, 0, len(ready), 0)
+        if policy.address:
+            frontends[key.pack()] = value._replace(flags=FrontendFlag.ONLY_REDIRECT).pack()
+        elif ready and key.pack() in frontends:
+            own = structs.Frontend.unpack(frontends[key.pack()])
+            frontends[key.pack()] = own._replace(flags=own.flags | FrontendFlag.HAS_REDIRECT).pack()
+            frontends[key._replace(is_external=FrontendScope.REDIRECT).pack()] = value.pack()
 
     def add_address(self, address: str, *, is_external: bool) -> None:
         """Add the entry by which packets to an address's other ports are dropped."""
@@ -100,19 +127,19 @@ class _Draft:
         value = structs.Frontend(self._id, self._maglev, name, ranges, self._balancing.affinity_seconds, count, flags)
         self._parts[FRONTENDS][key.pack()] = value.pack()
 
-    def _add_set(self, eligible: Targets) -> int:
+    def _add_set(self, eligible: Targets, maglev: int) -> int:
         targets = sorted(eligible)
         weights = [eligible[target].weight for target in targets]
         slots = [
             structs.SLOT_FORMAT.pack(address, htons(port), weight, yields, alias)
             for (address, port), weight, (yields, alias) in zip(targets, weights, alias_columns(weights), strict=True)
         ]
-        name = _name_of(b"".join(slots) + U32.pack(self._maglev))
+        name = _name_of(b"".join(slots) + U32.pack(maglev))
         if structs.SLOT_KEY_FORMAT.pack(self._id, 0, name) in self._parts[SLOTS]:
             return name
         self._add_numbered(SLOTS, name, slots)
-        if self._maglev:
-            table = maglev_of(eligible, self._maglev).tobytes()
+        if maglev:
+            table = maglev_of(eligible, maglev).tobytes()
             pages = [table[at : at + PAGE_BYTES].ljust(PAGE_BYTES, b"\0") for at in range(0, len(table), PAGE_BYTES)]
             self._add_numbered(MAGLEV, name, pages)
         return name

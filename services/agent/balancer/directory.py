@@ -7,7 +7,15 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import NamedTuple
 
+from cilia.contracts.redirects import Redirect
 from cilia.contracts.services import Backend, BackendKey, Service, is_whole
+
+
+class LocalRedirect(NamedTuple):
+    """A local redirect policy, and the pods of this node that it selects, by address."""
+
+    policy: Redirect
+    backends: Mapping[str, Backend]
 
 
 class ServiceView(NamedTuple):
@@ -17,6 +25,7 @@ class ServiceView(NamedTuple):
     backends: Mapping[BackendKey, Backend]
     host_addresses: tuple[str, ...] = ()
     """Addresses of this node, one for each port, where the service is a pod's host ports."""
+    redirects: tuple[LocalRedirect, ...] = ()
 
 
 Listener = Callable[[str, ServiceView | None, ServiceView | None], None]
@@ -29,6 +38,7 @@ class ServiceDirectory:
     Attributes:
         changed: Names whose rows changed and that :meth:`settle` hasn't come to.
         torn: Names of which one table is ahead of the other.
+        find_redirects: Returns a service's redirect policies with their local backends.
     """
 
     def __init__(self) -> None:
@@ -36,6 +46,7 @@ class ServiceDirectory:
         self.listeners: list[Listener] = []
         self.changed: dict[str, None] = {}
         self.torn: set[str] = set()
+        self.find_redirects: Callable[[Service], tuple[LocalRedirect, ...]] = lambda _: ()
         self._services: dict[str, Service] = {}
         self._backends: dict[str, dict[BackendKey, Backend]] = {}
         self._own: dict[str, ServiceView] = {}
@@ -76,14 +87,22 @@ class ServiceDirectory:
             service, backends = self._services.get(name), self._backends.get(name, {})
             if service is not None and not is_whole(service, backends.values()):
                 self.torn.add(name)
+                self._refresh_redirects(name)
                 continue
             self.torn.discard(name)
             before = self.views.pop(name, None)
             if service is not None:
-                self.views[name] = ServiceView(service, backends)
+                self.views[name] = ServiceView(service, backends, redirects=self.find_redirects(service))
             elif name in self._own:
                 self.views[name] = self._own[name]
             elif before is None:
                 continue
             for listener in self.listeners:
                 listener(name, before, self.views.get(name))
+
+    def _refresh_redirects(self, name: str) -> None:
+        """Update the local backends in a torn service's view, because they come from no table."""
+        if (before := self.views.get(name)) and (found := self.find_redirects(before.service)) != before.redirects:
+            self.views[name] = before._replace(redirects=found)
+            for listener in self.listeners:
+                listener(name, before, self.views[name])

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from cilia.contracts.redirects import Redirect
 from cilia.contracts.services import Service, ServicePort
 from services.agent.address import parse_packed
 from services.agent.balancer.directory import ServiceView
@@ -31,6 +32,7 @@ class Kind(StrEnum):
     LOAD_BALANCER = "LoadBalancer"
     EXTERNAL_IP = "ExternalIP"
     HOST_PORT = "HostPort"
+    LOCAL_REDIRECT = "LocalRedirect"
 
 
 class Frontend(NamedTuple):
@@ -67,6 +69,19 @@ def routes_of(view: ServiceView, node: str) -> Iterator[Route]:
     for index, address in enumerate(view.host_addresses):
         port = view.service.ports[index]
         yield Route(port.protocol, list(_host_frontends(address, port)), _targets(view, index, ":" in address))
+
+
+def redirected_routes(view: ServiceView) -> Iterator[tuple[Redirect, Route]]:
+    """Yield a route with one frontend for each redirected address and port that has local pods."""
+    for policy, pods in view.redirects:
+        for address in (policy.address,) if policy.address else view.service.cluster_ips:
+            family = {
+                parse_packed(each): backend for each, backend in pods.items() if (":" in each) is (":" in address)
+            }
+            for port in policy.ports if family else ():
+                frontend = Frontend(Kind.LOCAL_REDIRECT, address, port.port, is_external=False, is_local=True)
+                backends = {(each, port.target): backend for each, backend in family.items()}
+                yield policy, Route(port.protocol, [frontend], backends)
 
 
 def _targets(view: ServiceView, index: int, is_ipv6: bool) -> Targets:

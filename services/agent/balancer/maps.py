@@ -11,6 +11,7 @@ from typing import Final
 
 from cilia.abi import structs
 from cilia.abi.codec import U32
+from cilia.abi.enums import BackendFlag
 from cilia.contracts.services import HEALTH_PORT_ID
 from cilia.datapath.errors import MapError
 from cilia.datapath.objects import LoadedObject
@@ -29,7 +30,8 @@ from services.agent.balancer.entries import (
 from services.agent.change import ChangeWord
 
 PARTS: Final = range(len(LAYOUTS))
-NO_FLAGS: Final = U32.pack(0)
+ENDED: Final = (U32.pack(0), U32.pack(BackendFlag.SKIPS_REDIRECT))
+"""Flags of a backend whose flows must end."""
 
 
 def service_of(part: int, key: bytes, value: bytes) -> int:
@@ -109,7 +111,7 @@ class ServiceMaps:
             return WriteResult(dict.fromkeys(changes, str(error)))
         finally:
             self._change.note()
-            ended = [key for key, flags in updates[BACKENDS].items() if flags == NO_FLAGS]
+            ended = [key for key, flags in updates[BACKENDS].items() if flags in ENDED]
             if gone := list(map(structs.Backend.unpack, (*removals[BACKENDS], *ended))):
                 for listener in self.listeners:
                     listener(gone)

@@ -5,13 +5,16 @@ from collections.abc import Mapping
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from cilia.contracts.loadbalancer import ServiceTraced, TracedBackend, TraceService
 from cilia.contracts.services import Algorithm, Balancing
 from cilia.datapath.maglev import client_hash
 from services.agent.address import parse_packed, text, unpacked
 from services.agent.balancer.desired import maglev_of
+from services.agent.balancer.directory import ServiceView
 from services.agent.balancer.eligibility import Place, Target, Targets, eligible_backends, why_not_eligible
-from services.agent.balancer.frontends import Frontend
+from services.agent.balancer.frontends import Frontend, redirected_routes
 
 LOAD_SAMPLES: Final = 16
 
@@ -53,6 +56,23 @@ def trace_flow(flow: TraceService, met: Situation, here: Place) -> ServiceTraced
         for target, backend in sorted(met.backends.items())
     )
     return ServiceTraced(met.service, met.frontend.kind, tuple(backends), why)
+
+
+def trace_redirect(flow: TraceService, name: str, view: ServiceView, here: Place) -> ServiceTraced | None:
+    """Return the result of a local redirect policy; None if the Service itself gets the flow."""
+    to, client = (parse_packed(flow.address), flow.port, flow.protocol), parse_packed(flow.source)
+    for policy, route in () if flow.is_external else redirected_routes(view):
+        (frontend,) = route.frontends
+        if (parse_packed(frontend.address), frontend.port, route.protocol) != to:
+            continue
+        traced = trace_flow(flow, Situation(name, Balancing(), frontend, route.backends, None, {}), here)
+        is_skipped = policy.skips_backends and any(address == client for address, _ in route.backends)
+        if not is_skipped and any(each.chance for each in traced.backends):
+            return replace(traced, why=f"at random, by the local redirect policy {policy.namespace}/{policy.name}")
+        if policy.address:
+            reason = "the client is a backend of the policy" if is_skipped else "no local backend is ready"
+            return replace(traced, backends=(), why=f"not redirected: {reason}")
+    return None
 
 
 def _choose(flow: TraceService, met: Situation, eligible: Targets) -> tuple[Mapping[Target, int], str]:

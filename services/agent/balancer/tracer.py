@@ -15,7 +15,7 @@ from services.agent.balancer.directory import ServiceView
 from services.agent.balancer.eligibility import Place, Target
 from services.agent.balancer.frontends import Route, routes_of
 from services.agent.balancer.lookup import FrontendLookup
-from services.agent.balancer.trace import Situation, trace_flow
+from services.agent.balancer.trace import Situation, trace_flow, trace_redirect
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +41,8 @@ class Tracer:
                 raise Refused(Problem(ProblemCode.INVALID, f"must be 0 to {most}", field, str(getattr(flow, field))))
         key, entry = self.frontends.find(to) or (None, None)
         name = self.names.get(entry.service, "") if entry else ""
+        if name and (redirected := trace_redirect(flow, name, self.views[name], self.here)):
+            return redirected
         for route in routes_of(self.views[name], self.here.node) if name else ():
             for frontend in route.frontends:
                 if key == (parse_packed(frontend.address), frontend.port, route.protocol, frontend.is_external):

@@ -27,12 +27,12 @@ from services.agent.endpoint.stages import (
     patch_labels,
     pending_step,
     security_labels,
-    wish_of,
 )
 from services.agent.endpoint.store import Pod
 from services.agent.endpoint.turns import Turns
 from services.agent.endpoint.veth import random_mac
 from services.agent.errors import AgentError, BadField, TooSlow, UnknownEndpoint
+from services.agent.node.pool_choice import wish_of
 
 log = logging.getLogger(__name__)
 
@@ -316,7 +316,7 @@ class EndpointLifecycle:
     async def _record(self, request: CreateEndpoint, labels: tuple[str, ...], cookie: int) -> Pod:
         parts = self._parts
         await self._await_release(request)
-        addresses = await parts.registrar.addresses(wish_of(request))
+        addresses = await parts.registrar.addresses(wish_of(request, parts.pool.rows, parts.pool.versions))
         try:
             endpoint, gateways = parts.endpoints.next_id(), parts.pool.gateways
             pod = new_pod(

@@ -12,16 +12,15 @@ state. All packets of a pod are dropped until its policy slot is programmed.
 
 from collections.abc import Mapping
 from enum import Enum, auto
-from ipaddress import ip_address
 
 from cilia.contracts.agent import CreateEndpoint, EndpointState, LabelEndpoint
 from cilia.contracts.ids import EndpointId
-from cilia.contracts.labels import DEFAULT_SOURCE, POOLS, SERVICE_ACCOUNT, Label, parse_labels, split_workload, workload
+from cilia.contracts.labels import DEFAULT_SOURCE, SERVICE_ACCOUNT, Label, parse_labels, split_workload, workload
 from cilia.errors import Unavailable
 from services.agent.endpoint.store import Pod
 from services.agent.endpoint.veth import PodLink
 from services.agent.errors import ExistsOtherwise, NameTaken
-from services.agent.node.pool import Addresses, Wish
+from services.agent.node.pool import Addresses
 
 
 class Restoration(Enum):
@@ -130,15 +129,6 @@ def new_pod(
         uid=request.uid,
         host_ports=request.host_ports,
     )
-
-
-def wish_of(request: CreateEndpoint) -> Wish:
-    """Return which addresses an endpoint wants: certain ones, or of the pools that its labels name,
-    or else its namespace's.
-    """
-    labels = {**request.namespace_labels, **request.labels}
-    pools = {version: labels[key] for version, key in POOLS.items() if labels.get(key)}
-    return Wish(pools, {ip_address(address).version: address for address in request.addresses})
 
 
 def key_of(request: CreateEndpoint) -> str:

@@ -185,14 +185,14 @@ class AddressPool:
         released: Mapping[str, float] | None = None,
         save: Callable[[Mapping[str, float]], None] = lambda _: None,
     ) -> None:
-        self._versions = tuple(versions)
+        self.versions = tuple(versions)
         self._clock = clock
         self._released = dict(released or {})
         """Latest releases, also outside the known blocks: restoration precedes registration."""
         self._save = save
         self._used: set[str] = set()
         self._blocks: list[Network] = []
-        self._rows: Mapping[str, Pool] = {}
+        self.rows: Mapping[str, Pool] = {}
         self._own: frozenset[str] = frozenset()
         self._kept: list[Network] = []
         self._excluded: list[Network] = []
@@ -221,12 +221,12 @@ class AddressPool:
 
     def lacking(self, wish: Wish = ANY) -> tuple[int, ...]:
         """Return the families that have no address left for a pod, or not the one that it wants."""
-        return tuple(version for version in self._versions if not self._has(version, wish))
+        return tuple(version for version in self.versions if not self._has(version, wish))
 
     @property
     def low(self) -> tuple[int, ...]:
         """Families that need another block soon."""
-        return tuple(version for version in self._versions if self._pools[version, OWN].rested < LOW_WATER)
+        return tuple(version for version in self.versions if self._pools[version, OWN].rested < LOW_WATER)
 
     def set_pools(self, rows: Mapping[str, Pool], own: Iterable[str]) -> None:
         """Learn of the cluster's pools, and what they keep back.
@@ -234,14 +234,14 @@ class AddressPool:
         Args:
             own: Names of the node's own pools.
         """
-        self._rows, self._own = rows, frozenset(own)
+        self.rows, self._own = rows, frozenset(own)
         self._excluded = [ip_network(cidr) for row in rows.values() for cidr in row.excluded]
         self._kept = [*self._excluded, *(ip_network(cidr) for row in rows.values() for cidr in row.reserved)]
         self._lay_out()
 
     def knows(self, cidr: str) -> bool:
         """Tell whether we have heard of the pool that a block is of, if we have of any."""
-        return not self._rows or self._name_of(ip_network(cidr)) is not None
+        return not self.rows or self._name_of(ip_network(cidr)) is not None
 
     def add_block(self, cidr: str) -> None:
         """Add a granted block; one that is known already changes nothing."""
@@ -279,7 +279,7 @@ class AddressPool:
         if self.lacking(wish):
             raise PoolExhausted(self.blocks, self.used)
         taken = {}
-        for version in self._versions:
+        for version in self.versions:
             fixed = wish.fixed.get(version)
             if fixed:
                 self._claim(fixed)
@@ -332,12 +332,12 @@ class AddressPool:
             BadField: There is no such pool.
         """
         for version, name in wish.pools.items():
-            pools = [pool for pool, row in self._rows.items() if ip_network(row.cidr).version == version]
+            pools = [pool for pool, row in self.rows.items() if ip_network(row.cidr).version == version]
             if name not in pools:
                 reason = f"no such IPv{version} pool; known pools: {', '.join(pools) or 'none'}"
                 raise BadField("labels", f"{POOLS[version]}={name}", reason)
         for version, address in wish.fixed.items():
-            if version not in self._versions:
+            if version not in self.versions:
                 raise AddressTaken(address, f"pods of this node have no IPv{version} addresses")
             self._check_fixed(address)
 
@@ -380,7 +380,7 @@ class AddressPool:
 
     def _name_of(self, block: Network) -> str | None:
         return next(
-            (name for name, row in self._rows.items() for cidr in row.cidrs if block[0] in ip_network(cidr)), None
+            (name for name, row in self.rows.items() for cidr in row.cidrs if block[0] in ip_network(cidr)), None
         )
 
 

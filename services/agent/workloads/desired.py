@@ -39,6 +39,7 @@ def described(request: CreateEndpoint, row: Workload) -> CreateEndpoint:
         namespace_labels=_of_namespace(row),
         service_account=row.service_account,
         named_ports=tuple(ports.values()),
+        pools=row.pools,
     )
 
 

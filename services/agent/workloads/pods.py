@@ -28,6 +28,12 @@ class KubernetesPods:
         row = self._named(pod)
         return row if row is not None and pod.uid and row.uid == pod.uid else None
 
+    def is_ready(self, pod: Pod) -> bool | None:
+        """Return whether a pod is ready and not terminating; None until the table has arrived."""
+        if row := self.row_of(pod):
+            return row.is_ready
+        return False if self._table.complete else None
+
     async def describe(self, request: CreateEndpoint) -> CreateEndpoint:
         """Return the request for an endpoint with its pod's labels and ports; wait for them.
 

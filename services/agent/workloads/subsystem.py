@@ -43,6 +43,8 @@ class WorkloadSubsystem(Subsystem):
         self.pods = KubernetesPods(self._workloads, config.node, config.kubernetes.wait_seconds)
         self._labels = LabelReconciler(endpoints.endpoints, endpoints.lifecycle, self.pods.row_of)
         self._machine = OwnMachine(config, node.registration, balancer.set_zone)
+        self._redirects = balancer.redirects
+        self._redirects.is_ready = self.pods.is_ready
         ports = HostPorts(config.node, endpoints.endpoints, balancer.serve_own)
         host.tell(lambda: ports.set_addresses(host.addresses.own))
 
@@ -77,6 +79,7 @@ class WorkloadSubsystem(Subsystem):
     async def _watch_workloads(self) -> None:
         async for _ in self._workloads.changes():
             self._labels.look_at(self._endpoints)
+            self._redirects.refresh()
 
     async def _watch_machines(self) -> None:
         async for _ in self._machines.changes():

@@ -43,6 +43,8 @@ ANNOUNCEMENT_RESOURCES: Final = (
     Resource("cilium.io/v2", "CiliumBGPAdvertisement", "ciliumbgpadvertisements"),
     Resource("cilium.io/v2", "CiliumBGPNodeConfigOverride", "ciliumbgpnodeconfigoverrides"),
 )
+POD_POOLS: Final = Resource("cilium.io/v2alpha1", "CiliumPodIPPool", "ciliumpodippools")
+REDIRECTS: Final = Resource("cilium.io/v2", "CiliumLocalRedirectPolicy", "ciliumlocalredirectpolicies")
 CILIUM_ENDPOINTS: Final = Resource("cilium.io/v2", "CiliumEndpoint", "ciliumendpoints")
 CILIUM_IDENTITIES: Final = Resource("cilium.io/v2", "CiliumIdentity", "ciliumidentities")
 CILIUM_NODES: Final = Resource("cilium.io/v2", "CiliumNode", "ciliumnodes")

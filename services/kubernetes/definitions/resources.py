@@ -6,8 +6,10 @@ from typing import Any, Final
 
 from services.kubernetes.definitions import announcements
 from services.kubernetes.definitions.blocks import TEXT, Schema, choice, explained, items, lenient
+from services.kubernetes.definitions.pod_pools import POD_POOL
 from services.kubernetes.definitions.policies import CIDR_GROUP, HAS_SPEC, policy_fields
 from services.kubernetes.definitions.pools import POOL
+from services.kubernetes.definitions.redirects import REDIRECT
 
 GROUP: Final = "cilium.io"
 STORED: Final = "v2"
@@ -42,6 +44,7 @@ def _condition(name: str, field: str = "status") -> str:
 
 _AGE: Final = _column("Age", ".metadata.creationTimestamp", "date")
 _VALID: Final = _column("Valid", _condition("Valid"))
+_READY: Final = _column("Ready", _condition("Ready"))
 _OF_POLICIES: Final = (
     _AGE,
     _VALID,
@@ -163,6 +166,23 @@ DEFINITIONS: Final = (
     _of_bgp("CiliumBGPPeerConfig", "cbgppeer", announcements.PEER_CONFIG),
     _of_bgp("CiliumBGPAdvertisement", "cbgpadvert", announcements.ADVERTISEMENT),
     _of_bgp("CiliumBGPNodeConfigOverride", "cbgpnodeoverride", announcements.OVERRIDE),
+    Definition(
+        "CiliumPodIPPool",
+        "ciliumpodippools",
+        ("cpip",),
+        _imported({"spec": POD_POOL}),
+        (_VALID, _READY, _AGE),
+        versions=("v2alpha1", STORED),
+    ),
+    Definition(
+        "CiliumLocalRedirectPolicy",
+        "ciliumlocalredirectpolicies",
+        ("clrp",),
+        _imported({"spec": REDIRECT}),
+        (_VALID, _READY, _AGE),
+        is_namespaced=True,
+        categories=("cilium", "ciliumpolicy"),
+    ),
     Definition(
         "CiliumEndpoint",
         "ciliumendpoints",

@@ -20,6 +20,8 @@ _SPECIFIED: Final = (
     resources.CIDR_GROUPS,
     resources.BALANCER_POOLS,
     *resources.ANNOUNCEMENT_RESOURCES,
+    resources.POD_POOLS,
+    resources.REDIRECTS,
 )
 
 

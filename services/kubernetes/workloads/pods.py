@@ -1,7 +1,7 @@
-"""Extracts the fields of pods and namespaces that determine an identity. No I/O.
+"""Extracts the fields of pods and namespaces that agents need. No I/O.
 
 A pod is about 5 kB of JSON that changes with every container state. The extracted data changes with
-the labels, which the pods of one workload share in memory.
+readiness and with the labels, which the pods of one workload share in memory.
 """
 
 import sys
@@ -14,6 +14,7 @@ from msgspec import Raw, Struct
 from cilia.contracts.ids import NamedPort, NodeName
 from cilia.contracts.labels import is_platform_key
 from cilia.contracts.names import node_name
+from cilia.contracts.pod_pools import ANNOTATIONS, NO_CHOICE, PoolChoice
 from cilia.contracts.workloads import Pairs
 from services.kubernetes.annotations import warn_of_annotations
 from services.kubernetes.api.objects import Part
@@ -33,12 +34,22 @@ class Pod(Struct, frozen=True, gc=False):
     labels: Pairs
     service_account: str
     named_ports: tuple[NamedPort, ...]
+    pools: PoolChoice = NO_CHOICE
+    is_ready: bool = False
+
+
+class Namespace(Struct, frozen=True, gc=False):
+    """The labels of a namespace, and the address pools that its annotations name."""
+
+    labels: Pairs
+    pools: PoolChoice = NO_CHOICE
 
 
 class _Metadata(Part, frozen=True):
     uid: str = ""
     labels: dict[str, str] | None = None
     annotations: dict[str, str] | None = None
+    deletion_timestamp: str | None = None
 
 
 class _Port(Part, frozen=True):
@@ -60,8 +71,14 @@ class _Spec(Part, frozen=True):
     init_containers: tuple[_Container, ...] = ()
 
 
+class _Condition(Part, frozen=True):
+    type: str = ""
+    status: str = ""
+
+
 class _Status(Part, frozen=True):
     phase: str = ""
+    conditions: tuple[_Condition, ...] | None = None
 
 
 class _Object(Part, frozen=True):
@@ -74,6 +91,7 @@ class _Namespace(Part, frozen=True):
     metadata: _Metadata
 
 
+_READY: Final = _Condition("Ready", "True")
 _MIRROR: Final = "kubernetes.io/config.mirror"
 _POD: Final = msgspec.json.Decoder(_Object)
 _NAMESPACE: Final = msgspec.json.Decoder(_Namespace)
@@ -88,7 +106,6 @@ def read_pod(text: Raw) -> Pod | None:
     metadata, spec = found.metadata, found.spec
     if not spec.node_name or spec.host_network or found.status.phase in ENDED:
         return None
-    warn_of_annotations("Pod", metadata.annotations)
     labels = sorted(pair for pair in (metadata.labels or {}).items() if not is_platform_key(pair[0]))
     return Pod(
         node=NodeName(sys.intern(node_name(spec.node_name))),
@@ -97,14 +114,23 @@ def read_pod(text: Raw) -> Pod | None:
         labels=_shared(tuple(map(_shared, labels))),
         service_account=sys.intern(spec.service_account_name),
         named_ports=_shared(_named_ports(spec)),
+        pools=_read_pools("Pod", metadata),
+        is_ready=_READY in (found.status.conditions or ()) and not metadata.deletion_timestamp,
     )
 
 
-def read_namespace(text: Raw) -> Pairs:
-    """Return a namespace's labels."""
+def read_namespace(text: Raw) -> Namespace:
+    """Return what is kept of a namespace."""
     metadata = _NAMESPACE.decode(text).metadata
-    warn_of_annotations("Namespace", metadata.annotations)
-    return tuple(sorted((metadata.labels or {}).items()))
+    return Namespace(tuple(sorted((metadata.labels or {}).items())), _read_pools("Namespace", metadata))
+
+
+def _read_pools(kind: str, metadata: _Metadata) -> PoolChoice:
+    """Read the annotations that choose address pools, and warn about Cilium's other annotations."""
+    if not metadata.annotations:
+        return NO_CHOICE
+    warn_of_annotations(kind, (key for key in metadata.annotations if key not in ANNOTATIONS))
+    return _shared(PoolChoice.read(metadata.annotations))
 
 
 def _named_ports(spec: _Spec) -> tuple[NamedPort, ...]:

@@ -3,8 +3,8 @@
 import sys
 from collections.abc import Iterable, Mapping
 
-from cilia.contracts.workloads import Pairs, Workload, WorkloadKey
-from services.kubernetes.workloads.pods import Pod
+from cilia.contracts.workloads import Workload, WorkloadKey
+from services.kubernetes.workloads.pods import Namespace, Pod
 
 
 class Rows:
@@ -13,7 +13,7 @@ class Rows:
     A pod whose namespace isn't known has no row, rather than one that lacks the namespace's labels.
     """
 
-    def __init__(self, pods: Mapping[str, Pod], namespaces: Mapping[str, Pairs]) -> None:
+    def __init__(self, pods: Mapping[str, Pod], namespaces: Mapping[str, Namespace]) -> None:
         self._pods = pods
         self._namespaces = namespaces
         self.by_node: dict[str, dict[WorkloadKey, Workload]] = {}
@@ -47,7 +47,10 @@ class Rows:
         return before != row
 
 
-def _row_of(pod: Pod, namespace_labels: Pairs | None) -> Workload | None:
-    if namespace_labels is None:
+def _row_of(pod: Pod, namespace: Namespace | None) -> Workload | None:
+    if namespace is None:
         return None
-    return Workload(pod.sandbox_uid, pod.labels, namespace_labels, pod.service_account, pod.named_ports)
+    pools = pod.pools.over(namespace.pools)
+    return Workload(
+        pod.sandbox_uid, pod.labels, namespace.labels, pod.service_account, pod.named_ports, pools, pod.is_ready
+    )

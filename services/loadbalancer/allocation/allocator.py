@@ -11,12 +11,14 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from cilia.contracts.redirects import ROW_SUFFIX, RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec, SliceSpec
-from cilia.contracts.services import HOST_PORT_IDS, Service
+from cilia.contracts.services import HOST_PORT_IDS, Service, ServiceType
 from cilia.pace import Steps
 from cilia.spans import Span, family_of
 from services.loadbalancer.allocation import addresses, pools, ports
 from services.loadbalancer.allocation.draft import Draft
+from services.loadbalancer.allocation.redirects import check_redirects
 from services.loadbalancer.allocation.sharing import sharing_of
 from services.loadbalancer.state.catalog import BalancerPool, service_of
 from services.loadbalancer.state.index import assign
@@ -58,6 +60,19 @@ def allocate(draft: Draft, changed: Mapping[str, AnySpec | None], *, room: int) 
     for spec, service, cluster_ips in reserved:
         _complete(draft, spec, service, cluster_ips)
         yield
+    yield from check_redirects(draft, changed)
+    for key, spec in changed.items():
+        if key.startswith(f"{RedirectSpec.kind}/"):
+            _allocate_redirect(draft, key.partition("/")[2] + ROW_SUFFIX, spec)
+
+
+def _allocate_redirect(draft: Draft, name: str, spec: AnySpec | None) -> None:
+    """Give a redirect policy a Service ID while it has an address."""
+    needs_id = isinstance(spec, RedirectSpec) and bool(spec.address)
+    if needs_id and not draft.allocation(name):
+        draft.hold(name, Allocation(Service(_free_id(draft), 0, ServiceType.CLUSTER_IP, (), ())))
+    elif not needs_id and draft.allocation(name):
+        draft.release(name)
 
 
 def _release(draft: Draft, key: str, spec: AnySpec | None) -> None:

@@ -18,6 +18,7 @@ class Networks:
     def __init__(self, config: Config, pod_pools: Mapping[str, PodPool], topology: Topology) -> None:
         self._pod_pools, self.topology = pod_pools, topology
         self.external = tuple(map(Span.of, config.external_networks))
+        self.redirectable = tuple(map(Span.of, config.redirect_networks))
         self.reserved_ports = config.reserved_ports
         self._of_kubernetes = tuple(map(Span.of, config.kubernetes_networks))
         self.cluster: dict[int, Span] = {}
@@ -25,6 +26,11 @@ class Networks:
         for span in map(Span.of, config.cluster_networks):
             if span.family in families and not self.user_of(span):
                 self.cluster.setdefault(span.family, Span(span.first + 1, span.last - 1))
+
+    @property
+    def cluster_ranges(self) -> tuple[Span, ...]:
+        """The ClusterIP ranges of Cilia and of Kubernetes."""
+        return (*self.cluster.values(), *self._of_kubernetes)
 
     def user_of(self, span: Span) -> str:
         """Return in words whom some of these addresses are meant for; empty: nobody."""

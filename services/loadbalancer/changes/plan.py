@@ -9,6 +9,7 @@ from msgspec import Struct
 from cilia.contracts.loadbalancer import MapForecast
 from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange
+from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec
 from cilia.owner.origins import OtherOrigin
 from cilia.pace import Steps
@@ -16,6 +17,7 @@ from services.loadbalancer.allocation.allocator import allocate
 from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.allocation.networks import Networks
 from services.loadbalancer.changes.admission import admit
+from services.loadbalancer.changes.pod_pools import admit_pod_pools
 from services.loadbalancer.changes.warnings import warnings_of
 from services.loadbalancer.config import Config
 from services.loadbalancer.errors import Missing, NoRoom
@@ -65,7 +67,8 @@ def plan_objects(
     draft = Draft(catalog, Networks(config, cache.pod_pools, cache.topology), cache.head.cursors)
     yield from allocate(draft, specs, room=min(config.etcd.max_txn_ops - OVERHEAD - 2 * len(changed), MAX_SERVED))
     forecast = yield from admit(cache, draft, specs)
-    warnings = yield from warnings_of(cache, draft, [each for each in desired.values() if each])
+    warnings = yield from admit_pod_pools(cache, draft, specs)
+    warnings += yield from warnings_of(cache, draft, [each for each in desired.values() if each])
     writes: dict[str, Struct | None] = {keys.services + key: new for key, new in changed.items()}
     writes |= {keys.allocations + name: new for name, new in draft.allocations.items()}
     return Plan(writes, draft.cursors, changes, forecast, warnings)
@@ -81,6 +84,8 @@ def _change_of(catalog: Catalog, key: str, new: ServiceObject | None, author: st
             raise Missing("", "keys", key, "is not stored; nothing was deleted")
         return PolicyChange(key, ChangeAction.DELETED, before)
     is_whole = not isinstance(new.spec, ServiceSpec) or service_of(new.spec) in catalog.allocations
+    if isinstance(new.spec, RedirectSpec) and new.spec.address:
+        is_whole = new.spec.row_name in catalog.allocations
     if old and is_whole and (old.spec, before) == (new.spec, new.document):
         return PolicyChange(key, ChangeAction.UNCHANGED, before, before)
     return PolicyChange(key, ChangeAction.CHANGED if is_there else ChangeAction.CREATED, before, new.document)

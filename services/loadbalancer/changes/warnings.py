@@ -6,6 +6,7 @@ from typing import Final
 from cilia.balancing.annotations import GLOBAL
 from cilia.balancing.warnings import object_warnings
 from cilia.contracts.labels import DEFAULT_SOURCE, Label
+from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.services import Affinity
 from cilia.label_filter import read_label_filter
@@ -16,6 +17,7 @@ from services.loadbalancer.state.catalog import key_of, service_of
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.derivation import FROZEN
 from services.loadbalancer.tables.members import target_of
+from services.loadbalancer.tables.redirects import describe_unmatched
 
 MAX_WARNINGS: Final = 20
 _FILTER: Final = read_label_filter(())
@@ -31,6 +33,10 @@ def warnings_of(cache: Cache, draft: Draft, objects: Iterable[ServiceObject]) ->
             found += object_warnings(each)
         if isinstance(spec, ServiceSpec | SliceSpec):
             found += (f"{spec.key}: {text}" for text in _of_object(cache, draft, spec))
+        if isinstance(spec, RedirectSpec) and spec.service:
+            held = draft.allocation(spec.row_name)
+            if unmatched := describe_unmatched(spec, held.service if held else None):
+                found.append(f"{spec.key}: {unmatched}")
         if len(found) > MAX_WARNINGS:
             return (*found[:MAX_WARNINGS], "further warnings are omitted")
         yield

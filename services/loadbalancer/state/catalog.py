@@ -4,6 +4,8 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from cilia.contracts.label_selectors import LabelSelector
+from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.spans import Span, number_of
 from services.loadbalancer.state.index import Index, assign
@@ -54,6 +56,8 @@ class Catalog:
 
     Attributes:
         damaged: Keys of objects that can't be read; they can be replaced and deleted.
+        redirects: Local redirect policies, by the name of the row that carries them.
+        address_redirects: The policies with an address, by the name of their own row.
         holders: Services that hold something.
         public: Allocations with addresses that may be of a pool.
         marks: Marks by tag, with the revisions that wrote them.
@@ -65,6 +69,9 @@ class Catalog:
         self.specs: dict[str, ServiceSpec] = {}
         self.slices = Index[str, str, SliceSpec]()
         self.pools: dict[str, BalancerPool] = {}
+        self.pod_pools: dict[str, PodPoolSpec] = {}
+        self.redirects = Index[str, str, RedirectSpec]()
+        self.address_redirects: dict[str, RedirectSpec] = {}
         self.allocations: dict[str, Allocation] = {}
         self.holders: dict[Claim, tuple[str, ...]] = {}
         self.public: dict[str, Allocation] = {}
@@ -83,6 +90,12 @@ class Catalog:
                 case SliceSpec() as part:
                     self.slices.set(service_of(part), key, part if is_there else None)
                     concerned.append(service_of(part))
+                case PodPoolSpec() as of_pods:
+                    assign(self.pod_pools, of_pods.name, of_pods if is_there else None)
+                case RedirectSpec() as policy:
+                    self.redirects.set(policy.row_name, key, policy if is_there else None)
+                    assign(self.address_redirects, policy.row_name, policy if is_there and policy.address else None)
+                    concerned.append(policy.row_name)
         assign(self.objects, key, new)
         return concerned
 

@@ -6,8 +6,11 @@ from typing import NamedTuple
 from msgspec.json import decode
 from msgspec.structs import replace
 
+from cilia.balancing.pod_pool_rows import check_stored
 from cilia.contracts.announcement_objects import AdvertisementSpec, ClusterConfigSpec, L2PolicySpec, PeerConfigSpec
 from cilia.contracts.announcements import selects
+from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.tables import Endpoint, Pool
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
@@ -23,12 +26,13 @@ class PodPool(NamedTuple):
 
     spans: tuple[Span, ...]
     excluded: tuple[Span, ...]
+    row: Pool
 
     @classmethod
     def read(cls, value: bytes) -> "PodPool":
         """Read a pool's row."""
         pool = decode(value, type=Pool)
-        return cls(tuple(map(Span.of, pool.cidrs)), tuple(map(Span.of, pool.excluded)))
+        return cls(tuple(map(Span.of, pool.cidrs)), tuple(map(Span.of, pool.excluded)), pool)
 
     def overlaps(self, span: Span) -> bool:
         """Tell whether a pod may get one of some addresses."""
@@ -48,6 +52,10 @@ def read_object(key: str, value: bytes) -> ServiceObject:
             return replace(found, spec=replace(found.spec, is_disabled=True))
     elif isinstance(found.spec, ServiceSpec | SliceSpec):
         _check(*(each.address for each in found.spec.backends))
+    elif isinstance(found.spec, PodPoolSpec):
+        check_stored(found.spec)
+    elif isinstance(found.spec, RedirectSpec) and found.spec.address:
+        _check(found.spec.address)
     for selector in _selectors_of(found.spec):
         selects(selector, {})
     return found
@@ -57,6 +65,8 @@ def _selectors_of(spec: AnySpec) -> list[str]:
     match spec:
         case L2PolicySpec():
             return [spec.node_selector, spec.rule.services.selector]
+        case RedirectSpec():
+            return [spec.selector]
         case ClusterConfigSpec():
             return [spec.node_selector]
         case PeerConfigSpec():

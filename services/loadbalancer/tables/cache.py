@@ -11,20 +11,26 @@ from typing import Final, TypeVar
 
 from msgspec.json import Decoder
 
+from cilia.balancing.pod_pool_rows import AddressSpace
+from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.node_labels import NodeLabels
+from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec
 from cilia.contracts.tables import Node
 from cilia.kvstore import Event, Record
 from cilia.owner.unreadable import Unreadable
 from cilia.pace import Steps
+from cilia.spans import Span, number_of
 from services.loadbalancer.advertising.derivation import Advertising
 from services.loadbalancer.state.catalog import Catalog
 from services.loadbalancer.state.index import assign
 from services.loadbalancer.state.pods import Pods, read_terms
 from services.loadbalancer.state.readers import PodPool, read_allocation, read_endpoint, read_object
-from services.loadbalancer.state.records import Head, Mark, OwnKeys
+from services.loadbalancer.state.records import Claim, Head, Mark, OwnKeys
 from services.loadbalancer.state.remotes import Remotes, read_draining, read_shared
 from services.loadbalancer.state.topology import Site, Topology
+from services.loadbalancer.tables.conditions import of_pod_pool
 from services.loadbalancer.tables.derivation import Derivation, Difference
 from services.loadbalancer.tables.members import checked_address
 
@@ -33,6 +39,7 @@ T = TypeVar("T")
 RECENT_CHANGES: Final = 1024
 _HEAD: Final = Decoder(Head)
 _MARK: Final = Decoder(Mark)
+_REMOTE: Final = Decoder(Remote)
 _NODE: Final = Decoder(Node)
 _NODE_LABELS: Final = Decoder(NodeLabels)
 
@@ -61,8 +68,11 @@ class Cache:
             keys.stale: self._fold_staleness,
             keys.pools: self._fold_pod_pool,
             keys.remote_backends: self._fold_shared,
+            keys.remotes: self._fold_remote,
             keys.standings: self._fold_standing,
         }
+        self._of_addresses = (keys.allocations, keys.nodes, keys.pools, keys.services + RedirectSpec.kind)
+        self._of_pod_pools = (keys.pools, keys.remotes, keys.services + PodPoolSpec.kind)
         self.prefixes = tuple(self._folds)
         self.clear()
 
@@ -73,6 +83,7 @@ class Cache:
         self.tables = Derivation(self.catalog, self.pods, self.topology, self.remotes)
         self.advertising = Advertising(self.catalog, self.tables.services)
         self.pod_pools: dict[str, PodPool] = {}
+        self._memberships: dict[str, Membership] = {}
         self.head, self.precedence = Head(), 0
         self.head_record: Record | None = None
         self.recent: dict[int, tuple[int, int]] = {}
@@ -80,13 +91,47 @@ class Cache:
 
     def fold(self, events: Iterable[Event]) -> Steps[Difference]:
         """Fold events in; return what they change of the tables, all together."""
+        moves_addresses = moves_pod_pools = False
         for event in events:
+            moves_addresses |= event.key.startswith(self._of_addresses)
+            moves_pod_pools |= event.key.startswith(self._of_pod_pools)
             for prefix, fold in self._folds.items():
                 if event.key.startswith(prefix):
                     fold(event.key.removeprefix(prefix), event)
                     break
             yield
+        if moves_addresses:
+            yield from self._suspend_redirects()
+        if moves_pod_pools:
+            space = self.address_space
+            for spec in self.catalog.pod_pools.values():
+                self.tables.conditions.set(spec.key, of_pod_pool(spec, space))
+                yield
         return (yield from self.tables.settle())
+
+    @property
+    def address_space(self) -> AddressSpace:
+        """The addresses of pod pools, nodes and remote clusters."""
+        return AddressSpace(
+            {name: pool.row for name, pool in self.pod_pools.items()},
+            lambda: ((node, span) for node, site in self.topology.sites.items() for span in site.spans),
+            self._memberships.values(),
+        )
+
+    def _suspend_redirects(self) -> Steps[None]:
+        """Suspend each redirect whose address a Service, a pod pool or a node has taken since."""
+        suspended = {}
+        for name, spec in self.catalog.address_redirects.items():
+            span = Span(number_of(spec.address), number_of(spec.address))
+            owners = [f"Service {each}" for each in self.catalog.holders.get(Claim(spec.address), ())]
+            owners += [f"pod pool {each}" for each, pool in self.pod_pools.items() if pool.overlaps(span)]
+            if node := self.topology.node_at(spec.address):
+                owners.append(f"node {node}")
+            if owners:
+                suspended[name] = min(owners)
+            yield
+        self.tables.outdated.update(name for name, _ in suspended.items() ^ self.tables.suspended.items())
+        self.tables.suspended = suspended
 
     def _read(self, event: Event, read: Callable[[bytes], T]) -> T | None:
         return self.unreadable.guard(event.key, lambda: None if event.removed else read(event.record.value), None)
@@ -105,6 +150,8 @@ class Cache:
         (self.catalog.damaged.discard if found or event.removed else self.catalog.damaged.add)(key)
         self.tables.outdated.update(self.catalog.set_object(key, found))
         self.advertising.note_object(key)
+        if found is None:
+            self.tables.conditions.set(key, None)
         if key.startswith(PoolSpec.kind):
             for service in self.catalog.public:
                 self.tables.touch(service)
@@ -147,6 +194,10 @@ class Cache:
 
     def _fold_pod_pool(self, name: str, event: Event) -> None:
         assign(self.pod_pools, name, self._read(event, PodPool.read))
+
+    def _fold_remote(self, cluster: str, event: Event) -> None:
+        remote = self._read(event, _REMOTE.decode)
+        assign(self._memberships, cluster, remote.membership if remote else None)
 
     def _fold_shared(self, key: str, event: Event) -> None:
         cluster, _, rest = key.partition("/")

@@ -20,9 +20,11 @@ from services.loadbalancer.state.pods import Pod, Pods
 from services.loadbalancer.state.readers import balancer_class_of
 from services.loadbalancer.state.remotes import Remotes
 from services.loadbalancer.state.topology import Topology
+from services.loadbalancer.tables.conditions import Conditions, readiness
 from services.loadbalancer.tables.demand import NO_DEMAND, Demand, demand_of, exchange
 from services.loadbalancer.tables.members import Member, members_of, pod_members, remote_members
 from services.loadbalancer.tables.quota import Quota
+from services.loadbalancer.tables.redirects import describe_unmatched, resolve_redirect
 from services.loadbalancer.tables.roster import Roster
 
 FROZEN: Final = Service(
@@ -53,6 +55,7 @@ class Derivation:
         frozen: Services whose row is FROZEN.
         demand: Entries that this cluster's own services and backends take; ``quota`` has the rest.
         left_out: Service -> number of its remote backends that find no room.
+        suspended: Row of a redirect policy -> the owner that its address has gained.
     """
 
     def __init__(self, catalog: Catalog, pods: Pods, topology: Topology, remotes: Remotes) -> None:
@@ -67,6 +70,8 @@ class Derivation:
         self.outdated: set[str] = set()
         self.frozen: set[str] = set()
         self.suspects: dict[str, bool] = {}
+        self.suspended: dict[str, str] = {}
+        self.conditions = Conditions()
         self._touched: dict[str, set[str]] = {}
         self._derived = Index[str, str, tuple[tuple[BackendKey, ...], tuple[int, ...]]]()
         self._dependents: list[tuple[int, str, str]] = []
@@ -191,11 +196,30 @@ class Derivation:
                 row = replace(row, labels=tuple(sorted(labels.items())), balancer_class=balancer_class_of(document))
         elif name in self._catalog.specs or key_of(name) in self._catalog.damaged:
             row = FROZEN
+        if self._catalog.redirects[name]:
+            row = self._with_redirects(name, row)
         (self.frozen.add if row is FROZEN else self.frozen.discard)(name)
         if self.services.get(name) != row:
             assign(self.services, name, row)
             changed[name] = row
         assign(self.suspects, name, bool(self._catalog.marks[name]) or None)
+
+    def _with_redirects(self, name: str, row: Service | None) -> Service | None:
+        """Add its local redirect policies to a row, and update their conditions."""
+        policies = [spec for _, spec in sorted(self._catalog.redirects[name].items())]
+        for spec in policies:
+            if spec.service:
+                condition = readiness("NoFrontend", describe_unmatched(spec, row))
+            elif owner := self.suspended.get(name):
+                condition = readiness("Conflict", f"it is suspended, because {spec.address} belongs to {owner}")
+            else:
+                held = self._catalog.allocations.get(name)
+                row = replace(held.service, is_imported=spec.is_imported) if held else None
+                condition = readiness("Unreadable", "" if held else "its ID cannot be read; apply it again")
+            self.conditions.set(spec.key, condition)
+        if row is None or row is FROZEN:
+            return row
+        return replace(row, redirects=tuple(resolve_redirect(spec, row) for spec in policies))
 
     def _announced(self, service: Service) -> tuple[str, ...]:
         pools, public = self._catalog.pools.values(), dict.fromkeys(service.balancer_ips + service.external_ips)

@@ -1,6 +1,7 @@
 {{- if not .Values.cleanup }}
 {{- $imported := list "ciliumnetworkpolicies" "ciliumclusterwidenetworkpolicies" "ciliumcidrgroups" "ciliumloadbalancerippools" }}
 {{- $imported = concat $imported (list "ciliuml2announcementpolicies" "ciliumbgpclusterconfigs" "ciliumbgppeerconfigs" "ciliumbgpadvertisements" "ciliumbgpnodeconfigoverrides") }}
+{{- $imported = concat $imported (list "ciliumpodippools" "ciliumlocalredirectpolicies") }}
 {{- $exported := list "ciliumendpoints" "ciliumidentities" "ciliumnodes" }}
 apiVersion: v1
 kind: ServiceAccount

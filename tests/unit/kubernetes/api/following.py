@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from msgspec import Raw
+
 from cilia.contracts.workloads import Pairs
 from laboratory.kubernetes.double.server import Double
 from laboratory.wait import wait_until
@@ -32,11 +34,15 @@ class Follower:
         await wait_until(lambda: self.reflector.objects == listed and not self.reflector.problem)
 
 
+def read_labels(text: Raw) -> Pairs:
+    return read_namespace(text).labels
+
+
 @asynccontextmanager
 async def follow(kubeconfig: Path, **settings: Any) -> AsyncIterator[Follower]:
     """Give a follower once it watches."""
     async with connect_api(ApiConfig(kubeconfig=str(kubeconfig), **settings)) as client:
-        follower = Follower(client, Reflector(client, NAMESPACES, read_namespace, metadata_only=True), [])
+        follower = Follower(client, Reflector(client, NAMESPACES, read_labels, metadata_only=True), [])
         running = asyncio.create_task(follower.reflector.run())
         try:
             await wait_until(lambda: not follower.reflector.problem)

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from cilia.contracts.ids import NodeName
 from cilia.contracts.workloads import Pairs, Workload, WorkloadKey
-from services.kubernetes.workloads.pods import Pod
+from services.kubernetes.workloads.pods import Namespace, Pod
 from services.kubernetes.workloads.rows import Rows
 
 LABELS = st.sampled_from([(), (("v", "1"),), (("v", "2"),)])
@@ -20,7 +20,7 @@ ACTS = st.one_of(
 
 @given(st.lists(ACTS, max_size=30))
 def test_changes_add_up_to_the_whole_and_none_is_idle(acts: list[tuple[str, Pod | Pairs | None]]) -> None:
-    pods, namespaces, heard = dict[str, Pod](), dict[str, Pairs](), dict[WorkloadKey, Workload | None]()
+    pods, namespaces, heard = dict[str, Pod](), dict[str, Namespace](), dict[WorkloadKey, Workload | None]()
     rows = Rows(pods, namespaces)
     for key, value in acts:
         pods.pop(key, None)
@@ -28,13 +28,15 @@ def test_changes_add_up_to_the_whole_and_none_is_idle(acts: list[tuple[str, Pod 
         if isinstance(value, Pod):
             pods[key] = value
         elif value is not None:
-            namespaces[key] = value
+            namespaces[key] = Namespace(value)
         for pod in [key] if "/" in key else list(rows.pods_of(key)):
             changed = rows.derive(pod)
             assert all(heard.get(each) != row for each, row in changed.items())
             heard |= changed
         whole = {
-            WorkloadKey(NodeName(each.node), name[0], name[2]): Workload(each.uid, each.labels, namespaces[name[0]])
+            WorkloadKey(NodeName(each.node), name[0], name[2]): Workload(
+                each.uid, each.labels, namespaces[name[0]].labels
+            )
             for name, each in pods.items()
             if name[0] in namespaces
         }

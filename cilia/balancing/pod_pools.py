@@ -1,0 +1,87 @@
+"""Parses a CiliumPodIPPool."""
+
+from collections.abc import Iterator, Sequence
+from ipaddress import IPv4Network, IPv6Network, ip_address, summarize_address_range
+from itertools import combinations
+from typing import Final
+
+from cilia.balancing.addresses import describe_special, read_address
+from cilia.balancing.fields import limit, read_labels, read_selector_text, read_spec
+from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.contracts.tables import Pool
+from cilia.policy.language.addresses import read_prefix
+from cilia.policy.language.documents import Field, Mapping
+
+MAX_CIDRS: Final = 32
+MAX_RESERVED: Final = 256
+"""Prefixes that the reserved ranges of one family may need. Agents check each address against all.
+"""
+MAX_MASK_SIZES: Final = {4: 30, 6: 126}
+"""A smaller block has no address between its first and its last."""
+EDGE_FIELDS: Final = ("allowFirstIP", "allowLastIP")
+Network = IPv4Network | IPv6Network
+
+
+def read_pod_pool(body: Mapping, name: str, namespace: str) -> PodPoolSpec:
+    """Read a CiliumPodIPPool."""
+    spec = read_spec(body, "ipv4", "ipv6", "podSelector", "namespaceSelector", *EDGE_FIELDS)
+    families = tuple(_read_family(at, version) for version in (4, 6) if (at := spec.get(f"ipv{version}")) is not None)
+    if not families:
+        body.require("spec").refuse("needs ipv4, ipv6 or both")
+    return PodPoolSpec(
+        name=name,
+        namespace=namespace,
+        families=families,
+        labels=body.inner("metadata").read("labels", read_labels, dict[str, str]()),
+        pod_selector=spec.read("podSelector", read_selector_text, None),
+        namespace_selector=spec.read("namespaceSelector", read_selector_text, None),
+        idle_fields=tuple(key for key in EDGE_FIELDS if spec.read(key, Field.boolean, False)),
+    )
+
+
+def _read_family(at: Field, version: int) -> Pool:
+    body = at.mapping().only("cidrs", "maskSize", "pool")
+    limit(body, "cidrs", MAX_CIDRS)
+    limit(body, "pool", MAX_CIDRS)
+    items = body.require("cidrs").items()
+    networks = [_read_network(item, version) for item in items]
+    if not networks:
+        body.require("cidrs").refuse("needs a CIDR")
+    for (_, one), (index, other) in combinations(enumerate(networks), 2):
+        if one.overlaps(other):
+            items[index].refuse(f"overlaps {one}")
+    mask_size = body.require("maskSize").integer(max(each.prefixlen for each in networks), MAX_MASK_SIZES[version])
+    reserved: list[str] = []
+    for entry in body.each("pool", Field.mapping):
+        reserved += _read_reserved(entry, networks)
+        if len(reserved) > MAX_RESERVED:
+            body.require("pool").refuse(f"its reservedRanges need more than {MAX_RESERVED} prefixes; align them")
+    first, *further = map(str, networks)
+    return Pool(first, mask_size, tuple(reserved), further=tuple(further))
+
+
+def _read_network(at: Field, version: int) -> Network:
+    network = read_prefix(at, bare=False)
+    if network.version != version:
+        at.refuse(f"must be an IPv{version} CIDR")
+    if network.prefixlen > MAX_MASK_SIZES[version]:
+        at.refuse(f"is too small: the prefix length must be at most {MAX_MASK_SIZES[version]}")
+    if special := describe_special(network[0], network[-1]):
+        at.refuse(f"pods cannot use {special}")
+    return network
+
+
+def _read_reserved(entry: Mapping, networks: Sequence[Network]) -> Iterator[str]:
+    cidr = entry.only("cidr", "reservedRanges").require("cidr")
+    if (network := read_prefix(cidr, bare=False)) not in networks:
+        cidr.refuse("must be one of the pool's cidrs")
+    limit(entry, "reservedRanges", MAX_RESERVED)
+    for each in entry.each("reservedRanges", Field.mapping):
+        ends = each.only("start", "end").require("start"), each.require("end")
+        first, last = (ip_address(read_address(at)) for at in ends)
+        for at, address in zip(ends, (first, last), strict=True):
+            if address not in network:
+                at.refuse(f"must be within {network}")
+        if int(last) < int(first):
+            ends[1].refuse(f"must not be less than start ({first})")
+        yield from map(str, summarize_address_range(first, last))

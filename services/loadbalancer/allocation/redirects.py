@@ -1,0 +1,61 @@
+"""Confines local redirect policies, because each takes traffic from pods of all namespaces."""
+
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Final
+
+from cilia.contracts.redirects import RedirectSpec
+from cilia.contracts.service_objects import AnySpec
+from cilia.pace import Steps
+from cilia.spans import number_of
+from services.loadbalancer.allocation.draft import Draft
+from services.loadbalancer.errors import BadObject, Taken
+from services.loadbalancer.state.catalog import pool_with
+from services.loadbalancer.state.records import Claim
+
+ADDRESS_FIELD: Final = "spec.redirectFrontend.addressMatcher.ip"
+
+
+def check_redirects(draft: Draft, changed: Mapping[str, AnySpec | None]) -> Steps[None]:
+    """Check the policies of a change, after its Services have their addresses.
+
+    Raises:
+        BadObject: A policy may not use its address, or another policy has one of its ports.
+    """
+    specs = [spec for spec in changed.values() if isinstance(spec, RedirectSpec)]
+    if not specs:
+        return
+    by_frontend = defaultdict[str, list[RedirectSpec]](list)
+    for group in draft.catalog.redirects.groups.values():
+        for key, spec in group.items():
+            if key not in changed:
+                by_frontend[spec.address or spec.row_name].append(spec)
+        yield
+    for spec in specs:
+        if spec.address:
+            _check_address(draft, spec)
+        frontend = spec.address or spec.row_name
+        for other in by_frontend[frontend]:
+            if _share_port(spec, other):
+                raise Taken(spec.key, "spec.redirectFrontend", frontend, f"is already redirected by {other.key}")
+        by_frontend[frontend].append(spec)
+        yield
+
+
+def _check_address(draft: Draft, spec: RedirectSpec) -> None:
+    address = spec.address
+    if holders := draft.holders(Claim(address)):
+        raise Taken(spec.key, ADDRESS_FIELD, address, f"belongs to Service {min(holders)}; use a serviceMatcher")
+    if owner := draft.networks.owner_of(address):
+        raise Taken(spec.key, ADDRESS_FIELD, address, f"belongs to {owner}")
+    if pool := pool_with(draft.pools.values(), address):
+        raise Taken(spec.key, ADDRESS_FIELD, address, f"belongs to LoadBalancer pool {pool.spec.name}")
+    if not any(span.has(number_of(address)) for span in draft.networks.redirectable):
+        reason = "is outside the networks in the loadbalancer's setting redirect_networks"
+        raise BadObject(spec.key, ADDRESS_FIELD, address, reason)
+
+
+def _share_port(one: RedirectSpec, other: RedirectSpec) -> bool:
+    ports = {(each.protocol, each.port) for each in one.ports}
+    is_common = any((each.protocol, each.port) in ports for each in other.ports)
+    return is_common or one.is_for_all_ports or other.is_for_all_ports

@@ -1,0 +1,65 @@
+"""Rejects a CiliumPodIPPool that ipam could not apply, or that overlaps Service addresses."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
+
+from cilia.balancing.pod_pool_rows import PoolConflict
+from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.contracts.service_objects import AnySpec
+from cilia.contracts.tables import Pool
+from cilia.pace import Steps
+from cilia.spans import Span, number_of
+from services.loadbalancer.allocation.draft import Draft
+from services.loadbalancer.errors import Taken
+from services.loadbalancer.state.index import assign
+from services.loadbalancer.tables.cache import Cache
+
+
+def admit_pod_pools(cache: Cache, draft: Draft, changed: Mapping[str, AnySpec | None]) -> Steps[tuple[str, ...]]:
+    """Check the pod pools of a change; return warnings about deleted pools that are in use.
+
+    Raises:
+        Taken: A pool overlaps other addresses, or drops a block that a node holds.
+    """
+    prefix = f"{PodPoolSpec.kind}//"
+    pools = {key.removeprefix(prefix): spec for key, spec in changed.items() if key.startswith(prefix)}
+    if not pools:
+        return ()
+    rows, warnings = dict(cache.address_space.pools), []
+    space = replace(cache.address_space, pools=rows)
+    stored = cache.catalog.pod_pools
+    for name in sorted({*stored, *(row.binding.name for row in rows.values() if row.binding)} - pools.keys()):
+        with suppress(PoolConflict):  # ipam may not have applied earlier changes yet
+            for key, row in space.changes_for(name, stored.get(name)).items():
+                assign(rows, key, row)
+        yield
+    for name, spec in pools.items():
+        try:
+            changes = space.changes_for(name, spec if isinstance(spec, PodPoolSpec) else None)
+        except PoolConflict as conflict:
+            raise Taken(prefix + name, conflict.field, conflict.value, conflict.reason) from conflict
+        for key, row in changes.items():
+            if row and row.binding and row.binding.is_retired:
+                warnings.append(f"pod pool {key} takes no new pods, and stays until the nodes have returned its blocks")
+            elif row:
+                yield from _check_services(draft, prefix + name, row, rows.get(key))
+            assign(rows, key, row)
+    return tuple(warnings)
+
+
+def _check_services(draft: Draft, key: str, row: Pool, old: Pool | None) -> Steps[None]:
+    added = {cidr: Span.of(cidr) for cidr in row.cidrs if not old or cidr not in old.cidrs}
+    for user, used in _service_addresses(draft) if added else ():
+        for cidr, span in added.items():
+            if span.overlaps(used):
+                raise Taken(key, f"spec.ipv{span.family}.cidrs", cidr, f"overlaps {user}")
+        yield
+
+
+def _service_addresses(draft: Draft) -> Iterator[tuple[str, Span]]:
+    yield from (("the ClusterIP range", span) for span in draft.networks.cluster_ranges)
+    yield from ((f"LoadBalancer pool {name}", span) for name, pool in draft.pools.items() for span in pool.spans)
+    for name, held in (draft.catalog.allocations | draft.allocations).items():
+        for address in held.service.cluster_ips + held.service.balancer_ips + held.service.external_ips if held else ():
+            yield f"the address {address} of Service {name}", Span(number_of(address), number_of(address))

@@ -1,0 +1,46 @@
+"""Computes the status conditions of pod pools and local redirect policies. No I/O."""
+
+from typing import Final
+
+from cilia.balancing.pod_pool_rows import AddressSpace, PoolConflict
+from cilia.balancing.warnings import describe_idle_parts
+from cilia.contracts.announcements import Condition
+from cilia.contracts.pod_pools import PodPoolSpec
+from services.loadbalancer.state.index import assign
+
+READY: Final = "Ready"
+
+
+def readiness(reason: str, problem: str, remark: str = "") -> Condition:
+    """Return the condition ``Ready``, which is false for ``reason`` if there is a problem."""
+    return (
+        Condition(READY, False, reason, problem, is_problem=True) if problem else Condition(READY, True, READY, remark)
+    )
+
+
+def of_pod_pool(spec: PodPoolSpec, space: AddressSpace) -> Condition:
+    """Return whether ipam has applied a pod pool."""
+    try:
+        pending = "ipam has not applied it yet" if space.changes_for(spec.name, spec) else ""
+    except PoolConflict as conflict:
+        return readiness("Conflict", str(conflict))
+    return readiness("Pending", pending, "; ".join(describe_idle_parts(spec)))
+
+
+class Conditions:
+    """Rows of the table ``conditions``, by object key."""
+
+    def __init__(self) -> None:
+        self.rows: dict[str, tuple[Condition, ...]] = {}
+        self._changed: dict[str, tuple[Condition, ...] | None] = {}
+
+    def set(self, key: str, condition: Condition | None) -> None:
+        """Set an object's condition; None removes its row."""
+        if (row := (condition,) if condition else None) != self.rows.get(key):
+            assign(self.rows, key, row)
+            self._changed[key] = row
+
+    def take_changes(self) -> dict[str, tuple[Condition, ...] | None]:
+        """Return the rows that changed since the last call."""
+        changed, self._changed = self._changed, {}
+        return changed

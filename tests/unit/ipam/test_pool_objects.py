@@ -1,0 +1,92 @@
+"""ipam follows the CiliumPodIPPools, and never removes a pool of which a node has a block."""
+
+import json
+
+import msgspec
+
+from cilia.balancing.parse import parse_objects
+from cilia.contracts.ipam import GrowBlocks
+from cilia.contracts.tables import Pool, PoolBinding
+from cilia.kvstore import Txn, delete
+from laboratory.balancing.manifests import Manifest
+from services.ipam.pool_objects import RETRY_SECONDS, PoolObjects
+from services.ipam.pool_store import store_pools
+from services.ipam.pools import parse_pools
+from tests.fakes.clock import in_fake_time
+from tests.unit.balancing.objects import POD_POOL, family, pod_pool
+from tests.unit.ipam.test_grants import KEYS, N1, Replica, cluster, request
+
+OBJECTS = f"{KEYS.services}{POD_POOL}//"
+
+
+class Leader(Replica):
+    async def settle(self) -> dict[str, Pool]:
+        self.catch_up()
+        while await PoolObjects(self.etcd, KEYS, self.cache).step() == RETRY_SECONDS:
+            self.catch_up()
+        return {name: pool.row for name, pool in self.cache.pools.items()}
+
+    async def apply(self, manifest: Manifest) -> dict[str, Pool]:
+        (found,) = parse_objects(json.dumps(manifest))
+        self.etcd.set(OBJECTS + found.spec.name, msgspec.json.encode(found))
+        return await self.settle()
+
+    async def delete(self, name: str) -> None:
+        await self.etcd.txn(Txn((), [delete(OBJECTS + name)]))
+        self.catch_up()
+
+    async def grant(self) -> str:
+        entered = await self.grants.register(request())
+        return (await self.grants.grow(GrowBlocks(N1, entered.incarnation, "blue"))).cidr
+
+
+@in_fake_time
+async def test_a_deleted_pool_stays_for_a_block_that_the_leader_has_not_seen_and_goes_with_it() -> None:
+    leader = Leader(cluster())
+    assert set(await leader.apply(pod_pool())) == {"default", "blue", "blue_v6"}
+    await leader.delete("blue")
+    block = await leader.grant()
+    await PoolObjects(leader.etcd, KEYS, leader.cache).step()
+    bindings = {name: row.binding for name, row in (await leader.settle()).items()}
+    assert bindings == {"default": None, "blue": PoolBinding("blue", is_retired=True)}
+    await leader.grants.shrink(N1, block)
+    assert set(await leader.settle()) == {"default"}
+    assert not leader.cache.lost_pools
+
+
+@in_fake_time
+async def test_a_pool_moves_only_after_its_blocks_are_returned() -> None:
+    leader = Leader(cluster())
+    before, block = await leader.apply(pod_pool()), await leader.grant()
+    assert await leader.apply(pod_pool(ipv4=family("10.51.0.0/24"))) == before
+    await leader.grants.shrink(N1, block)
+    assert (await leader.settle())["blue"].cidr == "10.51.0.0/24"
+
+
+@in_fake_time
+async def test_an_unreadable_object_keeps_its_pools() -> None:
+    leader = Leader(cluster())
+    before = await leader.apply(pod_pool())
+    leader.etcd.set(OBJECTS + "blue", b"{")
+    assert await leader.settle() == before
+
+
+@in_fake_time
+async def test_an_object_shares_an_equal_configured_pool_across_restarts_and_leaves_it_behind() -> None:
+    leader = Leader(cluster(default="10.50.0.0/24/26", default6="fd00:50::/112/120"))
+    before, bound = await leader.settle(), await leader.apply(pod_pool("default"))
+    assert [row.binding for row in bound.values()] == [PoolBinding("default", is_configured=True)] * 2
+    revision = leader.etcd.revision
+    for configured in (parse_pools(["default=10.50.0.0/24/26"]), parse_pools(["default6=fd00:50::/112/120"])):
+        await store_pools(leader.etcd, KEYS, configured)
+    assert leader.etcd.revision == revision
+    await leader.delete("default")
+    assert await leader.settle() == before
+
+
+@in_fake_time
+async def test_a_restart_without_configured_pools_does_not_take_over_an_objects_pool() -> None:
+    leader = Leader(cluster(main="10.1.0.0/24/26"))
+    before = await leader.apply(pod_pool())
+    await store_pools(leader.etcd, KEYS, {})
+    assert await leader.settle() == before
