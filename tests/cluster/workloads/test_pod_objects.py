@@ -18,7 +18,7 @@ from laboratory.balancing.control import Services, text_of
 from laboratory.balancing.load import under_load
 from laboratory.balancing.manifests import PORT, PROTOCOLS, TARGET_PORT, service
 from laboratory.policies import Policies
-from laboratory.pool import Configuration
+from laboratory.pool import Configuration, clear
 from laboratory.wait import wait_until
 from tests.cluster.workloads.site import Site, is_of
 from tests.unit.balancing.objects import CACHE_PORT, REDIRECT, pod_pool, redirect
@@ -34,6 +34,7 @@ OWN_POOLS = {"kubernetes-pod-cidrs": "false"}
 async def site(cluster: LocalCluster) -> AsyncIterator[Site]:
     site = Site(cluster)
     yield site
+    clear(cluster)
     await site.clear()
 
 
