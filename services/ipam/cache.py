@@ -9,7 +9,6 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from cilia.balancing.pod_pool_rows import check_stored
 from cilia.contracts.ids import NodeName, Revision
 from cilia.contracts.keys import Block, FormerGrant, Keys
 from cilia.contracts.mesh import Membership, Remote
@@ -19,6 +18,7 @@ from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.tables import NODES, POOLS, STALE_NODES, Node, Pool, Staleness
 from cilia.notify import Wakeup
 from cilia.owner.cache import RowChange
+from cilia.owner.pod_pools import check_stored
 from cilia.owner.survivors import Survivors
 from services.ipam.pools import AddressPool
 

@@ -10,10 +10,10 @@ from typing import Final
 
 import msgspec
 
-from cilia.balancing.pod_pool_rows import AddressSpace, PoolConflict
 from cilia.contracts.keys import Keys
 from cilia.contracts.tables import Pool
 from cilia.kvstore import Etcd, Txn, absent, delete, put, unchanged_prefix
+from cilia.owner.pod_pools import AddressSpace, PoolConflict
 from cilia.spans import Span
 from services.ipam.cache import IpamCache
 

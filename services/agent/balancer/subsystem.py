@@ -29,7 +29,6 @@ from services.agent.balancer.entries import LAYOUTS
 from services.agent.balancer.lookup import FrontendLookup
 from services.agent.balancer.maps import ServiceMaps
 from services.agent.balancer.reconciler import ServiceReconciler
-from services.agent.balancer.redirects import Redirects
 from services.agent.balancer.tracer import Tracer
 from services.agent.config import Config
 from services.agent.drift.loop import Look
@@ -64,7 +63,6 @@ class BalancerSubsystem(Subsystem):
         """Waits of other subsystems, which come between a write and its acknowledgement."""
         self.maps = ServiceMaps(kernel.objects)
         self.reconciler = ServiceReconciler(self.directory, self.maps, here, self._wait_tables)
-        self.redirects = Redirects(config.node, self.directory, self.maps, self.reconciler.wake)
         self._frontends = FrontendLookup(kernel.objects, self._is_node)
         self._tracer = Tracer(kernel.objects, self._frontends, self.reconciler.names, self.directory.views, here)
 

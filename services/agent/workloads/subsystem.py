@@ -22,6 +22,7 @@ from services.agent.workloads.host_ports import HostPorts
 from services.agent.workloads.machine import OwnMachine
 from services.agent.workloads.pods import KubernetesPods
 from services.agent.workloads.reconciler import LabelReconciler
+from services.agent.workloads.redirects import Redirects
 
 
 class WorkloadSubsystem(Subsystem):
@@ -34,6 +35,7 @@ class WorkloadSubsystem(Subsystem):
         endpoints: EndpointSubsystem,
         host: HostSubsystem,
         balancer: BalancerSubsystem,
+        redirects: Redirects,
     ) -> None:
         self._node = config.node
         self._endpoints = endpoints.endpoints
@@ -43,7 +45,7 @@ class WorkloadSubsystem(Subsystem):
         self.pods = KubernetesPods(self._workloads, config.node, config.kubernetes.wait_seconds)
         self._labels = LabelReconciler(endpoints.endpoints, endpoints.lifecycle, self.pods.row_of)
         self._machine = OwnMachine(config, node.registration, balancer.set_zone)
-        self._redirects = balancer.redirects
+        self._redirects = redirects
         self._redirects.is_ready = self.pods.is_ready
         ports = HostPorts(config.node, endpoints.endpoints, balancer.serve_own)
         host.tell(lambda: ports.set_addresses(host.addresses.own))

@@ -6,13 +6,13 @@ from typing import NamedTuple
 from msgspec.json import decode
 from msgspec.structs import replace
 
-from cilia.balancing.pod_pool_rows import check_stored
 from cilia.contracts.announcement_objects import AdvertisementSpec, ClusterConfigSpec, L2PolicySpec, PeerConfigSpec
 from cilia.contracts.announcements import selects
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceObject, ServiceSpec, SliceSpec
 from cilia.contracts.tables import Endpoint, Pool
+from cilia.owner.pod_pools import check_stored
 from cilia.policy.stored.recovery import decode_document, lenient_mapping
 from cilia.spans import Span, number_of
 from services.loadbalancer.state.catalog import BalancerPool

@@ -11,7 +11,6 @@ from typing import Final, TypeVar
 
 from msgspec.json import Decoder
 
-from cilia.balancing.pod_pool_rows import AddressSpace
 from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.pod_pools import PodPoolSpec
@@ -19,6 +18,7 @@ from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import PoolSpec
 from cilia.contracts.tables import Node
 from cilia.kvstore import Event, Record
+from cilia.owner.pod_pools import AddressSpace
 from cilia.owner.unreadable import Unreadable
 from cilia.pace import Steps
 from cilia.spans import Span, number_of
@@ -194,6 +194,7 @@ class Cache:
 
     def _fold_pod_pool(self, name: str, event: Event) -> None:
         assign(self.pod_pools, name, self._read(event, PodPool.read))
+        self.advertising.set_pod_pool(name, self.pod_pools.get(name))
 
     def _fold_remote(self, cluster: str, event: Event) -> None:
         remote = self._read(event, _REMOTE.decode)

@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from cilia.balancing.pod_pool_rows import AddressSpace, PoolConflict
 from cilia.balancing.warnings import describe_idle_parts
 from cilia.contracts.announcements import Condition
 from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.owner.pod_pools import AddressSpace, PoolConflict
 from services.loadbalancer.state.index import assign
 
 READY: Final = "Ready"

@@ -5,7 +5,9 @@ import pytest
 from cilia.errors import Refused
 from cilia.policy.errors import BadPolicy
 from laboratory.balancing.manifests import Manifest
+from laboratory.bgp.manifests import advertisement, cluster_config, peer_config
 from tests.unit.balancing.objects import POD_POOL, family, pod_pool
+from tests.unit.loadbalancer.test_advertising import AdvertisingWorld
 from tests.unit.loadbalancer.world import KEYS, World, pool, service
 
 KEY = f"{POD_POOL}//blue"
@@ -67,3 +69,14 @@ def test_a_pool_in_use_can_grow_but_keeps_its_blocks(world: World) -> None:
             world.apply(pod_pool(ipv4=changed))
     (warning,) = world.delete(KEY).warnings
     assert warning.startswith("pod pool blue takes no new pods")
+
+
+def test_the_blocks_of_a_deleted_pool_are_advertised_while_a_node_has_them() -> None:
+    world = AdvertisingWorld()
+    entry = {"advertisementType": POD_POOL, "selector": {"matchLabels": {"io.cilium.podippool.name": "blue"}}}
+    world.apply(pod_pool(), cluster_config(), peer_config(), advertisement(entry))
+    run_ipam(world)
+    world.node(1, "", "10.50.0.64/26")
+    world.delete(KEY)
+    run_ipam(world)
+    assert [each.networks for each in world.rows["n1"].exports] == [("10.50.0.64/26",)]

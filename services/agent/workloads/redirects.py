@@ -1,4 +1,4 @@
-"""Finds the backends of local redirect policies among this node's pods."""
+"""Finds the backends of local redirect policies among this node's pods, also without Kubernetes."""
 
 from collections.abc import Callable, Iterator
 
@@ -11,33 +11,28 @@ from cilia.contracts.labels import split_workload
 from cilia.contracts.redirects import Redirect
 from cilia.contracts.services import Backend, BackendState, Service
 from services.agent.address import parse_packed
-from services.agent.balancer.directory import LocalRedirect, ServiceDirectory, ServiceView
+from services.agent.balancer.directory import LocalRedirect, ServiceView
 from services.agent.balancer.entries import BACKENDS, NO_ENTRIES, pairs_of
-from services.agent.balancer.maps import ServiceMaps
+from services.agent.balancer.subsystem import BalancerSubsystem
 from services.agent.endpoint.store import Endpoints, Pod
 
 
 class Redirects:
     """Adds the local backends to the directory's views, and refreshes them when pods change.
 
-    Args:
-        wake: Wakes the reconciler of the Services.
-
     Attributes:
         is_ready: Returns whether a Kubernetes pod is ready and not terminating. If that is not
             known yet (None), the pod keeps the state that the previous agent gave it.
     """
 
-    def __init__(self, node: str, directory: ServiceDirectory, maps: ServiceMaps, wake: Callable[[], None]) -> None:
+    def __init__(self, node: str, balancer: BalancerSubsystem, endpoints: Endpoints) -> None:
         self.is_ready: Callable[[Pod], bool | None] = lambda _: True
-        self._node, self._directory, self._maps, self._wake = node, directory, maps, wake
+        self._node, self._directory, self._maps = node, balancer.directory, balancer.maps
+        self._wake = balancer.reconciler.wake
         self._pods: dict[EndpointId, Pod] = {}
         self._redirected: set[str] = set()
-        directory.find_redirects = self._find
-        directory.listeners.append(self._note_service)
-
-    def follow(self, endpoints: Endpoints) -> None:
-        """Take the backends from these pods."""
+        self._directory.find_redirects = self._find
+        self._directory.listeners.append(self._note_service)
         endpoints.listeners.append(self._note_pod)
         for pod in endpoints:
             self._note_pod(None, pod)
