@@ -10,6 +10,9 @@ class BackendFlag(IntEnum):
     IN_LOCAL_SET = 2
     KEEPS_FLOWS = 4
     IS_REMOTE = 8
+    IN_REDIRECT_SET = 16
+    SHEDS_FLOWS = 32
+    SKIPS_REDIRECT = 64
 
 
 class ChangePart(IntEnum):
@@ -173,6 +176,16 @@ class FrontendFlag(IntEnum):
     DENIES_RANGES = 8
     HOST_PORT = 16
     LEAST_LOADED = 32
+    HAS_REDIRECT = 64
+    ONLY_REDIRECT = 128
+
+
+class FrontendScope(IntEnum):
+    """``enum frontend_scope``."""
+
+    INTERNAL = 0
+    EXTERNAL = 1
+    REDIRECT = 2
 
 
 class GatewayFamily(IntEnum):

@@ -47,6 +47,7 @@ from msgspec import Raw
 from cilia.contracts.ids import EndpointId, Identity, NamedPort, NodeName, Revision
 from cilia.contracts.messages import Count, Message
 from cilia.contracts.node_health import NodeHealth
+from cilia.contracts.pod_pools import NO_CHOICE, PoolChoice
 from cilia.contracts.tables import PolicyEntry, PolicyKey
 
 
@@ -118,6 +119,8 @@ class CreateEndpoint(Message, frozen=True):
     :func:`staged_interface`. The caller moves it into ``netns``, which need not exist yet, and
     configures it. The caller then repeats the request without this field.
     """
+    pools: PoolChoice = NO_CHOICE
+    """The address pools that the annotations of the pod and its namespace name."""
 
 
 def staged_interface(mac: str) -> str:

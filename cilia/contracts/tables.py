@@ -144,6 +144,19 @@ class PodAddresses(Row, frozen=True):
     """Revision that wrote the addresses. If two pods claim an address, the later one wins."""
 
 
+class PoolBinding(Row, frozen=True):
+    """The CiliumPodIPPool to which a pool belongs (:mod:`~.pod_pools`)."""
+
+    name: str
+    labels: tuple[tuple[str, str], ...] = ()
+    pod_selector: str | None = None
+    namespace_selector: str | None = None
+    is_configured: bool = False
+    """ipam's settings define the same pool, so it outlives the object."""
+    is_retired: bool = False
+    """The object was deleted. The pool takes no new pods, and is removed with its last block."""
+
+
 class Pool(Row, frozen=True):
     """Addresses from which nodes get their blocks. Writer: ipam. Key: its name."""
 
@@ -156,6 +169,12 @@ class Pool(Row, frozen=True):
     """Subnets whose addresses no pod gets."""
     further: tuple[str, ...] = ()
     """Additional networks. Each is used only after all earlier networks are full."""
+    binding: PoolBinding | None = None
+
+    @property
+    def is_configured(self) -> bool:
+        """Whether the pool comes from ipam's settings, and not only from an object."""
+        return self.binding is None or self.binding.is_configured
 
     @property
     def cidrs(self) -> tuple[str, ...]:

@@ -52,6 +52,7 @@ from services.agent.probes.subsystem import ProbeSubsystem
 from services.agent.routes.subsystem import RouteSubsystem
 from services.agent.sockets.subsystem import SocketSubsystem
 from services.agent.subsystem import Subsystem, join_loops
+from services.agent.workloads.redirects import Redirects
 from services.agent.workloads.subsystem import WorkloadSubsystem
 
 R = TypeVar("R", bound=Subsystem)
@@ -156,7 +157,10 @@ async def open_subsystems(
     node.feeds += [ipcache.feed_nodes, routes.reconciler.feed, nat.reconciler.feed, health.feed]
     node.registered += [ipcache.registered, routes.registered, host.registered, health_endpoint.registered]
     node.comparisons.append(endpoints.compare)
-    workloads = WorkloadSubsystem(config, node, endpoints, host, balancer) if config.kubernetes.enabled else None
+    redirects = Redirects(config.node, balancer, store.endpoints)
+    workloads = (
+        WorkloadSubsystem(config, node, endpoints, host, balancer, redirects) if config.kubernetes.enabled else None
+    )
     cni = _close_with(
         stack, CniSubsystem(config, kernel, node, endpoints, deletions, workloads.pods if workloads else None)
     )

@@ -7,6 +7,7 @@ from typing import Final
 
 from cilia.contracts.announcements import CONDITIONS
 from cilia.contracts.keys import Keys
+from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.errors import Unavailable
 from cilia.lifecycle import Loop, LoopFailed, supervise
 from cilia.metrics import Metrics
@@ -123,9 +124,9 @@ class _Parts:
         }
 
     async def wait_for_policies(self) -> None:
-        """Wait until each policy that there is now is stored, or refused."""
+        """Wait until each pod pool and policy that there is now is stored, or refused."""
         await self._inventory.reach(1)
-        for kind in POLICY.kinds:
+        for kind in (PodPoolSpec.kind, *POLICY.kinds):
             for key in await self._sources.listed(kind):
                 while self._sources.get(key) and key not in self._inventory.stored and key not in self.refusals:  # noqa: ASYNC110
                     await asyncio.sleep(LOOK_SECONDS)

@@ -16,9 +16,10 @@ from cilia.contracts.tables import Node
 from cilia.pace import Steps
 from cilia.spans import family_of
 from services.loadbalancer.advertising import conditions
-from services.loadbalancer.advertising.objects import Objects, Resolution
+from services.loadbalancer.advertising.objects import LabelledPool, Objects, Resolution
 from services.loadbalancer.state.catalog import Catalog, pool_with
 from services.loadbalancer.state.index import Index, assign
+from services.loadbalancer.state.readers import PodPool
 
 
 class Changed(NamedTuple):
@@ -37,6 +38,7 @@ class Advertising:
         self._catalog, self._services = catalog, services
         self._nodes: dict[str, Node] = {}
         self._labels: dict[str, NodeLabels] = {}
+        self._pod_pools: dict[str, LabelledPool] = {}
         self._objects = Objects({})
         self._resolved: dict[str, Resolution] = {}
         self._matches, self._conflicts = conditions.Nodes(), conditions.Nodes()
@@ -56,6 +58,14 @@ class Advertising:
         assign(self._labels, name, labels)
         self._outdated_nodes.add(name)
 
+    def set_pod_pool(self, name: str, pool: PodPool | None) -> None:
+        """Record a changed pool of ipam. It outlives its CiliumPodIPPool while pods use it."""
+        new = None
+        if pool and (binding := pool.row.binding):
+            new = LabelledPool(dict(binding.labels) | {"io.cilium.podippool.name": binding.name}, pool.spans)
+        self._has_new_objects |= new != self._pod_pools.get(name)
+        assign(self._pod_pools, name, new)
+
     def note_object(self, key: str) -> None:
         """Record that an object of the catalog has changed."""
         kind, found = key.partition("/")[0], self._catalog.objects.get(key)
@@ -68,7 +78,7 @@ class Advertising:
         """Bring both tables up to date."""
         changed, choices = Changed({}, {}), set(self._choices)
         if self._has_new_objects:
-            self._objects = Objects(self.specs)
+            self._objects = Objects(self.specs, tuple(self._pod_pools.values()))
             self._outdated_nodes.update(self._nodes)
         is_due = self._has_new_objects or self._has_new_pools
         for name in sorted(self._outdated_nodes):
