@@ -19,6 +19,12 @@ class NeedsFullPackage(Failure):
         )
 
 
+def require_agent(command: str) -> None:
+    """Raise NeedsFullPackage for a command, unless the agent is installed."""
+    if not _AGENT.is_dir():
+        raise NeedsFullPackage(command)
+
+
 def check_package(arguments: argparse.Namespace) -> None:
     """Check that the installed package can run a command.
 

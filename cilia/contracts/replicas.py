@@ -37,3 +37,5 @@ class ReplicaStatus(Message, frozen=True):
     build: Build = Build()
     agents: tuple[BuildGroup, ...] = ()
     """Builds of the registered nodes' agents. Only the leader of ipam reports them."""
+    warnings: tuple[str, ...] = ()
+    """Problems that need attention, but do not make the replica unhealthy."""

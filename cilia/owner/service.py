@@ -37,6 +37,7 @@ class Owner:
         ailment: Returns what it lacks beside etcd and the bus, or an empty text.
         unreadable: Keys in etcd whose values it cannot read.
         agent_builds: Returns the builds that the agents run; only ipam knows them.
+        warnings: Returns the warnings for ``cilia status``.
     """
 
     resources: Resources
@@ -48,6 +49,7 @@ class Owner:
     ailment: Callable[[], str] = fit
     unreadable: Unreadable = field(default_factory=Unreadable)
     agent_builds: Callable[[], tuple[BuildGroup, ...]] = tuple
+    warnings: Callable[[], tuple[str, ...]] = tuple
 
     async def run(self) -> None:
         """Run all loops until the replica is told to stop."""
@@ -103,6 +105,7 @@ class Owner:
             self.unreadable.sample(),
             BUILD,
             self.agent_builds() if election.leading else (),
+            self.warnings(),
         )
 
     async def _heed_subscribers(self) -> None:

@@ -21,6 +21,7 @@ from services.kubernetes.definitions.subsystem import keep_registered
 from services.kubernetes.exports.flow_events import FlowEvents
 from services.kubernetes.exports.subsystem import Exports
 from services.kubernetes.fitness import Fitness
+from services.kubernetes.ignored import IgnoredObjects
 from services.kubernetes.imports.subsystem import Imports
 from services.kubernetes.node import read_node
 from services.kubernetes.nodes.subsystem import Nodes
@@ -37,6 +38,8 @@ async def run(config: Config) -> None:
         fitness = Fitness(watches.ailment)
         async with open_resources("kubernetes", config, unfit=fitness.unfit) as resources:
             following, elected = _subsystems(config, resources.bus, watches, metrics)
+            ignored = IgnoredObjects(client, watches.kinds())
+            elected["ignored objects"] = lambda _: ignored.run()
             loops = {
                 **watches.loops(),
                 **following,
@@ -52,6 +55,7 @@ async def run(config: Config) -> None:
                 ready=ready,
                 metrics=metrics,
                 ailment=watches.ailment,
+                warnings=lambda: ignored.warnings,
             )
             await owner.run()
 

@@ -45,6 +45,10 @@ class Watches:
         )
         return found
 
+    def kinds(self) -> set[str]:
+        """Return the watched kinds."""
+        return {each.resource.kind for each in self._reflectors.values()}
+
     def loops(self) -> dict[str, Loop]:
         """Return the loops to supervise."""
         return {f"watch of {name}": each.run for name, each in self._reflectors.items()}

@@ -47,6 +47,7 @@ int cilia_program_info(int fd, struct cilia_program_info *out)
 	out->instructions = info.xlated_prog_len / sizeof(struct bpf_insn);
 	out->verified_instructions = info.verified_insns;
 	out->jited_bytes = info.jited_prog_len;
+	memcpy(out->name, info.name, sizeof(out->name));
 	return 0;
 }
 

@@ -67,6 +67,7 @@ def roles_of(objects: dict[str, Json], account: str) -> list[tuple[Json, Json]]:
         (each, objects[f"{each['roleRef']['kind']}/{each['roleRef']['name']}"])
         for each in objects.values()
         if any(subject["name"] == f"cilia-{account}" for subject in each.get("subjects", ()))
+        and each["roleRef"]["name"] != "cilia-ignored-objects"  # test_migration.py checks this role
     ]
 
 

@@ -1,0 +1,95 @@
+"""``cilia migrate cleanup``: removes what a stopped Cilium left on this host or on all nodes."""
+
+import argparse
+import subprocess
+import sys
+from typing import Final
+
+import msgspec
+
+import cilia
+from cilia.commands.arguments import Nouns, add_output, add_seconds, command
+from cilia.commands.cleanup import NotConfirmed
+from cilia.commands.full_package import require_agent
+from cilia.commands.kubernetes.choice import cluster_named
+from cilia.commands.migrate.nodes import PROGRAM, clean_nodes
+from cilia.commands.node_check import parse_network
+from cilia.commands.output import note
+from cilia.contracts.migration import CleanupItem, CleanupRequest, Outcome
+from cilia.errors import BadInput, Failure
+from cilia.localcluster.discovery import require_root
+
+_EXAMPLES: Final = """\
+  cilia migrate cleanup --all-nodes --dry-run
+  cilia migrate cleanup --pod-network 10.244.0.0/16 --yes
+"""
+
+
+def add_verb(verbs: Nouns) -> None:
+    """Add the subcommand."""
+    parser = command(verbs, "cleanup", clean, "remove a stopped Cilium's programs, devices and rules", _EXAMPLES)
+    where = parser.add_mutually_exclusive_group()
+    where.add_argument("--all-nodes", action="store_true", help="clean all Kubernetes nodes instead of this host")
+    where.add_argument("--node", action="append", default=[], help="clean this Kubernetes node; repeatable")
+    parser.add_argument(
+        "--image", default=f"cilia:{cilia.__version__}", help="Cilia's image for the nodes (default %(default)s)"
+    )
+    parser.add_argument("--pull-secret", metavar="NAME", help="Secret in kube-system for pulling the image")
+    parser.add_argument(
+        "--pod-network",
+        action="append",
+        default=[],
+        type=parse_network,
+        metavar="CIDR",
+        help="remove direct routes into this network; repeatable (default on Kubernetes: those of the CiliumNodes)",
+    )
+    for flag, default, summary in (
+        ("--bpffs", "/sys/fs/bpf", "BPF file system"),
+        ("--cgroup", "/sys/fs/cgroup", "root of cgroup v2"),
+        ("--cni-directory", "/etc/cni/net.d", "directory of CNI configurations"),
+    ):
+        parser.add_argument(flag, default=default, metavar="PATH", help=f"the node's {summary} (default %(default)s)")
+    parser.add_argument(
+        "--dry-run", choices=("server", "client", "none"), default="none", help="only list what would be removed"
+    )
+    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    add_seconds(parser, "--timeout", 300.0, "time to wait for the nodes (default %(default)s)")
+    add_output(parser, list[CleanupItem])
+
+
+def clean(arguments: argparse.Namespace) -> int:
+    """Print each item with its outcome; return 1 if a removal failed."""
+    is_local = not (arguments.all_nodes or arguments.node)
+    if is_local:
+        if named := cluster_named(arguments):
+            raise BadInput(f"cluster {named!r}", "pass --all-nodes or --node; to clean this host, name no cluster")
+        require_agent("migrate cleanup")
+        require_root("migrate cleanup")
+    request = CleanupRequest(
+        bpffs=arguments.bpffs,
+        cgroup=arguments.cgroup,
+        cni_directory=arguments.cni_directory,
+        pod_networks=tuple(arguments.pod_network),
+        is_dry_run=arguments.dry_run != "none",
+    )
+    if not (request.is_dry_run or arguments.yes):
+        where = "this host" if is_local else ", ".join(arguments.node) or "all nodes"
+        note(f"Cilium's pods on {where} will lose their network. Type 'yes' to continue.")
+        if not sys.stdin.isatty() or sys.stdin.readline().strip() != "yes":
+            raise NotConfirmed
+    items = _clean_host(request) if is_local else clean_nodes(arguments, request)
+    if arguments.output.is_data:
+        arguments.output.data(items)
+    else:
+        first = int(is_local)
+        rows = [(at.node, at.outcome, at.kind, ": ".join(filter(None, (at.name, at.reason))))[first:] for at in items]
+        arguments.output.table(("node", "outcome", "kind", "detail")[first:], rows, empty="found nothing of Cilium")
+    return int(any(each.outcome is Outcome.FAILED for each in items))
+
+
+def _clean_host(request: CleanupRequest) -> list[CleanupItem]:
+    program = [sys.executable, "-m", PROGRAM, msgspec.json.encode(request).decode()]
+    done = subprocess.run(program, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise Failure(done.stderr.strip() or f"the cleanup ended with code {done.returncode}")
+    return msgspec.json.decode(done.stdout, type=list[CleanupItem])

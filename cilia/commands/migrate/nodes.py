@@ -1,0 +1,144 @@
+"""Runs the cleanup on Kubernetes nodes, in one short-lived pod per node."""
+
+import argparse
+import json
+import secrets
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from ipaddress import IPv4Network, IPv6Network, collapse_addresses
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from cilia.commands.kubernetes.choice import cluster_named
+from cilia.commands.kubernetes.programs import ProgramFailed, Programs, programs_for
+from cilia.commands.migrate.cluster import AGENTS, list_objects
+from cilia.commands.output import count, name_some, note
+from cilia.contracts.migration import CleanupItem, CleanupRequest, Outcome
+from cilia.errors import BadInput, Failure
+from cilia.migration.fields import list_at, text_at
+from cilia.policy.language.documents import Field
+
+PROGRAM: Final = "services.agent.cilium_cleanup"
+NAMESPACE: Final = "kube-system"
+"""It exists before Cilia is installed, and admits privileged pods."""
+_RUN_LABEL: Final = "cilia.io/cilium-cleanup"
+_POLL_SECONDS: Final = 1.0
+_CONCURRENT_LOGS: Final = 8
+_FINISHED: Final = ("Succeeded", "Failed")
+
+
+class CiliumRuns(Failure):
+    """A node still has a pod of Cilium's agent."""
+
+    def __init__(self, nodes: list[str]) -> None:
+        super().__init__(f"Cilium's agent still has a pod on {name_some(nodes)}; uninstall it. Nothing was removed.")
+
+
+def clean_nodes(arguments: argparse.Namespace, request: CleanupRequest) -> list[CleanupItem]:
+    """Clean the selected nodes, and delete the pods again.
+
+    Raises:
+        BadInput: A node does not exist.
+        CiliumRuns: Cilium runs on one of the nodes, and this is not a dry run.
+    """
+    programs = Programs(programs_for(cluster_named(arguments)).context, NAMESPACE)
+    listed = programs.kubectl("get", "nodes", "--selector=kubernetes.io/os!=windows", "--output=name")
+    known = {each.partition("/")[2] for each in listed.split()}
+    nodes = set(arguments.node) or known
+    if unknown := sorted(nodes - known):
+        raise BadInput(f"--node {name_some(unknown)}", "the cluster has no such Linux node")
+    running = nodes & {text_at(at, "spec", "nodeName") for at in list_objects(programs, "pods", AGENTS)}
+    if running and not request.is_dry_run:
+        raise CiliumRuns(sorted(running))
+    request = replace(request, pod_networks=request.pod_networks or _find_pod_networks(programs))
+    run = secrets.token_hex(4)
+    selector, spec = f"--selector={_RUN_LABEL}={run}", _pod_spec(arguments, request)
+    metadata = {"generateName": "cilia-cilium-cleanup-", "labels": {_RUN_LABEL: run}}
+    pods = [{"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec | {"nodeName": at}} for at in nodes]
+    note(f"starting a pod in {NAMESPACE} on {count(len(nodes), 'node')}")
+    try:
+        programs.kubectl("create", "--filename=-", text=json.dumps({"apiVersion": "v1", "kind": "List", "items": pods}))
+        found = _wait(programs, selector, arguments.timeout)
+        with ThreadPoolExecutor(_CONCURRENT_LOGS) as pool:
+            results = pool.map(lambda node: _read_result(programs, node, found.get(node)), sorted(nodes))
+            return [item for items in results for item in items]
+    finally:
+        programs.kubectl("delete", "pods", selector, "--wait=false")
+
+
+def _find_pod_networks(programs: Programs) -> tuple[str, ...]:
+    resource = "ciliumnodes.cilium.io"
+    if not programs.kubectl("get", "crd", resource, "--ignore-not-found", "--output=name"):
+        return ()
+    cidrs = [text_at(cidr) for node in list_objects(programs, resource) for cidr in _blocks_of(node)]
+    try:
+        four = collapse_addresses(IPv4Network(each) for each in cidrs if ":" not in each)
+        six = collapse_addresses(IPv6Network(each) for each in cidrs if ":" in each)
+    except ValueError as error:
+        raise BadInput(resource, f"{error}; pass --pod-network") from None
+    return tuple(map(str, (*four, *six)))
+
+
+def _blocks_of(node: Field) -> Iterator[Field]:
+    yield from list_at(node, "spec", "ipam", "podCIDRs")
+    for pool in list_at(node, "spec", "ipam", "pools", "allocated"):
+        yield from list_at(pool, "cidrs")
+
+
+def _pod_spec(arguments: argparse.Namespace, request: CleanupRequest) -> dict[str, object]:
+    inside = replace(request, bpffs="/host/bpffs", cgroup="/host/cgroup", cni_directory="/host/cni")
+    mounts = {
+        "bpffs": (request.bpffs, inside.bpffs, "Directory"),
+        "cgroup": (request.cgroup, inside.cgroup, "Directory"),
+        "cni": (request.cni_directory, inside.cni_directory, "Directory"),
+        "xtables": ("/run/xtables.lock", "/run/xtables.lock", "FileOrCreate"),
+    }
+    container = {
+        "name": "cleanup",
+        "image": arguments.image,
+        "command": ["python3", "-m", PROGRAM, msgspec.json.encode(inside).decode()],
+        "securityContext": {"privileged": True, "runAsUser": 0, "readOnlyRootFilesystem": True},
+        "volumeMounts": [{"name": name, "mountPath": path} for name, (_, path, _) in mounts.items()],
+    }
+    return {
+        "hostNetwork": True,
+        "hostPID": True,  # to see a running agent
+        "restartPolicy": "Never",
+        "automountServiceAccountToken": False,
+        "priorityClassName": "system-node-critical",
+        "tolerations": [{"operator": "Exists"}],
+        "imagePullSecrets": [{"name": arguments.pull_secret}] if arguments.pull_secret else [],
+        "containers": [container],
+        "volumes": [{"name": name, "hostPath": {"path": at, "type": kind}} for name, (at, _, kind) in mounts.items()],
+    }
+
+
+def _wait(programs: Programs, selector: str, seconds: float) -> dict[str, Field]:
+    """Return the pods by node, when all have finished or the time is over."""
+    deadline, unfinished = time.monotonic() + seconds, ",".join(f"status.phase!={each}" for each in _FINISHED)
+    query = ("get", "pods", selector, f"--field-selector={unfinished}", "--output=name")
+    while programs.kubectl(*query) and time.monotonic() < deadline:
+        time.sleep(_POLL_SECONDS)
+    return {text_at(at, "spec", "nodeName"): at for at in list_objects(programs, "pods", selector)}
+
+
+def _read_result(programs: Programs, node: str, pod: Field | None) -> list[CleanupItem]:
+    failure = partial(CleanupItem, Outcome.FAILED, "node", node, node=node)
+    if pod is None:
+        return [failure("its pod was deleted")]
+    if (phase := text_at(pod, "status", "phase")) not in _FINISHED:
+        waiting = "".join(
+            text_at(at, "state", "waiting", "reason") for at in list_at(pod, "status", "containerStatuses")
+        )
+        return [failure(f"timed out in the state {waiting or phase}; see 'kubectl -n {NAMESPACE} get events'")]
+    try:
+        log = programs.kubectl("logs", text_at(pod, "metadata", "name"))
+        return [replace(item, node=node) for item in msgspec.json.decode(log, type=list[CleanupItem])]
+    except ProgramFailed as error:
+        return [failure(f"failed to read the result of its pod ({phase}): {error}")]
+    except msgspec.DecodeError:
+        return [failure(log.strip().rpartition("\n")[2] or "its pod ended without a result")]

@@ -1,0 +1,76 @@
+"""The results of ``cilia migrate``, and the kinds of ``cilium.io`` that no user writes."""
+
+from enum import StrEnum
+from typing import Any, Final
+
+from cilia.contracts.messages import Message
+
+CILIUM_STATE_KINDS: Final = frozenset(
+    {"CiliumBGPNodeConfig", "CiliumEndpoint", "CiliumEndpointSlice", "CiliumIdentity", "CiliumNode"}
+)
+"""Kinds in which Cilium keeps its own state. They configure nothing, so Cilia loses nothing."""
+TETRAGON_KINDS: Final = frozenset({"PodInfo", "TracingPolicy", "TracingPolicyNamespaced"})
+"""Kinds of Tetragon, which shares the API group and runs with any CNI plugin."""
+
+
+class Support(StrEnum):
+    """How an object, an annotation or a value behaves under Cilia."""
+
+    UNSUPPORTED = "unsupported"
+    UNKNOWN = "unknown"
+    """The check cannot read or does not know it."""
+    DIFFERENT = "different"
+    UNCHANGED = "unchanged"
+
+
+class MigrationFinding(Message, frozen=True):
+    """The result for one object, annotation or value."""
+
+    support: Support
+    subject: str
+    """``Kind namespace/name``, ``value KEY``, or ``file``."""
+    detail: str
+    source: str
+    """``file:line``, or ``cluster``."""
+
+
+class MigrationReport(Message, frozen=True):
+    """The result of ``cilia migrate check``."""
+
+    findings: tuple[MigrationFinding, ...]
+    values: dict[str, dict[str, Any]]
+    """Cilia's Helm values for each installation of Cilium, by the source that declares it."""
+
+
+class Outcome(StrEnum):
+    """What ``cilia migrate cleanup`` did with an item."""
+
+    FOUND = "found"
+    """It would be removed, but this is a dry run."""
+    REMOVED = "removed"
+    KEPT = "kept"
+    """It may belong to another program."""
+    FAILED = "failed"
+
+
+class CleanupItem(Message, frozen=True):
+    """A program, device, route, rule or file that Cilium left on a node."""
+
+    outcome: Outcome
+    kind: str
+    name: str
+    reason: str = ""
+    """Why it was kept, or why the removal failed."""
+    node: str = ""
+    """Name of the Kubernetes Node; empty for the local host."""
+
+
+class CleanupRequest(Message, frozen=True, kw_only=True):
+    """The argument of the program that cleans one node."""
+
+    bpffs: str
+    cgroup: str
+    cni_directory: str
+    pod_networks: tuple[str, ...]
+    """Networks within which Cilium's direct routes to other nodes are removed."""
+    is_dry_run: bool

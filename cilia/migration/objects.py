@@ -1,0 +1,91 @@
+"""Checks objects with the parsers that Cilia's components use."""
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+from cilia.balancing import parse as balancing
+from cilia.balancing.warnings import object_warnings
+from cilia.contracts.migration import MigrationFinding, Support
+from cilia.migration.annotations import Result, check_annotations
+from cilia.migration.fields import child, list_at, source_of, subject_of, text_at, walk
+from cilia.migration.kinds import check_unparsed, group_of, is_cilium_class
+from cilia.migration.services import check_service
+from cilia.migration.variables import describe_unresolved
+from cilia.policy.errors import BadPolicy
+from cilia.policy.language import parse as policies
+from cilia.policy.language.documents import Field, describe_enforced_part
+from cilia.policy.language.warnings import policy_warnings
+
+_GROUPS: Final = ("", "cilium.io", "discovery.k8s.io", "networking.k8s.io")
+"""Knative's Service and Calico's NetworkPolicy are in other groups."""
+_EMPTY_ENTITIES: Final = ("ingress", "unmanaged")
+
+
+def check_objects(documents: Sequence[Field]) -> Iterator[MigrationFinding]:
+    """Yield at least one finding for each object that concerns the network."""
+    classes = {"cilium", *(text_at(at, "metadata", "name") for at in documents if is_cilium_class(at))} - {""}
+    for document in documents:
+        # Charts take further objects among their values.
+        inner = (at for _, at in walk(document) if group_of(at) == "cilium.io" and text_at(at, "metadata", "name"))
+        for at in (document, *inner):
+            for support, detail, where in _check(at, classes):
+                yield MigrationFinding(support, subject_of(at), detail, source_of(where))
+
+
+def _check(at: Field, classes: Collection[str]) -> list[Result]:
+    kind = text_at(at, "kind")
+    if group_of(at) not in _GROUPS or (kind not in policies.KINDS and kind not in balancing.KINDS):
+        return [*check_unparsed(at, classes), *check_annotations(at)]
+    at.document.is_imported = at.document.allow_unenforced = True
+    at.document.unenforced.clear()
+    check = _check_policy if kind in policies.KINDS else check_service if kind == "Service" else _check_balancing
+    results: list[Result] = []
+    try:
+        results.extend(check(at))
+    except BadPolicy as error:
+        results += [_rejection(at, each) for each in (error, *error.others)]
+    for path in dict.fromkeys(at.document.unenforced):
+        inner = path.removeprefix(f"{at.path}.")
+        detail = f"{inner} is not enforced, so {describe_enforced_part(inner)}"
+        results.append((Support.UNSUPPORTED, detail, Field(at.document, path, None)))
+    return results or [(Support.UNCHANGED, "it is supported", at)]
+
+
+def _rejection(at: Field, error: BadPolicy) -> Result:
+    where, kind = Field(at.document, error.path, None), text_at(at, "kind")
+    if advice := describe_unresolved(f"{error.path} {error.value}"):
+        return Support.UNKNOWN, f"not fully checked: {error.path}: {advice}", where
+    effect = "it is rejected, and has no effect"
+    if kind == "Service":
+        effect = "it is rejected, or served without its annotations and public addresses"
+    elif kind.endswith("NetworkPolicy"):
+        effect = "it is rejected, and isolates no pod"
+    return Support.UNSUPPORTED, f"{effect}: {error.without_place.removeprefix(f'{at.path}.')}", where
+
+
+def _check_policy(at: Field) -> Iterator[Result]:
+    parsed = policies.parse_object(at, "default")
+    yield from (_warning(text, at) for text in policy_warnings(parsed.kind, parsed.document))
+    for key, inner in (*walk(child(at, "spec")), *walk(child(at, "specs"))):
+        if key == "ipBlock":
+            yield Support.DIFFERENT, f"the ipBlock {text_at(inner, 'cidr')} also matches nodes and pods in it", inner
+        for entity in list_at(inner) if key.endswith("Entities") else ():
+            if entity.value in _EMPTY_ENTITIES:
+                yield Support.UNSUPPORTED, f"the entity {entity.value} matches no traffic", entity
+
+
+def _check_balancing(at: Field) -> Iterator[Result]:
+    at.document.warnings.clear()
+    for text in object_warnings(balancing.parse_object(at, "default")):
+        yield _warning(text.partition(": ")[2], at)
+    for text in at.document.warnings:
+        if "metadata.namespace: " not in text:  # Kubernetes drops it too
+            yield _warning(text.removeprefix(at.document.source).partition(": ")[2], at)
+    if text_at(at, "kind") == "CiliumLocalRedirectPolicy":
+        yield Support.DIFFERENT, "pods with hostNetwork are not used as its backends", at
+
+
+def _warning(text: str, at: Field) -> Result:
+    """Classify a parser's warning. Cilium reads null and empty fields as Cilia does."""
+    is_blank = " has no value (null) " in text or " is empty, so " in text
+    return Support.UNCHANGED if is_blank else Support.UNSUPPORTED, text, at

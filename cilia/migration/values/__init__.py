@@ -1,0 +1,1 @@
+"""Converts Cilium's Helm values, or its ConfigMap, into values of Cilia's chart."""

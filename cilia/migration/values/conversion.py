@@ -1,0 +1,57 @@
+"""The state of one conversion: Cilia's values so far, and a finding for each value read."""
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from cilia.contracts.migration import MigrationFinding, Support
+from cilia.migration.values.given import Given, Installation
+from cilia.migration.values.readers import is_unset
+from cilia.migration.variables import describe_unresolved
+from cilia.policy.language.documents import Value
+
+T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class Conversion:
+    """A conversion in progress."""
+
+    installation: Installation
+    values: dict[str, Any] = field(default_factory=dict)
+    findings: dict[str, MigrationFinding] = field(default_factory=dict)
+
+    def read(self, key: str, reader: Callable[[Value], T], default: T) -> T:
+        """Return one of Cilium's values. An invalid one is reported, and yields the default."""
+        given = self.installation.given.get(key)
+        if given is None or is_unset(given.value):
+            return default
+        if not (problem := describe_unresolved(given.value)):
+            try:
+                return reader(given.value)
+            except ValueError as error:
+                problem = f"{given.value!r}: {error}"
+        self.report(key, Support.UNKNOWN, f"not converted: {problem}")
+        return default
+
+    def write(self, target: str, value: object, *keys: str) -> None:
+        """Set one of Cilia's values, and report the keys of Cilium from which it follows."""
+        parents, marker, setting = target.partition("settings.")  # a setting's name keeps its dots
+        *steps, last = (*f"{parents}settings".split("."), setting) if marker else target.split(".")
+        table = self.values
+        for step in steps:
+            table = table.setdefault(step, {})
+        table[last] = value
+        self.accept(f"it becomes {target}: {json.dumps(value)}", *keys)
+
+    def accept(self, detail: str, *keys: str) -> None:
+        """Report those of some keys that are given as unchanged."""
+        for key in keys:
+            if key in self.installation.given:
+                self.report(key, Support.UNCHANGED, detail)
+
+    def report(self, key: str, support: Support, detail: str) -> None:
+        """Record the finding about a key, which may have its default. The first finding stays."""
+        given = self.installation.given.get(key, Given(key, None, self.installation.source))
+        self.findings.setdefault(key, MigrationFinding(support, f"value {given.name}", detail, given.source))

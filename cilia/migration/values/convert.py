@@ -1,0 +1,145 @@
+"""Converts the values that have a counterpart in Cilia's chart, and explains all others."""
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from cilia.contracts.migration import Support
+from cilia.migration.values.addresses import convert_addresses
+from cilia.migration.values.conversion import Conversion
+from cilia.migration.values.explain import explain
+from cilia.migration.values.given import Installation
+from cilia.migration.values.implied import adopt_default_pool, convert_redirects
+from cilia.migration.values.readers import boolean, matching, number, one_of, words
+from cilia.policy.language.documents import Field, Value
+
+_PATH: Final = matching(r"/.+", "an absolute path")
+_CLUSTER: Final = matching(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?", "a DNS label of at most 32 characters")
+_NAMESPACE: Final = matching(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", "a DNS label")
+_DEVICE: Final = matching(r"[\w.@-]{1,15}\+?", "device names, each with an optional final +")
+_URL: Final = matching(r"https://[^,\s]+", "https URLs")
+_RATIO: Final = matching(r"0(\.([0-4]\d*|50*))?", "0 to 0.5")
+_ACCELERATION: Final = one_of("disabled", "native", "best-effort")
+_COUNTERPARTS: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
+    "MTU": ("agent.settings.mtu", number(576, 65535, or_zero=True)),
+    "bgpControlPlane.enabled": ("bgp.enabled", boolean),
+    "bpf.autoMount.enabled": ("agent.mountBpffs", boolean),
+    "bpf.hostLegacyRouting": ("agent.settings.host_routing", lambda value: "stack" if boolean(value) else "auto"),
+    "bpf.mapDynamicSizeRatio": ("agent.settings.maps.memory_share", lambda value: float(_RATIO(value))),
+    "bpf.root": ("agent.paths.bpffs", _PATH),
+    "cluster.id": ("services.identity.settings.cluster_id", number(0, 255)),
+    "cni.binPath": ("agent.paths.cniPrograms", _PATH),
+    "cni.confPath": ("agent.paths.cniConfiguration", _PATH),
+    "debug.enabled": ("settings.log.level", lambda value: "debug" if boolean(value) else "info"),
+    "devices": ("agent.settings.uplinks", lambda value: [*map(_DEVICE, words(value))]),
+    "endpointHealthChecking.enabled": ("agent.settings.health.endpoint", boolean),
+    "hubble.dropEventEmitter.enabled": ("services.kubernetes.settings.flow_events", boolean),
+    "labels": ("services.identity.settings.labels", lambda value: words(value, r"\s+")),
+    "loadBalancer.acceleration": ("agent.settings.balancer.xdp", lambda value: _ACCELERATION(value) != "disabled"),
+    "operator.replicas": ("replicas", number(1, 100)),
+    "policyCIDRMatchMode": ("policyCIDRMatchMode", lambda value: [*map(one_of("nodes"), words(value))]),
+    "prometheus.port": ("agent.port", number(1024, 65535)),
+    "tunnelPort": ("agent.settings.vxlan_port", lambda value: number(0, 65535)(value) or 8472),
+    "updateStrategy.rollingUpdate.maxUnavailable": (
+        "agent.maxUnavailable",
+        lambda value: value if re.fullmatch(r"[1-9][0-9]?%|100%", str(value)) else number(1, 100_000)(value),
+    ),
+}
+"""Cilium's key -> Cilia's key, and the reader that converts the value."""
+_FLOW_METRICS: Final = ("drop", "flow", "policy", "tcp")
+_FLOW_LABEL: Final = re.compile(r"\b(?:source|destination)_(?:namespace|workload|pod)\b")
+
+
+def convert(installation: Installation, objects: Sequence[Field] = (), pod_networks: Sequence[str] = ()) -> Conversion:
+    """Return Cilia's values, and a finding for each of Cilium's."""
+    to = Conversion(installation)
+    to.write("cluster", to.read("cluster.name", _CLUSTER, "default"), "cluster.name")  # policies may name it
+    adopt_default_pool(to, objects)
+    convert_addresses(to, pod_networks)
+    convert_redirects(to, objects)
+    for key, (target, reader) in _COUNTERPARTS.items():
+        if (value := to.read(key, reader, None)) is not None:
+            to.write(target, value, key)
+    if to.read("bgpControlPlane.enabled", boolean, False):
+        key = "bgpControlPlane.secretsNamespace.name"
+        to.write("bgp.secretsNamespace", to.read(key, _NAMESPACE, "kube-system"), key)
+    for step in (_convert_routing, _convert_balancing, _convert_api_servers, _convert_hubble):
+        step(to)
+    for key in installation.given:
+        if key not in to.findings:
+            to.report(key, *explain(key, installation.given, _COUNTERPARTS))
+    return to
+
+
+def _convert_routing(to: Conversion) -> None:
+    tunnel = to.read("tunnel", one_of("disabled", "vxlan", "geneve"), "vxlan")  # before Cilium 1.14
+    mode = to.read("routingMode", one_of("native", "tunnel"), "native" if tunnel == "disabled" else "tunnel")
+    if tunnel == "geneve":
+        to.report("tunnel", Support.DIFFERENT, "the tunnel is VXLAN, by default on UDP port 8472")
+    to.write("agent.settings.routing", "native" if mode == "native" else "overlay", "routingMode", "tunnel")
+    keys = ("autoDirectNodeRoutes", "directRoutingSkipUnreachable")
+    is_direct, skips = (to.read(key, boolean, False) for key in keys)
+    if mode == "native" and not is_direct:
+        to.report(keys[0], Support.DIFFERENT, "nodes on the same link get direct routes; the others use the router")
+    if mode == "native" and (skips or not is_direct):
+        to.write("agent.settings.native_fallback", "routes", *keys)
+    to.accept("it needs no setting in this routing mode", *keys)
+    key = "loadBalancer.dsrDispatch"
+    if to.read(key, one_of("opt", "geneve", "ipip"), "opt") != "opt":
+        to.report(key, Support.DIFFERENT, "Services' traffic crosses nodes in VXLAN, so pods' MTU is 50 bytes lower")
+        to.write("agent.settings.balancer.dispatch", "tunnel")
+    elif mode == "native" and to.read("loadBalancer.mode", str, "snat") == "snat":
+        detail = "SNAT to another node uses an IP option; if the network drops those, set balancer.dispatch: tunnel"
+        to.report("loadBalancer.mode", Support.DIFFERENT, detail)
+    to.accept("it is Cilia's default", key)
+
+
+def _convert_balancing(to: Conversion) -> None:
+    choices = one_of("true", "strict", "false", "disabled", "partial", "probe")
+    replaces = to.read("kubeProxyReplacement", choices, "false") in ("true", "strict")
+    if not replaces:
+        to.report("kubeProxyReplacement", Support.DIFFERENT, "Cilia always balances Services; kube-proxy is not needed")
+    to.accept("Cilia always replaces kube-proxy", "kubeProxyReplacement")
+    keys = ("socketLB.enabled", "socketLB.hostNamespaceOnly")
+    is_on, is_host_only = (to.read(key, boolean, False) for key in keys)
+    to.write("agent.settings.balancer.sockets", "pods" if (is_on or replaces) and not is_host_only else "node", *keys)
+    if (mode := to.read("loadBalancer.mode", one_of("snat", "dsr", "hybrid"), "snat")) != "snat":
+        detail = f"a Service uses SNAT unless it has the annotation service.cilium.io/forwarding-mode: {mode}"
+        to.report("loadBalancer.mode", Support.DIFFERENT, detail)
+    if to.read("loadBalancer.algorithm", one_of("random", "maglev"), "random") != "random":
+        detail = "a Service picks random backends unless it has the annotation service.cilium.io/lb-algorithm: maglev"
+        to.report("loadBalancer.algorithm", Support.DIFFERENT, detail)
+    to.accept("it is Cilia's default", "loadBalancer.mode", "loadBalancer.algorithm")
+
+
+def _convert_api_servers(to: Conversion) -> None:
+    keys = ("k8s.apiServerURLs", "k8sServiceHost", "k8sServicePort")
+    urls = to.read(keys[0], lambda value: [*map(_URL, words(value))], list[str]())
+    host = to.read(keys[1], matching(r"[\w.:-]+", "a host name or an address"), "auto")
+    port = to.read(keys[2], number(1, 65535), 443)
+    if not urls and host != "auto":
+        urls = [f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"]
+    if urls:
+        to.write("apiServers", urls, *keys)
+    to.accept("'cilia install' finds the API servers", *keys)
+
+
+def _convert_hubble(to: Conversion) -> None:
+    is_on = to.read("hubble.enabled", boolean, True)
+    for key, detail in (
+        ("hubble.relay.enabled", "hubble-relay moves to Cilia's namespace, and its clients need a certificate"),
+        ("hubble.ui.enabled", "Hubble UI is not installed; 'cilia ui' opens Cilia's service map"),
+    ):
+        if is_on and to.read(key, boolean, False):
+            to.report(key, Support.DIFFERENT, detail)
+            to.write("services.hubble.enabled", True)
+        to.accept("it is off", key)
+    key = "hubble.metrics.enabled"
+    if is_on and (metrics := to.read(key, lambda value: words(value or [], r"\s+"), list[str]())):
+        lacking = sorted({each.partition(":")[0] for each in metrics}.difference(_FLOW_METRICS))
+        if lacking:
+            to.report(key, Support.UNSUPPORTED, f"these flow metrics are not exported: {', '.join(lacking)}")
+        to.report(key, Support.DIFFERENT, "flow metrics are on the agent's port, and all have the same context labels")
+        if labels := sorted(set(_FLOW_LABEL.findall(" ".join(metrics)))):
+            to.write("agent.settings.flow_metrics.context", labels)
+    to.accept("it is off", key)

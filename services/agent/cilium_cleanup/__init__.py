@@ -1,0 +1,1 @@
+"""Removes what a stopped Cilium left on this node, for ``cilia migrate cleanup``."""

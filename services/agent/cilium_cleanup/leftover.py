@@ -1,0 +1,15 @@
+"""An item that Cilium left, together with the call that removes it."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+
+class Leftover(NamedTuple):
+    """An item. Finding it changes nothing, so a dry run lists what a real run removes."""
+
+    kind: str
+    name: str
+    remove: Callable[[], object] | None
+    """None if the item must stay."""
+    reason: str = ""
+    """Why the item must stay."""

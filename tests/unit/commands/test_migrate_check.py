@@ -1,0 +1,161 @@
+"""``cilia migrate check`` on files: the examples, the layouts of repositories, and bad input."""
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+import pytest
+import yaml
+
+from cilia.commands.cli import main
+from cilia.contracts.migration import MigrationReport, Support
+from cilia.resources import EXAMPLES
+from services.kubernetes.imports.services import read_service
+
+Check = Callable[..., MigrationReport]
+FAILING = {
+    "argo-l2": [],
+    "flux-bgp": [],
+    "flux-l2": [],
+    "ipv6-bgp": [],
+    "kustomize-gateway": [
+        "Gateway shop/edge: Cilia has no Ingress or Gateway controller, so it serves no traffic; install one",
+        "value gatewayAPI.enabled: Gateways serve no traffic; install another controller",
+    ],
+    "multi-pool": [
+        "CiliumNetworkPolicy mail/mailer: spec.egress[0].toPorts[0].rules is not enforced, "
+        "so spec.egress[0] allows no traffic",
+        "CiliumNetworkPolicy mail/mailer: spec.egress[1].toFQDNs is not enforced, so spec.egress[1] allows no traffic",
+    ],
+}
+RELEASE = "kind: HelmRelease\nspec: {chart: {spec: {chart: cilium}}, %s}"
+LAYOUTS = {
+    "wrapper chart": {"cni/values.yaml": "cilium: {MTU: 1400, routingMode: tunnel}"},
+    "named file": {"cilium/values.yaml": "MTU: 1400"},
+    "RKE2": {"a.yml": "kind: HelmChartConfig\nmetadata: {name: rke2-cilium}\nspec: {valuesContent: 'MTU: 1400'}"},
+    "rendered": {"a.yaml": "kind: ConfigMap\nmetadata: {name: cilium-config}\ndata: {ipam: cluster-pool, mtu: '1400'}"},
+    "Argo CD with two sources": {
+        "a.yaml": "kind: Application\nspec: {sources: [{chart: cilium, helm: {valueFiles: [$git/b/c.yaml]}}]}",
+        "b/c.yaml": "MTU: 1400",
+    },
+    "nearest ConfigMap": {
+        "a/map.yaml": "kind: ConfigMap\nmetadata: {name: v}\ndata: {values.yaml: 'MTU: 9000'}",
+        "b/map.yaml": "kind: ConfigMap\nmetadata: {name: v}\ndata: {values.yaml: 'MTU: 1400'}",
+        "b/release.yaml": RELEASE % "valuesFrom: [{kind: ConfigMap, name: v}]",
+    },
+    "alias as a key": {"a.yaml": RELEASE % "releaseName: &key MTU, values: {*key : 1400}"},
+}
+
+
+def manifest(kind: str, spec: str, version: str = "cilium.io/v2") -> str:
+    return f"apiVersion: {version}\nkind: {kind}\nmetadata: {{name: a}}\nspec: {spec}\n"
+
+
+def failing(report: MigrationReport) -> list[str]:
+    bad = (Support.UNSUPPORTED, Support.UNKNOWN)
+    return [f"{each.subject}: {each.detail}" for each in report.findings if each.support in bad]
+
+
+@pytest.fixture
+def check(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Check:
+    def run(files: dict[str, str], *options: str) -> MigrationReport:
+        for name, text in files.items():
+            (tmp_path / name).parent.mkdir(exist_ok=True)
+            (tmp_path / name).write_text(text)
+        code = main(["migrate", "check", "-f", str(tmp_path), "-o", "json", *options])
+        report = msgspec.json.decode(capsys.readouterr().out, type=MigrationReport)
+        assert code == bool(failing(report))
+        return report
+
+    return run
+
+
+@pytest.mark.parametrize("name", sorted(each.name for each in (EXAMPLES / "migration").iterdir()))
+def test_an_example_passes_or_the_check_names_exactly_what_fails(check: Check, name: str) -> None:
+    report = check({}, "-f", str(EXAMPLES / "migration" / name))
+    assert (failing(report), len(report.values)) == (FAILING[name], 1)
+
+
+@pytest.mark.parametrize("files", LAYOUTS.values(), ids=LAYOUTS)
+def test_values_are_found_among_unrelated_files(check: Check, files: dict[str, str]) -> None:
+    unrelated = {"play.yaml": "- hosts: all", "t.yaml": "{{ end }}: [", "n.json": "3", "values.yaml": "MTU: 1"}
+    report = check(files | unrelated)
+    assert [each["agent"]["settings"]["mtu"] for each in report.values.values()] == [1400]
+    assert not failing(report)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (manifest("CiliumBGPPeeringPolicy", "{}"), "its BGP sessions do not start"),
+        (manifest("CiliumFuture", "{}"), "Cilia does not know this kind"),
+        (manifest("CiliumNetworkPolicy", "{endpointSelector: {}, ingres: []}"), "isolates no pod: spec.ingres"),
+        (manifest("CiliumClusterwideNetworkPolicy", "{nodeSelector: {}, ingress: [{}]}"), "selects nothing"),
+        (manifest("CiliumNetworkPolicy", "{endpointSelector: {}, ingress: [{fromEntities: [ingress]}]}"), "entity"),
+        (manifest("CiliumL2AnnouncementPolicy", "{}"), "it announces nothing"),
+        (manifest("CiliumCIDRGroup", "{externalCIDRs: ['${LAN}']}"), "pass --var LAN="),
+        (manifest("CiliumCIDRGroup", "{{ .Values.spec }}"), "it is a template"),
+        (manifest("Ingress", "{ingressClassName: cilium}", "networking.k8s.io/v1"), "no Ingress or Gateway"),
+        ("podAnnotations: {policy.cilium.io/no-track-port: '53'}", "no-track-port has no effect"),
+        ("extra: [{apiVersion: cilium.io/v2, kind: CiliumEnvoyConfig, metadata: {name: a}}]", "through Envoy"),
+        (RELEASE % "valuesFrom: [{kind: Secret, name: private}]", "of the Secret private"),
+    ],
+)
+def test_a_failing_object_has_one_finding_with_its_consequence(check: Check, text: str, expected: str) -> None:
+    (finding,) = failing(check({"a.yaml": text}))
+    assert expected in finding
+
+
+def test_kinds_of_other_programs_pass(check: Check) -> None:
+    files = {
+        "knative.yaml": manifest("Service", "{template: {}}", "serving.knative.dev/v1"),
+        "tetragon.yaml": manifest("TracingPolicy", "{}", "cilium.io/v1alpha1"),
+    }
+    assert [(each.subject, each.support) for each in check(files).findings] == [("TracingPolicy a", "unchanged")]
+
+
+def test_a_service_loses_the_same_parts_as_in_the_import(check: Check) -> None:
+    annotations = {"service.cilium.io/node": "edge", "io.cilium/lb-ipam-ips": "192.0.2.7"}
+    spec = {"type": "LoadBalancer", "ports": [{"name": "a", "port": 1}, {"name": "b", "port": 2, "protocol": "SCTP"}]}
+    metadata = {"name": "a", "annotations": annotations}
+    text = json.dumps({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
+    omitted = [f"Service a: {each.partition(';')[0]}" for each in read_service(text).omissions]
+    assert (failing(check({"a.json": text})), len(omitted)) == (omitted, 2)
+
+
+def test_a_variable_on_the_command_line_overrides_the_repository(check: Check) -> None:
+    report = check({}, "-f", str(EXAMPLES / "migration/multi-pool"), "--var", "POD_NETWORK=10.9.0.0/16")
+    assert [(each["cluster"], each["ipam"]["ipv4"]) for each in report.values.values()] == [("west", "10.9.0.0/16/24")]
+
+
+def test_values_are_written_once_and_only_for_one_installation(tmp_path: Path) -> None:
+    target = tmp_path / "cilia.yaml"
+
+    def write(name: str) -> int:
+        return main(["migrate", "check", "-f", str(EXAMPLES / "migration" / name), "--write-values", str(target)])
+
+    assert [write(""), write("argo-l2"), write("flux-l2")] == [2, 0, 2]
+    assert yaml.safe_load(target.read_text()) == {
+        "cluster": "default",
+        "ipam": {"mode": "pools", "ipv4": "10.63.0.0/16/25"},
+        "agent": {"settings": {"routing": "overlay", "mtu": 9000, "balancer.xdp": True, "balancer.sockets": "pods"}},
+    }
+
+
+@pytest.mark.parametrize(
+    ("option", "data", "expected"),
+    [
+        ("-f", b"", "found nothing of Cilium"),
+        ("-f", b"a: [", "not valid YAML"),
+        ("-f", b"a: \xe9", "save the file as UTF-8"),
+        ("--values", b"- a", "must be a mapping"),
+        ("--values", b"kind: HelmRelease", "pass it with -f"),
+    ],
+)
+def test_a_bad_file_is_refused(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], option: str, data: bytes, expected: str
+) -> None:
+    (tmp_path / "a.yaml").write_bytes(data)
+    assert main(["migrate", "check", option, str(tmp_path / "a.yaml")]) == 2
+    assert expected in capsys.readouterr().err

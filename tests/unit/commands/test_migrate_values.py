@@ -1,0 +1,107 @@
+"""The conversion of Cilium's Helm values."""
+
+import pytest
+
+from cilia.migration.values.conversion import Conversion
+from cilia.migration.values.convert import convert
+from cilia.migration.values.given import Installation
+from cilia.policy.language.texts import read_documents
+
+EVERYTHING = """
+MTU: 9000
+bgpControlPlane: {enabled: true, secretsNamespace: {name: bgp}}
+bpf: {autoMount: {enabled: false}, hostLegacyRouting: true, mapDynamicSizeRatio: 0.005, root: /run/bpf}
+cluster: {name: west, id: "7"}
+cni: {binPath: /var/cni/bin, confPath: /var/cni/net.d}
+debug: {enabled: true}
+devices: eth+ bond0
+enableIPv6Masquerade: false
+endpointHealthChecking: {enabled: false}
+hubble: {dropEventEmitter: {enabled: true}, ui: {enabled: true}, metrics: {enabled: ["flow:labelsContext=source_pod"]}}
+ipam: {operator: {clusterPoolIPv4PodCIDRList: [10.1.0.0/16, 10.3.0.0/16], clusterPoolIPv4MaskSize: 26}}
+ipv4NativeRoutingCIDR: 10.0.0.0/8
+ipv6: {enabled: true}
+k8sServiceHost: "2001:db8::1"
+k8sServicePort: 6443
+labels: "k8s:!job-name k8s:!build"
+loadBalancer: {acceleration: native, dsrDispatch: geneve, mode: dsr, algorithm: maglev}
+localRedirectPolicies: {addressMatcherCIDRs: [169.254.20.10/32]}
+operator: {replicas: 1}
+policyCIDRMatchMode: nodes
+prometheus: {port: 9090}
+routingMode: native
+tunnelPort: 4789
+updateStrategy: {rollingUpdate: {maxUnavailable: 10%}}
+"""
+"""Values that use each counterpart in Cilia's chart."""
+
+
+def converted(*layers: str, objects: str = "") -> Conversion:
+    installation = Installation("values.yaml")
+    for text in layers:
+        installation.add(read_documents(text, "values.yaml")[0])
+    return convert(installation, read_documents(objects, "objects.yaml"))
+
+
+def test_addresses_routing_and_masquerading_are_converted() -> None:
+    result = converted(EVERYTHING)
+    settings = result.values["agent"]["settings"]
+    assert {each.support for each in result.findings.values()} == {"unchanged", "different"}
+    assert result.values["ipam"] == {"mode": "pools", "ipv4": "10.1.0.0/16+10.3.0.0/16/26", "ipv6": "fd00::/104/120"}
+    assert result.values["apiServers"] == ["https://[2001:db8::1]:6443"]
+    assert (settings["masquerade_exclude"], settings["uplinks"]) == (["10.0.0.0/8", "::/0"], ["eth+", "bond0"])
+    assert (settings["native_fallback"], settings["balancer.dispatch"]) == ("routes", "tunnel")
+
+
+@pytest.mark.parametrize("value", ["null", "-1", "[[1]]", "{a: b}", "'{}'", "true", "'${X}'", "é", "10.0.0.0/32"])
+def test_each_key_has_a_finding_whatever_its_value(value: str) -> None:
+    for key in converted(EVERYTHING).installation.given:
+        result = converted(EVERYTHING, f"{key}: {value}")
+        assert result.installation.given.keys() <= result.findings.keys()
+        assert "${" not in str(result.values)
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "support", "detail"),
+    [
+        ("encryption.enabled", "true", "unsupported", "NOT encrypted"),
+        ("encryption.enabled", "'false'", "unchanged", "false"),
+        ("encryption.enabled", "${ON}", "unknown", "--var ON="),
+        ("encryption.enabeld", "true", "unknown", "did you mean encryption.enabled?"),
+        ("extraArgs", "[--enable-wireguard]", "unknown", "does not know"),
+        ("extraConfig.enable-wireguard", "'true'", "unsupported", "NOT encrypted"),
+        ("hubble.future", "1", "unknown", "does not know"),
+        ("ipam.mode", "eni", "unsupported", "no mode eni"),
+        ("MTU", "100", "unknown", "100: must be 576 to 65535"),
+        ("policyEnforcementMode", "always", "different", "cilia policy mode"),
+    ],
+)
+def test_a_value_is_explained(key: str, value: str, support: str, detail: str) -> None:
+    finding = converted(f"{key}: {value}").findings[key.removeprefix("extraConfig.")]
+    assert (finding.support, finding.source) == (support, "values.yaml:1")
+    assert detail in finding.detail
+
+
+def test_a_private_key_is_not_in_the_findings() -> None:
+    assert "c2VjcmV0" not in str(converted("{tls: {ca: {key: c2VjcmV0}}, other: c2VjcmV0}").findings)
+
+
+def test_null_removes_earlier_values_and_extra_config_overrides_later_ones() -> None:
+    values = converted("{cluster: {name: a}, extraConfig: {mtu: '1400'}}", "{cluster: null, MTU: 9000}").values
+    assert (values["cluster"], values["agent"]["settings"]["mtu"]) == ("default", 1400)
+
+
+def test_an_unknown_cluster_cidr_is_requested_and_not_guessed() -> None:
+    result = converted("ipam: {mode: kubernetes}")
+    assert (result.values["ipam"], result.findings["ipam.ipv4"].support) == ({"mode": "kubernetes"}, "unknown")
+
+
+def test_objects_supply_the_default_pool_and_the_redirected_addresses() -> None:
+    objects = """
+{kind: CiliumPodIPPool, metadata: {name: default}, spec: {ipv4: {cidrs: [10.5.0.0/16], maskSize: 27}}}
+---
+{kind: CiliumLocalRedirectPolicy, spec: {redirectFrontend: {addressMatcher: {ip: 169.254.20.10}}}}
+"""
+    values = converted("ipam: {mode: multi-pool}", objects=objects).values
+    assert values["ipam"]["ipv4"] == "10.5.0.0/16/27"
+    assert values["services"]["loadbalancer"]["settings"]["redirect_networks"] == ["169.254.20.10/32"]
