@@ -81,6 +81,14 @@ def _check_balancing(at: Field) -> Iterator[Result]:
     for text in at.document.warnings:
         if "metadata.namespace: " not in text:  # Kubernetes drops it too
             yield _warning(text.removeprefix(at.document.source).partition(": ")[2], at)
+    if (retry := child(at, "spec", "timers", "connectRetryTimeSeconds")).value:
+        yield (
+            Support.DIFFERENT,
+            "a refused connection is retried within seconds, despite connectRetryTimeSeconds",
+            retry,
+        )
+    if list_at(at, "spec", "interfaces"):
+        yield Support.DIFFERENT, "spec.interfaces selects only among the agent's uplinks", at
     if text_at(at, "kind") == "CiliumLocalRedirectPolicy":
         yield Support.DIFFERENT, "pods with hostNetwork are not used as its backends", at
 

@@ -90,7 +90,12 @@ def _blocks_of(node: Field) -> Iterator[Field]:
 
 
 def _pod_spec(arguments: argparse.Namespace, request: CleanupRequest) -> dict[str, object]:
-    inside = replace(request, bpffs="/host/bpffs", cgroup="/host/cgroup", cni_directory="/host/cni")
+    inside = replace(
+        request,
+        bpffs=f"/host{request.bpffs}",
+        cgroup=f"/host{request.cgroup}",
+        cni_directory=f"/host{request.cni_directory}",
+    )
     mounts = {
         "bpffs": (request.bpffs, inside.bpffs, "Directory"),
         "cgroup": (request.cgroup, inside.cgroup, "Directory"),

@@ -103,13 +103,12 @@ def _convert_balancing(to: Conversion) -> None:
     keys = ("socketLB.enabled", "socketLB.hostNamespaceOnly")
     is_on, is_host_only = (to.read(key, boolean, False) for key in keys)
     to.write("agent.settings.balancer.sockets", "pods" if (is_on or replaces) and not is_host_only else "node", *keys)
-    if (mode := to.read("loadBalancer.mode", one_of("snat", "dsr", "hybrid"), "snat")) != "snat":
-        detail = f"a Service uses SNAT unless it has the annotation service.cilium.io/forwarding-mode: {mode}"
-        to.report("loadBalancer.mode", Support.DIFFERENT, detail)
-    if to.read("loadBalancer.algorithm", one_of("random", "maglev"), "random") != "random":
-        detail = "a Service picks random backends unless it has the annotation service.cilium.io/lb-algorithm: maglev"
-        to.report("loadBalancer.algorithm", Support.DIFFERENT, detail)
-    to.accept("it is Cilia's default", "loadBalancer.mode", "loadBalancer.algorithm")
+    for key, known in (
+        ("loadBalancer.mode", ("snat", "dsr", "hybrid")),
+        ("loadBalancer.algorithm", ("random", "maglev")),
+    ):
+        if value := to.read(key, one_of(*known), ""):
+            to.write(key, value, key)
 
 
 def _convert_api_servers(to: Conversion) -> None:

@@ -11,6 +11,7 @@ from cilia.commands.status.survey import Survey
 from cilia.config import load, settings_of
 from cilia.contracts.messages import Empty
 from cilia.contracts.replicas import ReplicaStatus
+from cilia.errors import Unavailable
 from cilia.resources import EXAMPLES
 from laboratory.kubernetes.apiserver import ApiServer
 from laboratory.services import Stage
@@ -102,7 +103,10 @@ async def test_status_names_ignored_objects_with_the_charts_role(apiserver: ApiS
     apiserver.apply(*(each for each in objects.values() if "Role" in each["kind"]))
 
     async def warnings() -> list[str]:
-        status = await stage.request("kubernetes", "status", Empty(), ReplicaStatus)
+        try:
+            status = await stage.bus.request(stage.bus.subjects.request("kubernetes", "status"), Empty(), ReplicaStatus)
+        except Unavailable:
+            return []
         survey = Survey(replicas={"kubernetes": [status]}, policies=None, nodes={}, agents={}, stale={}, findings={})
         return [each.detail for each in check_control_plane(survey) if "ignores" in each.detail]
 

@@ -48,6 +48,7 @@ def test_addresses_routing_and_masquerading_are_converted() -> None:
     settings = result.values["agent"]["settings"]
     assert {each.support for each in result.findings.values()} == {"unchanged", "different"}
     assert result.values["ipam"] == {"mode": "pools", "ipv4": "10.1.0.0/16+10.3.0.0/16/26", "ipv6": "fd00::/104/120"}
+    assert result.values["loadBalancer"] == {"mode": "dsr", "algorithm": "maglev"}
     assert result.values["apiServers"] == ["https://[2001:db8::1]:6443"]
     assert (settings["masquerade_exclude"], settings["uplinks"]) == (["10.0.0.0/8", "::/0"], ["eth+", "bond0"])
     assert (settings["native_fallback"], settings["balancer.dispatch"]) == ("routes", "tunnel")
