@@ -21,7 +21,7 @@ from cilia.localcluster.discovery import require_root
 
 _EXAMPLES: Final = """\
   cilia migrate cleanup --all-nodes --dry-run
-  cilia migrate cleanup --pod-network 10.244.0.0/16 --yes
+  cilia migrate cleanup --pod-network 10.244.0.0/16
 """
 
 
