@@ -26,6 +26,8 @@ def become_speaker(directory: Path) -> NoReturn:
     Raises:
         Failure: BIRD is not installed, or the directory cannot be written.
     """
+    if os.geteuid():
+        raise Failure("the BGP speaker needs root, because the agent's files belong to root")
     program = shutil.which("bird") or shutil.which("bird", path="/usr/sbin:/usr/local/sbin")
     if program is None:
         raise Failure("the BGP speaker needs BIRD 2; on Debian and Ubuntu, install the package bird2")

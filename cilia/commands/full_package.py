@@ -6,7 +6,7 @@ from typing import Final
 
 from cilia.errors import Failure
 
-COMMANDS: Final = ("cleanup", "cluster", "demo", "docker", "node check", "trace")
+COMMANDS: Final = ("bgp speaker", "cleanup", "cluster", "demo", "docker", "node check", "trace")
 _AGENT: Final = Path(__file__).parents[2] / "services/agent"
 
 

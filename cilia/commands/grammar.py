@@ -82,6 +82,7 @@ NOUNS: Final = {
     "cluster": Noun("manage local clusters in network namespaces", ("clusters",)),
     "docker": Noun("run the Docker network driver"),
     "mesh": Noun("manage connections to other clusters"),
+    "migrate": Noun("check and clean up a Cilium installation, to replace it"),
     "install": Noun("install Cilia in a Kubernetes cluster"),
     "upgrade": Noun("upgrade Cilia in Kubernetes, or change its Helm values"),
     "uninstall": Noun("remove Cilia from a Kubernetes cluster"),

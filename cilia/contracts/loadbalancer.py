@@ -91,8 +91,6 @@ class ObjectsGot(Message, frozen=True):
     """Whether another page follows; None if the response is not a page."""
     conditions: dict[str, tuple[Condition, ...]] = {}
     """With the pools: object key -> conditions, of all pools, L2 policies and BGP objects."""
-    warning: str = ""
-    """With the pools: why L2 policies and BGP objects have no effect."""
 
 
 class ReportHealth(NodeMessage, frozen=True):

@@ -9,6 +9,7 @@ import asyncio
 from typing import NoReturn
 
 from cilia.bus import Bus
+from cilia.contracts.bgp import GetPasswords
 from cilia.contracts.keys import Keys
 from cilia.lifecycle import Loop, run_service
 from cilia.metrics import Metrics
@@ -16,6 +17,7 @@ from cilia.owner.resources import Resources, open_resources
 from cilia.owner.service import Owner
 from services.kubernetes.api.client import connect_api
 from services.kubernetes.api.resources import NODES
+from services.kubernetes.bgp_passwords import BgpPasswords
 from services.kubernetes.config import Config
 from services.kubernetes.definitions.subsystem import keep_registered
 from services.kubernetes.exports.flow_events import FlowEvents
@@ -40,9 +42,11 @@ async def run(config: Config) -> None:
             following, elected = _subsystems(config, resources.bus, watches, metrics)
             ignored = IgnoredObjects(client, watches.kinds())
             elected["ignored objects"] = lambda _: ignored.run()
+            passwords = BgpPasswords(resources.bus, client, config.bgp_secrets_namespace)
             loops = {
                 **watches.loops(),
                 **following,
+                "bgp passwords": passwords.run,
                 "fitness": lambda: fitness.run(resources.bus),
                 "etcd": lambda: _follow_etcd(resources, ready),
                 **{name: while_leading(resources, client, work) for name, work in elected.items()},
@@ -50,7 +54,7 @@ async def run(config: Config) -> None:
             owner = Owner(
                 resources=resources,
                 publishers=(),
-                calls={},
+                calls={"bgp-passwords": (GetPasswords, passwords.get)},
                 loops=loops,
                 ready=ready,
                 metrics=metrics,
@@ -67,7 +71,7 @@ def _subsystems(
     nodes = watches.watch(NODES, read_node)
     workloads = Workloads(bus, watches, nodes, metrics)
     members = Nodes(bus, nodes, retaint=config.retaint)
-    imports = Imports(config.cluster, watches, metrics)
+    imports = Imports(config, watches, metrics)
     following: dict[str, Loop] = {"rows": workloads.derive, **members.loops()}
     elected: dict[str, Work] = {
         "definitions": keep_registered,

@@ -4,9 +4,12 @@ It writes the tables services, backends, announcements and conditions. All state
 number of replicas can run, and each can be killed at any time.
 """
 
+from collections.abc import Iterator
+from itertools import islice
 from typing import NoReturn
 
 from cilia.contracts.history import HistoryQuery
+from cilia.contracts.names import display_key
 from cilia.contracts.realisation import WaitRealised
 from cilia.lifecycle import run_service
 from cilia.metrics import Metrics
@@ -15,7 +18,9 @@ from cilia.owner.leadership import run_while_elected
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
+from services.loadbalancer.advertising.publication import NOT_PERMITTED
 from services.loadbalancer.changes.store import Store
+from services.loadbalancer.changes.warnings import MAX_WARNINGS
 from services.loadbalancer.config import Config
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.requests import Requests
@@ -53,8 +58,17 @@ async def run(config: Config) -> None:
             },
             ready=informer.ready,
             metrics=_measure(informer.cache),
+            warnings=lambda: tuple(islice(_warnings(informer), MAX_WARNINGS)),
         )
         await owner.run()
+
+
+def _warnings(informer: Informer) -> Iterator[str]:
+    advertising = informer.cache.advertising
+    if advertising.specs and informer.publication.is_refused:
+        yield NOT_PERMITTED
+    for key, conditions in advertising.conditions.items():
+        yield from (f"{display_key(key)}: {each.message}" for each in conditions if each.is_problem)
 
 
 def _measure(cache: Cache) -> Metrics:

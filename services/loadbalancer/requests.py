@@ -105,12 +105,7 @@ class Requests:
             if request.kinds:
                 return await in_steps(_page(catalog, request))
             if not request.service:
-                pools, advertising = await in_steps(_pools(catalog)), self.informer.cache.advertising
-                warning = NOT_PERMITTED if advertising.specs and self.informer.publication.is_refused else ""
-                conditions = advertising.conditions | self.informer.cache.tables.conditions.rows
-                return replace(pools, conditions=conditions, warning=warning)
-            if redirect := catalog.address_redirects.get(request.service):
-                return ObjectsGot((catalog.objects[redirect.key],))
+                return replace(await in_steps(_pools(catalog)), conditions=self.informer.cache.advertising.conditions)
             keys = (key_of(request.service), *sorted(catalog.slices[request.service]))
             if found := tuple(catalog.objects[key] for key in keys if key in catalog.objects):
                 return ObjectsGot(found)

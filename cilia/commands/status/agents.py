@@ -71,6 +71,7 @@ def _remarks(agent: AgentStatus) -> Iterator[str]:
     yield from (f"protection disabled: {defence}" for defence in agent.defences_off)
     yield from (f"not protected: {each}, a network that Cilia does not manage" for each in agent.unprotected_containers)
     yield from (f"Docker: {problem}" for problem in agent.docker_problems)
+    yield from agent.warnings
 
 
 def _remarks_on(loop: LoopStatus) -> Iterator[str]:

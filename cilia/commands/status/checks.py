@@ -27,8 +27,9 @@ def check_control_plane(survey: Survey) -> Iterator[Check]:
     yield from (check_service(service, replicas) for service, replicas in survey.replicas.items() if service in WITHOUT)
     if watchers := survey.replicas.get("kubernetes"):  # agents that need one say so themselves
         yield check_service("kubernetes", watchers)
-        for text in sorted({text for each in watchers for text in each.warnings}):
-            yield Check("kubernetes", Level.WARNING, text)
+    for service, replicas in survey.replicas.items():
+        for text in sorted({text for each in replicas for text in each.warnings}):
+            yield Check(service, Level.WARNING, text)
     if relays := survey.replicas.get("hubble"):  # a cluster may have none
         ailments = sorted(f"{each.replica}: {each.ailment}" for each in relays if each.ailment)
         yield Check(

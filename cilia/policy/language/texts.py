@@ -164,9 +164,7 @@ class _Builder:
         merged: dict[str, Value] | None = None
         size = 1
         while not self.loader.check_event(yaml.MappingEndEvent):
-            event: Any = self.loader.get_event()
-            if not isinstance(event, yaml.ScalarEvent):
-                self._refuse(path, "a key must be a string")
+            event = self._key(path)
             inner = join(path, event.value)
             self.document.places[inner] = _place(event.start_mark)
             value, characters = self.build(inner, depth + 1)
@@ -180,6 +178,19 @@ class _Builder:
             size += characters + len(event.value) + 1
         self.loader.get_event()
         return (merged | result if merged else result), size
+
+    def _key(self, path: str) -> Any:
+        """Return the next key as a scalar event. A key may have an anchor, or be an alias."""
+        event: Any = self.loader.get_event()
+        if isinstance(event, yaml.AliasEvent) and event.anchor in self.anchors:
+            value, _ = self._unfold(path, *self.anchors[event.anchor])
+            if isinstance(value, str):
+                return yaml.ScalarEvent(None, None, (False, True), value, event.start_mark)
+        if not isinstance(event, yaml.ScalarEvent):
+            self._refuse(path, "a key must be a string")
+        if event.anchor:
+            self.anchors[event.anchor] = event.value, len(event.value) + 1
+        return event
 
     def _sequence(self, path: str, depth: int) -> tuple[Value, int]:
         result: list[Value] = []

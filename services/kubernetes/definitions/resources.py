@@ -13,7 +13,7 @@ from services.kubernetes.definitions.redirects import REDIRECT
 
 GROUP: Final = "cilium.io"
 STORED: Final = "v2"
-EDITION: Final = 1
+EDITION: Final = 2
 """Number of these definitions, which rises with each change: a later one replaces an earlier."""
 EDITION_LABEL: Final = "cilia.io/schema-edition"
 

@@ -1,7 +1,7 @@
 """The desired state of imports: all watched Kubernetes objects, indexed by their keys in Cilia."""
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
 from functools import partial
 from typing import Final
@@ -45,9 +45,10 @@ class Sources:
         reflectors: By kind.
     """
 
-    def __init__(self, watches: Watches) -> None:
+    def __init__(self, watches: Watches, service_defaults: Mapping[str, str]) -> None:
         found = [watches.watch(each, partial(read_specified, each)) for each in _SPECIFIED]
-        found += [watches.watch(resources.SERVICES, read_service), watches.watch(resources.ENDPOINT_SLICES, read_slice)]
+        found.append(watches.watch(resources.SERVICES, partial(read_service, defaults=service_defaults)))
+        found.append(watches.watch(resources.ENDPOINT_SLICES, read_slice))
         self.reflectors: dict[str, Reflector[Imported]] = {each.resource.kind: each for each in found}
         self._listed: set[str] = set()
 

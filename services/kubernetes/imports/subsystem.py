@@ -11,9 +11,11 @@ from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.errors import Unavailable
 from cilia.lifecycle import Loop, LoopFailed, supervise
 from cilia.metrics import Metrics
+from services.kubernetes.config import Config
 from services.kubernetes.imports.importer import ImportCounters, Importer, Refusal
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.owners import LOADBALANCER, POLICY, Client
+from services.kubernetes.imports.services import default_annotations
 from services.kubernetes.imports.sources import Sources
 from services.kubernetes.imports.status import StatusWriter
 from services.kubernetes.imports.survey import Survey
@@ -31,8 +33,9 @@ LOOK_SECONDS: Final = 0.05
 class Imports:
     """Imports of one replica; it watches always, and acts while it is elected."""
 
-    def __init__(self, cluster: str, watches: Watches, metrics: Metrics) -> None:
-        self._keys, self._sources, self._counters = Keys(cluster), Sources(watches), ImportCounters()
+    def __init__(self, config: Config, watches: Watches, metrics: Metrics) -> None:
+        self._sources = Sources(watches, default_annotations(config.service_forwarding, config.service_algorithm))
+        self._keys, self._counters = Keys(config.cluster), ImportCounters()
         self._parts: _Parts | None = None
         self._caught_up = asyncio.Event()
         metrics.count("imports", self._counters)

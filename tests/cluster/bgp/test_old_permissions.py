@@ -23,6 +23,9 @@ def test_services_work_and_bgp_starts_once_the_permissions_are_updated(network):
     addresses = network.site.expose().balancer_ips
     block_until(lambda: not any(cluster.problems().values()))
     assert "cilia pki init" in network.apply(cluster_config()).warnings[0]
+    status = str(network.show("status"))
+    assert "cilia pki init" in status
+    assert "there is no CiliumBGPPeerConfig tor" in status
     network.connect()
     network.cilia("pki", "init")
     cluster.take_credentials(restart_etcd=False)

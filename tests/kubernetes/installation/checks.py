@@ -12,6 +12,7 @@ from cilia.commands.kubernetes.programs import NAMESPACE
 from cilia.contracts.ids import NodeName
 from cilia.contracts.workloads import WORKLOADS, Workload, WorkloadKey
 from cilia.errors import Unavailable
+from laboratory.bgp.manifests import advertisement, cluster_config, l2_policy, peer_config
 from laboratory.kubernetes.double.objects import pod
 from laboratory.wait import wait_until, wait_while
 from services.kubernetes.api import resources as kinds
@@ -29,12 +30,26 @@ from tests.services.kubernetes.test_workloads import subscribed
 
 POLICY: Json = {"spec": {"endpointSelector": {}, "ingress": [{}]}}
 PORTS = [{"port": 80}]
+ANNOUNCING = (
+    l2_policy(),
+    cluster_config(),
+    peer_config(),
+    advertisement(),
+    {"spec": {"bgpInstances": [{"name": "a"}]}},
+)
+REDIRECT = {
+    "redirectFrontend": {"serviceMatcher": {"serviceName": "dns", "namespace": "default"}},
+    "redirectBackend": {"localEndpointSelector": {}, "toPorts": [{"port": "53", "protocol": "UDP"}]},
+}
 IMPORTED: dict[Resource, tuple[str, Json]] = {
     kinds.NETWORK_POLICIES: ("default/", {"spec": {"podSelector": {}}}),
     kinds.CILIUM_POLICIES: ("default/", POLICY),
     kinds.CLUSTERWIDE_POLICIES: ("", POLICY),
     kinds.CIDR_GROUPS: ("", {"spec": {"externalCIDRs": ["192.0.2.0/24"]}}),
     kinds.BALANCER_POOLS: ("", {"spec": {"blocks": [{"cidr": "198.51.100.0/24"}]}}),
+    **{kind: ("", {"spec": each["spec"]}) for kind, each in zip(kinds.ANNOUNCEMENT_RESOURCES, ANNOUNCING, strict=True)},
+    kinds.POD_POOLS: ("", {"spec": {"ipv4": {"cidrs": ["10.77.0.0/16"], "maskSize": 24}}}),
+    kinds.REDIRECTS: ("default/", {"spec": REDIRECT}),
     kinds.SERVICES: ("default/", {"spec": {"ports": PORTS}}),
     kinds.ENDPOINT_SLICES: (
         "default/",

@@ -244,6 +244,7 @@ def test_every_verb_that_prints_a_result_prints_json_too() -> None:
     assert without == {
         *(f"cilia mesh {verb}" for verb in ("connect", "disconnect", "invite", "rotate")),
         "cilia backup",
+        "cilia bgp speaker",
         "cilia cleanup",
         "cilia cluster up",
         "cilia cluster down",

@@ -17,7 +17,7 @@ from tools.tree import ROOT
 
 NOBODY = ("setpriv", "--reuid=65534", "--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")
 ON_FILES_ALONE = {"completion", "version", "restore", "validate", "policy validate", "policy verdicts", "policy test"}
-BY_KUBECTL = {"install", "upgrade", "uninstall"}
+BY_KUBECTL = {"install", "upgrade", "uninstall", "migrate check", "migrate cleanup"}
 
 
 def print_those_that_need_no_root() -> None:
