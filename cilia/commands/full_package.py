@@ -6,7 +6,7 @@ from typing import Final
 
 from cilia.errors import Failure
 
-COMMANDS: Final = ("cleanup", "cluster", "demo", "docker", "node check", "trace")
+COMMANDS: Final = ("bgp speaker", "cleanup", "cluster", "demo", "docker", "node check", "trace")
 _AGENT: Final = Path(__file__).parents[2] / "services/agent"
 
 
@@ -17,6 +17,12 @@ class NeedsFullPackage(Failure):
         super().__init__(
             f"'cilia {command}' needs the full package for Linux; this is cilia-cli (see docs/packages.md)"
         )
+
+
+def require_agent(command: str) -> None:
+    """Raise NeedsFullPackage for a command, unless the agent is installed."""
+    if not _AGENT.is_dir():
+        raise NeedsFullPackage(command)
 
 
 def check_package(arguments: argparse.Namespace) -> None:

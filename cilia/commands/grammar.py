@@ -42,6 +42,8 @@ OBJECT_KINDS: Final = {
     **_aliases("CiliumBGPPeerConfig", "cbgppeer"),
     **_aliases("CiliumBGPAdvertisement", "cbgpadvert"),
     **_aliases("CiliumBGPNodeConfigOverride", "cbgpnodeoverride"),
+    **_aliases("CiliumPodIPPool", "cpip"),
+    **_aliases("CiliumLocalRedirectPolicy", "clrp"),
 }
 """Names of all kinds that ``cilia apply`` stores."""
 OBJECT_COMMANDS: Final = {
@@ -80,6 +82,7 @@ NOUNS: Final = {
     "cluster": Noun("manage local clusters in network namespaces", ("clusters",)),
     "docker": Noun("run the Docker network driver"),
     "mesh": Noun("manage connections to other clusters"),
+    "migrate": Noun("check and clean up a Cilium installation, to replace it"),
     "install": Noun("install Cilia in a Kubernetes cluster"),
     "upgrade": Noun("upgrade Cilia in Kubernetes, or change its Helm values"),
     "uninstall": Noun("remove Cilia from a Kubernetes cluster"),

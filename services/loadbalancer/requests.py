@@ -105,9 +105,7 @@ class Requests:
             if request.kinds:
                 return await in_steps(_page(catalog, request))
             if not request.service:
-                pools, advertising = await in_steps(_pools(catalog)), self.informer.cache.advertising
-                warning = NOT_PERMITTED if advertising.specs and self.informer.publication.is_refused else ""
-                return replace(pools, conditions=advertising.conditions, warning=warning)
+                return replace(await in_steps(_pools(catalog)), conditions=self.informer.cache.advertising.conditions)
             keys = (key_of(request.service), *sorted(catalog.slices[request.service]))
             if found := tuple(catalog.objects[key] for key in keys if key in catalog.objects):
                 return ObjectsGot(found)

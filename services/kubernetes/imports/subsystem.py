@@ -7,12 +7,15 @@ from typing import Final
 
 from cilia.contracts.announcements import CONDITIONS
 from cilia.contracts.keys import Keys
+from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.errors import Unavailable
 from cilia.lifecycle import Loop, LoopFailed, supervise
 from cilia.metrics import Metrics
+from services.kubernetes.config import Config
 from services.kubernetes.imports.importer import ImportCounters, Importer, Refusal
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.owners import LOADBALANCER, POLICY, Client
+from services.kubernetes.imports.services import default_annotations
 from services.kubernetes.imports.sources import Sources
 from services.kubernetes.imports.status import StatusWriter
 from services.kubernetes.imports.survey import Survey
@@ -30,8 +33,9 @@ LOOK_SECONDS: Final = 0.05
 class Imports:
     """Imports of one replica; it watches always, and acts while it is elected."""
 
-    def __init__(self, cluster: str, watches: Watches, metrics: Metrics) -> None:
-        self._keys, self._sources, self._counters = Keys(cluster), Sources(watches), ImportCounters()
+    def __init__(self, config: Config, watches: Watches, metrics: Metrics) -> None:
+        self._sources = Sources(watches, default_annotations(config.service_forwarding, config.service_algorithm))
+        self._keys, self._counters = Keys(config.cluster), ImportCounters()
         self._parts: _Parts | None = None
         self._caught_up = asyncio.Event()
         metrics.count("imports", self._counters)
@@ -123,9 +127,9 @@ class _Parts:
         }
 
     async def wait_for_policies(self) -> None:
-        """Wait until each policy that there is now is stored, or refused."""
+        """Wait until each pod pool and policy that there is now is stored, or refused."""
         await self._inventory.reach(1)
-        for kind in POLICY.kinds:
+        for kind in (PodPoolSpec.kind, *POLICY.kinds):
             for key in await self._sources.listed(kind):
                 while self._sources.get(key) and key not in self._inventory.stored and key not in self.refusals:  # noqa: ASYNC110
                     await asyncio.sleep(LOOK_SECONDS)
