@@ -15,6 +15,7 @@
 #include "lib/parse/parse.h"
 #include "lib/parse/tunnel.h"
 #include "lib/pipeline/conntrack.h"
+#include "lib/pipeline/error_copy.h"
 #include "lib/pipeline/forward.h"
 #include "lib/pipeline/host.h"
 #include "lib/pipeline/nat.h"
@@ -152,10 +153,13 @@ int from_uplink(struct __sk_buff *ctx)
 	if (!state->parse_verdict && overlay_ifindex && is_to_tunnel(&state->packet))
 		return TC_ACT_UNSPEC;
 	next = masquerades && !state->parse_verdict ? STAGE_REVERSE_NAT : STAGE_ORIGIN;
+	if (unlikely(state->parse_verdict))
+		accept_error_copy(ctx, state);
 	run_stage(ctx, state, &next, STAGE_REVERSE_NAT, stage_reverse_nat);
 	run_stage(ctx, state, &next, STAGE_ORIGIN, stage_origin);
 	run_stage(ctx, state, &next, STAGE_NODEPORT, stage_nodeport);
 	run_stage(ctx, state, &next, STAGE_NODEPORT_NEW, stage_nodeport_new);
+	run_stage(ctx, state, &next, STAGE_COPY_ERROR, stage_copy_error);
 	run_stage(ctx, state, &next, STAGE_HOST, stage_host);
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);
 	run_stage(ctx, state, &next, STAGE_POLICY, stage_policy);

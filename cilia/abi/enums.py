@@ -111,6 +111,13 @@ class EndpointFlag(IntEnum):
     MAC_LEARNT = 240
 
 
+class EntryNodeLimit(IntEnum):
+    """``enum entry_node_limit``."""
+
+    MAX_ERROR_COPIES = 64
+    MAX_ENTRY_NODES = 256
+
+
 class EventKind(IntEnum):
     """``enum event_kind``."""
 

@@ -137,6 +137,14 @@ class EndpointKeyOffset(IntEnum):
     ADDRESS = 0
 
 
+class EntryNodeOffset(IntEnum):
+    """Members of ``struct entry_node``."""
+
+    IPV4 = 0
+    IPV6 = 16
+    TOTAL = 32
+
+
 class EventOffset(IntEnum):
     """Members of ``struct event``."""
 

@@ -798,6 +798,36 @@ class EndpointKey(NamedTuple):
 ENDPOINT_KEY: Final = Codec("struct endpoint_key", 16, EndpointKey.pack, EndpointKey.unpack)
 
 
+ENTRY_NODE_FORMAT = Struct("=16s16sI")
+
+
+class EntryNode(NamedTuple):
+    """``struct entry_node``, 36 bytes."""
+
+    ipv4: bytes  # struct address
+    ipv6: bytes  # struct address
+    total: int  # __u32
+
+    def pack(self) -> bytes:
+        return ENTRY_NODE_FORMAT.pack(exact(self.ipv4, 16), exact(self.ipv6, 16), self.total)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(ENTRY_NODE_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, ENTRY_NODE_FORMAT.iter_unpack(data))
+
+
+ENTRY_NODE: Final = Codec("struct entry_node", 36, EntryNode.pack, EntryNode.unpack)
+
+
 EVENT_FORMAT = Struct("=QBBBBBBBBIIIIHHHHI16s16sBBH16s")
 
 

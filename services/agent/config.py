@@ -4,7 +4,7 @@ import os
 import re
 from collections.abc import Callable
 from enum import StrEnum
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address, ip_network
 from typing import ClassVar, Final, NoReturn
 
 from msgspec import Struct
@@ -36,6 +36,7 @@ CONTEXT_LABELS: Final = tuple(
 )
 
 
+MIN_COPY_RATE, MAX_COPY_RATE = 128, 100_000
 OWN_SETTINGS: Final = frozenset(
     {
         *("node", "ipv4", "ipv6", "labels", "uplinks", "mtu", "state_directory", "socket", "pin_directory"),
@@ -52,7 +53,27 @@ class RoutingMode(StrEnum):
     OVERLAY = "overlay"
     """Packets are tunnelled in VXLAN between the nodes' addresses."""
     NATIVE = "native"
-    """Packets are routed to the other node without a tunnel, so the nodes must share a link."""
+    """Packets are routed to the other node without a tunnel. See also ``native_fallback``."""
+
+
+class NativeFallback(StrEnum):
+    """How native routing reaches the pods of nodes outside this node's subnet (docs/hosts.md)."""
+
+    NONE = "none"
+    """All nodes must share a link."""
+    ROUTES = "routes"
+    """Packets follow the host's routes, so the routers must know the pod networks."""
+    TUNNEL = "tunnel"
+    """Packets are tunnelled in VXLAN."""
+
+
+class Dispatch(StrEnum):
+    """How native routing carries an external client's packets to a backend on another node."""
+
+    OPTION = "option"
+    """Packets take the same path as those between pods, and some have an IP option."""
+    TUNNEL = "tunnel"
+    """Packets are tunnelled in VXLAN, so that routers see no IP option."""
 
 
 class HostRouting(StrEnum):
@@ -242,6 +263,25 @@ class BalancerConfig(Struct, frozen=True, kw_only=True):
     """
     xdp: bool = False
     """Load-balance in XDP on the uplinks whose drivers support it."""
+    dispatch: Dispatch = Dispatch.OPTION
+    """How external clients' packets reach a backend on another node, with SNAT and DSR. It must be
+    equal on all nodes. An overlay always tunnels them.
+    """
+    error_copies: int = 5000
+    """Maximum number of ICMP errors per second that the node copies to other nodes because it does
+    not have their flow, 128 to 100,000. Each copy counts. 0 turns off copying.
+    """
+    entry_networks: tuple[str, ...] = ()
+    """IPv4 networks or addresses of the nodes to which routers send Service traffic. Only these get
+    copies of ICMP errors. If empty, all nodes do. Set it if ECMP is used with more than 64 nodes.
+    """
+
+    def __post_init__(self) -> None:
+        if self.error_copies and not MIN_COPY_RATE <= self.error_copies <= MAX_COPY_RATE:
+            reason = f"must be {MIN_COPY_RATE} to {MAX_COPY_RATE} copies per second, or 0"
+            _refuse("balancer.error_copies", self.error_copies, reason)
+        for cidr in self.entry_networks:
+            _check_address("balancer.entry_networks", cidr, IPv4Network)
 
 
 class CniConfig(Struct, frozen=True, kw_only=True):
@@ -350,13 +390,17 @@ class Config(Struct, frozen=True, kw_only=True):
     """
     routing: RoutingMode = RoutingMode.OVERLAY
     """How packets travel between pods of different nodes. It must be equal on all nodes."""
+    native_fallback: NativeFallback = NativeFallback.NONE
+    """How native routing reaches the pods of nodes outside this node's subnet. It must be equal on
+    all nodes.
+    """
     uplinks: tuple[str, ...] = ()
     """Devices that masquerade and serve NodePorts. A final ``+`` matches any suffix, as in
     ``bond+``. If empty, all devices that lead out of the host are uplinks.
     """
     mtu: int = 0
     """MTU of the network between the nodes, 576 to 65,535 bytes. If 0, the agent uses the MTU of
-    the device with the address ``ipv4``. With an overlay, pods get 50 bytes less.
+    the device with the address ``ipv4``. With a tunnel, pods get 50 bytes less.
     """
     host_routing: HostRouting = HostRouting.AUTO
     """Whether flows between pods and the uplinks pass through the host's network stack."""
@@ -454,6 +498,8 @@ class Config(Struct, frozen=True, kw_only=True):
             _check_address("ipv6", self.ipv6, IPv6Address)
         if self.mtu and not MIN_MTU_BYTES <= self.mtu <= MAX_MTU_BYTES:
             _refuse("mtu", self.mtu, f"must be {MIN_MTU_BYTES} to {MAX_MTU_BYTES} bytes, or 0")
+        if self.native_fallback is not NativeFallback.NONE and self.routing is not RoutingMode.NATIVE:
+            _refuse("native_fallback", self.native_fallback, "needs routing = native")
         for name in self.uplinks:
             if not _DEVICE_NAME.fullmatch(name):
                 _refuse("uplinks", name, "must be a device name of up to 15 characters, or a prefix followed by '+'")
@@ -484,6 +530,16 @@ class Config(Struct, frozen=True, kw_only=True):
             raise BadConfig(
                 "pool", self.pool, source="configuration", reason="pods need a pool: set pool, pool6 or both"
             )
+
+    @property
+    def tunnels_pods(self) -> bool:
+        """Whether packets between pods use the tunnel, to some nodes or to all."""
+        return self.routing is RoutingMode.OVERLAY or self.native_fallback is NativeFallback.TUNNEL
+
+    @property
+    def has_tunnel(self) -> bool:
+        """Whether the node needs the VXLAN device."""
+        return self.tunnels_pods or self.balancer.dispatch is Dispatch.TUNNEL
 
     @property
     def cni_socket(self) -> str:

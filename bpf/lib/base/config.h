@@ -31,6 +31,16 @@ const volatile __u32 overlay_mtu = 0;
 /* Native routing: the underlay routes packets between pods of different nodes, without a tunnel. */
 const volatile bool is_native = false;
 
+/* These apply to native routing. `crosses_routers`: other nodes may be behind routers.
+ * `link_mask`: the pods of nodes outside this subnet of `node_ipv4` are behind the tunnel; 0: none
+ * are. `relays_by_tunnel`: NodePorts relay through the tunnel to the pods of every node. */
+const volatile bool crosses_routers = false;
+const volatile __be32 link_mask = 0;
+const volatile bool relays_by_tunnel = false;
+
+/* Copies of ICMP errors per second (lib/pipeline/error_copy.h); 0: none are sent. */
+const volatile __u32 error_copy_rate = 0;
+
 /* BPF host routing (lib/pipeline/route.h). `routes_in_bpf`: flows between pods and uplinks bypass
  * the host's stack. `routes_world_in_bpf`: that includes flows that pods open to the world. */
 const volatile bool routes_in_bpf = true;
@@ -77,6 +87,13 @@ const volatile __u32 trace_ticks = 0;
 
 /* Use the fast path (lib/fast/path.h) for eligible packets. Only tests turn it off. */
 const volatile bool has_fast_path = true;
+
+/* Return true if the pods of a node are reached through the tunnel. `node` is the tunnel endpoint
+ * of an ipcache entry, and may be 0. */
+static __always_inline bool is_behind_tunnel(__be32 node)
+{
+	return !is_native || (link_mask && node && (node ^ node_ipv4) & link_mask);
+}
 
 static __always_inline void write_gateway_mac(__u8 *mac)
 {

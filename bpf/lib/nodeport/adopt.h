@@ -27,8 +27,8 @@
 #include "maps/conntrack.h"
 #include "maps/external.h"
 
-/* Return true if a packet goes from another node's address to a local pod. Under an overlay, it
- * must also have arrived through that node's tunnel. */
+/* Return true if a packet goes from another node's address to a local pod. If that node is behind
+ * the tunnel, the packet must also have arrived through it. */
 __noinline int is_from_node_to_pod(const struct packet *packet)
 {
 	struct ipcache_info sender;
@@ -39,7 +39,7 @@ __noinline int is_from_node_to_pod(const struct packet *packet)
 	tunnel = lookup_tunnel_node(&packet->source, &sender);
 	if (!is_remote_node(sender.identity))
 		return false;
-	return is_native || (packet->tunnel && is_from_node(packet, tunnel));
+	return packet->tunnel ? is_from_node(packet, tunnel) : !is_behind_tunnel(tunnel);
 }
 
 /* Check that this node may reply directly to the client of `np->fresh` (DSR); returns 0 or a
@@ -100,7 +100,7 @@ __noinline int adopt_flow(const struct packet *packet, struct nodeport_context *
 		return -DROP_CT_CREATE;
 	known = flow_with_key(&np->fresh.inner);
 	if (known && is_same_key(&known->outer, &np->fresh.outer) &&
-	    !(is_syn(packet) && is_finishing(known)))
+	    !known->tunnel == !np->fresh.tunnel && !(is_syn(packet) && is_finishing(known)))
 		return 0;
 	if (packet->fragment == FRAGMENT_LATER)
 		return -DROP_FRAGMENT_UNKNOWN;

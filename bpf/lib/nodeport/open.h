@@ -48,6 +48,7 @@ static __always_inline bool find_external_frontend(struct lb_selection *selectio
 __noinline int choose_mode(struct nodeport_context *np)
 {
 	struct location backend = {};
+	struct ipcache_info known;
 
 	if (!np)
 		return -DROP_CT_CREATE;
@@ -63,6 +64,8 @@ __noinline int choose_mode(struct nodeport_context *np)
 	np->fresh.way = WAY_SNAT;
 	np->fresh.tunnel = backend.tunnel;
 	np->fresh.is_to_pod = is_pod(backend.identity);
+	if (relays_by_tunnel && np->fresh.is_to_pod)
+		np->fresh.tunnel = lookup_tunnel_node(&np->selection.backend.address, &known);
 	return is_unroutable_pod(&backend) ? -DROP_NO_ENDPOINT : 0;
 }
 
@@ -177,7 +180,7 @@ __noinline int prepare_external(struct __sk_buff *ctx, const struct packet *pack
 	if (!np || !packet)
 		return -DROP_CT_CREATE;
 	selection = &np->selection;
-	if (packet->is_error || packet->tcp_flags & TCP_RST)
+	if (packet->tcp_flags & TCP_RST)
 		return -DROP_CT_INVALID;
 	client = client_identity(&packet->source);
 	verdict = client < 0 ? client : choose_backend(selection);

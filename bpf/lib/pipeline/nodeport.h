@@ -22,6 +22,7 @@
 #include "lib/lookup/locate.h"
 #include "lib/nat/mapping.h"
 #include "lib/nodeport/adopt.h"
+#include "lib/nodeport/error.h"
 #include "lib/nodeport/flow.h"
 #include "lib/nodeport/frame.h"
 #include "lib/nodeport/open.h"
@@ -62,6 +63,9 @@ static __always_inline int from_client(struct __sk_buff *ctx, struct packet *pac
 	if (!is_same_key(&flow->outer, &np->key))
 		return -DROP_CT_REUSED;
 	track_fragment(ctx, packet);
+	if (crosses_routers && packet->is_error && is_relayed(flow) &&
+	    set_error_source(ctx, packet))
+		return -DROP_INVALID_PACKET;
 	if (is_relayed(flow))
 		return relay_to_backend(ctx, packet, np, flow);
 	track_external(packet, flow, true);
@@ -162,6 +166,8 @@ __noinline enum stage stage_nodeport_new(struct __sk_buff *ctx, struct pipeline 
 	arriving_key_of(packet, &np->key);
 	if (!is_for_frontend(ctx, packet, np))
 		return after_nodeport(ctx, state, 0);
+	if (packet->is_error)
+		return STAGE_COPY_ERROR;
 	verdict = prepare_external(ctx, packet, np, change_counter) ?: insert_external(np);
 	if (verdict)
 		return conclude(ctx, state,

@@ -38,6 +38,7 @@ enum stage {
 	STAGE_ORIGIN,
 	STAGE_NODEPORT,
 	STAGE_NODEPORT_NEW,
+	STAGE_COPY_ERROR,
 	STAGE_NODEPORT_TUNNEL,
 	STAGE_HOST,
 	STAGE_CONNTRACK,
@@ -64,6 +65,7 @@ struct pipeline {
 	__u8 had_lb_option : 1;     /* an LB option was accepted and removed */
 	__u8 is_service_flow : 1;   /* the service stage translated the tuple; `lb` is valid */
 	__u8 has_mapping : 1;       /* the SNAT stage found a mapping that it could not use */
+	__u8 is_error_copy : 1;     /* another node passed this ICMP error on */
 	__u8 event;                 /* enum event_kind that the forward stage emits; 0: none */
 
 	/* Each of these is written by one stage, and is valid after it. */

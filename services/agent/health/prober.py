@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.node_health import PeerHealth
 from cilia.metrics import counter
-from services.agent.config import Config, RoutingMode
+from services.agent.config import Config
 from services.agent.health.paths import Answers, Probe, judge, plan_endpoint_probes, plan_probes
 from services.agent.health.peers import Member, Peers
 
@@ -186,10 +186,10 @@ class Prober:
 def _node_port_client(config: Config) -> str:
     """Return the argument ``node_port_from`` of :func:`~.paths.plan_endpoint_probes`.
 
-    Under an overlay, an uplink drops a NodePort's client that has a pod's address as forged. So the
+    With a tunnel, an uplink drops a NodePort's client that has a pod's address as forged. So the
     host is the client if pods' packets might not be masqueraded.
     """
     if not config.health.node_port:
         return ""
     is_masqueraded = config.masquerade and not config.masquerade_exclude
-    return "pods" if is_masqueraded or config.routing is RoutingMode.NATIVE else "node"
+    return "pods" if is_masqueraded or not config.tunnels_pods else "node"

@@ -17,7 +17,7 @@ from cilia.datapath.migration import Migration, recover
 from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load, read_map_names, read_variables
 from cilia.netns import own_netns_cookie
 from services.agent.address import ipv4_number, number, packed
-from services.agent.config import Config, HostRouting, RoutingMode
+from services.agent.config import Config, Dispatch, HostRouting, NativeFallback, RoutingMode
 from services.agent.loader.devices import NodeDevices
 from services.agent.loader.format_1 import seed_host_addresses
 from services.agent.loader.nat_ports import NatPortsWord, local_ports, masquerade_ports
@@ -119,6 +119,7 @@ def variables(
         nat_entries: Size of cilia_nat, which holds two entries a mapping.
         reads_offload: Programs can compare offloads with headers.
     """
+    subnet = devices.subnets.get(4) if config.native_fallback is NativeFallback.TUNNEL else None
     return {
         "node_ipv4": ipv4_number(config.ipv4),
         "node_ipv6": packed(number(config.ipv6) if config.ipv6 else 0),
@@ -126,6 +127,10 @@ def variables(
         "overlay_mtu": devices.mtu_bytes if devices.vxlan else 0,
         "tunnel_port": config.vxlan_port,
         "is_native": config.routing is RoutingMode.NATIVE,
+        "crosses_routers": config.native_fallback is NativeFallback.ROUTES,
+        "link_mask": ipv4_number(str(subnet.netmask)) if subnet else 0,
+        "relays_by_tunnel": config.balancer.dispatch is Dispatch.TUNNEL,
+        "error_copy_rate": config.balancer.error_copies,
         "routes_in_bpf": config.host_routing is not HostRouting.STACK and not devices.has_ipsec,
         "routes_world_in_bpf": config.masquerade or config.host_routing is HostRouting.BPF,
         "finds_route_source": kernel >= ROUTE_SOURCE_KERNEL,
@@ -152,7 +157,7 @@ def has_l3_devices(devices: NodeDevices) -> bool:
 def needs_reload(before: NodeDevices, after: NodeDevices) -> bool:
     """Return true if a change of the devices changes the programs' variables."""
     old, new = ((each.vxlan, each.mtu_bytes, each.has_ipsec, has_l3_devices(each)) for each in (before, after))
-    return old != new
+    return old != new or before.subnets.get(4) != after.subnets.get(4)
 
 
 def defences_off(*, reads_offload: bool) -> tuple[str, ...]:

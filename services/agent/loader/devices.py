@@ -7,7 +7,7 @@
     cilia_net    keeps the pods' shared tc blocks alive, which are freed with their last device;
                  packets routed to it are dropped and reported, without neighbour resolution
     cilia_vxlan  VXLAN with the remote end set per packet (collect metadata); no address, learning
-                 or neighbour resolution. Exists only with overlay routing.
+                 or neighbour resolution. Exists only if a setting needs the tunnel.
 
 Existing devices are reused after a restart. Calls block on RTNL and must run in the worker thread.
 """
@@ -18,16 +18,16 @@ import os
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from ipaddress import ip_address
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Final
 
 from cilia.abi.enums import DeviceRole
 from cilia.abi.structs import Device
-from services.agent.config import MAX_MTU_BYTES, Config, HostRouting, RoutingMode
+from services.agent.config import MAX_MTU_BYTES, Config, HostRouting, NativeFallback
 from services.agent.errors import LinkFailed
 from services.agent.loader.sysctls import enable_forwarding, enable_ipv6
 from services.agent.loader.uplinks import carries_traffic, select_uplinks, underlay_of
-from services.agent.netlink.addresses import read_addresses
+from services.agent.netlink.addresses import DeviceAddress, read_addresses
 from services.agent.netlink.queries import Link, ifindex, read_links
 from services.agent.netlink.requests import (
     add_address,
@@ -58,7 +58,7 @@ class NodeDevices:
     host: int
     net: int
     vxlan: int
-    """0: no overlay."""
+    """0: no tunnel."""
     uplinks: tuple[int, ...]
     """The named uplinks, or the device with the node's address. XDP and announcements use these."""
     mtu_bytes: int
@@ -70,6 +70,8 @@ class NodeDevices:
     problems: tuple[str, ...] = ()
     repairs: int = 0
     """How often one of Cilia's own devices was found deleted or down."""
+    subnets: Mapping[int, IPv4Network | IPv6Network] = field(default_factory=dict)
+    """Subnets of the node's addresses by IP version. They are read only for ``native_fallback``."""
 
     @property
     def hooked(self) -> tuple[int, ...]:
@@ -141,7 +143,28 @@ def _ensure(netlink: RtNetlink, config: Config, blocks: TcBlocks, before: NodeDe
         host, net, vxlan = _own_devices(netlink, config, blocks, mtu, (host, net, vxlan))
     entries |= dict.fromkeys(filter(None, (host, net, vxlan)), Device(bytes(16), bytes(16), DeviceRole.IGNORED, 0))
     repairs = before.repairs + is_damaged if before else 0
-    return NodeDevices(host, net, vxlan, uplinks, mtu, entries, names, _has_ipsec(config), problems, repairs)
+    subnets = dict(before.subnets if before else {})  # a missing address may be back soon
+    if config.native_fallback is not NativeFallback.NONE:
+        subnets |= subnets_of(own, addresses, links)
+    return NodeDevices(host, net, vxlan, uplinks, mtu, entries, names, _has_ipsec(config), problems, repairs, subnets)
+
+
+def subnets_of(
+    own: Iterable[str], addresses: Iterable[DeviceAddress], links: Mapping[int, Link]
+) -> dict[int, IPv4Network | IPv6Network]:
+    """Return the widest subnet of each of the node's addresses, by IP version.
+
+    An address on ``lo`` or a dummy device has no neighbours, whatever its prefix length is.
+    """
+    wanted = {ip_address(each).packed for each in own}
+    found = [
+        ip_network((each.address, each.prefix_bits), strict=False)
+        if each.ifindex in links and carries_traffic(links[each.ifindex])
+        else ip_network(each.address)
+        for each in addresses
+        if each.address in wanted
+    ]
+    return {each.version: each for each in sorted(found, key=lambda each: each.num_addresses)}
 
 
 def _own_devices(
@@ -153,7 +176,7 @@ def _own_devices(
     """
     if not ifindex(HOST):
         netlink.call(*new_local_veth(HOST, peer=NET, mtu_bytes=mtu, indexes=former[:2]))
-    port = config.vxlan_port if config.routing is RoutingMode.OVERLAY else None
+    port = config.vxlan_port if config.has_tunnel else None
     host, net, vxlan = ifindex(HOST), ifindex(NET), _overlay(netlink, port, former[2])
     with suppress(FileExistsError):
         netlink.call(*bind_to_blocks(net, blocks))
@@ -189,7 +212,7 @@ def pod_mtu(config: Config, underlay: Link, uplinks: Iterable[Link]) -> int:
     if not carries_traffic(underlay):  # a routed host with its address on lo
         mtu = min((link.mtu_bytes for link in uplinks if carries_traffic(link)), default=mtu)
     mtu = config.mtu or min(mtu, MAX_MTU_BYTES)
-    if config.routing is RoutingMode.OVERLAY:
+    if config.has_tunnel:
         mtu -= VXLAN_OVERHEAD_BYTES
     return max(mtu, MIN_IPV6_MTU_BYTES) if config.pool6 else mtu
 

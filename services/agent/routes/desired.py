@@ -7,20 +7,24 @@ Each IPv4 or IPv6 block of a remote node has one route:
   one next hop, so that the kernel needs only one neighbour entry.
 - Native: via the remote node's address. The source is this node's registered address, even if the
   device has others, because all nodes recognise it.
+- Native with a fallback: as native to the nodes in this node's subnet. The other blocks get the
+  overlay's route, or none if the host's own routes lead to them.
 
 Each pod network of a remote cluster also has a route, so that its traffic never takes the default
 route. It leads to a device whose program drops packets outside the known blocks. In overlay mode,
-this route also serves all blocks of that network.
+this route also serves all blocks of that network. With a fallback it is left out, because it would
+hide the host's routes.
 
 A block can be granted again before its previous owner's row is removed. The newer row then wins.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from ipaddress import IPv4Network, IPv6Network, ip_network
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Final, NamedTuple, Protocol
 
 from cilia.contracts.ids import NodeName
+from cilia.contracts.mesh import cluster_of
 from cilia.contracts.tables import Node
 
 Network = IPv4Network | IPv6Network
@@ -86,10 +90,43 @@ class OverlayWay:
         return Route(NEXT_HOP[block.version], self.device, source, onlink=True) if source else None
 
 
-class Routes:
-    """Desired routes, kept up to date row by row."""
+@dataclass(slots=True)
+class FallbackWay:
+    """Direct routes to the nodes in this node's subnet, and a fallback for the other nodes."""
 
-    def __init__(self, node: NodeName, way: Way) -> None:
+    direct: NativeWay
+    subnets: Callable[[], Mapping[int, Network]]
+    """Returns the subnets of this node's addresses by IP version."""
+    tunnel: OverlayWay | None = None
+    """Fallback within the local cluster; None: the host's routes."""
+
+    def route_to(self, node: Node | None, block: Network) -> Route | None:
+        """Return the route to a block; None if it is left to the host's routes.
+
+        A node's IPv4 address selects the tunnel for both families, as in is_behind_tunnel() of
+        bpf/lib/base/config.h.
+        """
+        if node is None:
+            return None
+        if self.tunnel is not None and not cluster_of(node.name):
+            return (self.direct if self._is_on_link(node, 4) else self.tunnel).route_to(node, block)
+        return self.direct.route_to(node, block) if self._is_on_link(node, block.version) else None
+
+    def _is_on_link(self, node: Node, version: int) -> bool:
+        address, subnet = node.ipv4 if version == 4 else node.ipv6, self.subnets().get(version)
+        return bool(address and subnet and ip_address(address) in subnet)
+
+
+class Routes:
+    """Desired routes, kept up to date row by row.
+
+    Args:
+        dead_end: Device that drops packets to the unused addresses of this node's own blocks, so
+            that they do not return to the router that sent them; 0: these blocks get no route.
+    """
+
+    def __init__(self, node: NodeName, way: Way, dead_end: int = 0) -> None:
+        self._dead_end = dead_end
         self._node = node
         self._way = way
         self._nodes: dict[NodeName, Node] = {}
@@ -149,6 +186,8 @@ class Routes:
         wanted = None
         if holders and holders[-1] != self._node:
             wanted = self._way.route_to(self._nodes[holders[-1]], block)
+        elif holders and self._dead_end:
+            wanted = Route(NEXT_HOP[block.version], self._dead_end, onlink=True)
         elif not holders:
             abroad = self._abroad.get(block)
             wanted = (abroad and self._way.route_to(abroad.node, block)) or self._kept.get(block)

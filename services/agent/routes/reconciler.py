@@ -15,9 +15,11 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import Node
 from cilia.reconcile.plan import Plan
 from cilia.reconcile.reconciler import Reconciler, Target
+from services.agent.config import Config, NativeFallback, RoutingMode
 from services.agent.drift.reconciled import ReconciledDrift
+from services.agent.loader.devices import NodeDevices
 from services.agent.netlink.worker import Worker
-from services.agent.routes.desired import Abroad, NativeWay, Network, OverlayWay, Route, Routes
+from services.agent.routes.desired import Abroad, FallbackWay, NativeWay, Network, OverlayWay, Route, Routes
 from services.agent.routes.table import RouteTable, is_as_wanted
 
 BATCH: Final = 512
@@ -107,6 +109,11 @@ class RouteReconciler(Reconciler[Network, Route]):
         self._registered.set()
         self.wake()
 
+    def renew(self) -> None:
+        """Compute all routes again, after a change of the node's subnets."""
+        self._routes.renew()
+        self.wake()
+
     async def _wait_complete_routes(self) -> None:
         await self._registered.wait()  # before, routes that need a source are not desired
         await self._nodes_complete()
@@ -114,30 +121,31 @@ class RouteReconciler(Reconciler[Network, Route]):
 
 @asynccontextmanager
 async def open_routes(
-    node: NodeName,
-    vxlan_ifindex: int | None,
-    worker: Worker,
-    *,
-    own: Mapping[int, str],
-    dead_end: int,
-    nodes_complete: Callable[[], Awaitable[None]],
+    config: Config, devices: Callable[[], NodeDevices], worker: Worker, *, nodes_complete: Callable[[], Awaitable[None]]
 ) -> AsyncIterator[RouteReconciler]:
     """Open the node's routes, in the worker's thread and network namespace; they stay afterwards.
 
     Args:
-        vxlan_ifindex: Device into which routes lead; None: they lead to other nodes' own addresses.
-        own: This node's own address by IP version; empty: it has none.
-        dead_end: Device for what is for no known node, where there is no overlay.
+        devices: Returns the node's current devices.
     """
     sources: dict[int, str] = {}
-    way = NativeWay(own, dead_end) if vxlan_ifindex is None else OverlayWay(vxlan_ifindex, sources)
     table = await worker.run(RouteTable)
     try:
         applied = await worker.run(table.read)
-        routes = Routes(node, way)
+        routes = routes_for(config, devices, sources)
         yield RouteReconciler(routes, sources, table, applied, worker.run, nodes_complete=nodes_complete)
     finally:
         await worker.run(table.close)
+
+
+def routes_for(config: Config, devices: Callable[[], NodeDevices], gateways: dict[int, str]) -> Routes:
+    """Return the desired routes of the configured routing mode, without any node yet."""
+    direct, tunnel = NativeWay({4: config.ipv4, 6: config.ipv6}, devices().net), OverlayWay(devices().vxlan, gateways)
+    if config.native_fallback is NativeFallback.ROUTES:
+        return Routes(config.node, FallbackWay(direct, lambda: devices().subnets), devices().net)
+    if config.native_fallback is NativeFallback.TUNNEL:
+        return Routes(config.node, FallbackWay(direct, lambda: devices().subnets, tunnel))
+    return Routes(config.node, direct if config.routing is RoutingMode.NATIVE else tunnel)
 
 
 def _in_words(route: Route) -> str:

@@ -1,8 +1,10 @@
 """Route subsystem: maintains the kernel's routes to pods on other nodes."""
 
 import asyncio
-from collections.abc import Iterable
-from contextlib import AsyncExitStack
+import errno
+import os
+from collections.abc import Iterable, Mapping
+from contextlib import AsyncExitStack, closing
 from typing import Final, Self
 
 from cilia.contracts.agent import LoopName, LoopStatus
@@ -11,16 +13,20 @@ from cilia.metrics import Metrics
 from cilia.notify import Wakeup
 from services.agent.config import Config, RoutingMode
 from services.agent.drift.loop import Look
+from services.agent.ipcache.revisions import AddressRevisions
 from services.agent.kernel import Kernel
 from services.agent.netlink.notices import Notices, Subject
 from services.agent.node.pool import Addresses
 from services.agent.node.tables import Tables
+from services.agent.routes.desired import Network
 from services.agent.routes.reconciler import RouteReconciler, open_routes
 from services.agent.routes.table import RTM_DELROUTE
 from services.agent.subsystem import Subsystem
 
 GATHERING_SECONDS: Final = 0.5
 """Time in which more routes go after the first."""
+_OFF_LINK: Final = (os.strerror(errno.ENETUNREACH), os.strerror(errno.EHOSTUNREACH))
+"""The kernel's refusals of an IPv4 and an IPv6 gateway that is on no link."""
 
 
 class RouteSubsystem(Subsystem):
@@ -30,6 +36,7 @@ class RouteSubsystem(Subsystem):
         self.reconciler = reconciler
         self._notices = notices
         self._gone = Wakeup()
+        self._subnets: Mapping[int, Network] | None = None
 
     @classmethod
     async def open(cls, config: Config, kernel: Kernel, tables: Tables, stack: AsyncExitStack) -> Self:
@@ -38,18 +45,25 @@ class RouteSubsystem(Subsystem):
         Args:
             stack: Closes it in the same thread.
         """
-        routes = open_routes(
-            config.node,
-            None if config.routing is RoutingMode.NATIVE else kernel.devices.vxlan,
-            kernel.links,
-            own={4: config.ipv4, 6: config.ipv6},
-            dead_end=kernel.devices.net,
-            nodes_complete=tables.nodes.wait_complete,
-        )
+        routes = open_routes(config, lambda: kernel.devices, kernel.links, nodes_complete=tables.nodes.wait_complete)
         subsystem = cls(await stack.enter_async_context(routes), kernel.notices(Subject.ROUTES, RTM_DELROUTE))
         # The kernel sends no notice for the IPv4 routes of a device that goes down.
         kernel.host.listeners.append(subsystem._gone.set)
+        if config.routing is RoutingMode.NATIVE and (config.has_tunnel or kernel.devices.subnets):
+            subsystem._follow_subnets(kernel)
+            kernel.host.listeners.append(lambda: subsystem._follow_subnets(kernel))
         return subsystem
+
+    def _follow_subnets(self, kernel: Kernel) -> None:
+        """Choose the routes and the next hops of all flows again if the subnets have changed.
+
+        The first call always does, because the previous agent may have had other settings.
+        """
+        if kernel.devices.subnets != self._subnets:
+            self._subnets = kernel.devices.subnets
+            self.reconciler.renew()
+            with closing(AddressRevisions(kernel.objects)) as revisions:
+                revisions.renew_all()
 
     def close(self) -> None:
         """Give the socket of notices back."""
@@ -83,7 +97,10 @@ class RouteSubsystem(Subsystem):
 
     def errors(self) -> Iterable[str]:
         """Return why routes are missing."""
-        return (self.reconciler.last_error,)
+        error = self.reconciler.last_error
+        if error.endswith(_OFF_LINK) and not self._subnets:
+            error += " (if that node is behind a router, set native_fallback)"
+        return (error,)
 
     def measure(self, metrics: Metrics) -> None:
         """Show how many routes there are and are not yet."""

@@ -199,12 +199,12 @@ def wire_up(here: Node) -> None:
 
 
 @contextmanager
-def wired(*, has_overlay: bool, objects: Path = OBJECTS) -> Iterator[Edge]:
+def wired(*, has_overlay: bool, objects: Path = OBJECTS, **settings: int) -> Iterator[Edge]:
     """Make a node with an overlay, or a native one, which masquerades."""
     ensure_bpffs()
     pins = BPFFS / f"cilia-test-{os.getpid()}-{secrets.token_hex(4)}"
     variables = {"overlay_mtu": 1450} if has_overlay else {"is_native": 1, "masquerades": 1}
-    variables |= {"external_flows": FLOWS, "ticks_per_second": TICKS}
+    variables |= {"external_flows": FLOWS, "ticks_per_second": TICKS, **settings}
     with ExitStack() as stack:
         pins.mkdir()
         stack.callback(shutil.rmtree, pins)
