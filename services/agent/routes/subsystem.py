@@ -3,8 +3,8 @@
 import asyncio
 import errno
 import os
-from collections.abc import Iterable, Mapping
-from contextlib import AsyncExitStack, closing
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AsyncExitStack
 from typing import Final, Self
 
 from cilia.contracts.agent import LoopName, LoopStatus
@@ -13,7 +13,6 @@ from cilia.metrics import Metrics
 from cilia.notify import Wakeup
 from services.agent.config import Config, RoutingMode
 from services.agent.drift.loop import Look
-from services.agent.ipcache.revisions import AddressRevisions
 from services.agent.kernel import Kernel
 from services.agent.netlink.notices import Notices, Subject
 from services.agent.node.pool import Addresses
@@ -39,22 +38,25 @@ class RouteSubsystem(Subsystem):
         self._subnets: Mapping[int, Network] | None = None
 
     @classmethod
-    async def open(cls, config: Config, kernel: Kernel, tables: Tables, stack: AsyncExitStack) -> Self:
+    async def open(
+        cls, config: Config, kernel: Kernel, tables: Tables, stack: AsyncExitStack, renew_flows: Callable[[], None]
+    ) -> Self:
         """Open the table in the thread that writes it.
 
         Args:
             stack: Closes it in the same thread.
+            renew_flows: Makes the data plane evaluate all flows again.
         """
         routes = open_routes(config, lambda: kernel.devices, kernel.links, nodes_complete=tables.nodes.wait_complete)
         subsystem = cls(await stack.enter_async_context(routes), kernel.notices(Subject.ROUTES, RTM_DELROUTE))
         # The kernel sends no notice for the IPv4 routes of a device that goes down.
         kernel.host.listeners.append(subsystem._gone.set)
         if config.routing is RoutingMode.NATIVE and (config.has_tunnel or kernel.devices.subnets):
-            subsystem._follow_subnets(kernel)
-            kernel.host.listeners.append(lambda: subsystem._follow_subnets(kernel))
+            subsystem._follow_subnets(kernel, renew_flows)
+            kernel.host.listeners.append(lambda: subsystem._follow_subnets(kernel, renew_flows))
         return subsystem
 
-    def _follow_subnets(self, kernel: Kernel) -> None:
+    def _follow_subnets(self, kernel: Kernel, renew_flows: Callable[[], None]) -> None:
         """Choose the routes and the next hops of all flows again if the subnets have changed.
 
         The first call always does, because the previous agent may have had other settings.
@@ -62,8 +64,7 @@ class RouteSubsystem(Subsystem):
         if kernel.devices.subnets != self._subnets:
             self._subnets = kernel.devices.subnets
             self.reconciler.renew()
-            with closing(AddressRevisions(kernel.objects)) as revisions:
-                revisions.renew_all()
+            renew_flows()
 
     def close(self) -> None:
         """Give the socket of notices back."""

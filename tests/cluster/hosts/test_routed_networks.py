@@ -179,13 +179,20 @@ def test_health_probes_and_the_connectivity_test_pass(site):
 
 @pytest.mark.parametrize("forwarding", ["snat", "dsr"])
 def test_downloads_pass_a_narrow_link_when_ecmp_sends_the_errors_to_another_node(site, forwarding, undo):
-    """The router spreads connections by their ports, so all of its errors go to one node."""
+    """The router sends all its errors to node1, as if it hashed their outer headers.
+
+    That needs a rule, because Linux hashes its own errors by the packet that they quote.
+    """
     hashing = {"fib_multipath_hash_policy": "3", "fib_multipath_hash_fields": str(0x37)}  # the 5-tuple
     set_sysctls(site.cluster.layout.hub, {f"ipv{each}/{name}": hashing[name] for each in "46" for name in hashing})
     undo.callback(site.route_via, "node1")
     nodes = site.node.addresses, site.cluster.host("node2").addresses, FAR
     for network, client, *hops in zip(PUBLIC_NETWORKS, site.world.addresses, *nodes, strict=True):
         on_router(site, f"route replace {network} " + " ".join(f"nexthop via {hop}" for hop in hops))
+        on_router(site, f"route replace {network} via {hops[0]} table 100")
+        router, rule = f"-{ip_network(network).version} -n {site.cluster.layout.hub}", "iif lo table 100"
+        ip(router, [f"rule add {rule}"])
+        undo.callback(ip, router, [f"rule del {rule}"])
         on_router(site, f"route add {client} dev {external_host.PORT} mtu lock 1280")
         undo.callback(on_router, site, f"route del {client}")
     for backend in site.web[1:]:
