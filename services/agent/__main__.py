@@ -49,6 +49,7 @@ from services.agent.nat.subsystem import NatSubsystem
 from services.agent.node.subsystem import NodeSubsystem
 from services.agent.policy.subsystem import PolicySubsystem
 from services.agent.probes.subsystem import ProbeSubsystem
+from services.agent.routes.entry_nodes import EntryNodeSubsystem
 from services.agent.routes.subsystem import RouteSubsystem
 from services.agent.sockets.subsystem import SocketSubsystem
 from services.agent.subsystem import Subsystem, join_loops
@@ -112,7 +113,7 @@ async def _open_core(config: Config, kernel: Kernel, bus: Bus, store: PodStore, 
     host = opened(await HostSubsystem.open(kernel, node, ipcache.revisions.renew))
     host.tell(lambda: ipcache.reconciler.set_host_addresses(host.addresses.own))
     policy.peers = ipcache.peers
-    routes = opened(await RouteSubsystem.open(config, kernel, node.tables, stack))
+    routes = opened(await RouteSubsystem.open(config, kernel, node.tables, stack, ipcache.revisions.renew_all))
     nat = opened(NatSubsystem(config, kernel, node.tables))
     balancer = opened(BalancerSubsystem(config, kernel, node, lambda: len(store.endpoints)))
     endpoints = opened(
@@ -145,7 +146,8 @@ async def open_subsystems(
     core = await _open_core(config, kernel, bus, store, stack)
     node, host, ipcache, routes, nat, policy, conntrack, endpoints, flows, balancer, mesh, sockets = core
     addresses = ipcache.looks() | host.looks() | endpoints.looks() | node.looks() | nat.looks() | balancer.looks()
-    addresses |= sockets.looks() | mesh.looks()
+    entry_nodes = _close_with(stack, EntryNodeSubsystem(config, kernel, node))
+    addresses |= sockets.looks() | mesh.looks() | entry_nodes.looks()
     health_link = HealthLink(kernel, endpoints.links, endpoints.table)
     looks = _group_looks(config, kernel, policy, endpoints, health_link, routes, addresses)
     drift = _close_with(stack, DriftSubsystem(DriftReporter(bus, config.node), looks))
@@ -166,7 +168,7 @@ async def open_subsystems(
     )
     probes = _close_with(stack, ProbeSubsystem(kernel, endpoints, echo_port=config.health.port))
     subsystems: list[Subsystem] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints]
-    subsystems += [flows, cni, balancer, mesh, sockets, probes, events, health, *filter(None, [workloads])]
+    subsystems += [flows, cni, balancer, mesh, sockets, probes, events, health, entry_nodes, *filter(None, [workloads])]
     subsystems.append(_close_with(stack, CheckSubsystem(config, node, balancer.directory, events.log)))
     subsystems += _announcing_subsystems(config, kernel, bus, balancer, events)
     subsystems += [_close_with(stack, each) for each in _optional_subsystems(config, flows, events)]

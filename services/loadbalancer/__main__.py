@@ -67,7 +67,7 @@ def _warnings(informer: Informer) -> Iterator[str]:
     advertising = informer.cache.advertising
     if advertising.specs and informer.publication.is_refused:
         yield NOT_PERMITTED
-    for key, conditions in advertising.conditions.items():
+    for key, conditions in (advertising.conditions | informer.cache.tables.conditions.rows).items():
         yield from (f"{display_key(key)}: {each.message}" for each in conditions if each.is_problem)
 
 

@@ -54,6 +54,7 @@ PARTS: Final[dict[str, Callable[[KubernetesCluster], bool]]] = {
     "rates": partial(check_scenarios, "rates"),
     "upstream": check_conformance,
     "entity": partial(check_scenarios, "api_entity"),
+    "bgp": partial(check_scenarios, "bgp"),
     "faults": partial(check_scenarios, "control_plane api_faults nodes"),
     "maintenance": partial(check_scenarios, "maintenance"),
     "release": partial(check_scenarios, "release"),  # the last: it uninstalls

@@ -14,7 +14,7 @@ def test_each_limit_on_the_page_has_the_value_of_its_constant():
 
 
 def test_each_limit_of_policies_and_services_is_on_the_page():
-    paths = (*ROOT.glob("cilia/policy/language/*.py"), *ROOT.glob("cilia/balancing/*.py"))
+    paths = (*ROOT.glob("cilia/policy/language/*.py"), *ROOT.glob("cilia/balancing/**/*.py"))
     constants = {
         ".".join((*path.relative_to(ROOT).with_suffix("").parts, name))
         for path in paths

@@ -20,7 +20,7 @@
  * A pod that no local policy selects, or that is not known yet, gets IDENTITY_POD from the entry of
  * its address block. Tunnel destinations always come from the ipcache, never from a packet.
  *
- * With native routing no address is remote, because the underlay routes to the pods of other nodes.
+ * With native routing an address is remote only if its node is behind the tunnel (`link_mask`).
  * With an overlay, a routed address with an allocated pod identity is unreachable: either its node
  * is not known yet, or it belonged to a local pod that is gone.
  *
@@ -175,7 +175,7 @@ static __always_inline void locate(const struct address *address, struct locatio
 	location->owner = entry->owner;
 	location->is_blocked = entry->flags & IPCACHE_BARRED;
 	location->has_no_node = entry->flags & IPCACHE_UNPLACED;
-	if (!is_native && !(entry->flags & IPCACHE_ROUTED))
+	if (is_behind_tunnel(entry->tunnel) && !(entry->flags & IPCACHE_ROUTED))
 		location->tunnel = entry->tunnel;
 }
 

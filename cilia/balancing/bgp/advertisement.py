@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from cilia.balancing.bgp.values import MAX_32_BITS, read_interface
+from cilia.balancing.bgp.values import ALL_32_BITS, read_interface
 from cilia.balancing.fields import forbid, limit, read_labels, read_selector_text, read_spec
 from cilia.contracts.announcement_objects import Advertisement, AdvertisementSpec, AdvertisementType
 from cilia.contracts.announcements import Attributes
@@ -86,7 +86,7 @@ def _read_attributes(body: Mapping) -> Attributes:
         *listed.each("wellKnown", lambda at: WELL_KNOWN[at.one_of(tuple(WELL_KNOWN))]),
         *listed.each("large", _read_large),
     }
-    preference = body.read("localPreference", lambda at: at.integer(0, MAX_32_BITS), -1)
+    preference = body.read("localPreference", lambda at: at.integer(0, ALL_32_BITS), -1)
     return Attributes(tuple(sorted(communities)), preference)
 
 
@@ -106,6 +106,6 @@ def _read_standard(at: Field) -> tuple[int, ...]:
 
 def _read_large(at: Field) -> tuple[int, ...]:
     numbers = _read_numbers(at)
-    if len(numbers) != 3 or max(numbers) > MAX_32_BITS:
+    if len(numbers) != 3 or max(numbers) > ALL_32_BITS:
         at.refuse('must be three 32-bit numbers, such as "65000:1:100"')
     return numbers

@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cilia.balancing.bgp.values import MAX_32_BITS, read_asn, read_family, read_name, read_session_address
+from cilia.balancing.bgp.values import ALL_32_BITS, read_asn, read_family, read_name, read_session_address
 from cilia.balancing.fields import limit, read_port, read_selector_text, read_spec, read_subdomain, refuse_twice
 from cilia.contracts.announcement_objects import ClusterConfigSpec, InstanceOverride, OverrideSpec, PeerConfigSpec
 from cilia.contracts.announcements import Peering
@@ -58,7 +58,7 @@ def _read_peer(at: Field, common: Peering) -> Peering:
     return replace(
         common,
         name=body.require("name").text(),
-        peer_asn=body.read("peerASN", lambda asn: asn.integer(0, MAX_32_BITS), 0),
+        peer_asn=body.read("peerASN", lambda asn: asn.integer(0, ALL_32_BITS), 0),
         address=body.read("peerAddress", read_session_address, ""),
         gateway_family=body.read("autoDiscovery", _read_discovery, 0),
         peer_config=body.read("peerConfigRef", _read_reference, ""),

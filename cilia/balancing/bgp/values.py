@@ -6,13 +6,13 @@ from typing import Final
 
 from cilia.policy.language.documents import Field
 
-MAX_32_BITS: Final = 0xFFFF_FFFF
+ALL_32_BITS: Final = 0xFFFF_FFFF
 FAMILIES: Final = {"ipv4": 4, "ipv6": 6}
 
 
 def read_asn(at: Field) -> int:
     """Read an AS number."""
-    return at.integer(1, MAX_32_BITS)
+    return at.integer(1, ALL_32_BITS)
 
 
 def read_family(at: Field) -> int:

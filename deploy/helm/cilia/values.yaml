@@ -21,6 +21,9 @@ controlPlane: []
 # Cilia does. `cilia install` finds them. Where their addresses change, name their load balancer.
 apiServers: []
 
+# With [nodes], the CIDR rules of Cilium's policy kinds also match nodes. A NetworkPolicy's ipBlock always does.
+policyCIDRMatchMode: []
+
 # Networks of Services' cluster IPs, which Kubernetes hands out: nothing else gets an address there.
 # `cilia install` finds them from 1.33 on.
 serviceNetworks: []
@@ -60,6 +63,8 @@ agent:
   # Port of /healthz and /metrics.
   port: 9962
   # Settings of the agents alone: {routing: native}.
+  # If nodes share no link, add native_fallback: routes or tunnel. If routers drop IP options, add
+  # balancer.dispatch: tunnel.
   settings: {}
   resources: {requests: {cpu: 100m, memory: 128Mi}}
   # Nodes whose agents are replaced at a time.

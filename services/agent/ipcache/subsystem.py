@@ -9,7 +9,7 @@ from cilia.contracts.tables import ONE_SHARD, Node
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from services.agent.address import number
-from services.agent.config import Config, RoutingMode
+from services.agent.config import Config
 from services.agent.drift.loop import Look
 from services.agent.ipcache.desired import Ipcache
 from services.agent.ipcache.drift import IpcacheDrift
@@ -43,7 +43,7 @@ class IpcacheSubsystem(Subsystem):
         """
         tables = node.tables
         own = filter(None, (config.ipv4, config.ipv6))
-        self.desired = Ipcache(config.node, *own, tunnels=config.routing is RoutingMode.OVERLAY)
+        self.desired = Ipcache(config.node, *own, tunnels=config.has_tunnel)
         for address in config.barred:
             self.desired.bar(number(address))
         self.revisions = AddressRevisions(kernel.objects)

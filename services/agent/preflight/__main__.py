@@ -17,11 +17,12 @@ import msgspec
 from cilia.config import load
 from cilia.contracts.host_checks import HostFinding
 from cilia.errors import BadConfig, Failure
-from services.agent.config import Config
+from services.agent.config import Config, NativeFallback
 from services.agent.preflight.bus import check_bus
 from services.agent.preflight.firewall import check_firewall
 from services.agent.preflight.kernel import check_cgroups, check_kernel, check_sysctls
 from services.agent.preflight.network import check_devices, check_networks, check_ports, default_address
+from services.agent.preflight.routing import check_routing
 from services.agent.preflight.software import check_cni, check_networkd, check_runtimes
 from services.agent.routes.desired import Network
 
@@ -48,12 +49,14 @@ def load_settings(flags: Sequence[str]) -> Config:
 def check_host(config: Config, networks: Sequence[Network]) -> Iterator[HostFinding]:
     """Yield the findings of all checks. One that fails to run does not stop the others."""
     bus, pod_networks = asyncio.run(check_bus(config))
+    is_routed = config.native_fallback is NativeFallback.ROUTES
     checks: dict[str, Callable[[], Iterable[HostFinding]]] = {
         "kernel": partial(check_kernel, config),
         "cgroups": partial(check_cgroups, config),
         "sysctls": partial(check_sysctls, config),
         "devices": partial(check_devices, config),
-        "networks": partial(check_networks, [*networks, *pod_networks]),
+        "networks": partial(check_networks, [*networks, *pod_networks], is_routed=is_routed),
+        "routing": partial(check_routing, config),
         "ports": partial(check_ports, config),
         "firewall": partial(check_firewall, config),
         "networkd": check_networkd,

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from cilia.contracts.host_checks import HostFinding
-from services.agent.config import Config, HostRouting, RoutingMode
+from services.agent.config import Config, HostRouting
 from services.agent.preflight.programs import output_of
 
 _IPTABLES: Final = ("iptables-nft-save", "iptables-legacy-save")
@@ -52,7 +52,7 @@ def check_firewall(config: Config) -> Iterator[HostFinding]:
 
 def judge(config: Config, tables: Iterable[Table]) -> Iterator[HostFinding]:
     """Yield a warning for each thing that a table seems to block."""
-    needed = [("udp", config.vxlan_port, "the overlay")] * (config.routing is RoutingMode.OVERLAY)
+    needed = [("udp", config.vxlan_port, "the overlay")] * config.has_tunnel
     needed += [("tcp", config.health.port, "health probes")] * bool(config.health.period_seconds)
     uses_stack = config.host_routing is HostRouting.STACK or (
         config.host_routing is HostRouting.AUTO and not config.masquerade

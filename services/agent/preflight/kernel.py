@@ -11,7 +11,7 @@ from cilia.datapath.errors import DatapathError
 from cilia.datapath.features import kernel_version, reads_kernel_context
 from cilia.datapath.objects import LoadOptions, load
 from cilia.netns import inside, new_netns
-from services.agent.config import Config, RoutingMode, SocketScope
+from services.agent.config import Config, SocketScope
 from services.agent.loader.datapath import OBJECT, defences_off, variables
 from services.agent.loader.devices import NodeDevices
 from services.agent.loader.nat_ports import local_ports
@@ -28,7 +28,7 @@ OLDEST_KERNEL: Final = (6, 1)
 def check_kernel(config: Config) -> Iterator[HostFinding]:
     """Load the data plane without attaching or pinning it, and create each kind of device."""
     release = os.uname().release
-    devices = NodeDevices(host=0, net=0, vxlan=int(config.routing is RoutingMode.OVERLAY), uplinks=(), mtu_bytes=1500)
+    devices = NodeDevices(host=0, net=0, vxlan=int(config.has_tunnel), uplinks=(), mtu_bytes=1500)
     reads_offload = reads_kernel_context()
     values = variables(
         config, devices, kernel=kernel_version(), nat_entries=config.maps.least_entries, reads_offload=reads_offload
@@ -57,7 +57,7 @@ def _check_modules(config: Config) -> Iterator[HostFinding]:
                 netlink.call(*new_local_veth("one", peer="two", mtu_bytes=1500))
                 module = "sch_ingress"
                 netlink.call(*bind_to_blocks(ifindex("one"), TcBlocks(config.block, config.block + 1)))
-                if config.routing is RoutingMode.OVERLAY:
+                if config.has_tunnel:
                     module = "vxlan"
                     netlink.call(*new_vxlan("overlay", config.vxlan_port))
                 failure = ""

@@ -7,7 +7,7 @@ from typing import Final
 
 from cilia.abi.enums import DeviceRole
 from cilia.contracts.host_checks import HostFinding
-from services.agent.config import Config, RoutingMode
+from services.agent.config import Config
 from services.agent.loader.devices import HOST, VXLAN, pod_mtu
 from services.agent.loader.uplinks import POD_DEVICE, carries_traffic, select_uplinks, underlay_of
 from services.agent.netlink.addresses import read_addresses
@@ -55,10 +55,13 @@ def _check_mtu(config: Config, underlay: Link, uplinks: Sequence[Link]) -> HostF
     return HostFinding.ok("mtu", f"pods get {pod_mtu(config, underlay, uplinks)} bytes")
 
 
-def check_networks(networks: Sequence[Network]) -> Iterator[HostFinding]:
+def check_networks(networks: Sequence[Network], *, is_routed: bool = False) -> Iterator[HostFinding]:
     """Check that the host does not already use the cluster's networks.
 
     A route to a larger network, such as 10.0.0.0/8 through a VPN, is normal and is not reported.
+
+    Args:
+        is_routed: The host's routes are meant to lead to pods, so only its addresses are checked.
     """
     if not networks:
         yield HostFinding.skipped("networks", "the pod networks are not known", "name them with --network")
@@ -69,7 +72,7 @@ def check_networks(networks: Sequence[Network]) -> Iterator[HostFinding]:
             ip_network((ip_address(each.address), each.prefix_bits), strict=False): _name(links, each.ifindex)
             for each in read_addresses(netlink)
         }
-        routes = dict(read_foreign_routes(netlink))
+        routes = {} if is_routed else dict(read_foreign_routes(netlink))
     overlaps = [*_overlaps(networks, used, routes, links)]
     for overlap in overlaps:
         yield HostFinding.problem("networks", overlap, "use another cluster network, or remove it from the host")
@@ -101,7 +104,7 @@ def _is_ours(device: str) -> bool:
 
 def check_ports(config: Config) -> Iterator[HostFinding]:
     """Check that the overlay's UDP port is free, unless Cilia has it already."""
-    if config.routing is not RoutingMode.OVERLAY:
+    if not config.has_tunnel:
         return
     port = config.vxlan_port
     if ifindex(VXLAN):

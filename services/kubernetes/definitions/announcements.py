@@ -6,12 +6,12 @@ Unknown fields are kept, so that Cilia's parser refuses them in the condition ``
 from typing import Final
 
 from cilia.balancing.bgp.advertisement import ADDRESS_TYPES, WELL_KNOWN
-from cilia.balancing.bgp.values import FAMILIES, MAX_32_BITS
+from cilia.balancing.bgp.values import ALL_32_BITS, FAMILIES
 from cilia.contracts.announcement_objects import AdvertisementType
 from services.kubernetes.definitions.blocks import BOOLEAN, TEXT, Schema, choice, explained, integer, items, lenient
 from services.kubernetes.definitions.selectors import ADDRESS, SELECTOR
 
-_NUMBER: Final = integer(0, MAX_32_BITS) | {"format": "int64"}
+_NUMBER: Final = integer(0, ALL_32_BITS) | {"format": "int64"}
 _PORT: Final = integer(1, 65535)
 
 

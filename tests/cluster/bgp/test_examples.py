@@ -4,12 +4,14 @@ Only addresses are replaced, by those of the test cluster.
 """
 
 import subprocess
+from ipaddress import ip_network
 
 import pytest
 
 from cilia.contracts.services import SERVICES
 from cilia.localcluster import processes
-from laboratory.balancing.manifests import address_pool, service
+from laboratory.balancing.clients import Target, ask
+from laboratory.balancing.manifests import TARGET_PORT, address_pool, service
 from laboratory.wait import block_until
 from tests.cluster.bgp.network import NODES
 from tools.tree import ROOT
@@ -88,5 +90,11 @@ def test_two_instances_with_a_routing_daemon_on_the_host(network):
         command = ["birdc", "-s", control, "show", "route", f"{address}/32", "all"]
         next_hop = f"BGP.next_hop: {network.fabric.ipv4[0]}"
         block_until(lambda: next_hop in subprocess.run(command, capture_output=True, text=True, check=False).stdout)
+        network.apply((ROOT / "examples/migration/multi-pool/mailer.yaml").read_text().partition("---")[0])
+        block_until(lambda: "outbound" in network.cilia("ipam", "list").stdout)
+        mailer = network.cluster.pod("node2", "mail", "mailer", {"ipam.cilium.io/ipv4-pool": "outbound"})
+        network.wait_for([str(ip_network(f"{mailer.ipv4}/28", strict=False))], ["node2"])
+        network.site.backends.serve(mailer)
+        assert ask(network.site.world, Target(mailer.ipv4, TARGET_PORT)).backend == "mail/mailer"
     finally:
         processes.end([daemon])

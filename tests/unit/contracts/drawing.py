@@ -87,13 +87,17 @@ def sample_of(hint: Any) -> Any:
     if issubclass(hint, Enum):
         return list(hint)[-1]
     hints = get_type_hints(hint)
-    return hint(**{name: sample_of(hints[name]) for name in hint.__struct_fields__})
+    return hint(**{name: sample_of(hints[name]) for name in _field_names(hint)})
 
 
 def structs_of(kind: type[Struct]) -> st.SearchStrategy[Struct]:
     """Return a strategy for a struct with all of its fields drawn."""
     hints = get_type_hints(kind, include_extras=True)
-    return st.builds(kind, **{name: values_of(hints[name]) for name in kind.__struct_fields__})
+    return st.builds(kind, **{name: values_of(hints[name]) for name in _field_names(kind)})
+
+
+def _field_names(kind: Any) -> tuple[str, ...]:
+    return kind._fields if issubclass(kind, tuple) else kind.__struct_fields__
 
 
 def is_required(field: FieldInfo) -> bool:

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from msgspec import Struct
 from msgspec.structs import fields
 
+from cilia.contracts.announcement_objects import AdvertisementType
 from cilia.contracts.ipam import Granted
 from cilia.contracts.messages import Problem, ProblemCode, Reply
 from cilia.contracts.services import ServiceType
@@ -149,7 +150,7 @@ def test_a_choice_travels_as_its_text(kind: type[Struct], name: str, choice: typ
     body = fields_of(sample_of(kind))
     is_many = get_origin(get_type_hints(kind)[name]) is tuple
     for each in choice:
-        assert each.value == each.value.lower() or choice is ServiceType  # Kubernetes' words
+        assert each.value == each.value.lower() or choice in (ServiceType, AdvertisementType)  # words of manifests
         found = getattr(decode(kind, {**body, name: [each.value] if is_many else each.value}), name)
         assert (found[0] if is_many else found) is each
 

@@ -10,9 +10,22 @@ from hypothesis import strategies as st
 from msgspec import Struct
 from msgspec.structs import fields
 
+from cilia.contracts.announcements import (
+    Announcements,
+    Attributes,
+    Bfd,
+    Condition,
+    Export,
+    L2Rule,
+    Peering,
+    PeerOptions,
+    ServiceChoice,
+)
 from cilia.contracts.distribution import Beacon, Delta, DeltaBatch, SnapshotChunk, SnapshotRequest
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.mesh import Cluster
+from cilia.contracts.pod_pools import PoolChoice
+from cilia.contracts.redirects import Redirect, RedirectPort
 from cilia.contracts.services import Backend, BackendKey, Balancing, HealthCheck, Service, ServicePort
 from cilia.contracts.tables import (
     Endpoint,
@@ -26,6 +39,7 @@ from cilia.contracts.tables import (
     PolicyKey,
     PolicyObject,
     Pool,
+    PoolBinding,
     PrefixRow,
     Staleness,
     SubjectKey,
@@ -97,6 +111,42 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
     BackendKey: ("service", "address", "ports"),
     Backend: ("generation", "state", "weight", "node", "zone", "pod", "for_zones", "for_nodes", "checker"),
     Cluster: ("name", "cluster_id", "cluster_id_bits", "pod_networks", "is_local", "scale"),
+    Announcements: ("l2", "peerings", "exports", "draining", "unknown"),
+    Attributes: ("communities", "local_preference"),
+    Bfd: ("interval_ms", "multiplier"),
+    Condition: ("type", "status", "reason", "message", "is_problem"),
+    Export: ("peer_config", "family", "attributes", "networks", "interface", "services", "aggregation"),
+    L2Rule: ("name", "services", "interfaces"),
+    PeerOptions: (
+        "families",
+        "port",
+        "source_interface",
+        "hold_seconds",
+        "keepalive_seconds",
+        "connect_retry_seconds",
+        "multihop",
+        "restart_seconds",
+        "secret",
+        "bfd",
+    ),
+    Peering: (
+        "instance",
+        "name",
+        "local_asn",
+        "peer_asn",
+        "address",
+        "gateway_family",
+        "peer_config",
+        "local_port",
+        "local_address",
+        "router_id",
+        "options",
+    ),
+    ServiceChoice: ("balancer_class", "selector", "balancer_ips", "external_ips"),
+    PoolChoice: ("ipv4", "ipv6", "requires_match"),
+    Redirect: ("namespace", "name", "selector", "ports", "skips_backends", "address"),
+    RedirectPort: ("protocol", "port", "target", "name"),
+    PoolBinding: ("name", "labels", "pod_selector", "namespace_selector", "is_configured", "is_retired"),
     Beacon: ("epoch", "since", "sequence", "heads"),
     SnapshotRequest: ("epoch", "since", "at_least"),
     Delta: ("epoch", "previous", "sequence", "upserts", "removes", "part", "parts", "batch", "together"),
