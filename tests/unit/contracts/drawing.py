@@ -23,6 +23,7 @@ SMALL: Final = 3
 """Elements of a collection at most; what holds for three holds for more."""
 
 _PLAIN: Final[dict[object, st.SearchStrategy[Any]]] = {
+    Any: st.text(max_size=12),
     str: st.text(max_size=12),
     int: st.integers(0, (1 << 53) - 1),
     float: st.floats(allow_nan=False, allow_infinity=False, width=32),
@@ -74,7 +75,7 @@ def values_of(hint: Any) -> st.SearchStrategy[Any]:
 def sample_of(hint: Any) -> Any:
     """Return one value of a type, other than its default: every collection has one element."""
     hint = getattr(hint, "__supertype__", hint)
-    plain = {str: "text", int: 7, float: 0.5, bool: True, Raw: Raw(b"{}")}
+    plain = {Any: "text", str: "text", int: 7, float: 0.5, bool: True, Raw: Raw(b"{}")}
     if hint in plain:
         return plain[hint]
     origin, parts = get_origin(hint), get_args(hint)
