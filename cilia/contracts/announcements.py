@@ -13,6 +13,8 @@ from cilia.contracts.tables import ONE_SHARD, Row, Table
 
 L2_CLASS: Final = "io.cilium/l2-announcer"
 BGP_CLASS: Final = "io.cilium/bgp-control-plane"
+DEFAULT_CLASS: Final = "kubernetes.io/default"
+"""Stands in for the absent class of an imported Service whose addresses another program assigns."""
 
 
 @lru_cache(maxsize=1024)
@@ -43,7 +45,7 @@ class ServiceChoice(Row, frozen=True):
 
     def addresses_of(self, name: str, service: Service) -> tuple[str, ...]:
         """Return the selected addresses of the Service ``namespace/name``."""
-        is_ours = service.balancer_class in ("", self.balancer_class)
+        is_ours = service.balancer_class in ("", DEFAULT_CLASS, self.balancer_class)
         found = service.balancer_ips if self.balancer_ips and is_ours else ()
         if self.external_ips and (is_ours or self.balancer_class == BGP_CLASS):  # as in Cilium
             found += service.external_ips

@@ -1,7 +1,6 @@
 """L2 announcement subsystem: runs a speaker per uplink while the node may announce an address."""
 
 import asyncio
-import socket
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from itertools import islice
@@ -24,7 +23,7 @@ from services.agent.events.log import EventLog
 from services.agent.kernel import Kernel
 from services.agent.keyed_loops import KeyedLoops
 from services.agent.netlink.notices import Subject
-from services.agent.netlink.queries import read_carrier
+from services.agent.netlink.queries import device_name, read_carrier
 from services.agent.subsystem import Subsystem
 
 T = TypeVar("T")
@@ -88,7 +87,7 @@ class AnnouncerSubsystem(Subsystem):
     def _apply_rules(self) -> None:
         former, self._applied = self._applied, {}
         for uplink in self._kernel.devices.uplinks:
-            name = _name_of(uplink) if self._rules else ""
+            name = device_name(uplink) if self._rules else ""
             rules = tuple(rule for rule in self._rules if applies_to(rule, name))
             self._applied[uplink] = name, rules
             if former.get(uplink) != (name, rules):
@@ -155,10 +154,3 @@ class AnnouncerSubsystem(Subsystem):
         for kind, addresses in ((AgentEventKind.ADDRESS_GAINED, gained), (AgentEventKind.ADDRESS_LOST, lost)):
             for address in islice(addresses, MAX_NOTED):
                 self._events.add(kind, text(unpacked(address)), detail=f"on {device}")
-
-
-def _name_of(uplink: int) -> str:
-    try:
-        return socket.if_indextoname(uplink)
-    except OSError:
-        return ""

@@ -3,7 +3,7 @@
 import socket
 import struct
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from contextlib import suppress
 from fcntl import ioctl
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
@@ -13,6 +13,7 @@ from cilia.contracts.announcements import Announcements
 from cilia.spans import family_of
 from services.agent.bgp.table import RTA_PRIORITY
 from services.agent.netlink.addresses import read_addresses
+from services.agent.netlink.queries import device_name
 from services.agent.netlink.rtnetlink import RtNetlink, attributes
 from services.agent.routes.table import FAMILIES, RT_TABLE_MAIN, RTA_GATEWAY, RTA_OIF, RTM_GETROUTE, RTMSG
 
@@ -24,15 +25,21 @@ class Host(NamedTuple):
     """The host's network configuration, as far as BGP needs it."""
 
     interfaces: Mapping[str, tuple[IPv4Interface | IPv6Interface, ...]] = {}
-    """Name of an interface that is up -> its global addresses."""
+    """Name of an interface -> its global addresses."""
     gateways: Mapping[int, tuple[str, str]] = {}
     """IP family -> address and interface of the default gateway."""
     sources: Mapping[str, str] = {}
     """Address of a peer -> the source address of the route to it."""
+    down: Container[str] = ()
+    """Interfaces without a carrier. Their sessions stay configured, for a quick recovery."""
 
     def addresses(self) -> dict[str, tuple[str, ...]]:
-        """Return the addresses of each interface, without prefix lengths."""
-        return {name: tuple(str(each.ip) for each in found) for name, found in self.interfaces.items()}
+        """Return the addresses of each interface that is up, without prefix lengths."""
+        return {
+            name: tuple(str(each.ip) for each in found)
+            for name, found in self.interfaces.items()
+            if name not in self.down
+        }
 
 
 def read_host(row: Announcements) -> Host:
@@ -40,20 +47,19 @@ def read_host(row: Announcements) -> Host:
     interfaces: dict[str, tuple[IPv4Interface | IPv6Interface, ...]] = {}
     with RtNetlink() as netlink:
         for each in read_addresses(netlink):
-            if each.is_global and not each.is_duplicate and (name := _running_name(each.ifindex)):
+            if each.is_global and not each.is_duplicate and (name := device_name(each.ifindex)):
                 interfaces[name] = (*interfaces.get(name, ()), ip_interface((each.address, each.prefix_bits)))
         families = {peering.gateway_family for peering in row.peerings if not peering.address}
         gateways = {family: min(found)[1:] for family in families if (found := [*_gateways(netlink, family)])}
-    return Host(interfaces, gateways, {peer.address: _source_to(peer.address) for peer in row.peerings if peer.address})
+    sources = {peer.address: _source_to(peer.address) for peer in row.peerings if peer.address}
+    return Host(interfaces, gateways, sources, {name for name in interfaces if not _is_running(name)})
 
 
-def _running_name(index: int) -> str:
+def _is_running(name: str) -> bool:
     with suppress(OSError), socket.socket() as probe:
-        name = socket.if_indextoname(index)
         request = _IFREQ.pack(name.encode(errors="surrogateescape"), 0)
-        if _IFREQ.unpack(ioctl(probe, _SIOCGIFFLAGS, request))[1] & _IFF_RUNNING:
-            return name
-    return ""
+        return bool(_IFREQ.unpack(ioctl(probe, _SIOCGIFFLAGS, request))[1] & _IFF_RUNNING)
+    return False
 
 
 def _gateways(netlink: RtNetlink, family: int) -> Iterator[tuple[int, str, str]]:
@@ -61,7 +67,7 @@ def _gateways(netlink: RtNetlink, family: int) -> Iterator[tuple[int, str, str]]
         is_default = (payload[0], payload[1]) == (FAMILIES[family], 0)
         if is_default and RTA_GATEWAY in (given := attributes(payload[RTMSG.size :])):
             metric, device = (int.from_bytes(given.get(key, b""), sys.byteorder) for key in (RTA_PRIORITY, RTA_OIF))
-            if name := _running_name(device):
+            if _is_running(name := device_name(device)):
                 yield metric, str(ip_address(given[RTA_GATEWAY])), name
 
 

@@ -33,7 +33,7 @@ def resolve_session(peering: Peering, host: Host, passwords: Passwords, own: tup
     local = _local_address(peering, host, family)
     if options.bfd and not is_direct and not (local := local or host.sources.get(address, "")):
         raise NoSession(f"there is no route to {address}")  # multihop BFD needs a fixed source
-    on_link = host.addresses().get(options.source_interface or link, ())
+    on_link = [str(each.ip) for each in host.interfaces.get(options.source_interface or link, ())]
     candidates = (*(each for each in own if each in on_link), *sorted(on_link), *own)
     next_hop = next((each for each in candidates if family_of(each) != family), "")
     families = tuple(each for each in options.families if next_hop or each == family)
@@ -51,13 +51,14 @@ def _locate_peer(peering: Peering, host: Host) -> tuple[str, str]:
     """Return the peer's address, and the interface on whose link it is, if any."""
     if peering.address:
         peer, address = ip_address(peering.address), peering.address
+        source = peering.local_address or host.sources.get(address)
         links = (
-            (-each.network.prefixlen, name)
+            (str(each.ip) != source, -each.network.prefixlen, name)
             for name, found in host.interfaces.items()
             for each in found
             if peer in each.network and peer != each.ip
         )
-        link = min(links, default=(0, ""))[1]
+        link = min(links, default=(False, 0, ""))[2]
     elif peering.gateway_family in host.gateways:
         address, link = host.gateways[peering.gateway_family]
     else:
@@ -74,7 +75,7 @@ def _local_address(peering: Peering, host: Host, family: int) -> str:
         return peering.local_address
     found = [str(each.ip) for each in host.interfaces.get(name, ()) if each.version == family]
     if len(found) != 1:
-        raise NoSession(f"sourceInterface {name} must be up and have one global IPv{family} address, not {len(found)}")
+        raise NoSession(f"sourceInterface {name} must have one global IPv{family} address, not {len(found)}")
     return found[0]
 
 

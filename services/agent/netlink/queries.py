@@ -60,12 +60,17 @@ def ifindex(name: str) -> int:
         return 0
 
 
+def device_name(index: int) -> str:
+    """Return the name of a device in the thread's namespace; empty if there is none."""
+    try:
+        return socket.if_indextoname(index)
+    except OSError:
+        return ""
+
+
 def has_device(index: int) -> bool:
     """Return true if the thread's namespace has a device with this index."""
-    try:
-        return bool(socket.if_indextoname(index))
-    except OSError:
-        return False
+    return bool(device_name(index))
 
 
 def mac_of(name: str) -> str:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from cilia.balancing import annotations as names
 from cilia.balancing.addresses import FAMILIES, family_of
 from cilia.balancing.services import OUR_CLASSES
+from cilia.contracts.announcements import DEFAULT_CLASS
 from cilia.contracts.services import Algorithm, Forwarding, ServiceType
 from cilia.policy.language.objects import write_json
 from cilia.policy.language.warnings import describe_unused_annotations
@@ -28,8 +29,6 @@ OTHER_PROXY: Final = "service.kubernetes.io/service-proxy-name"
 """Label of the services and slices that somebody else balances."""
 SATISFIED: Final = "cilium.io/IPAMRequestSatisfied"
 """Condition of a service whose status has addresses from a pool; Cilium sets the same one."""
-DEFAULT_CLASS: Final = "kubernetes.io/default"
-"""Class that we give a service without one whose addresses are a cloud's, or another balancer's."""
 WITHHELD_CLASS: Final = "cilia.io/withheld"
 """Class of a reduced service: nobody gives it an address."""
 BALANCED: Final = ("TCP", "UDP")

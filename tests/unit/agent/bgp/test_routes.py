@@ -2,7 +2,7 @@
 
 import pytest
 
-from cilia.contracts.announcements import BGP_CLASS, Attributes, Export, ServiceChoice
+from cilia.contracts.announcements import BGP_CLASS, DEFAULT_CLASS, L2_CLASS, Attributes, Export, ServiceChoice
 from cilia.contracts.services import Backend, Balancing
 from laboratory.service_maps import service_view
 from services.agent.bgp.desired import GRACEFUL_SHUTDOWN, Drain
@@ -94,3 +94,14 @@ async def test_a_drained_node_keeps_only_local_routes_and_marks_them(node):
     assert await node.step(drain=Drain.WARNING, web=WEB) == {PREFIX: (GRACEFUL_SHUTDOWN,)}
     assert not await node.step(drain=Drain.DONE, web=WEB)
     assert await node.step(drain=Drain.DONE, web=local("here")) == {PREFIX: (GRACEFUL_SHUTDOWN,)}
+
+
+@pytest.mark.parametrize(
+    ("given", "is_advertised"),
+    [(BGP_CLASS, True), (DEFAULT_CLASS, True), (L2_CLASS, False), ("example.com/other", False)],
+)
+async def test_the_class_of_a_service_decides(node, given, is_advertised):
+    assert (
+        bool(await node.step(web=service_view([], balancer_ips=("203.0.113.1",), balancer_class=given)))
+        is is_advertised
+    )

@@ -55,3 +55,9 @@ def test_the_host_completes_a_session():
 def test_an_incomplete_peering_gets_no_session(fields, reason):
     with pytest.raises(NoSession, match=reason):
         resolve(**fields)
+
+
+def test_a_session_uses_the_link_of_its_route_even_without_a_carrier():
+    twins = {"eth0": (ip_interface("192.0.2.2/24"),), "eth1": (ip_interface("192.0.2.3/24"),)}
+    host = Host(twins, sources={"192.0.2.1": "192.0.2.3"}, down={"eth1"})
+    assert resolve_session(PEERING, host, PASSWORDS, ()).interface == "eth1"
