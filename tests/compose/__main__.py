@@ -17,7 +17,7 @@ from typing import Final
 
 from cilia import __version__
 from laboratory.wait import block_until
-from tests.compose import application
+from tests.compose import application, speakers
 from tests.compose.cluster import ASK, COMPOSE, FAMILIES, ComposeCluster
 from tests.compose.engine import start_engine
 from tests.compose.packages import prepare_programs
@@ -259,7 +259,9 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     enforce,
     record,
     observe,
+    speakers.start_speakers,
     confine,
+    speakers.stop_speakers,
     collect_archive,
     connect_by_name,
     refuse_strangers,
