@@ -18,6 +18,7 @@ from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.messages import Message
 
+API_SERVICE: Final = "default/kubernetes"
 NODE_CIDR: Final = "node-cidr"
 """Source of the label with a node address's longest prefix. Only an ``ipBlock`` matches it."""
 OTHER_VALUE: Final = "(other)"

@@ -14,7 +14,7 @@ from cilia.contracts.ids import EndpointId, Identity, NodeName, Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.labels import from_canonical
 from cilia.contracts.mesh import cluster_of
-from cilia.contracts.node_addresses import AddressLabels, Criterion, CriterionKind, address_keys, held_keys
+from cilia.contracts.node_addresses import API_SERVICE, AddressLabels, Criterion, CriterionKind, address_keys, held_keys
 from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.service_parts import read_part
 from cilia.contracts.tables import (
@@ -45,7 +45,6 @@ _NODE: Final = msgspec.json.Decoder(Node)
 _NODE_LABELS: Final = msgspec.json.Decoder(NodeLabels)
 _ADDRESS_LABELS: Final = msgspec.json.Decoder(AddressLabels)
 _POLICY: Final = msgspec.json.Decoder(PolicyObject)
-API_SERVICE: Final = "default/kubernetes"
 
 
 Change = RowChange[Any, Any]

@@ -7,11 +7,13 @@ which a replica may not know.
 
 from collections.abc import Callable, Iterable
 from functools import partial
+from ipaddress import ip_interface
 from typing import Final, TypeVar
 
 from msgspec.json import Decoder
 
 from cilia.contracts.mesh import Membership, Remote
+from cilia.contracts.node_addresses import API_SERVICE, CriterionKind, held_keys
 from cilia.contracts.node_labels import NodeLabels
 from cilia.contracts.pod_pools import PodPoolSpec
 from cilia.contracts.redirects import RedirectSpec
@@ -65,6 +67,7 @@ class Cache:
             keys.precedence: self._fold_precedence,
             keys.nodes: self._fold_node,
             keys.node_labels: self._fold_node_labels,
+            f"{held_keys(keys)}{CriterionKind.LISTED_SERVER}/": self._fold_api_server,
             keys.stale: self._fold_staleness,
             keys.pools: self._fold_pod_pool,
             keys.remote_backends: self._fold_shared,
@@ -188,6 +191,10 @@ class Cache:
 
     def _fold_node_labels(self, node: str, event: Event) -> None:
         self.advertising.set_labels(node, self._read(event, _NODE_LABELS.decode))
+
+    def _fold_api_server(self, prefix: str, event: Event) -> None:
+        assign(self.tables.api_servers, prefix, self._read(event, lambda _: str(ip_interface(prefix).ip)))
+        self.tables.outdated.add(API_SERVICE)
 
     def _fold_staleness(self, node: str, event: Event) -> None:
         self.tables.touch_spans(self.topology.update(node, self.topology.sites.get(node), is_stale=not event.removed))

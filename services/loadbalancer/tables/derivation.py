@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cilia.contracts.mesh import SharedBackend
+from cilia.contracts.node_addresses import API_SERVICE
 from cilia.contracts.services import Backend, BackendKey, Service, ServiceType
 from cilia.pace import Steps
 from cilia.spans import Span
@@ -20,6 +21,7 @@ from services.loadbalancer.state.pods import Pod, Pods
 from services.loadbalancer.state.readers import balancer_class_of
 from services.loadbalancer.state.remotes import Remotes
 from services.loadbalancer.state.topology import Topology
+from services.loadbalancer.tables.api_servers import lingering_slice
 from services.loadbalancer.tables.conditions import Conditions, readiness
 from services.loadbalancer.tables.demand import NO_DEMAND, Demand, demand_of, exchange
 from services.loadbalancer.tables.members import Member, members_of, pod_members, remote_members
@@ -68,6 +70,8 @@ class Derivation:
         self.quota = Quota()
         self.left_out: dict[str, int] = {}
         self.outdated: set[str] = set()
+        self.api_servers: dict[str, str] = {}
+        """Current and recent API servers: prefix -> address."""
         self.frozen: set[str] = set()
         self.suspects: dict[str, bool] = {}
         self.suspended: dict[str, str] = {}
@@ -132,7 +136,10 @@ class Derivation:
         self.touch(name, self._derived[name])
         if spec is not None and allocation is not None:
             roster = self.rosters[name] = Roster(name, allocation.service)
-            for member in members_of(spec, roster.service, self._catalog.slices[name].values(), self._pods):
+            slices = [*self._catalog.slices[name].values()]
+            if name == API_SERVICE:
+                slices.append(lingering_slice(spec, slices, set(self.api_servers.values())))
+            for member in members_of(spec, roster.service, slices, self._pods):
                 roster.add(member)
                 yield
             for (cluster, _), shared in self._remotes.backends[name].items() if roster.queues else ():

@@ -1,5 +1,6 @@
 """Policies that select the API server and nodes, while real API servers start and stop."""
 
+import re
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -38,8 +39,8 @@ def steady_api_requests(cluster: KubernetesCluster, clients: Sequence[Machine]) 
     ended = threading.Event()
 
     def request(client: Machine) -> None:
-        while not ended.wait(0.1):
-            versions.append(api_version(cluster, client)["gitVersion"])
+        while not ended.is_set():  # a connection is nearly always open when a server leaves the Service
+            versions.append(api_version(cluster, client, idle_seconds=0.3)["gitVersion"])
 
     with ThreadPoolExecutor(len(clients)) as threads:
         running = [threads.submit(request, client) for client in clients]
@@ -72,7 +73,8 @@ def test_isolated_pods_lose_no_request_while_the_api_server_moves(
     clients = namespace.start(*(pod(f"on-{node.name}", node.name) for node in cluster.nodes))
     with moving_server(cluster) as server:
         server.move(world.network, world.ipv4)
-        block_until(lambda: f"{HUB_ADDRESS}:{PORT}" not in cluster.cilia("service", "get", "default/kubernetes"))
+        hub = re.compile(f"{HUB_ADDRESS}:{PORT} .*active")
+        block_until(lambda: not hub.search(cluster.cilia("service", "get", "default/kubernetes")))
         assert all(connects(client, world.ipv4, PORT) for client in clients)
         with steady_api_requests(cluster, clients) as versions:
             for node in cluster.nodes:

@@ -5,6 +5,7 @@ import json
 import socket
 import ssl
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -42,13 +43,14 @@ def ask_on(node: Node, address: str, port: int, path: str = "/") -> str:
     return node.run("sh", "-c", f'timeout {ANSWER_SECONDS} bash -c "{request}" || true')
 
 
-def api_version(cluster: KubernetesCluster, client: Machine) -> dict[str, str]:
+def api_version(cluster: KubernetesCluster, client: Machine, *, idle_seconds: float = 0) -> dict[str, str]:
     """Return the API server's version, which a pod requests over TLS at the Service's address."""
     trust = ssl.create_default_context(cafile=cluster.control_plane.credentials.authority)
     with client.open_socket(socket.SOCK_STREAM, to=SERVICE_ADDRESS) as plain:
         plain.settimeout(30)
         plain.connect((SERVICE_ADDRESS, 443))
         with trust.wrap_socket(plain, server_hostname=SERVICE_ADDRESS) as secured, secured.makefile("rb") as answer:
+            time.sleep(idle_seconds)
             secured.sendall(b"GET /version HTTP/1.0\r\n\r\n")
             return dict(json.loads(answer.read().partition(b"\r\n\r\n")[2]))
 

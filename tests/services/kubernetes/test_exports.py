@@ -14,6 +14,7 @@ from laboratory.kubernetes.double.server import Double
 from laboratory.kubernetes.double.storage import Json
 from laboratory.services import Stage
 from laboratory.wait import wait_until
+from services.kubernetes.definitions.resources import DEFINITIONS
 from services.kubernetes.exports.desired import MANAGER
 from tests.services.kubernetes.agents import register
 
@@ -108,7 +109,7 @@ async def test_a_successor_writes_only_what_differs_and_leaves_others_objects(st
 async def test_nothing_is_collected_while_a_table_is_missing(stage: Stage, api: Double) -> None:
     api.apply(exported("CiliumIdentity", "4711", {MANAGER: "true"}))
     async with stage.inside("ipam"), stage.inside("kubernetes", api_kubeconfig=str(api.kubeconfig), **ON):
-        await wait_until(lambda: len(api.all("CustomResourceDefinition")) == 7)
+        await wait_until(lambda: len(api.all("CustomResourceDefinition")) == len(DEFINITIONS))
         await register(stage.bus, "one")
         assert writes(api) == []
         async with stage.inside("identity"):

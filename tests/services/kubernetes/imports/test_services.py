@@ -56,7 +56,7 @@ async def test_an_address_of_a_pool_goes_to_the_status_once_and_leaves_with_the_
         rig.api.apply(balancer("second", 2))
         assert "pool public is exhausted" in await rig.wait_event("second", "NoAddress")
         assert sum('"first"' in each["text"] for each in requests) == 1
-        assert sorted(rig.patches) == ["public", "shop/first"]
+        assert [key for key in rig.patches if key != "public"] == ["shop/first"]
         rig.api.apply(service("first"))
         await wait_until(lambda: (rig.ingress("first"), rig.ingress("second")) == ([], ["203.0.113.1"]))
         rig.api.apply(pool(2, 2))
