@@ -90,7 +90,7 @@ class ObjectsGot(Message, frozen=True):
     has_more: bool | None = None
     """Whether another page follows; None if the response is not a page."""
     conditions: dict[str, tuple[Condition, ...]] = {}
-    """With the pools: object key -> conditions, of all pools, L2 policies and BGP objects."""
+    """With the pools: object key -> conditions, of all objects that have any."""
 
 
 class ReportHealth(NodeMessage, frozen=True):

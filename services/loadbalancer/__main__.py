@@ -64,10 +64,9 @@ async def run(config: Config) -> None:
 
 
 def _warnings(informer: Informer) -> Iterator[str]:
-    advertising = informer.cache.advertising
-    if advertising.specs and informer.publication.is_refused:
+    if informer.cache.advertising.specs and informer.publication.is_refused:
         yield NOT_PERMITTED
-    for key, conditions in (advertising.conditions | informer.cache.tables.conditions.rows).items():
+    for key, conditions in informer.cache.conditions.items():
         yield from (f"{display_key(key)}: {each.message}" for each in conditions if each.is_problem)
 
 

@@ -105,7 +105,9 @@ class Requests:
             if request.kinds:
                 return await in_steps(_page(catalog, request))
             if not request.service:
-                return replace(await in_steps(_pools(catalog)), conditions=self.informer.cache.advertising.conditions)
+                return replace(await in_steps(_pools(catalog)), conditions=self.informer.cache.conditions)
+            if redirect := catalog.address_redirects.get(request.service):
+                return ObjectsGot((catalog.objects[redirect.key],))
             keys = (key_of(request.service), *sorted(catalog.slices[request.service]))
             if found := tuple(catalog.objects[key] for key in keys if key in catalog.objects):
                 return ObjectsGot(found)

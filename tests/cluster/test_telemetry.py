@@ -14,6 +14,8 @@ from cilia.contracts.messages import Empty
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import HUB_ADDRESS
 from cilia.localcluster.pod import Pod
+from laboratory.balancing.control import Services
+from laboratory.bgp.manifests import cluster_config, peer_config
 from laboratory.policies import Policies
 from laboratory.wait import block_until
 from services.agent.config import CONTEXT_LABELS
@@ -53,6 +55,7 @@ def traced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalClus
         with cluster.entered():
             collector = Collector((str(HUB_ADDRESS), PORT))
         with collector, run_prometheus(cluster, room):
+            Services(cluster).apply(cluster_config(), peer_config(bfd="true"))
             db = cluster.pod("node1", "shop", "db", {"app": "db"})
             client = cluster.pod("node2", "shop", "client", {"app": "client"})
             Policies(cluster).apply(POLICY.replace("web", "db"))

@@ -23,7 +23,8 @@ from services.agent.routes.table import (
     RTMSG,
 )
 
-PROTOCOL: Final = 0xC2
+PROTOCOL: Final = 0xCB
+"""Origin of the routes. It is outside the numbers that FRR takes for its own and deletes."""
 RTN_BLACKHOLE: Final = 6
 RTA_PRIORITY, RTA_TABLE = 6, 15
 

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from msgspec.json import Decoder
 
+from cilia.contracts.announcements import Condition
 from cilia.contracts.mesh import Membership, Remote
 from cilia.contracts.node_addresses import API_SERVICE, CriterionKind, held_keys
 from cilia.contracts.node_labels import NodeLabels
@@ -111,6 +112,11 @@ class Cache:
                 self.tables.conditions.set(spec.key, of_pod_pool(spec, space))
                 yield
         return (yield from self.tables.settle())
+
+    @property
+    def conditions(self) -> dict[str, tuple[Condition, ...]]:
+        """The conditions of all objects that have any, by key."""
+        return self.advertising.conditions | self.tables.conditions.rows
 
     @property
     def address_space(self) -> AddressSpace:

@@ -55,7 +55,7 @@ def test_routes_of_both_families_are_read_as_they_were_written(table: RouteTable
     present = table.read()
     assert present.keys() == overlay.keys() | native.keys()
     assert all(is_as_wanted(present[network], wanted) for network, wanted in (overlay | native).items())
-    assert "proto 193" in ip("route show 10.1.0.0/26")
+    assert "proto 193" in ip("-N route show 10.1.0.0/26")
 
 
 def test_an_overlay_route_of_ipv6_needs_no_address_on_the_device(table: RouteTable) -> None:
