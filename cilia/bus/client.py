@@ -224,6 +224,8 @@ class Bus:
         """Count or log what nats-py reports."""
         if isinstance(error, nats.errors.SlowConsumerError):
             self.counters.slow_consumer_drops += 1
+        elif self.refusals.note_probe(str(error)):
+            log.debug("an optional subject is not permitted: %s", error)
         elif self.refusals.note(str(error)):
             self.counters.refusals += 1
             log.warning("the bus refuses an operation: %s", error)

@@ -31,15 +31,21 @@ class Refusals:
         """Subject of a trial subscription -> whether it is permitted so far."""
         self._waiting: dict[str, set[asyncio.Timeout]] = defaultdict(set)
 
+    def note_probe(self, error: str) -> bool:
+        """Record the refusal of a trial subscription; return False for any other error."""
+        found = _REFUSAL.search(error)
+        if found and found[1] == "subscription" and found[2] in self.probes:
+            self.probes[found[2]] = False
+            return True
+        return False
+
     def note(self, error: str) -> bool:
         """Take note of an error of the server; tell whether it is a refusal."""
         found = _REFUSAL.search(error)
         if found is None:
             return False
         verb, subject = found.groups()
-        if verb == "subscription" and subject in self.probes:
-            self.probes[subject] = False
-        elif verb == "subscription":
+        if verb == "subscription":
             self.subscriptions.add(subject)
         for waiting in self._waiting.get(subject, ()):
             waiting.reschedule(asyncio.get_running_loop().time())

@@ -7,8 +7,7 @@ from cilia.contracts.flows import RecordedPeer
 from cilia.contracts.labels import parse_labels
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.policy.engine.engine import INIT, Engine
-from cilia.policy.engine.node_criteria import API_SERVER, HOST_LABEL
-from cilia.policy.engine.peer_classes import HOST
+from cilia.policy.engine.node_criteria import API_SERVER, HOST_LABEL, REMOTE_NODE
 from cilia.policy.engine.rules import RESERVED
 from cilia.policy.engine.selectors import ContainerPort, view_peer
 from cilia.policy.explain.parties import ENTITIES, NOT_ALLOCATED, Party, party_of_address
@@ -51,14 +50,15 @@ class RecordedParties:
             return Party(name_of(end), view_peer(NOT_ALLOCATED, labels, home=self._engine.home), is_subject=False)
         if end.address and (not reserved or reserved.startswith("world")):
             return party_of_address(self._engine, ip_network(end.address), labels & {API_SERVER})
-        identity = ENTITIES.get(reserved, NOT_ALLOCATED) if len(labels) == 1 else NOT_ALLOCATED
+        is_node = HOST_LABEL in labels or REMOTE_NODE in labels
+        identity = ENTITIES.get(reserved, NOT_ALLOCATED) if is_node or len(labels) == 1 else NOT_ALLOCATED
         ports = frozenset(
             ContainerPort(name, TRANSPORTS[protocol.upper()], port)
             for name, protocol, port in end.ports
             if protocol.upper() in TRANSPORTS
         )
         peer = view_peer(
-            HOST if HOST_LABEL in labels else identity,
+            identity,
             labels,
             ports=ports,
             named=self._engine.named,

@@ -14,8 +14,6 @@ from cilia.abi.structs import Event
 from cilia.contracts.direction import Direction
 from cilia.contracts.explanations import Explained, Side, VerdictReason
 from cilia.contracts.flows import RecordedPeer
-from cilia.contracts.identities import Reserved
-from cilia.contracts.ids import Identity
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS
 from cilia.contracts.tables import policy_cookie
 from cilia.policy.engine.clusters import cluster_label
@@ -121,9 +119,11 @@ class Trial:
         return Participant(address, address, end, RecordedPeer(("reserved:world",), address=address), False)
 
     def _nodes(self) -> Iterator[Participant]:
-        for name, address, identity in (("host", NODE, Reserved.HOST), (OTHER_NODE, OTHER_NODE, Reserved.REMOTE_NODE)):
-            end = party_of_identity(self._world.engine, Identity(identity), name)
-            yield Participant(name, address, end, RecordedPeer((identity.label,)), False)
+        for name, address in (("host", NODE), (OTHER_NODE, OTHER_NODE)):
+            identity = self._world.find(name).identity
+            end = party_of_identity(self._world.engine, identity, name)
+            labels = tuple(sorted(map(str, self._world.engine.labels[identity])))
+            yield Participant(name, address, end, RecordedPeer(labels), False)
 
     def compare_one(self, pick: Random) -> str:
         """Draw a flow, send it, compare; returns how it went."""

@@ -22,7 +22,7 @@ from services.agent.policy.maps import PolicyMaps
 from services.agent.policy.peers import peers_told_apart
 from services.agent.policy.plan import Change, plan, plan_release
 from tests.bpf.agreement.draw import LOCAL_PODS, STRANGER
-from tests.bpf.datapath.rig import HOST, NODE, OTHER_NODE, REMOTE_NODE, WORLD, Node, Pod, empty
+from tests.bpf.datapath.rig import HOST, NODE, OTHER_NODE, WORLD, Node, Pod, empty
 
 PODS = tuple(
     Pod(f"10.1.0.{10 + number}", 0, number + 1, 0, bytes((2, 0, 0, 0, 0, number + 1)), f"lxc{number + 1}")
@@ -117,7 +117,11 @@ class Kernel:
             if pod.cluster and identity not in told_apart:
                 identity = world.find(f"pod of {pod.cluster}").identity
             found += [(prefix(f"{address}/32"), Location(identity)) for address in pod.addresses]
-        return [*found, (prefix(f"{NODE}/32"), Location(HOST)), (prefix(f"{OTHER_NODE}/32"), Location(REMOTE_NODE))]
+        return [
+            *found,
+            (prefix(f"{NODE}/32"), Location(HOST)),
+            (prefix(f"{OTHER_NODE}/32"), Location(world.find(OTHER_NODE).identity)),
+        ]
 
     def send(self, source: str, destination: str, protocol: int, port: int) -> Event:
         """Have the first packet of a new flow decided; returns what is reported about it."""

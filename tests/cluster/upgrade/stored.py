@@ -71,8 +71,20 @@ def take_inventory(cluster: LocalCluster, release: Release, *, has_services: boo
 def find_missing(before: Inventory, after: Inventory) -> list[str]:
     """Describe what was lost or has changed. Additions are fine."""
     empty = [f"the release stored no {kind}" for kind, items in before.items() if not items]
-    kept = {kind: {name: after[kind][name] for name in items.keys() & after[kind]} for kind, items in before.items()}
+    kept = {
+        kind: {name: _without_additions(items[name], after[kind][name]) for name in items.keys() & after[kind]}
+        for kind, items in before.items()
+    }
     return empty + [problem for kind in before for problem in compare(kind, before[kind], kept[kind])]
+
+
+def _without_additions(before: object, after: object) -> object:
+    """Return ``after`` without the JSON fields that ``before`` lacks."""
+    if isinstance(before, dict) and isinstance(after, dict):
+        return {key: after[key] for key in before.keys() & after}
+    if isinstance(before, list) and isinstance(after, list) and len(before) == len(after):
+        return [*map(_without_additions, before, after)]
+    return after
 
 
 def _lasting_keys(cluster: LocalCluster) -> dict[str, object]:
