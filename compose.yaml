@@ -50,6 +50,8 @@ x-agent: &agent
   cap_add: [BPF, DAC_OVERRIDE, NET_ADMIN, NET_BIND_SERVICE, NET_RAW, PERFMON, SYS_ADMIN]  # why: docs/security.md
   security_opt: [no-new-privileges, apparmor=unconfined, systempaths=unconfined]
   tmpfs: /run
+  # After a restart, Docker may try this container before its node's. The driver then starts it.
+  labels: &on-node [io.cilia.shares-node-network]
 
 x-pods: &pods /run/docker/netns:/run/docker/netns:ro,rslave
 # The machine's root cgroup, at which a node's sockets are balanced: a container's own is only the agent's.
@@ -179,6 +181,7 @@ services:
       image: cilia
       pull_policy: never
       profiles: [bgp]
+      labels: *on-node
       command: cilia bgp speaker
       user: root
       cap_add: [NET_BIND_SERVICE, NET_RAW]

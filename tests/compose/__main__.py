@@ -278,6 +278,7 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     roll_out,
     restart_each,
     application.check_application,
+    application.start_agent_too_early,
     application.restart_docker,
     application.remove_application,
     lose_nodes,

@@ -121,6 +121,14 @@ def stop_agent_and_driver(cluster):
     check_application(cluster)
 
 
+def start_agent_too_early(cluster):
+    """the driver starts an agent that Docker tried before its node"""
+    cluster.compose("stop", "agent3", "node3")
+    assert cluster.engine.attempt("docker", "start", "cilia-agent3-1").returncode
+    shell(cluster, "docker start cilia-node3-1 && docker restart cilia-driver-1")
+    block_until(lambda: cluster.compose("ps", "--quiet", "agent3").strip())
+
+
 def restart_docker(cluster):
     """after a restart of Docker, the containers that have a restart policy return"""
     shell(cluster, "pid=$(cat /run/docker.pid); kill $pid; while kill -0 $pid; do sleep 1; done")

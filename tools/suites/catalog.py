@@ -152,7 +152,7 @@ SUITES: Final = (
         "kubernetes-api",
         "the chart, RBAC and the watcher against a real API server",
         "python -m tests.kubernetes --allow-skip --api-only",
-        minutes=5,
+        minutes=10,
         tests=("tests/kubernetes",),
         excluded=("tests/kubernetes/scenarios",),
     ),

@@ -1,7 +1,8 @@
-"""Starts the containers that Docker failed to restart because the driver was not ready.
+"""Starts the containers that Docker failed to restart because the driver or a node was not ready.
 
 Docker restores containers before its API responds, which the driver needs. It tries only once,
-whatever the container's restart policy says.
+whatever the container's restart policy says. It may also try an agent before the container whose
+network the agent shares.
 """
 
 import asyncio
@@ -15,6 +16,8 @@ from cilia.errors import Failure
 
 WINDOW_SECONDS: Final = 300.0
 PAUSE_SECONDS: Final = 5.0
+ON_NODE_LABEL: Final = "io.cilia.shares-node-network"
+"""Label of the agents and BGP speakers in compose.yaml."""
 
 
 async def restart_stranded(driver: str) -> None:
@@ -33,14 +36,16 @@ async def _start_all(driver: str) -> int:
     networks = {each.name for each in await read_networks(driver)}
     count = 0
     for each in await read_containers(status=["exited"]):
-        if networks.isdisjoint(each.networks):
+        is_on_node = ON_NODE_LABEL in (each.labels or ())
+        if networks.isdisjoint(each.networks) and not is_on_node:
             continue
         container = await find_container(each.id)
         signs = (f'plugin "{driver}"', f"{driver}.sock", "is unavailable")
-        was_stranded = any(sign in container.state.error for sign in signs)
+        error = container.state.error
+        was_stranded = bool(error) if is_on_node else any(sign in error for sign in signs)
         if was_stranded and container.host_config.restart_policy.name not in ("", "no"):
             count += 1
             async with call_engine(f"/containers/{each.id}/start", "POST") as (status, _):
                 if status == "204":
-                    note(f"started container {each.name!r}, which Docker could not start without the driver")
+                    note(f"started container {each.name!r}, which Docker had tried to start too early")
     return count
