@@ -24,6 +24,10 @@
 #include "lib/pipeline/policy.h"
 #include "lib/pipeline/service.h"
 #include "lib/pipeline/stage.h"
+#include "maps/dns_cache.h"
+#include "maps/dns_event.h"
+#include "maps/dns_pattern.h"
+#include "maps/dns_proxy.h"
 #include "maps/socket.h"
 
 char _license[] SEC("license") = "Dual BSD/GPL";

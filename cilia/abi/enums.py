@@ -3,6 +3,13 @@
 from enum import IntEnum
 
 
+class AutomatonLimit(IntEnum):
+    """``enum automaton_limit``."""
+
+    PAGE_STATES = 11
+    SYMBOLS = 40
+
+
 class BackendFlag(IntEnum):
     """``enum backend_flag``."""
 
@@ -56,6 +63,39 @@ class DeviceRole(IntEnum):
     IGNORED = 1
     UPLINK = 2
     BRIDGE = 3
+
+
+class DnsLimit(IntEnum):
+    """``enum dns_limit``."""
+
+    ALIASES = 16
+    RECORDS = 128
+    BYTES = 2048
+
+
+class DnsOutcome(IntEnum):
+    """``enum dns_outcome``."""
+
+    QUERY = 0
+    AUDITED = 1
+    DENIED = 2
+    ANSWER = 3
+    MALFORMED = 4
+    UNSOLICITED = 5
+    TOO_LONG = 6
+    NO_ROOM = 7
+    NO_PROXY = 8
+    LOST_EVENT = 9
+    LIMITED_EVENT = 10
+    KINDS = 16
+
+
+class DnsWays(IntEnum):
+    """``enum dns_ways``."""
+
+    NAME = 14
+    ADDRESS = 24
+    QUERY = 56
 
 
 class DropReason(IntEnum):
@@ -250,6 +290,14 @@ class IpcacheFlag(IntEnum):
     BARRED = 2
     FOREIGN = 4
     UNPLACED = 8
+
+
+class NameRule(IntEnum):
+    """``enum name_rule``."""
+
+    PROTOCOL_DNS_UDP = 43
+    PROTOCOL_DNS_TCP = 44
+    PEER_BY_NAME = 253
 
 
 class NextHopKind(IntEnum):

@@ -23,6 +23,13 @@ class AffinityKeyOffset(IntEnum):
     PROTOCOL = 22
 
 
+class AutomatonKeyOffset(IntEnum):
+    """Members of ``struct automaton_key``."""
+
+    AUTOMATON = 0
+    PART = 8
+
+
 class BackendOffset(IntEnum):
     """Members of ``struct backend``."""
 
@@ -118,6 +125,80 @@ class DeviceOffset(IntEnum):
     IPV6 = 16
     ROLE = 32
     IS_L3 = 33
+
+
+class DnsAddressOffset(IntEnum):
+    """Members of ``struct dns_address``."""
+
+    LEARNT_NS = 0
+    NAME = 8
+    ADDRESS = 16
+    EXPIRES = 32
+
+
+class DnsCacheOffset(IntEnum):
+    """Members of ``struct dns_cache``."""
+
+    NAME_SETS = 0
+    ADDRESS_SETS = 2
+
+
+class DnsEventOffset(IntEnum):
+    """Members of ``struct dns_event``."""
+
+    EVENT = 0
+    LATENCY_US = 96
+    BYTES = 100
+    OUTCOME = 102
+    HAS_RULE = 103
+    MESSAGE = 104
+
+
+class DnsNameOffset(IntEnum):
+    """Members of ``struct dns_name``."""
+
+    USED_NS = 0
+    ID = 8
+    EXPIRES = 16
+    ADDRESSES = 20
+    LENGTH = 22
+    HAS_FLOWS = 23
+    TEXT = 24
+
+
+class DnsProxyOffset(IntEnum):
+    """Members of ``struct dns_proxy``."""
+
+    IFINDEX = 0
+    MAC = 4
+
+
+class DnsRequestOffset(IntEnum):
+    """Members of ``struct dns_request``."""
+
+    CLIENT = 16
+    SERVER = 32
+    TIME_NS = 48
+    LATENCY_US = 56
+    CLIENT_PORT = 60
+    SERVER_PORT = 62
+    IS_ANSWER = 64
+    IS_CONTINUED = 65
+
+
+class DnsSetKeyOffset(IntEnum):
+    """Members of ``struct dns_set_key``."""
+
+    IFINDEX = 0
+    SET = 4
+    IS_TRUSTED = 6
+
+
+class DnsStateOffset(IntEnum):
+    """Members of ``struct dns_state``."""
+
+    NEXT = 0
+    PATTERN = 80
 
 
 class EndpointOffset(IntEnum):

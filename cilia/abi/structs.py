@@ -74,6 +74,35 @@ class AffinityKey(NamedTuple):
 AFFINITY_KEY: Final = Codec("struct affinity_key", 24, AffinityKey.pack, AffinityKey.unpack)
 
 
+AUTOMATON_KEY_FORMAT = Struct("=QI4x")
+
+
+class AutomatonKey(NamedTuple):
+    """``struct automaton_key``, 16 bytes."""
+
+    automaton: int  # __u64
+    part: int  # __u32
+
+    def pack(self) -> bytes:
+        return AUTOMATON_KEY_FORMAT.pack(self.automaton, self.part)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(AUTOMATON_KEY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, AUTOMATON_KEY_FORMAT.iter_unpack(data))
+
+
+AUTOMATON_KEY: Final = Codec("struct automaton_key", 16, AutomatonKey.pack, AutomatonKey.unpack)
+
+
 BACKEND_FORMAT = Struct("=I16sHB1x")
 
 
@@ -735,97 +764,72 @@ class Device(NamedTuple):
 DEVICE: Final = Codec("struct device", 36, Device.pack, Device.unpack)
 
 
-ENDPOINT_FORMAT = Struct("=IIHH6sB1x")
+DNS_ADDRESS_FORMAT = Struct("=QQ16sII")
 
 
-class Endpoint(NamedTuple):
-    """``struct endpoint``, 20 bytes."""
+class DnsAddress(NamedTuple):
+    """``struct dns_address``, 40 bytes."""
 
-    ifindex: int  # __u32
-    identity: int  # __u32
-    id: int  # __u16
-    policy_slot: int  # __u16
-    mac: bytes  # __u8[6]
-    flags: int  # __u8
+    learnt_ns: int  # __u64
+    name: int  # __u64
+    address: bytes  # struct address
+    expires: int  # __u32
+    ttl: int  # __u32 : 31
+    is_rotating: int  # __u32 : 1
 
     def pack(self) -> bytes:
-        return ENDPOINT_FORMAT.pack(
-            self.ifindex, self.identity, self.id, self.policy_slot, exact(self.mac, 6), self.flags
+        return DNS_ADDRESS_FORMAT.pack(
+            self.learnt_ns,
+            self.name,
+            exact(self.address, 16),
+            self.expires,
+            fit(self.ttl, 31) | fit(self.is_rotating, 1) << 31,
         )
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], v[4], v[5]])
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], v[4] & 0x7FFFFFFF, v[4] >> 31 & 0x1])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(ENDPOINT_FORMAT.unpack(data))
+        return cls.of(DNS_ADDRESS_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, ENDPOINT_FORMAT.iter_unpack(data))
+        return map(cls.of, DNS_ADDRESS_FORMAT.iter_unpack(data))
 
 
-ENDPOINT: Final = Codec("struct endpoint", 20, Endpoint.pack, Endpoint.unpack)
+DNS_ADDRESS: Final = Codec("struct dns_address", 40, DnsAddress.pack, DnsAddress.unpack)
 
 
-ENDPOINT_KEY_FORMAT = Struct("=16s")
+DNS_CACHE_FORMAT = Struct("=HH")
 
 
-class EndpointKey(NamedTuple):
-    """``struct endpoint_key``, 16 bytes."""
+class DnsCache(NamedTuple):
+    """``struct dns_cache``, 4 bytes."""
 
-    address: bytes  # struct address
+    name_sets: int  # __u16
+    address_sets: int  # __u16
 
     def pack(self) -> bytes:
-        return ENDPOINT_KEY_FORMAT.pack(exact(self.address, 16))
+        return DNS_CACHE_FORMAT.pack(self.name_sets, self.address_sets)
 
     @classmethod
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
-        return tuple.__new__(cls, [v[0]])
+        return tuple.__new__(cls, [v[0], v[1]])
 
     @classmethod
     def unpack(cls, data: Buffer) -> Self:
-        return cls.of(ENDPOINT_KEY_FORMAT.unpack(data))
+        return cls.of(DNS_CACHE_FORMAT.unpack(data))
 
     @classmethod
     def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, ENDPOINT_KEY_FORMAT.iter_unpack(data))
+        return map(cls.of, DNS_CACHE_FORMAT.iter_unpack(data))
 
 
-ENDPOINT_KEY: Final = Codec("struct endpoint_key", 16, EndpointKey.pack, EndpointKey.unpack)
-
-
-ENTRY_NODE_FORMAT = Struct("=16s16sI")
-
-
-class EntryNode(NamedTuple):
-    """``struct entry_node``, 36 bytes."""
-
-    ipv4: bytes  # struct address
-    ipv6: bytes  # struct address
-    total: int  # __u32
-
-    def pack(self) -> bytes:
-        return ENTRY_NODE_FORMAT.pack(exact(self.ipv4, 16), exact(self.ipv6, 16), self.total)
-
-    @classmethod
-    def of(cls, v: tuple[Any, ...]) -> Self:
-        """Build from the values of the flat format."""
-        return tuple.__new__(cls, [v[0], v[1], v[2]])
-
-    @classmethod
-    def unpack(cls, data: Buffer) -> Self:
-        return cls.of(ENTRY_NODE_FORMAT.unpack(data))
-
-    @classmethod
-    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
-        return map(cls.of, ENTRY_NODE_FORMAT.iter_unpack(data))
-
-
-ENTRY_NODE: Final = Codec("struct entry_node", 36, EntryNode.pack, EntryNode.unpack)
+DNS_CACHE: Final = Codec("struct dns_cache", 4, DnsCache.pack, DnsCache.unpack)
 
 
 EVENT_FORMAT = Struct("=QBBBBBBBBIIIIHHHHI16s16sBBH16s")
@@ -924,6 +928,454 @@ class Event(NamedTuple):
 
 
 EVENT: Final = Codec("struct event", 96, Event.pack, Event.unpack)
+
+
+DNS_EVENT_FORMAT = Struct("=QBBBBBBBBIIIIHHHHI16s16sBBH16sIHBB528s")
+
+
+class DnsEvent(NamedTuple):
+    """``struct dns_event``, 632 bytes."""
+
+    event: Event  # struct event
+    latency_us: int  # __u32
+    bytes_: int  # __u16
+    outcome: int  # __u8
+    has_rule: int  # __u8
+    message: bytes  # __u8[528]
+
+    def pack(self) -> bytes:
+        return DNS_EVENT_FORMAT.pack(
+            self.event.time_ns,
+            self.event.kind,
+            self.event.reason,
+            self.event.direction,
+            self.event.audited,
+            self.event.family,
+            self.event.protocol,
+            self.event.tcp_flags,
+            self.event.hook,
+            self.event.length,
+            self.event.ifindex,
+            self.event.identity[0],
+            self.event.identity[1],
+            self.event.endpoint[0],
+            self.event.endpoint[1],
+            htons(self.event.port[0]),
+            htons(self.event.port[1]),
+            self.event.cookie,
+            exact(self.event.source, 16),
+            exact(self.event.destination, 16),
+            self.event.is_reply,
+            self.event.icmp_error,
+            htons(self.event.frontend_port),
+            exact(self.event.frontend, 16),
+            self.latency_us,
+            self.bytes_,
+            self.outcome,
+            self.has_rule,
+            exact(self.message, 528),
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(
+            cls,
+            [
+                tuple.__new__(
+                    Event,
+                    [
+                        v[0],
+                        v[1],
+                        v[2],
+                        v[3],
+                        v[4],
+                        v[5],
+                        v[6],
+                        v[7],
+                        v[8],
+                        v[9],
+                        v[10],
+                        (v[11], v[12]),
+                        (v[13], v[14]),
+                        (ntohs(v[15]), ntohs(v[16])),
+                        v[17],
+                        v[18],
+                        v[19],
+                        v[20],
+                        v[21],
+                        ntohs(v[22]),
+                        v[23],
+                    ],
+                ),
+                v[24],
+                v[25],
+                v[26],
+                v[27],
+                v[28],
+            ],
+        )
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(DNS_EVENT_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, DNS_EVENT_FORMAT.iter_unpack(data))
+
+
+DNS_EVENT: Final = Codec("struct dns_event", 632, DnsEvent.pack, DnsEvent.unpack)
+
+
+DNS_NAME_FORMAT = Struct("=QQIHBB256s")
+
+
+class DnsName(NamedTuple):
+    """``struct dns_name``, 280 bytes."""
+
+    used_ns: int  # __u64
+    id: int  # __u64
+    expires: int  # __u32
+    addresses: int  # __u16
+    length: int  # __u8
+    has_flows: int  # __u8
+    text: bytes  # struct dns_text
+
+    def pack(self) -> bytes:
+        return DNS_NAME_FORMAT.pack(
+            self.used_ns, self.id, self.expires, self.addresses, self.length, self.has_flows, exact(self.text, 256)
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], v[4], v[5], v[6]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(DNS_NAME_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, DNS_NAME_FORMAT.iter_unpack(data))
+
+
+DNS_NAME: Final = Codec("struct dns_name", 280, DnsName.pack, DnsName.unpack)
+
+
+DNS_PROXY_FORMAT = Struct("=I6s2x")
+
+
+class DnsProxy(NamedTuple):
+    """``struct dns_proxy``, 12 bytes."""
+
+    ifindex: int  # __u32
+    mac: bytes  # __u8[6]
+
+    def pack(self) -> bytes:
+        return DNS_PROXY_FORMAT.pack(self.ifindex, exact(self.mac, 6))
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(DNS_PROXY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, DNS_PROXY_FORMAT.iter_unpack(data))
+
+
+DNS_PROXY: Final = Codec("struct dns_proxy", 12, DnsProxy.pack, DnsProxy.unpack)
+
+
+DNS_REQUEST_FORMAT = Struct("=16x16s16sQIHHBB6x")
+
+
+class DnsRequest(NamedTuple):
+    """``struct dns_request``, 72 bytes."""
+
+    client: bytes  # struct address
+    server: bytes  # struct address
+    time_ns: int  # __u64
+    latency_us: int  # __u32
+    client_port: int  # __be16
+    server_port: int  # __be16
+    is_answer: int  # __u8
+    is_continued: int  # __u8
+
+    def pack(self) -> bytes:
+        return DNS_REQUEST_FORMAT.pack(
+            exact(self.client, 16),
+            exact(self.server, 16),
+            self.time_ns,
+            self.latency_us,
+            htons(self.client_port),
+            htons(self.server_port),
+            self.is_answer,
+            self.is_continued,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], ntohs(v[4]), ntohs(v[5]), v[6], v[7]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(DNS_REQUEST_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, DNS_REQUEST_FORMAT.iter_unpack(data))
+
+
+DNS_REQUEST: Final = Codec("struct dns_request", 72, DnsRequest.pack, DnsRequest.unpack)
+
+
+DNS_SET_KEY_FORMAT = Struct("=IHB1x")
+
+
+class DnsSetKey(NamedTuple):
+    """``struct dns_set_key``, 8 bytes."""
+
+    ifindex: int  # __u32
+    set: int  # __u16
+    is_trusted: int  # __u8
+
+    def pack(self) -> bytes:
+        return DNS_SET_KEY_FORMAT.pack(self.ifindex, self.set, self.is_trusted)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(DNS_SET_KEY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, DNS_SET_KEY_FORMAT.iter_unpack(data))
+
+
+DNS_SET_KEY: Final = Codec("struct dns_set_key", 8, DnsSetKey.pack, DnsSetKey.unpack)
+
+
+DNS_STATE_FORMAT = Struct("=HHHHHHHHHHHHHHHHHHHHHHHHHHHHHHHHHHHHHHHHI")
+
+
+class DnsState(NamedTuple):
+    """``struct dns_state``, 84 bytes."""
+
+    next: tuple[int, ...]  # __u16[40]
+    pattern: int  # __u32
+
+    def pack(self) -> bytes:
+        return DNS_STATE_FORMAT.pack(
+            self.next[0],
+            self.next[1],
+            self.next[2],
+            self.next[3],
+            self.next[4],
+            self.next[5],
+            self.next[6],
+            self.next[7],
+            self.next[8],
+            self.next[9],
+            self.next[10],
+            self.next[11],
+            self.next[12],
+            self.next[13],
+            self.next[14],
+            self.next[15],
+            self.next[16],
+            self.next[17],
+            self.next[18],
+            self.next[19],
+            self.next[20],
+            self.next[21],
+            self.next[22],
+            self.next[23],
+            self.next[24],
+            self.next[25],
+            self.next[26],
+            self.next[27],
+            self.next[28],
+            self.next[29],
+            self.next[30],
+            self.next[31],
+            self.next[32],
+            self.next[33],
+            self.next[34],
+            self.next[35],
+            self.next[36],
+            self.next[37],
+            self.next[38],
+            self.next[39],
+            self.pattern,
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(
+            cls,
+            [
+                (
+                    v[0],
+                    v[1],
+                    v[2],
+                    v[3],
+                    v[4],
+                    v[5],
+                    v[6],
+                    v[7],
+                    v[8],
+                    v[9],
+                    v[10],
+                    v[11],
+                    v[12],
+                    v[13],
+                    v[14],
+                    v[15],
+                    v[16],
+                    v[17],
+                    v[18],
+                    v[19],
+                    v[20],
+                    v[21],
+                    v[22],
+                    v[23],
+                    v[24],
+                    v[25],
+                    v[26],
+                    v[27],
+                    v[28],
+                    v[29],
+                    v[30],
+                    v[31],
+                    v[32],
+                    v[33],
+                    v[34],
+                    v[35],
+                    v[36],
+                    v[37],
+                    v[38],
+                    v[39],
+                ),
+                v[40],
+            ],
+        )
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(DNS_STATE_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, DNS_STATE_FORMAT.iter_unpack(data))
+
+
+DNS_STATE: Final = Codec("struct dns_state", 84, DnsState.pack, DnsState.unpack)
+
+
+ENDPOINT_FORMAT = Struct("=IIHH6sB1x")
+
+
+class Endpoint(NamedTuple):
+    """``struct endpoint``, 20 bytes."""
+
+    ifindex: int  # __u32
+    identity: int  # __u32
+    id: int  # __u16
+    policy_slot: int  # __u16
+    mac: bytes  # __u8[6]
+    flags: int  # __u8
+
+    def pack(self) -> bytes:
+        return ENDPOINT_FORMAT.pack(
+            self.ifindex, self.identity, self.id, self.policy_slot, exact(self.mac, 6), self.flags
+        )
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2], v[3], v[4], v[5]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(ENDPOINT_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, ENDPOINT_FORMAT.iter_unpack(data))
+
+
+ENDPOINT: Final = Codec("struct endpoint", 20, Endpoint.pack, Endpoint.unpack)
+
+
+ENDPOINT_KEY_FORMAT = Struct("=16s")
+
+
+class EndpointKey(NamedTuple):
+    """``struct endpoint_key``, 16 bytes."""
+
+    address: bytes  # struct address
+
+    def pack(self) -> bytes:
+        return ENDPOINT_KEY_FORMAT.pack(exact(self.address, 16))
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(ENDPOINT_KEY_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, ENDPOINT_KEY_FORMAT.iter_unpack(data))
+
+
+ENDPOINT_KEY: Final = Codec("struct endpoint_key", 16, EndpointKey.pack, EndpointKey.unpack)
+
+
+ENTRY_NODE_FORMAT = Struct("=16s16sI")
+
+
+class EntryNode(NamedTuple):
+    """``struct entry_node``, 36 bytes."""
+
+    ipv4: bytes  # struct address
+    ipv6: bytes  # struct address
+    total: int  # __u32
+
+    def pack(self) -> bytes:
+        return ENTRY_NODE_FORMAT.pack(exact(self.ipv4, 16), exact(self.ipv6, 16), self.total)
+
+    @classmethod
+    def of(cls, v: tuple[Any, ...]) -> Self:
+        """Build from the values of the flat format."""
+        return tuple.__new__(cls, [v[0], v[1], v[2]])
+
+    @classmethod
+    def unpack(cls, data: Buffer) -> Self:
+        return cls.of(ENTRY_NODE_FORMAT.unpack(data))
+
+    @classmethod
+    def unpack_each(cls, data: Buffer) -> Iterator[Self]:
+        return map(cls.of, ENTRY_NODE_FORMAT.iter_unpack(data))
+
+
+ENTRY_NODE: Final = Codec("struct entry_node", 36, EntryNode.pack, EntryNode.unpack)
 
 
 EVENT_BUDGET_FORMAT = Struct("=II")

@@ -210,6 +210,12 @@ has no catch-all entry of its own in that direction.
 """
 
 
+BY_NAME: Final = Identity(253)
+"""Pseudo-identity of the egress entries of ``toFQDNs``; see ``PolicyEntry.names``."""
+DNS_PROTOCOLS: Final = {17: 43, 6: 44}
+"""Pseudo-protocols of the entries of DNS rules, for UDP and TCP; see ``PolicyEntry.names``."""
+
+
 REMOTE_POD: Final = 1
 """``precedence`` of a set member that is an identity of a remote cluster's pods."""
 UNKNOWN_PODS: Final = 2
@@ -235,6 +241,15 @@ class PolicyKey(Row, frozen=True, cache_hash=True):
     port_bits: int
     """Number of leading port bits that must match: 0 (any port) to 16 (exactly this port)."""
 
+    @property
+    def is_about_names(self) -> bool:
+        """Whether the entry belongs to ``toFQDNs`` or to a DNS rule."""
+        return self.identity == BY_NAME or self.protocol in DNS_PROTOCOLS.values()
+
+
+NamePatterns = tuple[tuple[str, int], ...]
+"""Sorted, distinct name patterns (:mod:`cilia.dns.patterns`), each with its policy's cookie."""
+
 
 class PolicyEntry(Row, frozen=True):
     """The verdict on the packets of a :class:`PolicyKey`. Writer: policy."""
@@ -255,6 +270,16 @@ class PolicyEntry(Row, frozen=True):
     A member uses the entries that have the set's number as their identity. This entry then gives no
     verdict, and is the peer's only entry in its direction. Pods of remote clusters have only such
     membership entries, marked with REMOTE_POD or UNKNOWN_PODS.
+    """
+    names: NamePatterns = ()
+    """Names that an egress entry allows. No packet has the key of such an entry, so an agent that
+    ignores this field allows nothing more. Deny entries win over both kinds:
+
+    - Under the identity BY_NAME, it allows flows to external addresses that the pod has learnt for
+      these names. Every entry that matches the protocol and port counts, not only the longest.
+    - Under one of DNS_PROTOCOLS and a single port, it allows flows to the peer, and queries for
+      these names. The peer's entry and that for any peer both count. The pod learns from the
+      answers. If an ordinary entry allows the flow too, all names may be asked.
     """
 
 

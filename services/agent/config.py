@@ -284,6 +284,50 @@ class BalancerConfig(Struct, frozen=True, kw_only=True):
             _check_address("balancer.entry_networks", cidr, IPv4Network)
 
 
+class DnsDenial(StrEnum):
+    """Response to a DNS query that policy denies."""
+
+    NXDOMAIN = "nxdomain"
+    """The name does not exist. All resolvers then try the rest of their search list."""
+    REFUSED = "refused"
+    """The query is refused, as in Cilium. musl then gives up its search list."""
+
+
+class DnsConfig(Struct, frozen=True, kw_only=True):
+    """DNS rules, ``toFQDNs``, and the names in flows."""
+
+    denial: DnsDenial = DnsDenial.NXDOMAIN
+    """Response to a query that policy denies."""
+    grace_seconds: int = 60
+    """Time after the end of its TTL during which an address still allows new connections, up to
+    604,800.
+    """
+    pod_names: int = 896
+    """Number of names that are kept for one pod under DNS rules, 14 to 229,376. Some are evicted
+    from about half of this number on. A change applies to new pods.
+    """
+    pod_addresses: int = 3072
+    """Number of addresses that are kept for one pod under DNS rules, 24 to 786,432. Some are evicted
+    from about half of this number on. A change applies to new pods.
+    """
+    pods: int = 256
+    """Number of pods that can use their whole quota at the same time, 1 to 4,096. It sizes the maps,
+    whose memory is allocated on demand.
+    """
+    visibility: bool = True
+    """Report lookups on UDP port 53, and the names of destinations, also without a DNS rule."""
+
+    def __post_init__(self) -> None:
+        for name, low, high in (
+            ("grace_seconds", 0, 604_800),
+            ("pod_names", 14, 229_376),
+            ("pod_addresses", 24, 786_432),
+            ("pods", 1, 4096),
+        ):
+            if not low <= getattr(self, name) <= high:
+                _refuse(f"dns.{name}", getattr(self, name), f"must be {low} to {high}")
+
+
 class CniConfig(Struct, frozen=True, kw_only=True):
     """Installation of the CNI plugin, which container runtimes call to connect containers."""
 
@@ -477,6 +521,7 @@ class Config(Struct, frozen=True, kw_only=True):
     nats: BusConfig = BusConfig()
     balancer: BalancerConfig = BalancerConfig()
     cni: CniConfig = CniConfig()
+    dns: DnsConfig = DnsConfig()
     kubernetes: KubernetesConfig = KubernetesConfig()
     health: HealthConfig = HealthConfig()
     flow_metrics: FlowMetricsConfig = FlowMetricsConfig()

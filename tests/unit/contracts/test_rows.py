@@ -64,7 +64,7 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
     Pool: ("cidr", "block_prefix", "reserved", "excluded"),
     Finding: ("text", "since_ns"),
     PolicyKey: ("egress", "identity", "protocol", "port", "port_bits"),
-    PolicyEntry: ("deny", "precedence", "cookie", "audit", "peer_set"),
+    PolicyEntry: ("deny", "precedence", "cookie", "audit", "peer_set", "names"),
     PolicyObject: (
         "kind",
         "namespace",

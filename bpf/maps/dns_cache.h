@@ -1,0 +1,111 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* DNS caches: the names that each pod has looked up, their addresses, and its open queries.
+ *
+ * A pod has two caches. Answers under a DNS rule go to the trusted one, which policy reads. Other
+ * answers go to a smaller one, which only names flows.
+ *
+ * The caches are set-associative. A hash selects one of the pod's sets, and a new record replaces
+ * another of that set. That bounds a pod's memory without a collector, and no pod can evict the
+ * records of another. A set is allocated on first use. A pod is known by the ifindex of its veth's
+ * host end, which the kernel does not reuse.
+ *
+ * Writers: the programs. The agent deletes the sets of deleted pods. Lifetime: pinned; outlives the
+ * agent. Times are CLOCK_MONOTONIC. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <bpf/bpf_helpers.h>
+
+#include "maps/address.h"
+
+/* Records per set. Each kind of set fills an allocation of the kernel. */
+enum dns_ways {
+	DNS_WAYS_NAME = 14,
+	DNS_WAYS_ADDRESS = 24,
+	DNS_WAYS_QUERY = 56,
+};
+
+struct dns_set_key {
+	__u32 ifindex;
+	__u16 set;       /* 0 in cilia_dns_caches */
+	__u8 is_trusted; /* 0 in cilia_dns_queries */
+	__u8 pad;
+};
+
+/* Size of a cache. It is fixed at the first answer, so that a new setting loses no record. */
+struct dns_cache {
+	__u16 name_sets;
+	__u16 address_sets;
+};
+
+/* A name in lower case without the final dot, padded with zeros. A byte that is not a letter, a
+ * digit, '-' or '_' is stored as '?'. */
+struct dns_text {
+	__u8 byte[256];
+};
+
+struct dns_name {
+	__u64 used_ns; /* latest answer or new flow; a writer claims the record by swapping it */
+	/* Bits 0 to 7 are the record's position, 8 to 23 its set, and the others random. 0: the
+	 * record is unused, or being written. */
+	__u64 id;
+	__u32 expires;   /* second in which its last address expires */
+	__u16 addresses; /* addresses learnt so far; stops at ROTATING_ADDRESSES */
+	__u8 length;
+	__u8 has_flows; /* policy has allowed a flow by this name */
+	struct dns_text text;
+};
+
+struct dns_address {
+	__u64 learnt_ns; /* latest answer; a writer claims the record by swapping it */
+	__u64 name;      /* `id` of the question's name; 0: unused, or being written */
+	struct address address;
+	__u32 expires;         /* second from which it allows no new flow: TTL plus grace */
+	__u32 ttl : 31;        /* of the latest answer, in seconds */
+	__u32 is_rotating : 1; /* its name has had many addresses, so it is evicted first */
+};
+
+struct dns_name_set {
+	__u8 byte[DNS_WAYS_NAME * sizeof(struct dns_name)];
+};
+
+struct dns_address_set {
+	__u8 byte[DNS_WAYS_ADDRESS * sizeof(struct dns_address)];
+};
+
+/* A query is one word: a hash of its flow, ID and question above, and its time in us below. */
+struct dns_query_set {
+	__u8 byte[DNS_WAYS_QUERY * sizeof(__u64)];
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 8192);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, struct dns_set_key);
+	__type(value, struct dns_cache);
+} cilia_dns_caches SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 16384);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, struct dns_set_key);
+	__type(value, struct dns_name_set);
+} cilia_dns_names SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 32768);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, struct dns_set_key);
+	__type(value, struct dns_address_set);
+} cilia_dns_addresses SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 16384);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__type(key, struct dns_set_key);
+	__type(value, struct dns_query_set);
+} cilia_dns_queries SEC(".maps");

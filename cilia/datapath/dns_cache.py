@@ -1,0 +1,97 @@
+"""Reads the pods' DNS caches (bpf/maps/dns_cache.h). A pod is known by its veth's ifindex."""
+
+import struct
+from collections.abc import Collection, Iterator
+from typing import Final, NamedTuple
+
+from cilia.abi import maps
+from cilia.abi.structs import DNS_ADDRESS, DNS_NAME, DnsAddress, DnsName, DnsSetKey
+from cilia.datapath.objects import LoadedObject
+
+_WORDS: Final = struct.Struct("=QQ")
+_PRIME: Final = 0x9E3779B97F4A7C15
+_MASK: Final = (1 << 64) - 1
+
+
+class LearntAddress(NamedTuple):
+    """An address that a pod has looked up. Times are CLOCK_MONOTONIC."""
+
+    name: str
+    address: bytes
+    """16 bytes; IPv4 is mapped."""
+    learnt_ns: int
+    expires_ns: int
+    """End of the TTL and the grace period. An expired record stays until its room is needed."""
+    ttl_seconds: int
+    is_trusted: bool
+    """The answer came under a DNS rule, so ``toFQDNs`` applies to it."""
+
+
+def address_set(address: bytes, sets: int) -> int:
+    """Return the set of an address, as address_set_of() in bpf/lib/dns/sets.h does."""
+    value = 0
+    for word in _WORDS.unpack(address):
+        value = (value ^ word) * _PRIME & _MASK
+        value ^= value >> 32
+    return (value * _PRIME >> 32 & 0xFFFF_FFFF) % sets
+
+
+class DnsCaches:
+    """The DNS caches of all pods of a node."""
+
+    def __init__(self, objects: LoadedObject) -> None:
+        self._caches = objects.map(maps.DNS_CACHES)
+        self._names = objects.map(maps.DNS_NAMES)
+        self._addresses = objects.map(maps.DNS_ADDRESSES)
+        self._maps = (self._addresses, self._names, objects.map(maps.DNS_QUERIES), self._caches)
+
+    def close(self) -> None:
+        """Close the maps."""
+        for each in self._maps:
+            each.close()
+
+    def names_of(self, ifindex: int, address: bytes) -> list[LearntAddress]:
+        """Return a pod's records of one address, also expired ones. It takes a few system calls."""
+        found: list[LearntAddress] = []
+        for is_trusted in (1, 0):
+            if cache := self._caches.lookup(DnsSetKey(ifindex, 0, is_trusted)):
+                key = DnsSetKey(ifindex, address_set(address, cache.address_sets), is_trusted)
+                found += self._read_set(key, address)
+        return found
+
+    def records(self, ifindex: int) -> Iterator[LearntAddress]:
+        """Yield all records of a pod, also expired ones."""
+        for is_trusted in (1, 0):
+            cache = self._caches.lookup(DnsSetKey(ifindex, 0, is_trusted))
+            for number in range(cache.address_sets if cache else 0):
+                yield from self._read_set(DnsSetKey(ifindex, number, is_trusted))
+
+    def pods(self) -> set[int]:
+        """Return the pods that have a cache or have sent a query."""
+        return {key.ifindex for key in self._caches.keys()}  # noqa: SIM118
+
+    def delete(self, pods: Collection[int]) -> None:
+        """Delete everything that is stored for some pods."""
+        for each in self._maps:
+            each.delete_many([key for key in each.keys() if key.ifindex in pods])  # noqa: SIM118
+
+    def _read_set(self, key: DnsSetKey, address: bytes = b"") -> Iterator[LearntAddress]:
+        records = self._addresses.lookup(key) or b""
+        for start in range(0, len(records), DNS_ADDRESS.size):
+            packed = records[start : start + DNS_ADDRESS.size]
+            if address not in packed:
+                continue
+            record = DnsAddress.unpack(packed)
+            if record.name and address in record.address and (name := self._text(key, record.name)) is not None:
+                expires_ns = record.expires * 10**9
+                yield LearntAddress(
+                    name, record.address, record.learnt_ns, expires_ns, record.ttl, bool(key.is_trusted)
+                )
+
+    def _text(self, key: DnsSetKey, name_id: int) -> str | None:
+        records = self._names.lookup(key._replace(set=name_id >> 8 & 0xFFFF))
+        if records is None:
+            return None
+        start = (name_id & 0xFF) * DNS_NAME.size
+        name = DnsName.unpack(records[start : start + DNS_NAME.size])
+        return name.text[: name.length].decode() if name.id == name_id else None

@@ -1,0 +1,1 @@
+"""DNS names, patterns and messages. No I/O."""
