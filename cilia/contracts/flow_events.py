@@ -24,6 +24,8 @@ LABEL_CHARACTERS: Final = 1500
 """Maximum total length of the labels of a flow's source or destination, so that one pod's labels
 cannot fill a message that also carries other flows.
 """
+DNS: Final = "dns"
+"""Value of ``FlowFilter.headers`` that matches DNS flows."""
 _ALWAYS_KEPT: Final = (f"k8s:{NAMESPACE}=", f"k8s:{CLUSTER}=")
 
 
@@ -70,6 +72,28 @@ class Totals(Message, frozen=True, gc=False):
     reply_bytes: int
     duration_ms: Count
     has_ended: bool
+
+
+class DnsDetails(Message, frozen=True, omit_defaults=True, gc=False):
+    """A DNS query, or an answer if its flow is a reply.
+
+    Names are in lower case, without the final dot. A character that no host name has is ``?``.
+    """
+
+    query: str
+    qtype: str
+    """Type of the question, such as ``AAAA``."""
+    rcode: int = 0
+    ips: tuple[str, ...] = ()
+    cnames: tuple[str, ...] = ()
+    rrtypes: tuple[str, ...] = ()
+    """Type of each record in the answer section."""
+    ttl: Count = 0
+    """Least TTL of the addresses and CNAMEs, in seconds."""
+    latency_ns: Count = 0
+    """Time from the query to this answer."""
+    is_partial: bool = False
+    """The answer has more records than the event had room for."""
 
 
 class Flow(Message, frozen=True, omit_defaults=True, gc=False):
@@ -132,6 +156,17 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     frontend: str = ""
     """Service address that the client used, even if no service has it any more."""
     frontend_port: int = 0
+    source_names: tuple[str, ...] = ()
+    destination_names: tuple[str, ...] = ()
+    """DNS names by which the pod at the other end has looked up this external address."""
+    names_expired_ns: Natural = 0
+    """If all names have expired, only the last one is listed, and this is the Unix time in ns at
+    which its TTL and grace period ended.
+    """
+    dns: DnsDetails | None = None
+    """The message of a *DNS flow*, whose kind is ``drop`` or ``trace``. DNS flows come in addition
+    to the flows of their packets, and only to observers that ask (:meth:`ObserveFlows.with_dns`).
+    """
 
     @property
     def family(self) -> int:
@@ -187,6 +222,8 @@ class PeerFilter(Message, frozen=True, omit_defaults=True):
     """Label selectors in the syntax of ``kubectl -l``."""
     services: tuple[str, ...] = ()
     """Services for which this end is the backend, in the same syntax as ``pods``."""
+    names: tuple[str, ...] = ()
+    """DNS names of an external address. ``*`` matches any characters, also dots."""
 
 
 ANY_PEER = PeerFilter()
@@ -219,10 +256,12 @@ class FlowFilter(Message, frozen=True, omit_defaults=True):
     """IP versions: 4 or 6."""
     headers: tuple[str, ...] = ()
     """Protocols of the packet itself, such as ``tcp``, ``icmpv4`` or ``icmpv6``. For an ICMP error,
-    this differs from the protocol of the flow.
+    this differs from the protocol of the flow. ``dns`` matches DNS queries and answers.
     """
     tcp_flags: tuple[int, ...] = ()
     """Bit masks of TCP flags. A packet matches if it has at least the flags of one mask."""
+    queries: tuple[str, ...] = ()
+    """Names that a DNS query or answer is about. ``*`` matches any characters, also dots."""
 
 
 class ObserveFlows(Message, frozen=True, omit_defaults=True):
@@ -248,6 +287,20 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
     """Interval between records of an open connection; 0 means no records."""
     age_seconds: float = 0.0
     """How long the observer has been listening. An agent that missed the start catches up."""
+
+    @property
+    def wants_dns(self) -> bool:
+        """Whether DNS flows are sent. They are if a filter asks for ``dns`` or for queries."""
+        return any(DNS in each.headers or each.queries for group in (self.filters, *self.required) for each in group)
+
+    def with_dns(self) -> "ObserveFlows":
+        """Return an announcement that also wants the DNS flows that match these filters.
+
+        This is a group of filters that matches every flow. A new field would not do, because older
+        agents must compute the same :attr:`stream`.
+        """
+        any_flow = (FlowFilter(), FlowFilter(headers=(DNS,)))
+        return self if self.wants_dns else msgspec.structs.replace(self, required=(*self.required, any_flow))
 
     @property
     def stream(self) -> str:

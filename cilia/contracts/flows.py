@@ -31,6 +31,10 @@ class FlowPeer(Message, frozen=True, omit_defaults=True):
     """Address of a peer that is not a pod."""
     cluster: str = ""
     """Remote cluster of a pod whose name is unknown. Its identity may not be exported."""
+    names: tuple[str, ...] = ()
+    """Sorted DNS names by which the source had looked up an external destination."""
+    has_more_addresses: bool = False
+    """The names have too many addresses to record. ``address`` is an example of the remaining."""
 
 
 class DistinctFlow(Message, frozen=True, omit_defaults=True):
@@ -45,6 +49,8 @@ class DistinctFlow(Message, frozen=True, omit_defaults=True):
         count: Number of verdicts: one per new flow, re-evaluated flow and denied packet.
         first_ns, last_ns: Unix time in ns.
         isolated_by: Keys of the policies that caused a default deny when the flow was last seen.
+        query: If set, this counts DNS queries for a name, and the destination is the server. Names
+            over the source's quota are counted as ``*.<parent domain>``, or as ``*``.
     """
 
     source: FlowPeer
@@ -59,6 +65,7 @@ class DistinctFlow(Message, frozen=True, omit_defaults=True):
     first_ns: int = 0
     last_ns: int = 0
     isolated_by: tuple[str, ...] = ()
+    query: str = ""
 
 
 class RecordFlows(NodeMessage, frozen=True):
@@ -73,6 +80,8 @@ class RecordFlows(NodeMessage, frozen=True):
     """Unique name of the report, so that a report that is sent again counts only once."""
     lost: int = 0
     """Number of distinct flows that the agent dropped for lack of capacity."""
+    queries: tuple[DistinctFlow, ...] = ()
+    """The flows with a ``query``. In ``flows``, an older recorder would count them as connections."""
 
 
 class RecordedPeer(Message, frozen=True, omit_defaults=True):
@@ -90,6 +99,10 @@ class RecordedPeer(Message, frozen=True, omit_defaults=True):
     """Addresses of all pods with these labels, for matching an ``ipBlock``. They are looked up when
     flows are listed, and are not recorded.
     """
+    names: tuple[str, ...] = ()
+    """Sorted DNS names by which the source had looked up an external destination."""
+    has_more_addresses: bool = False
+    """The names have too many addresses to record. ``address`` is an example of the remaining."""
 
 
 class RecordedFlow(Message, frozen=True, omit_defaults=True):
@@ -110,6 +123,7 @@ class RecordedFlow(Message, frozen=True, omit_defaults=True):
     first_ns: int = 0
     last_ns: int = 0
     isolated_by: tuple[str, ...] = ()
+    query: str = ""
 
 
 class ListFlows(Message, frozen=True, omit_defaults=True):
@@ -126,6 +140,8 @@ class ListFlows(Message, frozen=True, omit_defaults=True):
     verdict: PolicyVerdict | None = None
     since_ns: int = 0
     """List only flows seen since this Unix time in ns."""
+    with_queries: bool = False
+    """Also list the flows that count DNS queries."""
 
 
 class FlowPage(Message, frozen=True):
