@@ -51,6 +51,7 @@ class DistinctFlow(Message, frozen=True, omit_defaults=True):
         isolated_by: Keys of the policies that caused a default deny when the flow was last seen.
         query: If set, this counts DNS queries for a name, and the destination is the server. Names
             over the source's quota are counted as ``*.<parent domain>``, or as ``*``.
+        is_nxdomain: The latest answer of the server to ``query`` was that the name does not exist.
     """
 
     source: FlowPeer
@@ -66,6 +67,7 @@ class DistinctFlow(Message, frozen=True, omit_defaults=True):
     last_ns: int = 0
     isolated_by: tuple[str, ...] = ()
     query: str = ""
+    is_nxdomain: bool = False
 
 
 class RecordFlows(NodeMessage, frozen=True):
@@ -81,7 +83,7 @@ class RecordFlows(NodeMessage, frozen=True):
     lost: int = 0
     """Number of distinct flows that the agent dropped for lack of capacity."""
     queries: tuple[DistinctFlow, ...] = ()
-    """The flows with a ``query``. In ``flows``, an older recorder would count them as connections."""
+    """Flows with a ``query``. In ``flows``, an older recorder would count them as connections."""
 
 
 class RecordedPeer(Message, frozen=True, omit_defaults=True):
@@ -124,6 +126,7 @@ class RecordedFlow(Message, frozen=True, omit_defaults=True):
     last_ns: int = 0
     isolated_by: tuple[str, ...] = ()
     query: str = ""
+    is_nxdomain: bool = False
 
 
 class ListFlows(Message, frozen=True, omit_defaults=True):
