@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from cilia.contracts.ids import Identity
+from cilia.contracts.tables import BY_NAME
 from cilia.policy.engine.differences import Difference, PeersChanged
 from cilia.policy.engine.groups import Group, GroupKey
 from cilia.policy.engine.mapstate import ANY_PEER, NO_ENTRIES, Entries
@@ -40,7 +41,7 @@ class Comparison:
         old, new = old or NO_GROUP, new or NO_GROUP
         before = old.lay_out(self.present_before.get(old.classes, old.classes.present))
         now = new.lay_out(new.classes.present)
-        pairs = [(ANY_PEER, old.any_peer, new.any_peer)]
+        pairs = [(ANY_PEER, old.any_peer, new.any_peer), (BY_NAME, old.by_name, new.by_name)]
         pairs += [
             (number, before.sets.get(number, NO_ENTRIES), now.sets.get(number, NO_ENTRIES))
             for number in before.sets.keys() | now.sets.keys()

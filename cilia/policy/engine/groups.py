@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import REMOTE_POD, PolicyEntry, PolicyKey
+from cilia.contracts.tables import BY_NAME, REMOTE_POD, PolicyEntry, PolicyKey
 from cilia.policy.engine.bound_specs import BoundSpec
 from cilia.policy.engine.differences import key_of
 from cilia.policy.engine.mapstate import (
@@ -27,7 +27,8 @@ from cilia.policy.engine.mapstate import (
     limit_audited_denials,
     merge_rule_entries,
 )
-from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses
+from cilia.policy.engine.names import merge_names
+from cilia.policy.engine.peer_classes import NO_PORTS, Criteria, PeerClass, PeerClasses
 from cilia.policy.engine.peersets import Layout, PeerEntries, lay_out, split_by_direction
 from cilia.policy.engine.rules import NamedPort, Rule
 from cilia.policy.engine.selectors import ANY_POD, ContainerPort, Selection, SelectorIndex, asks_only_cluster
@@ -69,6 +70,7 @@ class Group:
 
     Attributes:
         any_peer: Entries for any peer.
+        by_name: Entries of ``toFQDNs``.
         criteria: What tells its peers apart.
         classes: Their classes, as the engine counts them.
     """
@@ -79,11 +81,13 @@ class Group:
         self._rule_entries: dict[Selection, list[RuleEntry]] = {}
         self._named: dict[Selection, list[tuple[Rule, BoundSpec]]] = {}
         self._merged: dict[PeerClass, PeerEntries] = {}
-        rule_entries = list(self._expand_all())
+        expanded = list(self._expand_all())
+        rule_entries = [each for each in expanded if not each.names]
         self._audited_beside = rule_entries if any(bound.spec.audit for bound in key.specs) else None
         if self._audited_beside is not None:
             rule_entries = list(limit_audited_denials(rule_entries))
-        self.any_peer = merge_rule_entries(rule_entries, audited=key.audited)
+        self.any_peer = merge_rule_entries(rule_entries, audited=key.audited) | merge_names(expanded)
+        self.by_name = merge_names(self._expand_fqdns())
         self.criteria = Criteria(frozenset(self._rule_entries), bool(self._named))
         self.classes = PeerClasses(self.criteria, {})
         self._of_every_pod = self._find_entries_of_every_pod()
@@ -93,7 +97,8 @@ class Group:
     def size(self) -> int:
         """Number of entries."""
         layout, sizes = self.lay_out(self.classes.present), self.classes.sizes
-        return len(self.any_peer) + layout.shared + sum(len(rows) * sizes[each] for each, rows in layout.rows.items())
+        shared = len(self.any_peer) + len(self.by_name) + layout.shared
+        return shared + sum(len(rows) * sizes[each] for each, rows in layout.rows.items())
 
     def lay_out(self, present: tuple[PeerClass, ...]) -> Layout[PeerClass]:
         """Return the entries by peer while there are peers of these classes."""
@@ -119,6 +124,12 @@ class Group:
                     yield from expand_rule(rule, bound.policy, bound.cookie, own, audit=bound.spec.audit)
                 else:
                     self._file(rule, bound, selections)
+
+    def _expand_fqdns(self) -> Iterator[RuleEntry]:
+        for bound in self.key.specs:
+            for rule in bound.spec.rules:
+                if rule.fqdns:
+                    yield from expand_rule(rule, bound.policy, bound.cookie, lookup_in(NO_PORTS))
 
     def _file(self, rule: Rule, bound: BoundSpec, selections: tuple[Selection, ...]) -> None:
         by_peer = rule.egress and rule.is_named
@@ -167,10 +178,11 @@ class Group:
         return self._merge_entries(PeerClass(of_their_cluster, frozenset()))
 
     def _merge_entries(self, peers: PeerClass) -> Entries:
-        rule_entries = list(self._rule_entries_of(peers))
+        expanded = list(self._rule_entries_of(peers))
+        rule_entries = [each for each in expanded if not each.names]
         if self._audited_beside is not None:
             rule_entries = list(limit_audited_denials(rule_entries, self._audited_beside))
-        entries = merge_rule_entries(rule_entries, self.any_peer, audited=self.key.audited)
+        entries = merge_rule_entries(rule_entries, self.any_peer, audited=self.key.audited) | merge_names(expanded)
         if peers.is_host and self.key.probes_pass:
             return {match: entry for match, entry in entries.items() if match.egress} | FROM_HOST
         return entries
@@ -187,7 +199,7 @@ class Group:
     def state(self, index: SelectorIndex) -> Iterator[tuple[PolicyKey, PolicyEntry]]:
         """Yield every key and entry."""
         layout = self.lay_out(self.classes.present)
-        for number, entries in ((ANY_PEER, self.any_peer), *layout.sets.items()):
+        for number, entries in ((ANY_PEER, self.any_peer), (BY_NAME, self.by_name), *layout.sets.items()):
             yield from ((key_of(number, match), entry) for match, entry in entries.items())
         for peers, members in self.criteria.find_members(index).items():
             for match, entry in layout.rows.get(peers, {}).items():

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from cilia.abi.enums import PolicyPrecedence
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import PolicyEntry
+from cilia.contracts.tables import DNS_PROTOCOLS, PolicyEntry
 from cilia.policy.engine.port_ranges import PORT_BITS, split_range
 from cilia.policy.engine.rules import NamedPort, PortRange, Rule
 
@@ -53,6 +53,8 @@ class RuleEntry(NamedTuple):
     precedence: int
     policy: str
     cookie: int
+    names: tuple[str, ...] = ()
+    """Patterns of ``toFQDNs`` or of a DNS rule; see cilia/policy/engine/names.py."""
 
 
 Entries = dict[Match, PolicyEntry]
@@ -73,7 +75,8 @@ def expand_rule(
     if rule.deny:
         precedence = AUDITED_DENY if audit else DENY
     for protocol, port, bits in _expand(rule, lookup):
-        yield RuleEntry(Match(rule.egress, protocol, port, bits), precedence, policy, cookie)
+        match = Match(rule.egress, DNS_PROTOCOLS[protocol] if rule.dns else protocol, port, bits)
+        yield RuleEntry(match, precedence, policy, cookie, rule.dns or rule.fqdns)
 
 
 def _expand(rule: Rule, lookup: NameLookup) -> Iterator[tuple[int, int, int]]:

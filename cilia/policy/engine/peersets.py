@@ -77,12 +77,19 @@ def _one_direction(
     if own == others:
         return
     everything = Match(egress, 0, 0, 0)
-    if not remoteness and len(own) == 1 and (not others or everything in own):
+    has_names = any(entry.names for entry in own.values())  # too large to repeat for each peer
+    if not remoteness and not has_names and len(own) == 1 and (not others or everything in own):
         yield DirectionEntries(egress, 0, b"", own, 0)
         return
-    content = msgspec.msgpack.encode(sorted(own.items(), key=lambda item: item[0]))
+    content = msgspec.msgpack.encode([(match, _hashed_fields(own[match])) for match in sorted(own)])
     digest = int.from_bytes(blake2b(content, digest_size=4).digest(), "big")
     yield DirectionEntries(egress, FIRST_PEER_SET | digest & (1 << HASH_BITS) - 1, content, own, remoteness)
+
+
+def _hashed_fields(entry: PolicyEntry) -> tuple[object, ...]:
+    """Leave empty names out, so that releases without that field compute the same ID."""
+    fields = entry.deny, entry.precedence, entry.cookie, entry.audit, entry.peer_set
+    return (*fields, entry.names) if entry.names else fields
 
 
 def _rows(parts: Iterable[DirectionEntries], moved: Mapping[bytes, int]) -> Entries:

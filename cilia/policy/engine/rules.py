@@ -156,6 +156,9 @@ class Rule:
         path: Field of the policy that it comes from, such as ``spec.ingress[0]``.
         services: Services whose backends are its peers; the engine fills those in.
         is_fallback: The engine added the rule for an unreadable CIDR group.
+        fqdns: Normalized patterns of ``toFQDNs``. The rule then has no peers.
+        dns: Normalized patterns of a DNS rule, which limits the queries to its peers and ports. Its
+            ports are single ports of UDP and TCP.
     """
 
     egress: bool
@@ -165,6 +168,8 @@ class Rule:
     path: str = ""
     services: tuple[ServiceReference, ...] = ()
     is_fallback: bool = False
+    fqdns: tuple[str, ...] = ()
+    dns: tuple[str, ...] = ()
 
     @property
     def prefixes(self) -> frozenset[Prefix]:

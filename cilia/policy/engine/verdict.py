@@ -1,13 +1,17 @@
 """Models the data plane's policy map lookup, to compute a packet's verdict (bpf/maps/policy.h)."""
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 
-from cilia.contracts.identities import Reserved, is_any_pod, is_own_node
+from msgspec import structs
+
+from cilia.contracts.identities import Reserved, is_any_pod, is_own_node, prefix_range
 from cilia.contracts.ids import Identity
-from cilia.contracts.tables import EVERY_POD, PolicyEntry, PolicyKey
-from cilia.policy.engine.mapstate import ANY_PEER, DENY
+from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, PolicyEntry, PolicyKey
+from cilia.dns.patterns import matches
+from cilia.policy.engine.mapstate import ANY_PEER, AUDITED_DEFAULT, DENY, Match, broader
+from cilia.policy.engine.port_ranges import PORT_BITS
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +24,13 @@ class Verdict:
     """It passes; also if it does so only since its denial is ``audited``."""
     key: PolicyKey | None = None
     entry: PolicyEntry | None = None
+    pattern: str | None = None
+    """The name pattern that allows it. ``entry`` then has the cookie of that pattern's policy."""
+
+    @property
+    def is_default_deny(self) -> bool:
+        """Whether no rule matches in an isolated direction, audited or not."""
+        return self.entry is None or self.entry.precedence == AUDITED_DEFAULT
 
     @property
     def audited(self) -> bool:
@@ -57,25 +68,59 @@ class StateLookup:
     ) -> None:
         self._unknown_pod_of = unknown_pod_of
         self._entries: defaultdict[tuple[bool, int], dict[tuple[int, int, int], Found]] = defaultdict(dict)
+        self._names: dict[tuple[int, int, int, int], Found] = {}
         for key, entry in state.items():
             found = self._entries[key.egress, key.identity]
-            found[key.protocol, key.port, key.port_bits] = key, entry
+            if key.is_about_names:
+                self._names[key.identity, key.protocol, key.port, key.port_bits] = key, entry
+            else:
+                found[key.protocol, key.port, key.port_bits] = key, entry
         lengths = {key.port_bits for key in state if key.protocol}
         self._masks = [(bits, ~(0xFFFF >> bits)) for bits in sorted(lengths, reverse=True)]
 
-    def decide(self, peer: Identity, *, egress: bool, protocol: int, port: int) -> Verdict:
-        """Look a packet up.
+    def decide(self, peer: Identity, *, egress: bool, protocol: int, port: int, names: Collection[str] = ()) -> Verdict:
+        """Look a packet up. A DNS rule allows the flow to its server; see :meth:`decide_query`.
 
         Args:
             peer: Identity of the other party.
             port: Destination port, or ICMP type.
+            names: Normalized names for which the subject has learnt the peer's address. They count
+                only for an external peer.
         """
         verdict = self._look_up(peer, egress, protocol, port)
+        if egress and self._names and verdict.is_default_deny:
+            return self._allow_by_name(peer, protocol, port, names) or verdict
         if egress or not is_own_node(peer):
             return verdict
         # Further labels of the own node can only add a denial (bpf/lib/policy/evaluate.h).
         of_host = self._look_up(Identity(Reserved.HOST), egress, protocol, port)
         return verdict if verdict.is_final and not of_host.is_final else of_host
+
+    def decide_query(self, server: Identity, *, protocol: int, port: int, name: str) -> Verdict:
+        """Decide whether the subject may ask a DNS server for a normalized name."""
+        verdict = self._look_up(server, True, protocol, port)
+        if not verdict.is_default_deny:
+            return verdict
+        return _match_names(self._dns_rules(server, protocol, port), (name,)) or verdict
+
+    def has_dns_rule(self, server: Identity, *, protocol: int, port: int) -> bool:
+        """Return True if the subject learns addresses from the answers to its allowed queries."""
+        return bool(self._dns_rules(server, protocol, port))
+
+    def _dns_rules(self, server: Identity, protocol: int, port: int) -> list[Found]:
+        if protocol not in DNS_PROTOCOLS:
+            return []
+        keys = ((each, DNS_PROTOCOLS[protocol], port, PORT_BITS) for each in (self._set_of(server, True), ANY_PEER))
+        return [self._names[key] for key in keys if key in self._names]
+
+    def _allow_by_name(self, peer: Identity, protocol: int, port: int, names: Collection[str]) -> Verdict | None:
+        if dns_rules := self._dns_rules(peer, protocol, port):
+            return Verdict(True, *dns_rules[0])
+        if not names or not is_external(peer):
+            return None
+        exact = Match(True, protocol, port, PORT_BITS) if protocol else Match(True, 0, 0, 0)
+        keys = ((BY_NAME, each.protocol, each.port, each.bits) for each in (exact, *broader(exact)))
+        return _match_names((self._names[key] for key in keys if key in self._names), names)
 
     def _look_up(self, peer: Identity, egress: bool, protocol: int, port: int) -> Verdict:
         own = self._longest(self._set_of(peer, egress), egress, protocol, port)
@@ -118,6 +163,21 @@ def decide(
 ) -> Verdict:
     """Look one packet up; for many, :class:`StateLookup` is prepared once."""
     return StateLookup(state).decide(peer, egress=egress, protocol=protocol, port=port)
+
+
+def is_external(identity: Identity) -> bool:
+    """Return True for the identities to which ``toFQDNs`` applies: the world and its prefixes."""
+    return identity in (Reserved.WORLD, Reserved.WORLD_IPV4, Reserved.WORLD_IPV6) or int(identity) in prefix_range()
+
+
+def _match_names(entries: Iterable[Found], names: Collection[str]) -> Verdict | None:
+    """Return the verdict of the first entry that has one of the names."""
+    for key, entry in entries:
+        cookies = {pattern: cookie for pattern, cookie in entry.names for name in names if matches(pattern, name)}
+        if cookies:
+            pattern = min(cookies, key=lambda each: ("*" in each, -len(each.replace("*", "")), each))
+            return Verdict(True, key, structs.replace(entry, cookie=cookies[pattern]), pattern)
+    return None
 
 
 def _rank(found: Found) -> tuple[int, int, int, bool]:

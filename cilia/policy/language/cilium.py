@@ -1,6 +1,8 @@
 """CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy (cilium.io/v2)."""
 
 from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from cilia.policy.engine.rules import Ports, Rule, Selector, Spec, split_names
@@ -8,6 +10,7 @@ from cilia.policy.language import layer7
 from cilia.policy.language.addresses import read_cidr_set, read_prefix, select_prefix
 from cilia.policy.language.documents import Field, Mapping, path_in_object, read_both, read_each
 from cilia.policy.language.entities import read_entities
+from cilia.policy.language.names import read_dns_rule, read_patterns
 from cilia.policy.language.ports import cilium_ports, icmp_types
 from cilia.policy.language.selectors import cilium_key, read_selector, read_subject, scope_peer, select_nodes
 from cilia.policy.language.services import read_service
@@ -15,10 +18,8 @@ from cilia.policy.language.services import read_service
 SECTIONS: Final = ("ingress", "ingressDeny", "egress", "egressDeny")
 _PEER_KINDS: Final = ("Endpoints", "CIDR", "CIDRSet", "Entities", "Groups", "Nodes", "Services", "FQDNs")
 _EGRESS_ONLY: Final = ("Services", "FQDNs")
-_UNENFORCED_PEERS: Final = {
-    "Groups": layer7.check_group,
-    "FQDNs": layer7.check_fqdn,
-}
+PortParts = list[tuple[Ports | None, tuple[str, ...]]]
+"""Ports of a rule, grouped by the patterns of their DNS rule. Plain ports have no patterns."""
 
 
 def read_specs(body: Mapping, namespace: str) -> tuple[Spec, ...]:
@@ -56,9 +57,8 @@ def read_spec(at: Field, namespace: str) -> tuple[Spec, ...]:
 
 def _rules(sections: dict[str, list[Field]], namespace: str) -> tuple[Rule, ...]:
     listed = ((item, name) for name, items in sections.items() for item in items)
-    return tuple(
-        part for rule in read_each(listed, lambda each: read_rule(*each, namespace)) for part in split_names(rule)
-    )
+    read = read_each(listed, lambda each: read_rule(*each, namespace))
+    return tuple(part for rules in read for rule in rules for part in split_names(rule))
 
 
 def _section(body: Mapping, name: str) -> list[Field]:
@@ -100,8 +100,11 @@ def _isolation(body: Mapping) -> tuple[bool, bool]:
     return ingress is None or ingress.boolean(), egress is None or egress.boolean()
 
 
-def read_rule(at: Field, section: str, namespace: str) -> Rule:
-    """Read one rule of a section, such as ``ingressDeny``."""
+def read_rule(at: Field, section: str, namespace: str) -> list[Rule]:
+    """Read one rule of a section, such as ``ingressDeny``.
+
+    Its plain ports and each of its DNS rules become separate rules with the same path.
+    """
     egress, deny = section.startswith("egress"), section.endswith("Deny")
     prefix = "to" if egress else "from"
     kinds = [kind for kind in _PEER_KINDS if egress or kind not in _EGRESS_ONLY]
@@ -115,16 +118,20 @@ def read_rule(at: Field, section: str, namespace: str) -> Rule:
         requires.refuse("is no longer supported; add the labels to the peer selectors instead")
     marked = len(at.document.unenforced)
     present = [item for kind in kinds if (item := body.get(prefix + kind)) is not None]
-    peers, ports = read_both(lambda: _peers(present, prefix, namespace), lambda: _ports(body, egress=egress, deny=deny))
+    peers, parts = read_both(lambda: _peers(present, prefix, namespace), lambda: _ports(body, egress=egress, deny=deny))
     if (authentication := body.get("authentication")) is not None:
         layer7.check_authentication(authentication)
-    if len(at.document.unenforced) > marked:
-        peers = None if deny else ()  # a rule that can't be enforced yet opens nothing
-    elif not present and ports is None:
-        peers = ()  # an empty rule isolates and says nothing else
+    rule = Rule(egress, deny, peers, None, path_in_object(at))
+    if len(at.document.unenforced) > marked:  # a rule that can't be enforced yet opens nothing
+        ports = tuple(dict.fromkeys(port for some, _ in parts for port in some or ()))
+        return [replace(rule, peers=None if deny else (), ports=ports or None)]
+    if not present and parts[0][0] is None:
+        rule = replace(rule, peers=())  # an empty rule isolates and says nothing else
     elif len(present) == 1 and (services := _section(body, "toServices")):
-        return Rule(egress, deny, (), ports, path_in_object(at), tuple(map(read_service, services)))
-    return Rule(egress, deny, peers, ports, path=path_in_object(at))
+        rule = replace(rule, services=tuple(map(read_service, services)))
+    elif len(present) == 1 and (fqdns := body.get("toFQDNs")) is not None:
+        rule = replace(rule, fqdns=read_patterns(fqdns))
+    return [replace(rule, ports=ports, dns=dns) for ports, dns in parts]
 
 
 def _peers(present: list[Field], prefix: str, namespace: str) -> tuple[Selector, ...] | None:
@@ -172,14 +179,16 @@ def _services(at: Field, _: str) -> list[Selector]:
     return []  # the engine knows whom they stand for
 
 
-def _unenforced(check: Callable[[Field], None]) -> "PeerReader":
-    def read(at: Field, _: str) -> list[Selector]:
-        for item in at.items():
-            check(item)
-        at.mark_unenforced()
-        return []
+def _fqdns(at: Field, _: str) -> list[Selector]:
+    read_patterns(at)
+    return []  # names have no identity
 
-    return read
+
+def _groups(at: Field, _: str) -> list[Selector]:
+    for item in at.items():
+        layer7.check_group(item)
+    at.mark_unenforced()
+    return []
 
 
 PeerReader = Callable[[Field, str], list[Selector] | None]
@@ -190,26 +199,30 @@ _READERS: Final[dict[str, PeerReader]] = {
     "CIDRSet": _cidr_sets,
     "Nodes": _nodes,
     "Services": _services,
-    **{kind: _unenforced(check) for kind, check in _UNENFORCED_PEERS.items()},
+    "FQDNs": _fqdns,
+    "Groups": _groups,
 }
 
 
-def _ports(body: Mapping, *, egress: bool, deny: bool) -> Ports | None:
+def _ports(body: Mapping, *, egress: bool, deny: bool) -> PortParts:
     at, icmps = body.get("toPorts"), body.get("icmps")
     if icmps is not None and icmps.items() and at is not None and at.items():
         icmps.refuse("cannot be combined with toPorts; move icmps to a separate rule")
-    found = read_each(_section(body, "toPorts"), lambda item: _port_rule(item, egress=egress, deny=deny))
+    read = partial(_port_rule, egress=egress, deny=deny, has_fqdns=bool(_section(body, "toFQDNs")))
+    found = read_each(_section(body, "toPorts"), read)
     for item in icmps.items() if icmps is not None else ():
         fields = item.mapping().only("fields").get("fields")
-        found.append(icmp_types(fields) if fields is not None else ())
-    ports = tuple(dict.fromkeys(port for some in found for port in some))
-    return ports or None
+        found.append((icmp_types(fields) if fields is not None else (), ()))
+    plain = tuple(dict.fromkeys(port for ports, dns in found if not dns for port in ports))
+    with_dns: PortParts = [(ports, dns) for ports, dns in found if dns]
+    return [(plain or None, ()), *with_dns] if plain or not with_dns else with_dns
 
 
-def _port_rule(at: Field, *, egress: bool, deny: bool) -> Ports:
+def _port_rule(at: Field, *, egress: bool, deny: bool, has_fqdns: bool) -> tuple[Ports, tuple[str, ...]]:
     body = at.mapping().only("ports", *(() if deny else layer7.FIELDS))
     ports = body.get("ports")
     numbers = cilium_ports(ports) if ports is not None else ()
-    if not deny:
-        layer7.check_port_rule(body, egress=egress)
-    return numbers
+    if deny:
+        return numbers, ()
+    layer7.check_port_rule(body, egress=egress)
+    return read_dns_rule(body, numbers, has_fqdns=has_fqdns)

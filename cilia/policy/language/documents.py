@@ -70,7 +70,7 @@ class Field(Struct, frozen=True):
         """Record a warning about the value, with its place in the text."""
         self.document.warnings.append(str(self._error(BadPolicy, reason)))
 
-    def mark_unenforced(self) -> None:
+    def mark_unenforced(self, reason: str = "not enforced yet") -> None:
         """Note that a valid value has no effect yet; whoever builds rules of it sees to it that
         nothing opens.
 
@@ -79,7 +79,7 @@ class Field(Struct, frozen=True):
         """
         if not self.document.allow_unenforced:
             advice = f"--allow-unenforced stores it, and then {describe_enforced_part(self.path)}"
-            raise self._error(NotEnforced, f"not enforced yet; {advice}")
+            raise self._error(NotEnforced, f"{reason}; {advice}")
         self.document.unenforced.append(self.path)
 
     def _error(self, kind: type[BadPolicy], reason: str) -> BadPolicy:

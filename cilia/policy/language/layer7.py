@@ -1,4 +1,4 @@
-"""Validates fields that are not enforced yet: layer 7, DNS names, groups, TLS, authentication.
+"""Validates fields that are not enforced yet: HTTP rules, groups, TLS, authentication.
 
 Mistakes that a later implementation would reject are rejected now. Each field is then marked as
 unenforced, so that none is silently ignored.
@@ -11,21 +11,7 @@ from cilia.policy.language.documents import Field, Mapping
 from cilia.policy.language.ports import port_text
 
 FIELDS: Final = ("rules", "terminatingTLS", "originatingTLS", "serverNames", "listener")
-_FQDN_NAME: Final = re.compile(r"[-_a-zA-Z0-9.]{1,255}")
-_FQDN_PATTERN: Final = re.compile(r"[-_a-zA-Z0-9.*]{1,255}")
 _MISMATCHES: Final = ("LOG", "ADD", "DELETE", "REPLACE")
-
-
-def check_fqdn(at: Field) -> None:
-    """Check an element of ``toFQDNs`` or ``rules.dns``: one name or one pattern."""
-    body = at.mapping().only("matchName", "matchPattern")
-    name, pattern = body.get("matchName"), body.get("matchPattern")
-    if (name is None) == (pattern is None):
-        at.refuse("needs exactly one of matchName and matchPattern")
-    if name is not None and not _FQDN_NAME.fullmatch(name.text()):
-        name.refuse("is not a valid DNS name")
-    if pattern is not None and not _FQDN_PATTERN.fullmatch(pattern.text()):
-        pattern.refuse("is not a valid DNS name pattern")
 
 
 def check_group(at: Field) -> None:
@@ -55,7 +41,8 @@ def check_port_rule(body: Mapping, *, egress: bool) -> None:
         if (tls := body.get(name)) is not None:
             _check_tls(tls)
     for item in present:
-        item.mark_unenforced()
+        if item.path != f"{body.at.path}.rules" or item.mapping().get("http") is not None:
+            item.mark_unenforced()
 
 
 def _check_rules(body: Mapping, rules: Field, *, egress: bool) -> None:
@@ -69,12 +56,9 @@ def _check_rules(body: Mapping, rules: Field, *, egress: bool) -> None:
     if http is not None:
         for item in http.items():
             _check_http(item)
-    if dns is not None:
-        if not egress:
-            dns.refuse("DNS rules are for egress only")
-        for item in dns.items():
-            check_fqdn(item)
-    ports = body.get("ports")
+    if dns is not None and not egress:
+        dns.refuse("DNS rules are for egress only")
+    ports = body.get("ports") if http is not None or dns is not None else None
     for item in ports.items() if ports is not None else ():
         _check_l7_port(item.mapping(), is_dns=dns is not None)
 
@@ -86,7 +70,7 @@ def _check_l7_port(port: Mapping, *, is_dns: bool) -> None:
     name = protocol.text().upper() if protocol is not None else "ANY"
     if not is_dns and name != "TCP":
         (protocol or number).refuse(f"HTTP rules apply to TCP only, not {name}")
-    if is_dns and end is not None and end.integer(0, 65_535):
+    if is_dns and end is not None and str(end.integer(0, 65_535)) not in ("0", port_text(number)):
         end.refuse("DNS rules do not support port ranges")
 
 

@@ -167,8 +167,8 @@ def _recover_cilium_spec(spec: Mapping, namespace: str, *, may_allow: bool) -> I
     for section, at in _rules_in(spec, cilium.SECTIONS):
         if section.endswith("Deny"):
             rules += split_names(_recover_deny_rule(at, section, namespace))
-        elif may_allow and frames and (rule := _attempt(cilium.read_rule, at, section, namespace)):
-            rules += split_names(rule)
+        elif may_allow and frames and (read := _attempt(cilium.read_rule, at, section, namespace)):
+            rules += (part for rule in read for part in split_names(rule))
     if frames is not None:
         yield from (replace(frame, rules=tuple(rules)) for frame in frames)
     elif "endpointSelector" in spec or "nodeSelector" not in spec:  # a policy for nodes selects no pod
@@ -186,12 +186,12 @@ def _isolated_directions(spec: Mapping) -> tuple[bool, bool]:
 
 def _recover_deny_rule(at: Field, section: str, namespace: str) -> Rule:
     """Return the rule as written, else one for all peers on its ports, else one for all traffic."""
-    if rule := _attempt(cilium.read_rule, _field(at.path, _without_nulls(at.value)), section, namespace):
-        return rule
+    if read := _attempt(cilium.read_rule, _field(at.path, _without_nulls(at.value)), section, namespace):
+        return read[0]  # only DNS rules split a rule
     fields = lenient_mapping(at.value).items()
     no_peers = {key: value for key, value in fields if key == "toPorts" or not key.startswith(("from", "to"))}
-    rule = _attempt(cilium.read_rule, _field(at.path, no_peers), section, namespace)
-    return Rule(section.startswith("egress"), True, None, rule.ports if rule else None, at.path)
+    read = _attempt(cilium.read_rule, _field(at.path, no_peers), section, namespace)
+    return Rule(section.startswith("egress"), True, None, read[0].ports if read else None, at.path)
 
 
 def _without_nulls(value: Value, depth: int = 8) -> Value:
