@@ -280,6 +280,8 @@ def _agent(layout: Layout, node: UnderlayNode, settings: Mapping[str, str]) -> t
     command += ["--socket", str(layout.agent_socket(node.name))]
     command += ["--state-directory", str(layout.node_state(node.name))]
     command += ["--pin-directory", str(layout.pins / node.name), HEALTH_FLAG, f"{node.ipv4}:{AGENT_METRICS_PORT}"]
+    if "names-enabled" in settings:  # a local cluster must not use the machine's DNS servers
+        settings = {"names-resolv-conf": "/dev/null", **settings}
     command += [part for name, value in settings.items() for part in (f"--{name}", value)]
     return tuple(command)
 

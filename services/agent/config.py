@@ -17,6 +17,8 @@ from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import BadLabel
 from cilia.contracts.labels import node as node_labels
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_name
+from cilia.contracts.services import NODE_PORTS
+from cilia.dns.resolv_conf import DNS_PORT, MAX_SERVERS, Server, parse_server
 from cilia.errors import BadConfig
 from cilia.logs import LogConfig
 from cilia.telemetry import TelemetryConfig
@@ -316,6 +318,11 @@ class DnsConfig(Struct, frozen=True, kw_only=True):
     """
     visibility: bool = True
     """Report lookups on UDP port 53, and the names of destinations, also without a DNS rule."""
+    start_process: bool = True
+    """Start ``cilia-dns`` as a detached process when the node needs it. The systemd unit, the Helm
+    chart and ``compose.yaml`` turn this off and run it separately, so that it outlives the agent's
+    cgroup.
+    """
 
     def __post_init__(self) -> None:
         for name, low, high in (
@@ -326,6 +333,48 @@ class DnsConfig(Struct, frozen=True, kw_only=True):
         ):
             if not low <= getattr(self, name) <= high:
                 _refuse(f"dns.{name}", getattr(self, name), f"must be {low} to {high}")
+
+
+class NamesConfig(Struct, frozen=True, kw_only=True):
+    """The node's resolver for the names of Services and containers (docs/services/names.md)."""
+
+    enabled: bool = False
+    """Run the resolver at the pods' gateway address, and give it to new containers. It cannot be
+    combined with ``kubernetes.enabled``.
+    """
+    domain: str = "cluster.local"
+    """Domain of the cluster, up to 63 characters. It should be equal on all nodes."""
+    upstreams: tuple[str, ...] = ()
+    """Up to three servers for all other names, such as ``192.0.2.1`` or ``[2001:db8::1]:5353``. If
+    empty, those of ``names.resolv_conf`` are used. With ``none``, other names are refused.
+    """
+    resolv_conf: str = "/etc/resolv.conf"
+    """File that lists the node's own DNS servers. Changes to it apply within a second."""
+    port: int = DNS_PORT
+    """Port on which the resolver listens. Pods always send to port 53, but policies and firewalls
+    see this port. Change it if another DNS server listens on all addresses of the node.
+    """
+
+    def __post_init__(self) -> None:
+        if not is_subdomain(self.domain) or len(self.domain) > 63:
+            _refuse(
+                "names.domain", self.domain, "must be a lowercase domain of up to 63 characters, without a final dot"
+            )
+        if self.domain == "clusterset.local":
+            _refuse("names.domain", self.domain, "is reserved for the global Services of a mesh")
+        if len(self.upstreams) > MAX_SERVERS:
+            _refuse("names.upstreams", ",".join(self.upstreams), f"must be at most {MAX_SERVERS} servers")
+        for text in () if self.upstreams == ("none",) else self.upstreams:
+            _check_address("names.upstreams", text, parse_server)
+        if not os.path.isabs(self.resolv_conf):
+            _refuse("names.resolv_conf", self.resolv_conf, "must be an absolute path")
+        if not 0 < self.port <= 65_535 or self.port in NODE_PORTS:
+            _refuse("names.port", self.port, "must be 1 to 65535, and outside the NodePort range")
+
+    @property
+    def servers(self) -> tuple[Server, ...]:
+        """The servers that ``upstreams`` lists."""
+        return tuple(parse_server(text) for text in self.upstreams if text != "none")
 
 
 class CniConfig(Struct, frozen=True, kw_only=True):
@@ -522,6 +571,7 @@ class Config(Struct, frozen=True, kw_only=True):
     balancer: BalancerConfig = BalancerConfig()
     cni: CniConfig = CniConfig()
     dns: DnsConfig = DnsConfig()
+    names: NamesConfig = NamesConfig()
     kubernetes: KubernetesConfig = KubernetesConfig()
     health: HealthConfig = HealthConfig()
     flow_metrics: FlowMetricsConfig = FlowMetricsConfig()
@@ -536,6 +586,8 @@ class Config(Struct, frozen=True, kw_only=True):
             force_setattr(self, "node", node_name(self.node))
         if self.kubernetes.enabled and self.cni.hooks:
             _refuse("cni.hooks", self.cni.hooks, "cannot be used with kubernetes.enabled, where labels come from pods")
+        if self.kubernetes.enabled and self.names.enabled:
+            _refuse("names.enabled", "true", "cannot be used with kubernetes.enabled, where CoreDNS serves the names")
         if not is_label(self.node):
             _refuse("node", self.node, f"a node name must be {LABEL_IN_WORDS}")
         _check_address("ipv4", self.ipv4, IPv4Address)
