@@ -331,7 +331,9 @@ def _read_name(wire: bytes, start: int, known: dict[int, bytes], pointers: int =
         raise MalformedMessage(f"the name at offset {start} has an invalid label or pointer")
     else:
         if target not in known:
-            known[target] = _read_name(wire, target, known, pointers + 1)[0]
+            known[target], end = _read_name(wire, target, known, pointers + 1)
+            if end > start:
+                raise MalformedMessage(f"the name at offset {start} overlaps the target of its pointer")
         name, end = wire[start:offset] + known[target], offset + 2
     if len(name) > MAX_NAME_BYTES:
         raise MalformedMessage(f"the name at offset {start} has more than {MAX_NAME_BYTES} bytes")
