@@ -1,0 +1,1 @@
+"""Netlink requests that the agent and the DNS proxy share."""

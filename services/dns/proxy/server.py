@@ -1,0 +1,117 @@
+"""Accepts the pods' connections, limits their number, and shares the processor among the pods."""
+
+import asyncio
+import logging
+import socket
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from cilia.cancellation import end
+from cilia.datapath.errors import DatapathError
+from cilia.notify import wait_readable
+from services.dns.proxy.inspector import Inspector
+from services.dns.proxy.relay import Relay
+from services.dns.proxy.session import Session
+from services.dns.proxy.sockets import Flow, connect_upstream
+
+log = logging.getLogger(__name__)
+
+MAX_POD_CONNECTIONS: Final = 256
+"""Connections from one address of a pod."""
+SHARED_CONNECTIONS: Final = 2048
+RESERVED_POD_CONNECTIONS: Final = 8
+"""Connections that an address may have even when other pods use all shared connections."""
+DRAIN_SECONDS: Final = 2.0
+"""Time that a stopping worker gives to its open connections."""
+_ACCEPT_RETRY_SECONDS: Final = 0.1
+_WARNING_SECONDS: Final = 10.0
+
+
+@dataclass(slots=True)
+class _Pod:
+    connections: int = 0
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    async def take_turn(self) -> None:
+        """Let one message of the pod pass in each round of the event loop."""
+        async with self.turn:
+            await asyncio.sleep(0)
+
+
+class ProxyServer:
+    """The proxy's connections. ``inspect`` runs the program ``inspect_dns``."""
+
+    def __init__(self, inspect: Callable[[bytes], int], denial_rcode: int) -> None:
+        self._inspect = inspect
+        self._denial_rcode = denial_rcode
+        self._pods: dict[str, _Pod] = {}
+        self._connections: set[asyncio.Task[None]] = set()
+        self._next_warning = 0.0
+
+    async def serve(self, listeners: Iterable[socket.socket]) -> None:
+        """Accept connections until cancelled, and then let the open ones finish."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                for listener in listeners:
+                    tasks.create_task(self._accept(listener))
+        finally:
+            if self._connections:
+                await asyncio.wait(self._connections, timeout=DRAIN_SECONDS)
+            await end(*self._connections)
+
+    async def _accept(self, listener: socket.socket) -> None:
+        while True:
+            await wait_readable(listener)
+            try:
+                client, source = listener.accept()
+            except (BlockingIOError, ConnectionError):
+                continue
+            except OSError as error:
+                self._warn(f"failed to accept a connection, will retry: {error}")
+                await asyncio.sleep(_ACCEPT_RETRY_SECONDS)
+                continue
+            client.setblocking(False)
+            self._admit(client, Flow(source[0], source[1], *client.getsockname()[:2]))
+
+    def _admit(self, client: socket.socket, flow: Flow) -> None:
+        pod = self._pods.setdefault(flow.client, _Pod())
+        limit = MAX_POD_CONNECTIONS if len(self._connections) < SHARED_CONNECTIONS else RESERVED_POD_CONNECTIONS
+        if pod.connections >= limit:
+            self._warn(f"closed a new connection of {flow.client}, because it already has {pod.connections}")
+            client.close()
+            return
+        pod.connections += 1
+        task = asyncio.create_task(self._relay(client, flow, pod))
+        self._connections.add(task)
+        task.add_done_callback(self._connections.discard)
+
+    async def _relay(self, client: socket.socket, flow: Flow, pod: _Pod) -> None:
+        session = Session(Inspector(self._inspect, flow), self._denial_rcode)
+        try:
+            await Relay(client, session, connect=partial(self._connect, flow), take_turn=pod.take_turn).run()
+        except* OSError as errors:
+            log.debug("closed a connection: %r", errors.exceptions[0], extra=flow._asdict())
+        except* DatapathError as errors:
+            self._warn(f"failed to inspect a message of {flow.client}: {errors.exceptions[0]}")
+        finally:
+            client.close()
+            pod.connections -= 1
+            if not pod.connections:
+                del self._pods[flow.client]
+
+    async def _connect(self, flow: Flow) -> socket.socket:
+        try:
+            return await connect_upstream(flow)
+        except OSError as error:
+            reason = error.strerror or "timed out"
+            self._warn(f"failed to connect {flow.client} to port {flow.server_port} of {flow.server}: {reason}")
+            raise
+
+    def _warn(self, text: str) -> None:
+        """Log a warning at a limited rate, because pods can cause them."""
+        if time.monotonic() >= self._next_warning:
+            self._next_warning = time.monotonic() + _WARNING_SECONDS
+            log.warning("%s", text)
