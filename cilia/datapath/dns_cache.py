@@ -61,10 +61,15 @@ class DnsCaches:
 
     def records(self, ifindex: int) -> Iterator[LearntAddress]:
         """Yield all records of a pod, also expired ones."""
-        for is_trusted in (1, 0):
+        for _, records in self.sets(ifindex):
+            yield from records
+
+    def sets(self, ifindex: int, start: int = 0) -> Iterator[tuple[int, Iterator[LearntAddress]]]:
+        """Yield the position and the records of each set of a pod, from position ``start`` on."""
+        for is_trusted, first in ((1, 0), (0, 1 << 16)):
             cache = self._caches.lookup(DnsSetKey(ifindex, 0, is_trusted))
-            for number in range(cache.address_sets if cache else 0):
-                yield from self._read_set(DnsSetKey(ifindex, number, is_trusted))
+            for number in range(max(start - first, 0), cache.address_sets if cache else 0):
+                yield first + number, self._read_set(DnsSetKey(ifindex, number, is_trusted))
 
     def pods(self) -> set[int]:
         """Return the pods that have a cache or have sent a query."""
