@@ -47,9 +47,11 @@ def pack(outgoing: Sequence[Outgoing[K, V]], subscribers_of: SubscribersOf) -> P
             by_subscriber.setdefault(subscriber, []).append(each)
     if not 0 < len(by_subscriber) < len(outgoing):
         return Packed((), outgoing)
-    batches = [_address(subscriber, some) for subscriber, some in by_subscriber.items()]
-    if any(len(batch.payload) > BLOCK_BYTES for batch in batches):
-        return Packed((), outgoing)
+    batches = []
+    for subscriber, some in by_subscriber.items():
+        batches.append(_address(subscriber, some))
+        if len(batches[-1].payload) > BLOCK_BYTES:
+            return Packed((), outgoing)
     return Packed(batches, ())
 
 

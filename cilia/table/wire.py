@@ -6,9 +6,9 @@ for it.
 
 import random
 from abc import abstractmethod
-from collections.abc import Iterable, Iterator, Sequence, Sized
+from collections.abc import Iterable, Iterator, Sized
 from dataclasses import dataclass
-from math import ceil
+from itertools import zip_longest
 from typing import Final, TypeVar
 
 import msgspec
@@ -83,39 +83,18 @@ def encode_delta(delta: Delta[K, V]) -> list[bytes]:
     whole = encode(delta)
     if len(whole) <= BLOCK_BYTES:
         return [whole]
-    parts = ceil(len(whole) / (BLOCK_BYTES // 2))
-    batch = random.getrandbits(32)
-    return [
-        encode(
-            Delta(
-                delta.epoch,
-                delta.previous,
-                delta.sequence,
-                tuple(_nth(delta.upserts, part, parts)),
-                tuple(_nth(delta.removes, part, parts)),
-                part,
-                parts,
-                batch,
-                delta.together,
-            )
-        )
-        for part in range(parts)
-    ]
+    return _encode_parts(delta, list(zip_longest(pack(delta.upserts), pack(delta.removes), fillvalue=EMPTY)))
 
 
 def encode_packed(delta: Delta[K, V], changes: Packed[tuple[K, V | None]]) -> list[bytes]:
     """Return the messages of a delta whose rows are ``changes``; its own are without meaning."""
-    blocks = list(changes.pack())
+    return _encode_parts(delta, list(changes.pack()))
+
+
+def _encode_parts(delta: Delta[K, V], blocks: list[tuple[Block, Block]]) -> list[bytes]:
     batch = random.getrandbits(32)
     head = (delta.epoch, delta.previous, delta.sequence)
     return [
         encode((*head, array(upserts), array(removes), part, len(blocks), batch, delta.together))
         for part, (upserts, removes) in enumerate(blocks)
     ]
-
-
-T = TypeVar("T")
-
-
-def _nth(items: Sequence[T], part: int, parts: int) -> Sequence[T]:
-    return items[len(items) * part // parts : len(items) * (part + 1) // parts]
