@@ -6,6 +6,7 @@ from typing import Final
 from cilia.balancing import parse as balancing
 from cilia.balancing.warnings import object_warnings
 from cilia.contracts.migration import MigrationFinding, Support
+from cilia.dns.patterns import EVERY_NAME
 from cilia.migration.annotations import Result, check_annotations
 from cilia.migration.fields import child, list_at, source_of, subject_of, text_at, walk
 from cilia.migration.kinds import check_unparsed, group_of, is_cilium_class
@@ -66,6 +67,15 @@ def _rejection(at: Field, error: BadPolicy) -> Result:
 def _check_policy(at: Field) -> Iterator[Result]:
     parsed = policies.parse_object(at, "default")
     yield from (_warning(text, at) for text in policy_warnings(parsed.kind, parsed.document))
+    rules = [rule for spec in parsed.policy.specs for rule in spec.rules]
+    if any(rule.fqdns for rule in rules):
+        yield (
+            Support.DIFFERENT,
+            "toFQDNs allows an address only for the pod that looked it up, not for all on its node",
+            at,
+        )
+    if any(rule.dns and EVERY_NAME not in rule.dns for rule in rules):
+        yield Support.DIFFERENT, "denied DNS queries get NXDOMAIN, unless the agent's setting dns.denial is refused", at
     for key, inner in (*walk(child(at, "spec")), *walk(child(at, "specs"))):
         if key == "ipBlock":
             yield Support.DIFFERENT, f"the ipBlock {text_at(inner, 'cidr')} also matches nodes and pods in it", inner
@@ -94,6 +104,6 @@ def _check_balancing(at: Field) -> Iterator[Result]:
 
 
 def _warning(text: str, at: Field) -> Result:
-    """Classify a parser's warning. Cilium reads null and empty fields as Cilia does."""
-    is_blank = " has no value (null) " in text or " is empty, so " in text
-    return Support.UNCHANGED if is_blank else Support.UNSUPPORTED, text, at
+    """Classify a parser's warning. Cilium reads null, empty fields and idle names as Cilia does."""
+    is_same = any(each in text for each in (" has no value (null) ", " is empty, so ", " never matches, because "))
+    return Support.UNCHANGED if is_same else Support.UNSUPPORTED, text, at

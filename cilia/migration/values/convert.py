@@ -7,6 +7,7 @@ from typing import Final
 from cilia.contracts.migration import Support
 from cilia.migration.values.addresses import convert_addresses
 from cilia.migration.values.conversion import Conversion
+from cilia.migration.values.dns import convert_dns
 from cilia.migration.values.explain import explain
 from cilia.migration.values.given import Installation
 from cilia.migration.values.implied import adopt_default_pool, convert_redirects
@@ -46,7 +47,7 @@ _COUNTERPARTS: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
     ),
 }
 """Cilium's key -> Cilia's key, and the reader that converts the value."""
-_FLOW_METRICS: Final = ("drop", "flow", "policy", "tcp")
+_FLOW_METRICS: Final = ("dns", "drop", "flow", "policy", "tcp")
 _FLOW_LABEL: Final = re.compile(r"\b(?:source|destination)_(?:namespace|workload|pod)\b")
 
 
@@ -63,7 +64,7 @@ def convert(installation: Installation, objects: Sequence[Field] = (), pod_netwo
     if to.read("bgpControlPlane.enabled", boolean, False):
         key = "bgpControlPlane.secretsNamespace.name"
         to.write("bgp.secretsNamespace", to.read(key, _NAMESPACE, "kube-system"), key)
-    for step in (_convert_routing, _convert_balancing, _convert_api_servers, _convert_hubble):
+    for step in (_convert_routing, _convert_balancing, _convert_api_servers, _convert_hubble, convert_dns):
         step(to)
     for key in installation.given:
         if key not in to.findings:

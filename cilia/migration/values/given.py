@@ -43,6 +43,9 @@ _HELM_KEYS: Final = {
     "mtu": "MTU",
     "policy-cidr-match-mode": "policyCIDRMatchMode",
     "routing-mode": "routingMode",
+    "tofqdns-dns-reject-response-code": "dnsProxy.dnsRejectResponseCode",
+    "tofqdns-idle-connection-grace-period": "dnsProxy.idleConnectionGracePeriod",
+    "tofqdns-min-ttl": "dnsProxy.minTtl",
     "tunnel-port": "tunnelPort",
 }
 """Key in ``cilium-config`` -> Helm value, for the values that are converted."""

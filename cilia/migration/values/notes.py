@@ -88,7 +88,16 @@ _DIFFERENT: Final = (
     _different("egressMasqueradeInterfaces egress-masquerade-interfaces", "all uplinks masquerade"),
     _different("maglev bpf-lb-maglev-*", "the annotation service.cilia.io/maglev-table-size sets the size"),
     _different("annotateK8sNode annotate-k8s-node", "Nodes get no annotations", "false"),
-    _different("l7Proxy enable-l7-proxy envoy.enabled", "rules for DNS and HTTP allow nothing", "false"),
+    _different(
+        "l7Proxy enable-l7-proxy envoy.enabled", "DNS rules are enforced, but HTTP rules allow nothing", "false"
+    ),
+    _different(
+        "dnsProxy.endpointMaxIpPerHostname tofqdns-endpoint-max-ip-per-hostname",
+        "the limit is per pod, not per name; see the agent's setting dns.pod_addresses",
+    ),
+    _different(
+        "dnsProxy.preCache tofqdns-pre-cache", "no file is loaded; learnt addresses survive the agent's restarts"
+    ),
     _different("resources", "not converted, because Cilia's agent has other needs; set agent.resources"),
     _different("nodeSelector affinity.nodeAffinity", "the agent runs on all Linux nodes", "linux"),
     _different("imagePullSecrets", "create the Secrets in Cilia's namespace, and set images.pullSecrets"),
@@ -173,12 +182,16 @@ _NOT_NEEDED: Final = (
         "it tunes Cilium's implementation, and is not needed",
     ),
     _same(
-        "authentication mesh-auth-* clustermesh max-connected-clusters dashboards dnsProxy dnsproxy-* tofqdns-* "
+        "authentication mesh-auth-* clustermesh max-connected-clusters dashboards "
         "egressGateway egress-gateway-* envoy envoy-* external-envoy-proxy envoyConfig gatewayAPI "
         "gateway-api-* enable-gateway-api-* ingressController ingress-* enable-ingress-* loadBalancer.l7 proxy proxy-* "
         "http-* policy-secrets-* enable-policy-secrets-sync hubble-* enable-metrics vtep vtep-* "
         "controller-group-metrics metrics-sampling-interval enable-hubble-open-metrics",
         _OPTION,
+    ),
+    _same(
+        "dnsProxy dnsproxy-* tofqdns-* standaloneDnsProxy *standalone-dns-proxy*",
+        "it tunes Cilium's DNS proxy; Cilia checks DNS in the kernel",
     ),
     _options("encryption", "type ipsec wireguard strictMode nodeEncryption"),
     _options("prometheus", "serviceMonitor metrics controllerGroupMetrics"),

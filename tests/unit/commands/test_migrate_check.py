@@ -23,11 +23,7 @@ FAILING = {
         "Gateway shop/edge: Cilia has no Ingress or Gateway controller, so it serves no traffic; install one",
         "value gatewayAPI.enabled: Gateways serve no traffic; install another controller",
     ],
-    "multi-pool": [
-        "CiliumNetworkPolicy mail/mailer: spec.egress[0].toPorts[0].rules is not enforced, "
-        "so spec.egress[0] allows no traffic",
-        "CiliumNetworkPolicy mail/mailer: spec.egress[1].toFQDNs is not enforced, so spec.egress[1] allows no traffic",
-    ],
+    "multi-pool": [],
 }
 RELEASE = "kind: HelmRelease\nspec: {chart: {spec: {chart: cilium}}, %s}"
 LAYOUTS = {
@@ -69,6 +65,14 @@ def check(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Check:
         return report
 
     return run
+
+
+def test_rules_by_name_are_supported_with_their_differences(check: Check) -> None:
+    rules = "[{toFQDNs: [{matchName: a}]}, {toPorts: [{ports: [{port: '53'}], rules: {dns: [{matchName: a}]}}]}]"
+    report = check({"a.yaml": manifest("CiliumNetworkPolicy", f"{{endpointSelector: {{}}, egress: {rules}}}")})
+    details = " ".join(each.detail for each in report.findings if each.support is Support.DIFFERENT)
+    assert "only for the pod that looked it up" in details
+    assert "NXDOMAIN" in details
 
 
 @pytest.mark.parametrize("name", sorted(each.name for each in (EXAMPLES / "migration").iterdir()))

@@ -15,6 +15,7 @@ cluster: {name: west, id: "7"}
 cni: {binPath: /var/cni/bin, confPath: /var/cni/net.d}
 debug: {enabled: true}
 devices: eth+ bond0
+dnsProxy: {dnsRejectResponseCode: nameError, minTtl: 3600, idleConnectionGracePeriod: 1m}
 enableIPv6Masquerade: false
 endpointHealthChecking: {enabled: false}
 hubble: {dropEventEmitter: {enabled: true}, ui: {enabled: true}, metrics: {enabled: ["flow:labelsContext=source_pod"]}}
@@ -52,6 +53,25 @@ def test_addresses_routing_and_masquerading_are_converted() -> None:
     assert result.values["apiServers"] == ["https://[2001:db8::1]:6443"]
     assert (settings["masquerade_exclude"], settings["uplinks"]) == (["10.0.0.0/8", "::/0"], ["eth+", "bond0"])
     assert (settings["native_fallback"], settings["balancer.dispatch"]) == ("routes", "tunnel")
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (
+            "dnsProxy: {dnsRejectResponseCode: nameError, minTtl: 3600}",
+            {"dns.denial": "nxdomain", "dns.grace_seconds": 3600},
+        ),
+        ("dnsProxy: {minTtl: 0, idleConnectionGracePeriod: 0s, proxyPort: 1}", {}),
+        ("dnsProxy: {minTtl: 9999999}", {"dns.grace_seconds": 604_800}),
+        ("extraConfig: {tofqdns-idle-connection-grace-period: 2m30s}", {"dns.grace_seconds": 150}),
+        ("extraConfig: {tofqdns-dns-reject-response-code: refused}", {"dns.denial": "refused"}),
+    ],
+)
+def test_options_of_the_dns_proxy_become_settings(text: str, expected: dict[str, object]) -> None:
+    result = converted(text)
+    assert {key: value for key, value in result.values["agent"]["settings"].items() if "dns." in key} == expected
+    assert {each.support for each in result.findings.values()} <= {"unchanged", "different"}
 
 
 @pytest.mark.parametrize("value", ["null", "-1", "[[1]]", "{a: b}", "'{}'", "true", "'${X}'", "é", "10.0.0.0/32"])
