@@ -47,6 +47,8 @@ class PolicyState(Message, frozen=True):
     stragglers: tuple[NodeName, ...] = ()
     """The first few nodes that have not applied the policy yet."""
     unenforced: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+    """Warnings about its rules by name. Only a request that counts nodes gets them."""
 
 
 class Spread(Message, frozen=True):

@@ -119,6 +119,10 @@ class NodeForecast(Message, frozen=True):
     peak: int
     """Entries during the change, when the changed subjects' old and new entries coexist."""
     capacity: int
+    name_states: int = 0
+    """Automaton states after the change; 0 if the change leaves the node's name patterns alone."""
+    name_patterns: int = 0
+    """Name patterns after the change; 0 if the change leaves them alone."""
 
 
 class PoliciesChanged(Message, frozen=True):

@@ -22,6 +22,7 @@ from cilia.contracts.realisation import WaitKnown, WaitRealised
 from cilia.contracts.tables import PolicyObject, policy_cookie
 from cilia.errors import Refused
 from cilia.owner.history import History, check_text
+from cilia.policy.engine.rules import Policy
 from cilia.policy.language.parse import decode_object
 from services.policy.changes.plan import object_key
 from services.policy.changes.reading import ReadPolicies
@@ -37,6 +38,11 @@ value.
 Explain = Callable[[ExplainFlow], Awaitable[Explained]]
 """Tells why a flow is allowed or denied."""
 
+CheckTogether = Callable[[Sequence[Policy], PoliciesChanged, bool], Awaitable[Mapping[str, str]]]
+"""Takes a request's policies, its result, and whether it is a dry run. Returns, by key, a warning
+that depends on the cluster's other policies.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class Requests:
@@ -49,6 +55,7 @@ class Requests:
     explain: Explain
     stored: Collection[str]
     """Keys of all policies, a live view."""
+    check_together: CheckTogether | None = None
 
     @property
     def calls(self) -> Calls:
@@ -71,6 +78,7 @@ class Requests:
         """Store policies: all of the text or none of it; they are in etcd before the answer."""
         read = await self._read(request)
         changed = with_warnings(await self.store.apply(read.rows, request), read.warnings)
+        changed = await self._check_together(read.policies, changed, request.dry_run)
         return with_unenforced(changed, read.rows) if request.allow_unenforced else changed
 
     async def sync(self, request: SyncPolicies) -> PoliciesChanged:
@@ -81,6 +89,7 @@ class Requests:
         check_text("author", request.author)
         rows: dict[str, PolicyObject] = {}
         warnings: dict[str, tuple[str, ...]] = {}
+        policies: list[Policy] = []
         for file in request.files:
             text = ApplyPolicies(
                 file.text,
@@ -91,13 +100,21 @@ class Requests:
             )
             read = await self._read(text)
             warnings |= read.warnings
+            policies += read.policies
             for row in read.rows:
                 key = object_key(row)
                 if key in rows:
                     reason = f"{file.name}: {key} is also defined in {rows[key].file}"
                     raise Refused(Problem(ProblemCode.INVALID, reason, "metadata.name", row.name))
                 rows[key] = structs.replace(row, owner=request.owner, file=file.name)
-        return with_warnings(await self.store.sync(request, rows), warnings)
+        changed = with_warnings(await self.store.sync(request, rows), warnings)
+        return await self._check_together(policies, changed, request.dry_run)
+
+    async def _check_together(
+        self, policies: Sequence[Policy], changed: PoliciesChanged, is_dry_run: bool
+    ) -> PoliciesChanged:
+        found = await self.check_together(policies, changed, is_dry_run) if self.check_together else {}
+        return with_warnings(changed, {key: (text,) for key, text in found.items()})
 
     async def _read(self, request: ApplyPolicies) -> ReadPolicies:
         """Read policies beside the loop: a megabyte of YAML takes seconds."""
@@ -121,7 +138,9 @@ class Requests:
 
 def with_warnings(changed: PoliciesChanged, warnings: Mapping[str, tuple[str, ...]]) -> PoliciesChanged:
     """Add to each change the warnings about its policy."""
-    changes = tuple(structs.replace(change, warnings=warnings.get(change.key, ())) for change in changed.changes)
+    changes = tuple(
+        structs.replace(change, warnings=change.warnings + warnings.get(change.key, ())) for change in changed.changes
+    )
     return structs.replace(changed, changes=changes)
 
 

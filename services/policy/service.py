@@ -4,6 +4,8 @@ It writes the tables policies and resolved. All state is in etcd, so any number 
 and each can be killed at any time.
 """
 
+from functools import partial
+
 from cilia.bus import Bus
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
@@ -17,6 +19,7 @@ from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
 from cilia.table.publisher import TablePublisher
 from services.policy.changes.capacity import Admission, MapCapacities
+from services.policy.changes.dns_rules import check_dns_rules
 from services.policy.changes.prefix_reservation import PrefixReservation
 from services.policy.changes.store import Store
 from services.policy.config import Config
@@ -66,7 +69,9 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
         measure(metrics, lambda: newest.progress, propagation)
         measure_unreadable(metrics, informer.unreadable)
         metrics.count("policy", resolver.counters)
-        requests = Requests(store, parse, history, waiter, informer.explain, informer.stored.keys())
+        requests = Requests(
+            store, parse, history, waiter, informer.explain, informer.stored.keys(), partial(check_dns_rules, informer)
+        )
         owner = Owner(
             resources=resources,
             unreadable=informer.unreadable,

@@ -71,8 +71,8 @@ POLICIES = {
         RULE + 'toPorts: [{ports: [{port: "80", protocol: TCP}], rules: {http: [{method: GET}]}}]',
         "not enforced yet",
     ),
-    "names of the internet, not enforced yet": (
-        CNP + '  endpointSelector: {}\n  egress: [{toFQDNs: [{matchName: "example.com"}]}]',
+    "cloud security groups, not enforced yet": (
+        CNP + "  endpointSelector: {}\n  egress: [{toGroups: [{aws: {region: west}}]}]",
         "not enforced yet",
     ),
     "NetworkPolicy: an unknown policy type": (NP + "  podSelector: {}\n  policyTypes: [Sideways]\n", "Sideways"),

@@ -24,6 +24,7 @@ from cilia.errors import Refused
 from cilia.kvstore import EtcdConfig
 from cilia.lifecycle import supervise
 from cilia.policy.engine.engine import Engine
+from cilia.policy.engine.names import NameLists
 from cilia.policy.stored.directory import RemoteRows
 from laboratory.services import Stage
 from services.policy.changes.reading import ReadPolicies
@@ -81,6 +82,9 @@ class OneRule:
 
     def size(self, subject: Identity) -> int:
         return len(self.rows.get(str(subject), {}))
+
+    def names_of(self, subject: Identity) -> NameLists:
+        return frozenset()
 
     def try_sizes(self, desired: DesiredPolicies) -> Sizes:
         return Sizes({}, {})

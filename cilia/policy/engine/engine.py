@@ -27,6 +27,7 @@ from cilia.policy.engine.events import (
     ServiceChanged,
 )
 from cilia.policy.engine.groups import Group, GroupKey
+from cilia.policy.engine.names import NameLists
 from cilia.policy.engine.options import Mode, Options
 from cilia.policy.engine.peer_classes import Criteria, PeerClass, PeerClasses
 from cilia.policy.engine.pod_addresses import PodAddresses
@@ -156,6 +157,11 @@ class Engine:
         """Return how many entries a subject has; 0 if the identity is none."""
         group = self._group_of.get(subject)
         return group.size if group is not None else 0
+
+    def names_of(self, subject: Identity) -> NameLists:
+        """Return the lists of name patterns in a subject's entries."""
+        group = self._group_of.get(subject)
+        return group.names if group is not None else frozenset()
 
     def is_concerned_by(self, event: EndpointsChanged) -> bool:
         """Tell whether policies would see an identity otherwise after a change of its pods."""

@@ -27,7 +27,7 @@ from cilia.policy.engine.mapstate import (
     limit_audited_denials,
     merge_rule_entries,
 )
-from cilia.policy.engine.names import merge_names
+from cilia.policy.engine.names import NameLists, merge_names, names_in
 from cilia.policy.engine.peer_classes import NO_PORTS, Criteria, PeerClass, PeerClasses
 from cilia.policy.engine.peersets import Layout, PeerEntries, lay_out, split_by_direction
 from cilia.policy.engine.rules import NamedPort, Rule
@@ -92,6 +92,15 @@ class Group:
         self.classes = PeerClasses(self.criteria, {})
         self._of_every_pod = self._find_entries_of_every_pod()
         self._layout: tuple[tuple[PeerClass, ...], Layout[PeerClass]] = ((), lay_out({}))
+        self._names: tuple[Layout[PeerClass] | None, NameLists] = (None, frozenset())
+
+    @property
+    def names(self) -> NameLists:
+        """The lists of name patterns in its entries."""
+        layout = self.lay_out(self.classes.present)
+        if self._names[0] is not layout:
+            self._names = layout, names_in((self.any_peer, self.by_name, *layout.sets.values()))
+        return self._names[1]
 
     @property
     def size(self) -> int:

@@ -7,10 +7,21 @@ plane looks a DNS rule up by its exact port.
 
 from collections.abc import Iterable
 from functools import lru_cache
+from typing import Final
 
-from cilia.contracts.tables import PolicyEntry
-from cilia.policy.engine.mapstate import ALLOW, Entries, Match, RuleEntry
+from cilia.contracts.tables import NamePatterns, PolicyEntry
+from cilia.policy.engine.mapstate import ALLOW, Entries, Match, RuleEntry, expand_rule
+from cilia.policy.engine.rules import Policy
 
+MAX_NAME_BYTES: Final = 400_000
+"""Size of the patterns of one entry above which a change is refused; see :func:`count_bytes`."""
+MAX_RESOLVED_BYTES: Final = 600_000
+"""Size from which an entry omits further patterns, because it must fit into one message of the bus.
+Only a pod that appears after its policies were admitted can reach it.
+"""
+
+NameLists = frozenset[NamePatterns]
+"""Distinct lists of patterns. Each needs an automaton."""
 _Source = tuple[str, int, tuple[str, ...]]
 """A policy's key and cookie, and the patterns of one of its rules."""
 
@@ -24,9 +35,33 @@ def merge_names(rule_entries: Iterable[RuleEntry]) -> Entries:
     return {match: _unite(frozenset(found)) for match, found in sources.items()}
 
 
+def count_bytes(pattern: str) -> int:
+    """Return the most that a pattern and its cookie take in a message."""
+    return len(pattern) + 8
+
+
+def names_in(entries: Iterable[Entries]) -> NameLists:
+    """Return the lists of patterns in some entries."""
+    return frozenset(entry.names for some in entries for entry in some.values() if entry.names)
+
+
+def names_by_spec(policy: Policy) -> set[NameLists]:
+    """Return the lists that each spec needs by itself, taking its DNS rules' peers as distinct."""
+    key, cookie, found = policy.key, policy.cookie, set[NameLists]()
+    for spec in policy.specs:
+        fqdns = (each for rule in spec.rules if rule.fqdns for each in expand_rule(rule, key, cookie, lambda _: ()))
+        dns = {_unite(frozenset({(key, cookie, rule.dns)})).names for rule in spec.rules if rule.dns}
+        if lists := names_in([merge_names(fqdns)]) | dns:
+            found.add(lists)
+    return found
+
+
 @lru_cache(maxsize=256)
 def _unite(sources: frozenset[_Source]) -> PolicyEntry:
     """Build an entry that ports and groups share. The policy with the least key owns a pattern."""
-    ordered = sorted(sources, reverse=True)
-    cookies = {pattern: cookie for _, cookie, patterns in ordered for pattern in patterns}
-    return PolicyEntry(deny=False, precedence=ALLOW, cookie=ordered[-1][1], names=tuple(sorted(cookies.items())))
+    ordered, cookies, room = sorted(sources), dict[str, int](), MAX_RESOLVED_BYTES
+    for _, cookie, patterns in ordered:
+        for pattern in patterns:
+            if pattern not in cookies and (room := room - count_bytes(pattern)) >= 0:
+                cookies[pattern] = cookie
+    return PolicyEntry(deny=False, precedence=ALLOW, cookie=ordered[0][1], names=tuple(sorted(cookies.items())))

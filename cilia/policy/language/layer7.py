@@ -29,7 +29,6 @@ def check_authentication(at: Field) -> None:
 
 def check_port_rule(body: Mapping, *, egress: bool) -> None:
     """Check what an element of ``toPorts`` says beyond its ports."""
-    present = [item for name in FIELDS if (item := body.get(name)) is not None]
     rules, listener, names = body.get("rules"), body.get("listener"), body.get("serverNames")
     if rules is not None:
         _check_rules(body, rules, egress=egress)
@@ -40,8 +39,8 @@ def check_port_rule(body: Mapping, *, egress: bool) -> None:
     for name in ("terminatingTLS", "originatingTLS"):
         if (tls := body.get(name)) is not None:
             _check_tls(tls)
-    for item in present:
-        if item.path != f"{body.at.path}.rules" or item.mapping().get("http") is not None:
+    for name in FIELDS:
+        if (item := body.get(name)) is not None and (name != "rules" or item.mapping().get("http") is not None):
             item.mark_unenforced()
 
 
@@ -58,7 +57,7 @@ def _check_rules(body: Mapping, rules: Field, *, egress: bool) -> None:
             _check_http(item)
     if dns is not None and not egress:
         dns.refuse("DNS rules are for egress only")
-    ports = body.get("ports") if http is not None or dns is not None else None
+    ports = body.get("ports")
     for item in ports.items() if ports is not None else ():
         _check_l7_port(item.mapping(), is_dns=dns is not None)
 
@@ -70,7 +69,7 @@ def _check_l7_port(port: Mapping, *, is_dns: bool) -> None:
     name = protocol.text().upper() if protocol is not None else "ANY"
     if not is_dns and name != "TCP":
         (protocol or number).refuse(f"HTTP rules apply to TCP only, not {name}")
-    if is_dns and end is not None and str(end.integer(0, 65_535)) not in ("0", port_text(number)):
+    if is_dns and end is not None and end.integer(0, 65_535):
         end.refuse("DNS rules do not support port ranges")
 
 

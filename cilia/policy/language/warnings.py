@@ -1,4 +1,4 @@
-"""Warnings about parts of an accepted object that have no effect: null fields and annotations."""
+"""Warnings about parts of a valid object that have no effect: null fields, annotations, names."""
 
 import json
 import re
@@ -8,6 +8,7 @@ from typing import Final
 
 from cilia.policy.language.documents import Value, join
 from cilia.policy.language.enforcement import AUDIT
+from cilia.policy.language.name_warnings import describe_idle_names
 from cilia.policy.language.parse import CCNP, CNP, NP, SHADOW
 
 MAX_WARNINGS: Final = 10
@@ -39,7 +40,15 @@ def policy_annotations(kind: str) -> tuple[str, ...]:
 
 def policy_warnings(kind: str, document: str) -> tuple[str, ...]:
     """Return the warnings about the canonical document of a policy."""
-    return document_warnings(document, lambda _: policy_annotations(kind))
+    return _first([*document_warnings(document, lambda _: policy_annotations(kind)), *name_warnings(document)])
+
+
+def name_warnings(document: str) -> tuple[str, ...]:
+    """Return the first warnings about the rules by name in the canonical document of a policy."""
+    if '"toFQDNs"' not in document and '"rules"' not in document:
+        return ()
+    specs = {key: value for key, value in json.loads(document).items() if key in ("spec", "specs")}
+    return _first([*islice(describe_idle_names("", specs), MAX_WARNINGS + 1)])
 
 
 def document_warnings(document: str, used: Callable[[Mapping[str, str]], Container[str]]) -> tuple[str, ...]:
@@ -55,6 +64,10 @@ def document_warnings(document: str, used: Callable[[Mapping[str, str]], Contain
     annotations = {key: value for key, value in body["metadata"].get("annotations", {}).items() if value is not None}
     found = [*describe_unused_annotations(annotations, used(annotations))]
     found += islice(_describe_blanks("", body), MAX_WARNINGS + 1)
+    return _first(found)
+
+
+def _first(found: list[str]) -> tuple[str, ...]:
     return (*found[:MAX_WARNINGS], "further warnings are omitted") if len(found) > MAX_WARNINGS else tuple(found)
 
 

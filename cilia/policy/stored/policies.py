@@ -7,7 +7,7 @@ from cilia.contracts.node_addresses import Criterion, CriterionKind
 from cilia.contracts.tables import PolicyObject
 from cilia.policy.engine.events import ModeSet, PolicyPut
 from cilia.policy.engine.node_criteria import criteria_of
-from cilia.policy.engine.rules import ServiceReference
+from cilia.policy.engine.rules import Policy, ServiceReference
 from cilia.policy.language.parse import NP, SHADOW, ParsedPolicy
 from cilia.policy.stored.recovery import load_policy
 
@@ -30,12 +30,34 @@ def unreadable_row(key: str) -> PolicyObject:
     return PolicyObject(kind, namespace, name, "")
 
 
+def prefixes_of(policy: Policy) -> tuple[str, ...]:
+    """Return the prefixes that need an identity while a policy is in force.
+
+    All of a family is the world, which has one.
+    """
+    if policy.shadow:
+        return ()
+    return tuple(sorted(str(prefix) for prefix in policy.prefixes if prefix.prefixlen))
+
+
+def stored_prefixes(row: PolicyObject) -> tuple[str, ...]:
+    """Return the prefixes of a stored policy that need an identity."""
+    if not _may_omit_prefixes(row):
+        return row.prefixes
+    return tuple(sorted({*row.prefixes, *prefixes_of(load_policy(row).policy)}))
+
+
+def _may_omit_prefixes(row: PolicyObject) -> bool:
+    """A release that did not enforce DNS rules did not list the prefixes of their servers."""
+    return '"rules"' in row.document and "CIDR" in row.document
+
+
 def has_unlisted_criteria(row: PolicyObject) -> bool:
     """Return True if a row must be parsed to find the criteria by which it distinguishes nodes.
 
     A row lists its prefixes, unless their length is 0 or it is a shadow policy.
     """
-    return any(text in row.document for text in ('Nodes"', '"node:', "/0", SHADOW))
+    return _may_omit_prefixes(row) or any(text in row.document for text in ('Nodes"', '"node:', "/0", SHADOW))
 
 
 def node_criteria_of(row: PolicyObject) -> set[Criterion]:

@@ -57,7 +57,9 @@ def of_refused_policy(problem: Problem, *, has_former: bool) -> Wanted:
 def of_policy(found: Imported, state: PolicyState, spread: Spread) -> Wanted:
     """Return the conditions of a policy that is stored."""
     partly = Condition(VALID, TRUE, "PartlyEnforced", describe_unenforced(state.unenforced))
-    return {VALID: partly if state.unenforced else ACCEPTED, IN_FORCE: _in_force(found, state, spread)}
+    warned = Condition(VALID, TRUE, "Accepted", f"accepted, but {'; '.join(state.warnings)}"[:MAX_MESSAGE_LENGTH])
+    accepted = warned if state.warnings else ACCEPTED
+    return {VALID: partly if state.unenforced else accepted, IN_FORCE: _in_force(found, state, spread)}
 
 
 def describe_unenforced(paths: Sequence[str]) -> str:

@@ -98,9 +98,12 @@ class StatusWriter:
 
     def _warn(self, key: str, found: Imported, refusal: Refusal | None) -> None:
         warnings = {"PartlyServed": "; ".join(found.omissions)}
+        finding = self._survey.findings.get(key)
+        if finding and not refusal:
+            warnings["IneffectiveRule"] = "; ".join(finding.state.warnings)[: conditions.MAX_MESSAGE_LENGTH]
         if refusal:
             warnings["Refused"] = refusal.problem.message
-        elif (finding := self._survey.findings.get(key)) and finding.state.unenforced:
+        elif finding and finding.state.unenforced:
             warnings["PartlyEnforced"] = conditions.describe_unenforced(finding.state.unenforced)
         elif self._inventory.pools and not found.is_foreign:  # else addresses are a cloud's to give
             warnings["NoAddress"] = self._addresses(key).pending

@@ -26,6 +26,7 @@ from cilia.contracts.policies import NodeForecast
 from cilia.contracts.tables import policy_cookie
 from cilia.errors import Refused, Unavailable
 from services.policy.changes.errors import TooManyEntries
+from services.policy.changes.name_capacity import NameCapacity, NameUsage, NodeNames, names_by_node
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.trial import DesiredPolicies, Sizes, Trials
 from services.policy.resolution.turns import Turns
@@ -53,6 +54,9 @@ class EntriesNeeded:
     def fits(self, capacity: int) -> bool:
         """Tell whether the change has room in a map, or ends its overflow."""
         return self.peak <= capacity or self.afterwards <= capacity < self.before
+
+
+Tried = tuple[Sizes, Mapping[NodeName, EntriesNeeded], Mapping[NodeName, NodeNames]]
 
 
 def needs_of(
@@ -115,6 +119,7 @@ class Admission:
     turns: Turns
     nodes: IdentityNodes
     capacities: Callable[[set[NodeName]], Awaitable[Mapping[NodeName, int]]]
+    names: NameCapacity = field(default_factory=NameCapacity)
 
     async def admit(self, desired: DesiredPolicies) -> tuple[NodeForecast, ...]:
         """Forecast a change that is to be made, on the nodes that it concerns, the fullest first.
@@ -122,6 +127,7 @@ class Admission:
 
         Raises:
             TooManyEntries: It doesn't fit; names policy, subject, node and the numbers.
+            TooManyNames: Its name patterns do not fit.
         """
         try:
             return await self._compare(desired, *await self.turns.run(partial(self._try, desired)))
@@ -133,7 +139,7 @@ class Admission:
         """Forecast a change likewise, and leave no trial of it.
 
         Raises:
-            TooManyEntries: It doesn't fit.
+            TooManyEntries, TooManyNames: It doesn't fit.
         """
         try:
             return await self._compare(desired, *await self.turns.run(partial(self._forecast, desired)))
@@ -144,20 +150,34 @@ class Admission:
         """Take note that an admitted change isn't made."""
         self.turns.leave(partial(self.trials.drop_trial, desired))
 
-    def _try(self, desired: DesiredPolicies) -> tuple[Sizes, Mapping[NodeName, EntriesNeeded]]:
+    def _try(self, desired: DesiredPolicies) -> Tried:
         sizes = self.trials.try_sizes(desired)
-        return sizes, needs_of(self.nodes, sizes, self.trials.size)
+        return (
+            sizes,
+            needs_of(self.nodes, sizes, self.trials.size),
+            names_by_node(self.nodes, sizes, self.trials.names_of),
+        )
 
-    def _forecast(self, desired: DesiredPolicies) -> tuple[Sizes, Mapping[NodeName, EntriesNeeded]]:
+    def _forecast(self, desired: DesiredPolicies) -> Tried:
         tried = self._try(desired)
         self.trials.drop_trial(desired)
         return tried
 
     async def _compare(
-        self, desired: DesiredPolicies, sizes: Sizes, needs: Mapping[NodeName, EntriesNeeded]
+        self,
+        desired: DesiredPolicies,
+        sizes: Sizes,
+        needs: Mapping[NodeName, EntriesNeeded],
+        names: Mapping[NodeName, NodeNames],
     ) -> tuple[NodeForecast, ...]:
+        usages: Mapping[NodeName, NameUsage] = {}
+        if names or sizes.new_names:
+            usages = await self.turns.run_beside(partial(self.names.forecast, desired, sizes.new_names, names))
         capacities = await self.capacities(set(needs))
-        found = [NodeForecast(node, need.afterwards, need.peak, capacities[node]) for node, need in needs.items()]
+        found = [
+            NodeForecast(node, need.afterwards, need.peak, capacities[node], *usages.get(node, NameUsage()))
+            for node, need in needs.items()
+        ]
         found.sort(key=lambda each: (each.peak / each.capacity, each.node), reverse=True)
         if full := next((each for each in found if not needs[each.node].fits(each.capacity)), None):
             raise await self.turns.run(partial(self._refuse, desired, sizes, full))

@@ -4,6 +4,7 @@
     ``TooManyPolicies``, ``ChangeTooLarge``   the change does not fit into one etcd transaction
     ``TooManyStored``                         there would be more policies than agents can receive
     ``TooManyEntries``                        the change does not fit into a node's policy map
+    ``TooManyNames``                          name patterns do not fit into an automaton or a node
     ``NoSuchPolicies``                        a policy to delete does not exist
     ``OwnedByOthers``                         a policy belongs to another owner
     ``ChangedMeanwhile``                      the edit is based on an outdated version
@@ -83,6 +84,13 @@ class PoliciesContended(Refused):
 
     def __init__(self) -> None:
         super().__init__(Problem(ProblemCode.BUSY, f"conflicted with other changes {ATTEMPTS} times; try again"))
+
+
+class TooManyNames(Refused):
+    """The name patterns of a change do not fit into an automaton, or the automata into a node."""
+
+    def __init__(self, policy: str, reason: str, patterns: int) -> None:
+        super().__init__(Problem(ProblemCode.EXHAUSTED, f"{policy}: {reason}", field=policy, value=str(patterns)))
 
 
 class TooManyEntries(Refused):

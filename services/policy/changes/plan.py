@@ -11,7 +11,7 @@ from cilia.contracts.origins import Fence, is_imported
 from cilia.contracts.policies import ChangeAction, PolicyChange, SyncPolicies
 from cilia.contracts.tables import PolicyObject, policy_object_key
 from cilia.owner.origins import OtherOrigin
-from cilia.policy.engine.rules import Policy
+from cilia.policy.stored.policies import prefixes_of
 from cilia.policy.stored.recovery import load_policy
 from cilia.telemetry import traceparent
 from services.policy.changes.errors import ChangedMeanwhile, NoSuchPolicies, OwnedByOthers
@@ -197,16 +197,6 @@ def _restore(key: str, document: str, cause: ChangeCause) -> PolicyObject:
     kind, namespace, name = key.split("/")
     row = PolicyObject(kind, namespace, name, document, cause.author, cause.time_ns, traceparent())
     return replace(row, prefixes=prefixes_of(load_policy(row).policy))
-
-
-def prefixes_of(policy: Policy) -> tuple[str, ...]:
-    """Return the prefixes that need an identity while a policy is in force.
-
-    All of a family is the world, which has one.
-    """
-    if policy.shadow:
-        return ()
-    return tuple(sorted(str(prefix) for prefix in policy.prefixes if prefix.prefixlen))
 
 
 def object_key(row: PolicyObject) -> str:

@@ -9,11 +9,13 @@ from cilia.contracts.policies import ApplyPolicies, ChangeOfPolicies
 from cilia.contracts.tables import PolicyObject
 from cilia.errors import Refused
 from cilia.owner.history import check_text
+from cilia.policy.engine.rules import Policy
 from cilia.policy.errors import BadPolicy
 from cilia.policy.language.parse import find_oversized, parse_policies, put_in_shadow
 from cilia.policy.language.warnings import policy_warnings
+from cilia.policy.stored.policies import prefixes_of
 from cilia.telemetry import traceparent
-from services.policy.changes.plan import ChangeCause, prefixes_of
+from services.policy.changes.plan import ChangeCause
 from services.policy.resolution.parse_cache import ParseCache
 
 
@@ -34,6 +36,7 @@ class ReadPolicies:
 
     rows: list[PolicyObject]
     warnings: dict[str, tuple[str, ...]]
+    policies: Sequence[Policy] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,9 +70,9 @@ class PolicyReader:
             raise Refused(Problem(ProblemCode.INVALID, f"{request.source or 'the input'} contains no policy", "text"))
         now, cause = time.time_ns(), traceparent()
         rows = []
+        if request.shadow:
+            parsed = [put_in_shadow(each, True) for each in parsed]
         for each in parsed:
-            if request.shadow:
-                each = put_in_shadow(each, True)
             row = PolicyObject(
                 each.kind,
                 each.namespace,
@@ -83,4 +86,4 @@ class PolicyReader:
             self.cache.put(row, each)
             rows.append(row)
         warnings = {each.key: each.warnings + policy_warnings(each.kind, each.document) for each in parsed}
-        return ReadPolicies(rows, warnings)
+        return ReadPolicies(rows, warnings, [each.policy for each in parsed])

@@ -26,6 +26,7 @@ from cilia.errors import Refused
 from cilia.metrics import counter
 from cilia.policy.engine import events as engine
 from cilia.policy.engine.engine import Engine
+from cilia.policy.engine.names import NameLists, names_by_spec, names_in
 from cilia.policy.engine.node_criteria import API_SERVER
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.reserved import labels_of_prefix
@@ -178,6 +179,10 @@ class EngineResolver:
         """Return how many entries a subject has once all that is on trial is made."""
         return self._engine.size(subject)
 
+    def names_of(self, subject: Identity) -> NameLists:
+        """Return a subject's lists of name patterns, with all changes that are on trial."""
+        return self._engine.names_of(subject)
+
     def try_sizes(self, desired: DesiredPolicies) -> Sizes:
         """Return what a change would do to the number of entries; what is tried stays for
         :meth:`take`.
@@ -206,13 +211,28 @@ class EngineResolver:
         undo: list[engine.Event] = [engine.PolicyPut(self._engine.policy(key)) for key in desired]
         undo.append(engine.ModeSet(self._engine.mode, self._engine.audit, self._engine.home.peers))
         undo += (engine.IdentityRemoved(put.identity) for put in provisional)
+        old_names = self._names_by_spec(desired)
         differences = self._engine.apply([*provisional, *(self._put(key, row) for key, row in desired.items())])
         self.counters.resolutions += 1
         after = {subject: self._engine.size(subject) for subject in differences}
         before = {subject: size - differences[subject].growth for subject, size in after.items()}
-        trial = Trial(dict(desired), undo, differences, Sizes(before, after), bool(provisional))
+        sizes = Sizes(before, after, self._names_before(differences), self._names_by_spec(desired) - old_names)
+        trial = Trial(dict(desired), undo, differences, sizes, bool(provisional))
         self._trials.append(trial)
         return trial
+
+    def _names_by_spec(self, keys: Iterable[str]) -> set[NameLists]:
+        return {lists for key in keys for lists in names_by_spec(self._engine.policy(key))}
+
+    def _names_before(self, differences: Differences) -> dict[Identity, NameLists]:
+        """Return the previous name patterns of the subjects for which they have just changed."""
+        shared: dict[int, NameLists] = {}
+        for difference, subject in {id(each): subject for subject, each in differences.items()}.items():
+            changes = differences[subject].changes
+            old, new = names_in(each.before for each in changes), names_in(each.now for each in changes)
+            if old != new:
+                shared[difference] = (self.names_of(subject) - new) | old
+        return {subject: shared[id(each)] for subject, each in differences.items() if id(each) in shared}
 
     def _identities_missing(self, desired: DesiredPolicies) -> Iterator[engine.IdentityPut]:
         """Yield provisional identities for the prefixes of a change that have none."""

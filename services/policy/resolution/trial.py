@@ -1,12 +1,13 @@
 """Interface for dry runs that count each subject's map entries before a change is stored."""
 
 from collections import Counter
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping, Set
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from cilia.contracts.ids import Identity
 from cilia.contracts.tables import PolicyObject
+from cilia.policy.engine.names import NameLists
 
 DesiredPolicies = Mapping[str, PolicyObject | None]
 """Policies by key as they shall be; None for one that is to go."""
@@ -18,6 +19,10 @@ class Sizes:
 
     before: Mapping[Identity, int]
     after: Mapping[Identity, int]
+    names_before: Mapping[Identity, NameLists] = field(default_factory=dict)
+    """The previous name patterns of the subjects for which they change."""
+    new_names: Set[NameLists] = frozenset()
+    """The name patterns of each spec in which they are new."""
 
 
 class Trials(Protocol):
@@ -25,6 +30,10 @@ class Trials(Protocol):
 
     def size(self, subject: Identity) -> int:
         """Return how many entries a subject has once all that is on trial is made."""
+        ...
+
+    def names_of(self, subject: Identity) -> NameLists:
+        """Return a subject's lists of name patterns, with all changes that are on trial."""
         ...
 
     def try_sizes(self, desired: DesiredPolicies) -> Sizes:

@@ -48,6 +48,10 @@ class Turns:
         async with self.lock:
             return await self.work(work)
 
+    async def run_beside(self, work: Callable[[], T]) -> T:
+        """Do long work that does not touch the engine, without taking a turn."""
+        return await self._execute(work)
+
     async def work(self, work: Callable[[], T]) -> T:
         """Do work of the turn that the caller has."""
         running = asyncio.ensure_future(self._execute(partial(self._work, work)))

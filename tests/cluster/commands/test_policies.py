@@ -13,7 +13,7 @@ pytestmark = pytest.mark.cluster
 
 
 def test_the_state_of_a_policy_is_what_packets_meet(cilia: Shell, web: Pod, db: Pod) -> None:
-    by_name = isolate("db", egress=[{"toFQDNs": [{"matchName": "example.org"}]}])
+    by_group = isolate("db", egress=[{"toGroups": [{"aws": {"region": "west"}}]}])
     for line, text, state, passes in (
         ("apply -f - --shadow", isolate("db"), "in shadow", True),
         ("policy promote shop/db", "", "in force", False),
@@ -23,7 +23,7 @@ def test_the_state_of_a_policy_is_what_packets_meet(cilia: Shell, web: Pod, db: 
         ("policy undo", "", "in force", False),
         ("policy mode never", "", "off (mode never)", True),
         ("policy undo", "", "in force", False),
-        ("apply -f - --allow-unenforced", by_name, "partly enforced", False),
+        ("apply -f - --allow-unenforced", by_group, "partly enforced", False),
     ):
         assert cilia(f"{line} --wait -o json", text).json["realisation"]["complete"]
         (shown,) = cilia("policy list -n shop -o json").json

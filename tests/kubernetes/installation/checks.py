@@ -85,7 +85,7 @@ async def a_load_balancer_shows_its_address(trial: Trial) -> None:
 
 
 async def a_policy_that_is_partly_enforced_has_an_event(trial: Trial) -> None:
-    rule = {"toFQDNs": [{"matchName": "example.com"}]}
+    rule = {"toGroups": [{"aws": {"region": "west"}}]}
     await trial.watch(*OWNERS)
     await trial.create(kinds.CLUSTERWIDE_POLICIES, trial.name, {"spec": {"endpointSelector": {}, "egress": [rule]}})
     await trial.until(kinds.EVENTS, "default/", lambda found: trial.name in json.dumps(found))

@@ -74,6 +74,15 @@ async def test_what_is_not_enforced_stays_closed_and_is_said(rig: Rig) -> None:
         assert [await rig.allows("shop/web", "shop/db", port) for port in ("80/TCP", "81/TCP")] == [True, False]
 
 
+async def test_fqdns_without_a_dns_rule_have_a_warning_in_the_status_and_an_event(rig: Rig) -> None:
+    rig.api.apply(cnp(egress=[{"toFQDNs": [{"matchName": "a.test"}, {"matchName": "a..test"}]}]))
+    async with rig.watcher():
+        message = await rig.wait_event("db", "IneffectiveRule")
+        assert "without a DNS rule" in message
+        assert "'a..test' never matches" in message
+        assert (await rig.wait_reason("Valid", "Accepted"))["message"] == f"accepted, but {message}"
+
+
 async def test_no_selector_takes_a_policy_out_of_its_namespace(rig: Rig) -> None:
     """Each of these selectors would block a pod in bank if it escaped (CVE-2023-41333)."""
     namespace = "io.kubernetes.pod.namespace"

@@ -34,7 +34,7 @@ def test_directories_are_read_in_order_and_those_below_if_asked(cilia: Cilia) ->
 
 def test_all_errors_are_told_at_once_each_with_its_place_and_nothing_is_asked(cluster: FakeCluster) -> None:
     Path("a.yaml").write_text(WEB + "  - toEntitys: [world]\n  - toCIDR: [10.0.0.0/33]\n")
-    Path("b.yaml").write_text(WEB + "  - toFQDNs: [{matchName: example.org}]\n")
+    Path("b.yaml").write_text(WEB + "  - toGroups: [{aws: {region: west}}]\n")
     Path("c.yaml").write_text("kind: [\n")
     Path("d.yaml").write_text(TEXT)
     run = cluster.run("policy", "apply", "-f", ".")
@@ -42,7 +42,7 @@ def test_all_errors_are_told_at_once_each_with_its_place_and_nothing_is_asked(cl
     assert misspelt.startswith("a.yaml:7:5: spec.egress[0].toEntitys: unknown field; did you mean toEntities?")
     assert wrong.startswith("a.yaml:8:14: spec.egress[1].toCIDR[0]: ")
     assert wrong.count("10.0.0.0/33") == 1
-    assert unenforced.startswith("b.yaml:7:5: spec.egress[0].toFQDNs: ")
+    assert unenforced.startswith("b.yaml:7:5: spec.egress[0].toGroups: ")
     assert "--allow-unenforced stores it" in unenforced
     assert "allows no traffic" in unenforced
     assert broken.startswith("c.yaml:2:1: ")

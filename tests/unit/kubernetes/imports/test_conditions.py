@@ -61,7 +61,7 @@ def test_the_peers_conditions_are_taken_over() -> None:
 
 
 def test_only_the_first_unenforced_fields_are_named() -> None:
-    text = describe_unenforced([f"spec.egressDeny[{at}].toFQDNs" for at in range(5)])
+    text = describe_unenforced([f"spec.egressDeny[{at}].toGroups" for at in range(5)])
     assert text.endswith("so spec.egressDeny[2] denies all peers on its ports; 2 more fields are not enforced")
 
 

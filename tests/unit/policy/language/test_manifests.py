@@ -21,7 +21,7 @@ spec:
       - {port: "99999"}
       - {protocol: TPC, port: "80"}
   egress:
-  - toFQDNs: [{matchName: example.com}]
+  - toGroups: [{aws: {region: west}}]
 ---
 kind: NetworkPolicy
 """

@@ -10,8 +10,9 @@ from cilia.contracts.policies import ChangeAction, PolicyChange, PolicyFile, Syn
 from cilia.contracts.tables import PolicyObject
 from cilia.kvstore import Record
 from cilia.policy.language.parse import decode_object, put_in_shadow
+from cilia.policy.stored.policies import prefixes_of
 from services.policy.changes.errors import NoSuchPolicies, OwnedByOthers
-from services.policy.changes.plan import ChangeCause, ChangePlan, ChangeRequest, plan_sync, prefixes_of, restore
+from services.policy.changes.plan import ChangeCause, ChangePlan, ChangeRequest, plan_sync, restore
 from services.policy.changes.transaction import read_stored, write_change
 from services.policy.resolution.stored import StoredPolicy
 from services.policy.resolution.trial import DesiredPolicies

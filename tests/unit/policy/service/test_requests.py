@@ -81,12 +81,12 @@ async def test_policies_are_named_by_their_cookies() -> None:
 
 
 async def test_what_has_no_effect_yet_is_named_where_it_is_allowed() -> None:
-    unenforced = text("a", egress=[{"toFQDNs": [{"matchName": "example.org"}]}])
+    unenforced = text("a", egress=[{"toGroups": [{"aws": {"region": "west"}}]}])
     calls = requests(FakeEtcd())
     with pytest.raises(Refused, match="not enforced yet"):
         await calls.apply(ApplyPolicies(unenforced))
     changed = await calls.apply(ApplyPolicies(unenforced, allow_unenforced=True))
-    assert changed.changes[0].unenforced == ("spec.egress[0].toFQDNs",)
+    assert changed.changes[0].unenforced == ("spec.egress[0].toGroups",)
 
 
 async def test_a_policy_in_shadow_names_no_prefix_that_needs_an_identity() -> None:

@@ -1,0 +1,156 @@
+"""Checks that the name patterns of a change fit into their automata, and those into every node.
+
+An agent compiles one automaton for each distinct value of ``PolicyEntry.names``. It writes the new
+automata before it removes the old ones. A compilation can take seconds, so the check needs no
+access to the engine, runs in a thread, and keeps the sizes that it has computed.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping, Set
+from dataclasses import dataclass
+from functools import cache
+from hashlib import blake2b
+from math import ceil
+from typing import Final, NamedTuple
+
+from cilia.abi.enums import AutomatonLimit
+from cilia.abi.maps import DNS_PATTERNS, DNS_STATES
+from cilia.contracts.ids import Identity, NodeName
+from cilia.contracts.tables import NamePatterns, policy_cookie
+from cilia.dns.automaton import TooManyStates, compile_patterns
+from cilia.policy.engine.names import MAX_NAME_BYTES, NameLists, count_bytes
+from services.policy.changes.errors import TooManyNames
+from services.policy.resolution.identity_nodes import IdentityNodes
+from services.policy.resolution.trial import Sizes
+
+PAGE_STATES: Final = int(AutomatonLimit.PAGE_STATES)
+MAX_NODE_STATES: Final = DNS_STATES.max_entries * PAGE_STATES
+MAX_NODE_PATTERNS: Final = DNS_PATTERNS.max_entries
+KEPT_SIZES: Final = 65_536
+
+
+class NodeNames(NamedTuple):
+    """The pattern lists of a node's subjects, before and after a change."""
+
+    before: frozenset[NameLists]
+    after: frozenset[NameLists]
+
+
+class NameUsage(NamedTuple):
+    """States, in whole pages, and patterns of some automata."""
+
+    states: int = 0
+    patterns: int = 0
+
+    @property
+    def share(self) -> float:
+        """The used share of a node's fuller map."""
+        return max(self.states / MAX_NODE_STATES, self.patterns / MAX_NODE_PATTERNS)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Automaton:
+    """A measured list of patterns. It is compared by identity, because the list is slow to hash."""
+
+    usage: NameUsage
+    cookies: Counter[int]
+    problem: str
+
+
+def names_by_node(
+    identity_nodes: IdentityNodes, sizes: Sizes, names_of: Callable[[Identity], NameLists]
+) -> dict[NodeName, NodeNames]:
+    """Collect the pattern lists of the nodes on which a change alters some."""
+    found = {}
+    for node in {node for subject in sizes.names_before for node in identity_nodes.counts.get(subject, ())}:
+        after = {subject: names_of(subject) for subject in identity_nodes.on(node)}
+        before = frozenset(sizes.names_before.get(subject, names) for subject, names in after.items())
+        found[node] = NodeNames(before, frozenset(after.values()))
+    return found
+
+
+class NameCapacity:
+    """Forecasts the automata of changes."""
+
+    def __init__(self) -> None:
+        self._states: dict[bytes, int] = {}
+        """Digest of some patterns -> their number of states; 0: too many."""
+
+    def forecast(
+        self, policies: Collection[str], specs: Iterable[NameLists], nodes: Mapping[NodeName, NodeNames]
+    ) -> dict[NodeName, NameUsage]:
+        """Return the usage of each node after a change. An overflow may always be reduced.
+
+        Args:
+            policies: Keys of the changed policies.
+            specs: The lists of each new spec, which must fit even if it selects no pod yet.
+
+        Raises:
+            TooManyNames: An automaton or a node would overflow.
+        """
+        keys = {policy_cookie(key): key for key in sorted(policies)}
+        measure = cache(self._measure)
+
+        @cache
+        def automata_of(lists: NameLists) -> frozenset[_Automaton]:
+            return frozenset(map(measure, lists))
+
+        for lists in specs:
+            found, usage = set[_Automaton](), NameUsage()
+            for automaton in map(measure, sorted(lists)):
+                found.add(automaton)
+                usage = _add((usage, automaton.usage))
+                if automaton.problem or usage.share > 1:
+                    break  # the rest need not be compiled
+            _check("a node", keys, frozenset(), found)
+        usages = {}
+        for node in sorted(nodes):
+            before, after = (set[_Automaton]().union(*map(automata_of, each)) for each in nodes[node])
+            usages[node] = _check(node, keys, before, after)
+        return usages
+
+    def _measure(self, names: NamePatterns) -> _Automaton:
+        patterns, cookies = [pattern for pattern, _ in names], Counter(cookie for _, cookie in names)
+        if sum(map(count_bytes, patterns)) > MAX_NAME_BYTES:
+            problem = f"the name patterns of one port take more than {MAX_NAME_BYTES:,} bytes; use fewer patterns"
+            return _Automaton(NameUsage(), cookies, problem)
+        digest = blake2b(" ".join(patterns).encode(), digest_size=16).digest()
+        states = self._states.get(digest)
+        if states is None:
+            if len(self._states) >= KEPT_SIZES:
+                self._states.clear()
+            states = self._states[digest] = _count_states(patterns)
+        return _Automaton(NameUsage(states, len(names)), cookies, "" if states else str(TooManyStates()))
+
+
+def _count_states(patterns: Iterable[str]) -> int:
+    try:
+        return ceil(len(compile_patterns(patterns).transitions) / PAGE_STATES) * PAGE_STATES
+    except TooManyStates:
+        return 0
+
+
+def _add(usages: Iterable[NameUsage]) -> NameUsage:
+    return NameUsage(*map(sum, zip(*usages, strict=True)))
+
+
+def _check(node: str, keys: Mapping[int, str], before: Set[_Automaton], after: Set[_Automaton]) -> NameUsage:
+    added = after - before
+    for each in added:
+        if each.problem and not each.cookies.keys().isdisjoint(keys):
+            others = " (other policies for the same pods and port count too)" if len(each.cookies) > 1 else ""
+            raise TooManyNames(_blame(keys, (each,)), each.problem + others, each.cookies.total())
+    old, new, peak = (_add(each.usage for each in some) for some in (before, after, before | after))
+    if peak.share > 1 and not (old.share > 1 and new.share <= old.share):
+        reason = (
+            f"{node} would need {peak.patterns:,} name patterns and {peak.states:,} automaton states during the "
+            f"update, but has room for {MAX_NODE_PATTERNS:,} and {MAX_NODE_STATES:,}; use fewer patterns"
+        )
+        raise TooManyNames(_blame(keys, added), reason, peak.patterns)
+    return new
+
+
+def _blame(keys: Mapping[int, str], automata: Iterable[_Automaton]) -> str:
+    """Return the changed policy that has the most patterns in some automata."""
+    cookies = sum((each.cookies for each in automata), Counter[int]())
+    return keys[max(keys, key=cookies.__getitem__)]

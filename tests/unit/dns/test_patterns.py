@@ -1,0 +1,52 @@
+"""The pattern matcher and the automaton agree with regular expressions."""
+
+import re
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from cilia.dns import automaton
+from cilia.dns.automaton import TooManyStates, compile_patterns
+from cilia.dns.patterns import LABEL_CHARACTERS, matches, normalize_name, normalize_pattern
+from tests.property.examples import examples
+
+LABELS = st.sampled_from(("a", "b", "ab", "*", "**", "a*", "*a", "*a*")) | st.text("aAb-_9*", max_size=4)
+PATTERNS = st.lists(LABELS, min_size=1, max_size=4).map(".".join).filter(bool)
+NAMES = st.lists(st.text("aAb-_9?", min_size=1, max_size=3), max_size=4).map(".".join)
+FILLERS = st.sampled_from(("", "a", "b", "ab", "_9", "a.b", "?"))
+
+
+def matches_by_re(pattern: str, name: str) -> bool:
+    pattern = pattern.removesuffix(".")
+    if re.fullmatch(r"\*+", pattern):
+        return True
+    rest, has_subdomains = re.subn(r"^\*{2,}\.", "", pattern)
+    expression = r"([-\w]+\.)+" * has_subdomains + r"[-\w]*".join(map(re.escape, rest.split("*")))
+    return re.fullmatch(expression, name, re.IGNORECASE) is not None
+
+
+@settings(max_examples=examples(300), deadline=None)
+@given(st.lists(PATTERNS, max_size=5), st.lists(NAMES, max_size=4), st.data())
+def test_matcher_and_automaton_agree_with_re(patterns: list[str], names: list[str], data: st.DataObject) -> None:
+    compiled = compile_patterns(map(normalize_pattern, patterns))
+    near = [re.sub(r"\*", lambda _: data.draw(FILLERS), pattern) for pattern in patterns * 2]
+    for text in names + near:
+        name = ".".join(filter(None, text.split(".")))
+        expected = {normalize_pattern(each) for each in patterns if matches_by_re(each, name)}
+        name = normalize_name(name)
+        assert {each for each in map(normalize_pattern, patterns) if matches(each, name)} == expected
+        assert compiled.match(name) in ({name} & expected or expected or {None})
+    assert compile_patterns(map(normalize_pattern, reversed(patterns))) == compiled
+
+
+def test_each_character_has_its_own_symbol() -> None:
+    compiled = compile_patterns(LABEL_CHARACTERS)
+    assert [*map(compiled.match, LABEL_CHARACTERS + "?")] == [*LABEL_CHARACTERS, None]
+
+
+@pytest.mark.parametrize("limit", ["MAX_STATES", "MAX_STEPS"])
+def test_patterns_that_multiply_their_states_are_refused(monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
+    monkeypatch.setattr(automaton, limit, 500)
+    with pytest.raises(TooManyStates):
+        compile_patterns(f"*{letter}*.test" for letter in "abcdefghij")

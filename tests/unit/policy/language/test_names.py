@@ -1,0 +1,85 @@
+"""Rules by name that cannot work are unenforced, or cause a warning."""
+
+from dataclasses import replace
+
+import pytest
+import yaml
+
+from cilia.policy.engine.events import PolicyPut
+from cilia.policy.errors import NotEnforced
+from cilia.policy.language.name_warnings import DNS_RULE, missing_dns_rules, stored_policy_warnings
+from cilia.policy.language.parse import CNP, parse_policies
+from cilia.policy.language.warnings import policy_warnings
+from cilia.policy.stored.policies import node_criteria_of, stored_prefixes
+from tests.unit.policy.mesh import DB, Json, meshed
+from tests.unit.policy.names import ANY_LOOKUP, dns, fqdns, listed, policy, row
+
+
+@pytest.mark.parametrize(
+    ("rule", "reason"),
+    [
+        ({"toEntities": ["all"], "toPorts": [{"rules": {"dns": listed("*")}}]}, "without ports"),
+        ({"toEntities": ["all"], "toPorts": [{"rules": {}}]}, "without ports"),
+        ({"toPorts": [dns("*", protocol="SCTP")]}, "UDP and TCP only"),
+        (fqdns("a") | ANY_LOOKUP, "selects the DNS server"),
+        (fqdns("a") | {"toPorts": [dns(protocol="TCP") | {"rules": {"http": [{}]}}]}, "not enforced yet"),
+        (ANY_LOOKUP | {"authentication": {"mode": "required"}}, "not enforced yet"),
+    ],
+)
+def test_an_unenforceable_rule_is_refused_but_loads_and_opens_nothing_if_stored(rule: Json, reason: str) -> None:
+    with pytest.raises(NotEnforced, match=reason):
+        parse_policies(row(rule).document)
+    assert not any(key.egress for key in meshed("", PolicyPut(policy(rule))).map_state(DB))
+
+
+@pytest.mark.parametrize("rules", [{}, {"dns": []}])
+def test_empty_rules_are_a_plain_allow_with_a_warning(rules: Json) -> None:
+    rule = {"toPorts": [dns(protocol="TCP") | {"rules": rules}]}
+    assert policy(rule) == policy({"toPorts": [dns(protocol="TCP")]})
+    assert "restricts nothing" in policy_warnings(CNP, row(rule).document)[0]
+
+
+@pytest.mark.parametrize(
+    ("rule", "words"),
+    [
+        (fqdns(".a.test"), "write **.a.test"),
+        ({"toPorts": [dns("a..test")]}, "dns[0].matchPattern: 'a..test' never matches"),
+        (fqdns("a" * 64), "a label 63"),
+        (fqdns("a." * 127 + "a"), "253 characters"),
+        (fqdns("192.0.2.1"), "use toCIDR"),
+        (fqdns("a") | {"toPorts": [dns(port="https")]}, "use its number"),
+    ],
+)
+def test_a_name_that_never_matches_causes_one_warning(rule: Json, words: str) -> None:
+    (warning,) = policy_warnings(CNP, row(rule, fqdns("*", ".", "**.a.test.", "a" * 63 + "*")).document)
+    assert words in warning
+
+
+def test_the_proposed_dns_rule_ends_the_warning_and_a_plain_rule_does_not() -> None:
+    (warning,) = missing_dns_rules([policy(fqdns("a"), {"toPorts": [dns()]})]).values()
+    assert warning.endswith(DNS_RULE)
+    assert not missing_dns_rules([policy(fqdns("a"), yaml.safe_load(DNS_RULE))])
+
+
+@pytest.mark.parametrize(
+    ("other", "is_shadow", "warns"),
+    [
+        ({"subject": ""}, False, False),
+        ({}, True, True),
+        ({"subject": "web"}, False, True),
+        ({"namespace": "y"}, False, True),
+    ],
+)
+def test_another_policy_supplies_the_dns_rule_only_to_its_pods(other: Json, is_shadow: bool, warns: bool) -> None:
+    own, supplier = policy(fqdns("a")), replace(policy(ANY_LOOKUP, name="dns", **other), shadow=is_shadow)
+    engine = meshed("", PolicyPut(own), PolicyPut(supplier))
+    assert bool(missing_dns_rules([own, supplier])) == warns
+    assert bool(missing_dns_rules([own], engine)) == warns
+    assert bool(stored_policy_warnings(engine, own.key)) == warns
+    assert missing_dns_rules([own], engine, removed={supplier.key})
+
+
+def test_prefixes_of_a_dns_rule_count_although_the_stored_row_omits_them() -> None:
+    stored = row({"toCIDRSet": [{"cidr": "192.0.2.0/24", "except": ["192.0.2.1/32"]}], **ANY_LOOKUP})
+    assert stored_prefixes(stored) == ("192.0.2.0/24", "192.0.2.1/32")
+    assert len(node_criteria_of(stored)) == 2
