@@ -130,6 +130,18 @@ def run_service(
     A :class:`~cilia.errors.Failure` becomes one line on stderr; anything else is a bug and keeps
     its traceback.
     """
+
+    def run_on_uvloop(config: C) -> None:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            runner.run(_await(run(config)))
+
+    run_blocking_service(service, config_type, run_on_uvloop, argv)
+
+
+def run_blocking_service(
+    service: str, config_type: type[C], run: Callable[[C], None], argv: Sequence[str] | None = None
+) -> NoReturn:
+    """Run a service as :func:`run_service` does, but without an event loop, so that it can fork."""
     try:
         config = load(config_type, sys.argv[1:] if argv is None else argv, program=f"cilia-{service}")
         open_logs(config.log, service)
@@ -137,8 +149,7 @@ def run_service(
             log.warning("%s", text)
         _log_foreign_variables(service, config_type)
         gc.freeze()  # modules stay: to look through them holds the loop for tens of milliseconds
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            runner.run(_await(run(config)))
+        run(config)
     except Failure as failure:
         if any(not isinstance(cause, Failure) for cause in _causes(failure)):
             log.error("%s", failure, exc_info=failure)

@@ -39,7 +39,7 @@ fi
 mkdir -p /etc/cilia /etc/systemd/network /etc/systemd/networkd.conf.d /opt/python /opt/source /opt/cilia/bin
 mount --bind "$PYTHON" /opt/python
 mount --bind "$SOURCE" /opt/source
-cp /opt/source/deploy/systemd/*.service /etc/systemd/system
+cp /opt/source/deploy/systemd/*.service /opt/source/deploy/systemd/*.path /etc/systemd/system
 
 # An installation in /opt/cilia that other users than root can read.
 install_program() {
@@ -54,5 +54,6 @@ install_program() {
 install_program python
 install_program cilia "-m cilia.commands.cli"
 install_program cilia-agent "-m services.agent"
+install_program cilia-dns "-m services.dns"
 
 start_systemd

@@ -50,7 +50,7 @@ def find_components() -> dict[str, type]:
     """Return the settings class of each program, sorted by the program's name."""
     found = {}
     for path in (ROOT / "services").rglob("*.py"):
-        if program := re.search(r'run_service\(\s*"([\w-]+)"', path.read_text()):
+        if program := re.search(r'run_(?:blocking_)?service\(\s*"([\w-]+)"', path.read_text()):
             module = import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
             found[f"cilia-{program[1]}"] = module.Config
     return dict(sorted(found.items()))

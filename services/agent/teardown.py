@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec import structs
 from pyroute2.iproute.linux import IPRoute
+from pyroute2.netlink.exceptions import NetlinkError
 
 from cilia.bus import connect_bus
 from cilia.contracts.ids import Incarnation
@@ -20,6 +21,7 @@ from cilia.contracts.ipam import UnregisterNode
 from cilia.contracts.messages import Revised
 from cilia.datapath.migration import OURS, SWITCHING
 from cilia.datapath.objects import NEXT
+from cilia.dns.files import PROXY_DEVICE, dns_directory
 from cilia.errors import Refused, Unavailable
 from cilia.lifecycle import run_service
 from services.agent.bgp.speaker import remove_bgp
@@ -90,12 +92,15 @@ def _tear_down(config: Config) -> None:
     records = PodRecords(endpoints)
     links = [*(pod.host_interface for pod in records.load()), *map(host_interface, records.lost)]
     remove_bgp(config.state_directory)
+    shutil.rmtree(dns_directory(config.state_directory), ignore_errors=True)  # cilia-dns then exits
     drop_all_links(Path(config.pin_directory))
     with TrafficControl() as control:
         drop_filters(control)
     _remove_routes()
     _remove_devices(*links, HEALTH_DEVICE, *DEVICES)
     _remove_pins(Path(config.pin_directory))
+    with suppress(NetlinkError):  # cilia-dns may be deleting the link too
+        _remove_devices(PROXY_DEVICE)
     shutil.rmtree(endpoints, ignore_errors=True)
     endpoints.with_name(RELEASES_FILE).unlink(missing_ok=True)
     log.info("removed Cilia from the node", extra={"pods": len(links)})
@@ -105,7 +110,7 @@ def _remove_pins(directory: Path) -> None:
     """Remove the maps that agents pin; other agents of this machine may have directories below."""
     for unfinished in (NEXT, SWITCHING):
         shutil.rmtree(directory / unfinished, ignore_errors=True)
-    for pin in (*directory.glob(f"{OURS}*"), *directory.glob(f"{OWN_MAPS}*")):
+    for pin in (*directory.glob(f"{OURS}*"), *directory.glob(f"{OWN_MAPS}*"), *directory.glob("inspect_dns*")):
         pin.unlink()
     (directory / FORMAT_LINK).unlink(missing_ok=True)
     with suppress(OSError):

@@ -85,6 +85,7 @@ def _tree_layer(version: str, tree: Path) -> bytes:
     """Return the layer that replaces the installed packages and commands by the tree's."""
     files = {f"opt/cilia/bin/{name}": SCRIPT.format(*at.split(":")).encode() for name, at in PROJECT["scripts"].items()}
     files |= {f"{PACKAGES}/{package}/.wh..wh..opq": b"" for package in ("cilia", "services")}  # hide what is below
+    files |= {f"opt/cilia/bin/{script.name}": script.read_bytes() for script in tree.glob("deploy/cilia-*")}
     layer = io.BytesIO(archive({**files, "opt/cilia/release": version.encode()}))
     with tarfile.open(fileobj=layer, mode="a", dereference=True) as packed:
         for package in ("cilia", "services"):

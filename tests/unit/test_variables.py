@@ -14,6 +14,7 @@ from cilia.logs import LogConfig
 from cilia.variables import KNOWN, SETTINGS, describe_unknown_variables
 
 ROOT = Path(__file__).parents[2]
+ENTRY_POINT = re.compile(r"run_(blocking_)?service\(")
 
 
 class Config(Struct, frozen=True):
@@ -21,7 +22,7 @@ class Config(Struct, frozen=True):
 
 
 def test_the_list_has_exactly_the_settings_of_all_services():
-    programs = (path for path in (ROOT / "services").rglob("*.py") if "run_service(" in path.read_text())
+    programs = (path for path in (ROOT / "services").rglob("*.py") if ENTRY_POINT.search(path.read_text()))
     modules = (import_module(".".join(path.relative_to(ROOT).with_suffix("").parts)) for path in programs)
     configs = [module.Config for module in modules]
     variables = {setting.variable for each in configs for setting in (*settings_of(each), *old_settings_of(each))}

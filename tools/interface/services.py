@@ -25,7 +25,7 @@ def collect_services() -> Facts:
     yield from (("programs", name) for name in scripts)
     sources = {path: path.read_text() for root in ("cilia", "services") for path in sorted(Path(root).rglob("*.py"))}
     for path, text in sources.items():
-        if program := re.search(r'run_service\("([\w-]+)", Config', text):
+        if program := re.search(r'run_(?:blocking_)?service\("([\w-]+)", Config', text):
             yield from _settings(f"settings {program[1]}", _module(path).Config)
         yield from _calls(path, text)
         yield from (("calls agent", call) for call in re.findall(r'call\.call == "([\w-]+)"', text))

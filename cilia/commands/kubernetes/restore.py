@@ -75,7 +75,7 @@ def restore_snapshot(programs: Programs, path: Path, *, nodes: ControlPlane | No
             programs.kubectl("annotate", ETCD, f"{RESTORED}-")
         if old:
             programs.kubectl("delete", "pods", *old, "--ignore-not-found", deadline.option())
-    control_plane = f"{ALL_COMPONENTS},app.kubernetes.io/component!=agent"
+    control_plane = f"{ALL_COMPONENTS},app.kubernetes.io/component notin (agent,bgp,dns)"
     programs.kubectl("rollout", "status", "daemonsets,deployments", control_plane, deadline.option())
 
 

@@ -88,6 +88,23 @@ loadBalancer:
   # random, maglev or least-loaded.
   algorithm: random
 
+# DNS rules and toFQDNs (docs/dns.md).
+dns:
+  # Response to a denied query: nxdomain or refused.
+  denial: nxdomain
+  # Time after its TTL during which an address still allows new connections.
+  graceSeconds: 60
+  # Names and addresses that are kept for one pod, and the pods of a node that can use this whole quota.
+  podNames: 896
+  podAddresses: 3072
+  pods: 256
+  # Report lookups and the names of destinations also without a DNS rule.
+  visibility: true
+  proxy:
+    # Run the proxy for DNS over TCP in its own DaemonSet. With false, it runs in the agent's pod and stops with it.
+    enabled: true
+    resources: {requests: {cpu: 1m, memory: 8Mi}}
+
 bgp:
   # Run the BGP speaker on every node (docs/services/bgp.md).
   enabled: false

@@ -12,6 +12,7 @@ from cilia.config import load, settings_of
 from cilia.contracts.principals import ELECTED
 from laboratory.errors import CommandFailed
 from laboratory.kubernetes.apiserver import ApiServer
+from services.agent.config import Config, DnsConfig
 from tests.kubernetes.installation.chart import Json, containers, environment, helm, render, values
 
 EVERYTHING = values(
@@ -35,6 +36,7 @@ EVERYTHING = values(
 VARIANTS = {"one node": values(1), "usual": values(), "everything": EVERYTHING, "cleanup": values(cleanup=True)}
 PROGRAMS = {
     **{f"{name}/{name}": f"services.{name}.__main__" for name in (*ELECTED, "hubble", "agent")},
+    "dns/dns": "services.dns.__main__",
     "nats/issuer": "services.kubernetes.enrolment.__main__",
     "agent/enrolment": "services.kubernetes.enrolment.applicant",
     "cleanup/teardown": "services.agent.teardown",
@@ -62,6 +64,24 @@ def test_each_program_knows_and_takes_all_of_its_settings(apiserver: ApiServer, 
         load(config, (), variables)
         known = {setting.variable for setting in settings_of(config)}
         assert {each for each in variables if each.startswith("CILIA_")} <= known, name
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ({}, DnsConfig(start_process=False)),
+        (None, DnsConfig(start_process=False)),
+        (
+            {"graceSeconds": 0, "podAddresses": 786432, "visibility": False, "proxy": {"enabled": False}},
+            DnsConfig(grace_seconds=0, pod_addresses=786432, visibility=False, start_process=True),
+        ),
+    ],
+)
+def test_dns_values_reach_the_agent(apiserver: ApiServer, given: Json | None, expected: DnsConfig) -> None:
+    objects = render(apiserver, values(dns=given))
+    agent = next(each for name, _, each in containers(objects) if name == "agent/agent")
+    assert load(Config, (), environment(agent, "a.example", "192.0.2.1")).dns == expected
+    assert ("DaemonSet/cilia-dns" in objects) != expected.start_process
 
 
 def test_nothing_needs_a_network_that_cilia_makes(apiserver: ApiServer) -> None:
@@ -108,6 +128,7 @@ def test_containers_have_these_privileges_and_no_others(apiserver: ApiServer) ->
         "agent/cni": [],
         "agent/agent": AGENTS,
         "agent/enrolment": [],
+        "dns/dns": ["BPF", "NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_ADMIN"],
         "etcd/directory": ["CHOWN"],
     }
 
@@ -122,6 +143,8 @@ def test_ordinary_nodes_get_no_key_and_no_token_that_the_api_server_takes(apiser
                 "cilia-issuer",
                 {"secret": {"name": "cilia-trust"}},
             )
+        elif name == "dns/dns":
+            assert [each["hostPath"]["path"] for each in pod["volumes"]] == ["/var/lib/cilia/dns", "/sys/fs/bpf"]
         else:
             terms = pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
             assert {term["matchFields"][0]["values"][0] for term in terms["nodeSelectorTerms"]} <= {"node1", "node2"}
@@ -149,6 +172,7 @@ def test_each_service_has_two_replicas_of_which_one_stays(apiserver: ApiServer) 
         (values(controlPlane=[{"name": "a", "address": "a.example"}]), "/controlPlane/0/address"),
         (values(ipam={"ipv4": "10.0.0.0/8"}), "/ipam/ipv4"),
         (values(ipam={"ipv4": ""}), "both empty"),
+        (values(dns={"denial": "drop"}), "/dns/denial"),
         (values(replica=3), "'replica' not allowed"),
         (values(services={"polcy": {}}), "'polcy' not allowed"),
     ],

@@ -10,8 +10,12 @@
   "kubernetes.pod_cidrs" (eq .Values.ipam.mode "kubernetes")
   "cni.configuration" "/etc/cni/net.d/05-cilia.conflist"
   "balancer.cgroup" "/run/cgroup"
+  "dns.start_process" (eq (toString ((.Values.dns).proxy).enabled) "false")
   "telemetry.listen" (printf "$(NODE_ADDRESS):%d" (int .Values.agent.port))
 }}
+{{- range $name, $value := omit (.Values.dns | default dict) "proxy" }}
+  {{- $_ := set $own (printf "dns.%s" (snakecase $name)) $value }}
+{{- end }}
 {{- include "cilia.environment" (list (include "cilia.busSettings" . | fromJson) $own .Values.settings .Values.agent.settings) }}
 {{- end }}
 
