@@ -108,6 +108,8 @@ class Endpoint(Row, frozen=True):
     namespace: str = ""
     name: str = ""
     named_ports: tuple[NamedPort, ...] = ()
+    dns_names: tuple[str, ...] = ()
+    """DNS names within the namespace; empty unless the node has ``names.enabled``."""
 
 
 class EndpointKey(Row, frozen=True):

@@ -24,6 +24,7 @@ from cilia.contracts.announcements import (
 from cilia.contracts.distribution import Beacon, Delta, DeltaBatch, SnapshotChunk, SnapshotRequest
 from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.mesh import Cluster
+from cilia.contracts.pod_names import PodNames
 from cilia.contracts.pod_pools import PoolChoice
 from cilia.contracts.redirects import Redirect, RedirectPort
 from cilia.contracts.services import Backend, BackendKey, Balancing, HealthCheck, Service, ServicePort
@@ -57,7 +58,8 @@ LAYOUTS: dict[type[Struct], tuple[str, ...]] = {
     Staleness: ("since_ns", "dead_after_seconds"),
     IdentityRow: ("labels",),
     PrefixRow: ("identity",),
-    Endpoint: ("node", "id", "identity", "ipv4", "ipv6", "namespace", "name", "named_ports"),
+    Endpoint: ("node", "id", "identity", "ipv4", "ipv6", "namespace", "name", "named_ports", "dns_names"),
+    PodNames: ("namespace", "names", "addresses"),
     EndpointKey: ("node", "id"),
     PodKey: ("identity", "node", "id"),
     PodAddresses: ("ipv4", "ipv6", "since"),

@@ -1,0 +1,42 @@
+"""The DNS names of pods outside Kubernetes (docs/services/names.md).
+
+Only nodes with ``names.enabled`` publish such names, and only they subscribe to the table.
+"""
+
+import re
+import zlib
+from collections.abc import Iterable
+from typing import Final
+
+from cilia.contracts.tables import EndpointKey, Row, Table
+
+SHARDS: Final = 16
+MAX_ALIASES: Final = 30
+MAX_NAMES: Final = MAX_ALIASES + 1
+"""A pod's own name and its aliases."""
+NAME_IN_WORDS: Final = "dot-separated labels of up to 63 lowercase letters, digits, '-' and '_', at most 120 characters"
+# The length leaves room for the longest namespace and domain.
+_NAME: Final = re.compile(r"(?=.{1,120}\Z)[-\w]{1,63}(\.[-\w]{1,63})*", re.ASCII)
+
+
+class PodNames(Row, frozen=True):
+    """A pod's names within its namespace. The first is the target of PTR records. Writer: identity."""
+
+    namespace: str
+    names: tuple[str, ...]
+    addresses: tuple[str, ...]
+
+
+def is_dns_name(text: str) -> bool:
+    """Return True if a pod can have this name."""
+    return bool(_NAME.fullmatch(text)) and text == text.lower()
+
+
+def select_dns_names(texts: Iterable[str]) -> tuple[str, ...]:
+    """Return the distinct texts that are valid DNS names, in lower case."""
+    return tuple(dict.fromkeys(filter(is_dns_name, map(str.lower, texts))))
+
+
+POD_NAMES: Final = Table[EndpointKey, PodNames](
+    "podnames", "identity", EndpointKey, PodNames, lambda key: str(zlib.crc32(key.node.encode()) % SHARDS)
+)
