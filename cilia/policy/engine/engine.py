@@ -66,6 +66,8 @@ class Engine:
         self._unreadable_groups: list[PrefixGroup] = []
         self._named: dict[Prefix, LabelView] = {}
         self._prefixes: set[Prefix] | None = None
+        self.dns_subjects: dict[str, set[Selector]] = {}
+        """Policy key -> subject selectors of its enforced specs that have a DNS rule."""
         self.services = ServiceIndex()
         self._stale_policies: set[str] = set()
         self._stale_subjects: set[Identity] = set()
@@ -269,6 +271,9 @@ class Engine:
         self.services.refer(policy.key, frozenset() if policy.shadow else policy.services)
         policy = with_fallbacks(with_peers(policy, self.services), self._unreadable_groups)
         self._stale_subjects |= self._specs.put(policy)
+        self.dns_subjects.pop(policy.key, None)
+        if subjects := {spec.subject for spec in self._specs.of_policy(policy.key) if spec.has_dns_rule}:
+            self.dns_subjects[policy.key] = subjects
 
     def _put_identity(self, identity: Identity, labels: Labels) -> None:
         self._labels[identity] = labels

@@ -211,6 +211,11 @@ class Spec:
         return self.isolates_egress if egress else self.isolates_ingress
 
     @property
+    def has_dns_rule(self) -> bool:
+        """Whether its subjects can learn addresses from some DNS server."""
+        return any(rule.dns and (rule.peers != () or rule.services) for rule in self.rules)
+
+    @property
     def enforced(self) -> "Spec":
         """The spec less what an audit only reports: denials and isolation."""
         if not self.audit:

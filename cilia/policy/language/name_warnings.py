@@ -31,13 +31,13 @@ def missing_dns_rules(
         removed: Keys of the engine's policies that do not count.
     """
     given = {policy.key: policy for policy in policies}
-    stored = engine.policies if engine is not None else {}
-    together = {key: policy for key, policy in stored.items() if key not in removed} | given
+    stored = engine.dns_subjects if engine is not None else {}
+    others = {each for key, found in stored.items() if key not in removed and key not in given for each in found}
 
     @cache
     def suppliers(with_shadows: bool) -> set[Selector]:
-        specs = (spec for each in together.values() if with_shadows or not each.shadow for spec in each.specs)
-        return {spec.subject for spec in specs if _has_dns_rule(spec)}
+        specs = (spec for each in given.values() if with_shadows or not each.shadow for spec in each.specs)
+        return others | {spec.subject for spec in specs if spec.has_dns_rule}
 
     @cache
     def supplied(with_shadows: bool) -> set[Identity]:
@@ -59,23 +59,22 @@ def missing_dns_rules(
 def stored_policy_warnings(engine: Engine, key: str) -> tuple[str, ...]:
     """Return the warning if an enforced policy has ``toFQDNs`` for a pod without a DNS rule."""
     for spec in dependent_specs(engine.policy(key)):
-        for subject in _subjects(engine, spec.subject):
-            if not any(_has_dns_rule(each) for _, each in engine.specs_of(subject)):
-                return (_describe_missing_rule(spec),)
+        if subjects := _subjects(engine, spec.subject):
+            is_missing = not all(any(each.has_dns_rule for _, each in engine.specs_of(pod)) for pod in subjects)
+        else:
+            is_missing = all(_excludes(each, spec.subject) for found in engine.dns_subjects.values() for each in found)
+        if is_missing:
+            return (_describe_missing_rule(spec),)
     return ()
 
 
 def dependent_specs(policy: Policy) -> list[Spec]:
     """Return the specs that have ``toFQDNs`` and no DNS rule of their own."""
-    return [spec for spec in policy.specs if any(rule.fqdns for rule in spec.rules) and not _has_dns_rule(spec)]
+    return [spec for spec in policy.specs if any(rule.fqdns for rule in spec.rules) and not spec.has_dns_rule]
 
 
 def _subjects(engine: Engine | None, selector: Selector) -> Sequence[Identity]:
     return [each for each in engine.select(selector) if each in engine.subjects] if engine is not None else ()
-
-
-def _has_dns_rule(spec: Spec) -> bool:
-    return any(rule.dns and (rule.peers != () or rule.services) for rule in spec.rules)
 
 
 def _excludes(supplier: Selector, subject: Selector) -> bool:
