@@ -31,7 +31,7 @@ from cilia.notify import Broadcast
 from cilia.owner.cache import RowChange
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import listed_prefixes
-from cilia.policy.stored.policies import node_criteria_of, services_of
+from cilia.policy.stored.policies import node_criteria_of, services_of, stored_prefixes
 from services.identity.address_labels import has_reserved, node_labels, node_prefixes, prefix_labels, prefix_of
 from services.identity.endpoints import EndpointIndex
 from services.identity.holds import read_criterion
@@ -185,7 +185,7 @@ class IdentityCache:
             return self._prefix_changes(identity)
         elif key.startswith(keys.policies):
             policy = _POLICY.decode(value)
-            self._require(key, tuple(map(prefix_labels, policy.prefixes)))
+            self._require(key, tuple(map(prefix_labels, stored_prefixes(policy))))
             self._put_criteria(key, node_criteria_of(policy))
             self._require_listed(self._services.refer(key, services_of(policy)))
         elif key.startswith(keys.services):

@@ -20,6 +20,7 @@ from cilia.owner.cache import RowChange
 from services.identity.address_labels import prefix_labels
 from services.identity.cache import Change, IdentityCache
 from services.identity.errors import BadField
+from tests.unit.policy import names
 
 KEYS = Keys("test")
 WEB = "k8s:app=web;k8s:io.kubernetes.pod.namespace=default;"
@@ -87,6 +88,12 @@ PREFIX, NUMBER = "10.0.0.0/8", Identity((1 << 24) + 5)
 def name_prefix(cache: IdentityCache, *prefixes: str) -> None:
     row = PolicyObject("NetworkPolicy", "shop", "p", "{}", prefixes=prefixes)
     cache.put(KEYS.policy("NetworkPolicy/shop/p"), msgspec.json.encode(row), Revision(9))
+
+
+def test_the_prefix_of_a_dns_server_needs_an_identity_although_its_row_omits_it() -> None:
+    cache, stored = IdentityCache(KEYS), names.row({"toCIDR": [PREFIX], **names.ANY_LOOKUP})
+    cache.put(KEYS.policy("CiliumNetworkPolicy/shop/p"), msgspec.json.encode(stored), Revision(9))
+    assert cache.missing() == (prefix_labels(PREFIX),)
 
 
 def test_a_prefix_has_a_row_until_its_identity_is_marked() -> None:

@@ -22,6 +22,7 @@ from cilia.kvstore import replicate
 from cilia.owner.informer import fold
 from cilia.owner.unreadable import Unreadable
 from cilia.policy.language.parse import parse_policies
+from cilia.policy.stored.policies import prefixes_of
 from services.identity.address_writer import AddressWriter, reserve_criteria
 from services.identity.allocator import Allocator
 from services.identity.backfill import Backfill
@@ -29,7 +30,6 @@ from services.identity.cache import API_SERVICE, IdentityCache
 from services.identity.config import Config
 from services.identity.gc import GCCounters, IdentityGC
 from services.identity.survivors import survivors_of
-from services.policy.changes.plan import prefixes_of
 from tests.fakes.clock import end, in_fake_time
 from tests.fakes.etcd import FakeEtcd
 from tests.unit.policy.language.mistakes import cnp
