@@ -9,12 +9,14 @@
 #include "lib/base/clock.h"
 #include "lib/base/config.h"
 #include "lib/base/mark.h"
+#include "lib/dns/proxy.h"
 #include "lib/emit/l3_device.h"
 #include "lib/fast/path.h"
 #include "lib/parse/offload.h"
 #include "lib/parse/parse.h"
 #include "lib/parse/tunnel.h"
 #include "lib/pipeline/conntrack.h"
+#include "lib/pipeline/dns.h"
 #include "lib/pipeline/error_copy.h"
 #include "lib/pipeline/forward.h"
 #include "lib/pipeline/host.h"
@@ -22,12 +24,9 @@
 #include "lib/pipeline/neighbour.h"
 #include "lib/pipeline/nodeport.h"
 #include "lib/pipeline/policy.h"
+#include "lib/pipeline/proxy.h"
 #include "lib/pipeline/service.h"
 #include "lib/pipeline/stage.h"
-#include "maps/dns_cache.h"
-#include "maps/dns_event.h"
-#include "maps/dns_pattern.h"
-#include "maps/dns_proxy.h"
 #include "maps/socket.h"
 
 char _license[] SEC("license") = "Dual BSD/GPL";
@@ -38,6 +37,15 @@ int read_clock(struct __sk_buff *ctx)
 {
 	(void)ctx;
 	return coarse_now();
+}
+
+/* Check or learn a DNS message for the TCP proxy (maps/dns_proxy.h). This is attached nowhere. */
+SEC("tc")
+int inspect_dns(struct __sk_buff *ctx)
+{
+	struct dns_context *dns = dns_context(DNS_FOR_PROXY);
+
+	return dns ? inspect_request(ctx, dns) : DNS_OUTCOME_MALFORMED;
 }
 
 /* Packets that a pod sends: TC ingress of the host end of its veth pair. */
@@ -54,13 +62,17 @@ int from_pod(struct __sk_buff *ctx)
 	if (!state)
 		return TC_ACT_SHOT;
 	state->parse_verdict = parse(ctx, &state->packet) ?: check_offload(ctx, &state->packet);
-	next = state->parse_verdict ? STAGE_NEIGHBOUR : STAGE_CONNTRACK;
+	next = state->parse_verdict ? STAGE_NEIGHBOUR
+	       : is_from_proxy(ctx) ? STAGE_PROXY
+				    : STAGE_CONNTRACK;
 	run_stage(ctx, state, &next, STAGE_NEIGHBOUR, stage_neighbour);
+	run_stage(ctx, state, &next, STAGE_PROXY, stage_proxy);
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);
 	run_stage(ctx, state, &next, STAGE_SERVICE, stage_service);
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack); /* the backend entry */
 	run_stage(ctx, state, &next, STAGE_POLICY, stage_policy);
 	run_stage(ctx, state, &next, STAGE_STORE, stage_store);
+	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
 	run_stage(ctx, state, &next, STAGE_SERVICE_ENTRY, stage_service_entry);
 	return end_pipeline(ctx, state, next);
@@ -84,6 +96,7 @@ int to_pod(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);
 	run_stage(ctx, state, &next, STAGE_POLICY, stage_policy);
 	run_stage(ctx, state, &next, STAGE_STORE, stage_store);
+	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
 	return end_pipeline(ctx, state, next);
 }
@@ -110,6 +123,7 @@ int from_overlay(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);
 	run_stage(ctx, state, &next, STAGE_POLICY, stage_policy);
 	run_stage(ctx, state, &next, STAGE_STORE, stage_store);
+	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
 	return end_pipeline(ctx, state, next);
 }
@@ -168,6 +182,7 @@ int from_uplink(struct __sk_buff *ctx)
 	run_stage(ctx, state, &next, STAGE_CONNTRACK, stage_conntrack);
 	run_stage(ctx, state, &next, STAGE_POLICY, stage_policy);
 	run_stage(ctx, state, &next, STAGE_STORE, stage_store);
+	run_stage(ctx, state, &next, STAGE_DNS, stage_dns);
 	run_stage(ctx, state, &next, STAGE_FORWARD, stage_forward);
 	return end_pipeline(ctx, state, next);
 }

@@ -12,6 +12,7 @@ _FIELDS: Final = {
     "packet": "source destination source_port destination_port offset quoted family protocol tcp_flags icmp_type "
     "is_known is_error hook fragment fragment_id identity tunnel acknowledged frontend frontend_port client_port "
     "translation",
+    "policy_version": "revision set audit named_only every_pod shapes",
 }
 FIELD_ORDER: Final[Mapping[str, tuple[str, ...]]] = {name: tuple(text.split()) for name, text in _FIELDS.items()}
 """Struct -> its released members, in order. Newer members follow them, with a default of 0."""

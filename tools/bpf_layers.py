@@ -28,6 +28,7 @@ LAYERS: Final = (
     "lib/lb",
     "lib/socket",
     "lib/nodeport",
+    "lib/dns",
     "lib/policy",
     "lib/fast",
     "lib/pipeline",

@@ -33,6 +33,8 @@ _POINTER: Final = re.compile(r"(r\d) = r10\n(?:(?!.*\t\1 ).*\n)*.*\t\1 \+= -(\w+
 """Register that is made to point into the stack, and how far."""
 _CALL: Final = re.compile(r"^ +(\d+):\t85 10 .*\tcall (-?\w+)(?:\n.*R_BPF_64_32\s+(\S+))?", re.MULTILINE)
 """Call of a function, not of a helper: its place, its distance, and the symbol that it is from."""
+_CALLBACK: Final = re.compile(r"\tr\d = (\w+) ll\n.*R_BPF_64_64\s+\.text$", re.MULTILINE)
+"""Address of a function that a helper such as bpf_loop() calls, in bytes."""
 
 Place = tuple[str, int]
 """Section, and number of an instruction in it."""
@@ -81,6 +83,7 @@ def _stack_bytes(code: str) -> int:
 
 
 def _callees(code: str, symbols: Mapping[str, int]) -> Iterator[Place]:
+    yield from ((SUBPROGRAMS, int(address, 0) // INSTRUCTION_BYTES) for address in _CALLBACK.findall(code))
     for at, distance, symbol in _CALL.findall(code):
         start = symbols.get(symbol) if symbol else int(at)
         if start is not None:  # else it is a function of the kernel

@@ -73,6 +73,8 @@ enum ct_state {
 	CT_ENDING = 0x08,  /* a FIN was seen, but the other end's ACKs do not confirm it yet */
 	CT_ENDED_0 = 0x10, /* side 0 sent a FIN, and the other end's ACKs confirm it */
 	CT_ENDED_1 = 0x20,
+	CT_DNS = 0x40,      /* packets pass the DNS stage */
+	CT_UPSTREAM = 0x80, /* the DNS proxy opened the connection, with a pod's address */
 	CT_ENDED = CT_ENDED_0 | CT_ENDED_1,
 	CT_CARE = CT_DENIED | CT_RESET | CT_ENDING, /* packets need extra checks */
 };
@@ -127,8 +129,10 @@ struct ct_entry {
 	 * refresh from the backend entry; see is_service_entry_fresh(). */
 	__u32 started;
 	struct ct_side side[2];
-	struct ct_twin twin; /* service flows: tuple of the paired entry */
-	__u32 service;       /* service ID; valid while CT_LOADED is set */
+	/* Service flows: tuple of the paired entry. Other flows have a struct flow_name in place of
+	 * its address (lib/policy/decision.h). */
+	struct ct_twin twin;
+	__u32 service; /* service ID; valid while CT_LOADED is set */
 };
 
 _Static_assert(sizeof(struct ct4_key) == 16, "ct4_key");

@@ -25,6 +25,13 @@ enum dns_ways {
 	DNS_WAYS_QUERY = 56,
 };
 
+/* Sets per pod. The settings determine those of the trusted cache. */
+enum dns_sets {
+	DNS_SETS_OBSERVED_NAMES = 8,
+	DNS_SETS_OBSERVED_ADDRESSES = 16,
+	DNS_SETS_QUERIES = 32,
+};
+
 struct dns_set_key {
 	__u32 ifindex;
 	__u16 set;       /* 0 in cilia_dns_caches */

@@ -52,7 +52,7 @@ struct {
 	__type(value, struct dns_state_page);
 } cilia_dns_states SEC(".maps");
 
-/* The cookie of the policy that has each pattern. */
+/* The cookie of the policy that has each pattern. Under the hash 0 is that of any one. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 32768);

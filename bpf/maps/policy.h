@@ -81,7 +81,8 @@ struct policy_version {
 	/* Bit d: in direction d, pods of the local cluster without a SHAPE_ANY entry are members of
 	 * PEER_SET_EVERY_POD. */
 	__u32 every_pod : 2;
-	__u32 unused : 8;
+	__u32 has_names : 1; /* there are entries about names (maps/dns_pattern.h) */
+	__u32 unused : 7;
 	__u32 shapes : 18; /* bit s: entries of shape s exist; extra bits are harmless */
 };
 

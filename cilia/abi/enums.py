@@ -52,6 +52,8 @@ class CtState(IntEnum):
     ENDING = 8
     ENDED_0 = 16
     ENDED_1 = 32
+    DNS = 64
+    UPSTREAM = 128
     ENDED = 48
     CARE = 13
 
@@ -88,6 +90,14 @@ class DnsOutcome(IntEnum):
     LOST_EVENT = 9
     LIMITED_EVENT = 10
     KINDS = 16
+
+
+class DnsSets(IntEnum):
+    """``enum dns_sets``."""
+
+    OBSERVED_NAMES = 8
+    OBSERVED_ADDRESSES = 16
+    QUERIES = 32
 
 
 class DnsWays(IntEnum):

@@ -498,6 +498,11 @@ class PolicyVersionOffset(IntEnum):
     """Members of ``struct policy_version``."""
 
     REVISION = 0
+    SET = 4
+    AUDIT = 4
+    NAMED_ONLY = 4
+    EVERY_POD = 4
+    SHAPES = 5
 
 
 class SlotOffset(IntEnum):

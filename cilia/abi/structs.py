@@ -2246,6 +2246,7 @@ class PolicyVersion(NamedTuple):
     named_only: int  # __u32 : 2
     every_pod: int  # __u32 : 2
     shapes: int  # __u32 : 18
+    has_names: int = 0  # __u32 : 1
 
     def pack(self) -> bytes:
         return POLICY_VERSION_FORMAT.pack(
@@ -2254,6 +2255,7 @@ class PolicyVersion(NamedTuple):
             | fit(self.audit, 1) << 1
             | fit(self.named_only, 2) << 2
             | fit(self.every_pod, 2) << 4
+            | fit(self.has_names, 1) << 6
             | fit(self.shapes, 18) << 14,
         )
 
@@ -2261,7 +2263,16 @@ class PolicyVersion(NamedTuple):
     def of(cls, v: tuple[Any, ...]) -> Self:
         """Build from the values of the flat format."""
         return tuple.__new__(
-            cls, [v[0], v[1] & 0x1, v[1] >> 1 & 0x1, v[1] >> 2 & 0x3, v[1] >> 4 & 0x3, v[1] >> 14 & 0x3FFFF]
+            cls,
+            [
+                v[0],
+                v[1] & 0x1,
+                v[1] >> 1 & 0x1,
+                v[1] >> 2 & 0x3,
+                v[1] >> 4 & 0x3,
+                v[1] >> 14 & 0x3FFFF,
+                v[1] >> 6 & 0x1,
+            ],
         )
 
     @classmethod
@@ -2294,12 +2305,14 @@ class PolicySlot(NamedTuple):
             | fit(self.current.audit, 1) << 1
             | fit(self.current.named_only, 2) << 2
             | fit(self.current.every_pod, 2) << 4
+            | fit(self.current.has_names, 1) << 6
             | fit(self.current.shapes, 18) << 14,
             self.next.revision,
             fit(self.next.set, 1)
             | fit(self.next.audit, 1) << 1
             | fit(self.next.named_only, 2) << 2
             | fit(self.next.every_pod, 2) << 4
+            | fit(self.next.has_names, 1) << 6
             | fit(self.next.shapes, 18) << 14,
             self.epoch,
             self.identity,
@@ -2313,11 +2326,27 @@ class PolicySlot(NamedTuple):
             [
                 tuple.__new__(
                     PolicyVersion,
-                    [v[0], v[1] & 0x1, v[1] >> 1 & 0x1, v[1] >> 2 & 0x3, v[1] >> 4 & 0x3, v[1] >> 14 & 0x3FFFF],
+                    [
+                        v[0],
+                        v[1] & 0x1,
+                        v[1] >> 1 & 0x1,
+                        v[1] >> 2 & 0x3,
+                        v[1] >> 4 & 0x3,
+                        v[1] >> 14 & 0x3FFFF,
+                        v[1] >> 6 & 0x1,
+                    ],
                 ),
                 tuple.__new__(
                     PolicyVersion,
-                    [v[2], v[3] & 0x1, v[3] >> 1 & 0x1, v[3] >> 2 & 0x3, v[3] >> 4 & 0x3, v[3] >> 14 & 0x3FFFF],
+                    [
+                        v[2],
+                        v[3] & 0x1,
+                        v[3] >> 1 & 0x1,
+                        v[3] >> 2 & 0x3,
+                        v[3] >> 4 & 0x3,
+                        v[3] >> 14 & 0x3FFFF,
+                        v[3] >> 6 & 0x1,
+                    ],
                 ),
                 v[4],
                 v[5],

@@ -75,10 +75,13 @@ class DnsCaches:
         """Return the pods that have a cache or have sent a query."""
         return {key.ifindex for key in self._caches.keys()}  # noqa: SIM118
 
-    def delete(self, pods: Collection[int]) -> None:
-        """Delete everything that is stored for some pods."""
+    def sweep(self, gone: Collection[int]) -> dict[str, int]:
+        """Delete all that is stored for some pods; returns the entries that remain in each map."""
+        remaining = {}
         for each in self._maps:
-            each.delete_many([key for key in each.keys() if key.ifindex in pods])  # noqa: SIM118
+            keys = list(each.keys())
+            remaining[each.name] = len(keys) - each.delete_many(key for key in keys if key.ifindex in gone)
+        return remaining
 
     def _read_set(self, key: DnsSetKey, address: bytes = b"") -> Iterator[LearntAddress]:
         records = self._addresses.lookup(key) or b""

@@ -63,6 +63,9 @@ class _Node:
     def add_wildcard(self, repeats_below: int) -> "_Node":
         return self.wildcards.setdefault(repeats_below, _Node(repeats_below))
 
+    def add_literal(self, character: str) -> "_Node":
+        return self.literals.setdefault(_SYMBOLS[character], _Node())
+
     def entered(self) -> tuple["_Node", ...]:
         """Return the node and its wildcards, which may match nothing."""
         return self, *self.wildcards.values()
@@ -76,10 +79,7 @@ def _build_trie(patterns: Iterable[str]) -> _Node:
             continue
         node = root
         for character in reversed(pattern.removeprefix("**")):
-            if character == "*":
-                node = node.add_wildcard(_DOT)
-            else:
-                node = node.literals.setdefault(_SYMBOLS[character], _Node())
+            node = node.add_wildcard(_DOT) if character == "*" else node.add_literal(character)
         if pattern.startswith(SUBDOMAINS):
             node = node.add_wildcard(_OTHER)  # no name starts with a dot, so a label follows
         node.pattern = pattern

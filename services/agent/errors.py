@@ -17,6 +17,7 @@
     |   +-- DefaultRouteTaken  the pod is on another network, which has its default route
     +-- NotRecorded            the disk takes no record of a new endpoint
     +-- NoSlot                 4,095 identities live here
+    +-- PatternsDoNotFit       an identity's DNS name patterns exceed their maps
     +-- PolicyDoesNotFit       an identity's entries exceed what is free in cilia_policy
     +-- TooSlow                a step of a call took longer than its caller would wait
 
@@ -201,6 +202,14 @@ class PolicyDoesNotFit(AgentError):
         self.identity = identity
         self.wanted = wanted
         self.free = free
+
+
+class PatternsDoNotFit(AgentError):
+    """An identity's name patterns cannot be stored; its old policy stays enforced."""
+
+    def __init__(self, identity: Identity, reason: str) -> None:
+        super().__init__(f"the DNS name patterns in the policy of identity {identity} do not fit: {reason}")
+        self.identity = identity
 
 
 class TooSlow(AgentError):

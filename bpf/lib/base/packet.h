@@ -10,6 +10,7 @@
 #include "maps/address.h"
 
 #define IPPROTO_ICMP6 58 /* linux/icmpv6.h needs a C library */
+#define DNS_PORT      53
 
 struct packet {
 	struct address source __attribute__((aligned(8)));
@@ -55,4 +56,15 @@ enum fragment_kind {
 static __always_inline bool is_icmp(const struct packet *packet)
 {
 	return packet->protocol == IPPROTO_ICMP || packet->protocol == IPPROTO_ICMP6;
+}
+
+static __always_inline void swap_ends(struct packet *packet)
+{
+	struct address address = packet->source;
+	__be16 port = packet->source_port;
+
+	packet->source = packet->destination;
+	packet->source_port = packet->destination_port;
+	packet->destination = address;
+	packet->destination_port = port;
 }

@@ -64,10 +64,12 @@ static __always_inline int make_reset(struct __sk_buff *ctx, const struct packet
 	return 0;
 }
 
-/* Write the IP header of a RST; returns non-zero on failure. */
-static __noinline int write_reset_ip(struct __sk_buff *ctx, const struct packet *packet)
+/* Write the IP header of a reply with `bytes` of payload, at least 20; returns non-zero on failure.
+ */
+static __noinline int write_reply_ip(struct __sk_buff *ctx, const struct packet *packet,
+				     __u32 bytes)
 {
-	/* An IPv4 header and a TCP header together are as long as an IPv6 header. */
+	/* An IPv4 header and that payload are at least as long as an IPv6 header. */
 	void *frame = frame_bytes(ctx, ETH_HLEN + sizeof(struct ipv6hdr));
 	struct ipv6hdr *ipv6 = frame + ETH_HLEN;
 	struct iphdr *ip = frame + ETH_HLEN;
@@ -77,8 +79,8 @@ static __noinline int write_reset_ip(struct __sk_buff *ctx, const struct packet 
 	if (packet->family == 6) {
 		*ipv6 = (struct ipv6hdr){
 		    .version = 6,
-		    .payload_len = bpf_htons(TCP_HEADER_BYTES),
-		    .nexthdr = IPPROTO_TCP,
+		    .payload_len = bpf_htons(bytes),
+		    .nexthdr = packet->protocol,
 		    .hop_limit = ERROR_HOPS,
 		};
 		*(struct address *)&ipv6->saddr = packet->destination;
@@ -88,10 +90,10 @@ static __noinline int write_reset_ip(struct __sk_buff *ctx, const struct packet 
 	*ip = (struct iphdr){
 	    .version = 4,
 	    .ihl = sizeof(*ip) / 4,
-	    .tot_len = bpf_htons(sizeof(*ip) + TCP_HEADER_BYTES),
+	    .tot_len = bpf_htons(sizeof(*ip) + bytes),
 	    .frag_off = bpf_htons(IP_DONT_FRAGMENT),
 	    .ttl = ERROR_HOPS,
-	    .protocol = IPPROTO_TCP,
+	    .protocol = packet->protocol,
 	    .saddr = ipv4_of(&packet->destination),
 	    .daddr = ipv4_of(&packet->source),
 	};
@@ -114,7 +116,8 @@ static __always_inline int write_reset(struct __sk_buff *ctx, const struct packe
 		return -1;
 	if (options && bpf_skb_adjust_room(ctx, -options, BPF_ADJ_ROOM_NET, 0))
 		return -1;
-	if (bpf_skb_store_bytes(ctx, l4, &tcp, sizeof(tcp), 0) || write_reset_ip(ctx, packet))
+	if (bpf_skb_store_bytes(ctx, l4, &tcp, sizeof(tcp), 0) ||
+	    write_reply_ip(ctx, packet, sizeof(tcp)))
 		return -1;
 	/* `source` and `destination` are adjacent in struct packet. The prefix of an IPv4-mapped
 	 * address does not change a one's complement sum. */

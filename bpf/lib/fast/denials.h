@@ -28,7 +28,7 @@ static __always_inline void emit_denial_event(struct __sk_buff *ctx, const struc
 
 	if (!take_event_budget(budget_ifindex(ctx, hook, denial->info.ifindex), hook))
 		return;
-	flags = wake_flags();
+	flags = wake_flags(&cilia_events, sizeof(*event));
 	event = reserve_event(hook);
 	if (!event)
 		return;

@@ -3,7 +3,7 @@
  *
  * The result is the same as on the general path. Everything else is left to the general path with
  * the packet unchanged: a RST, a handshake or trace that emits an event, a denied or reset flow,
- * and a flow that has not been validated since the last change. */
+ * DNS, and a flow that has not been validated since the last change. */
 #pragma once
 
 #include <linux/bpf.h>
@@ -114,6 +114,8 @@ static __noinline bool track_fast(struct __sk_buff *ctx, const struct fast_packe
 	__u32 flags = fast->tcp_flags, now = coarse_now();
 	bool is_due = is_trace_due(side, now);
 
+	if (entry->state & CT_DNS)
+		return false;
 	if (!is_due && !(flags & TCP_CONTROL_FLAGS) && !(entry->state & CT_CARE) &&
 	    !is_closed(entry))
 		return true;

@@ -98,7 +98,7 @@ static __always_inline bool forwards_like(struct ct_entry *service, struct ct_en
 	       identity_of(service, service->initiator) == identity_of(backend, backend->initiator);
 }
 
-/* Make a service entry fresh for a second, unless the connection is opening or closing. This writes
+/* Make a service entry fresh for a second, unless the flow is DNS, opening or closing. This writes
  * nothing that steers packets, because the slot may belong to another flow by now (see tag_of). */
 static __always_inline void refresh_service_entry(const struct packet *packet,
 						  struct ct_entry *service,
@@ -115,7 +115,7 @@ static __always_inline void refresh_service_entry(const struct packet *packet,
 	side->tcp_flags = latest->tcp_flags;
 	side->acknowledged = latest->acknowledged;
 	service->last_seen = now;
-	service->started = is_opening || backend->state & CT_CARE || is_closed(backend)
+	service->started = is_opening || backend->state & (CT_CARE | CT_DNS) || is_closed(backend)
 			       ? now - ticks_per_second
 			       : now;
 	service->stamp = stamp;

@@ -227,6 +227,16 @@ static __always_inline __be32 lookup_tunnel_node(const struct address *address,
 	return entry ? entry->tunnel : 0;
 }
 
+/* Return the identity under which policy knows an address of this node. */
+__noinline __u32 host_identity_of(const struct address *address)
+{
+	struct ipcache_info known = {};
+
+	if (address)
+		lookup_tunnel_node(address, &known);
+	return is_labelled_host(known.identity) ? known.identity : IDENTITY_HOST;
+}
+
 /* Return true if a tunnel packet was sent by `node`, from any of that node's addresses. Gateway
  * addresses of a remote cluster's nodes do not count, because that cluster could claim that they
  * are behind any node. */

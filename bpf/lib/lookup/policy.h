@@ -28,8 +28,9 @@ struct policy_result {
 	__s32 verdict; /* 0 or a negated drop reason */
 	__u32 cookie;
 	__u8 audited;
-	__u8 is_final; /* the entry has the precedence of a deny rule, which nothing overrules */
-	__u8 pad[2];
+	__u8 is_final;   /* the entry has the precedence of a deny rule, which nothing overrules */
+	__u8 is_default; /* no rule matches, so this is the default deny, perhaps audited */
+	__u8 pad;
 };
 
 static __always_inline __u32 policy_epoch(void)
@@ -194,7 +195,9 @@ __noinline int lookup_policy(const struct policy_query *query, struct policy_res
 	find_matches(query, &found);
 	entry = best_match(&found);
 	result->verdict = -DROP_POLICY_DENIED;
+	result->is_default = true;
 	if (entry) {
+		result->is_default = entry->deny && entry->precedence == PRECEDENCE_AUDITED_DEFAULT;
 		result->cookie = entry->cookie;
 		result->verdict = entry->deny ? -DROP_DENIED_BY_RULE : 0;
 		result->is_final = entry->precedence == PRECEDENCE_DENY;

@@ -20,7 +20,6 @@
 #include "maps/conntrack.h"
 #include "maps/nat.h"
 
-#define DNS_PORT             53
 #define DNS_ANSWERED_SECONDS 1 /* every query has had a reply */
 #define UNANSWERED_SECONDS   5 /* the usual timeout of a DNS resolver */
 #define NODE_ECHO_SECONDS    10

@@ -154,6 +154,7 @@ __noinline enum stage pass_known(struct __sk_buff *ctx, struct pipeline *state,
 				 struct ct_entry *entry, __u32 generation)
 {
 	const struct packet *packet;
+	enum stage next;
 	__u32 from;
 
 	if (!state || !entry)
@@ -170,10 +171,11 @@ __noinline enum stage pass_known(struct __sk_buff *ctx, struct pipeline *state,
 	if (ct_account(entry, side_of(entry, from), packet->tcp_flags, packet->acknowledged,
 		       ctx->len))
 		emit_event(ctx, packet, &state->info, EVENT_TRACE, 0);
+	next = stage_after_policy(state, entry->state);
 	memory_barrier();
 	if (*(volatile __u32 *)&entry->generation != generation)
 		return done(state, drop(ctx, packet, &state->info, -DROP_CT_REUSED));
-	return STAGE_FORWARD;
+	return next;
 }
 
 __noinline enum stage stage_conntrack(struct __sk_buff *ctx, struct pipeline *state)
@@ -228,7 +230,7 @@ __noinline enum stage stage_conntrack(struct __sk_buff *ctx, struct pipeline *st
 			   !revalidate(entry, generation, tag, lookup->change_counter))))
 		return evaluate_again(state);
 	next = pass_known(ctx, state, entry, generation);
-	if (next == STAGE_FORWARD && is_closed(entry))
+	if (next != STAGE_DONE && is_closed(entry))
 		release_closed(packet, &lookup->key, entry);
 	return next;
 }

@@ -12,7 +12,9 @@
 #include "lib/base/config.h"
 #include "lib/base/count.h"
 #include "lib/base/drop_reasons.h"
+#include "lib/base/likely.h"
 #include "lib/base/packet.h"
+#include "lib/dns/proxy.h"
 #include "lib/emit/next_hop.h"
 #include "lib/emit/pmtu.h"
 #include "lib/lb/translate.h"
@@ -43,6 +45,8 @@ static __always_inline int send_packet(struct __sk_buff *ctx, struct pipeline *s
 	/* A frame for a macvlan device arrives at its parent first, and a pod would ignore it. */
 	if (packet->hook == HOOK_FROM_UPLINK && ctx->pkt_type == PACKET_OTHERHOST)
 		bpf_skb_change_type(ctx, PACKET_HOST);
+	if (unlikely(state->is_for_proxy))
+		return send_to_proxy(ctx);
 	if (hop->kind == NEXT_HOP_TUNNEL && is_too_big(ctx, packet))
 		return -DROP_TOO_BIG;
 	if (hop->kind == NEXT_HOP_ROUTE && route_packet(ctx, state) == ROUTE_TOO_BIG &&

@@ -21,6 +21,7 @@
 #include "lib/base/barrier.h"
 #include "lib/base/clock.h"
 #include "lib/base/drop_reasons.h"
+#include "lib/base/mark.h"
 #include "lib/base/packet.h"
 #include "lib/ct/entry.h"
 #include "lib/ct/key.h"
@@ -96,6 +97,17 @@ static __always_inline void account_allowed(struct __sk_buff *ctx, struct pipeli
 	state->next_hop = next_hop_of(side);
 }
 
+/* Take over the state of a known flow. A TCP connection cannot leave the DNS proxy. */
+static __always_inline void recall_state(struct decision *decision, const struct packet *packet,
+					 const struct ct_entry *old)
+{
+	decision->is_known = true;
+	decision->state =
+	    old->state & ~(packet->protocol == IPPROTO_TCP ? CT_DENIED : CT_DENIED | CT_DNS);
+	if (!old->role)
+		decision->name = *(const struct flow_name *)&old->twin.address;
+}
+
 /* Mark the entry of a known flow as denied by `verdict`. */
 static __always_inline void mark_denied(struct ct_entry *entry, const struct event_info *info,
 					int verdict)
@@ -127,13 +139,15 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 		return -DROP_CT_INVALID;
 	if (old) {
 		recall_remote(&decision->destination, &packet->destination, old, !lookup->from);
-		decision->state = old->state & ~CT_DENIED;
+		recall_state(decision, packet, old);
 		state->info.identity[1] = decision->destination.identity;
 		state->info.is_reply = old->initiator != lookup->from;
 	} else if (is_icmp_reply(packet)) {
 		return -DROP_CT_INVALID;
 	} else if (packet->protocol == IPPROTO_TCP && !is_syn(packet)) {
 		decision->state = CT_MIDWAY;
+	} else if (packet->hook == HOOK_FROM_POD && ctx->mark == MARK_UPSTREAM) {
+		decision->state = CT_DNS | CT_UPSTREAM;
 	}
 	decision->initiator = state->info.is_reply ? !lookup->from : lookup->from;
 	verdict = evaluate_flow(packet, decision, &state->info);
@@ -190,7 +204,7 @@ __noinline enum stage stage_policy(struct __sk_buff *ctx, struct pipeline *state
 	if (decision->store != ENTRY_NONE)
 		return STAGE_STORE;
 	if ((verdict == -DROP_POLICY_DENIED || verdict == -DROP_DENIED_BY_RULE) &&
-	    !packet->is_known)
+	    !packet->is_known && !decision->depends_on_names)
 		cache_denial(ctx, packet, &state->ct, &state->info, -verdict);
 	return done(state, drop(ctx, packet, &state->info, verdict));
 }
@@ -207,6 +221,8 @@ __noinline enum stage stage_store(struct __sk_buff *ctx, struct pipeline *state)
 	entry = &state->new_entry;
 	if (!(entry->state & CT_DENIED))
 		account_allowed(ctx, state);
+	else if (state->decision.depends_on_names)
+		entry->stamp = ~entry->stamp; /* so that each packet is evaluated */
 	if (state->decision.store == ENTRY_INSERT)
 		verdict = insert_flow(&state->packet, &state->ct.key, entry, true);
 	else
@@ -214,5 +230,5 @@ __noinline enum stage stage_store(struct __sk_buff *ctx, struct pipeline *state)
 	if (entry->state & CT_DENIED)
 		verdict = -(int)entry->reason;
 	return verdict ? done(state, drop(ctx, &state->packet, &state->info, verdict))
-		       : STAGE_FORWARD;
+		       : stage_after_policy(state, entry->state);
 }

@@ -105,7 +105,7 @@ __noinline enum key_use resume_flow(const struct packet *packet, const struct lb
 		if (!keeps_backend && packet->protocol == IPPROTO_TCP)
 			backend->state |= CT_RESET;
 	}
-	return is_syn(packet) && (!backend || backend->state) ? KEY_TAKEN : use;
+	return is_syn(packet) && (!backend || backend->state & ~CT_DNS) ? KEY_TAKEN : use;
 }
 
 /* Select the backend and the client port of a flow that has none. */

@@ -17,6 +17,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "lib/base/drop_reasons.h"
+#include "lib/base/likely.h"
 #include "lib/base/packet.h"
 #include "lib/ct/key.h"
 #include "lib/lb/context.h"
@@ -34,6 +35,7 @@
 enum stage {
 	STAGE_DONE, /* `action` is the packet's TC action */
 	STAGE_NEIGHBOUR,
+	STAGE_PROXY,
 	STAGE_REVERSE_NAT,
 	STAGE_ORIGIN,
 	STAGE_NODEPORT,
@@ -45,6 +47,7 @@ enum stage {
 	STAGE_SERVICE,
 	STAGE_POLICY,
 	STAGE_STORE,
+	STAGE_DNS,
 	STAGE_FORWARD,
 	STAGE_SERVICE_ENTRY,
 	STAGE_SNAT,
@@ -66,6 +69,8 @@ struct pipeline {
 	__u8 is_service_flow : 1;   /* the service stage translated the tuple; `lb` is valid */
 	__u8 has_mapping : 1;       /* the SNAT stage found a mapping that it could not use */
 	__u8 is_error_copy : 1;     /* another node passed this ICMP error on */
+	__u8 is_upstream : 1;       /* the flow has CT_UPSTREAM */
+	__u8 is_for_proxy : 1;      /* the DNS proxy replaces the next hop */
 	__u8 event;                 /* enum event_kind that the forward stage emits; 0: none */
 
 	/* Each of these is written by one stage, and is valid after it. */
@@ -125,6 +130,15 @@ static __always_inline int end_pipeline(struct __sk_buff *ctx, const struct pipe
 {
 	return next == STAGE_DONE ? state->action
 				  : drop(ctx, &state->packet, NULL, -DROP_MISSING_STAGE);
+}
+
+/* Return the next stage of an allowed packet, by the enum ct_state of its flow. */
+static __always_inline enum stage stage_after_policy(struct pipeline *state, __u32 flow_state)
+{
+	if (likely(!(flow_state & CT_DNS)))
+		return STAGE_FORWARD;
+	state->is_upstream = !!(flow_state & CT_UPSTREAM);
+	return STAGE_DNS;
 }
 
 /* End the pipeline with a TC action, for a packet that is already counted or is not Cilia's. */

@@ -16,6 +16,15 @@ enum entry_store {
 	ENTRY_REPLACE,
 };
 
+/* The name by which toFQDNs has allowed a flow; all zero: none. */
+struct flow_name {
+	__u64 id;      /* see struct dns_name */
+	__u32 pattern; /* hash of the pattern that matched it */
+	__u32 pad;
+};
+
+_Static_assert(sizeof(struct flow_name) == sizeof(struct address), "it is stored as an address");
+
 struct decision {
 	struct location source;
 	struct location destination;
@@ -24,6 +33,11 @@ struct decision {
 	__u8 state;       /* enum ct_state that the entry gets */
 	__u8 store;       /* enum entry_store */
 	__u8 routed_hop;  /* enum next_hop_kind towards an end that the host's routes lead to */
+	struct flow_name name;
+	__u8 is_known; /* the flow continues from an earlier entry */
+	/* A DNS answer may allow the flow. Answers do not move the change counter, so a denial must
+	 * not be cached. */
+	__u8 depends_on_names;
 } __attribute__((aligned(8)));
 
 /* Copy the identities and endpoints of the located ends into an event. */

@@ -84,6 +84,8 @@ static __always_inline void fill_entry(struct ct_entry *entry, const struct pack
 			entry->twin = frontend_tuple(packet);
 		}
 	}
+	if (!entry->role)
+		*(struct flow_name *)&entry->twin.address = decision->name;
 	entry->generation = decision->generation ^ tag;
 	entry->stamp = make_stamp(lookup->change_counter, tag);
 	entry->initiator = decision->initiator;

@@ -15,6 +15,7 @@
 #include "lib/lookup/locate.h"
 #include "lib/lookup/policy.h"
 #include "lib/policy/decision.h"
+#include "lib/policy/names.h"
 #include "lib/trace/event.h"
 #include "maps/conntrack.h"
 #include "maps/endpoint.h"
@@ -26,16 +27,6 @@
 static __always_inline bool is_health_endpoint(const struct location *end)
 {
 	return end->identity == IDENTITY_HEALTH && end->ifindex && !end->endpoint;
-}
-
-/* Return the identity under which policy knows an address of this node. */
-__noinline __u32 host_identity_of(const struct address *address)
-{
-	struct ipcache_info known = {};
-
-	if (address)
-		lookup_tunnel_node(address, &known);
-	return is_labelled_host(known.identity) ? known.identity : IDENTITY_HOST;
 }
 
 /* Look up a policy about this node, whose address has `identity`.
@@ -58,10 +49,12 @@ static __always_inline void lookup_host_policy(struct policy_query *query, __u32
 		*result = labelled;
 }
 
-/* Look up the policy of one local end about the peer at `address`; returns 0 or a verdict. */
+/* Look up the policy of one local end about the peer at `address`; returns 0 or a verdict.
+ * `egress` is NULL for the responder. */
 static __always_inline int evaluate_end(struct policy_query *query, const struct location *local,
 					const struct location *peer, const struct address *address,
-					struct event_info *info)
+					struct event_info *info, struct decision *egress,
+					const struct packet *packet)
 {
 	struct policy_result result = {};
 
@@ -74,6 +67,12 @@ static __always_inline int evaluate_end(struct policy_query *query, const struct
 		lookup_host_policy(query, host_identity_of(address), &result);
 	else
 		lookup_policy(query, &result);
+	if (egress && observes_dns && !result.verdict && query->protocol == IPPROTO_UDP &&
+	    query->port == bpf_htons(DNS_PORT))
+		egress->state |= CT_DNS;
+	if (egress && query->version.has_names)
+		evaluate_names(query, egress, &result, packet->translation ? NULL : address,
+			       local->ifindex);
 	info->direction = query->direction;
 	info->cookie = result.cookie;
 	info->audited |= result.audited;
@@ -117,7 +116,8 @@ __noinline int evaluate_direction(const struct packet *packet, struct decision *
 
 		query.direction = POLICY_EGRESS;
 		verdict = evaluate_end(&query, initiator, responder,
-				       is_reply ? &packet->source : &packet->destination, info);
+				       is_reply ? &packet->source : &packet->destination, info,
+				       decision, packet);
 		if (verdict)
 			return verdict;
 	}
@@ -126,7 +126,7 @@ __noinline int evaluate_direction(const struct packet *packet, struct decision *
 	query.version = ingress;
 	query.direction = POLICY_INGRESS;
 	return evaluate_end(&query, responder, initiator,
-			    is_reply ? &packet->destination : &packet->source, info);
+			    is_reply ? &packet->destination : &packet->source, info, NULL, packet);
 }
 
 /* Evaluate a flow; returns 0 or a verdict. Either end may have opened a TCP connection that is

@@ -20,8 +20,7 @@
 /* The reader is woken each time the pending bytes cross a multiple of WAKE_BYTES, a power of two.
  * It polls for smaller amounts. A wake-up costs the sending CPU about 6 us, which is twenty times
  * the cost of dropping a packet and emitting its event. */
-#define WAKE_BYTES   (1 << 16)
-#define RECORD_BYTES (sizeof(struct event) + BPF_RINGBUF_HDR_SZ)
+#define WAKE_BYTES (1 << 16)
 
 /* Event metadata: the fields of an event that do not come from the packet's headers. */
 struct event_info {
@@ -43,11 +42,11 @@ static const struct event_info NO_EVENT_INFO = {};
  * have just crossed a multiple of WAKE_BYTES. Two CPUs that emit at the same time may both see the
  * crossing, or both miss it. After a miss, the reader's next poll or the next multiple delivers the
  * events. */
-static __always_inline __u64 wake_flags(void)
+static __always_inline __u64 wake_flags(void *ring, __u32 event_bytes)
 {
-	__u64 pending = bpf_ringbuf_query(&cilia_events, BPF_RB_AVAIL_DATA);
+	__u64 pending = bpf_ringbuf_query(ring, BPF_RB_AVAIL_DATA);
 
-	if (pending >= WAKE_BYTES && pending % WAKE_BYTES < RECORD_BYTES)
+	if (pending >= WAKE_BYTES && pending % WAKE_BYTES < event_bytes + BPF_RINGBUF_HDR_SZ)
 		return BPF_RB_FORCE_WAKEUP;
 	return BPF_RB_NO_WAKEUP;
 }
@@ -146,7 +145,7 @@ static __always_inline void emit_event(struct __sk_buff *ctx, const struct packe
 		return;
 	if (!take_event_budget(budget_ifindex(ctx, packet->hook, info->ifindex), packet->hook))
 		return;
-	flags = wake_flags();
+	flags = wake_flags(&cilia_events, sizeof(*event));
 	event = reserve_event(packet->hook);
 	if (!event)
 		return;

@@ -20,6 +20,7 @@ from services.agent.errors import (
     NoEndpointId,
     NoSlot,
     NotRecorded,
+    PatternsDoNotFit,
     PolicyDoesNotFit,
     PoolExhausted,
     TooSlow,
@@ -48,7 +49,15 @@ def problem_of(error: AgentError | NoNetworkNamespace | BadLabel | DatapathError
             return Problem(ProblemCode.CONFLICT, str(error), "interface", error.interface)
         case NoNetworkNamespace():
             return Problem(ProblemCode.INVALID, str(error), "netns", error.path)
-        case PoolExhausted() | NoEndpointId() | NotRecorded() | NoSlot() | PolicyDoesNotFit() | MapFull():
+        case (
+            PoolExhausted()
+            | NoEndpointId()
+            | NotRecorded()
+            | NoSlot()
+            | PolicyDoesNotFit()
+            | PatternsDoNotFit()
+            | MapFull()
+        ):
             return Problem(ProblemCode.EXHAUSTED, str(error))
         case BadLabel():
             return Problem(ProblemCode.INVALID, str(error), "labels", error.text)

@@ -23,6 +23,7 @@ from services.agent.netlink.tc import Side, TrafficControl
 
 log = logging.getLogger(__name__)
 
+INSPECT_DNS: Final = "inspect_dns"
 LINK: Final = "link_"
 """Prefix of the names of links' pins."""
 SOCKET_LINKS, XDP_LINKS = "links_sockets", "links_xdp"
@@ -80,6 +81,7 @@ def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint],
     Raises:
         KernelError, OSError: The kernel refuses to attach a program.
     """
+    _pin_inspector(objects, pins)
     with_filters = [point for point in points if not _attach_link(objects, pins, point)]
     for point in with_filters:
         try:
@@ -92,6 +94,15 @@ def attach_all(objects: LoadedObject, pins: Path, points: Sequence[AttachPoint],
     if with_filters:
         log.info("this kernel has no TCX; attaching to the node's devices with clsact filters")
         drop_filters(control, {(point.ifindex, point.side) for point in with_filters})
+
+
+def _pin_inspector(objects: LoadedObject, pins: Path) -> None:
+    """Pin the program that the DNS proxy runs, atomically in place of its predecessor."""
+    if INSPECT_DNS in objects.programs:  # the setting object_file may name an older object
+        fresh = pins / f"{INSPECT_DNS}_next"
+        fresh.unlink(missing_ok=True)
+        objects.program(INSPECT_DNS).pin(fresh)
+        fresh.rename(pins / INSPECT_DNS)
 
 
 def drop_links(pins: Path, wanted: Iterable[str] = ()) -> None:
@@ -110,6 +121,8 @@ def drop_all_links(pins: Path) -> None:
             drop_links(directory)
             directory.rmdir()
     drop_links(pins)
+    for pin in pins.glob(f"{INSPECT_DNS}*"):
+        pin.unlink()
 
 
 def drop_former_links(pins: Path) -> None:

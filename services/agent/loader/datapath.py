@@ -17,11 +17,11 @@ from cilia.datapath.migration import Migration, recover
 from cilia.datapath.objects import OBJECTS, LoadedObject, LoadOptions, load, read_map_names, read_variables
 from cilia.netns import own_netns_cookie
 from services.agent.address import ipv4_number, number, packed
-from services.agent.config import Config, Dispatch, HostRouting, NativeFallback, RoutingMode
+from services.agent.config import Config, Dispatch, DnsDenial, HostRouting, NativeFallback, RoutingMode
 from services.agent.loader.devices import NodeDevices
 from services.agent.loader.format_1 import seed_host_addresses
 from services.agent.loader.nat_ports import NatPortsWord, local_ports, masquerade_ports
-from services.agent.loader.sizes import max_entries, memory_bytes
+from services.agent.loader.sizes import dns_entries, dns_sets, max_entries, memory_bytes
 
 BPF_F_IPV6: Final = 1 << 7
 IPV6_CHECKSUM_KERNEL: Final = (6, 16)
@@ -29,6 +29,7 @@ IPV6_CHECKSUM_KERNEL: Final = (6, 16)
 ROUTE_SOURCE_KERNEL: Final = (6, 7)
 """The first kernel that knows BPF_FIB_LOOKUP_SRC."""
 OBJECT: Final = OBJECTS / "cilia.o"
+DENIAL_RCODES: Final = {DnsDenial.NXDOMAIN: 3, DnsDenial.REFUSED: 5}
 PODS_SHARING_NAT: Final = 8
 """Pods that together may fill the map of mappings."""
 EVENT_BURST_SECONDS: Final = 4
@@ -95,7 +96,7 @@ def load_companion(config: Config, devices: NodeDevices, name: str) -> LoadedObj
 def _load_options(config: Config, devices: NodeDevices) -> LoadOptions:
     pins = Path(config.pin_directory)
     pins.mkdir(parents=True, exist_ok=True)
-    sizes = max_entries(config.maps, memory_bytes())
+    sizes = max_entries(config.maps, memory_bytes()) | dns_entries(config.dns)
     return LoadOptions(
         variables=variables(
             config,
@@ -120,6 +121,7 @@ def variables(
         reads_offload: Programs can compare offloads with headers.
     """
     subnet = devices.subnets.get(4) if config.native_fallback is NativeFallback.TUNNEL else None
+    name_sets, address_sets = dns_sets(config.dns)
     return {
         "node_ipv4": ipv4_number(config.ipv4),
         "node_ipv6": packed(number(config.ipv6) if config.ipv6 else 0),
@@ -146,6 +148,11 @@ def variables(
         "event_burst": EVENT_BURST_SECONDS * config.event_limit,
         "node_event_rate": config.node_event_limit,
         "node_event_burst": EVENT_BURST_SECONDS * config.node_event_limit,
+        "observes_dns": config.dns.visibility,
+        "dns_denial_rcode": DENIAL_RCODES[config.dns.denial],
+        "dns_grace_seconds": config.dns.grace_seconds,
+        "dns_name_sets": name_sets,
+        "dns_address_sets": address_sets,
     }
 
 

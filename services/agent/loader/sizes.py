@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from cilia.abi import maps
 from cilia.abi.codec import MapLayout
-from cilia.abi.enums import TableLimit
+from cilia.abi.enums import DnsSets, DnsWays, TableLimit
 from cilia.abi.kinds import MapKind
 from cilia.abi.structs import TABLE_LINE
-from services.agent.config import MapSizes
+from services.agent.config import DnsConfig, MapSizes
 
 FLOWS: Final = (maps.CT4, maps.CT6)
 ENTRY_OVERHEAD_BYTES: Final = 72
@@ -61,3 +61,18 @@ def max_entries(sizes: MapSizes, total_bytes: int) -> dict[str, int]:
         maps.POLICY.name: sizes.policy,
     }
     return {name: size for name, size in wanted.items() if size}
+
+
+def dns_sets(dns: DnsConfig) -> tuple[int, int]:
+    """Return the numbers of name sets and address sets in a pod's trusted DNS cache."""
+    return -(-dns.pod_names // DnsWays.NAME), -(-dns.pod_addresses // DnsWays.ADDRESS)
+
+
+def dns_entries(dns: DnsConfig) -> dict[str, int]:
+    """Return the sizes of the maps behind the pods' DNS caches."""
+    names, addresses = dns_sets(dns)
+    return {
+        maps.DNS_NAMES.name: dns.pods * (names + DnsSets.OBSERVED_NAMES),
+        maps.DNS_ADDRESSES.name: dns.pods * (addresses + DnsSets.OBSERVED_ADDRESSES),
+        maps.DNS_QUERIES.name: dns.pods * DnsSets.QUERIES,
+    }

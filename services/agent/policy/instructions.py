@@ -4,7 +4,7 @@
 executes them. bpf/maps/policy.h describes the layout.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from msgspec import Struct
@@ -29,6 +29,8 @@ class Version(Struct, frozen=True):
     """Bit 0 for ingress, 1 for egress: no entry is for any peer, so none is looked for."""
     every_pod: int = 0
     """Bit 0 for ingress, 1 for egress: pods without entries have those of EVERY_POD."""
+    has_names: bool = False
+    """Some entries are about names."""
 
 
 class RealisedPolicy(Struct, frozen=True):
@@ -150,3 +152,10 @@ def _directions_of(keys: Iterable[PolicyKey], peer: int) -> int:
         if key.identity == peer:
             bits |= 1 << key.egress
     return bits
+
+
+def name_entries(policies: Iterable[RealisedPolicy]) -> Iterator[tuple[PolicyKey, PolicyEntry]]:
+    """Yield the entries about names of some policies."""
+    for policy in policies:
+        if policy.version.has_names:
+            yield from (each for each in policy.entries.items() if each[0].is_about_names)

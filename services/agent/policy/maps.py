@@ -200,13 +200,22 @@ def _word(version: Version) -> int:
         named_only=version.named_only,
         every_pod=version.every_pod,
         shapes=version.shapes,
+        has_names=int(version.has_names),
     )
     return int.from_bytes(word.pack(), "little")
 
 
 def _version(word: int) -> Version:
     found = PolicyVersion.unpack(word.to_bytes(8, "little"))
-    return Version(found.revision, found.set, found.shapes, bool(found.audit), found.named_only, found.every_pod)
+    return Version(
+        found.revision,
+        found.set,
+        found.shapes,
+        bool(found.audit),
+        found.named_only,
+        found.every_pod,
+        bool(found.has_names),
+    )
 
 
 def _packed_keys(slot: int, entry_set: int, keys: Iterable[PolicyKey]) -> list[bytes]:

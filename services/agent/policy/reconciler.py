@@ -4,9 +4,10 @@ It subscribes to the RESOLVED shards of the local identities. Changes that arriv
 form the next batch. A batch is activated atomically, acknowledged, and cleaned up after a grace
 period in a worker thread.
 
-An identity's policy is activated only when its shard is complete and the ipcache has its peers'
-addresses. Until then, its slot keeps the previous policy, even across a restart, or denies
-everything. A policy that does not fit into the map is retried when other entries are freed.
+An identity's policy is activated only when its shard is complete, the ipcache has its peers'
+addresses, and its name patterns are written. Until then, its slot keeps the previous policy, even
+across a restart, or denies everything. A policy that does not fit into the map is
+retried when other entries are freed.
 """
 
 import asyncio
@@ -14,20 +15,23 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
+from socket import IPPROTO_TCP
 from typing import Final
 
 from msgspec.structs import replace
 
 from cilia.contracts.ids import Identity, Revision
-from cilia.contracts.tables import PolicyEntry, PolicyKey, SubjectKey
+from cilia.contracts.tables import DNS_PROTOCOLS, PolicyEntry, PolicyKey, SubjectKey
 from cilia.metrics import counter
 from cilia.notify import Broadcast, Wakeup
 from cilia.table.subscriber import TableSubscriber
 from cilia.telemetry import span
-from services.agent.errors import PolicyDoesNotFit
+from services.agent.errors import PatternsDoNotFit, PolicyDoesNotFit
+from services.agent.policy.automata import Automata
+from services.agent.policy.automaton_maps import automaton_id, automaton_of, entry_for
 from services.agent.policy.cleanup import Cleanups
 from services.agent.policy.delays import Delays
-from services.agent.policy.instructions import UNREALISED, PutEntries, RealisedPolicy
+from services.agent.policy.instructions import UNREALISED, PutEntries, RealisedPolicy, name_entries
 from services.agent.policy.maps import PolicyMaps
 from services.agent.policy.peers import PeerAddresses, peers_told_apart
 from services.agent.policy.pending import PendingGroups
@@ -43,6 +47,7 @@ RESERVE: Final = 1 / 8
 
 Acknowledge = Callable[[Mapping[Identity, Revision]], Awaitable[None]]
 """Function that tells the cluster which sequences are in force."""
+Refusal = PolicyDoesNotFit | PatternsDoNotFit
 SynchronizeRcu = Callable[[], Awaitable[None]]
 """Function that waits for a grace period, without blocking the loop."""
 
@@ -66,11 +71,13 @@ class PolicyReconciler:
         maps: PolicyMaps,
         resolved: TableSubscriber[SubjectKey, PolicyEntry],
         *,
+        automata: Automata,
         acknowledge: Acknowledge,
         synchronize_rcu: SynchronizeRcu,
     ) -> None:
         self._maps = maps
         self._resolved = resolved
+        self._automata = automata
         self._acknowledge = acknowledge
         self._synchronize_rcu = synchronize_rcu
         self.cleanups = Cleanups(maps, synchronize_rcu)
@@ -90,10 +97,12 @@ class PolicyReconciler:
         self._progress = Broadcast()
         self.realised: dict[Identity, Revision] = {}
         """Sequence of each identity's shard that is in force."""
-        self.refused: dict[Identity, PolicyDoesNotFit] = {}
+        self.refused: dict[Identity, Refusal] = {}
         """Identities that keep an older policy since the newer one doesn't fit."""
         self.counters = PolicyCounters()
         self.delays = Delays()
+        self.listeners: list[Callable[[], None]] = []
+        """Called after a policy with rules about names has been activated or replaced."""
 
     # calls of others
 
@@ -150,7 +159,16 @@ class PolicyReconciler:
     def read(self, identity: Identity) -> dict[PolicyKey, PolicyEntry]:
         """Return an identity's entries in force, read from the kernel."""
         slot = self._slots.get(identity)
-        return self._maps.read_entries(slot) if slot else {}
+        entries = self._maps.read_entries(slot) if slot else {}
+        return {
+            key: self._automata.describe(identity, each) if key.is_about_names else each
+            for key, each in entries.items()
+        }
+
+    def dns_ports(self) -> frozenset[int]:
+        """Return the TCP ports of the enforced DNS rules."""
+        entries = name_entries(self._slot_policies.values())
+        return frozenset(key.port for key, _ in entries if key.protocol == DNS_PROTOCOLS[IPPROTO_TCP])
 
     async def wait_realised(self, identity: Identity, revision: Revision) -> None:
         """Wait until an identity's policy of ``revision`` is in force; bound it with a timeout.
@@ -247,6 +265,13 @@ class PolicyReconciler:
             for identity in free - self._wanted:
                 self._give_up(identity)
 
+    async def run_automata(self) -> None:
+        """Keep the automata of the policies' name patterns in the kernel, until cancelled."""
+        policies = self._slot_policies.values()
+        await self._automata.run(
+            lambda: {automaton_of(entry) for _, entry in name_entries(policies)}, self._retry_refused
+        )
+
     def _traced(self, identities: Iterable[Identity]) -> AbstractContextManager[None]:
         """Return a span under the change that caused this hand-over, or one of several."""
         causes = {self._causes.pop(identity, "") for identity in identities} - {""}
@@ -254,17 +279,19 @@ class PolicyReconciler:
 
     def _is_ready(self, identity: Identity) -> bool:
         """Tell whether an identity's slot may be written now, and its newest policy be in force."""
-        knows_peers = identity not in self._wanted or self._knows_peers(identity)
-        return knows_peers and self._slots.get(identity) not in self.cleanups.busy
+        is_prepared = identity not in self._wanted or self._prepare(identity)
+        return is_prepared and self._slots.get(identity) not in self.cleanups.busy
 
-    def _knows_peers(self, identity: Identity) -> bool:
+    def _prepare(self, identity: Identity) -> bool:
+        """Request the addresses and automata of a policy; returns True if they are there."""
         shard = str(identity)
         sequence = self._resolved.sequence(shard)
         if sequence and self._announced.get(identity) != sequence:
             entries = ((key.key, entry) for key, entry in self._resolved.rows(shard).items())
             self._peers.announce(identity, peers_told_apart(entries))
+            self._automata.want(identity, self._resolved.rows(shard).values())
             self._announced[identity] = sequence
-        return self._peers.are_known(identity)
+        return self._peers.are_known(identity) and self._automata.are_settled(identity)
 
     def _touch(self, identities: Iterable[Identity]) -> None:
         self._pending.add(identities)
@@ -277,13 +304,16 @@ class PolicyReconciler:
             return
         sequences = {each.identity: Revision(self._resolved.sequence(str(each.identity))) for each in changes}
         free = self._maps.capacity - self._entries - self.cleanups.entries
+        refused: list[Refusal] = [refusal for each in sequences if (refusal := self._automata.refusal(each))]
+        changes = [each for each in changes if not self._automata.refusal(each.identity)]
         steps = plan(
             changes, policy_epoch=self._maps.policy_epoch, free=free, reserve=int(self._maps.capacity * RESERVE)
         )
         self._maps.perform(steps.visible)
         self._note(steps)
-        self._note_refused(sequences, steps)
-        for refusal in steps.refused:
+        refused += steps.refused
+        self._note_refused(sequences, refused)
+        for refusal in refused:
             del sequences[refusal.identity]
         news = {identity: at for identity, at in sequences.items() if self.realised.get(identity) != at}
         self.realised.update(sequences)
@@ -300,22 +330,31 @@ class PolicyReconciler:
 
     def _change(self, identity: Identity) -> Change:
         slot = self._slots.get(identity)
-        desired = {key.key: row for key, row in self._resolved.rows(str(identity)).items()}
+        desired = {
+            key.key: entry_for(automaton_id(row.names)) if row.names else row
+            for key, row in self._resolved.rows(str(identity)).items()
+        }
         return Change(slot, identity, self._slot_policies.get(slot, UNREALISED), desired)
 
     def _note(self, steps: Plan) -> None:
+        has_names = False
         for slot, realised in steps.after.items():
             before = self._slot_policies.get(slot, UNREALISED)
             self._entries += len(realised.entries) + len(realised.leftover) - len(before.entries) - len(before.leftover)
             self._slot_policies[slot] = realised
+            has_names |= before.version.has_names or realised.version.has_names
+        if has_names:
+            self._automata.review()
+            for listener in self.listeners:
+                listener()
 
-    def _note_refused(self, identities: Iterable[Identity], steps: Plan) -> None:
+    def _note_refused(self, identities: Iterable[Identity], refused: list[Refusal]) -> None:
         known = {identity: self.refused.pop(identity, None) for identity in identities}
-        for refusal in steps.refused:
+        for refusal in refused:
             if known[refusal.identity] is None:
                 log.error("%s; its previous policy is still enforced", refusal)
             self.refused[refusal.identity] = refusal
-        self.counters.refused += len(steps.refused)
+        self.counters.refused += len(refused)
 
     def _give_up(self, identity: Identity) -> None:
         """Leave an identity's slot without entries; it is free once they are gone."""
@@ -343,6 +382,7 @@ class PolicyReconciler:
 
     def _forget_peers(self, identity: Identity) -> None:
         self._announced.pop(identity, None)
+        self._automata.want(identity, ())
         self._peers.forget(identity)
 
     def _retry_refused(self) -> None:

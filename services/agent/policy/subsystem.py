@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable
 
 from cilia.abi import maps
+from cilia.abi.enums import AutomatonLimit
 from cilia.bus import Bus
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.ids import Identity
@@ -14,6 +15,8 @@ from services.agent.drift.loop import Look
 from services.agent.kernel import Kernel
 from services.agent.node.tables import Tables
 from services.agent.policy.acknowledgements import Acknowledgements
+from services.agent.policy.automata import Automata
+from services.agent.policy.automaton_maps import AutomatonMaps
 from services.agent.policy.drift import PolicyDrift
 from services.agent.policy.maps import PolicyMaps
 from services.agent.policy.peers import PeerAddresses
@@ -35,9 +38,12 @@ class PolicySubsystem(Subsystem):
     ) -> None:
         self._maps = PolicyMaps(kernel.objects)
         self.acknowledgements = Acknowledgements(bus, config.node, count_endpoints, self._maps.capacity)
+        self._automaton_maps = AutomatonMaps(kernel.objects)
+        self._automata = Automata(self._automaton_maps, lambda: kernel.readers.run(synchronize_rcu))
         self.reconciler = PolicyReconciler(
             self._maps,
             tables.resolved,
+            automata=self._automata,
             acknowledge=self.acknowledgements.publish,
             synchronize_rcu=lambda: kernel.readers.run(synchronize_rcu),
         )
@@ -49,11 +55,12 @@ class PolicySubsystem(Subsystem):
             "resolved": self.reconciler.watch,
             "policy": lambda: self.reconciler.run(self.peers),
             "cleanup": self.reconciler.cleanups.run,
+            "name patterns": self.reconciler.run_automata,
         }
 
     def looks(self) -> dict[str, Look]:
         """Return the look at the maps of policy."""
-        return {"policy maps": self._drift.look}
+        return {"policy maps": self._drift.look, "name patterns": self._automata.look}
 
     def statuses(self) -> Iterable[LoopStatus]:
         """Return the number of local identities whose policy does not fit into the policy map."""
@@ -75,6 +82,10 @@ class PolicySubsystem(Subsystem):
             "identities whose policy currently does not fit in the BPF maps",
             lambda: len(policy.refused),
         )
+        text = "states that the automata of DNS name patterns occupy"
+        metrics.gauges(
+            "cilia_dns_pattern_states", text, lambda: [({}, self._automaton_maps.pages() * AutomatonLimit.PAGE_STATES)]
+        )
         text = "seconds from the agent receiving a policy change until it is enforced"
         metrics.histogram("cilium_policy_implementation_delay", text, policy.delays.histogram)
         text = "highest policy revision enforced for any local identity"
@@ -83,8 +94,14 @@ class PolicySubsystem(Subsystem):
     def map_entries(self) -> Entries:
         """Return the entries that the reconciler keeps count of."""
         policy = self.reconciler
-        return {maps.POLICY.name: lambda: policy.entries, maps.POLICY_SLOTS.name: lambda: policy.slots_in_use}
+        return {
+            maps.POLICY.name: lambda: policy.entries,
+            maps.POLICY_SLOTS.name: lambda: policy.slots_in_use,
+            maps.DNS_STATES.name: self._automaton_maps.pages,
+            maps.DNS_PATTERNS.name: self._automaton_maps.patterns,
+        }
 
     def close(self) -> None:
         """Give the maps back."""
         self._maps.close()
+        self._automaton_maps.close()

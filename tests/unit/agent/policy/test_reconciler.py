@@ -9,9 +9,12 @@ import pytest
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.tables import PolicyEntry, PolicyKey, SubjectKey
 from services.agent.errors import NoSlot, PolicyDoesNotFit
+from services.agent.policy.automata import Automata
+from services.agent.policy.automaton_maps import AutomatonMaps
 from services.agent.policy.instructions import RealisedPolicy, StorePolicyEpoch, Version, named_only_of, shapes_of
 from services.agent.policy.reconciler import PolicyReconciler
 from tests.unit.agent.loops import running, until
+from tests.unit.agent.maps import FakeObjects
 from tests.unit.agent.policy.fake_maps import FakePolicyMaps
 from tests.unit.agent.tables import MirroredTable, turns
 
@@ -62,15 +65,21 @@ class Peers:
 class Agent:
     """The reconciler over policy of a test; grace periods end when the test lets them."""
 
-    def __init__(self, maps: FakePolicyMaps | None = None) -> None:
+    def __init__(self, maps: FakePolicyMaps | None = None, objects=None) -> None:
         self.maps = maps or FakePolicyMaps()
         self.table: MirroredTable[SubjectKey, PolicyEntry] = MirroredTable(every=False)
         self.acknowledged: list[Mapping[Identity, Revision]] = []
         self.grace = asyncio.Event()
         self.grace.set()
         self.peers = Peers()
+        self.automaton_maps = AutomatonMaps((objects or FakeObjects()).loaded)
+        self.automata = Automata(self.automaton_maps, self._synchronize_rcu)
         self.reconciler = PolicyReconciler(
-            self.maps.maps, self.table.subscriber, acknowledge=self._acknowledge, synchronize_rcu=self._synchronize_rcu
+            self.maps.maps,
+            self.table.subscriber,
+            automata=self.automata,
+            acknowledge=self._acknowledge,
+            synchronize_rcu=self._synchronize_rcu,
         )
 
     async def _acknowledge(self, sequences: Mapping[Identity, Revision]) -> None:
@@ -86,6 +95,7 @@ class Agent:
             lambda: self.reconciler.run(self.peers),
             self.reconciler.watch,
             self.reconciler.cleanups.run,
+            self.reconciler.run_automata,
         )
 
     def resolve(self, sequence: int, **policies: Entries) -> None:

@@ -1,0 +1,174 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Working memory of the DNS code.
+ *
+ * The loops are bpf_loop() callbacks that keep their variables here. The verifier does not track
+ * these values, so it checks each loop body only once.
+ */
+#pragma once
+
+#include <linux/bpf.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/packet.h"
+#include "lib/lookup/policy.h"
+#include "lib/trace/event.h"
+#include "maps/address.h"
+#include "maps/dns_cache.h"
+#include "maps/dns_event.h"
+#include "maps/dns_pattern.h"
+#include "maps/dns_proxy.h"
+#include "maps/policy.h"
+
+#define LOOP_CONTINUE  0
+#define LOOP_BREAK     1
+#define MAX_CANDIDATES (DNS_WAYS_ADDRESS + 1)
+
+/* A name that is being read from a message. */
+struct name_reader {
+	__u64 hash; /* of the labels so far, in lower case */
+	__u32 offset;
+	__u32 start; /* where the current labels began; a pointer must lead further back */
+	__u32 end;   /* offset after the name's first pointer or last label; 0: not reached yet */
+	__u32 length;
+	__u32 label_bytes; /* bytes left in the current label */
+	__u16 is_question;
+	__u16 is_complete;
+};
+
+enum record_use {
+	RECORD_IGNORED,
+	RECORD_ALIAS,   /* a CNAME that has not been followed */
+	RECORD_ADDRESS, /* an A or AAAA record */
+	RECORD_WANTED,  /* an address of the question's name or of one of its aliases */
+};
+
+/* A record of the answer section. Names are hashes. */
+struct dns_record {
+	__u64 owner;
+	__u64 target; /* of a CNAME */
+	__u32 ttl;
+	__u16 offset; /* of its data */
+	__u8 bytes;
+	__u8 use; /* enum record_use */
+};
+
+struct dns_message {
+	__u8 byte[DNS_LIMIT_BYTES + sizeof(struct address)]; /* with room for a read at the end */
+	__u32 bytes;
+	__u32 is_partial; /* `byte` has only the beginning of the message */
+	__u32 offset;     /* of the next record */
+	__u32 question_end;
+	__u64 question; /* hash of the question's name */
+	__u64 owner;    /* the name of the CNAME chain whose records are being collected */
+	__u64 alias;    /* the next name of that chain; 0: none */
+	__u32 records;
+	__u32 addresses; /* records that are RECORD_WANTED */
+	__u32 ttl;       /* least TTL of these and of the chain */
+	__u32 pad;
+	struct name_reader reader;
+	struct dns_record record[DNS_LIMIT_RECORDS];
+};
+
+/* The rules that apply to a flow, and the pattern of theirs that matches a name. */
+struct name_rules {
+	__u64 automaton[SHAPES];
+	__u64 running; /* the automaton that is reading the name */
+	__u32 count;
+	__u32 started; /* automata that have been run */
+	__u32 unread;  /* characters that the running one has not read */
+	__u32 state;
+	__u32 pattern;
+	__u32 cookie;
+};
+
+/* The search of a set for a record, or for the one to replace. */
+struct set_search {
+	__u64 rank;  /* of the best record so far; the lowest wins, and RANK_SAME is a hit */
+	__u64 claim; /* its first word, for the compare-and-swap */
+	__u32 way;
+	__u32 is_done;
+};
+
+struct dns_context {
+	struct dns_text name __attribute__((aligned(8)));
+	__u64 name_id;
+	__u64 now_ns;
+	struct address address;
+	struct dns_set_key pod; /* the cache in use */
+	struct dns_cache sizes;
+	__u32 name_length;
+	__u32 expires; /* of the addresses that are being learnt */
+	__u32 query_hash;
+	__u32 now_us;
+	__u32 latency_us;
+	__u16 endpoint;
+	__u16 name_addresses;
+	__u32 candidates;
+	__u64 candidate[MAX_CANDIDATES]; /* IDs of the names that may allow a flow */
+	struct set_search search;
+	struct name_rules rules;
+	struct policy_query query __attribute__((aligned(8)));
+	struct policy_result plain; /* the verdict on the flow without its DNS rules */
+	struct dns_message message;
+	struct packet packet; /* the query that a response is written to, or that of the proxy */
+	/* Only for inspect_dns, which has no pipeline. */
+	struct dns_request request;
+	struct event_info info;
+};
+
+/* Packets may interrupt inspect_dns on its CPU, so that program has its own context. */
+enum dns_user {
+	DNS_FOR_PACKETS,
+	DNS_FOR_PROXY,
+	DNS_USERS,
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, DNS_USERS);
+	__type(key, __u32);
+	__type(value, struct dns_context);
+} cilia_dns_scratch SEC(".maps");
+
+/* Argument of the callbacks. */
+struct dns_loop {
+	struct dns_context *dns;
+	void *set;
+};
+
+static __always_inline struct dns_context *dns_context(__u32 user)
+{
+	return bpf_map_lookup_elem(&cilia_dns_scratch, &user);
+}
+
+/* Return an index that is below `size` in a form that shows this to the verifier. */
+static __always_inline __u64 bounded(__u64 index, __u64 size)
+{
+	barrier_var(index);
+	if (!(size & (size - 1)))
+		index &= size - 1;
+	else
+		asm volatile("if %0 < %1 goto +1; %0 = 0" : "+r"(index) : "r"(size));
+	barrier_var(index);
+	return index;
+}
+
+static __always_inline __u64 mix_hash(__u64 hash, __u64 word)
+{
+	hash = (hash ^ word) * 0x9e3779b97f4a7c15;
+	return hash ^ hash >> 32;
+}
+
+static __always_inline __u64 mix_address(__u64 hash, const struct address *address)
+{
+	return mix_hash(mix_hash(hash, ((const __u64 *)address)[0]), ((const __u64 *)address)[1]);
+}
+
+static __always_inline void count_dns(__u32 outcome)
+{
+	__u64 *counter = bpf_map_lookup_elem(&cilia_dns_metrics, &outcome);
+
+	if (counter)
+		(*counter)++;
+}

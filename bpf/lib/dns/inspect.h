@@ -1,0 +1,163 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* The verdict on one DNS message, and its event. The DNS stage and the TCP proxy share this. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/in.h>
+#include <linux/udp.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/barrier.h"
+#include "lib/base/config.h"
+#include "lib/base/copy.h"
+#include "lib/base/packet.h"
+#include "lib/dns/context.h"
+#include "lib/dns/learn.h"
+#include "lib/dns/parse.h"
+#include "lib/dns/queries.h"
+#include "lib/dns/rules.h"
+#include "lib/lookup/locate.h"
+#include "lib/lookup/policy.h"
+#include "lib/trace/budget.h"
+#include "lib/trace/event.h"
+#include "maps/dns_event.h"
+#include "maps/metrics.h"
+
+#define DNS_BUDGET (HOOKS - 1) /* no hook has this number */
+
+/* Look up the client's current policy for a packet's flow; returns false if it has none. */
+__noinline bool begin_inspection(struct dns_context *dns, const struct packet *packet,
+				 const struct event_info *info)
+{
+	struct location client = {};
+	struct policy_query *query;
+
+	if (!dns || !packet || !info ||
+	    !locate_local(info->is_reply ? &packet->destination : &packet->source, &client))
+		return false;
+	query = &dns->query;
+	*query = (struct policy_query){
+	    .identity = info->is_reply ? info->identity[0] : info->identity[1],
+	    .slot = client.policy_slot,
+	    .port = info->is_reply ? packet->source_port : packet->destination_port,
+	    .protocol = packet->protocol,
+	    .direction = POLICY_EGRESS,
+	    .is_audited = client.flags & ENDPOINT_AUDIT,
+	};
+	dns->pod = (struct dns_set_key){.ifindex = client.ifindex};
+	dns->endpoint = client.endpoint;
+	if (query->identity == IDENTITY_HOST)
+		query->identity =
+		    host_identity_of(info->is_reply ? &packet->source : &packet->destination);
+	if (!version_at(query->slot, policy_epoch(), &query->version))
+		return false;
+	cpu_barrier();
+	dns->plain = (struct policy_result){};
+	dns->rules.count = dns->latency_us = 0;
+	if (!lookup_policy(query, &dns->plain) || dns->plain.is_default)
+		dns->pod.is_trusted = find_dns_rules(dns) != 0;
+	dns->rules.cookie = dns->plain.cookie;
+	return true;
+}
+
+/* Return true if only its DNS rules allow the flow, so that nothing but their queries may pass. */
+static __always_inline bool is_filtered(const struct dns_context *dns)
+{
+	return dns->plain.verdict;
+}
+
+/* Return true if the pod must not get an address that was not learnt. */
+static __always_inline bool must_learn(const struct dns_context *dns)
+{
+	return dns->pod.is_trusted && !dns->plain.audited;
+}
+
+static __always_inline enum dns_outcome inspect_query(struct dns_context *dns,
+						      const struct packet *packet)
+{
+	enum dns_outcome outcome = DNS_OUTCOME_QUERY;
+
+	if (dns->message.is_partial || !parse_question(dns, false))
+		return DNS_OUTCOME_MALFORMED;
+	if (dns->plain.is_default && match_name(dns))
+		cookie_of_pattern(dns, dns->rules.pattern);
+	else if (is_filtered(dns))
+		return DNS_OUTCOME_DENIED;
+	else if (dns->plain.audited)
+		outcome = DNS_OUTCOME_AUDITED;
+	return packet->protocol == IPPROTO_UDP && !open_query(dns, packet) ? DNS_OUTCOME_NO_ROOM
+									   : outcome;
+}
+
+/* A malformed answer leaves its query open, so that it cannot keep the real answer out. */
+static __always_inline enum dns_outcome inspect_answer(struct dns_context *dns,
+						       const struct packet *packet)
+{
+	enum dns_outcome outcome;
+
+	if (!parse_question(dns, true))
+		return is_bare_error(&dns->message) ? DNS_OUTCOME_ANSWER : DNS_OUTCOME_MALFORMED;
+	outcome = parse_answers(dns);
+	if (outcome == DNS_OUTCOME_MALFORMED)
+		return outcome;
+	if (packet->protocol == IPPROTO_UDP && !close_query(dns, packet))
+		return DNS_OUTCOME_UNSOLICITED;
+	return outcome == DNS_OUTCOME_ANSWER && !learn_addresses(dns) ? DNS_OUTCOME_NO_ROOM
+								      : outcome;
+}
+
+static __always_inline bool is_invalid(enum dns_outcome outcome)
+{
+	return outcome == DNS_OUTCOME_MALFORMED || outcome == DNS_OUTCOME_UNSOLICITED;
+}
+
+/* Return true if the pod gets a message of Cilia's instead of the server's. */
+static __always_inline bool is_replaced(const struct dns_context *dns, enum dns_outcome outcome)
+{
+	return outcome == DNS_OUTCOME_DENIED ||
+	       ((outcome == DNS_OUTCOME_TOO_LONG || outcome == DNS_OUTCOME_NO_ROOM) &&
+		must_learn(dns));
+}
+
+/* Count a message, and emit its event if it is valid. */
+__noinline int report_dns(const struct dns_context *dns, const struct packet *packet,
+			  const struct event_info *info, __u32 outcome)
+{
+	struct dns_event *report;
+	struct event *event;
+	__u64 flags;
+
+	count_dns(outcome);
+	if (!dns || !packet || !info || is_invalid(outcome))
+		return 0;
+	if (event_rate && !spend_budget(dns->pod.ifindex, DNS_BUDGET)) {
+		count_dns(DNS_OUTCOME_LIMITED_EVENT);
+		return 0;
+	}
+	flags = wake_flags(&cilia_dns_events, sizeof(*report));
+	report = bpf_ringbuf_reserve(&cilia_dns_events, sizeof(*report), 0);
+	if (!report) {
+		count_dns(DNS_OUTCOME_LOST_EVENT);
+		return 0;
+	}
+	copy_words(report->message, dns->message.byte, sizeof(report->message));
+	report->bytes = dns->message.bytes < sizeof(report->message) ? dns->message.bytes
+								     : sizeof(report->message);
+	report->latency_us = dns->latency_us;
+	report->outcome = outcome;
+	report->has_rule = dns->pod.is_trusted;
+	event = &report->event;
+	fill_packet(event, packet);
+	fill_event_info(event, info);
+	event->length = packet->offset + sizeof(struct udphdr) + dns->message.bytes;
+	event->ifindex = dns->pod.ifindex;
+	event->cookie = dns->rules.cookie;
+	event->direction = POLICY_EGRESS;
+	event->endpoint[bounded(info->is_reply, 2)] = dns->endpoint;
+	event->audited = outcome == DNS_OUTCOME_AUDITED;
+	event->reason = outcome == DNS_OUTCOME_DENIED ? DROP_POLICY_DENIED : 0;
+	event->kind = is_replaced(dns, outcome) ? EVENT_DROP : EVENT_TRACE;
+	submit_event(event, flags);
+	return 0;
+}

@@ -1,0 +1,165 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* Lookup of a policy's rules about names, and their automata (maps/dns_pattern.h). */
+#pragma once
+
+#include <linux/bpf.h>
+#include <linux/in.h>
+#include <stdbool.h>
+#include <bpf/bpf_endian.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/dns/context.h"
+#include "lib/lookup/policy.h"
+#include "maps/dns_pattern.h"
+#include "maps/policy.h"
+
+static __always_inline struct policy_key egress_key(const struct policy_query *query)
+{
+	return (struct policy_key){
+	    .slot = query->slot, .set = query->version.set, .direction = POLICY_EGRESS};
+}
+
+static __always_inline void add_rule(struct name_rules *rules, const struct policy_entry *entry)
+{
+	if (entry)
+		rules->automaton[bounded(rules->count++, SHAPES)] =
+		    (__u64)entry->precedence << 32 | entry->cookie;
+}
+
+/* Find the DNS rules for the server and port of `dns->query`; returns their number. */
+__noinline __u32 find_dns_rules(struct dns_context *dns)
+{
+	const struct policy_query *query;
+	struct policy_key key;
+
+	if (!dns)
+		return 0;
+	query = &dns->query;
+	dns->rules.count = 0;
+	if (!query->version.has_names ||
+	    (query->protocol != IPPROTO_UDP && query->protocol != IPPROTO_TCP))
+		return 0;
+	key = egress_key(query);
+	key.protocol = query->protocol == IPPROTO_UDP ? PROTOCOL_DNS_UDP : PROTOCOL_DNS_TCP;
+	key.port = query->port;
+	key.shape = SHAPE_PORT;
+	add_rule(&dns->rules, find_entry(&key, policy_peer_id(query)));
+	if (!(query->version.named_only >> POLICY_EGRESS & 1))
+		add_rule(&dns->rules, find_entry(&key, 0));
+	return dns->rules.count;
+}
+
+static long probe_name_shape(__u32 masked_bits, struct dns_loop *loop)
+{
+	const struct policy_query *query = &loop->dns->query;
+	__u32 shape = SHAPE_PORT - masked_bits;
+	struct policy_key key;
+
+	if (!(query->version.shapes >> shape & 1))
+		return LOOP_CONTINUE;
+	key = egress_key(query);
+	key.shape = shape;
+	key.protocol = shape == SHAPE_ANY ? 0 : query->protocol;
+	key.port = query->port & bpf_htons(0xffffULL << masked_bits);
+	add_rule(&loop->dns->rules, find_entry(&key, PEER_BY_NAME));
+	return LOOP_CONTINUE;
+}
+
+/* Find the toFQDNs rules for the protocol and port of `dns->query`; returns their number. */
+__noinline __u32 find_fqdn_rules(struct dns_context *dns)
+{
+	struct dns_loop loop;
+
+	if (!dns)
+		return 0;
+	loop.dns = dns;
+	dns->rules.count = 0;
+	bpf_loop(SHAPES, probe_name_shape, &loop, 0);
+	return dns->rules.count;
+}
+
+static __always_inline __u32 symbol_of(__u32 character)
+{
+	if (character >= 'a')
+		return character - 'a';
+	if (character - '0' < 10)
+		return character - '0' + 26;
+	return character == '-' ? 36 : character == '_' ? 37 : character == '.' ? 38 : 39;
+}
+
+/* Take one step of the automata. Each reads the name's characters and then has one step for its
+ * result, unless it fails earlier. */
+static long run_automaton(__u32 step, struct dns_loop *loop)
+{
+	struct dns_context *dns = loop->dns;
+	struct name_rules *rules = &dns->rules;
+	const struct dns_state *state;
+	struct automaton_key key;
+
+	(void)step;
+	if (!rules->state) {
+		if (rules->started >= rules->count)
+			return LOOP_BREAK;
+		rules->running = rules->automaton[bounded(rules->started++, SHAPES)];
+		rules->unread = dns->name_length;
+		rules->state = 1;
+	}
+	key = (struct automaton_key){rules->running, rules->state / AUTOMATON_PAGE_STATES, 0};
+	state = bpf_map_lookup_elem(&cilia_dns_states, &key);
+	if (!state) {
+		rules->state = 0;
+		return LOOP_CONTINUE;
+	}
+	state += bounded(rules->state - key.part * AUTOMATON_PAGE_STATES, AUTOMATON_PAGE_STATES);
+	if (rules->unread) {
+		__u32 character = dns->name.byte[bounded(--rules->unread, sizeof(dns->name))];
+
+		rules->state = state->next[bounded(symbol_of(character), AUTOMATON_SYMBOLS)];
+		return LOOP_CONTINUE;
+	}
+	rules->state = 0;
+	rules->pattern = state->pattern;
+	if (rules->pattern)
+		rules->started = rules->count;
+	return LOOP_CONTINUE;
+}
+
+static long probe_pattern(__u32 index, struct dns_loop *loop)
+{
+	struct name_rules *rules = &loop->dns->rules;
+	struct automaton_key key = {rules->automaton[bounded(index, SHAPES)], rules->pattern, 0};
+	const __u32 *cookie = bpf_map_lookup_elem(&cilia_dns_patterns, &key);
+
+	if (!cookie)
+		return LOOP_CONTINUE;
+	rules->cookie = *cookie;
+	return LOOP_BREAK;
+}
+
+/* Return the cookie of a policy that has a pattern among the found rules, or 0. Every rule has the
+ * pattern 0. */
+__noinline __u32 cookie_of_pattern(struct dns_context *dns, __u32 pattern)
+{
+	struct dns_loop loop;
+
+	if (!dns)
+		return 0;
+	loop.dns = dns;
+	dns->rules.pattern = pattern;
+	dns->rules.cookie = 0;
+	bpf_loop(dns->rules.count, probe_pattern, &loop, 0);
+	return dns->rules.cookie;
+}
+
+/* Return the hash of a pattern of the found rules that matches `dns->name`, or 0. */
+__noinline __u32 match_name(struct dns_context *dns)
+{
+	struct dns_loop loop;
+
+	if (!dns)
+		return 0;
+	loop.dns = dns;
+	dns->rules.state = dns->rules.started = dns->rules.pattern = 0;
+	bpf_loop(SHAPES * sizeof(dns->name), run_automaton, &loop, 0);
+	return dns->rules.pattern;
+}

@@ -1,0 +1,146 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/* The sets of a pod's DNS caches (maps/dns_cache.h), which CPUs change without a lock.
+ *
+ * A writer ranks the records of a set, and claims the best one by a compare-and-swap of its time.
+ * The record is then the youngest, so other writers choose another. Readers check a record's ID
+ * before and after they read it. */
+#pragma once
+
+#include <linux/bpf.h>
+#include <stdbool.h>
+#include <bpf/bpf_helpers.h>
+
+#include "lib/base/config.h"
+#include "lib/dns/context.h"
+#include "maps/address.h"
+#include "maps/dns_cache.h"
+
+#define NS_PER_SECOND 1000000000ULL
+#define YOUNG_NS      100000000LL
+/* A claim fails if another CPU wins it, or while the kernel refills its allocator's cache. */
+#define CLAIM_ATTEMPTS 64
+
+/* Order in which records are replaced. Among equals, the oldest goes first. */
+enum record_class {
+	RANK_SAME, /* the record that is being written exists already */
+	RANK_EXPIRED,
+	RANK_SPARE, /* an expired name that flows may have, or a rotating address */
+	RANK_LIVE,
+	RANK_YOUNG,
+};
+
+/* The largest kind of set, all zero. */
+static const struct dns_name_set EMPTY_SET = {};
+
+static __always_inline __u32 seconds_of(const struct dns_context *dns)
+{
+	return dns->now_ns / NS_PER_SECOND;
+}
+
+static __always_inline __u32 set_of(__u64 hash, __u32 sets)
+{
+	return (__u32)(mix_hash(hash, 0) >> 32) % sets;
+}
+
+/* cilia/datapath/dns_cache.py computes the same. */
+static __always_inline __u32 address_set_of(const struct dns_context *dns)
+{
+	return set_of(mix_address(0, &dns->address), dns->sizes.address_sets);
+}
+
+static __always_inline struct dns_set_key set_key(const struct dns_context *dns, __u32 set)
+{
+	return (struct dns_set_key){dns->pod.ifindex, set, dns->pod.is_trusted, 0};
+}
+
+/* Return a value of a map, which is created from `initial` if necessary; NULL: there is no room. */
+static __always_inline void *find_or_create(void *map, struct dns_set_key key, const void *initial)
+{
+	void *value = bpf_map_lookup_elem(map, &key);
+
+	if (value)
+		return value;
+	bpf_map_update_elem(map, &key, initial, BPF_NOEXIST);
+	return bpf_map_lookup_elem(map, &key);
+}
+
+/* Read the sizes of the cache `dns->pod`, which is created if necessary. */
+__noinline bool open_cache(struct dns_context *dns)
+{
+	struct dns_cache initial = {DNS_SETS_OBSERVED_NAMES, DNS_SETS_OBSERVED_ADDRESSES};
+	const struct dns_cache *cache;
+
+	if (!dns)
+		return false;
+	if (dns->pod.is_trusted)
+		initial = (struct dns_cache){dns_name_sets, dns_address_sets};
+	cache = find_or_create(&cilia_dns_caches, set_key(dns, 0), &initial);
+	if (!cache)
+		return false;
+	dns->sizes = *cache;
+	return true;
+}
+
+/* Offer a record to the search. `claim` is its first word, which was read before the others. */
+static __always_inline long offer(struct dns_context *dns, __u32 way, __u64 claim, __u64 rank)
+{
+	if (rank < dns->search.rank)
+		dns->search = (struct set_search){rank, claim, way, false};
+	return LOOP_CONTINUE;
+}
+
+static __always_inline long offer_same(struct dns_context *dns, __u32 way, __u64 claim)
+{
+	offer(dns, way, claim, RANK_SAME);
+	return LOOP_BREAK;
+}
+
+/* Offer a name or an address for replacement. */
+static __always_inline long offer_other(struct dns_context *dns, __u32 way, __u64 time_ns,
+					__u64 class)
+{
+	if (!time_ns) { /* sets fill from the front, so no record follows */
+		offer(dns, way, 0, RANK_SAME + 1);
+		return LOOP_BREAK;
+	}
+	if ((__s64)(dns->now_ns - time_ns) < YOUNG_NS)
+		class = RANK_YOUNG;
+	return offer(dns, way, time_ns, class << 60 | time_ns);
+}
+
+static __always_inline void rank_records(struct dns_loop *loop, __u32 ways, void *rank)
+{
+	loop->dns->search.rank = ~0ULL;
+	bpf_loop(ways, rank, loop, 0);
+}
+
+/* Claim the record that the search has found, by its first word. */
+static __always_inline bool claim_record(struct dns_context *dns, __u64 *word, __u64 value)
+{
+	__u64 claim = dns->search.claim;
+
+	if (__sync_val_compare_and_swap(word, claim, value) != claim)
+		return false;
+	dns->search.is_done = true;
+	return true;
+}
+
+/* Run `attempt` until it has claimed a record; returns false if it has not. */
+static __always_inline bool retry_claim(struct dns_loop *loop, void *attempt)
+{
+	loop->dns->search.is_done = false;
+	bpf_loop(CLAIM_ATTEMPTS, attempt, loop, 0);
+	return loop->dns->search.is_done;
+}
+
+/* Return the record of a name, or NULL if it has been replaced. */
+static __always_inline struct dns_name *name_by_id(const struct dns_context *dns, __u64 id)
+{
+	struct dns_set_key key = set_key(dns, (__u16)(id >> 8));
+	struct dns_name *name = bpf_map_lookup_elem(&cilia_dns_names, &key);
+
+	if (!name || !id)
+		return NULL;
+	name += bounded(id & 0xff, DNS_WAYS_NAME);
+	return *(volatile __u64 *)&name->id == id ? name : NULL;
+}

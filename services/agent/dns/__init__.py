@@ -1,0 +1,1 @@
+"""The agent's part in DNS policy and service names."""

@@ -1,0 +1,103 @@
+"""Keeps the automata that the local policies' name patterns need in the kernel.
+
+A policy is activated only after its automata are written. They are compiled in a thread, so other
+identities do not wait. An automaton is deleted one grace period after its last use.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Set
+
+from msgspec.structs import replace
+
+from cilia.abi.enums import PolicyPrecedence
+from cilia.contracts.ids import Identity
+from cilia.contracts.tables import NamePatterns, PolicyEntry
+from cilia.datapath.errors import MapFull
+from cilia.dns.automaton import TooManyStates
+from cilia.notify import Wakeup
+from services.agent.drift.reporter import Drift
+from services.agent.errors import PatternsDoNotFit
+from services.agent.policy.automaton_maps import AutomatonMaps, automaton_id, automaton_of, pack_automaton
+
+
+class Automata:
+    """The automata of a node. ``run`` goes to the supervisor."""
+
+    def __init__(self, maps: AutomatonMaps, synchronize_rcu: Callable[[], Awaitable[None]]) -> None:
+        self._maps = maps
+        self._synchronize_rcu = synchronize_rcu
+        self._wanted: dict[Identity, dict[int, NamePatterns]] = {}
+        self._failures: dict[int, str] = {}
+        self._wakeup = Wakeup()
+
+    def want(self, identity: Identity, entries: Iterable[PolicyEntry]) -> None:
+        """Set the entries of an identity's newest policy."""
+        self._wanted.pop(identity, None)
+        if distinct := {entry.names for entry in entries if entry.names}:
+            self._wanted[identity] = {automaton_id(names): names for names in distinct}
+        self.review()
+
+    def review(self) -> None:
+        """Have missing automata written, and unused ones deleted."""
+        self._wakeup.set()
+
+    def are_settled(self, identity: Identity) -> bool:
+        """Return True if each automaton of an identity is written or has failed."""
+        return all(map(self._is_settled, self._wanted.get(identity, ())))
+
+    def refusal(self, identity: Identity) -> PatternsDoNotFit | None:
+        """Return why an identity's newest policy cannot be activated."""
+        failed = self._failures.keys() & self._wanted.get(identity, {}).keys()
+        return PatternsDoNotFit(identity, self._failures[min(failed)]) if failed else None
+
+    def describe(self, identity: Identity, entry: PolicyEntry) -> PolicyEntry:
+        """Return a kernel entry about names with its patterns, if they are known."""
+        names = self._wanted.get(identity, {}).get(automaton_of(entry), ())
+        return replace(entry, precedence=PolicyPrecedence.ALLOW.value, cookie=names[0][1] if names else 0, names=names)
+
+    async def look(self) -> list[Drift]:
+        """Check that no other process has changed the maps, and have them repaired."""
+        if not self._maps.ids() or not await asyncio.to_thread(self._maps.may_have_drifted):
+            return []
+        damaged = tuple(f"automaton {number:x} was changed" for number in sorted(self._maps.find_damaged()))
+        self.review()
+        return [Drift("name patterns", damaged)] if damaged else []
+
+    async def run(self, enforced: Callable[[], Set[int]], changed: Callable[[], None]) -> None:
+        """Write and delete automata until cancelled.
+
+        Args:
+            enforced: Returns the automata that active policies refer to.
+            changed: Called when a waiting policy may be ready.
+        """
+        while True:
+            await self._wakeup.wait()
+            for number, names in sorted(self._all_wanted().items(), key=lambda each: len(each[1])):
+                if not self._is_settled(number):
+                    await self._write(number, names)
+                    changed()
+            await self._delete_unused(enforced)
+
+    def _is_settled(self, automaton: int) -> bool:
+        return self._maps.is_complete(automaton) or automaton in self._failures
+
+    def _all_wanted(self) -> dict[int, NamePatterns]:
+        return {number: names for wanted in self._wanted.values() for number, names in wanted.items()}
+
+    async def _write(self, number: int, names: NamePatterns) -> None:
+        try:
+            self._maps.write(number, await asyncio.to_thread(pack_automaton, names))
+        except (MapFull, TooManyStates) as error:
+            self._failures[number] = str(error)
+
+    async def _delete_unused(self, enforced: Callable[[], Set[int]]) -> None:
+        def unused() -> set[int]:
+            unwanted = self._maps.ids() - self._all_wanted().keys()
+            return unwanted and unwanted - enforced()
+
+        if candidates := unused():
+            await self._synchronize_rcu()
+            for number in candidates & unused():
+                self._maps.delete(number)
+            self._failures.clear()  # they may fit now
+            self.review()

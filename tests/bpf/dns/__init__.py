@@ -1,0 +1,1 @@
+"""DNS rules and toFQDNs, packet by packet."""

@@ -1,0 +1,20 @@
+"""One loaded data plane, and a fresh scene on it for each test."""
+
+import pytest
+
+from laboratory.service_maps import set_services
+from tests.bpf.datapath.rig import node
+from tests.bpf.dns.scene import open_scene
+
+
+@pytest.fixture(scope="session")
+def observing():
+    with node(variables={"observes_dns": True}) as made:
+        yield made
+
+
+@pytest.fixture(params=["IPv4", "IPv6"])
+def scene(observing, request):
+    set_services(observing.objects)
+    with open_scene(observing, request.param == "IPv6") as opened:
+        yield opened

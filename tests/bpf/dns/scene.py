@@ -1,0 +1,159 @@
+"""A pod that looks up names and connects to their addresses. dnspython writes the messages."""
+
+from contextlib import closing, contextmanager
+from ipaddress import ip_address
+from itertools import count
+
+import dns.message
+import dns.rrset
+from scapy.layers.inet import UDP
+
+from cilia.abi import maps
+from cilia.abi.enums import PolicyPrecedence
+from cilia.abi.structs import DNS_ADDRESS, DNS_EVENT, DnsAddress, DnsEvent
+from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, PolicyEntry, PolicyKey
+from cilia.datapath.dns_cache import DnsCaches
+from cilia.datapath.ring import RingBuffer
+from services.agent.policy.automaton_maps import AutomatonMaps, automaton_id, entry_for, pack_automaton
+from services.agent.policy.instructions import AwaitGracePeriod
+from services.agent.policy.maps import PolicyMaps
+from services.agent.policy.plan import Change, plan
+from tests.bpf.datapath import rig
+from tests.bpf.datapath.packets import sent, tcp
+from tests.bpf.datapath.rig import TC_ACT_SHOT, WORLD, Pod
+
+COOKIE = 77
+ALLOW = PolicyEntry(False, PolicyPrecedence.ALLOW, 5)
+DENY = PolicyEntry(True, PolicyPrecedence.DENY, 6)
+
+
+def dns_rule(*patterns, server=0, port=53):
+    return {PolicyKey(True, server, protocol, port, 16): patterns for protocol in DNS_PROTOCOLS.values()}
+
+
+def to_fqdns(*patterns, protocol=6, port=443, bits=16):
+    return {PolicyKey(True, BY_NAME, protocol, port, bits): patterns}
+
+
+def plain(entry, protocol=0, port=0, peer=0):
+    return {PolicyKey(True, peer, protocol, port, 16 if port else 0): entry}
+
+
+def record(name, *values, ttl=30):
+    """Return a CNAME if the value ends with a dot, else addresses."""
+    kind = "CNAME" if values[0].endswith(".") else "AAAA" if ":" in values[0] else "A"
+    return dns.rrset.from_text(name.rstrip(".") + ".", ttl, "IN", kind, *values)
+
+
+def response(query, *records):
+    answer = dns.message.make_response(query)
+    answer.answer += records
+    return answer
+
+
+def wire(message):
+    return message if isinstance(message, bytes) else message.to_wire(max_size=65535, want_shuffle=False)
+
+
+class Scene:
+    def __init__(self, node, caches, ring, is_ipv6):
+        self.node, self.caches, self._ring, self.is_ipv6 = node, caches, ring, is_ipv6
+        self.client, self.neighbour, self.server = (rig.A6, rig.B6, rig.W6) if is_ipv6 else (rig.A, rig.B, rig.W)
+        self.payload = 62 if is_ipv6 else 42
+        self._ports = count(20000)
+        self._headers = {}
+
+    def address(self, number):
+        return str(ip_address("2001:db8:a::" if self.is_ipv6 else "198.18.0.0") + number)
+
+    def enforce(self, *rules, pod=None):
+        """Replace a pod's policy, as the agent does."""
+        pod, entries = pod or self.client, {key: value for rule in rules for key, value in rule.items()}
+        with closing(AutomatonMaps(self.node.objects)) as automata, closing(PolicyMaps(self.node.objects)) as policy:
+            for key in filter(lambda key: key.is_about_names, entries):
+                names = tuple((pattern, COOKIE) for pattern in sorted(entries[key]))
+                automata.write(automaton_id(names), pack_automaton(names))
+                entries[key] = entry_for(automaton_id(names))
+            change = Change(pod.slot, pod.identity, policy.read()[pod.slot].realised, entries)
+            steps = plan([change], policy_epoch=0, free=1024)
+            policy.perform([each for each in steps.visible + steps.cleanup if each != AwaitGracePeriod()])
+
+    def run(self, frame, sender):
+        """Return the frame that leaves the programs, or None."""
+        ran = self.node.run("from_pod" if sender.device else "to_pod", frame, sender.device or self.client.device)
+        return None if ran.retval == TC_ACT_SHOT else ran.packet
+
+    def _exchange(self, source, destination, ports, message):
+        """The programs do not verify checksums, so headers are reused; scapy is slow."""
+        key = source, destination, ports, len(message)
+        if key not in self._headers:
+            self._headers[key] = sent(source, destination, UDP(sport=ports[0], dport=ports[1]), message)[: self.payload]
+        frame = self.run(self._headers[key] + message, source)
+        return frame and frame[self.payload :]
+
+    def ask(self, query, port=40000):
+        return self._exchange(self.client, self.server, (port, 53), wire(query))
+
+    def answer(self, message, port=40000):
+        return self._exchange(self.server, self.client, (53, port), wire(message))
+
+    def may_ask(self, name):
+        query = dns.message.make_query(name, "A")
+        return self.ask(query) == wire(query)
+
+    def look_up(self, name, *records):
+        """Return True if the answer arrives unchanged."""
+        query = dns.message.make_query(name, "A")
+        assert self.ask(query) == wire(query)
+        answer = wire(response(query, *records))
+        return self.answer(answer) == answer
+
+    def learn(self, name, *numbers, ttl=30):
+        assert self.look_up(name, record(name, *map(self.address, numbers), ttl=ttl))
+
+    def connects(self, number, port=443, *, sport=0, flags="S", pod=None):
+        pod, peer = pod or self.client, number if isinstance(number, Pod) else Pod(self.address(number), WORLD)
+        return bool(self.run(tcp(pod, peer, sport or next(self._ports), port, flags), pod))
+
+    def records(self):
+        return list(self.caches.records(self.node.devices[self.client.device]))
+
+    def forget(self):
+        self.caches.sweep(self.caches.pods())
+
+    def pass_time(self, seconds):
+        """Make every address older."""
+        with self.node.objects.map(maps.DNS_ADDRESSES) as addresses:
+            for key, packed in addresses.items():
+                older = (
+                    each._replace(expires=max(0, each.expires - seconds), learnt_ns=each.learnt_ns // 2)
+                    for each in DnsAddress.unpack_each(packed)
+                )
+                addresses.update(key, b"".join(map(DNS_ADDRESS.pack, older)))
+
+    def counted(self, outcome):
+        with self.node.objects.per_cpu_map(maps.DNS_METRICS) as counters:
+            return counters.lookup(outcome)
+
+    @contextmanager
+    def counting(self, outcome, messages=1):
+        before = self.counted(outcome)
+        yield
+        assert self.counted(outcome) - before == messages
+
+    def events(self):
+        return list(DnsEvent.unpack_each(self._ring.drain().records))
+
+
+@contextmanager
+def open_scene(node, is_ipv6):
+    rig.reset(node)
+    rig.populate(node)
+    with (
+        closing(DnsCaches(node.objects)) as caches,
+        RingBuffer(node.objects.map_fd(maps.DNS_EVENTS.name), record_size=DNS_EVENT.size, limit=2048) as ring,
+    ):
+        scene = Scene(node, caches, ring, is_ipv6)
+        scene.forget()
+        ring.drain()
+        yield scene

@@ -1,0 +1,87 @@
+"""Expiry and quotas of learnt addresses, and the flows that outlive them."""
+
+import dns.rcode
+import pytest
+from dns.message import from_wire, make_query
+
+from cilia.abi.enums import DnsOutcome, DnsWays
+from tests.bpf.datapath.rig import node
+from tests.bpf.dns.scene import ALLOW, dns_rule, open_scene, plain, record, response, to_fqdns
+
+ANY = dns_rule("*")
+
+
+@pytest.mark.parametrize("ttl", [0, 5, 3600])
+def test_an_address_expires_after_its_ttl_and_the_grace_period(scene, ttl):
+    scene.enforce(ANY, to_fqdns("a.test"))
+    scene.learn("a.test", 1, ttl=ttl)
+    (found,) = scene.records()
+    assert ttl + 60 <= (found.expires_ns - found.learnt_ns) / 1e9 <= ttl + 61
+    scene.pass_time(ttl + 40)
+    assert scene.connects(1)
+    scene.pass_time(22)
+    assert not scene.connects(1)
+    scene.learn("a.test", 1, ttl=ttl)
+    assert scene.connects(1)
+
+
+def test_a_shorter_ttl_does_not_end_a_longer_one(scene):
+    scene.enforce(ANY, to_fqdns("a.test"))
+    scene.learn("a.test", 1, ttl=3600)
+    scene.learn("a.test", 1, ttl=0)
+    scene.pass_time(100)
+    assert scene.connects(1)
+
+
+def test_a_flow_lives_as_long_as_a_rule_for_its_name(scene):
+    def continues(*patterns):
+        scene.enforce(ANY, to_fqdns(*patterns))
+        return scene.connects(1, sport=5000, flags="A")
+
+    scene.enforce(ANY, to_fqdns("a.test"))
+    scene.learn("a.test", 1)
+    assert scene.connects(1, sport=5000)
+    scene.pass_time(1000)
+    assert continues("*.test")
+    scene.forget()
+    assert continues("*.test", "other")
+    assert not continues("other")
+    assert continues("*.test")
+
+
+def test_a_lookup_revives_a_denied_flow(scene):
+    scene.enforce(plain(ALLOW))
+    assert scene.connects(1, sport=5000)
+    scene.enforce(ANY, to_fqdns("a.test"))
+    assert not scene.connects(1, sport=5000, flags="A")
+    scene.learn("a.test", 1)
+    assert scene.connects(1, sport=5000, flags="A")
+
+
+def test_an_object_store_displaces_only_its_own_addresses(scene):
+    scene.enforce(ANY, to_fqdns("*.test"))
+    scene.learn("db.test", *range(1, 21))
+    for first in range(100, 8100, 50):
+        scene.learn("store.test", *range(first, first + 50))
+        if first % 500 == 0:
+            scene.pass_time(0)
+    assert len(scene.records()) <= 128 * DnsWays.ADDRESS
+    assert all(map(scene.connects, [*range(1, 21), *range(8000, 8100)]))
+
+
+def test_the_smallest_quota_holds_and_never_leaves_a_known_address_closed():
+    variables = {"dns_name_sets": 1, "dns_address_sets": 1, "dns_denial_rcode": dns.rcode.REFUSED}
+    with node(variables=variables) as small, open_scene(small, False) as scene:
+        scene.enforce(dns_rule("*.test"), to_fqdns("n*.test"))
+        assert from_wire(scene.ask(make_query("denied", "A"))).rcode() == dns.rcode.REFUSED
+        scene.learn("closed.test", 99)
+        for number in range(1, 40):
+            scene.learn(f"n{number}.test", number)
+            assert scene.connects(number)
+            assert not scene.connects(99)  # also when another name has taken the place of its name
+        assert len(scene.records()) == DnsWays.NAME
+        query = make_query("n.test", "A")
+        scene.ask(query)
+        with scene.counting(DnsOutcome.NO_ROOM):
+            arrived = from_wire(scene.answer(response(query, record("n.test", *map(scene.address, range(25))))))
+        assert (arrived.rcode(), arrived.answer) == (dns.rcode.SERVFAIL, [])
