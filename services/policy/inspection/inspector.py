@@ -13,6 +13,8 @@ from functools import cache
 from itertools import islice
 from typing import Final, TypeVar
 
+from msgspec import structs
+
 from cilia.calls import Calls
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.contracts.inspection import (
@@ -40,6 +42,7 @@ from cilia.policy.explain.mismatch import describe_selector, describe_service
 from cilia.policy.explain.subjects import find_isolation, guess_label
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.language.enforcement import Enforcement
+from cilia.policy.language.name_warnings import stored_policy_warnings
 from cilia.policy.stored.recovery import load_policy
 from services.policy.changes.plan import object_key
 from services.policy.inspection.traits import Traits, find_conditions, read_traits
@@ -81,7 +84,10 @@ class Inspector:
         """Tell the states of some policies."""
         policies, late = await self._read(request), await self._stragglers()
         spreads = await self._spreads(policies, frozenset(late)) if request.counts_nodes else {}
-        return PolicyStates(await self._states(policies, late), spreads)
+        states, current = await self._states(policies, late), self._informer.resolver.current
+        async for key, found in self._in_turns([*spreads], lambda key: stored_policy_warnings(current(), key)):
+            states[key] = structs.replace(states[key], warnings=found + policies[key].warnings)
+        return PolicyStates(states, spreads)
 
     async def summary(self, _: Empty) -> PolicySummary:
         """Tell the state of all policies together."""
