@@ -63,6 +63,7 @@ NOUNS: Final = {
     "ip": Noun("list IP addresses and their owners", ("ips",)),
     "ipam": Noun("inspect pod address pools", ("pool", "pools")),
     "policy": Noun("manage, explain and test network policies", ("policies", "pol", *KINDS)),
+    "fqdn": Noun("list the DNS names that pods have looked up", ("fqdns",)),
     "service": Noun("manage load-balanced Services", ("services", "svc")),
     "bgp": Noun("show BGP sessions and advertised routes"),
     "map": Noun("inspect the BPF maps of a node", ("maps",)),
@@ -141,6 +142,8 @@ def arrange(argv: Sequence[str]) -> CommandLine:
     if not head or head[0] not in MEANINGS:
         return CommandLine([*head, *options, *rest])
     noun, verbs = MEANINGS[head[0]], head[1:]
+    if (noun, verbs) == ("fqdn", ["cache"]):  # Cilium's spelling
+        return arrange([noun, *options, *rest])
     if not verbs and head[0] != noun:
         verbs = ["list"]
     return CommandLine([noun, *verbs, *options, *rest], KINDS.get(head[0], ""))

@@ -249,7 +249,7 @@ def of_observer(subjects: Subjects, name: str) -> Permissions:
             *asked,
             *(subjects.request("hubble", call) for call in ("flows", "status", "settings-get")),
             subjects.node(NodeName("*"), "flow-status"),
-            *(subjects.node(NodeName("*"), call) for call in ("bgp-peers", "bgp-routes")),
+            *(subjects.node(NodeName("*"), call) for call in ("bgp-peers", "bgp-routes", "fqdn-list")),
             subjects.request("identity", "locate"),
             subjects.request("ipam", "usage"),
             subjects.request("recorder", "flows"),

@@ -60,6 +60,7 @@ def test_an_archive_has_everything_and_no_secret(cluster: LocalCluster, policies
     assert json.loads(files["tables/policies.json"])[0]["key"] == "CiliumNetworkPolicy/shop/web"
     assert json.loads(files["tables/services.json"])[0]["key"] == "shop/web"
     assert json.loads(files["tables/backends.json"])[0]["pod"] == "web"
+    assert "records" in files["nodes/node1/fqdn.json"]
     assert "10.244." in files["nodes/node1/maps/cilia_endpoints.json"]
     assert json.loads(files["nodes/node1/process.json"])["settings"]["nats.urls"] == cluster.layout.nats
     assert "cilia_leading" in files["services/policy/policy-1/metrics.txt"]

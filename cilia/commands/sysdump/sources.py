@@ -16,6 +16,7 @@ from cilia.commands.session import Session
 from cilia.commands.sysdump.collection import Collection
 from cilia.contracts import services
 from cilia.contracts.agent import AgentStatus, LocalEndpoints, MapContents, MapList, MapQuery
+from cilia.contracts.fqdn import FqdnPage, ListFqdns
 from cilia.contracts.history import HistoryQuery, PolicyHistory
 from cilia.contracts.ids import NodeName
 from cilia.contracts.mesh import REMOTE_NODES
@@ -34,6 +35,8 @@ KEYED: Final = (services.SERVICES, services.BACKENDS)
 """Tables whose rows don't repeat their keys."""
 ENTRIES: Final = 2000
 """Entries of each map: all of most, a sample of a large one."""
+PACKED_MAPS: Final = ("cilia_dns_names", "cilia_dns_addresses", "cilia_dns_queries", "cilia_dns_states")
+"""Maps whose values are kilobytes of packed records. ``fqdn.json`` has a readable sample."""
 HISTORY: Final = 100
 """Revisions that are listed, without documents."""
 LOG_BYTES: Final = 2 << 20
@@ -117,8 +120,10 @@ async def collect_node(session: Session, collection: Collection, node: NodeName)
     if maps is None:
         return
     collection.put(f"{folder}/maps.json", maps)
+    if any(each.name in PACKED_MAPS for each in maps.maps):  # older agents lack the maps and the call
+        await collection.add(f"{folder}/fqdn.json", ask("fqdn-list", ListFqdns(expired=True), FqdnPage))
     for each in maps.maps:
-        if each.entries >= 0:  # a ring or an index has none to show
+        if each.entries >= 0 and each.name not in PACKED_MAPS:  # a ring or an index has none to show
             asking = ask("map-get", MapQuery(each.name, ENTRIES), MapContents)
             await collection.add(f"{folder}/maps/{each.name}.json", asking)
 

@@ -1,0 +1,95 @@
+"""``cilia fqdn``: lists the names that pods have looked up, with their addresses."""
+
+import argparse
+import asyncio
+import re
+import time
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.commands.arguments import Nouns, add_output, add_scope, command, noun, parse_count, qualify
+from cilia.commands.output import format_age, note, warn
+from cilia.commands.session import Session, with_session
+from cilia.contracts.fqdn import FqdnPage, FqdnRecord, ListFqdns
+from cilia.contracts.ids import NodeName
+from cilia.errors import BadInput, Refused, Unavailable
+
+MAX_CONCURRENT_NODES: Final = 16
+_PATTERN: Final = re.compile(r"[-_a-zA-Z0-9.*]{1,255}")
+
+
+def add_parser(nouns: Nouns) -> None:
+    """Add the command."""
+    parser = command(
+        noun(nouns, "fqdn"),
+        "list",
+        with_session(show),
+        "list the names that pods have looked up, and their addresses",
+        "  cilia fqdn list --pod shop/web\n  cilia fqdn list -p '**.example.com' --expired\n"
+        "  cilia fqdn cache list --node node1 -o json\n",
+    )
+    parser.add_argument("-e", "--pod", "--endpoint", metavar="NAME", help="only this pod: namespace/name, or node/id")
+    parser.add_argument("--node", action="append", default=[], metavar="NAME", help="only this node; may be repeated")
+    add_scope(parser)
+    parser.add_argument("-p", "--pattern", "--matchpattern", help="only names that match, as in matchPattern")
+    parser.add_argument("--expired", action="store_true", help="include expired addresses")
+    parser.add_argument(
+        "--limit", type=parse_count, default=10_000, help="maximum number of addresses to show (default %(default)s)"
+    )
+    add_output(parser, list[FqdnRecord], "name")
+
+
+async def show(arguments: argparse.Namespace, session: Session) -> int:
+    """Print the records. The exit code is 3 if an agent does not respond."""
+    if arguments.pattern is not None and not _PATTERN.fullmatch(arguments.pattern):
+        raise BadInput(f"--pattern {arguments.pattern!r}", "is not a DNS name, or a pattern such as '*.example.com'")
+    request = ListFqdns(arguments.namespace or "", pattern=arguments.pattern or "", expired=arguments.expired)
+    if nodes := sorted(set(arguments.node)):
+        await session.require_nodes(nodes)
+    if arguments.pod:
+        node, reference = await session.find_endpoint(qualify(arguments, arguments.pod))
+        if nodes and node not in nodes:
+            raise BadInput(f"--pod {arguments.pod!r}", f"runs on {node}, which --node excludes")
+        nodes, request = [node], replace(request, namespace="", endpoint=reference.id)
+    nodes = nodes or [each.name for each in await session.nodes()]
+    records, failed = await read_records(session, [(node, request) for node in nodes], limit=arguments.limit)
+    shown = sorted(records, key=lambda each: (each.pod, each.name, each.address))[: arguments.limit]
+    if arguments.output.is_data:
+        arguments.output.data(shown)
+    else:
+        columns = ("name", "address", "pod", "node", "ttl", "expires", "for policy")
+        empty = "no names" if arguments.expired else "no names; --expired includes expired addresses"
+        arguments.output.table(columns, [*map(_row, shown)], empty=empty, extra=("ttl", "node"))
+    if len(records) > len(shown):
+        note(f"showing only {len(shown):,} addresses; add a filter or raise --limit to see others")
+    return 3 if failed else 0
+
+
+async def read_records(
+    session: Session, requests: Iterable[tuple[NodeName, ListFqdns]], *, limit: int
+) -> tuple[list[FqdnRecord], list[str]]:
+    """Read until there are more than ``limit`` records. Return them and the nodes that failed."""
+    records, failed, waiting = list[FqdnRecord](), list[str](), iter(requests)
+
+    async def read() -> None:
+        for node, request in waiting:
+            page = FqdnPage(next=request.start)
+            try:
+                while page.next and len(records) <= limit:
+                    page = await session.ask_node(node, "fqdn-list", replace(request, start=page.next), FqdnPage)
+                    records.extend(page.records)
+            except (Refused, Unavailable) as error:
+                failed.append(node)
+                warn(f"failed to list the names of {node}: {error}")
+
+    await asyncio.gather(*(read() for _ in range(MAX_CONCURRENT_NODES)))
+    return records, failed
+
+
+def _row(record: FqdnRecord) -> tuple[str, ...]:
+    age = format_age(abs(record.expires_ns / 1e9 - time.time()))
+    expires = f"{age} ago" if record.is_expired else f"in {age}"
+    counts = "yes" if record.counts_for_policy else "no: expired" if record.is_expired else "no: no DNS rule"
+    return record.name, record.address, record.pod, record.node, f"{record.ttl_seconds}s", expires, counts

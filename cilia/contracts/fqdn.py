@@ -1,0 +1,43 @@
+"""An agent's call ``fqdn-list``, which lists the DNS names that its pods have looked up."""
+
+from cilia.contracts.messages import Message, Natural
+
+
+class ListFqdns(Message, frozen=True, omit_defaults=True):
+    """Request for one page. An empty filter matches every record."""
+
+    namespace: str = ""
+    endpoint: Natural = 0
+    """ID of a pod on its node."""
+    pattern: str = ""
+    """A name, or a pattern as in ``matchPattern``."""
+    prefix: str = ""
+    """Start of the name, in lower case."""
+    address: str = ""
+    expired: bool = False
+    """Include expired records."""
+    start: tuple[Natural, Natural] = (0, 0)
+    """``next`` of the previous page."""
+
+
+class FqdnRecord(Message, frozen=True):
+    """An address that a pod received for a name. Times are Unix time in ns."""
+
+    node: str
+    pod: str
+    name: str
+    address: str
+    ttl_seconds: int
+    learnt_ns: int
+    expires_ns: int
+    """End of the TTL and the grace period."""
+    is_expired: bool
+    counts_for_policy: bool
+    """``toFQDNs`` applies to it, because the answer came under a DNS rule and has not expired."""
+
+
+class FqdnPage(Message, frozen=True):
+    """Response to ``fqdn-list``. An empty page can still have a ``next``."""
+
+    records: tuple[FqdnRecord, ...] = ()
+    next: tuple[int, int] | None = None
