@@ -7,7 +7,7 @@ from typing import Final
 
 from cilia.abi import enums
 from cilia.contracts.protocols import protocol_name
-from cilia.contracts.tables import EVERY_POD, FIRST_PEER_SET
+from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, FIRST_PEER_SET
 
 Fields = dict[str, int | str]
 MAPPED_BITS: Final = 96
@@ -67,6 +67,8 @@ class Legend:
                 return f"{number} ({self.identities[number]})"
             case "identity":
                 return describe_peer(number)
+            case "protocol" if name == "cilia_policy":
+                return describe_protocol(number)
             case "protocol":
                 return protocol_name(number) if number else "any"
             case "cookie" | "service":
@@ -74,8 +76,18 @@ class Legend:
         return number
 
 
+def describe_protocol(number: int) -> str:
+    """Name the protocol of a policy entry, which may be the pseudo-protocol of a DNS rule."""
+    for transport, pseudo in DNS_PROTOCOLS.items():
+        if number == pseudo:
+            return f"DNS/{protocol_name(transport)}"
+    return protocol_name(number) if number else "any"
+
+
 def describe_peer(number: int) -> str:
     """Name the peer of an entry: an identity, those that share entries, all other pods, or any."""
+    if number == BY_NAME:
+        return "by name"
     if number == EVERY_POD:
         return "other pods"
     return f"set {number - FIRST_PEER_SET:x}" if number >= FIRST_PEER_SET else str(number or "any")

@@ -17,7 +17,7 @@ class PeerSelector(Message, frozen=True):
 
     name: str = ""
     """A pod as ``namespace/name``, a remote cluster's pod as ``cluster/namespace/name``, a numeric
-    identity, an entity such as ``host``, or an address.
+    identity, an entity such as ``host``, or an address. A destination can also be a DNS name.
     """
     labels: tuple[str, ...] = ()
     """``key=value`` or ``source:key=value``."""
@@ -33,6 +33,10 @@ class ExplainFlow(Message, frozen=True):
     """``80/TCP``, ``http/TCP`` (a named port of the destination) or ``8/ICMP`` (an ICMP type)."""
     at_least: Revision = Revision(0)
     """Minimum revision to evaluate against. The replica waits for it for a limited time."""
+    names: tuple[str, ...] = ()
+    """DNS names by which the source has looked up the destination."""
+    query: str = ""
+    """Evaluate a DNS query for this name. The destination is the DNS server."""
 
 
 class RulePath(Message, frozen=True):
@@ -79,6 +83,8 @@ class Mismatch(Message, frozen=True):
     end: str = ""
     what: str = ""
     """Copies of ``criterion`` and ``kind`` under their old names."""
+    is_about_names: bool = False
+    """DNS names differ. ``kind`` is then ``entity``, because older clients reject unknown kinds."""
 
     def __post_init__(self) -> None:
         force_setattr(self, "end", str(self.criterion))
@@ -138,6 +144,10 @@ class Side(Message, frozen=True):
     """Services that the rules refer to and that have the peer as a backend."""
     remedy: str = ""
     """Copy of ``suggestion`` under its old name."""
+    notes: tuple[str, ...] = ()
+    """Sentences about how the verdict depends on DNS."""
+    needs_names: bool = False
+    """The subject has ``toFQDNs`` rules, but the request gave no names for the address."""
 
     def __post_init__(self) -> None:
         force_setattr(self, "suggestion", self.suggestion or self.remedy)
@@ -170,6 +180,9 @@ class Explained(Message, frozen=True):
     backends, a denied one if there is one.
     """
     backends: tuple[BackendVerdict, ...] = ()
+    names: tuple[str, ...] = ()
+    """DNS names of the destination that were evaluated."""
+    query: str = ""
 
 
 keep_old_names(__name__)

@@ -38,6 +38,7 @@ from cilia.contracts.origins import is_imported
 from cilia.contracts.policies import ChangeAction, DeletePolicies, PoliciesChanged, PolicyChange
 from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
 from cilia.errors import BadInput, Unknown
+from cilia.policy.language.name_warnings import missing_dns_rules
 from cilia.policy.language.parse import ParsedPolicy, put_in_shadow
 from cilia.policy.language.warnings import policy_warnings
 from cilia.telemetry import TelemetryConfig, open_telemetry, span
@@ -114,6 +115,8 @@ def check_policies(policies: Collection[ParsedPolicy]) -> list[ValidObject]:
     for each in policies:
         for text in policy_warnings(each.kind, each.document):
             warn(f"{policy_name(each.key)}: {text}")
+    for key, text in missing_dns_rules(each.policy for each in policies).items():
+        warn(f"{policy_name(key)}: {text}")
     return [ValidObject(each.key, each.document, each.unenforced) for each in policies]
 
 

@@ -259,9 +259,10 @@ def describe_forecast(nodes: Sequence[NodeForecast]) -> Iterator[str]:
     """Yield a line for each of the nodes whose policy maps a change fills most."""
     for node in nodes[:SHOWN_NODES]:
         share = 100 * node.peak / node.capacity
+        names = f"; {count(node.name_patterns, 'name pattern')} in {count(node.name_states, 'state')}"
         yield (
             f"{node.node}: {count(node.entries, 'entry')}, {node.peak:,} during the update, "
-            f"of {node.capacity:,} ({share:.1f} %)"
+            f"of {node.capacity:,} ({share:.1f} %){names if node.name_patterns else ''}"
         )
     if len(nodes) > SHOWN_NODES:
         yield f"and {len(nodes) - SHOWN_NODES} more nodes with lower usage"

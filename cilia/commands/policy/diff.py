@@ -16,6 +16,7 @@ from cilia.errors import BadInput
 from cilia.policy.language.enforcement import KEY as ENFORCEMENT_KEY
 from cilia.policy.language.parse import enforcement_among
 from cilia.policy.observed.comparison import FlowChange, PolicyDiff, change_policies, compare
+from cilia.policy.observed.flows import with_names
 from cilia.policy.observed.usage import RuleUse, use_rules
 
 
@@ -123,7 +124,7 @@ def _cells(change: FlowChange) -> tuple[object, ...]:
     ]
     return (
         change.source,
-        change.destination,
+        with_names(change.destination, change.destination_names, change.query),
         f"{change.port}/{change.protocol}",
         change.count,
         format_time(change.first_ns),

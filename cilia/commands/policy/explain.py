@@ -7,7 +7,7 @@ from typing import assert_never
 
 from cilia.commands.arguments import Nouns, add_namespace, add_output, command
 from cilia.commands.observe.words import with_port
-from cilia.commands.output import say
+from cilia.commands.output import note, say
 from cilia.commands.policy.frontends import explain_in_cluster
 from cilia.commands.policy.verdicts import add_description, read_cluster
 from cilia.commands.session import Session, with_session
@@ -15,6 +15,7 @@ from cilia.contracts.explanations import Criterion, Explained, ExplainFlow, Mism
 from cilia.contracts.names import display_key
 from cilia.errors import BadInput, Failure
 from cilia.policy.explain.explanation import explain_flow
+from cilia.policy.observed.flows import with_names
 
 END = "a pod or workload as [cluster/]namespace/name, a node, an address, an entity such as world, or an identity"
 _WITH_PORT = re.compile(r"(?:\[(?P<ipv6>[^\]]+)\]|(?P<name>[^:]+)):(?P<port>\d+(?:/\w+)?)")
@@ -42,6 +43,8 @@ def add_verbs(verbs: Nouns) -> None:
         "  cilia policy explain 192.0.2.7 shop/web http/TCP --expect denied\n"
         "  cilia policy explain shop/web service/shop/db 5432\n"
         "  cilia policy explain shop/web shop/db 5432 --yaml | cilia policy apply -f -\n"
+        "  cilia policy explain shop/web api.example.com 443\n"
+        "  cilia policy explain shop/web kube-system/coredns --query api.example.com\n"
         "  cilia policy explain west/shop/web shop/db 5432  # from the cluster west\n"
         "  cilia policy explain --from-labels app=web --from-namespace lab --to shop/db --port 5432/TCP\n"
         "  # without a cluster:\n  cilia policy explain -f cluster.yaml --from host --to shop/db --port 8/ICMP\n",
@@ -65,12 +68,22 @@ def add_flow(parser: argparse.ArgumentParser) -> None:
     )
     for side in ("from", "to"):
         peer = parser.add_mutually_exclusive_group()
-        peer.add_argument(f"--{side}", metavar="NAME", help=END)
+        peer.add_argument(f"--{side}", metavar="NAME", help=END if side == "from" else f"a DNS name, {END}")
         peer.add_argument(f"--{side}-labels", metavar="KEY=VALUE,...", help="a hypothetical pod with these labels")
         parser.add_argument(
             f"--{side}-namespace", metavar="NAME", help="namespace of that pod (default: the value of -n)"
         )
     parser.add_argument("--port", help="destination port: 80/TCP, a named port such as http/TCP, or 8/ICMP")
+    parser.add_argument(
+        "--fqdn",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="name by which the source looked up the destination; repeatable",
+    )
+    parser.add_argument(
+        "--query", default="", metavar="NAME", help="a DNS query for this name to the destination (default port 53/UDP)"
+    )
     add_namespace(parser)
 
 
@@ -93,12 +106,14 @@ def flow_request(arguments: argparse.Namespace) -> ExplainFlow:
         return PeerSelector(name, labels, values[f"{side}_namespace"] or arguments.namespace), port
 
     (source, _), (destination, its_port) = end("from"), end("to")
-    port = arguments.port or next(words, its_port)
+    port = arguments.port or next(words, its_port) or ("53/UDP" if arguments.query else "")
+    if arguments.query and "/" not in port:
+        port += "/UDP"
     if not port:
         raise BadInput("--port", "is missing, such as 80/TCP or 8/ICMP")
     if surplus := next(words, ""):
         raise BadInput(surplus, "unexpected argument: a flow has only a source, a destination and a port")
-    return ExplainFlow(source, destination, port)
+    return ExplainFlow(source, destination, port, names=tuple(arguments.fqdn), query=arguments.query)
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -123,6 +138,8 @@ def report(arguments: argparse.Namespace, explained: Explained) -> int:
         if not suggestions or not all(suggestions):
             raise NoSuggestion(explained)
         print("---\n".join(suggestions), end="")
+        for each in explained.egress.notes:
+            note(each)
     elif arguments.output.is_data:
         arguments.output.data(explained)
     else:
@@ -139,7 +156,8 @@ def describe_explanation(explained: Explained) -> Iterator[str]:
     for each in explained.backends:
         backend = f"{with_port(each.address, each.port)} {each.pod}".strip()
         yield f"  backend {backend}: {'allowed' if each.allowed else 'denied'}"
-    yield f"{explained.source} -> {explained.destination} {explained.port}/{explained.protocol}: {verdict}"
+    destination = with_names(explained.destination, explained.names, explained.query)
+    yield f"{explained.source} -> {destination} {explained.port}/{explained.protocol}: {verdict}"
     for side in (explained.egress, explained.ingress):
         yield from _describe_side(side)
 
@@ -153,6 +171,7 @@ def _describe_side(side: Side) -> Iterator[str]:
     if side.services:
         yield f"  as a backend of {', '.join(side.services)}"
     yield from (f"    {display_key(key)}" for key in side.isolated_by)
+    yield from (f"  note: {each}" for each in side.notes)
     if side.allowed and not side.audited:
         return
     if side.because is VerdictReason.RULE:
@@ -169,7 +188,8 @@ def _describe_side(side: Side) -> Iterator[str]:
 
 def describe_mismatch(item: Mismatch) -> str:
     """Return how a flow differs from a rule."""
-    difference = f"{item.kind.replace('-', ' ')}: requires {item.wanted}; found {item.found}"
+    kind = "name" if item.is_about_names else item.kind.replace("-", " ")
+    difference = f"{kind}: requires {item.wanted}; found {item.found}"
     match item.criterion:
         case Criterion.SUBJECT | Criterion.PEER:
             return f"{item.criterion}: {difference}"

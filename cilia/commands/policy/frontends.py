@@ -1,11 +1,13 @@
 """Explains flows to Services. Policy is evaluated for each backend, on the backend's port."""
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from cilia.commands.output import warn
+from cilia.commands.policy.learnt import explain_with_cache
 from cilia.commands.service_names import as_address, find_services
 from cilia.commands.session import Session, if_known
 from cilia.contracts.direction import Direction
@@ -52,7 +54,11 @@ class NoBackend(Failure):
 
 
 async def explain_in_cluster(session: Session, request: ExplainFlow) -> Explained:
-    """Explain a flow, whose destination may be a frontend or ``service/NAMESPACE/NAME``."""
+    """Explain a flow, also to a DNS name, a frontend or ``service/NAMESPACE/NAME``."""
+    return (await explain_with_cache(session, request, partial(_explain, session)))[1]
+
+
+async def _explain(session: Session, request: ExplainFlow) -> Explained:
     frontend = await _find(session, request)
     if frontend is None:
         return await session.request("policy", "explain", request, Explained)
@@ -73,8 +79,11 @@ async def explain_in_cluster(session: Session, request: ExplainFlow) -> Explaine
 
 
 async def _judge(session: Session, request: ExplainFlow, address: str, port: str) -> Explained:
-    request = replace(request, destination=PeerSelector(address), port=port)
+    request = replace(request, destination=PeerSelector(address), port=port, names=())
     explained = await session.request("policy", "explain", request, Explained)
+    if explained.egress.needs_names:
+        notes = ("toFQDNs does not apply to the backends of a Service",)
+        explained = replace(explained, egress=replace(explained.egress, notes=notes, needs_names=False))
     is_elsewhere = explained.egress.because in (VerdictReason.NOT_ENFORCED, VerdictReason.REMOTE)
     if explained.source != explained.destination or is_elsewhere:
         return explained

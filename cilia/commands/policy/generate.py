@@ -9,6 +9,8 @@ from cilia.commands.output import count, note
 from cilia.commands.policy.recorded import Recorded, add_recorded, with_recorded
 from cilia.contracts.labels import BadLabel, parse_labels
 from cilia.errors import BadInput
+from cilia.policy.observed.flows import with_names
+from cilia.policy.observed.lookups import DnsRules
 from cilia.policy.observed.proof import Proof, Proposal, generate
 from cilia.policy.observed.proposal import WorkloadFilter
 
@@ -38,6 +40,12 @@ def add_verbs(verbs: Nouns) -> None:
             "the rule uses the entity world (default %(default)s)"
         ),
     )
+    parser.add_argument(
+        "--dns",
+        choices=[*map(str, DnsRules)],
+        default=DnsRules.RECORDED.value,
+        help="queries that DNS rules allow; 'none' generates no DNS rule and no toFQDNs (default %(default)s)",
+    )
     add_recorded(parser, policies=False)
     add_output(parser, Proposal)
 
@@ -49,7 +57,13 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
     except BadLabel as error:
         raise BadInput("--labels", str(error)) from error
     wanted = WorkloadFilter(arguments.namespace, arguments.workload, labels)
-    proposal = generate(recorded.observed, wanted, max_prefixes=arguments.most_addresses, home=recorded.options.home)
+    proposal = generate(
+        recorded.observed,
+        wanted,
+        max_prefixes=arguments.most_addresses,
+        home=recorded.options.home,
+        dns=DnsRules(arguments.dns),
+    )
     if not proposal.policies:
         raise BadInput("policy generate", "no allowed flow was recorded for a matching workload")
     if arguments.output.is_data and arguments.output.form != "yaml":  # YAML is what can be applied
@@ -57,6 +71,11 @@ def run(arguments: argparse.Namespace, recorded: Recorded) -> int:
     else:
         print(yaml.safe_dump_all(proposal.policies, sort_keys=False, allow_unicode=True), end="")
     _note(proposal.proof)
+    if any("toFQDNs" in rule for policy in proposal.policies for rule in policy["spec"]["egress"]):
+        note(
+            "toFQDNs allows only addresses that were looked up under a DNS rule: a pod that had none loses its "
+            "connections until it looks the names up again, so apply the policies in audit mode first"
+        )
     return int(not proposal.proof.is_exact)
 
 
@@ -65,9 +84,9 @@ def _note(proof: Proof) -> None:
         f"verified by the policy engine: {count(proof.kept, 'side')} of recorded allowed flows stay allowed, "
         f"{proof.refused} others that were tried are denied"
     )
-    for lost in proof.lost:
-        note(f"NOT KEPT: {lost.source} -> {lost.destination} {lost.port} ({lost.side})")
-    for opened in proof.opened:
-        note(f"OPENED: {opened.source} -> {opened.destination} {opened.port} ({opened.side})")
+    for title, flows in (("NOT KEPT", proof.lost), ("OPENED", proof.opened)):
+        for flow in flows:
+            destination = with_names(flow.destination, flow.destination_names, flow.query)
+            note(f"{title}: {flow.source} -> {destination} {flow.port} ({flow.side})")
     if proof.opened_count > len(proof.opened):
         note(f"and {proof.opened_count - len(proof.opened)} more")

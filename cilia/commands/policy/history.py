@@ -10,8 +10,10 @@ from cilia.commands.arguments import Nouns, add_namespace, add_output, add_secon
 from cilia.commands.output import format_time, say
 from cilia.commands.policy.changes import add_change, await_realised, conclude, diff, is_dry, report_change
 from cilia.commands.policy.explain import add_flow, describe_explanation, flow_request
+from cilia.commands.policy.learnt import explain_with_cache
 from cilia.commands.policy.names import NAME, find_named
 from cilia.commands.session import CHANGE_SECONDS, Session, with_session
+from cilia.contracts.explanations import Explained, ExplainFlow
 from cilia.contracts.history import Blamed, HistoryQuery, HistoryRow, Origin, PolicyHistory, RollbackPolicies
 from cilia.contracts.ids import Revision
 from cilia.contracts.messages import ProblemCode
@@ -154,7 +156,14 @@ async def _return_to(arguments: argparse.Namespace, session: Session, revision: 
 
 async def show_blame(arguments: argparse.Namespace, session: Session) -> None:
     """Print the rules that decide a flow, and the revisions behind them."""
-    blamed = await session.request("policy", "blame", flow_request(arguments), Blamed)
+    responses: dict[ExplainFlow, Blamed] = {}
+
+    async def explain(request: ExplainFlow) -> Explained:
+        responses[request] = await session.request("policy", "blame", request, Blamed)
+        return responses[request].explained
+
+    request, explained = await explain_with_cache(session, flow_request(arguments), explain)
+    blamed = Blamed(explained, responses[request].origins)
     if arguments.output.is_data:
         arguments.output.data(blamed)
         return

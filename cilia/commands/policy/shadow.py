@@ -23,7 +23,7 @@ from cilia.contracts.tables import POLICIES, PolicyObject, policy_name
 from cilia.errors import BadInput
 from cilia.policy.language.parse import decode_object, put_in_shadow
 from cilia.policy.observed.comparison import FlowChange, PolicyDiff, change_policies, compare
-from cilia.policy.observed.flows import name_of
+from cilia.policy.observed.flows import name_of, with_names
 from cilia.policy.stored.recovery import load_policy
 
 
@@ -145,7 +145,8 @@ def describe_verdict(verdict: ShadowVerdict) -> str:
     flow = verdict.flow
     now, then = ("ALLOWED" if allowed else "DENIED" for allowed in (verdict.allowed, verdict.would_be))
     would = "as before" if now == then else f"would be {then}"
-    peers = f"{name_of(flow.source)} -> {name_of(flow.destination)} {flow.port}/{flow.protocol}"
+    destination = with_names(name_of(flow.destination), flow.destination.names)
+    peers = f"{name_of(flow.source)} -> {destination} {flow.port}/{flow.protocol}"
     return f"{peers} {now}, {would}, {flow.count} times: {', '.join(verdict.policies)}"
 
 

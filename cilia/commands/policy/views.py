@@ -8,17 +8,16 @@ from typing import Any, TypeVar
 import msgspec
 
 from cilia.commands.arguments import Nouns, add_output, add_scope, add_selector, command, qualify
-from cilia.commands.map_entries import describe_peer
+from cilia.commands.map_entries import describe_peer, describe_protocol
 from cilia.commands.origins import with_origins
 from cilia.commands.output import format_age, note, warn
 from cilia.commands.policy.changes import as_yaml
 from cilia.commands.policy.names import NAME, find_named, select_keys
 from cilia.commands.session import Session, with_session
-from cilia.contracts.agent import EndpointPolicy
+from cilia.contracts.agent import EndpointPolicy, PolicyRule
 from cilia.contracts.direction import Direction
 from cilia.contracts.inspection import Condition, InspectPolicies, PolicyState, PolicyStates, SelectorUse, SelectorUses
 from cilia.contracts.origins import is_imported
-from cilia.contracts.protocols import protocol_name
 from cilia.contracts.tables import (
     POLICIES,
     PolicyEntry,
@@ -158,16 +157,27 @@ async def _show_entries(arguments: argparse.Namespace, session: Session) -> None
             Direction.of(rule.key.egress),
             _verdict(rule.entry),
             describe_peer(rule.key.identity),
-            protocol_name(rule.key.protocol) if rule.key.protocol else "any",
+            describe_protocol(rule.key.protocol),
             f"{rule.key.port}/{rule.key.port_bits}" if 0 < rule.key.port_bits < 16 else rule.key.port or "any",
-            names.get(rule.entry.cookie, "-"),
+            names.get(cookie, "-"),
+            pattern,
         )
         for rule in sorted(policy.rules, key=lambda rule: str(rule.key))
+        for pattern, cookie in _patterns(rule)
     ]
+    columns = ["direction", "verdict", "peer", "protocol", "port", "policy"]
+    if any(rule.key.is_about_names for rule in policy.rules):
+        columns.append("name")
     note(f"endpoint {arguments.endpoint}, identity {policy.identity}, revision {policy.revision}")
-    arguments.output.table(
-        ("direction", "verdict", "peer", "protocol", "port", "policy"), rows, empty="no entries: everything is denied"
-    )
+    arguments.output.table(columns, [row[: len(columns)] for row in rows], empty="no entries: everything is denied")
+
+
+def _patterns(rule: PolicyRule) -> Sequence[tuple[str, int]]:
+    """Return the name cell and the policy's cookie for each table row of an entry."""
+    if not rule.key.is_about_names:
+        return [("-", rule.entry.cookie)]
+    named = [(pattern or ".", cookie) for pattern, cookie in rule.entry.names]
+    return named or [("unknown until the agent reaches the bus", 0)]
 
 
 def _verdict(entry: PolicyEntry) -> str:

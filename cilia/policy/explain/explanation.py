@@ -5,6 +5,7 @@ agree with the map entries, so the two implementations cross-check each other.
 """
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from msgspec import structs
@@ -28,8 +29,10 @@ from cilia.policy.engine.rules import Rule, Spec
 from cilia.policy.engine.selectors import selects
 from cilia.policy.engine.service_peers import peers_of
 from cilia.policy.explain.judgement import Judge
-from cilia.policy.explain.mismatch import differ_from_peers, differ_from_ports, differ_from_selector
-from cilia.policy.explain.packet import Packet, read_port
+from cilia.policy.explain.mismatch import differ_from_lookup, differ_from_peers, differ_from_ports, differ_from_selector
+from cilia.policy.explain.name_advice import advise_on_names
+from cilia.policy.explain.names import read_name
+from cilia.policy.explain.packet import Packet, read_port, read_query
 from cilia.policy.explain.parties import Directory, Party, UnknownParty, find_parties
 from cilia.policy.explain.suggestion import allow_policy
 
@@ -46,14 +49,16 @@ def explain_flow(engine: Engine, request: ExplainFlow, directory: Directory) -> 
     """Explain what a request asks about.
 
     Raises:
-        UnknownParty, BadPort: A party, or the port, is none.
+        UnknownParty, BadPort, BadName: A party, the port or a name is invalid.
     """
     source, destination = find_parties(engine, request.source, request.destination, directory)
     port, protocol = read_port(request.port)
     number = destination.number(port, protocol)
     if number is None:
         raise UnknownParty(port, f"is not a named port of {destination.name}, or has several numbers there")
-    return explain(Judge(engine), source, destination, Packet(protocol, number))
+    names = {*destination.names, *(read_name("fqdn", each) for each in request.names)}
+    packet = Packet(protocol, number, read_query(request.query, protocol))
+    return explain(Judge(engine), source, replace(destination, names=tuple(sorted(names))), packet)
 
 
 def explain(judge: Judge, source: Party, destination: Party, packet: Packet) -> Explained:
@@ -66,8 +71,10 @@ def explain(judge: Judge, source: Party, destination: Party, packet: Packet) -> 
         protocol_name(packet.protocol),
         packet.port,
         egress.allowed and ingress.allowed,
-        egress,
+        advise_on_names(judge, egress, source, destination, packet),
         ingress,
+        names=destination.names,
+        query=packet.query,
     )
 
 
@@ -88,7 +95,7 @@ def explain_side(judge: Judge, subject: Party, peer: Party, packet: Packet, *, e
         return side
     return structs.replace(
         side,
-        nearest=tuple(_nearest(judge.engine, subject, peer, packet, egress=egress)),
+        nearest=tuple(_nearest(judge, subject, peer, packet, egress=egress)),
         suggestion=allow_policy(subject, peer, packet, egress=egress, home=judge.engine.home),
     )
 
@@ -117,16 +124,17 @@ def _lookup(rule: Rule, subject: Party, peer: Party) -> NameLookup:
     return lookup_in((peer if rule.egress else subject).peer.ports)
 
 
-def _nearest(engine: Engine, subject: Party, peer: Party, packet: Packet, *, egress: bool) -> list[NearRule]:
+def _nearest(judge: Judge, subject: Party, peer: Party, packet: Packet, *, egress: bool) -> list[NearRule]:
     """Return the allow rules that come nearest to matching, the nearest first."""
     found: list[tuple[int, str, str, NearRule]] = []
-    for key, spec in _specs(engine):
+    unlearnt = [name for name in peer.names if not judge.can_learn(subject, name)]
+    for key, spec in _specs(judge.engine):
         of_subject = differ_from_selector(spec.subject, subject, Criterion.SUBJECT)
         for rule in spec.rules:
             if rule.deny or rule.egress != egress:
                 continue
-            of_flow = _differ(rule, subject, peer, packet)
-            names_nobody = rule.peers == () and not rule.services
+            of_flow = (*_differ(rule, subject, peer, packet), *differ_from_lookup(rule, packet, unlearnt))
+            names_nobody = rule.peers == () and not rule.services and not rule.fqdns
             weight = SUBJECT_WEIGHT * len(of_subject) + len(of_flow) + (NOBODY_WEIGHT if names_nobody else 0)
             found.append((weight, key, rule.path, NearRule(key, rule.path, (*of_subject, *of_flow))))
     return [near for *_, near in sorted(found, key=lambda item: item[:3])[:MAX_NEAR]]

@@ -15,10 +15,11 @@ from cilia.policy.engine.mapstate import Match, broader, expand_rule
 from cilia.policy.engine.options import Mode
 from cilia.policy.engine.peer_classes import HOST
 from cilia.policy.engine.port_ranges import PORT_BITS
-from cilia.policy.engine.rules import Rule, Selector, Spec
+from cilia.policy.engine.rules import PortRange, Rule, Selector, Spec
 from cilia.policy.engine.selectors import Peer, selects
+from cilia.policy.explain.names import matches_any
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import Party
+from cilia.policy.explain.parties import NOT_ALLOCATED, Party
 from cilia.policy.explain.prohibited import is_prohibited
 
 
@@ -80,7 +81,12 @@ class Judge:
     def rules(self) -> Iterator[RulePath]:
         """Every rule that can match something, once."""
         for key, policy in sorted(self._policies.items()):
-            paths = (rule.path for spec in policy.specs for rule in spec.rules if rule.peers != () or rule.services)
+            paths = (
+                rule.path
+                for spec in policy.specs
+                for rule in spec.rules
+                if rule.peers != () or rule.services or rule.fqdns
+            )
             yield from (RulePath(key, path) for path in dict.fromkeys(paths))
 
     def judge(self, source: Party, destination: Party, packet: Packet) -> Judgement:
@@ -120,7 +126,8 @@ class Judge:
         if denied and is_from_host and self.engine.options.probes_pass:
             return SideVerdict(True, VerdictReason.HOST)
         if matching:
-            return SideVerdict(not denied, VerdictReason.RULE, tuple(path for path, deny in matching if deny == denied))
+            paths = tuple(dict.fromkeys(path for path, deny in matching if deny == denied))
+            return SideVerdict(not denied, VerdictReason.RULE, paths)
         if is_from_host and applying.admits_host:
             return SideVerdict(True, VerdictReason.HOST)
         isolating = applying.isolated_by[egress]
@@ -153,13 +160,66 @@ class Judge:
         has_ingress = any(not rule.egress for _, spec in specs for rule in spec.rules)
         return self.engine.options.admit_host and (subject.peer.identity != INIT or has_ingress)
 
+    def can_learn(self, subject: Party, name: str) -> bool:
+        """Return True if the subject may look a name up under a DNS rule, as ``toFQDNs`` requires.
+
+        If its DNS servers are unknown, it is assumed to use the servers of its DNS rules.
+        """
+        if subject.resolvers:
+            return any(
+                self.has_dns_rule(subject, server, packet)
+                and self.judge_side(subject, server, replace(packet, query=name), egress=True).allowed
+                for server, packet in subject.resolvers
+            )
+        rules = [rule for _, rule in self.applying(subject).rules if rule.egress and not rule.deny]
+        return any(
+            matches_any(rule.dns, name) or any(self._lifts_limit(other, rule, subject) for other in rules)
+            for rule in rules
+            if rule.dns
+        )
+
+    def has_dns_rule(self, subject: Party, server: Party, packet: Packet) -> bool:
+        """Return True if a DNS rule of the subject covers a server and port, for any names."""
+        rules = (rule for _, rule in self.applying(subject).rules if rule.dns)
+        return any(self._rule_matches(rule, subject, server, replace(packet, query="")) for rule in rules)
+
+    def _lifts_limit(self, rule: Rule, dns_rule: Rule, subject: Party) -> bool:
+        """Return True if an ordinary rule allows a server of a DNS rule, and so every query."""
+        if rule.dns or rule.peers == ():
+            return False
+        if rule.ports is not None and not any(
+            one.protocol == other.protocol
+            and (
+                one.first <= other.first <= one.last
+                if isinstance(one, PortRange) and isinstance(other, PortRange)
+                else True
+            )
+            for one in rule.ports
+            for other in dns_rule.ports or ()
+        ):
+            return False
+        # An engine for recorded flows has no identities with which to compare selectors.
+        if rule.peers is None or dns_rule.peers is None or subject.peer.identity == NOT_ALLOCATED:
+            return True
+        servers = {identity for selector in dns_rule.peers for identity in self.engine.select(selector)}
+        return any(each in dns_rule.peers or not servers.isdisjoint(self.engine.select(each)) for each in rule.peers)
+
     def _rule_matches(self, rule: Rule, subject: Party, peer: Party, packet: Packet) -> bool:
+        if rule.fqdns:
+            names = peer.names if peer.is_external and self.has_port(rule, peer, packet) else ()
+            return any(matches_any(rule.fqdns, name) and self.can_learn(subject, name) for name in names)
         if rule.peers is not None and not any(self._selected(selector, peer.peer) for selector in rule.peers):
             return False
-        destination = (peer if rule.egress else subject).peer
+        if rule.dns and packet.query and not matches_any(rule.dns, packet.query):
+            return False
+        return self.has_port(rule, peer if rule.egress else subject, packet)
+
+    def has_port(self, rule: Rule, server: Party, packet: Packet) -> bool:
+        """Return True if the ports of a rule include that of a packet to a server."""
+        destination = server.peer
         matches = self._matches.get((id(rule), destination))
         if matches is None:
-            rule_entries = expand_rule(rule, "", 0, lookup_in(destination.ports))
+            rule_entries = expand_rule(replace(rule, dns=()) if rule.dns else rule, "", 0, lookup_in(destination.ports))
             matches = self._matches[id(rule), destination] = frozenset(rule_entry.match for rule_entry in rule_entries)
         return not matches.isdisjoint(self._covers(rule.egress, packet))
 

@@ -1,6 +1,6 @@
 """Describes why a rule does not match a flow."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from cilia.contracts.explanations import Criterion, Mismatch, MismatchKind
@@ -21,9 +21,11 @@ from cilia.policy.engine.rules import (
     within,
 )
 from cilia.policy.engine.selectors import asks_only_cluster, reaches, selects
+from cilia.policy.explain.names import matches_any
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import Party
 
+MAX_NAMES: Final = 3
 _OURS: Final = {False: "a pod of this cluster", True: "an address in this cluster or outside the mesh"}
 """Wish of a selector that reaches no remote cluster, by whether it is one of addresses."""
 
@@ -132,6 +134,12 @@ def _addresses(end: Party) -> str:
 
 def differ_from_peers(rule: Rule, peer: Party) -> tuple[Mismatch, ...]:
     """Return what keeps the nearest of a rule's peers from being this one."""
+    if rule.fqdns:
+        if not peer.is_external:
+            return (_other_name(f"an external address of {_some(rule.fqdns)}", _kind(peer)),)
+        if any(matches_any(rule.fqdns, name) for name in peer.names):
+            return ()
+        return (_other_name(_some(rule.fqdns), _some(peer.names) or "no name"),)
     if rule.peers is None:
         return ()
     if rule.services:
@@ -146,6 +154,27 @@ def differ_from_peers(rule: Rule, peer: Party) -> tuple[Mismatch, ...]:
     if not rule.peers:
         return (Mismatch(Criterion.PEER, MismatchKind.NOBODY, "no peer at all", peer.name),)
     return min((differ_from_selector(selector, peer, Criterion.PEER) for selector in rule.peers), key=len)
+
+
+def differ_from_lookup(rule: Rule, packet: Packet, unlearnt: Sequence[str]) -> Iterator[Mismatch]:
+    """Yield how a DNS lookup differs from what a rule requires.
+
+    Args:
+        unlearnt: Names of the peer that the subject cannot look up under a DNS rule.
+    """
+    if rule.dns and packet.query and not matches_any(rule.dns, packet.query):
+        yield _other_name(f"a query for {_some(rule.dns)}", packet.query)
+    if names := [name for name in unlearnt if matches_any(rule.fqdns, name)]:
+        yield _other_name(f"a DNS rule that allows {_some(names)}", "none")
+
+
+def _other_name(wanted: str, found: str) -> Mismatch:
+    return Mismatch(Criterion.PEER, MismatchKind.ENTITY, wanted, found, is_about_names=True)
+
+
+def _some(names: Sequence[str]) -> str:
+    more = [f"{len(names) - MAX_NAMES} more"] if len(names) > MAX_NAMES else []
+    return " or ".join([*names[:MAX_NAMES], *more])
 
 
 def differ_from_ports(rule: Rule, packet: Packet, lookup: NameLookup) -> tuple[Mismatch, ...]:

@@ -3,7 +3,9 @@
 from dataclasses import dataclass
 
 from cilia.contracts.protocols import EXTENSIONS, ICMP_ANSWERS, PORTLESS, TRANSPORTS, protocol_name, protocol_number
+from cilia.contracts.tables import DNS_PROTOCOLS
 from cilia.policy.errors import PolicyError
+from cilia.policy.explain.names import BadName, read_name
 
 
 class BadPort(PolicyError):
@@ -19,9 +21,22 @@ class Packet:
 
     protocol: int
     port: int
+    query: str = ""
+    """If set, only the DNS queries for this name."""
 
     def __str__(self) -> str:
         return f"{self.port}/{protocol_name(self.protocol)}"
+
+
+def read_query(text: str, protocol: int) -> str:
+    """Return the normalized name of a DNS query; empty if the text is empty.
+
+    Raises:
+        BadName: The text is not a name, or the protocol does not carry DNS.
+    """
+    if text and protocol not in DNS_PROTOCOLS:
+        raise BadName("query", text, f"needs a UDP or TCP port, not {protocol_name(protocol)}")
+    return text and read_name("query", text)
 
 
 def read_port(text: str) -> tuple[str, int]:

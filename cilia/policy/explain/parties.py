@@ -1,6 +1,6 @@
 """Resolves a flow's source and destination into the form that selectors match.
 
-Each can be a pod, an identity, an entity, an address or a hypothetical pod.
+Each can be a pod, an identity, an entity, an address, a DNS name or a hypothetical pod.
 """
 
 from collections.abc import Mapping
@@ -18,7 +18,10 @@ from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.reserved import labels_of_prefix, world_of
 from cilia.policy.engine.rules import Prefix
 from cilia.policy.engine.selectors import Peer, view_peer
+from cilia.policy.engine.verdict import is_external
 from cilia.policy.errors import PolicyError
+from cilia.policy.explain.names import external_name
+from cilia.policy.explain.packet import Packet
 
 ENTITIES: Final = {item.label.removeprefix("reserved:"): Identity(item) for item in Reserved}
 NOT_ALLOCATED: Final = Identity(0)
@@ -70,6 +73,8 @@ class Party:
         is_subject: Policies are enforced for it.
         address: Of an end outside of the cluster, if one is known.
         owner: The pod or the node, where one of the cluster is meant.
+        names: DNS names by which the source has looked up this destination.
+        resolvers: The DNS servers of a source, with their ports; empty if they are unknown.
     """
 
     name: str
@@ -77,6 +82,13 @@ class Party:
     is_subject: bool
     address: Prefix | None = None
     owner: Owner | None = None
+    names: tuple[str, ...] = ()
+    resolvers: tuple[tuple["Party", Packet], ...] = ()
+
+    @property
+    def is_external(self) -> bool:
+        """Whether ``toFQDNs`` can apply to it."""
+        return is_external(self.peer.identity)
 
     @property
     def namespace(self) -> str:
@@ -101,7 +113,10 @@ def find_parties(
     Raises:
         UnknownParty: One is nobody.
     """
-    one, other = (find_party(engine, each, directory) for each in (source, destination))
+    one = find_party(engine, source, directory)
+    is_known = destination.labels or "." not in destination.name or _find_named(destination, directory)
+    name = "" if is_known else external_name(destination.name)
+    other = party_of_name(engine, name) if name else find_party(engine, destination, directory)
     return _as_seen_by(engine, one, other), _as_seen_by(engine, other, one)
 
 
@@ -122,10 +137,8 @@ def find_party(engine: Engine, party: PeerSelector, directory: Directory) -> Par
         return _imagined(engine, party)
     if party.name.startswith(POD_OF):
         return _party_of(engine, find_unknown_pod(engine.labels, party.name.removeprefix(POD_OF)))
-    for name in (party.name,) if "/" in party.name else (f"{party.namespace}/{party.name}", party.name):
-        pod = directory.pod(name)
-        if pod is not None:
-            return _party_of(engine, pod)
+    if pod := _find_named(party, directory):
+        return _party_of(engine, pod)
     if party.name.isdigit():
         return party_of_identity(engine, Identity(int(party.name)), party.name)
     if party.name in ENTITIES:
@@ -138,6 +151,11 @@ def find_party(engine: Engine, party: PeerSelector, directory: Directory) -> Par
     if owner is not None and int(owner.identity) in prefix_range():
         return replace(party_of_identity(engine, owner.identity, owner.name), address=ip_network(address))
     return party_of_address(engine, ip_network(address)) if owner is None else _party_of(engine, owner)
+
+
+def _find_named(party: PeerSelector, directory: Directory) -> Owner | None:
+    names = (party.name,) if "/" in party.name else (f"{party.namespace}/{party.name}", party.name)
+    return next(filter(None, map(directory.pod, names)), None)
 
 
 def find_unknown_pod(labels: Mapping[Identity, Labels], cluster: str) -> Owner:
@@ -181,6 +199,11 @@ def party_of_address(engine: Engine, address: Prefix, more_labels: Labels = froz
     labels = labels_of_prefix(prefix, dual_stack=dual_stack) | more_labels
     peer = view_peer(world_of(prefix, dual_stack=dual_stack), labels, named=engine.named)
     return Party(str(address.network_address), peer, False, address)
+
+
+def party_of_name(engine: Engine, name: str) -> Party:
+    """Return a DNS name as an external IPv4 destination in none of the policies' prefixes."""
+    return replace(party_of_address(engine, ip_network("0.0.0.0/0")), name=name, address=None, names=(name,))
 
 
 def _imagined(engine: Engine, party: PeerSelector) -> Party:

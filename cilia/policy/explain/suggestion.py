@@ -6,7 +6,8 @@ it selects.
 
 import re
 import zlib
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
 
 import yaml
 
@@ -16,24 +17,52 @@ from cilia.contracts.node_addresses import OTHER_VALUE
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
 from cilia.policy.engine.clusters import NAMELESS, Home
 from cilia.policy.engine.rules import ANY_SOURCE, CIDR, RESERVED
+from cilia.policy.explain.names import name_selector
 from cilia.policy.explain.packet import Packet
 from cilia.policy.explain.parties import NOT_ALLOCATED, Party
 
 _UNNAMED: Final = re.compile(r"[^a-z0-9]+")
 
 
-def allow_policy(subject: Party, peer: Party, packet: Packet, *, egress: bool, home: Home = NAMELESS) -> str:
-    """Return a policy as YAML; empty where the language can't name the flow."""
+class DnsServer(NamedTuple):
+    """Peer and port of a suggested DNS rule. Without a party, the rule is for every server."""
+
+    party: Party | None
+    port: int
+
+
+def allow_policy(
+    subject: Party,
+    peer: Party,
+    packet: Packet,
+    *,
+    egress: bool,
+    home: Home = NAMELESS,
+    name: str = "",
+    servers: Sequence[DnsServer] = (),
+) -> str:
+    """Return a policy as YAML; empty where the language can't name the flow.
+
+    Args:
+        name: Allow the peer by this DNS name.
+        servers: Add DNS rules that allow the queries for ``name`` to these servers.
+    """
     direction, peers_field = ("egress", "to") if egress else ("ingress", "from")
-    peers = _peers(subject, peer, home)
-    ports = _ports(packet)
-    if peers is None or ports is None:
+    peers = ("FQDNs", [name_selector(name)]) if name else _peers(subject, peer, home)
+    ports = _dns_ports(packet.port, packet.query) if packet.query and egress else _ports(packet)
+    if peers is None or ports is None or (egress and "?" in packet.query):
         return ""
     kind, values = peers
+    rules = [{peers_field + kind: values, **ports}]
+    for server in servers:
+        if server.party is None:
+            rules.append(_dns_ports(server.port, name))
+        elif found := _peers(subject, server.party, home):
+            rules.append({f"to{found[0]}": found[1], **_dns_ports(server.port, name)})
     spec = {
         "endpointSelector": _select(subject),
         "enableDefaultDeny": {direction: False},
-        direction: [{peers_field + kind: values, **ports}],
+        direction: rules,
     }
     # applied, it must not take the place of the one for another flow
     metadata = {"name": f"{_name(direction, peer, packet)}-{zlib.crc32(repr(spec).encode()):08x}"}
@@ -79,6 +108,11 @@ def _select(end: Party) -> dict[str, dict[str, str]]:
             continue
         labels[key if source == "k8s" else f"{source}:{key}"] = value
     return {"matchLabels": labels} if labels else {}
+
+
+def _dns_ports(port: int, name: str) -> dict[str, Any]:
+    """Return a DNS rule. It includes TCP, which resolvers use for large answers."""
+    return {"toPorts": [{"ports": [{"port": str(port), "protocol": "ANY"}], "rules": {"dns": [name_selector(name)]}}]}
 
 
 def _ports(packet: Packet) -> dict[str, Any] | None:

@@ -19,6 +19,7 @@ class FlowChange(Message, frozen=True):
         rules: That decide after the change, if any does.
         isolated_by: Keys of the policies that deny by default after the change.
         count, first_ns, last_ns: As recorded.
+        query: If set, the flows are DNS queries for this name.
     """
 
     source: str
@@ -33,6 +34,8 @@ class FlowChange(Message, frozen=True):
     count: int
     first_ns: int
     last_ns: int
+    destination_names: tuple[str, ...] = ()
+    query: str = ""
 
 
 class Tally(Message, frozen=True):
@@ -96,6 +99,8 @@ def _change(flow: ObservedFlow, judged: Judgement) -> FlowChange:
         flow.count,
         flow.first_ns,
         flow.last_ns,
+        flow.destination.names,
+        flow.packet.query,
     )
 
 

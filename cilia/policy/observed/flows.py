@@ -1,13 +1,17 @@
 """Merges recorded flows with the same source, destination and port into one flow and verdict."""
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+
+from msgspec import structs
 
 from cilia.contracts.flows import PolicyVerdict, RecordedFlow, RecordedPeer
 from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import POD_OF, in_cluster
 from cilia.contracts.protocols import protocol_number
 from cilia.policy.explain.packet import Packet
+
+Resolvers = tuple[tuple[RecordedPeer, Packet], ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,6 +22,7 @@ class ObservedFlow:
         verdict: The newest: ``allowed``, ``denied`` or ``audited``.
         count: Verdicts, each flow once, also where both its nodes reported it.
         first_ns, last_ns: Unix time.
+        resolvers: For a destination with names, the DNS servers that the source has queried.
     """
 
     source: RecordedPeer
@@ -27,6 +32,7 @@ class ObservedFlow:
     count: int
     first_ns: int
     last_ns: int
+    resolvers: Resolvers = ()
 
     @property
     def passed(self) -> bool:
@@ -42,24 +48,53 @@ def name_of(end: RecordedPeer) -> str:
     return end.workload or end.address or reserved or f"identity {end.identity}"
 
 
+def with_names(destination: str, names: Sequence[str], query: str = "") -> str:
+    """Return a destination with its DNS names, or with the query that it receives."""
+    details = f"query {query}" if query else ", ".join(each for each in names if each != destination)
+    return f"{destination} ({details})" if details else destination
+
+
 def gather(flows: Iterable[RecordedFlow]) -> list[ObservedFlow]:
-    """Join what is recorded about the same ends and port, the most frequent first."""
+    """Join what is recorded about the same ends and port, the most frequent first.
+
+    Queries for search-list expansions that do not exist are left out, because a denial gives the
+    pod the same answer.
+    """
+    asked: dict[tuple[str, ...], set[str]] = {}
+    resolvers: dict[tuple[str, ...], dict[tuple[RecordedPeer, Packet], None]] = {}
     together: dict[tuple[object, ...], list[RecordedFlow]] = {}
     for flow in flows:
-        key = (_key(flow.source), _key(flow.destination), flow.protocol, flow.port)
+        key = (_key(flow.source), _key(flow.destination), flow.protocol, flow.port, flow.query)
         together.setdefault(key, []).append(flow)
-    joined = [_join(group) for group in together.values()]
+        if flow.query:
+            asked.setdefault(flow.source.labels, set()).add(flow.query)
+            server = structs.replace(flow.destination, names=()), Packet(protocol_number(flow.protocol), flow.port)
+            resolvers.setdefault(flow.source.labels, {})[server] = None
+    joined = [_join(group) for group in together.values() if not _is_search_miss(group, asked)]
+    joined = [
+        replace(flow, resolvers=tuple(resolvers.get(flow.source.labels, ()))) if flow.destination.names else flow
+        for flow in joined
+    ]
     return sorted(joined, key=lambda flow: (-flow.count, name_of(flow.source), name_of(flow.destination)))
 
 
+def _is_search_miss(group: list[RecordedFlow], asked: dict[tuple[str, ...], set[str]]) -> bool:
+    name = group[0].query
+    if not name or "*" in name:
+        return False
+    answered = max(group, key=lambda flow: (flow.verdict is not PolicyVerdict.DENIED, flow.last_ns))
+    shorter = (name[:at] for at, character in enumerate(name) if character == ".")
+    return answered.is_nxdomain and not asked[answered.source.labels].isdisjoint(shorter)
+
+
 def _key(end: RecordedPeer) -> tuple[object, ...]:
-    return end.labels, end.workload, end.address
+    return end.labels, end.workload, end.address, end.names, end.has_more_addresses
 
 
 def _join(group: list[RecordedFlow]) -> ObservedFlow:
     newest = max(group, key=lambda flow: flow.last_ns)
     first = min(flow.first_ns for flow in group)
-    packet = Packet(protocol_number(newest.protocol), newest.port)
+    packet = Packet(protocol_number(newest.protocol), newest.port, newest.query)
     return ObservedFlow(
         newest.source, newest.destination, packet, _verdict(group), _count(group), first, newest.last_ns
     )

@@ -1,18 +1,19 @@
 """Evaluates recorded flows against a set of current or proposed policies."""
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from itertools import starmap
 
-from cilia.contracts.explanations import RulePath
+from cilia.contracts.explanations import RulePath, VerdictReason
 from cilia.contracts.flows import RecordedPeer
 from cilia.contracts.service_parts import ServicePart
 from cilia.policy.engine.engine import Engine
 from cilia.policy.engine.events import PolicyPut, ServiceChanged
 from cilia.policy.engine.options import Options
 from cilia.policy.engine.rules import Policy
-from cilia.policy.explain.judgement import Judge, Judgement
+from cilia.policy.explain.judgement import Judge, Judgement, SideVerdict
 from cilia.policy.explain.packet import Packet
-from cilia.policy.observed.flows import ObservedFlow
+from cilia.policy.observed.flows import ObservedFlow, Resolvers
 from cilia.policy.observed.parties import RecordedParties
 
 
@@ -35,14 +36,20 @@ class FlowJudge:
         """Every rule that can match something."""
         return self._judge.rules
 
-    def judge(self, source: RecordedPeer, destination: RecordedPeer, packet: Packet) -> Judgement:
-        """Return the verdict on a flow.
+    def judge(
+        self, source: RecordedPeer, destination: RecordedPeer, packet: Packet, *, resolvers: Resolvers = ()
+    ) -> Judgement:
+        """Return the verdict on a flow. A query has only an egress verdict, as in the record.
 
         Raises:
             BadFlows: An end is none.
         """
-        return self._judge.judge(self._parties.find(source), self._parties.find(destination), packet)
+        client, server = self._parties.find(source), self._parties.find(destination)
+        if resolvers:
+            client = replace(client, resolvers=tuple((self._parties.find(end), port) for end, port in resolvers))
+        judged = self._judge.judge(client, server, packet)
+        return judged._replace(ingress=SideVerdict(True, VerdictReason.NOT_ENFORCED)) if packet.query else judged
 
     def judge_recorded(self, flow: ObservedFlow) -> Judgement:
         """Return the verdict on a flow that was recorded."""
-        return self.judge(flow.source, flow.destination, flow.packet)
+        return self.judge(flow.source, flow.destination, flow.packet, resolvers=flow.resolvers)

@@ -32,11 +32,11 @@ class RecordedParties:
         Raises:
             BadFlows: Its labels or its address are none.
         """
-        key = (end.labels, end.address, end.ports, end.prefixes, end.workload)
+        key = (end.labels, end.address, end.ports, end.prefixes, end.workload, end.names)
         found = self._known.get(key)
         if found is None:
             try:
-                found = self._known[key] = self._make(end)
+                found = self._known[key] = replace(self._make(end), names=end.names)
             except ValueError as error:  # BadLabel, too
                 raise BadFlows(name_of(end), str(error)) from error
         return found

@@ -16,6 +16,7 @@ from cilia.policy.explain.packet import Packet
 from cilia.policy.language.parse import parse_policies
 from cilia.policy.observed.flows import ObservedFlow, name_of
 from cilia.policy.observed.judge import FlowJudge
+from cilia.policy.observed.lookups import DnsRules, plan_lookups
 from cilia.policy.observed.proposal import WorkloadFilter, can_express, propose
 
 MAX_PROBES: Final = 200_000
@@ -30,6 +31,8 @@ class ProbedFlow(Message, frozen=True):
     destination: str
     port: str
     side: str
+    destination_names: tuple[str, ...] = ()
+    query: str = ""
 
 
 class Proof(Message, frozen=True):
@@ -64,7 +67,12 @@ class Proposal(Message, frozen=True):
 
 
 def generate(
-    flows: Sequence[ObservedFlow], wanted: WorkloadFilter, *, max_prefixes: int, home: Home = NAMELESS
+    flows: Sequence[ObservedFlow],
+    wanted: WorkloadFilter,
+    *,
+    max_prefixes: int,
+    home: Home = NAMELESS,
+    dns: DnsRules = DnsRules.RECORDED,
 ) -> Proposal:
     """Propose policies and prove them; labels that tell copies apart are used only where it isn't
     exact without.
@@ -73,6 +81,7 @@ def generate(
         BadPolicy: The language refuses what is proposed; that is a fault of ours.
         BadFlows: An end of a flow is none.
     """
+    flows = plan_lookups(flows, wanted, dns)
     by_meaningful_labels, by_all_labels = (
         _prove(propose(flows, wanted, max_prefixes=max_prefixes, every_label=every, home=home), flows, wanted, home)
         for every in (False, True)
@@ -93,15 +102,19 @@ def _prove(
     kept, refused = 0, 0
     lost: list[ProbedFlow] = []
     opened: list[ProbedFlow] = []
-    allowed = set()
+    allowed = set[object]()
     for source, destination, packet, egress in _allowed_sides(flows, wanted):
-        allowed.add((_party_key(source), _party_key(destination), packet, egress))
+        peers = destination.names or [_party_key(destination)]
+        allowed.update((_party_key(source), peer, packet, egress) for peer in peers)
         if _passes(judge, source, destination, packet, egress):
             kept += 1
         else:
             lost.append(_describe(source, destination, packet, egress))
     for source, destination, packet, egress in _probes(flows, wanted):
-        if (_party_key(source), _party_key(destination), packet, egress) in allowed:
+        if any(
+            (_party_key(source), peer, packet, egress) in allowed
+            for peer in (_party_key(destination), *destination.names)
+        ):
             continue
         if _passes(judge, source, destination, packet, egress):
             opened.append(_describe(source, destination, packet, egress))
@@ -121,7 +134,7 @@ def _allowed_sides(
     for flow in flows:
         if flow.verdict is PolicyVerdict.ALLOWED:
             for end, egress in ((flow.source, True), (flow.destination, False)):
-                if wanted.admits(end):
+                if wanted.admits(end) and (egress or not flow.packet.query):
                     yield flow.source, flow.destination, flow.packet, egress
 
 
@@ -129,10 +142,13 @@ def _probes(
     flows: Sequence[ObservedFlow], wanted: WorkloadFilter
 ) -> Iterator[tuple[RecordedPeer, RecordedPeer, Packet, bool]]:
     """Yield flows between any of the recorded ends at any of the recorded ports, and one beside
-    each.
+    each. Also yield the denied DNS queries.
     """
-    ends = {_party_key(end): end for flow in flows for end in (flow.source, flow.destination)}
-    seen = {flow.packet for flow in flows}
+    yield from (
+        (flow.source, flow.destination, flow.packet, True) for flow in flows if flow.packet.query and not flow.passed
+    )
+    ends = {(_party_key(end), end.names): end for flow in flows for end in (flow.source, flow.destination)}
+    seen = {flow.packet for flow in flows if not flow.packet.query}
     packets = sorted(
         seen | {Packet(packet.protocol, packet.port + 1) for packet in seen if packet.port < 65_535},
         key=lambda packet: (packet.protocol, packet.port),
@@ -152,4 +168,5 @@ def _party_key(end: RecordedPeer) -> tuple[tuple[str, ...], str]:
 
 
 def _describe(source: RecordedPeer, destination: RecordedPeer, packet: Packet, egress: bool) -> ProbedFlow:
-    return ProbedFlow(name_of(source), name_of(destination), str(packet), "egress" if egress else "ingress")
+    side = "egress" if egress else "ingress"
+    return ProbedFlow(name_of(source), name_of(destination), str(packet), side, destination.names, packet.query)

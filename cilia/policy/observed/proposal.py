@@ -17,6 +17,7 @@ from cilia.contracts.labels import CLUSTER, NAMED_PORT, NAMESPACE, NAMESPACE_LAB
 from cilia.contracts.protocols import PORTLESS, TRANSPORTS, IpProtocol, protocol_name
 from cilia.policy.engine.clusters import NAMELESS, Home
 from cilia.policy.engine.rules import RESERVED, Prefix
+from cilia.policy.explain.names import name_selector
 from cilia.policy.explain.packet import Packet
 from cilia.policy.observed.flows import ObservedFlow
 
@@ -44,7 +45,7 @@ Json = dict[str, Any]
 Selection = tuple[str, tuple[tuple[str, str], ...]]
 """Namespace, and the labels that select in it, by key as policies write it."""
 PeerKey = tuple[str, Any]
-"""``Endpoints``, ``Entities`` or ``CIDR``, and which."""
+"""``Endpoints``, ``Entities``, ``FQDNs`` or ``CIDR``, and which."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,18 +100,20 @@ def propose(
     traffic_of: dict[Selection, WorkloadTraffic] = {}
 
     def record(end: RecordedPeer, peer: RecordedPeer, packet: Packet, egress: bool) -> None:
-        traffic = traffic_of.setdefault(_selection_of(end, every_label), WorkloadTraffic())
+        traffic = traffic_of.setdefault(selection_of(end, every_label), WorkloadTraffic())
         traffic.names.add(end.workload.rpartition("/")[2])
         to_node = not egress and _reserved(peer) == "host"  # a node always reaches its pods
         if not to_node and can_express(packet):
             peers = traffic.egress if egress else traffic.ingress
-            peers.setdefault(_peer_key(peer, every_label, home), set()).add(packet)
+            by_name = [("FQDNs", name) for name in peer.names] if egress else []
+            for key in by_name or [_peer_key(peer, every_label, home)]:
+                peers.setdefault(key, set()).add(packet)
 
     for flow in flows:
         if flow.verdict is not PolicyVerdict.ALLOWED:
             continue
         for end, peer, egress in ((flow.source, flow.destination, True), (flow.destination, flow.source, False)):
-            if wanted.admits(end):
+            if wanted.admits(end) and (egress or not flow.packet.query):
                 record(end, peer, flow.packet, egress)
     names = _name_policies(traffic_of)
     return [
@@ -124,7 +127,7 @@ def can_express(packet: Packet) -> bool:
     """
     name = protocol_name(packet.protocol)
     if name in TRANSPORTS or packet.protocol in (IpProtocol.ICMP, IpProtocol.ICMPV6):
-        return packet.port > 0
+        return packet.port > 0 and "?" not in packet.query
     return packet.protocol in PORTLESS.values()
 
 
@@ -159,6 +162,8 @@ def _name_peers(kind: str, members: list[Any], namespace: str, max_prefixes: int
     match kind:
         case "Endpoints":
             return {kind: [_endpoint_selector(selection, namespace) for selection in sorted(members)]}
+        case "FQDNs":
+            return {kind: [*map(name_selector, sorted(members))]}
         case "CIDR":
             prefixes = collapse(members)
             return {"Entities": ["world"]} if len(prefixes) > max_prefixes else {kind: list(map(str, prefixes))}
@@ -186,11 +191,16 @@ def _endpoint_selector(selection: Selection, namespace: str) -> Json:
 
 
 def _ports(packets: Sequence[Packet]) -> Iterator[Json]:
-    """Yield the ports of a rule: transports, and ICMP, which stands in a rule of its own."""
+    """Yield the ports of a peer. DNS, other transport ports and ICMP each get their own rule."""
+    queries: dict[Packet, list[str]] = {}
+    for packet in packets:
+        if packet.query:
+            queries.setdefault(Packet(packet.protocol, packet.port), []).append(packet.query)
+    yield from _dns_rules(queries)
     transports = [
         {"port": str(packet.port if name in TRANSPORTS else 0), "protocol": name}
         for packet in packets
-        if (name := _port_protocol(packet)) is not None
+        if (name := _port_protocol(packet)) is not None and Packet(packet.protocol, packet.port) not in queries
     ]
     if transports:
         yield {"toPorts": [{"ports": transports[at : at + 40]} for at in range(0, len(transports), 40)]}
@@ -203,29 +213,40 @@ def _ports(packets: Sequence[Packet]) -> Iterator[Json]:
         yield {"icmps": [{"fields": types[at : at + 40]} for at in range(0, len(types), 40)]}
 
 
+def _dns_rules(queries: Mapping[Packet, Sequence[str]]) -> Iterator[Json]:
+    ports: dict[tuple[str, ...], list[Json]] = {}
+    for packet, names in queries.items():
+        ports.setdefault(tuple(names), []).append({"port": str(packet.port), "protocol": _port_protocol(packet)})
+    for names, shared in ports.items():
+        yield {"toPorts": [{"ports": shared, "rules": {"dns": [*map(name_selector, names)]}}]}
+
+
 def _port_protocol(packet: Packet) -> str | None:
     name = protocol_name(packet.protocol)
     portless = next((each for each, number in PORTLESS.items() if number == packet.protocol), None)
     return name if name in TRANSPORTS else portless
 
 
-def _sort_key(packet: Packet) -> tuple[int, int]:
-    return packet.protocol, packet.port
+def _sort_key(packet: Packet) -> tuple[int, int, str]:
+    return packet.protocol, packet.port, packet.query
 
 
 def _peer_key(end: RecordedPeer, every_label: bool, home: Home) -> PeerKey:
     if is_workload(end) or _remote(end):
-        namespace, labels = _selection_of(end, every_label)
+        namespace, labels = selection_of(end, every_label)
         cluster = _remote(end) or home.needed_name
         return "Endpoints", (namespace, (*labels, (f"k8s:{CLUSTER}", cluster)) if cluster else labels)
     if Reserved.KUBE_APISERVER.label in end.labels:
         return "Entities", "kube-apiserver"
+    if end.has_more_addresses:
+        return "Entities", "world"
     if end.address and _reserved(end) in ("", *WORLD_ENTITIES):
         return "CIDR", str(ip_network(end.address))
     return "Entities", _reserved(end)
 
 
-def _selection_of(end: RecordedPeer, every_label: bool) -> Selection:
+def selection_of(end: RecordedPeer, every_label: bool) -> Selection:
+    """Return the namespace and the labels by which a policy selects a workload."""
     labels = {
         label.key if label.source == "k8s" else f"{label.source}:{label.key}": label.value
         for label in parse_labels(end.labels)

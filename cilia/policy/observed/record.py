@@ -11,6 +11,7 @@ from cilia.contracts.labels import parse_labels
 from cilia.contracts.protocols import protocol_number
 from cilia.contracts.times import parse_rfc3339
 from cilia.policy.errors import PolicyError
+from cilia.policy.explain.names import ROOT, is_name
 
 _BAD_VERDICT: Final = re.compile(r"Invalid enum value (?P<value>.*) - at `\$\[(?P<flow>\d+)\]\.verdict`")
 _FLOWS: Final = msgspec.json.Decoder(list[RecordedFlow])
@@ -64,6 +65,11 @@ def _check(flow: RecordedFlow) -> None:
     if not 0 <= flow.port <= 65_535:
         raise ValueError(f"port: {flow.port} is not in 0..65535")
     protocol_number(flow.protocol)
+    query = () if flow.query in ("", "*") else (flow.query.removeprefix("*."),)
+    for field, names in (("query", query), ("destination.names", flow.destination.names)):
+        for name in names:
+            if name not in ("", ROOT) and not is_name(name):
+                raise ValueError(f"{field}: {name!r} is not a DNS name in lower case without a final dot")
     for end in (flow.source, flow.destination):
         if end.address:
             ip_address(end.address)

@@ -1,16 +1,18 @@
 """Runs policy test cases against a cluster description, and measures their rule coverage."""
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
+from itertools import product
 
 from msgspec import Struct
 
 from cilia.contracts.explanations import Explained, RulePath
 from cilia.policy.explain.explanation import explain
 from cilia.policy.explain.judgement import Judge
-from cilia.policy.explain.packet import Packet, read_port
-from cilia.policy.explain.parties import Party, party_of_address, party_of_identity
+from cilia.policy.explain.names import read_name
+from cilia.policy.explain.packet import Packet, read_port, read_query
+from cilia.policy.explain.parties import Party, party_of_address, party_of_identity, party_of_name
 from cilia.policy.simulate.cluster import DescribedCluster, DescribedParty
 from cilia.policy.simulate.description import BadDescription, Expectation, Expected
 
@@ -64,9 +66,11 @@ def run_cases(cluster: DescribedCluster) -> Results:
     broken: list[Broken] = []
     hit: set[RulePath] = set()
     for number, case in enumerate(cluster.description.cases, 1):
-        for source, destination, port in _flows(cluster, case):
+        names = tuple(read_name("fqdns", each) for each in case.fqdns)
+        queries = [read_name("queries", each) for each in case.queries] or [""]
+        for (source, destination, port), query in product(_flows(cluster, case), queries):
             flows += 1
-            explained = _explain(cluster, judge, source, destination, port)
+            explained = _explain(cluster, judge, source, destination, port, names=names, query=query)
             if explained is not None:
                 hit |= {rule for side in (explained.egress, explained.ingress) for rule in side.rules}
             if explained is None or explained.allowed != (case.expect is Expected.ALLOWED):
@@ -76,19 +80,19 @@ def run_cases(cluster: DescribedCluster) -> Results:
 
 
 def _flows(cluster: DescribedCluster, case: Expectation) -> Iterator[tuple[DescribedParty, DescribedParty, str]]:
-    destinations = [party for name in case.destinations for party in _find(cluster, name)]
+    destinations = [party for name in case.destinations for party in _find(cluster, name, cluster.find_destination)]
     for name in case.sources:
-        for source in _find(cluster, name):
+        for source in _find(cluster, name, cluster.find):
             for destination in destinations:
                 yield from ((source, destination, port) for port in case.ports if source != destination)
 
 
-def _find(cluster: DescribedCluster, name: str) -> list[DescribedParty]:
+def _find(cluster: DescribedCluster, name: str, find_one: Callable[[str], DescribedParty]) -> list[DescribedParty]:
     """Return whom a name means; ``shop/*`` means all pods of a namespace of ours, ``*/*/*`` all
     pods of remote clusters.
     """
     if "*" not in name:
-        return [cluster.find(name)]
+        return [find_one(name)]
     near = (pod for pod in cluster.pods if (pod.count("/") == 2) == (name.count("/") == 2))
     found = [cluster.parties[pod] for pod in near if fnmatchcase(pod, name)]
     if not found:
@@ -97,16 +101,26 @@ def _find(cluster: DescribedCluster, name: str) -> list[DescribedParty]:
 
 
 def _explain(
-    cluster: DescribedCluster, judge: Judge, source: DescribedParty, destination: DescribedParty, port: str
+    cluster: DescribedCluster,
+    judge: Judge,
+    source: DescribedParty,
+    destination: DescribedParty,
+    port: str,
+    *,
+    names: tuple[str, ...],
+    query: str,
 ) -> Explained | None:
     name, protocol = read_port(port)
     number = destination.number(name, protocol)
     if number is None:
         return None
-    return explain(judge, _party(cluster, source), _party(cluster, destination), Packet(protocol, number))
+    peer, packet = _party(cluster, destination), Packet(protocol, number, read_query(query, protocol))
+    return explain(judge, _party(cluster, source), replace(peer, names=peer.names + names), packet)
 
 
 def _party(cluster: DescribedCluster, party: DescribedParty) -> Party:
+    if party.is_fqdn:
+        return party_of_name(cluster.engine, party.name)
     if party.address is not None:
         return party_of_address(cluster.engine, party.address)
     return party_of_identity(cluster.engine, party.identity, party.name)

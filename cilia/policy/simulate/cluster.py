@@ -21,8 +21,10 @@ from cilia.policy.engine.rules import Policy, Prefix, within
 from cilia.policy.engine.selectors import ContainerPort
 from cilia.policy.engine.service_peers import with_peers
 from cilia.policy.engine.verdict import StateLookup, Verdict
+from cilia.policy.explain.judgement import Judge
+from cilia.policy.explain.names import external_name, read_name
 from cilia.policy.explain.packet import Packet
-from cilia.policy.explain.parties import ENTITIES, Owner, find_unknown_pod
+from cilia.policy.explain.parties import ENTITIES, Owner, find_unknown_pod, party_of_identity, party_of_name
 from cilia.policy.explain.prohibited import is_prohibited
 from cilia.policy.language.parse import ParsedPolicy, parse_policies
 from cilia.policy.simulate.description import (
@@ -43,6 +45,7 @@ class DescribedParty:
         address: Of someone outside of the cluster who goes by it.
         node: Name of the node that it is or runs on; empty if none is described.
         host: A node's identity for its own pods; None if it is not a node.
+        is_fqdn: It is an external destination, and ``name`` is its DNS name.
     """
 
     name: str
@@ -51,6 +54,7 @@ class DescribedParty:
     address: Prefix | None = None
     node: str = ""
     host: Identity | None = None
+    is_fqdn: bool = False
 
     def number(self, port: str, protocol: int) -> int | None:
         """Return the number of a port that may go by a name; None if it has none of that name."""
@@ -100,6 +104,8 @@ class DescribedCluster:
         self.pods = {name: party.identity for name, party in self.parties.items()}
         outside = (*description.addresses, *description.entities)
         self.parties |= {name: self.find(name) for name in outside}
+        self.fqdns = [self._fqdn(read_name("fqdns", name)) for name in description.fqdns]
+        self._judge = Judge(self.engine)
         self._states: dict[Identity, StateLookup] = {}
 
     def pod(self, name: str) -> Owner | None:
@@ -133,6 +139,18 @@ class DescribedCluster:
         known = self._at.get(str(address.network_address))
         return known or DescribedParty(name, self.identity_of(address), address=address)
 
+    def find_destination(self, text: str) -> DescribedParty:
+        """Return a party as :meth:`find` does, or else the external destination with a DNS name."""
+        try:
+            return self.find(text)
+        except BadDescription:
+            if name := external_name(text):
+                return self._fqdn(name)
+            raise
+
+    def _fqdn(self, name: str) -> DescribedParty:
+        return DescribedParty(name, party_of_name(self.engine, name).peer.identity, is_fqdn=True)
+
     def identity_of(self, address: Prefix) -> Identity:
         """Return the identity of an address outside: that of the longest prefix that a policy
         names, or the world.
@@ -152,7 +170,11 @@ class DescribedCluster:
             if is_prohibited(peer.identity, peer.address, Packet(protocol, port), egress=egress):
                 return Verdict(False)
             identity = peer.host if peer.host and peer.node == subject.node else peer.identity
-            return state.decide(identity, egress=egress, protocol=protocol, port=port)
+            is_learnt = peer.is_fqdn and self._judge.can_learn(
+                party_of_identity(self.engine, subject.identity, subject.name), peer.name
+            )
+            names = (peer.name,) if is_learnt else ()
+            return state.decide(identity, egress=egress, protocol=protocol, port=port, names=names)
 
         return FlowVerdict(side(source, destination, True), side(destination, source, False))
 

@@ -92,7 +92,8 @@ class Expectation(Described, frozen=True, kw_only=True):
     """Expected verdict on flows: every one of sources x destinations x ports.
 
     A source or destination is ``namespace/name`` of a pod, ``cluster/namespace/name`` of a remote
-    cluster's, the number of an identity, an address, or an entity.
+    cluster's, the number of an identity, an address, or an entity. A destination can also be a DNS
+    name.
     """
 
     sources: tuple[str, ...]
@@ -101,6 +102,10 @@ class Expectation(Described, frozen=True, kw_only=True):
     """``80/TCP``, ``http/TCP`` (as the destination names it), ``8/ICMP`` (a type)."""
     expect: Expected
     name: str = ""
+    fqdns: tuple[str, ...] = ()
+    """Names by which the sources have looked up the destinations."""
+    queries: tuple[str, ...] = ()
+    """Evaluate a DNS query for each of these names. The destinations are the DNS servers."""
 
 
 class Description(Described, frozen=True, kw_only=True):
@@ -109,6 +114,7 @@ class Description(Described, frozen=True, kw_only=True):
     Attributes:
         namespaces: Name -> labels. The label ``kubernetes.io/metadata.name`` is there by itself.
         addresses, entities: Outside addresses and reserved identities to judge beside the pods.
+        fqdns: DNS names of external destinations to evaluate beside the pods.
         policies: Objects as users write them.
         probes: Ports to judge, as in :class:`Expectation`.
         cluster: Its name, by which selectors may mean its pods.
@@ -123,6 +129,7 @@ class Description(Described, frozen=True, kw_only=True):
     services: tuple[DescribedService, ...] = ()
     addresses: tuple[str, ...] = ()
     entities: tuple[str, ...] = ()
+    fqdns: tuple[str, ...] = ()
     policies: tuple[dict[str, Any], ...] = ()
     probes: tuple[str, ...] = ()
     mode: Mode = Mode.DEFAULT

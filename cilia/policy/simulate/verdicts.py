@@ -53,7 +53,7 @@ def judge_all(cluster: DescribedCluster, probes: Sequence[str]) -> Iterator[Verd
     for probe in probes:
         port, protocol = read_port(probe)
         for source in cluster.parties.values():
-            for destination in cluster.parties.values():
+            for destination in (*cluster.parties.values(), *cluster.fqdns):
                 if source != destination:
                     yield _judge(cluster, source, destination, port, protocol, keys)
 

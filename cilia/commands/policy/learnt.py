@@ -1,0 +1,87 @@
+"""Completes a flow to explain from the source's DNS cache.
+
+The cache gives the names of a destination address, and the addresses of a destination name.
+"""
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.commands.fqdn import read_records
+from cilia.commands.output import format_time, warn
+from cilia.commands.session import Session, if_known
+from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
+from cilia.contracts.fqdn import FqdnRecord, ListFqdns
+from cilia.contracts.names import workload_name
+from cilia.policy.explain.names import without_search_suffix
+
+MAX_PODS: Final = 8
+MAX_ADDRESSES: Final = 16
+Explain = Callable[[ExplainFlow], Awaitable[Explained]]
+
+
+async def explain_with_cache(session: Session, request: ExplainFlow, explain: Explain) -> tuple[ExplainFlow, Explained]:
+    """Explain a flow with what its source has looked up. Also return the completed request."""
+    explained = await explain(request)
+    if explained.destination in explained.names:
+        records = await _read(session, explained.source, ListFqdns(prefix=explained.destination))
+        requests = _by_address(request, explained.destination, records)
+        results = [(each, await explain(each)) for each in requests]
+        return min(results, key=lambda each: each[1].allowed, default=(request, explained))
+    if not explained.egress.needs_names:
+        return request, explained
+    records = await _read(session, explained.source, ListFqdns(address=explained.destination, expired=True))
+    if not records:
+        return request, explained
+    valid = [each for each in records if each.counts_for_policy]
+    result = await explain(_with_names(request, records))
+    if not result.egress.allowed or valid == records:
+        return _with_names(request, records), result
+    # The rules allow one of the names, but its record may not count.
+    request = _with_names(request, valid)
+    result = await explain(request)
+    if result.egress.rules:
+        return request, result
+    notes = tuple(dict.fromkeys(_describe_invalid(records)))
+    return request, replace(result, egress=replace(result.egress, notes=notes))
+
+
+def _with_names(request: ExplainFlow, records: Sequence[FqdnRecord]) -> ExplainFlow:
+    return replace(request, names=tuple(sorted({each.name for each in records})))
+
+
+def _by_address(request: ExplainFlow, name: str, records: Sequence[FqdnRecord]) -> list[ExplainFlow]:
+    """Return a request for each of the latest addresses of a name, or of its autopath answers."""
+    found = [each for each in records if each.name == name]
+    found = found or [each for each in records if without_search_suffix(each.name) == name]
+    latest = {each.address: each.name for each in sorted(found, key=lambda each: -each.learnt_ns)}
+    if len(latest) > MAX_ADDRESSES:
+        warn(f"only {MAX_ADDRESSES} of the addresses of {name} are evaluated")
+    return [
+        replace(request, destination=PeerSelector(address), names=(learnt, *request.names))
+        for address, learnt in sorted([*latest.items()][:MAX_ADDRESSES])
+    ]
+
+
+def _describe_invalid(records: Sequence[FqdnRecord]) -> Iterator[str]:
+    for each in records:
+        if each.is_expired:
+            yield (
+                f"the answer for {each.name} expired at {format_time(each.expires_ns)} (TTL {each.ttl_seconds} s plus "
+                f"dns.grace_seconds); {each.pod} must look the name up again"
+            )
+        elif not each.counts_for_policy:
+            yield f"{each.pod} looked up {each.name} without a DNS rule for that server, so the answer does not count"
+
+
+async def _read(session: Session, source: str, request: ListFqdns) -> list[FqdnRecord]:
+    """Return the records of a pod, or of some pods of a workload."""
+    namespace, _, name = source.partition("/")
+    rows = await if_known(f"the DNS cache of {source}", session.endpoints()) or ()
+    near = [row for row in rows if row.namespace == namespace]
+    pods = [row for row in near if row.name == name] or [row for row in near if workload_name(row.name) == name]
+    if len(pods) > MAX_PODS:
+        warn(f"only the DNS caches of {MAX_PODS} of the {len(pods)} pods of {source} are read")
+    requests = [(pod.node, replace(request, endpoint=pod.id)) for pod in pods[:MAX_PODS]]
+    return (await read_records(session, requests, limit=10_000))[0]
