@@ -46,7 +46,7 @@ class Parser(dns.wire.Parser):
 
 def read_answers(parser, count):
     for _ in range(count):
-        owner, (kind, family, ttl, length) = parser.get_name(), parser.get_struct("!HHIH")
+        owner, (kind, family, ttl, length) = parser.get_name(decompress=True), parser.get_struct("!HHIH")
         if family != 1 or kind not in (1, 5, 28):
             parser.get_bytes(length)
             continue
@@ -60,7 +60,7 @@ def taught_by(message, query):
     parser, records, flags, question = Parser(message), [], 0, None
     try:
         number, flags, questions, answers, _, _ = parser.get_struct("!6H")
-        question = number, flags & dns.flags.QR, questions, parser.get_name(), parser.get_struct("!HH")[0]
+        question = number, flags & dns.flags.QR, questions, parser.get_name(decompress=True), parser.get_struct("!HH")[0]
         if answers > 128:
             return None
         if not flags & 0x780F:
@@ -106,7 +106,7 @@ def test_a_query_passes_only_if_dnspython_reads_an_allowed_name(scene):
         message = mutate(draw, wire(query))
         parser = Parser(message)
         try:
-            header, name, _ = parser.get_struct("!6H"), parser.get_name(), parser.get_struct("!HH")
+            header, name, _ = parser.get_struct("!6H"), parser.get_name(decompress=True), parser.get_struct("!HH")
             is_allowed = (header[1] & dns.flags.QR, header[2], name) == (0, 1, query.question[0].name)
         except dns.exception.DNSException:
             is_allowed = False
