@@ -20,7 +20,6 @@ IFLA_INFO_KIND, IFLA_INFO_DATA, VETH_INFO_PEER = 1, 2, 1
 IFLA_VXLAN_LEARNING, IFLA_VXLAN_PORT, IFLA_VXLAN_COLLECT_METADATA = 7, 15, 25
 IFLA_INET6_ADDR_GEN_MODE: Final = 8
 IN6_ADDR_GEN_MODE_NONE: Final = 1
-IFLA_INET_CONF, IPV4_DEVCONF_RP_FILTER, RP_FILTER_LOOSE = 1, 8, 2
 FRA_IIFNAME, FR_ACT_TO_TBL = 3, 1
 IFA_ADDRESS, IFA_LOCAL = 1, 2
 IFA_F_NODAD: Final = 2
@@ -110,16 +109,10 @@ def without_link_local(ifindex: int) -> Request:
     return Request(RTM_SETLINK, 0, _link(ifindex) + attribute(IFLA_AF_SPEC, attribute(socket.AF_INET6, mode)))
 
 
-def set_loose_rp_filter(ifindex: int) -> Request:
-    """Set a device's ``rp_filter`` to 2, which overrides a strict filter for all devices."""
-    setting = attribute(IFLA_INET_CONF, attribute(IPV4_DEVCONF_RP_FILTER, _u32(RP_FILTER_LOOSE)))
-    return Request(RTM_SETLINK, 0, _link(ifindex) + attribute(IFLA_AF_SPEC, attribute(socket.AF_INET, setting)))
-
-
-def add_address(ifindex: int, address: str, scope: int = RT_SCOPE_UNIVERSE) -> Request:
+def add_address(ifindex: int, address: str) -> Request:
     """Give a device an address, alone on its link and in use at once, without DAD."""
     parsed = ip_address(address)
-    head = IFADDRMSG.pack(_family(parsed), parsed.max_prefixlen, IFA_F_NODAD, scope, ifindex)
+    head = IFADDRMSG.pack(_family(parsed), parsed.max_prefixlen, IFA_F_NODAD, RT_SCOPE_UNIVERSE, ifindex)
     packed = parsed.packed
     return Request(RTM_NEWADDR, _NEW, head + attribute(IFA_LOCAL, packed) + attribute(IFA_ADDRESS, packed))
 

@@ -28,6 +28,8 @@ from services.agent.cni.deletions import Deletions
 from services.agent.cni.subsystem import CniSubsystem
 from services.agent.config import OWN_SETTINGS, Config
 from services.agent.conntrack.subsystem import ConntrackSubsystem
+from services.agent.dns.process import DnsProcessSubsystem
+from services.agent.dns.subsystem import DnsSubsystem
 from services.agent.drift.loop import Look
 from services.agent.drift.reporter import DriftReporter
 from services.agent.drift.subsystem import DriftSubsystem, LookGroup
@@ -170,6 +172,10 @@ async def open_subsystems(
     subsystems: list[Subsystem] = [kernel, node, host, ipcache, routes, nat, policy, conntrack, drift, endpoints]
     subsystems += [flows, cni, balancer, mesh, sockets, probes, events, health, entry_nodes, *filter(None, [workloads])]
     subsystems.append(_close_with(stack, CheckSubsystem(config, node, balancer.directory, events.log)))
+    subsystems += [
+        _close_with(stack, DnsSubsystem(kernel, store.endpoints.devices)),
+        _dns_process(config, kernel, policy),
+    ]
     subsystems += _announcing_subsystems(config, kernel, bus, balancer, events)
     subsystems += [_close_with(stack, each) for each in _optional_subsystems(config, flows, events)]
     subsystems.append(docker := DockerSubsystem(node))
@@ -223,6 +229,12 @@ def _announcing_subsystems(
     bgp = BgpSubsystem(config, kernel, bus, balancer)
     announcements.listeners += [announcer.follow, bgp.follow]
     return [announcements, announcer, bgp]
+
+
+def _dns_process(config: Config, kernel: Kernel, policy: PolicySubsystem) -> Subsystem:
+    process = DnsProcessSubsystem(config, policy.reconciler.dns_ports, lambda: kernel.devices.mtu_bytes)
+    policy.reconciler.listeners.append(process.policy_changed)
+    return process
 
 
 def _optional_subsystems(config: Config, flows: FlowSubsystem, events: EventSubsystem) -> Iterator[Subsystem]:

@@ -1,5 +1,6 @@
 """Passes DNS messages to the program ``inspect_dns``, which applies policy and learns addresses."""
 
+import fcntl
 import socket
 import time
 from collections.abc import Callable, Iterator
@@ -21,9 +22,15 @@ _MAX_LATENCY_US: Final = (1 << 32) - 1
 
 
 class PinnedProgram:
-    """The program at a pin. Each run opens the pin again, because a new agent replaces it."""
+    """The program at a pin. Each run opens the pin again, because a new agent replaces it.
 
-    def __init__(self, pins: Path) -> None:
+    Args:
+        lock: Descriptor of a file that all workers share. Runs must not overlap, because they share
+            scratch memory, and a stopping worker runs beside its successor.
+    """
+
+    def __init__(self, pins: Path, lock: int) -> None:
+        self._lock = lock
         self._path = pins / PROGRAM
         self._program = Program.open_pinned(self._path)
 
@@ -32,7 +39,11 @@ class PinnedProgram:
         with suppress(NotPinned):
             previous, self._program = self._program, Program.open_pinned(self._path)
             previous.close()
-        return self._program.test_run(request).retval
+        fcntl.lockf(self._lock, fcntl.LOCK_EX)
+        try:
+            return self._program.test_run(request).retval
+        finally:
+            fcntl.lockf(self._lock, fcntl.LOCK_UN)
 
 
 class Inspector:

@@ -33,10 +33,6 @@ _INNER_MAC: Final = bytes.fromhex("02c111a00053")
 _GATEWAY_MAC: Final = defaults.GATEWAY_MAC.hex(":")
 _GATEWAYS: Final = {4: "169.254.0.1", 6: "fe80::1"}
 """Next hops that only select the host end's MAC address. They appear in no packet."""
-_HOST_ADDRESS: Final = "127.0.53.1"
-"""The node's stack receives pods' source addresses on this link. A loose ``rp_filter`` accepts them
-only on a device that has an IPv4 address.
-"""
 _LOCAL_TABLE: Final = 53
 
 
@@ -97,8 +93,6 @@ class ProxyLink:
 def _host_requests(ifindex: int, settings: ProxySettings) -> list[Request]:
     return [
         bind_ingress_to_block(ifindex, settings.ingress_block),
-        requests.add_address(ifindex, _HOST_ADDRESS, requests.RT_SCOPE_HOST),
-        requests.set_loose_rp_filter(ifindex),
         requests.set_mtu(ifindex, settings.mtu_bytes),
         requests.set_up(ifindex),
     ]

@@ -26,6 +26,7 @@ class ProxyRole(Role):
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
+        self._lock = os.memfd_create("inspect_dns.lock")
         self._netns_fd: int | None = None
         self._link: ProxyLink | None = None
         self._listeners: dict[tuple[int, int], socket.socket] = {}
@@ -58,11 +59,12 @@ class ProxyRole(Role):
     async def serve(self) -> None:
         """Proxy connections until cancelled."""
         assert self._settings is not None
-        program = PinnedProgram(Path(self._settings.pin_directory))
+        program = PinnedProgram(Path(self._settings.pin_directory), self._lock)
         await ProxyServer(program.run, self._settings.denial_rcode).serve(self._listeners.values())
 
     def close(self) -> None:
-        """Close the sockets and the namespace's descriptor."""
+        """Close the sockets and the other descriptors."""
+        os.close(self._lock)
         for listener in self._listeners.values():
             listener.close()
         if self._netns_fd is not None:

@@ -1,0 +1,140 @@
+"""The supervisor of ``cilia-dns`` with a small role, and the script that starts it on demand."""
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from cilia.dns.files import NAMES_FILE, PROXY_FILE
+from laboratory.wait import wait_until
+from services.agent.dns.process import read_problems
+from tools.tree import ROOT
+
+PROGRAM = f"""#!{sys.executable}
+import asyncio, os, socket, sys
+from pathlib import Path
+from cilia.errors import Failure
+from services.dns import role, supervisor, worker
+
+class PidRole(role.Role):
+    text = None
+
+    def __init__(self, path):
+        super().__init__(path)
+        Path("pid.sock").unlink(missing_ok=True)
+        self.listener = socket.create_server("pid.sock", family=socket.AF_UNIX)
+        self.listener.setblocking(False)
+
+    def prepare(self):
+        if (text := self.path.read_text()) == "bad":
+            raise Failure("the file is bad")
+        previous, self.text = self.text, text
+        return text != previous
+
+    async def serve(self):
+        assert self.text != "crash"
+        while True:
+            with (await asyncio.get_running_loop().sock_accept(self.listener))[0] as client:
+                client.send(b"%d %d" % (os.getpid(), os.getppid()))
+
+    def close(self):
+        self.listener.close()
+
+os.chdir(sys.argv[2])
+worker.BEAT_SECONDS = supervisor.BEAT_SECONDS = 0.3
+supervisor.supervise_roles(Path(), {{"{PROXY_FILE}": PidRole}})
+"""
+
+
+async def pids():
+    """Return the IDs of the worker and the supervisor."""
+    reader, writer = await asyncio.open_unix_connection("pid.sock")
+    with closing(writer):
+        return tuple(map(int, (await asyncio.wait_for(reader.read(), 30)).split()))
+
+
+async def pids_other_than(previous):
+    try:
+        return found if (found := await pids()) != previous else ()
+    except (ConnectionError, FileNotFoundError):
+        return ()
+
+
+def write(text):
+    Path("new").write_text(text)
+    Path("new").replace(PROXY_FILE)
+
+
+def has_ended(pid):
+    return not Path(f"/proc/{pid}/cwd").exists()
+
+
+@pytest.fixture
+async def first(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "cilia-dns").write_text(PROGRAM)
+    (tmp_path / "cilia-dns").chmod(0o755)
+    write("")
+    environment = os.environ | {"PATH": f"{tmp_path}:{os.defpath}", "PYTHONPATH": str(ROOT)}
+    with subprocess.Popen([ROOT / "deploy/cilia-dns-on-demand", tmp_path], env=environment) as script:
+        try:
+            yield await wait_until(lambda: pids_other_than(()))
+        finally:
+            script.terminate()
+    assert (script.returncode, await pids_other_than(())) == (0, ())
+
+
+async def test_the_worker_has_no_capabilities(first):
+    status = await asyncio.to_thread(Path(f"/proc/{first[0]}/status").read_text)
+    assert f"CapPrm:\t{0:016}" in status
+    assert "NoNewPrivs:\t1" in status
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
+async def test_a_client_waits_while_a_dead_or_frozen_worker_is_replaced(first, fault):
+    os.kill(first[0], fault)
+    await asyncio.sleep(0.05)
+    worker, supervisor = await pids()
+    assert (worker != first[0], supervisor) == (True, first[1])
+
+
+async def test_a_killed_supervisor_leaves_no_worker_and_is_restarted(first):
+    os.kill(first[1], signal.SIGKILL)
+    await wait_until(lambda: has_ended(first[0]))
+    assert (await wait_until(lambda: pids_other_than(first)))[1] != first[1]
+
+
+async def test_the_process_runs_only_while_a_file_exists(first):
+    os.unlink(PROXY_FILE)
+    await wait_until(lambda: all(map(has_ended, first)))
+    write("")
+    assert await wait_until(lambda: pids_other_than(first))
+
+
+async def test_a_bad_file_is_reported_and_keeps_the_worker(first, tmp_path):
+    write("bad")
+    assert await wait_until(lambda: read_problems(tmp_path)) == ["proxy: the file is bad"]
+    assert await pids() == first
+    write("other")
+    await wait_until(lambda: has_ended(first[0]))
+    assert (await read_problems(tmp_path), (await pids())[1]) == ([], first[1])
+    write("crash")
+    assert await wait_until(lambda: read_problems(tmp_path)) == ["proxy: the worker failed; see the log"]
+
+
+async def test_a_second_process_is_refused(first, tmp_path):
+    command = [sys.executable, "-m", "services.dns", "--directory", tmp_path]
+    second = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert (second.returncode, "another cilia-dns" in second.stderr) == (1, True)
+    assert await read_problems(tmp_path) == []
+
+
+@pytest.mark.parametrize("launcher", ["cilia-dns-on-demand", "systemd/cilia-dns.path"])
+def test_each_launcher_watches_the_files_of_all_roles(launcher):
+    text = (ROOT / "deploy" / launcher).read_text()
+    assert all(f"/{name}" in text for name in (PROXY_FILE, NAMES_FILE))
