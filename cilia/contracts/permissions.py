@@ -17,6 +17,7 @@ from cilia.contracts.announcements import ANNOUNCEMENTS, CONDITIONS
 from cilia.contracts.ids import NodeName
 from cilia.contracts.keys import Keys
 from cilia.contracts.mesh import CLUSTERS, REMOTE_NODES
+from cilia.contracts.pod_names import POD_NAMES
 from cilia.contracts.principals import SERVICES, Principal, Role
 from cilia.contracts.subjects import Subjects
 from cilia.contracts.tables import (
@@ -36,7 +37,7 @@ from cilia.contracts.workloads import MACHINES, WORKLOADS
 
 TABLES: Final[Mapping[str, tuple[Table[Any, Any], ...]]] = {
     "ipam": (NODES, STALE_NODES, POOLS),
-    "identity": (IDENTITIES, ENDPOINTS, ADDRESSES, PREFIXES),
+    "identity": (IDENTITIES, ENDPOINTS, ADDRESSES, PREFIXES, POD_NAMES),
     "policy": (POLICIES, RESOLVED),
     "recorder": (),
     "operator": (FINDINGS,),
@@ -48,7 +49,7 @@ TABLES: Final[Mapping[str, tuple[Table[Any, Any], ...]]] = {
 INBOXES: Final = "_INBOX.>"
 TIMELINE_CALLS: Final = ("timeline", "policies-at", "identities-at", "endpoints-at", "verdict-at")
 _READ_BY_AGENTS: Final = (
-    *(NODES, POOLS, PREFIXES, ADDRESSES, RESOLVED),
+    *(NODES, POOLS, PREFIXES, ADDRESSES, RESOLVED, POD_NAMES),
     *(services.SERVICES, services.BACKENDS, CLUSTERS, REMOTE_NODES),
 )
 _BY_NODE: Final = (ENDPOINTS, WORKLOADS, MACHINES, ANNOUNCEMENTS)
