@@ -22,6 +22,7 @@ STEPS: Final = {
     "binding": (*PYTEST, "tests/bpf/binding"),
     "sockets": (*PYTEST, "tests/bpf/sockets"),
     "packets": (*PYTEST, "tests/bpf/table", "tests/bpf/datapath", "tests/bpf/internal"),
+    "dns": (*PYTEST, "tests/bpf/dns"),
     "fuzz": ("-m", "tests.bpf.fuzz", "--packets", "2000"),
     "agent": (*PYTEST, "tests/cluster/agent/test_agent.py", "-k", "talks or killed or deleted or denied"),
 }

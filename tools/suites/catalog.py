@@ -45,7 +45,9 @@ class Suite:
 _PYTEST: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]
 _BY_CLUSTER: Final = "--dist loadgroup --no-loadscope-reorder"
 """Options of pytest-xdist that keep the tests of one cluster on one worker."""
-_OWN_SUITES: Final = tuple(f"tests/cluster/{each}" for each in ("balancing", "bgp", "cni", "mesh", "programs"))
+_OWN_SUITES: Final = tuple(
+    f"tests/cluster/{each}" for each in ("balancing", "bgp", "cni", "mesh", "programs", "resolvers")
+)
 
 SUITES: Final = (
     Suite(
@@ -81,6 +83,14 @@ SUITES: Final = (
         minutes=6,
         tests=("tests/cluster/bgp",),
         packages=("bgp", "systemd"),
+    ),
+    Suite(
+        "dns",
+        "policy by name with glibc, musl, Go and dig against dnsmasq and CoreDNS; 100,000 lookups; kills",
+        "pytest tests/cluster/resolvers",
+        minutes=8,
+        tests=("tests/cluster/resolvers",),
+        packages=("dns",),
     ),
     Suite(
         "cni",

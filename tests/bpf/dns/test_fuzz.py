@@ -60,7 +60,13 @@ def taught_by(message, query):
     parser, records, flags, question = Parser(message), [], 0, None
     try:
         number, flags, questions, answers, _, _ = parser.get_struct("!6H")
-        question = number, flags & dns.flags.QR, questions, parser.get_name(decompress=True), parser.get_struct("!HH")[0]
+        question = (
+            number,
+            flags & dns.flags.QR,
+            questions,
+            parser.get_name(decompress=True),
+            parser.get_struct("!HH")[0],
+        )
         if answers > 128:
             return None
         if not flags & 0x780F:
