@@ -3,7 +3,9 @@
 Agents use it for live and recent flows, and the CLI for recorded flows.
 """
 
+import re
 from collections.abc import Sequence
+from fnmatch import fnmatchcase
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from itertools import chain
@@ -11,13 +13,23 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import astuple
 
-from cilia.contracts.flow_events import ANY_PEER, Flow, FlowFilter, ObserveFlows, PeerFilter
+from cilia.contracts.flow_events import (
+    ANY_PEER,
+    ANY_WITH_DNS,
+    DNS,
+    Flow,
+    FlowFilter,
+    FlowKind,
+    ObserveFlows,
+    PeerFilter,
+)
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import workload_name
 from cilia.contracts.protocols import protocol_name
 
 MAX_VALUES: Final = 512
+_NAME_PATTERN: Final = re.compile(r"[a-z0-9_*-]+(\.[a-z0-9_*-]+)*")
 _address = lru_cache(maxsize=1024)(ip_address)
 
 
@@ -30,6 +42,7 @@ class End(NamedTuple):
     pod: str
     labels: tuple[str, ...]
     service: str = ""
+    names: tuple[str, ...] = ()
 
     @property
     def cluster(self) -> str:
@@ -41,7 +54,15 @@ def ends_of(flow: Flow) -> tuple[End, End]:
     """Return a flow's source and its destination."""
     sending, receiving = (flow.service, "") if flow.is_reply else ("", flow.service)
     return (
-        End(flow.source, flow.source_port, flow.source_identity, flow.source_endpoint, flow.source_labels, sending),
+        End(
+            flow.source,
+            flow.source_port,
+            flow.source_identity,
+            flow.source_endpoint,
+            flow.source_labels,
+            sending,
+            flow.source_names,
+        ),
         End(
             flow.destination,
             flow.destination_port,
@@ -49,8 +70,21 @@ def ends_of(flow: Flow) -> tuple[End, End]:
             flow.destination_endpoint,
             flow.destination_labels,
             receiving,
+            flow.destination_names,
         ),
     )
+
+
+def name_pattern(text: str) -> str:
+    """Return a filter's pattern for DNS names in lower case and without the final dot.
+
+    Raises:
+        ValueError: It is not a DNS name with optional wildcards.
+    """
+    pattern = text.strip().lower().removesuffix(".")
+    if len(pattern) > 253 or not _NAME_PATTERN.fullmatch(pattern):
+        raise ValueError(f"{text!r} is not a DNS name or a pattern such as *.example.com")
+    return pattern
 
 
 class PeerSelection:
@@ -60,6 +94,7 @@ class PeerSelection:
         self._wanted = wanted
         self._is_any = wanted == ANY_PEER
         self._prefixes = tuple(map(ip_network, wanted.prefixes))
+        self._names = tuple(map(name_pattern, wanted.names))
         selectors = tuple(map(LabelSelector.parse, wanted.labels))
         self._selects = lru_cache(256)(lambda labels: any(each.selects(labels) for each in selectors))
 
@@ -74,6 +109,7 @@ class PeerSelection:
             and (not wanted.workloads or any(_is_named(each, workload_name(end.pod)) for each in wanted.workloads))
             and (not self._prefixes or any(end.address and _address(end.address) in each for each in self._prefixes))
             and (not wanted.labels or self._selects(end.labels))
+            and (not self._names or any(fnmatchcase(name, each) for name in end.names for each in self._names))
         )
 
 
@@ -81,6 +117,7 @@ class _Filter:
     def __init__(self, wanted: FlowFilter) -> None:
         self._wanted = wanted
         self._protocols = {protocol_name(number).lower() for number in wanted.protocols}
+        self._queries = tuple(map(name_pattern, wanted.queries))
         peers = (wanted.source, wanted.destination, wanted.either)
         self._source, self._destination, self._either = map(PeerSelection, peers)
         self._names_ends = any(peer != ANY_PEER for peer in peers)
@@ -89,10 +126,13 @@ class _Filter:
         wanted = self._wanted
         return (
             (not wanted.verdicts or flow.verdict in wanted.verdicts)
-            and (not wanted.kinds or flow.kind in wanted.kinds)
+            and (not wanted.kinds or (flow.kind in wanted.kinds and (flow.dns is None or flow.kind is FlowKind.DROP)))
             and (not wanted.nodes or flow.node in wanted.nodes)
             and (not wanted.families or (bool(flow.source or flow.destination) and flow.family in wanted.families))
-            and (not wanted.headers or flow.header in wanted.headers)
+            and (
+                not wanted.headers or flow.header in wanted.headers or (flow.dns is not None and DNS in wanted.headers)
+            )
+            and (not self._queries or any(flow.dns and fnmatchcase(flow.dns.query, each) for each in self._queries))
             and (not wanted.reasons or flow.reason in wanted.reasons)
             and (not wanted.tcp_flags or any(flow.tcp_flags & each == each for each in wanted.tcp_flags))
             and (not self._protocols or flow.protocol in self._protocols)
@@ -117,22 +157,34 @@ class Selection:
         groups = [group for group in (wanted.filters, *wanted.required) if FlowFilter() not in group]
         self._groups = [[*map(_Filter, group)] for group in groups]
         self._excluded = [*map(_Filter, wanted.excluded)]
+        self._wants_dns = wanted.wants_dns
 
     def matches(self, flow: Flow) -> bool:
         """Tell whether a flow is wanted."""
+        if flow.dns is not None and not self._wants_dns:
+            return False
         is_wanted = all(any(each.matches(flow) for each in group) for group in self._groups)
         return is_wanted and not any(each.matches(flow) for each in self._excluded)
 
     def select(self, flows: Sequence[Flow]) -> Sequence[Flow]:
         """Return the flows that are wanted."""
-        return [*filter(self.matches, flows)] if self._groups or self._excluded else flows
+        if self._groups or self._excluded:
+            return [*filter(self.matches, flows)]
+        return flows if self._wants_dns else [flow for flow in flows if flow.dns is None]
 
 
 def too_costly(wanted: ObserveFlows) -> str:
     """Return why no agent compares each of its flows with some filters, or an empty text."""
-    filters = chain(wanted.filters, wanted.excluded, *wanted.required)
-    values = len(wanted.required) + sum(1 + _values(each) for each in filters)
+    required = wanted.required[:-1] if wanted.required[-1:] == (ANY_WITH_DNS,) else wanted.required
+    filters = chain(wanted.filters, wanted.excluded, *required)
+    values = len(required) + sum(1 + _values(each) for each in filters)
     return f"{values} filters and values are more than the limit of {MAX_VALUES}" if values > MAX_VALUES else ""
+
+
+def filters_by_name(wanted: ObserveFlows) -> bool:
+    """Tell whether a filter has DNS names, which older agents and histories do not apply."""
+    filters = chain(wanted.filters, wanted.excluded, *wanted.required)
+    return any(each.queries or each.source.names or each.destination.names or each.either.names for each in filters)
 
 
 def _values(wanted: FlowFilter | PeerFilter) -> int:

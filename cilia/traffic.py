@@ -6,6 +6,7 @@ node. Drops need no deduplication. A connection to a remote cluster is counted a
 because that cluster's flows are not received.
 """
 
+import re
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import lru_cache
@@ -28,6 +29,7 @@ OTHERS: Final[Pair] = ("others", "others")
 MAX_NAME_LENGTH: Final = 63 + 1 + 63 + 1 + 253
 """Characters of ``cluster/namespace/name``: a node may send megabytes, and names are kept."""
 
+_DNS_NAME: Final = re.compile(r"[a-z0-9_.?-]{1,253}")
 _workload = lru_cache(maxsize=4096)(workload_name)
 
 
@@ -51,9 +53,11 @@ class Tally:
 
     Args:
         is_one_sided: No connection is told twice, since the flows are of one node or direction.
+        by_name: Count external addresses under their DNS names instead of ``world``.
     """
 
-    def __init__(self, limit: int = MAX_PAIRS, *, is_one_sided: bool = False) -> None:
+    def __init__(self, limit: int = MAX_PAIRS, *, is_one_sided: bool = False, by_name: bool = False) -> None:
+        self._pair_of = named_pair_of if by_name else pair_of
         self._limit = limit
         self._is_one_sided = is_one_sided
         self._pairs: dict[Pair, Traffic] = {}
@@ -75,7 +79,7 @@ class Tally:
         return pairs
 
     def _traffic_of(self, flow: Flow) -> Traffic:
-        pair = pair_of(flow)
+        pair = self._pair_of(flow)
         return self._pairs.get(pair) or self._pairs.setdefault(
             pair if len(self._pairs) < self._limit else OTHERS, Traffic()
         )
@@ -86,6 +90,17 @@ def pair_of(flow: Flow) -> Pair:
     source = _name(flow.source_endpoint, flow.source_labels)
     destination = _name(flow.destination_endpoint, flow.destination_labels)
     return (destination, source) if flow.is_reply else (source, destination)
+
+
+def named_pair_of(flow: Flow) -> Pair:
+    """Return the workloads of a flow, but the first DNS name for an external server that has one.
+
+    The name always has a dot, so that it cannot pass for an entity such as ``host``.
+    """
+    pair, names = pair_of(flow), flow.source_names if flow.is_reply else flow.destination_names
+    if not (names and _DNS_NAME.fullmatch(names[0])):
+        return pair
+    return pair[0], names[0] if "." in names[0] else f"{names[0]}."
 
 
 def entity_of(labels: Collection[str]) -> str:

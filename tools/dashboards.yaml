@@ -111,6 +111,24 @@ cilia-flows:
           "{{destination_namespace}}/{{destination_workload}}":
             topk(10, sum by (destination_namespace, destination_workload)
             (rate(hubble_drop_total{AGENT, destination_namespace!=""}[])))
+    DNS:
+      - title: DNS queries
+        unit: cps
+        queries:
+          "{{qtypes}} {{rcode}}": sum by (qtypes, rcode) (rate(hubble_dns_queries_total{AGENT}[]))
+      - title: DNS answers
+        unit: cps
+        queries:
+          "{{rcode}}": sum by (rcode) (rate(hubble_dns_responses_total{AGENT}[]))
+      - title: Records in DNS answers
+        unit: cps
+        queries:
+          "{{type}}": sum by (type) (rate(hubble_dns_response_types_total{AGENT}[]))
+      - title: DNS messages in the kernel
+        description: Counts every message, also those beyond the event limits.
+        unit: cps
+        queries:
+          "{{outcome}}": sum by (outcome) (rate(cilia_dns_messages_total{AGENT}[]))
     Limits of agents:
       - title: Events that nobody saw
         unit: cps

@@ -39,6 +39,7 @@ def add_parser(nouns: Nouns) -> None:
         "  cilia flows --to shop/db --port 5432/TCP\n  cilia flows -o json > flows.json\n",
     )
     add_filters(parser)
+    parser.add_argument("--dns", action="store_true", help="also list the names in DNS queries")
     add_output(parser, list[RecordedFlow] | RecordedFlow, "compact", "jsonpb")
 
 
@@ -47,6 +48,7 @@ async def show(arguments: argparse.Namespace, session: Session) -> int:
     is_wanted, output, printer = await _choice(arguments, session), arguments.output, FlowPrinter(arguments, session)
     namespaces = set(values_of(arguments.terms, "namespace"))
     query = ListFlows(namespace=namespaces.pop() if len(namespaces) == 1 else "", since_ns=arguments.since)
+    query = replace(query, with_queries=arguments.dns or wanted_flows(arguments, session.cluster).wants_dns)
     recorded = sorted(filter(is_wanted, await fetch_flows(session, query)), key=lambda flow: flow.last_ns)
     flows = recorded[-(arguments.last or 0) :][: arguments.count]
     if not flows:
@@ -95,11 +97,17 @@ async def _choice(arguments: argparse.Namespace, session: Session) -> Callable[[
         pods = find_pods(endpoints, read_peers(term, namespaces)) if term.subject in BY_POD else ()
         return read_term(term, namespaces) + [at_side(term.side, peer) for peer in workloads_of(pods)]
 
-    selection = Selection(wanted_flows(arguments, session.cluster, read))
+    selection = Selection(wanted_flows(arguments, session.cluster, read).with_dns())
     return lambda flow: flow.first_ns <= (arguments.until or flow.first_ns) and selection.matches(as_event(flow))
 
 
 def _cells(flow: RecordedFlow) -> tuple[object, ...]:
     event = as_event(flow)
     judged = (f"{flow.port}/{flow.protocol}", event.direction, describe_cause(event))
-    return *map(name_end, ends_of(event)), *judged, flow.count, format_time(flow.first_ns), format_time(flow.last_ns)
+    source, destination = map(name_end, ends_of(event))
+    if flow.destination.names:
+        more = " and others" if flow.destination.has_more_addresses else ""
+        destination = f"{','.join(flow.destination.names)} ({destination}{more})"
+    if flow.query:
+        destination += f" (query {flow.query})"
+    return source, destination, *judged, flow.count, format_time(flow.first_ns), format_time(flow.last_ns)

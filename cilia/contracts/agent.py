@@ -63,7 +63,7 @@ class MonitorFilter(Message, frozen=True):
     """``monitor``, on the socket only: stream flows, one per line. Empty fields match all."""
 
     kinds: tuple[str, ...] = ()
-    """``verdict``, ``drop`` or ``trace``."""
+    """``verdict``, ``drop``, ``trace`` or ``dns``. DNS flows are sent only if they are listed."""
     endpoint: str = ""
     """``namespace/name`` of the source or the destination."""
 

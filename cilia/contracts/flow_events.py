@@ -77,7 +77,8 @@ class Totals(Message, frozen=True, gc=False):
 class DnsDetails(Message, frozen=True, omit_defaults=True, gc=False):
     """A DNS query, or an answer if its flow is a reply.
 
-    Names are in lower case, without the final dot. A character that no host name has is ``?``.
+    Names are in lower case, without the final dot; the root is ``.``. A character that no host
+    name has is ``?``.
     """
 
     query: str
@@ -90,7 +91,7 @@ class DnsDetails(Message, frozen=True, omit_defaults=True, gc=False):
     """Type of each record in the answer section."""
     ttl: Count = 0
     """Least TTL of the addresses and CNAMEs, in seconds."""
-    latency_ns: Count = 0
+    latency_us: Count = 0
     """Time from the query to this answer."""
     is_partial: bool = False
     """The answer has more records than the event had room for."""
@@ -179,6 +180,13 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
         return f"icmpv{self.family}" if self.icmp_error or self.protocol.startswith("icmp") else self.protocol
 
     @property
+    def expired_name(self) -> str:
+        """The name that had expired when no rule allowed this packet out; otherwise empty."""
+        is_unallowed = self.reason == "policy-denied" or self.verdict is FlowVerdict.AUDIT
+        applies = self.names_expired_ns and is_unallowed and self.dns is None
+        return "".join(self.destination_names) if applies else ""
+
+    @property
     def flags(self) -> list[str]:
         """Names of the TCP flags."""
         return [name for bit, name in enumerate(TCP_FLAGS) if self.tcp_flags >> bit & 1]
@@ -241,7 +249,7 @@ class FlowFilter(Message, frozen=True, omit_defaults=True):
     verdicts: tuple[FlowVerdict, ...] = ()
     """What happened to the packet."""
     kinds: tuple[FlowKind, ...] = ()
-    """Types of flow event."""
+    """Types of flow event. ``trace`` does not match DNS queries and answers."""
     protocols: tuple[int, ...] = ()
     """IP protocol numbers of the flow, such as 6 for TCP."""
     direction: Direction | None = None
@@ -262,6 +270,9 @@ class FlowFilter(Message, frozen=True, omit_defaults=True):
     """Bit masks of TCP flags. A packet matches if it has at least the flags of one mask."""
     queries: tuple[str, ...] = ()
     """Names that a DNS query or answer is about. ``*`` matches any characters, also dots."""
+
+
+ANY_WITH_DNS: Final = (FlowFilter(), FlowFilter(headers=(DNS,)))
 
 
 class ObserveFlows(Message, frozen=True, omit_defaults=True):
@@ -299,8 +310,7 @@ class ObserveFlows(Message, frozen=True, omit_defaults=True):
         This is a group of filters that matches every flow. A new field would not do, because older
         agents must compute the same :attr:`stream`.
         """
-        any_flow = (FlowFilter(), FlowFilter(headers=(DNS,)))
-        return self if self.wants_dns else msgspec.structs.replace(self, required=(*self.required, any_flow))
+        return self if self.wants_dns else msgspec.structs.replace(self, required=(*self.required, ANY_WITH_DNS))
 
     @property
     def stream(self) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from fnmatch import fnmatchcase
 
 from cilia.contracts.label_selectors import LabelSelector
-from cilia.hubble.expressions import compile_expression
+from cilia.hubble.expressions import compile_expression, compile_query
 from cilia.hubble.filters import SIDES, read_each
 from cilia.hubble.flows import POLICY_VERDICT
 from cilia.hubble.schema import Proto
@@ -37,6 +37,8 @@ def read_checks(given: Proto) -> Iterator[Check]:
         yield lambda flow: any(fnmatchcase(flow.node_name, each) for each in patterns)
     if selectors := read_each(given, "node_labels", LabelSelector.parse):
         yield lambda flow: any(each.selects(flow.node_labels) for each in selectors)
+    if queries := read_each(given, "dns_query", compile_query):
+        yield lambda flow: any(holds(flow) for holds in queries)
     if expressions := read_each(given.experimental, "cel_expression", compile_expression):
         yield lambda flow: any(holds(flow) for holds in expressions)
 

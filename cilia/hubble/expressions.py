@@ -1,15 +1,39 @@
 """Common Expression Language filters, using Google's runtime from the ``cel`` extra (60 MB)."""
 
+import json
 import re
 from collections.abc import Callable
+from fnmatch import fnmatchcase
 from typing import Final
 
-from cilia.hubble.schema import POOL, Proto
+from cilia.hubble.schema import POOL, Proto, message_class
 
 MAX_LENGTH: Final = 1024
 MAX_MACROS: Final = 2
 """Macros bind values, and each may multiply the size of one: the runtime bounds only iterations."""
 _MACRO: Final = re.compile(r"\b(?:all|exists|exists_one|map|filter)\s*(?:\(|//)")
+_PLAIN: Final = re.compile(r"(\^?)((?:[\w-]|\\\.|\.[*+]?)*)(\$?)", re.ASCII)
+"""A regular expression that a shell pattern can express."""
+_AS_GLOB: Final = {r"\.": ".", ".": "?", ".*": "*", ".+": "?*"}
+
+
+def compile_query(text: str) -> Callable[[Proto], bool]:
+    """Return a test that searches a flow's DNS query for an RE2 expression.
+
+    With Python's ``re``, a client's expression could take exponential time. Plain expressions
+    therefore become shell patterns, and others go to the RE2 of the CEL runtime.
+
+    Raises:
+        ValueError: The expression is invalid, or needs a runtime that is not installed.
+    """
+    if len(text) <= MAX_LENGTH and (plain := _PLAIN.fullmatch(text)):
+        body = re.sub(r"\\\.|\.[*+]?", lambda dot: _AS_GLOB[dot[0]], plain[2])
+        glob = f"{'' if plain[1] else '*'}{body}{'' if plain[3] else '*'}"
+        return lambda flow: fnmatchcase(flow.l7.dns.query, glob)
+    search = f"_flow.l7.dns.query.matches({json.dumps(text)})"
+    if not compile_expression(f"{search} in [true, false]")(message_class("flow.Flow")()):
+        raise ValueError(f"{text!r} is not a valid RE2 expression")
+    return compile_expression(search)
 
 
 def compile_expression(text: str) -> Callable[[Proto], bool]:

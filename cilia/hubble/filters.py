@@ -11,16 +11,17 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import FlowFilter, FlowKind, FlowVerdict, PeerFilter
+from cilia.contracts.flow_events import DNS, FlowFilter, FlowKind, FlowVerdict, PeerFilter
 from cilia.contracts.label_selectors import LabelSelector
+from cilia.contracts.protocols import protocol_number
 from cilia.errors import BadInput
-from cilia.hubble.flows import DROP, POLICY_VERDICT, TRACE, WITH_PORTS
+from cilia.hubble.flows import DROP, L7, POLICY_VERDICT, TRACE, WITH_PORTS
 from cilia.hubble.reasons import REASON_NUMBERS
 from cilia.hubble.schema import Proto
+from cilia.selection import name_pattern
 
 T = TypeVar("T")
 ABSENT: Final = (
-    *("source_fqdn", "destination_fqdn", "dns_query"),
     *("http_status_code", "http_method", "http_path", "http_url", "http_header"),
     *("source_ip_xlated", "trace_id", "ip_trace_id"),
 )
@@ -63,12 +64,23 @@ def read_filter(given: Proto) -> list[FlowFilter]:
         return []
     sides = [*dict.fromkeys(map(SIDES.get, given.traffic_direction))] or [None]
     types = {each.type for each in given.event_type}
+    of_dns = [replace(each, direction=side) for each in _only_dns(base) for side in sides]
+    if given.dns_query:
+        return of_dns if not types or types & {0, L7} else []
     if not types or 0 in types:
         return [replace(base, direction=side) for side in sides]
     kinds = tuple(kind for number, kind in KINDS.items() if number in types)
     judged = [side for side in Direction if POLICY_VERDICT in types and {side, None} & {*sides}]  # denials, too
     of_kinds = [replace(base, direction=side, kinds=kinds) for side in sides if kinds]
-    return [*of_kinds, *(replace(base, direction=side) for side in judged)]
+    return [*of_kinds, *(replace(base, direction=side) for side in judged), *(of_dns if L7 in types else ())]
+
+
+def _only_dns(base: FlowFilter) -> list[FlowFilter]:
+    """Narrow a filter to DNS flows; the list is empty if its protocols carry no DNS."""
+    if not base.headers or DNS in base.headers:
+        return [replace(base, headers=(DNS,))]
+    protocols = tuple(protocol_number(each) for each in base.headers if each in ("tcp", "udp"))
+    return [replace(base, headers=(DNS,), protocols=protocols)] if protocols else []
 
 
 def read_each(given: Proto, field: str, read: Callable[[Any], T]) -> tuple[T, ...]:
@@ -100,6 +112,7 @@ def _peer(given: Proto, side: str) -> PeerFilter:
         ports=read_each(given, f"{side}_port", _port),
         workloads=_possible(given, f"{side}_workload", lambda workload: workload.name and f"/{workload.name}"),
         labels=read_each(given, f"{side}_label", str),
+        names=read_each(given, f"{side}_fqdn", name_pattern),
     )
 
 
@@ -119,7 +132,7 @@ def _headers(given: Proto) -> tuple[str, ...]:
     headers = set[str]().union(*read_each(given, "protocol", _protocol))
     if given.source_port or given.destination_port or given.tcp_flags:
         having = {"tcp"} if given.tcp_flags else set(WITH_PORTS)
-        if not (headers := headers & having if headers else having):
+        if not (headers := headers & {*having, DNS} if headers else having):
             raise _Impossible
     return tuple(sorted(headers))
 

@@ -10,12 +10,14 @@ from msgspec.structs import replace
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
 from cilia.contracts.ids import NodeName
 from cilia.contracts.names import workload_name
+from cilia.contracts.times import format_rfc3339
+from cilia.hubble.dns import layer7_of, summary_of
 from cilia.hubble.reasons import DROP_REASONS, REASON_NUMBERS
 from cilia.hubble.schema import Proto, message_class, timestamp
 from cilia.selection import End, ends_of
 
 Response: Final = message_class("observer.GetFlowsResponse")
-DROP, TRACE, POLICY_VERDICT = 1, 4, 5
+DROP, TRACE, POLICY_VERDICT, L7 = 1, 4, 5, 129
 """Types of events (Cilium's pkg/monitor/api)."""
 TRACE_POINTS: Final = {"to-overlay": 4, "from-pod": 5, "from-overlay": 9, "from-uplink": 10, "to-uplink": 11}
 """Hook -> sub-type of a trace; 0 is a packet that goes to a local pod."""
@@ -50,6 +52,8 @@ class FlowEncoder:
         header = flow.header
         port = 1 if header in WITH_PORTS else flow.destination_port
         shape = replace(flow, time_ns=1, sequence=1, bytes=0, source_port=1, destination_port=port)
+        if flow.dns and flow.dns.latency_us:
+            shape = replace(shape, dns=replace(flow.dns, latency_us=1))
         key = (shape, self._node_labels(flow.node))
         response = Response.FromString(self._templates.get(key) or self._build(key))
         seen, time = response.flow, response.time
@@ -59,6 +63,8 @@ class FlowEncoder:
             seen.time.CopyFrom(time)
         if seen.uuid:
             seen.uuid = uuid_of(flow)
+        if flow.dns and seen.l7.latency_ns:
+            seen.l7.latency_ns = flow.dns.latency_us * 1000
         if header in WITH_PORTS:
             ports = getattr(seen.l4, header.upper())
             if ports.source_port:
@@ -97,7 +103,10 @@ def response_of(flow: Flow, cluster: str, node_labels: Sequence[str] = ()) -> Pr
         "destination": _endpoint(destination, flow.destination_id, cluster),
         "source_service": _service(source),
         "destination_service": _service(destination),
-        "Type": "L3_L4",
+        "source_names": source.names,
+        "destination_names": destination.names,
+        "Type": "L7" if flow.dns else "L3_L4",
+        "l7": flow.dns and layer7_of(flow.dns, is_answer=flow.is_reply),
         "node_labels": [label.partition(":")[2] or label for label in node_labels],
         "event_type": {"type": kind, "sub_type": sub_type},
         "traffic_direction": flow.direction and flow.direction.upper(),
@@ -106,8 +115,9 @@ def response_of(flow: Flow, cluster: str, node_labels: Sequence[str] = ()) -> Pr
         "interface": {"index": flow.interface, "name": flow.interface_name} if flow.interface else None,
         "Summary": _summary(flow),
     }
-    if kind == DROP:
-        fields |= {"drop_reason": sub_type, "drop_reason_desc": DROP_REASONS.get(sub_type)}
+    if flow.kind is FlowKind.DROP:
+        number = REASON_NUMBERS.get(flow.reason, 0)
+        fields |= {"drop_reason": number, "drop_reason_desc": DROP_REASONS.get(number)}
     if kind == TRACE:
         reason = "RELATED" if flow.icmp_error else "REPLY" if flow.is_reply else "ESTABLISHED"
         fields |= {"trace_observation_point": sub_type or "TO_ENDPOINT", "trace_reason": reason}
@@ -116,6 +126,8 @@ def response_of(flow: Flow, cluster: str, node_labels: Sequence[str] = ()) -> Pr
 
 def event_type_of(flow: Flow) -> tuple[int, int]:
     """Return the type and the sub-type of a flow's event."""
+    if flow.dns:
+        return L7, 0
     match flow.kind:
         case FlowKind.DROP:
             return DROP, REASON_NUMBERS.get(flow.reason, 0)
@@ -148,6 +160,10 @@ def _summary(flow: Flow) -> str:
     if flow.header in ICMP_TYPES:
         number = flow.icmp_error or flow.destination_port
         text = f"ICMPv{flow.family} {ICMP_TYPES[flow.header].get(number, number)}"
+    if flow.dns:
+        text = summary_of(flow.dns, is_answer=flow.is_reply)
+    if flow.expired_name:
+        text += f"; {flow.expired_name} expired at {format_rfc3339(flow.names_expired_ns)}"
     return f"{text}; {flow.reason}" if flow.reason and REASON_NUMBERS.get(flow.reason) not in DROP_REASONS else text
 
 

@@ -29,7 +29,7 @@ class _Filter:
             raise BadInput("filter", f"unknown field number {unknown[0].field_number}")
         self.at_agents = tuple(read_filter(given))
         self.checks = tuple(read_checks(given))
-        self._selection = Selection(ObserveFlows(self.at_agents))
+        self._selection = Selection(ObserveFlows(self.at_agents).with_dns())
 
     def matches(self, flow: Flow, encoded: Proto) -> bool:
         return self._selection.matches(flow) and all(check(encoded) for check in self.checks)
@@ -68,7 +68,7 @@ def read_query(request: Proto, nodes: Collection[NodeName], encoder: FlowEncoder
         named,
         rate=max(MIN_RATE, FLOWS_PER_SECOND // max(1, len(named or nodes))),
         excluded=tuple(each for some in denying if not some.checks for each in some.at_agents),
-    )
+    ).with_dns()
 
     def keeps(flow: Flow) -> bool:
         try:

@@ -21,6 +21,7 @@ from cilia.pace import Pace
 from cilia.relay.agents import Agents, ask_all
 from cilia.relay.notices import Caveat, Horizon, Item, Loss, LossCause, NodeNotice, NodeState
 from cilia.relay.query import FlowQuery
+from cilia.selection import Selection, filters_by_name
 
 MAX_LAST: Final = 100_000
 """Latest flows that one query gets: they are held, to be given the oldest first."""
@@ -41,6 +42,7 @@ class Past:
     def __init__(self, agents: Agents, query: FlowQuery) -> None:
         self._agents = agents
         self._query = query
+        self._recheck = Selection(query.wanted) if filters_by_name(query.wanted) else None
         self._nodes = sorted(set(query.wanted.nodes or agents.nodes()))
         page = max(1, PAGES_FLOWS // max(1, len(self._nodes)))
         page = min(page, query.number) if query.number and query.keeps is None else page
@@ -71,6 +73,8 @@ class Past:
             yield NodeNotice(NodeState.UNAVAILABLE, tuple(sorted(self.silent)))
         async with aclosing(_merge(sources, self._rank)) as merged:
             async for flow in merged:
+                if self._recheck and not self._recheck.matches(flow):
+                    continue
                 if query.keeps is None or query.keeps(flow):
                     found.append(flow)
                     if (count := count + 1) == number:

@@ -215,3 +215,17 @@ groups:
         annotations:
           summary: "The BGP session between {{ $labels.instance }} and {{ $labels.peer }} is down."
           description: The peer gets no routes from this node. 'cilia bgp peers' shows the reason.
+      - alert: CiliaDnsCacheFull
+        expr: rate(cilia_dns_messages_total{outcome="no_room"}[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no room to store DNS queries or their addresses."
+          description: Lookups under DNS rules can fail. Raise dns.pods, dns.pod_names or dns.pod_addresses.
+      - alert: CiliaDnsProxyMissing
+        expr: rate(cilia_dns_messages_total{outcome="no_proxy"}[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no proxy for DNS over TCP."
+          description: Lookups with large answers fail under DNS rules. Check that cilia-dns runs on the node.

@@ -24,7 +24,9 @@ PIECE: Final = 2000
 """Flows in one value; fewer if etcd would not take it."""
 SPARE_PIECES: Final = 64
 """Pieces beyond those needed that may stand before all are joined."""
-_PIECE_KEY: Final = re.compile(r"\d{20}-[0-9a-f]{8}")
+_QUERIES: Final = "-dns"
+"""Suffix of pieces with DNS queries. It makes older recorders skip them."""
+_PIECE_KEY: Final = re.compile(r"\d{20}-[0-9a-f]{8}" f"({_QUERIES})?")
 _FLOWS: Final = msgspec.json.Decoder(tuple[RecordedFlow, ...])
 _SUMMARY: Final = msgspec.json.Decoder(RecordSummary)
 
@@ -101,16 +103,20 @@ class FlowStore:
         self._pieces = self._pieces[len(old) :]
         self._joined = len(self._pieces)
 
-    async def _put(self, flows: Sequence[RecordedFlow], most: int = PIECE) -> None:
+    async def _put(self, flows: Sequence[RecordedFlow]) -> None:
+        await self._put_pieces([flow for flow in flows if not flow.query], "")
+        await self._put_pieces([flow for flow in flows if flow.query], _QUERIES)
+
+    async def _put_pieces(self, flows: Sequence[RecordedFlow], suffix: str, most: int = PIECE) -> None:
         for at in range(0, len(flows), most):
             some = flows[at : at + most]
             self._newest_ns = max(self._clock_ns(), self._newest_ns + 1)
-            key = f"{self._keys.flows}{self._newest_ns:020}-{secrets.token_hex(4)}"
+            key = f"{self._keys.flows}{self._newest_ns:020}-{secrets.token_hex(4)}{suffix}"
             try:
                 await self._etcd.put(key, zlib.compress(msgspec.json.encode(some)))
             except TransactionTooLarge:
                 if len(some) == 1:
                     raise
-                await self._put(some, (len(some) + 1) // 2)
+                await self._put_pieces(some, suffix, (len(some) + 1) // 2)
             else:
                 self._pieces.append(key)

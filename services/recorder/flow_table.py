@@ -17,8 +17,11 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.labels import NAMESPACE, cluster_in, cluster_label
 from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import protocol_name
+from cilia.dns.quota import NameQuota
 
 MAX_PER_PAGE: Final = 1000
+PAGE_BYTES: Final = 960 << 10
+"""A page must fit into a message, also if its flows have long names."""
 MAKE_ROOM: Final = 50
 """Flows of which one goes when there are too many, so that finding the oldest costs each little."""
 
@@ -34,6 +37,7 @@ class FlowTable:
     def __init__(self, limit: int, *, since_ns: int) -> None:
         self._limit = limit
         self._ends: dict[RecordedPeer, RecordedPeer] = {}
+        self._quota = NameQuota()
         self.since_ns = since_ns
         self.evicted = 0
         self._order: list[str] = []  # keys of rows
@@ -46,12 +50,14 @@ class FlowTable:
     def restore(self, flows: Iterable[RecordedFlow]) -> None:
         """Take what was written down, the oldest writing first."""
         for flow in flows:
+            self._charge(flow)
             self.rows[key_of(flow)] = self._shared(flow)
         self._order = sorted(self.rows)
         self._make_room()
 
     def add(self, flow: RecordedFlow) -> None:
         """Add what was seen to what is known of the same flow."""
+        flow = self._charge(flow)
         key = key_of(flow)
         known = self.rows.get(key)
         if known is None:
@@ -60,6 +66,8 @@ class FlowTable:
             insort(self._order, key)
             self._make_room()
             return
+        if flow.destination.has_more_addresses:
+            flow = structs.replace(flow, destination=known.destination)  # one example is enough
         newest = self._shared(flow)
         destination = newest.destination if newest.destination.ports else known.destination
         self.rows[key] = structs.replace(
@@ -70,6 +78,7 @@ class FlowTable:
             first_ns=min(known.first_ns, flow.first_ns),
             last_ns=max(known.last_ns, flow.last_ns),
             isolated_by=flow.isolated_by,
+            is_nxdomain=flow.is_nxdomain,
         )
         self.grown.add(key)
 
@@ -78,6 +87,9 @@ class FlowTable:
         limit = min(max(query.limit, 1), MAX_PER_PAGE)
         keys = list(islice(self._matching(query), limit + 1))
         flows = tuple(self.rows[key] for key in keys[:limit])
+        while len(flows) > 1 and len(msgspec.json.encode(flows)) > PAGE_BYTES:
+            limit = len(flows) // 2
+            flows = flows[:limit]
         return FlowPage(flows, keys[limit - 1] if len(keys) > limit else "", self.since_ns, self.evicted)
 
     def _matching(self, query: ListFlows) -> Iterator[str]:
@@ -87,6 +99,7 @@ class FlowTable:
             ends = (flow.source, flow.destination)
             if (
                 flow.last_ns >= query.since_ns
+                and (query.with_queries or not flow.query)
                 and query.verdict in (None, flow.verdict)
                 and (not query.workload or query.workload in map(_workload, ends))
                 and (not query.namespace or any(namespace in end.labels for end in ends))
@@ -94,7 +107,7 @@ class FlowTable:
                 yield self._order[at]
 
     def _make_room(self) -> None:
-        """Forget what was not seen for longest, flows with outsiders first."""
+        """Forget what was not seen for longest, flows with outsiders and DNS queries first."""
         if len(self.rows) <= self._limit:
             return
         excess = len(self.rows) - self._limit + self._limit // MAKE_ROOM
@@ -105,10 +118,22 @@ class FlowTable:
             self.evicted += 1
         self._order = sorted(self.rows)
         self._ends.clear()
+        self._quota = NameQuota()
+        for flow in self.rows.values():
+            self._charge(flow)
+
+    def _charge(self, flow: RecordedFlow) -> RecordedFlow:
+        """Count a flow against the quota of its source, and return it as it is recorded."""
+        source = flow.source.labels, flow.source.workload
+        if flow.query and (query := self._quota.limit_query(source, flow.query)) != flow.query:
+            return structs.replace(flow, query=query, is_nxdomain=False)
+        if flow.destination.names:
+            return structs.replace(flow, destination=self._quota.limit_destination(source, flow.destination))
+        return flow
 
     def _worth(self, key: str) -> tuple[bool, int]:
         flow = self.rows[key]
-        return not (flow.source.address or flow.destination.address), flow.last_ns
+        return not (flow.source.address or flow.destination.address or flow.query), flow.last_ns
 
     def _shared(self, flow: RecordedFlow) -> RecordedFlow:
         """Return a flow whose ends are objects that others share."""
@@ -122,9 +147,13 @@ def _workload(end: RecordedPeer) -> str:
 
 
 def key_of(flow: RecordedFlow) -> str:
-    """Return a short text that is the same for the same ends, port, verdict, side and policy."""
-    ends = [(end.labels, end.workload, end.address) for end in (flow.source, flow.destination)]
-    parts = (ends, flow.protocol, flow.port, flow.verdict, flow.egress, flow.policy)
+    """Return a short text that is the same for the same ends, names, port, verdict and policy."""
+    ends = [
+        (end.labels, end.workload, "" if end.has_more_addresses else end.address)
+        for end in (flow.source, flow.destination)
+    ]
+    names = (flow.destination.names, flow.query) if flow.destination.names or flow.query else ()
+    parts = (ends, flow.protocol, flow.port, flow.verdict, flow.egress, flow.policy, *names)
     return blake2b(msgspec.msgpack.encode(parts), digest_size=12).hexdigest()
 
 
@@ -145,6 +174,8 @@ def recorded(seen: DistinctFlow, labels_of: LabelsOf) -> RecordedFlow | None:
         seen.first_ns,
         seen.last_ns,
         seen.isolated_by,
+        seen.query,
+        seen.is_nxdomain,
     )
 
 
@@ -164,4 +195,6 @@ def _end(seen: FlowPeer, labels_of: LabelsOf, ports: tuple[tuple[str, str, int],
         elif labels and cluster_in(labels):  # a stranger's must not fill the pages that tell of ours
             labels = labels_in_flows(labels)
     number = int(Reserved.HOST) if is_own_node(identity) else identity
-    return None if labels is None else RecordedPeer(labels, seen.workload, seen.address, number, ports)
+    if labels is None:
+        return None
+    return RecordedPeer(labels, seen.workload, seen.address, number, ports, (), seen.names, seen.has_more_addresses)

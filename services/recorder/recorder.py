@@ -132,7 +132,7 @@ class Recorder:
 
     async def _take(self, report: RecordFlows) -> None:
         flows = []
-        for seen in report.flows:
+        for seen in (*report.flows, *report.queries):
             flow = await self._label(seen)
             if flow is None:
                 self._counters.unknown += 1
@@ -140,7 +140,7 @@ class Recorder:
             self._table.add(flow)
             flows.append(flow)
         try:
-            verdicts = self._shadows.judge_all(flows)
+            verdicts = self._shadows.judge_all([flow for flow in flows if not flow.query])
         except BadFlows as error:
             raise Refused(Problem(ProblemCode.INVALID, str(error), "flows")) from error
         if verdicts:

@@ -19,6 +19,7 @@ from laboratory.bgp.manifests import cluster_config, peer_config
 from laboratory.policies import Policies
 from laboratory.wait import block_until
 from services.agent.config import CONTEXT_LABELS
+from tests.cluster.hubble.lookups import look_up
 from tests.cluster.prometheus import PLACES, ask, run_prometheus, scrape, total
 from tests.fakes.collector import Collector, Span, attributes
 from tests.unit.deploy.monitoring import QUERIES, RULES, documented
@@ -62,6 +63,8 @@ def traced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalClus
             with db.listen(80), client.open_socket(socket.SOCK_STREAM) as connection:
                 connection.settimeout(30)
                 connection.connect((db.ipv4, 80))
+            resolver = cluster.pod("node1", "lab", "resolver", {"app": "resolver"})
+            look_up(cluster.pod("node1", "lab", "browser", {"app": "browser"}), resolver, "www.test", "192.0.2.7")
             knock(cluster.pod("node2", "lab", "intruder", {"app": "intruder"}), db, 1, 2, 3)
             block_until(lambda: total(cluster, "hubble_drop_total", source_pod="intruder") == 3)
             yield cluster, collector

@@ -16,13 +16,14 @@ from msgspec.structs import replace
 
 from cilia.commands.arguments import add_seconds, add_since, parse_count, parse_namespace, parse_selector, parse_since
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import TCP_FLAGS, FlowFilter, FlowKind, FlowVerdict, ObserveFlows, PeerFilter
+from cilia.contracts.flow_events import DNS, TCP_FLAGS, FlowFilter, FlowKind, FlowVerdict, ObserveFlows, PeerFilter
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import CLUSTER, NAMESPACE, cluster_label
 from cilia.contracts.names import LABEL_IN_WORDS, is_label, suggest
 from cilia.contracts.protocols import protocol_number
 from cilia.errors import BadInput
 from cilia.hubble.reasons import DROP_REASONS, REASON_NUMBERS
+from cilia.selection import name_pattern
 
 T = TypeVar("T")
 VERDICTS: Final = {each.value: each for each in FlowVerdict} | {
@@ -30,7 +31,8 @@ VERDICTS: Final = {each.value: each for each in FlowVerdict} | {
     "denied": FlowVerdict.DROPPED,
     "audited": FlowVerdict.AUDIT,
 }
-TYPES: Final = {each.value: each for each in FlowKind} | {"policy-verdict": FlowKind.VERDICT}
+TYPES: Final = {each.value: each for each in FlowKind} | {"policy-verdict": FlowKind.VERDICT, "l7": None}
+DNS_FLOWS: Final = FlowFilter(headers=(DNS,))
 FLAGS: Final = {name.lower(): 1 << bit for bit, name in enumerate(TCP_FLAGS)}
 FAMILIES: Final = {"4": 4, "v4": 4, "6": 6, "v6": 6}
 REASONS: Final = {
@@ -101,6 +103,8 @@ def read_peers(term: Term, namespaces: Sequence[str]) -> list[PeerFilter]:
             return [PeerFilter(labels=(text,))]
         case "cluster":
             return [PeerFilter(labels=_of_cluster(text) if text != THIS_CLUSTER else (f"k8s:{NAMESPACE},{OURS}",))]
+        case "fqdn":
+            return [PeerFilter(names=(name_pattern(text),))]
         case "ip":
             return [PeerFilter(prefixes=(str(ip_network(text, strict=False)),))]
         case "port":
@@ -145,11 +149,14 @@ def read_term(term: Term, namespaces: Sequence[str] = ("default",)) -> list[Flow
         case "verdict":
             return [FlowFilter(verdicts=tuple(_choose(VERDICTS, each) for each in values))]
         case "type":
-            kinds = tuple(_choose(TYPES, each) for each in values)
+            kinds = tuple(filter(None, (_choose(TYPES, each) for each in values)))
             judged = [FlowFilter(direction=each) for each in Direction if FlowKind.VERDICT in kinds]  # denials, too
-            return [FlowFilter(kinds=kinds), *judged]
+            return [FlowFilter(kinds=kinds)] * bool(kinds) + judged + [DNS_FLOWS] * (len(kinds) < len(values))
         case "protocol":
-            return [FlowFilter(protocols=tuple(map(_protocol, values)))]
+            numbers = tuple(_protocol(each) for each in values if each.lower() != DNS)
+            return [FlowFilter(protocols=numbers)] * bool(numbers) + [DNS_FLOWS] * (len(numbers) < len(values))
+        case "dns-query":
+            return [FlowFilter(queries=(name_pattern(term.text),))]
         case "traffic-direction":
             return [FlowFilter(direction=_choose({each.value: each for each in Direction}, term.text))]
         case "node":
@@ -203,6 +210,7 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
         ("workload", (), "NAME", "the pods of a workload"),
         ("service", (), "NAME", "Services whose [namespace/]name has this prefix"),
         ("ip", (), "CIDR", "an IP address or CIDR"),
+        ("fqdn", (), "NAME", "external addresses by DNS name, such as '*.example.com'"),
         ("port", (), "PORT", "a port, such as 80 or 80/TCP"),
         ("identity", (), "ID", f"a numeric identity, or {', '.join(ENTITIES)}"),
     ):
@@ -224,8 +232,9 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
     add("--verdict", const=Term("verdict", "", ""), metavar="VERDICT", help="FORWARDED, DROPPED, AUDIT")
     add("--drops", const=Term("verdict", "", "dropped"), nargs=0, help="same as --verdict DROPPED")
     add("--audited", const=Term("verdict", "", "audit"), nargs=0, help="same as --verdict AUDIT")
-    add("-t", "--type", const=Term("type", "", ""), metavar="TYPE", help="policy-verdict, drop, trace, record")
-    add("--protocol", const=Term("protocol", "", ""), metavar="NAME", help="tcp, udp, icmp, icmpv6, ...")
+    add("-t", "--type", const=Term("type", "", ""), metavar="TYPE", help="policy-verdict, drop, trace, record, l7")
+    add("--protocol", const=Term("protocol", "", ""), metavar="NAME", help="tcp, udp, icmp, icmpv6, dns, ...")
+    add("--dns-query", const=Term("dns-query", "", ""), metavar="NAME", help="DNS lookups of a name or pattern")
     add(
         "--tcp-flags",
         const=Term("tcp-flags", "", ""),

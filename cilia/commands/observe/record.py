@@ -11,7 +11,7 @@ from cilia.commands.observe.words import BY_DEFAULT, BY_RULE
 from cilia.commands.output import count, format_time, note, note_if_slow
 from cilia.commands.session import Session
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import Flow, FlowKind
+from cilia.contracts.flow_events import DnsDetails, Flow, FlowKind
 from cilia.contracts.flows import FlowPage, ListFlows, PolicyVerdict, RecordedFlow, RecordedPeer
 from cilia.contracts.ids import NodeName
 from cilia.contracts.tables import ENDPOINTS, IDENTITIES
@@ -44,6 +44,8 @@ def as_event(flow: RecordedFlow) -> Flow:
         source_labels=_labels(source),
         destination_labels=_labels(destination),
         isolated_by=flow.isolated_by,
+        destination_names=destination.names,
+        dns=DnsDetails(flow.query, "") if flow.query else None,
     )
 
 

@@ -4,16 +4,19 @@ from datetime import datetime
 from typing import Final
 
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import Flow, FlowVerdict, Totals
+from cilia.contracts.flow_events import DnsDetails, Flow, FlowVerdict, Totals
 from cilia.contracts.kernel_drops import KernelDrop
 from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS, protocol_number
 from cilia.contracts.tables import policy_name
+from cilia.dns.message import Rcode
 from cilia.selection import End, ends_of
 from cilia.traffic import entity_of
 
 BY_DEFAULT: Final = "policy-denied"
 BY_RULE: Final = "denied-by-rule"
+SHOWN_ADDRESSES: Final = 4
+_RCODES: Final = {each.value: each.name for each in Rcode}
 _ICMP: Final = {
     4: {0: "echo reply", 3: "unreachable", 8: "echo", 11: "time exceeded", 12: "parameter problem"},
     6: {1: "unreachable", 2: "too big", 3: "time exceeded", 4: "parameter problem", 128: "echo", 129: "echo reply"},
@@ -38,6 +41,8 @@ def describe_flow(flow: Flow) -> str:
 def describe_end(flow: Flow, end: End) -> str:
     """Return an end with its port; what an address is stands behind it."""
     name, entity = name_end(end), entity_of(end.labels)
+    if end.names:
+        name, entity = ",".join(end.names), end.address
     if flow.protocol.upper() in TRANSPORTS:
         name = with_port(name, end.port)
     return f"{name} ({entity})" if entity and end.address and not end.pod else name
@@ -69,6 +74,8 @@ def by_role(flow: Flow) -> tuple[End, End]:
 
 def describe_packet(flow: Flow) -> str:
     """Return the kind of a packet."""
+    if flow.dns:
+        return _describe_dns(flow.dns, is_answer=flow.is_reply)
     protocol, types = flow.protocol.upper(), _ICMP[flow.family]
     if flow.icmp_error:
         return f"ICMP error '{types.get(flow.icmp_error, flow.icmp_error)}' about {protocol}"
@@ -77,12 +84,31 @@ def describe_packet(flow: Flow) -> str:
     return " ".join(filter(None, (protocol, ",".join(flow.flags), "reply" if flow.is_reply else "")))
 
 
+def _describe_dns(dns: DnsDetails, *, is_answer: bool) -> str:
+    if not is_answer:
+        return f"DNS query {dns.query} {dns.qtype}".rstrip()
+    more = ",..." if dns.is_partial or len(dns.ips) > SHOWN_ADDRESSES else ""
+    result = ",".join(dict.fromkeys(dns.rrtypes)) or "no records"
+    if dns.rcode:
+        result = _RCODES.get(dns.rcode, f"rcode {dns.rcode}")
+    elif dns.ips:
+        result = f"{','.join(dns.ips[:SHOWN_ADDRESSES])}{more} TTL {dns.ttl}"
+    alias = f"CNAME {dns.cnames[-1]} " if dns.cnames else ""
+    return f"DNS answer {dns.query} {dns.qtype}: {alias}{result} ({dns.latency_us / 1000:.1f} ms)"
+
+
+def _describe_expiry(flow: Flow) -> str:
+    if not flow.expired_name:
+        return ""
+    return f"; {flow.expired_name} expired at {datetime.fromtimestamp(flow.names_expired_ns / 1e9):%Y-%m-%d %H:%M:%S}"
+
+
 def describe_verdict(flow: Flow) -> str:
     """Return what became of a packet, at whose side, and why; of a record, its account."""
     if flow.totals is not None:
         return _describe_totals(flow.totals)
     if flow.verdict is FlowVerdict.AUDIT:
-        return "AUDIT: policy would deny it"
+        return "AUDIT: policy would deny it" + _describe_expiry(flow)
     if flow.direction is None:
         verdict = "RELATED" if flow.icmp_error and not flow.reason else flow.verdict.upper()
         return f"{verdict}: {flow.reason}" if flow.reason else verdict
@@ -98,9 +124,10 @@ def _describe_totals(totals: Totals) -> str:
 def describe_cause(flow: Flow) -> str:
     """Return the policies that are behind a verdict."""
     if flow.verdict is FlowVerdict.AUDIT:
-        return "audited: would be denied"
+        return "audited: would be denied" + _describe_expiry(flow)
     if flow.reason == BY_DEFAULT:
-        return "denied by default" + (f" ({', '.join(map(policy_name, flow.isolated_by))})" if flow.isolated_by else "")
+        policies = f" ({', '.join(map(policy_name, flow.isolated_by))})" if flow.isolated_by else ""
+        return f"{'no DNS rule allows the name' if flow.dns else 'denied by default'}{policies}{_describe_expiry(flow)}"
     if flow.reason not in ("", BY_RULE):
         return flow.reason
     return f"{'denied' if flow.reason else 'allowed'} by {policy_name(flow.policy) or 'default'}"
@@ -111,7 +138,8 @@ def explain_arguments(flow: Flow) -> list[str]:
     if flow.icmp_error or not (flow.reason in (BY_DEFAULT, BY_RULE) or flow.verdict is FlowVerdict.AUDIT):
         return []
     initiator, responder = by_role(flow)
-    return ["--from", name_end(initiator), "--to", name_end(responder), "--port", name_port(flow)]
+    query = ("--query", flow.dns.query) if flow.dns else ()
+    return ["--from", name_end(initiator), "--to", name_end(responder), "--port", name_port(flow), *query]
 
 
 def name_port(flow: Flow) -> str:

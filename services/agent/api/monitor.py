@@ -8,7 +8,7 @@ import msgspec
 
 from cilia.abi.structs import Event
 from cilia.contracts.agent import MonitorFilter
-from cilia.contracts.flow_events import Flow
+from cilia.contracts.flow_events import DNS, Flow
 from services.agent.flows.reader import Sink
 
 MAX_UNREAD_BYTES: Final = 1 << 20
@@ -32,6 +32,6 @@ async def stream_flows(
 
 
 def _matches(wanted: MonitorFilter, flow: Flow) -> bool:
-    if wanted.kinds and flow.kind not in wanted.kinds:
+    if (wanted.kinds or flow.dns) and (DNS if flow.dns else flow.kind) not in wanted.kinds:
         return False
     return not wanted.endpoint or wanted.endpoint in (flow.source_endpoint, flow.destination_endpoint)

@@ -2,7 +2,7 @@
 
 Millions of events reduce to thousands of *distinct flows*. New flows go to the recorder promptly,
 and counts of known flows periodically. Memory is bounded by evicting the least recently seen flows.
-Flows with external peers are evicted first, so that a scan from outside cannot displace the
+Flows with external peers and DNS queries are evicted first, so that a scan cannot displace the
 cluster's own traffic.
 """
 
@@ -12,16 +12,20 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from cilia.abi.enums import DropReason, EventKind
+from msgspec.structs import replace
+
+from cilia.abi.enums import DropReason, EventKind, TcpFlag
 from cilia.abi.structs import Event
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import Flow
+from cilia.contracts.flow_events import DnsDetails, Flow
 from cilia.contracts.flows import DistinctFlow, FlowPeer, PolicyVerdict
 from cilia.contracts.identities import Reserved, is_remote_node
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import cluster_in
 from cilia.contracts.names import workload_name
 from cilia.contracts.protocols import ICMP_ANSWERS
+from cilia.dns.message import Rcode
+from cilia.dns.quota import NameQuota
 from cilia.metrics import counter
 
 VERDICTS: Final[dict[tuple[int, int], PolicyVerdict]] = {
@@ -38,7 +42,8 @@ WORLD: Final = (Reserved.WORLD, Reserved.WORLD_IPV4, Reserved.WORLD_IPV6)
 NamedPorts = tuple[tuple[str, str, int], ...]
 PortsOf = Callable[[int, bytes], NamedPorts]
 """Lookup of a pod's named ports, by local endpoint's id or by address."""
-Key = tuple[FlowPeer, FlowPeer, int, int, PolicyVerdict, bool, str]
+Key = tuple[FlowPeer, FlowPeer, int, int, PolicyVerdict, bool, str, str]
+"""Source, destination, protocol, port, verdict, whether at egress, policy, and DNS query."""
 
 
 @dataclass(slots=True)
@@ -62,6 +67,9 @@ class Row:
     last_ns: int
     isolated_by: tuple[str, ...]
     is_known: bool = False
+    is_nxdomain: bool = False
+    example: str = ""
+    """One address of a destination that has too many. Its key then has no address."""
 
 
 class DistinctFlows:
@@ -79,6 +87,9 @@ class DistinctFlows:
         self._ports_of = ports_of
         self._inside: OrderedDict[Key, Row] = OrderedDict()
         self._outside: OrderedDict[Key, Row] = OrderedDict()
+        self._quota = NameQuota()
+        self._asked: dict[tuple[int, str], Key] = {}
+        """Keys of recent queries by endpoint ID and name, to which their answers are applied."""
         self._fresh = 0
         self._lost = 0
         self.counters = DistinctCounters()
@@ -93,17 +104,24 @@ class DistinctFlows:
 
     def add(self, event: Event, flow: Flow) -> None:
         """Count an event, which is also given as a flow with names."""
+        if flow.dns and flow.is_reply:
+            self._note_answer(flow.destination_id, flow.dns)
+            return
         key = key_of(event, flow, self._host_identity)
         if key is None:
             return
-        rows = self._outside if key[0].address or key[1].address else self._inside
+        example = key[1].address
+        rows = self._outside if key[0].address or example or flow.dns else self._inside
+        if flow.dns or key[1].names:
+            key = key if key in rows else self._within_quota(key)
+            self._note_query(flow, key)
         row = rows.get(key)
         if row is None:
             destination = 0 if event.is_reply else 1
             address = event.source if event.is_reply else event.destination
             self._make_room()
             ports = self._ports_of(event.endpoint[destination], address)
-            rows[key] = Row(ports, 1, flow.time_ns, flow.time_ns, flow.isolated_by)
+            rows[key] = Row(ports, 1, flow.time_ns, flow.time_ns, flow.isolated_by, example=example)
             self._fresh += 1
             return
         row.pending += 1
@@ -123,12 +141,32 @@ class DistinctFlows:
             for key, row in rows.items():
                 if len(taken) == most:
                     break
-                if row.pending and (everything or not row.is_known):
+                if not row.is_known or (everything and row.pending):
                     taken.append(_seen(key, row))
                     self._fresh -= not row.is_known
                     row.pending, row.is_known = 0, True
         lost, self._lost = self._lost, 0
         return tuple(taken), lost
+
+    def _within_quota(self, key: Key) -> Key:
+        if self._quota.size > 2 * self._limit:  # most of its rows have been evicted
+            self._quota = NameQuota()
+        source, destination, query = key[0], self._quota.limit_destination(key[0], key[1]), key[7]
+        if destination.has_more_addresses:
+            destination = replace(destination, address="")
+        return source, destination, *key[2:7], query and self._quota.limit_query(source, query)
+
+    def _note_query(self, flow: Flow, key: Key) -> None:
+        if flow.dns and flow.dns.query == key[7]:
+            if len(self._asked) >= self._limit:
+                self._asked.clear()
+            self._asked[flow.source_id, key[7]] = key
+
+    def _note_answer(self, endpoint: int, dns: DnsDetails) -> None:
+        key, is_nxdomain = self._asked.get((endpoint, dns.query)), dns.rcode == Rcode.NXDOMAIN
+        if key and (row := self._outside.get(key)) and row.is_nxdomain != is_nxdomain:
+            self._fresh += row.is_known
+            row.is_nxdomain, row.is_known = is_nxdomain, False
 
     def _make_room(self) -> None:
         if len(self) < self._limit:
@@ -146,7 +184,8 @@ def key_of(event: Event, flow: Flow, host_identity: Callable[[str], int]) -> Key
 
     An answer counts as its question.
     """
-    verdict = VERDICTS.get((event.kind, event.reason or event.audited))
+    kind = EventKind.VERDICT if flow.dns and event.kind == EventKind.TRACE else event.kind  # without a DNS rule
+    verdict = VERDICTS.get((kind, event.reason or event.audited))
     if verdict is None or (event.reason and event.icmp_error):
         return None
     source = _end(flow.source_identity, flow.source_endpoint, flow.source, flow.source_labels)
@@ -159,7 +198,13 @@ def key_of(event: Event, flow: Flow, host_identity: Callable[[str], int]) -> Key
     if event.is_reply:
         source, destination = destination, source
         port = ICMP_ANSWERS.get(event.protocol, {}).get(flow.destination_port, flow.source_port)
-    return source, destination, event.protocol, port, verdict, flow.direction is Direction.EGRESS, flow.policy
+    if flow.dns:
+        return source, destination, event.protocol, port, verdict, True, flow.policy, flow.dns.query
+    names = flow.source_names if event.is_reply else flow.destination_names
+    # A connection outlives its names, but no rule by name would allow a new one after them.
+    if names and not (flow.names_expired_ns and (verdict is not PolicyVerdict.ALLOWED or flow.tcp_flags & TcpFlag.SYN)):
+        destination = replace(destination, names=names)
+    return source, destination, event.protocol, port, verdict, flow.direction is Direction.EGRESS, flow.policy, ""
 
 
 @lru_cache(maxsize=4096)
@@ -172,7 +217,9 @@ def _end(identity: int, pod: str, address: str, labels: tuple[str, ...]) -> Flow
 
 
 def _seen(key: Key, row: Row) -> DistinctFlow:
-    source, destination, protocol, port, verdict, egress, policy = key
+    source, destination, protocol, port, verdict, egress, policy, query = key
+    if destination.has_more_addresses:
+        destination = replace(destination, address=row.example)
     return DistinctFlow(
         source,
         destination,
@@ -186,4 +233,6 @@ def _seen(key: Key, row: Row) -> DistinctFlow:
         row.first_ns,
         row.last_ns,
         row.isolated_by,
+        query,
+        row.is_nxdomain,
     )

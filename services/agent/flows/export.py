@@ -74,7 +74,9 @@ class FlowExport:
         if not flows and not lost:
             return None
         self._batches += 1
-        return RecordFlows(self._node, flows, f"{self._life}-{self._batches}", lost)
+        connections = tuple(flow for flow in flows if not flow.query)
+        queries = tuple(flow for flow in flows if flow.query)
+        return RecordFlows(self._node, connections, f"{self._life}-{self._batches}", lost, queries)
 
     async def send(self, batch: RecordFlows) -> bool:
         """Send a batch; tell whether the recorder has it now."""

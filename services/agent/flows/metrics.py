@@ -17,7 +17,7 @@ from cilia.contracts.names import in_cluster
 from cilia.errors import Refused, Unavailable
 from cilia.metrics import Metrics, Series
 from services.agent.config import FlowMetricsConfig
-from services.agent.flows.metric_labels import Traits, context_of, series_of
+from services.agent.flows.metric_labels import DnsTraits, Traits, context_of, dns_series_of, dns_traits, series_of
 from services.agent.flows.series import End, Pairs, SeriesTable
 
 log = logging.getLogger(__name__)
@@ -56,7 +56,9 @@ class FlowMetrics:
         self._tallies.update(
             [
                 (
-                    (f.kind, f.verdict, f.protocol, f.reason, f.direction, f.tcp_flags, f.hook, ":" in f.source),
+                    dns_traits(f, f.dns)
+                    if f.dns
+                    else (f.kind, f.verdict, f.protocol, f.reason, f.direction, f.tcp_flags, f.hook, ":" in f.source),
                     _pod(f.source_endpoint, f.source_labels, f.source) if has_context else None,
                     _pod(f.destination_endpoint, f.destination_labels, f.destination) if has_context else None,
                 )
@@ -73,6 +75,15 @@ class FlowMetrics:
         metrics.counters("hubble_policy_verdicts_total", "policy verdict events", partial(self._read, "policy"))
         metrics.counters(
             "hubble_tcp_flags_total", "TCP flags in flow events for forwarded packets", partial(self._read, "tcp")
+        )
+        metrics.counters("hubble_dns_queries_total", "DNS queries in flow events", partial(self._read, "dns query"))
+        metrics.counters(
+            "hubble_dns_responses_total", "DNS answers in flow events", partial(self._read, "dns response")
+        )
+        metrics.counters(
+            "hubble_dns_response_types_total",
+            "records in the DNS answers of flow events",
+            partial(self._read, "dns type"),
         )
         metrics.count("flow_series", self._table.counters)
         metrics.gauge("flow_series", "flow metric series with context labels", lambda: len(self._table))
@@ -123,4 +134,4 @@ def _pod(name: str, labels: tuple[str, ...], address: str) -> tuple[str, str] | 
 
 @lru_cache(512)
 def _series(traits: tuple[Any, ...]) -> tuple[tuple[str, Pairs], ...]:
-    return tuple(series_of(Traits(*traits)))
+    return tuple(dns_series_of(traits) if isinstance(traits, DnsTraits) else series_of(Traits(*traits)))

@@ -1,8 +1,10 @@
-"""Reads flow events from the BPF ring buffer, and passes them to observers and sinks.
+"""Reads flow events from the BPF ring buffers, and passes them to observers and sinks.
 
 The event loop drains the ring in bounded batches into a bounded queue of raw events. Events are
 decoded and named only if there is a consumer, and only within a fraction of the loop's time, so
 that policy updates take priority. When the queue is full, events are dropped and counted.
+
+DNS events have a ring of their own, which is drained at the same times. They are dropped first.
 """
 
 import asyncio
@@ -10,7 +12,7 @@ import itertools
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
@@ -28,6 +30,8 @@ from cilia.metrics import counter
 from cilia.notify import Broadcast
 from cilia.observation import encode_batch
 from cilia.pace import in_steps
+from services.agent.flows.dns_messages import read_messages
+from services.agent.flows.dns_names import Learnt, add_names
 from services.agent.flows.naming import Namer, Names
 from services.agent.flows.observers import Observers
 
@@ -37,6 +41,8 @@ DRAIN: Final = 256
 """Events taken at a time; the loop's other work runs in between."""
 QUEUE_EVENTS: Final = 32768
 """Events that wait, some 3.1 MB."""
+DNS_QUEUE_EVENTS: Final = QUEUE_EVENTS // 4
+"""Length of the queue from which on DNS events are dropped; they take at most 5.2 MB."""
 PUBLISH_SECONDS: Final = 0.2
 """Pause between two looks at the ring while flows are observed or aggregated."""
 IDLE_SECONDS: Final = 0.5
@@ -70,6 +76,13 @@ class Unreported(NamedTuple):
     """Events above a limit."""
 
 
+class DnsSource(NamedTuple):
+    """The ring of DNS events, and the pods' DNS caches."""
+
+    ring: Ring
+    learnt: Learnt
+
+
 @dataclass(slots=True)
 class FlowCounters:
     """Counts of events and flows that went by."""
@@ -98,9 +111,11 @@ class EventReader:
         *,
         share: float,
         publishes_all: bool = False,
+        dns: DnsSource | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._ring = ring
+        self._dns = dns
         self._bus = bus
         self._node = node
         self._namer = Namer(node, names, clock)
@@ -111,7 +126,8 @@ class EventReader:
         self._reported = (unreported.lost(), unreported.limited()) if publishes_all else (0, 0)
         self.sinks: list[Sink] = []
         self.observers = Observers(bus, node, self._unshown, clock)
-        self._queue: deque[bytes] = deque()
+        self._queue: deque[tuple[bytes, bytes]] = deque()
+        """Packed events, each batch with the DNS events that were drained with it."""
         self._clock = clock
         self._handed_on = Broadcast()
         self.counters = FlowCounters()
@@ -125,7 +141,9 @@ class EventReader:
         otherwise we come.
         """
         loop = asyncio.get_running_loop()
-        loop.add_reader(self._ring.fileno(), self.drain)
+        rings = (self._ring, self._dns.ring) if self._dns else (self._ring,)
+        for ring in rings:
+            loop.add_reader(ring.fileno(), self.drain)
         try:
             while True:
                 await asyncio.sleep(PUBLISH_SECONDS if self._wanted else IDLE_SECONDS)
@@ -136,7 +154,8 @@ class EventReader:
                 await self.hand_on()
                 self._handed_on.notify()
         finally:
-            loop.remove_reader(self._ring.fileno())
+            for ring in rings:
+                loop.remove_reader(ring.fileno())
 
     async def catch_up(self) -> None:
         """Wait until what has happened so far is handed on; in a flood, only for a moment."""
@@ -150,27 +169,33 @@ class EventReader:
         return bool(self._publishes_all or self.sinks or self.observers.streams())
 
     def drain(self) -> int:
-        """Take events from the ring, at most DRAIN; return how many they were."""
-        drained = self._ring.drain()
+        """Take at most DRAIN events from each ring; return the larger of the two numbers."""
+        count, events = self._take(self._ring, QUEUE_EVENTS)
+        dns_count, messages = self._take(self._dns.ring, DNS_QUEUE_EVENTS) if self._dns else (0, b"")
+        if events or messages:
+            self._queue.append((events, messages))
+        return max(count, dns_count)
+
+    def _take(self, ring: Ring, limit: int) -> tuple[int, bytes]:
+        """Return the number of drained records, and the records if they are wanted and fit."""
+        drained = ring.drain()
         self.counters.events += drained.taken
         if drained.taken and self._wanted:
-            if len(self._queue) * DRAIN < QUEUE_EVENTS:
-                self._queue.append(bytes(drained.records))
-            else:
-                self.dropped += drained.taken
-        return drained.taken
+            if len(self._queue) * DRAIN < limit:
+                return drained.taken, bytes(drained.records)
+            self.dropped += drained.taken
+        return drained.taken, b""
 
     async def hand_on(self) -> None:
         """Name what is queued, and send what observers want of it."""
         while self._queue:
             began = time.thread_time()  # waiting for names is no work
-            events = tuple(Event.unpack_each(self._queue[0]))
-            flows = await self._namer.name(events, self._sequences)
+            events, flows = await self._decode(*self._queue[0])
             self._queue.popleft()
             for sink in self.sinks:
                 sink(events, flows)
             if self._publishes_all:
-                await self._publish_all(flows)
+                await self._publish_all([flow for flow in flows if flow.dns is None])
             await in_steps(self.observers.offer(flows))
             await self._send_batches()
             rest = (time.thread_time() - began) * (1 / self._share - 1)
@@ -180,7 +205,24 @@ class EventReader:
 
     async def name(self, events: Sequence[Event]) -> list[Flow]:
         """Return events as flows that have no place in the ring."""
-        return await self._namer.name(events, itertools.repeat(0))
+        return await self._name(events, itertools.repeat(0))
+
+    async def _name(self, events: Sequence[Event], sequences: Iterable[int]) -> list[Flow]:
+        flows = await self._namer.name(events, sequences)
+        if self._dns:
+            add_names(events, flows, self._dns.learnt)
+        return flows
+
+    async def _decode(self, packed: bytes, packed_dns: bytes) -> tuple[Sequence[Event], list[Flow]]:
+        """Return the events of both rings in the order of their times, and their flows."""
+        events = tuple(Event.unpack_each(packed))
+        if not packed_dns:
+            return events, await self._name(events, self._sequences)
+        merged = [*((event, None) for event in events), *((each.event, each) for each in read_messages(packed_dns))]
+        merged.sort(key=lambda pair: pair[0].time_ns)
+        events = tuple(event for event, _ in merged)
+        named = zip(merged, await self._name(events, self._sequences), strict=True)
+        return events, [message.complete(flow) if message else flow for (_, message), flow in named]
 
     def _unshown(self) -> tuple[int, int]:
         return self.dropped + self._unreported.lost(), self._unreported.limited()
@@ -198,7 +240,7 @@ class EventReader:
 
     async def _publish_all(self, flows: Sequence[Flow]) -> None:
         """Send flows as uncompressed JSON, with the events not shown since the last such batch."""
-        if not self._bus.connected:
+        if not flows or not self._bus.connected:
             return
         lost, limited = unshown = self._unshown()
         batch = FlowBatch(self._node, tuple(flows), lost - self._reported[0], limited - self._reported[1])

@@ -3,13 +3,16 @@
 from collections.abc import Sequence
 
 from cilia import __version__
-from cilia.abi.maps import EVENTS
-from cilia.abi.structs import EVENT, Event
+from cilia.abi.enums import DnsOutcome
+from cilia.abi.maps import DNS_EVENTS, DNS_METRICS, EVENTS
+from cilia.abi.structs import DNS_EVENT, EVENT, Event
 from cilia.calls import Calls
 from cilia.contracts.agent import LoopStatus
 from cilia.contracts.flow_events import Flow, FlowStatus, RecalledFlows, RecallFlows
+from cilia.contracts.ids import EndpointId
 from cilia.contracts.messages import Empty
 from cilia.contracts.tables import ONE_SHARD
+from cilia.datapath.dns_cache import DnsCaches, LearntAddress
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
 from cilia.pace import in_steps
@@ -21,7 +24,7 @@ from services.agent.flows.aggregation import DistinctFlows
 from services.agent.flows.export import FlowExport
 from services.agent.flows.lookups import Lookup
 from services.agent.flows.metrics import FlowMetrics
-from services.agent.flows.reader import DRAIN, EventReader, Unreported
+from services.agent.flows.reader import DRAIN, DnsSource, EventReader, Unreported
 from services.agent.flows.recent import RecentFlows
 from services.agent.flows.records.exporter import RecordExporter
 from services.agent.kernel import Kernel
@@ -46,6 +49,10 @@ class FlowSubsystem(Subsystem):
         balancer: BalancerSubsystem,
     ) -> None:
         self._ring = kernel.objects.ring(EVENTS, record_size=EVENT.size, limit=DRAIN)
+        self._dns_ring = kernel.objects.ring(DNS_EVENTS, record_size=DNS_EVENT.size, limit=DRAIN)
+        self._dns_caches = DnsCaches(kernel.objects)
+        self._dns_counters = kernel.objects.per_cpu_map(DNS_METRICS)
+        self._endpoints = endpoints
         lookup = Lookup(
             endpoints,
             node.directory,
@@ -64,9 +71,13 @@ class FlowSubsystem(Subsystem):
             node.bus,
             config.node,
             lookup,
-            Unreported(kernel.packets.lost_events, kernel.packets.limited_events),
+            Unreported(
+                lambda: kernel.packets.lost_events() + (self._dns_counters.lookup(DnsOutcome.LOST_EVENT) or 0),
+                lambda: kernel.packets.limited_events() + (self._dns_counters.lookup(DnsOutcome.LIMITED_EVENT) or 0),
+            ),
             share=config.event_share,
             publishes_all=config.flows,
+            dns=DnsSource(self._dns_ring, self._learnt),
         )
         self.sinks = self._reader.sinks
         self.observers = self._reader.observers
@@ -81,6 +92,10 @@ class FlowSubsystem(Subsystem):
         )
         if config.flow_metrics.enabled and (config.telemetry.listen or config.telemetry.otlp_endpoint):
             self._reader.sinks.append(self._metrics.add)
+
+    def _learnt(self, endpoint: int, address: bytes) -> list[LearntAddress]:
+        pod = self._endpoints.get(EndpointId(endpoint))
+        return self._dns_caches.names_of(pod.ifindex, address) if pod else []
 
     def _keep(self, events: Sequence[Event], flows: Sequence[Flow]) -> None:
         self._recent.add(flows)
@@ -124,5 +139,6 @@ class FlowSubsystem(Subsystem):
         metrics.gauge("distinct_flows", text, lambda: len(self._distinct))
 
     def close(self) -> None:
-        """Give the ring back."""
-        self._ring.close()
+        """Close the rings and maps."""
+        for each in (self._ring, self._dns_ring, self._dns_caches, self._dns_counters):
+            each.close()

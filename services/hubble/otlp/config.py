@@ -29,6 +29,8 @@ class OtlpConfig(Struct, frozen=True, kw_only=True):
     """Flows that match this filter are not exported. Its settings are ANDed, and the values of one
     setting are ORed. An empty filter excludes nothing.
     """
+    dns: bool = False
+    """Also export the DNS queries and answers that match the filters."""
     rate: int = 1000
     """Maximum number of flows per second that each node sends for the export."""
     timeout_seconds: float = 5.0
@@ -56,7 +58,8 @@ class OtlpConfig(Struct, frozen=True, kw_only=True):
     def wanted(self) -> ObserveFlows:
         """Interest that is announced to agents."""
         excluded = () if self.exclude == FlowFilter() else (self.exclude,)
-        return ObserveFlows((self.filter,), rate=self.rate, excluded=excluded)
+        wanted = ObserveFlows((self.filter,), rate=self.rate, excluded=excluded)
+        return wanted.with_dns() if self.dns else wanted
 
 
 def _is_url(text: str) -> bool:

@@ -10,6 +10,7 @@ from opentelemetry.proto.logs.v1.logs_pb2 import SEVERITY_NUMBER_INFO, SEVERITY_
 from cilia.contracts.flow_events import Flow, FlowVerdict
 from cilia.contracts.names import in_cluster, workload_name
 from cilia.contracts.protocols import TRANSPORTS
+from cilia.hubble.dns import summary_of
 from cilia.selection import ends_of
 
 EVENT: Final = "cilia.flow"
@@ -30,7 +31,8 @@ def record_of(flow: Flow, observed_ns: int) -> LogRecord:
         time_unix_nano=flow.time_ns, observed_time_unix_nano=observed_ns, severity_number=severity, event_name=EVENT
     )
     ends = " -> ".join(in_cluster(end.cluster, end.pod) or end.address for end in ends_of(flow))
-    record.body.string_value = f"{ends} {flow.protocol} {flow.verdict} {flow.reason}".rstrip()
+    packet = summary_of(flow.dns, is_answer=flow.is_reply) if flow.dns else flow.protocol
+    record.body.string_value = f"{ends} {packet} {flow.verdict} {flow.reason}".rstrip()
     record.attributes.add(key="cilia.flow.is_reply").value.bool_value = flow.is_reply
     for key, value in _attributes(flow):
         if not value:
@@ -64,6 +66,12 @@ def _attributes(flow: Flow) -> Iterator[tuple[str, str | int | tuple[str, ...] |
         yield f"{EVENT}.{field}", getattr(flow, field)
     yield f"{EVENT}.frontend.address", flow.frontend
     yield f"{EVENT}.frontend.port", flow.frontend_port
+    yield f"{EVENT}.names_expired_ns", flow.names_expired_ns
+    if flow.dns:
+        yield "dns.question.name", flow.dns.query
+        yield "dns.answers", flow.dns.ips
+        for field in ("qtype", "rcode", "cnames", "rrtypes", "ttl", "latency_us"):
+            yield f"cilia.dns.{field}", getattr(flow.dns, field)
     for side, end in zip(("source", "destination"), ends_of(flow), strict=True):
         namespace, _, name = end.pod.partition("/")
         yield f"{side}.address", end.address
@@ -75,3 +83,4 @@ def _attributes(flow: Flow) -> Iterator[tuple[str, str | int | tuple[str, ...] |
         yield f"cilia.{side}.pod", name
         yield f"cilia.{side}.service", end.service
         yield f"cilia.{side}.labels", end.labels
+        yield f"cilia.{side}.names", end.names

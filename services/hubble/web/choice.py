@@ -17,6 +17,7 @@ RECORDED: Final = (
     "label",
     "workload",
     "identity",
+    "fqdn",
     "verdict",
     "protocol",
     "port",
@@ -66,7 +67,7 @@ def read_filter(text: str, cluster: str = "") -> Choice:
     if not values_of(terms, "type") and not values_of(terms, "reply"):
         arguments.terms = [*terms, Term("type", "", "trace", is_negated=True)]
     return Choice(
-        wanted_flows(arguments, cluster),
+        wanted_flows(arguments, cluster).with_dns(),
         is_recorded=all(term.subject in RECORDED and term.option != "--from-port" for term in terms),
         is_one_sided=any(len(set(values_of(terms, subject))) == 1 for subject in ("node", "traffic-direction")),
     )

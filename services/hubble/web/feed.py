@@ -82,7 +82,7 @@ class Feed:
                 news.set()
 
     async def _read_record(self, choice: Choice, view: View, news: Wakeup) -> None:
-        selection, query = Selection(choice.wanted), ListFlows()
+        selection, query = Selection(choice.wanted), ListFlows(with_queries=True)
         try:
             while not view.links.refused:
                 page = await self.session.request("recorder", "flows", query, FlowPage)

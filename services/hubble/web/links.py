@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
-from cilia.traffic import Pair, goes_on_to_a_pod, pair_of
+from cilia.traffic import Pair, goes_on_to_a_pod, named_pair_of, pair_of
 from services.hubble.web.messages import Link
 from services.hubble.web.rows import cause_of, port_of, question_of
 
@@ -16,6 +16,10 @@ MAX_LINKS: Final = 5000
 MAX_PORTS: Final = 16
 """Ports of a pair that are links of their own: a scan must not fill the map."""
 OTHER_PORTS: Final = "others"
+DNS_PORT: Final = "DNS query"
+"""Port of the link for denied queries, which must not hide that the server is reachable."""
+MAX_NAMES: Final = 256
+"""DNS names on the map. Further names are shown as ``world``."""
 WEIGHT_NS: Final = 10**9
 """Time for which an audit or a drop outweighs a consent, such as the receiver's that follows."""
 
@@ -36,6 +40,7 @@ class Links:
         self._is_one_sided = is_one_sided
         self._links: dict[Key, tuple[int, Link]] = {}
         self._ports = Counter[Pair]()
+        self._names: set[str] = set()
         self._changed: dict[Key, Link] = {}
         self.refused = 0
         """Flows whose link found no room."""
@@ -43,7 +48,7 @@ class Links:
     def add(self, flow: Flow, count: int) -> None:
         """Note a flow that was seen so often; 0: it is counted otherwise."""
         goes_on = not self._is_one_sided and goes_on_to_a_pod(flow)
-        if goes_on and flow.verdict is FlowVerdict.FORWARDED:
+        if (goes_on or flow.dns) and flow.verdict is FlowVerdict.FORWARDED:
             return
         if (key := self._place(flow)) is None:
             self.refused += 1
@@ -67,8 +72,11 @@ class Links:
         return [*changed.values()]
 
     def _place(self, flow: Flow) -> Key | None:
-        pair = pair_of(flow)
-        key = (*pair, port_of(flow))
+        pair, named = pair_of(flow), named_pair_of(flow)
+        if named != pair and (named[1] in self._names or len(self._names) < MAX_NAMES):
+            self._names.add(named[1])
+            pair = named
+        key = (*pair, DNS_PORT if flow.dns else port_of(flow))
         if key not in self._links and self._ports[pair] >= MAX_PORTS:
             key = (*pair, OTHER_PORTS)
         if key not in self._links:

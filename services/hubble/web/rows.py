@@ -17,7 +17,7 @@ from cilia.commands.observe.words import (
 from cilia.contracts.flow_events import Flow
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.selection import End
-from cilia.traffic import pair_of
+from cilia.traffic import named_pair_of
 from services.hubble.web.messages import Party, Question, Row
 
 MAX_TEXT_LENGTH: Final = 400
@@ -26,7 +26,7 @@ MAX_TEXT_LENGTH: Final = 400
 
 def row_of(number: int, flow: Flow) -> Row:
     """Return the row of a flow."""
-    source, destination = (_party(flow, *each) for each in zip(by_role(flow), pair_of(flow), strict=True))
+    source, destination = (_party(flow, *each) for each in zip(by_role(flow), named_pair_of(flow), strict=True))
     return Row(
         number=number,
         time_ms=flow.time_ns // 10**6,
@@ -34,7 +34,7 @@ def row_of(number: int, flow: Flow) -> Row:
         source=source,
         destination=destination,
         port=port_of(flow),
-        packet=describe_packet(flow),
+        packet=("DNS answer" if flow.is_reply else "DNS query") if flow.dns else describe_packet(flow),
         verdict=flow.verdict,
         side=flow.direction or "",
         cause=cause_of(flow),
@@ -51,7 +51,8 @@ def cause_of(flow: Flow) -> str:
     """Return why a packet had its fate; nothing for one that merely followed its flow."""
     if flow.totals:
         return _cut(describe_verdict(flow))
-    return _cut(describe_cause(flow) if flow.direction else flow.reason)
+    cause = describe_cause(flow) if flow.direction else flow.reason
+    return _cut(": ".join(filter(None, (describe_packet(flow), cause))) if flow.dns else cause)
 
 
 def question_of(flow: Flow) -> Question | None:
@@ -70,4 +71,4 @@ def _party(flow: Flow, end: End, workload: str) -> Party:
     address = with_port(end.address, end.port) if flow.protocol.upper() in TRANSPORTS else end.address
     if end.service:
         address += f" via {_cut(describe_service(flow))}"
-    return Party(name_end(end), workload, address, end.identity, end.labels)
+    return Party(_cut(", ".join(end.names)) or name_end(end), workload, address, end.identity, end.labels)

@@ -45,7 +45,7 @@ class View:
         self._rows = deque[Flow](maxlen=MAX_ROWS)
         self._lists_records = bool(choice.wanted.records_seconds)
         self._numbers = itertools.count()
-        self._tally = Tally(MAX_LINKS, is_one_sided=choice.is_one_sided)
+        self._tally = Tally(MAX_LINKS, is_one_sided=choice.is_one_sided, by_name=True)
         self._periods = deque[tuple[float, dict[Pair, int]]](maxlen=PERIODS)
         self._period_began = now
         self._losses = Counter[LossCause]()

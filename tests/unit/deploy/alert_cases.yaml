@@ -71,3 +71,8 @@ CiliaHistoryLags:
   cilia_history_lag_seconds: ["60+0x30", "0+60x30"]
 CiliaBgpSessionDown:
   cilia_bgp_session_up: ["1+0x28 0 0", "0+0x30"]
+CiliaDnsCacheFull:
+  'cilia_dns_messages_total{outcome="no_room"}': ["0+0x27 9+0x2", "0+9x30"]
+  'cilia_dns_messages_total{outcome="denied"}': ["0+9x30", "0+9x30"]
+CiliaDnsProxyMissing:
+  'cilia_dns_messages_total{outcome="no_proxy"}': ["0+0x27 9+0x2", "0+9x30"]

@@ -46,13 +46,19 @@ export function CardShape(props: {
 }) {
   const { card, box } = props;
   const isMany = card.kind === "namespace" || card.kind === "rest";
-  const icon = isMany ? "group" : card.kind === "workload" ? "workload" : card.id === "world" ? "world" : "host";
+  const isDnsName = card.kind === "entity" && card.id.includes(".");
+  const isExternal = isDnsName || card.id === "world";
+  const icon = isMany ? "group" : card.kind === "workload" ? "workload" : isExternal ? "world" : "host";
   const isWide = box.width === CARD.width;
   const isTall = box.height > 40;
   const facts = [namePorts(card.ports), card.rate && `${bytes(card.rate)}/s`].filter(Boolean);
+  const room = box.width > 120 ? 15 : 11;
+  // A long DNS name continues on the second line.
+  const wrapAt = isDnsName && isTall && card.title.length > room ? card.title.indexOf(".") : card.title.length;
   const detail = isMany
     ? count(card.members, "workload")
-    : facts.slice(isWide && facts.join("").length < 18 ? 0 : -1).join(" · ");
+    : shorten(card.title.slice(wrapAt), room + 4) ||
+      facts.slice(isWide && facts.join("").length < 18 ? 0 : -1).join(" · ");
   const action =
     card.kind === "namespace"
       ? `Unfold namespace ${card.title}`
@@ -75,7 +81,7 @@ export function CardShape(props: {
       {isWide && <rect class="tile" x={9} y={9} width={30} height={30} rx={8} />}
       {isWide && <path class="icon" d={ICONS[icon]} transform="translate(16 16)" />}
       <text x={isWide ? 47 : 11} y={detail && isTall ? 21 : box.height / 2 + 5}>
-        {shorten(card.title, box.width > 120 ? 15 : 11)}
+        {shorten(card.title.slice(0, wrapAt), room)}
       </text>
       <text x={isWide ? 47 : 11} y={37} class="detail">
         {isTall && detail}

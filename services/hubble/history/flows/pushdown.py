@@ -30,6 +30,7 @@ _OF_CONTEXT: Final = (
     "tcp_flags",
     "families",
     "headers",
+    "queries",
 )
 _OF_PEER: Final = ("pods", "identities", "prefixes", "workloads", "labels")
 _ENDS: Final = ("source", "destination", "either")
@@ -67,7 +68,7 @@ class Pushdown:
 
     def _end(self, wanted: PeerFilter, column: str, terms: Terms) -> str:
         ports = _among(f"{column}_port", wanted.ports) if wanted.ports else "1"
-        services = self._term(replace(FlowFilter(), **{column: _only(wanted, ("services",))}), "context", terms)
+        services = self._term(replace(FlowFilter(), **{column: _only(wanted, ("services", "names"))}), "context", terms)
         return _all((ports, services, self._term(_only(wanted, _OF_PEER), column, terms)))
 
     def _term(self, wanted: FlowFilter | PeerFilter, column: str, terms: Terms) -> str:
@@ -82,7 +83,7 @@ class Pushdown:
 
 def _matcher(wanted: FlowFilter | PeerFilter) -> Callable[[Any], bool]:
     if isinstance(wanted, FlowFilter):
-        return Selection(ObserveFlows((wanted,))).matches
+        return Selection(ObserveFlows((wanted,)).with_dns()).matches
     selection = PeerSelection(wanted)
     return lambda peer: selection.matches(End(port=0, **peer._asdict()))
 
@@ -91,7 +92,7 @@ def _is_exact(wanted: FlowFilter) -> bool:
     """Tell whether all of a filter is pushed down, as it must be to be negated."""
     ends = [getattr(wanted, end) for end in _ENDS]
     is_known = wanted == _only(wanted, (*_OF_CONTEXT, *_ENDS))
-    return is_known and all(end == _only(end, (*_OF_PEER, "ports", "services")) for end in ends)
+    return is_known and all(end == _only(end, (*_OF_PEER, "ports", "services", "names")) for end in ends)
 
 
 def _only(wanted: F, fields: Iterable[str]) -> F:

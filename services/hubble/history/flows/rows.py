@@ -47,6 +47,8 @@ CREATE TRIGGER IF NOT EXISTS unused AFTER UPDATE ON terms WHEN new.uses = 0 BEGI
     DELETE FROM terms WHERE id = new.id;
 END;
 """
+IS_DNS: Final = 2
+"""``is_record`` of a DNS flow. Older versions then leave it out of queries for packets."""
 CONTEXTS: Final = "terms WHERE json >= '{'"
 PEERS: Final = "terms WHERE json < '{'"
 """Kinds of terms: objects and arrays."""
@@ -86,6 +88,8 @@ _UNSPECIFIED: Final = {4: Peer("0.0.0.0"), 6: Peer("::")}
 def encode_terms(flow: Flow) -> tuple[str, str, str]:
     """Return a flow's context, which is every field that has no other column, and its ends."""
     context = replace(flow, time_ns=0, source_port=0, destination_port=0, sequence=0, bytes=0, totals=None)
+    if flow.dns:
+        context = replace(context, dns=replace(flow.dns, ttl=0, latency_us=0))
     return (
         to_json(between(context, _UNSPECIFIED[flow.family] if flow.source or flow.destination else _NOBODY, _NOBODY)),
         to_json((flow.source, flow.source_identity, flow.source_endpoint, flow.source_labels)),
@@ -96,12 +100,16 @@ def encode_terms(flow: Flow) -> tuple[str, str, str]:
 def encode_numbers(flow: Flow, place: int) -> str:
     """Return what is a flow's own and is not searched by."""
     totals = flow.totals and msgspec.structs.astuple(flow.totals)
+    if flow.dns:  # it has no totals, and older versions could not read a further element
+        totals = (flow.dns.ttl, flow.dns.latency_us, 0, 0, 0, False)
     return to_json((place - flow.time_ns, flow.sequence, flow.bytes, totals))
 
 
 def decode_flow(row: Row, context: Flow, source: Peer, destination: Peer) -> Flow:
     """Return the flow of a row and its terms."""
     shift, sequence, size, totals = _decode_numbers(row.numbers)
+    if context.dns and totals:
+        context, totals = replace(context, dns=replace(context.dns, ttl=totals[0], latency_us=totals[1])), None
     return replace(
         between(context, source, destination),
         time_ns=row.place - shift,

@@ -16,7 +16,7 @@ from cilia.errors import Refused
 from cilia.selection import Selection, too_costly
 from services.hubble.history.database import FOREVER, PAGE_BYTES, scalar, select, to_json
 from services.hubble.history.flows.pushdown import Pushdown
-from services.hubble.history.flows.rows import CONTEXTS, MAX_SHIFT_NS, PEERS, Row, decode_flow, decode_term
+from services.hubble.history.flows.rows import CONTEXTS, IS_DNS, MAX_SHIFT_NS, PEERS, Row, decode_flow, decode_term
 
 PAGE_SECONDS: Final = 1.0
 """Time after which a page ends, even an empty one: the writer and other callers wait."""
@@ -100,7 +100,9 @@ class Search:
     def _window(self, start: int, end: int, size: int) -> Iterator[tuple[int, list[Flow]]]:
         window = "flows WHERE place BETWEEN {} AND {}".format(*(start, end)[:: self._step])
         if not self._request.wanted.records_seconds:
-            window += " AND NOT is_record"
+            window += " AND is_record != 1"
+        if not self._request.wanted.wants_dns:
+            window += f" AND is_record != {IS_DNS}"
         if self._request.wanted.nodes:
             window += f" AND node IN ({','.join(map(str, self._nodes))})"
         condition = self._pushdown.condition(cache(partial(self._terms_in, window, size)))

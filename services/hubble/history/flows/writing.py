@@ -9,7 +9,7 @@ from typing import Final
 from cilia.contracts.flow_events import Flow, FlowKind
 from services.hubble.history.config import Retention
 from services.hubble.history.database import excess_bytes, find_cut, scalar, select, to_json
-from services.hubble.history.flows.rows import TERM_BYTES, encode_numbers, encode_terms
+from services.hubble.history.flows.rows import IS_DNS, TERM_BYTES, encode_numbers, encode_terms
 
 ROWS: Final = 2000
 """Rows of one statement, which takes 32,766 values at most."""
@@ -56,7 +56,13 @@ def _insert(sql: Connection, flows: Sequence[Placed]) -> None:
     for (place, flow), own in zip(flows, texts, strict=True):
         serial += 1
         numbers = encode_numbers(flow, place)
-        values += place, serial, nodes[flow.node], flow.kind is FlowKind.RECORD, *map(terms.get, own)
+        values += (
+            place,
+            serial,
+            nodes[flow.node],
+            IS_DNS if flow.dns else flow.kind is FlowKind.RECORD,
+            *map(terms.get, own),
+        )
         values += flow.source_port, flow.destination_port, ROW_BYTES + len(numbers), numbers
     sql.execute(f"INSERT INTO flows VALUES {','.join(['(?,?,?,?,?,?,?,?,?,?,?)'] * len(flows))}", values)
     sql.execute("UPDATE archive SET serial = ?", (serial,))

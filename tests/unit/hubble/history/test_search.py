@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import (
+    DnsDetails,
     Flow,
     FlowFilter,
     FlowKind,
@@ -111,13 +112,14 @@ def test_any_query_gives_what_selection_gives(monkeypatch: pytest.MonkeyPatch, i
 
 def test_every_field_comes_back() -> None:
     values: dict[str, Any] = {"direction": Direction.INGRESS, "totals": Totals(1, 2**64 - 1, 3, 4, 5, True)}
-    values |= {"source": "fd00::1", "destination": "fd00::2", "bytes": 1 << 48}
+    values |= {"source": "fd00::1", "destination": "fd00::2", "bytes": 1 << 48, "names_expired_ns": NOW}
+    values["dns"] = DnsDetails("a.test", "A", 1, ("::1",), ("b.test",), ("A",), 2, 3, True)
     for number, field in enumerate(msgspec.structs.fields(Flow)[4:], start=1):
         by_type = {int: number, bool: True, str: f"'\"\0ü{number}", tuple[str, ...]: (str(number), "\\")}
         values[field.name] = values.get(field.name) or by_type[field.type]
-    flows = [flow(1, **values), flow(2, sequence=2**64 - 1)]
+    flows = [flow(1, **values | {"dns": None}), flow(2, sequence=2**64 - 1), flow(3, **values | {"totals": None})]
     with in_memory(flows) as sql:
-        assert joined(pages(sql, ALL)) == flows
+        assert joined(pages(sql, replace(ALL, wanted=ALL.wanted.with_dns()))) == flows
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,53 @@
+"""Names the external end of a flow from the DNS cache of the local pod at its other end."""
+
+from collections.abc import Callable, Sequence
+from functools import cache
+from itertools import accumulate
+from operator import attrgetter
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.abi.structs import Event
+from cilia.contracts.flow_events import Flow
+from cilia.contracts.identities import Reserved
+from cilia.datapath.dns_cache import LearntAddress
+
+MAX_NAMES: Final = 8
+MAX_CHARACTERS: Final = 512
+"""Total length of a flow's names, so that a batch of flows fits into a message."""
+_WORLD: Final = Reserved.WORLD.label
+
+Learnt = Callable[[int, bytes], Sequence[LearntAddress]]
+"""Returns the records that a local endpoint, given by its ID, has of an address."""
+
+
+def add_names(events: Sequence[Event], flows: list[Flow], learnt: Learnt) -> None:
+    """Replace each flow that has a named external end.
+
+    Records are cached only during this call. They are thus read after all of the events happened,
+    so a connection never misses the lookup that preceded it.
+    """
+    learnt = cache(learnt)
+    for at, flow in enumerate(flows):
+        if flow.source_id and _WORLD in flow.destination_labels:
+            field, records = "destination_names", learnt(flow.source_id, events[at].destination)
+        elif flow.destination_id and _WORLD in flow.source_labels:
+            field, records = "source_names", learnt(flow.destination_id, events[at].source)
+        else:
+            continue
+        if records and not flow.frontend:
+            names, expired_ns = _names_at(records, events[at].time_ns)
+            unix_ns = expired_ns and round(expired_ns + flow.time_ns - events[at].time_ns, -6)  # without jitter
+            flows[at] = replace(flow, names_expired_ns=unix_ns, **{field: names})
+
+
+def _names_at(records: Sequence[LearntAddress], time_ns: int) -> tuple[tuple[str, ...], int]:
+    """Return the names that were valid at a time and 0, or else the last name and its expiry."""
+    valid = sorted((each for each in records if each.expires_ns > time_ns), key=attrgetter("learnt_ns"), reverse=True)
+    if not valid:
+        last = max(records, key=attrgetter("expires_ns"))
+        return (last.name or ".",), last.expires_ns
+    names = [*dict.fromkeys(each.name or "." for each in valid)][:MAX_NAMES]
+    fitting = sum(length <= MAX_CHARACTERS for length in accumulate(map(len, names)))
+    return tuple(sorted(names[:fitting])), 0

@@ -1,0 +1,178 @@
+"""DNS flows and names in Hubble's API, the history, the export, the page and the CLI's words."""
+
+from typing import Any
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from cilia.commands.observe.words import describe_flow
+from cilia.contracts.flow_events import DnsDetails, ObserveFlows
+from cilia.errors import BadInput
+from cilia.hubble.flows import FlowEncoder, response_of
+from cilia.hubble.requests import read_query
+from cilia.hubble.schema import message_class
+from cilia.selection import Selection
+from cilia.traffic import named_pair_of, pair_of
+from services.hubble.otlp.config import OtlpConfig
+from services.hubble.otlp.records import record_of
+from services.hubble.web.choice import read_filter
+from services.hubble.web.links import MAX_NAMES, Links
+from tests.fakes.collector import attributes
+from tests.unit.hubble.api.samples import ALLOWED, DENIED, TRACED
+from tests.unit.hubble.api.test_wire import read
+from tests.unit.hubble.history.archives import ALL, NOW, in_memory, joined, pages
+
+Request = message_class("observer.GetFlowsRequest")
+ENCODER = FlowEncoder("east", lambda _: ())
+NAME = "api.example.test"
+EXTERNAL = {
+    "destination": "192.0.2.7",
+    "destination_identity": 2,
+    "destination_endpoint": "",
+    "destination_labels": ("reserved:world",),
+    "destination_names": (NAME,),
+}
+QUERY = replace(TRACED, protocol="udp", destination_port=53, tcp_flags=0, dns=DnsDetails(NAME, "A"))
+ANSWER = replace(
+    QUERY,
+    is_reply=True,
+    source_port=53,
+    destination_port=9,
+    dns=DnsDetails(NAME, "A", 0, ("192.0.2.7",), ("edge.test",), ("A",), 30, 1500),
+)
+FLOWS = {
+    "q": QUERY,
+    "a": ANSWER,
+    "d": replace(DENIED, destination_port=53, dns=DnsDetails("bad.test", "AAAA")),
+    "c": replace(ALLOWED, **EXTERNAL),
+    "e": replace(DENIED, names_expired_ns=NOW, **EXTERNAL),
+    "t": replace(TRACED, source_names=("b.test",)),
+}
+
+
+@pytest.mark.parametrize(
+    ("letter", "expected"),
+    [
+        (
+            "q",
+            {10: 2, 19: {1: 129}, 15: {1: 1, 100: {1: f"{NAME}.", 5: "bpf", 7: "A"}}, 100000: f"DNS Query {NAME}. A"},
+        ),
+        (
+            "a",
+            {
+                15: {
+                    1: 2,
+                    2: 1_500_000,
+                    100: {1: f"{NAME}.", 2: "192.0.2.7", 3: 30, 4: "edge.test.", 5: "bpf", 7: "A", 8: "A"},
+                }
+            },
+        ),
+        ("a", {100000: f'DNS Answer "192.0.2.7" CNAMEs: "edge.test." TTL: 30 (Query {NAME}. A)'}),
+        ("d", {2: 2, 19: {1: 129}, 25: 133}),
+        ("e", {14: NAME, 15: None, 100000: f"TCP; {NAME} expired at 2027-01-15T08:00:00.000000000Z"}),
+        ("t", {13: "b.test"}),
+    ],
+)
+def test_dns_fields_have_the_published_numbers(letter: str, expected: dict[int, Any]) -> None:
+    response = ENCODER.encode(FLOWS[letter])
+    assert response == response_of(FLOWS[letter], "east")
+    found = read(response.flow.SerializeToString(), expected)
+    assert {number: found.get(number) for number in expected} == expected
+
+
+@pytest.mark.parametrize(
+    ("given", "letters"),
+    [
+        ({"protocol": ["DNS"]}, "qad"),
+        ({"protocol": ["udp"]}, "qa"),
+        ({"protocol": ["dns"], "destination_port": ["53"]}, "qd"),
+        ({"event_type": [{"type": 129}]}, "qad"),
+        ({"event_type": [{"type": 129}], "protocol": ["tcp"]}, "d"),
+        ({"event_type": [{"type": 129}], "protocol": ["http"]}, ""),
+        ({"event_type": [{"type": 4}]}, "t"),
+        ({"destination_fqdn": ["*.TEST."]}, "ce"),
+        ({"destination_fqdn": ["example.test"]}, ""),
+        ({"source_fqdn": ["*"]}, "t"),
+        ({"dns_query": ["pi.*test"]}, "qa"),
+        ({"dns_query": [r"^bad\.test\.$"]}, "d"),
+        ({"dns_query": ["^(bad|worse)[.]"]}, "d"),
+        ({"dns_query": [""]}, "qad"),
+        ({"experimental": {"cel_expression": ["_flow.l7.dns.ttl > 9u"]}}, "a"),
+    ],
+)
+def test_an_api_filter_allows_and_denies_the_same_flows(given: dict[str, Any], letters: str) -> None:
+    for field, expected in (("whitelist", {*letters}), ("blacklist", {*FLOWS} - {*letters})):
+        query = read_query(Request(**{field: [given]}), (), ENCODER)
+        checks = Selection(query.wanted).matches, query.keeps or bool
+        assert {letter for letter, flow in FLOWS.items() if all(check(flow) for check in checks)} == expected
+
+
+@pytest.mark.parametrize(
+    ("field", "value"), [("dns_query", "(a"), ("source_fqdn", "a..b"), ("destination_fqdn", "[a]")]
+)
+def test_an_invalid_pattern_is_refused_with_its_field_and_value(field: str, value: str) -> None:
+    with pytest.raises(BadInput, match=field) as raised:
+        read_query(Request(whitelist=[{field: [value]}]), (), ENCODER)
+    assert value in str(raised.value)
+
+
+def test_asking_for_dns_uses_only_fields_that_older_agents_hash_into_the_stream_name() -> None:
+    assert msgspec.json.encode(ObserveFlows().with_dns()) == b'{"required":[[{},{"headers":["dns"]}]]}'
+
+
+@pytest.mark.parametrize(
+    ("options", "letters"),
+    [
+        ("", "qadce"),
+        ("--protocol dns", "qad"),
+        ("--not --protocol dns", "ce"),
+        ("--type l7,trace", "qadt"),
+        ("--type drop", "de"),
+        ("--dns-query *.example.test", "qa"),
+        ("--not --dns-query bad.test", "qace"),
+        ("--to-fqdn API.* --drops", "e"),
+        ("--not --fqdn *.test", "qad"),
+        (None, "cet"),
+    ],
+)
+def test_the_history_returns_whole_flows_for_the_options_of_the_cli(options: str | None, letters: str) -> None:
+    flows = {letter: replace(flow, time_ns=NOW + at) for at, (letter, flow) in enumerate(FLOWS.items())}
+    request = ALL if options is None else replace(ALL, wanted=read_filter(options).wanted)
+    with in_memory(flows.values()) as sql:
+        assert joined(pages(sql, request)) == [flows[letter] for letter in letters]
+
+
+@pytest.mark.parametrize(
+    ("letter", "text"),
+    [
+        ("a", f"DNS answer {NAME} A: CNAME edge.test 192.0.2.7 TTL 30 (1.5 ms) FORWARDED"),
+        ("d", "DNS query bad.test AAAA DROPPED at egress of shop/web-1: no DNS rule allows the name"),
+        ("c", f"-> {NAME}:80 (192.0.2.7) TCP SYN"),
+        ("e", f"denied by default; {NAME} expired at 2027-01-1"),
+    ],
+)
+def test_a_line_of_the_cli_has_the_name(letter: str, text: str) -> None:
+    assert text in describe_flow(FLOWS[letter])
+
+
+def test_the_export_has_dns_flows_on_request() -> None:
+    assert [Selection(OtlpConfig(dns=each).wanted).matches(ANSWER) for each in (False, True)] == [False, True]
+    assert (
+        attributes(record_of(ANSWER, 1).attributes).items() >= {"dns.question.name": NAME, "cilia.dns.ttl": 30}.items()
+    )
+
+
+def test_the_map_links_names_and_denied_queries() -> None:
+    links = Links(is_one_sided=False)
+    for letter in "qadc":
+        links.add(FLOWS[letter], 1)
+    assert [(link.destination, link.port) for link in links.take()] == [("default/db", "DNS query"), (NAME, "80/TCP")]
+    for number in range(2 * MAX_NAMES):
+        links.add(replace(FLOWS["c"], destination_names=(f"n{number}.test",)), 1)
+    assert [link.destination for link in links.take()][MAX_NAMES - 1 :] == ["world"]
+
+
+def test_a_name_cannot_pass_for_an_entity() -> None:
+    flow = replace(FLOWS["c"], destination_names=("host",))
+    assert (named_pair_of(flow)[1], pair_of(flow)[1]) == ("host.", "world")
