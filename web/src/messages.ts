@@ -6,6 +6,8 @@ export interface Question {
   source: string;
   destination: string;
   port: string;
+  names: string;
+  query: string;
 }
 
 export interface Link {
@@ -68,6 +70,7 @@ export interface Ruling {
   deciding: Citation[];
   nearest: Citation[];
   suggestion: string;
+  notes: string[];
 }
 
 export interface Explanation {

@@ -138,7 +138,7 @@ def explain_arguments(flow: Flow) -> list[str]:
     if flow.icmp_error or not (flow.reason in (BY_DEFAULT, BY_RULE) or flow.verdict is FlowVerdict.AUDIT):
         return []
     initiator, responder = by_role(flow)
-    query = ("--query", flow.dns.query) if flow.dns else ()
+    query = (f"--query={flow.dns.query}",) if flow.dns else ()  # a name can start with a dash
     return ["--from", name_end(initiator), "--to", name_end(responder), "--port", name_port(flow), *query]
 
 

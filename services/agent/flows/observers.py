@@ -4,6 +4,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Sequence
+from functools import cache
 from typing import Final
 
 import msgspec
@@ -52,6 +53,8 @@ class Observers:
         self._refused: set[str] = set()
         self.recent: Sequence[Flow] = ()
         """The node's ring, for observers who listened while they weren't heard."""
+        self.unshown_with_dns = unshown
+        """Like ``unshown``, but including DNS events, for the observers that want them."""
         self.wants_records = Wakeup()
         """Set when a stream begins that wants records."""
         self.local: dict[str, Callable[[bytes], None]] = {}
@@ -99,7 +102,8 @@ class Observers:
         if reason := too_costly(wanted):
             raise ValueError(reason)
         former, age = self._lapsed.pop(name, None), min(wanted.age_seconds, 1e9)
-        stream = former if former and now - age <= former.ends else Stream(wanted, now, self._unshown())
+        unshown = self.unshown_with_dns if wanted.wants_dns else self._unshown
+        stream = former if former and now - age <= former.ends else Stream(wanted, now, unshown())
         stream.began, since_ns = now, self._unix_ns() - int(age * 1e9) if age > 0 else 1 << 63
         stream.resume(self.recent, since_ns, is_exact=stream is former or now - age <= self._started)
         return stream
@@ -127,9 +131,10 @@ class Observers:
         """Take what is to be sent, by stream."""
         if not self._streams:
             return []
-        now, unshown = self._clock(), self._unshown()
+        now, without_dns, with_dns = self._clock(), cache(self._unshown), cache(self.unshown_with_dns)
         taken = []
         for name, stream in self.streams().items():
+            unshown = with_dns() if stream.wanted.wants_dns else without_dns()
             while (batch := stream.take(self._node, now, unshown)) is not None:
                 taken.append((name, batch))
         taken += [(name, FlowBatch(self._node, (), is_refused=True)) for name in self._refused]

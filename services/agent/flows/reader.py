@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
@@ -47,6 +48,7 @@ PUBLISH_SECONDS: Final = 0.2
 """Pause between two looks at the ring while flows are observed or aggregated."""
 IDLE_SECONDS: Final = 0.5
 """Pause while events are only counted."""
+_NOTHING: Final = Drained(memoryview(b""), 0, 0, 0, 0)
 
 Sink = Callable[[Sequence[Event], Sequence[Flow]], None]
 """Taker of events, and of the same as flows."""
@@ -81,6 +83,7 @@ class DnsSource(NamedTuple):
 
     ring: Ring
     learnt: Learnt
+    unreported: Unreported
 
 
 @dataclass(slots=True)
@@ -133,6 +136,9 @@ class EventReader:
         self.counters = FlowCounters()
         self.dropped = 0
         """Events that found no room in the queue."""
+        self.dropped_dns = 0
+        if dns:
+            self.observers.unshown_with_dns = partial(self._unshown_with_dns, dns.unreported)
 
     async def run(self) -> None:
         """Take events, and hand flows on, until cancelled.
@@ -170,21 +176,17 @@ class EventReader:
 
     def drain(self) -> int:
         """Take at most DRAIN events from each ring; return the larger of the two numbers."""
-        count, events = self._take(self._ring, QUEUE_EVENTS)
-        dns_count, messages = self._take(self._dns.ring, DNS_QUEUE_EVENTS) if self._dns else (0, b"")
-        if events or messages:
-            self._queue.append((events, messages))
-        return max(count, dns_count)
-
-    def _take(self, ring: Ring, limit: int) -> tuple[int, bytes]:
-        """Return the number of drained records, and the records if they are wanted and fit."""
-        drained = ring.drain()
-        self.counters.events += drained.taken
-        if drained.taken and self._wanted:
-            if len(self._queue) * DRAIN < limit:
-                return drained.taken, bytes(drained.records)
-            self.dropped += drained.taken
-        return drained.taken, b""
+        drained, dns = self._ring.drain(), self._dns.ring.drain() if self._dns else _NOTHING
+        self.counters.events += drained.taken + dns.taken
+        count, waiting = max(drained.taken, dns.taken), len(self._queue) * DRAIN
+        if count and self._wanted:
+            if waiting >= DNS_QUEUE_EVENTS:
+                self.dropped_dns, dns = self.dropped_dns + dns.taken, _NOTHING
+            if waiting >= QUEUE_EVENTS:
+                self.dropped += drained.taken
+            elif drained.taken or dns.taken:
+                self._queue.append((bytes(drained.records), bytes(dns.records)))
+        return count
 
     async def hand_on(self) -> None:
         """Name what is queued, and send what observers want of it."""
@@ -226,6 +228,10 @@ class EventReader:
 
     def _unshown(self) -> tuple[int, int]:
         return self.dropped + self._unreported.lost(), self._unreported.limited()
+
+    def _unshown_with_dns(self, dns: Unreported) -> tuple[int, int]:
+        lost, limited = self._unshown()
+        return lost + self.dropped_dns + dns.lost(), limited + dns.limited()
 
     def status(self) -> LoopStatus:
         """Return how many events were not shown, and why."""

@@ -71,13 +71,10 @@ class FlowSubsystem(Subsystem):
             node.bus,
             config.node,
             lookup,
-            Unreported(
-                lambda: kernel.packets.lost_events() + (self._dns_counters.lookup(DnsOutcome.LOST_EVENT) or 0),
-                lambda: kernel.packets.limited_events() + (self._dns_counters.lookup(DnsOutcome.LIMITED_EVENT) or 0),
-            ),
+            Unreported(kernel.packets.lost_events, kernel.packets.limited_events),
             share=config.event_share,
             publishes_all=config.flows,
-            dns=DnsSource(self._dns_ring, self._learnt),
+            dns=self._dns_source(),
         )
         self.sinks = self._reader.sinks
         self.observers = self._reader.observers
@@ -92,6 +89,11 @@ class FlowSubsystem(Subsystem):
         )
         if config.flow_metrics.enabled and (config.telemetry.listen or config.telemetry.otlp_endpoint):
             self._reader.sinks.append(self._metrics.add)
+
+    def _dns_source(self) -> DnsSource:
+        read = self._dns_counters.lookup
+        unreported = Unreported(lambda: read(DnsOutcome.LOST_EVENT) or 0, lambda: read(DnsOutcome.LIMITED_EVENT) or 0)
+        return DnsSource(self._dns_ring, self._learnt, unreported)
 
     def _learnt(self, endpoint: int, address: bytes) -> list[LearntAddress]:
         pod = self._endpoints.get(EndpointId(endpoint))
@@ -132,7 +134,7 @@ class FlowSubsystem(Subsystem):
     def measure(self, metrics: Metrics) -> None:
         """Show counters of events and of distinct flows."""
         self._metrics.measure(metrics)
-        measure_loss(metrics, "observer_events_queue", lambda: self._reader.dropped)
+        measure_loss(metrics, "observer_events_queue", lambda: self._reader.dropped + self._reader.dropped_dns)
         metrics.count("flows", self._reader.counters)
         metrics.count("distinct_flows", self._distinct.counters)
         text = "distinct flows in the agent's table"

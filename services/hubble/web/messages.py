@@ -17,6 +17,9 @@ class Question(Message, frozen=True):
     source: str
     destination: str
     port: str
+    names: str = ""
+    """DNS names of the destination, separated by commas."""
+    query: str = ""
 
 
 class Link(Message, frozen=True):
@@ -93,6 +96,7 @@ class Ruling(Message, frozen=True):
     deciding: list[Citation]
     nearest: list[Citation]
     suggestion: str
+    notes: tuple[str, ...] = ()
 
 
 class Explanation(Message, frozen=True):

@@ -29,7 +29,14 @@ async def explain(session: Session, question: Question, time_ns: int) -> Explana
     Raises:
         Refused, Unavailable: The question makes no sense, or nobody answers it.
     """
-    flow = ExplainFlow(PeerSelector(question.source), PeerSelector(question.destination), question.port)
+    names = tuple(filter(None, question.names.split(",")))
+    flow = ExplainFlow(
+        PeerSelector(question.source),
+        PeerSelector(question.destination),
+        question.port,
+        names=names,
+        query=question.query,
+    )
     if time_ns:
         explained = await session.request("hubble", "verdict-at", ExplainAt(time_ns, flow), Explained)
     else:
@@ -58,6 +65,7 @@ def ruling_of(side: Side) -> Ruling:
             Citation(near.policy, near.rule, (*map(describe_mismatch, near.mismatches),)) for near in side.nearest
         ],
         suggestion=side.suggestion,
+        notes=side.notes,
     )
 
 

@@ -59,8 +59,12 @@ def question_of(flow: Flow) -> Question | None:
     """Return what to ask the policies about a flow; None if its fate wasn't up to them."""
     if flow.icmp_error or flow.reason not in ("", BY_DEFAULT, BY_RULE):
         return None
-    source, destination = map(name_end, by_role(flow))
-    return Question(_cut(source), _cut(destination), _cut(name_port(flow)))
+    source, destination = by_role(flow)
+    names = "" if flow.expired_name else ",".join(destination.names)
+    if len(names) > MAX_TEXT_LENGTH:
+        names = names[:MAX_TEXT_LENGTH].rpartition(",")[0]
+    query = flow.dns.query if flow.dns else ""
+    return Question(*map(_cut, (name_end(source), name_end(destination), name_port(flow), names, query)))
 
 
 def _cut(text: str) -> str:

@@ -77,7 +77,7 @@ def test_drops_name_the_denied_query_and_the_expired_name(
     cilia.until(
         "observe --all",
         "DNS query other.test A DROPPED at egress of shop/web-1: no DNS rule allows the name (shop/web)",
-        "--port 53/UDP --query other.test",
+        "--port 53/UDP --query=other.test",
         "DNS query api.example.test A FORWARDED at egress of shop/web-1: allowed by shop/web",
         f"api.example.test:443 ({address}) TCP SYN FORWARDED at egress of shop/web-1: allowed by shop/web",
     )

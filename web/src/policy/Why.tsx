@@ -32,6 +32,9 @@ export function Why(props: { question: Question; at: string; onTry: (policy: str
             </h4>
             <p class="muted">{side.reason}</p>
             {side.deciding.map(cite)}
+            {side.notes.map((note) => (
+              <p class="muted">{note}</p>
+            ))}
           </div>
         ))}
       </div>

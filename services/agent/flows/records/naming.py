@@ -47,7 +47,7 @@ def _event_of(packed_key: bytes, entry: CtEntry) -> Event:
         is_reply=0,
         icmp_error=0,
         frontend_port=entry.twin.port,
-        frontend=entry.twin.address,
+        frontend=entry.twin.address if entry.twin.port else bytes(16),
     )
 
 

@@ -79,10 +79,16 @@ class Agent:
 
     def __init__(self, ring: FakeRing, dns_ring: FakeRing) -> None:
         self.rings = {Event: ring, DnsEvent: dns_ring}
+        self.limited = 0
         self.names: dict[str, int] = {}
         self.bus, self.distinct = ScriptedBus(), DistinctFlows(1000, lambda *_: ())
         parts = (ring, self.bus.as_bus(), NodeName("node1"), Names(), Unreported(int, int))
-        self.reader = EventReader(*parts, share=1, publishes_all=True, dns=DnsSource(dns_ring, self._learnt))
+        self.reader = EventReader(
+            *parts,
+            share=1,
+            publishes_all=True,
+            dns=DnsSource(dns_ring, self._learnt, Unreported(int, lambda: self.limited)),
+        )
 
     def _learnt(self, endpoint: int, address: bytes) -> list[LearntAddress]:
         assert endpoint == 7
@@ -148,9 +154,11 @@ async def test_only_observers_that_ask_receive_dns_flows(agent: Agent) -> None:
     plain, asking = ObserveFlows(), ObserveFlows().with_dns()
     agent.reader.observers.hear(plain)
     agent.reader.observers.hear(asking)
+    agent.limited = 5
     await agent.see(syn(), query())
     sent = {subject.rpartition(".")[2]: payload for subject, payload in agent.bus.published}
     assert [len(decode_batch(sent[each.stream]).flows) for each in (plain, asking)] == [1, 2]
+    assert [decode_batch(sent[each.stream]).limited for each in (plain, asking)] == [0, 5]
     assert NAME.encode() not in sent["node1"]
 
 
@@ -159,7 +167,7 @@ async def test_a_lookup_flood_leaves_room_in_the_queue_for_other_events(agent: A
     while agent.reader.drain():
         pass
     assert (await agent.see(syn()))[-1].dns is None
-    assert agent.reader.dropped == DRAIN
+    assert (agent.reader.dropped, agent.reader.dropped_dns) == (0, DRAIN)
 
 
 async def test_a_connection_is_named_right_after_one_that_had_no_name(agent: Agent) -> None:

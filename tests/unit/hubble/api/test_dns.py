@@ -18,6 +18,7 @@ from services.hubble.otlp.config import OtlpConfig
 from services.hubble.otlp.records import record_of
 from services.hubble.web.choice import read_filter
 from services.hubble.web.links import MAX_NAMES, Links
+from services.hubble.web.rows import question_of
 from tests.fakes.collector import attributes
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, TRACED
 from tests.unit.hubble.api.test_wire import read
@@ -171,6 +172,11 @@ def test_the_map_links_names_and_denied_queries() -> None:
     for number in range(2 * MAX_NAMES):
         links.add(replace(FLOWS["c"], destination_names=(f"n{number}.test",)), 1)
     assert [link.destination for link in links.take()][MAX_NAMES - 1 :] == ["world"]
+
+
+def test_the_page_explains_a_flow_with_its_query_and_unexpired_names() -> None:
+    questions = [question_of(FLOWS[letter]) for letter in "dce"]
+    assert [(each.names, each.query) for each in questions] == [("", "bad.test"), (NAME, ""), ("", "")]
 
 
 def test_a_name_cannot_pass_for_an_entity() -> None:
