@@ -167,7 +167,9 @@ def decide(
 
 def is_external(identity: Identity) -> bool:
     """Return True for the identities to which ``toFQDNs`` applies: the world and its prefixes."""
-    return identity in (Reserved.WORLD, Reserved.WORLD_IPV4, Reserved.WORLD_IPV6) or int(identity) in prefix_range()
+    return (
+        int(identity) in (Reserved.WORLD, Reserved.WORLD_IPV4, Reserved.WORLD_IPV6) or int(identity) in prefix_range()
+    )
 
 
 def _match_names(entries: Iterable[Found], names: Collection[str]) -> Verdict | None:
