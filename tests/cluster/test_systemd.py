@@ -21,10 +21,11 @@ from laboratory.pool import Configuration
 from laboratory.runtimes.plugin import cilia_cni
 from laboratory.streams import steady_connections
 from laboratory.systemd import UNITS, Machine, boot, write_toml
-from laboratory.wait import block_until
+from laboratory.wait import block_until, wait_until
 from services.agent.config import Config as AgentConfig
 from services.agent.endpoint.veth import GATEWAY_MAC
 from services.policy.config import Config as PolicyConfig
+from tests.cluster.test_dns_over_tcp import POLICY, look_up
 from tests.cluster.test_faults import OTHER
 
 pytestmark = [
@@ -100,6 +101,32 @@ async def test_pods_are_connected_and_notice_no_restart(cluster: LocalCluster, m
     assert (packets.lost, connections.lost) == (0, 0)
 
 
+async def test_the_dns_process_starts_on_demand_and_restarts_without_the_agent(
+    cluster: LocalCluster, policies: Policies, machine: Machine
+) -> None:
+    """The node's state directory is mounted at the default path, which the units expect."""
+    machine.systemctl("stop", "cilia-agent", "cilia-dns.path")
+    machine.run("mount", "--bind", str(cluster.layout.node_state("node1")), "/var/lib/cilia").check_returncode()
+    machine.systemctl("start", "cilia-agent")
+    await wait_until(lambda: not agent_problem(cluster))
+    client = cluster.pod("node1", "shop", "client", {"app": "client"})
+    server = cluster.pod("node2", "shop", "dns", {"app": "dns"})
+    listener = server.listen(53)
+    assert not machine.main_pid("cilia-dns")
+    policies.apply(POLICY)
+    await look_up(client, server.ipv4, listener)
+    machine.systemctl("stop", "cilia-agent")
+    await look_up(client, server.ipv6, listener)
+    first = machine.main_pid("cilia-dns")
+    machine.systemctl("kill", "--signal=KILL", "cilia-dns")
+    await wait_until(lambda: machine.main_pid("cilia-dns") not in (0, first))
+    await look_up(client, server.ipv4, listener)
+    machine.systemctl("start", "cilia-agent")
+    await wait_until(lambda: not agent_problem(cluster))
+    policies.delete_all()
+    await wait_until(lambda: not machine.main_pid("cilia-dns"), seconds=60)
+
+
 def test_the_agent_shares_the_machines_mounts(machine: Machine) -> None:
     agent = machine.main_pid("cilia-agent")
     shown = machine.run("readlink", "/proc/1/ns/mnt", f"/proc/{agent}/ns/mnt").stdout.split()
@@ -173,10 +200,20 @@ def test_nats_and_etcd_take_new_credentials_by_themselves(cluster: LocalCluster,
 
 
 def test_the_units_are_whole_and_exposed_little(machine: Machine) -> None:
-    units = ("/etc/systemd/system/cilia-agent.service", "/etc/systemd/system/cilia@ipam.service")
+    units = (
+        "/etc/systemd/system/cilia-agent.service",
+        "/etc/systemd/system/cilia@ipam.service",
+        "cilia-dns.path",
+        "cilia-dns.service",
+    )
     verified = machine.run("systemd-analyze", "verify", "--man=no", *units)
     assert (verified.returncode, verified.stderr) == (0, "")
-    for unit, most in (("cilia-agent.service", 55), ("cilia@.service", 15), ("cilia-credentials@.service", 30)):
+    for unit, most in (
+        ("cilia-agent.service", 55),
+        ("cilia-dns.service", 50),
+        ("cilia@.service", 15),
+        ("cilia-credentials@.service", 30),
+    ):
         command = ["systemd-analyze", "security", "--offline=true", f"--threshold={most}", str(UNITS / unit)]
         rated = subprocess.run(command, capture_output=True, text=True, check=False)
         assert rated.returncode == 0, rated.stdout

@@ -13,7 +13,7 @@ from cilia.abi.enums import DnsLimit, DnsOutcome
 from cilia.abi.structs import DNS_REQUEST, DnsRequest
 from cilia.cancellation import end
 from cilia.dns.message import Rcode
-from laboratory.dns_streams import Streams, answer, frame, id_and_rcode, query
+from laboratory.dns.streams import Streams, answer, frame, id_and_rcode, query
 from services.dns.proxy import relay, server, session, sockets
 
 A, AAAA, DENIED = query("Api.test", "A", 1), query("Api.test", "AAAA", 3), query("denied.test", "A", 2)
