@@ -169,7 +169,8 @@ SUITES: Final = (
     Suite(
         "kubernetes",
         "two real Kubernetes nodes: workloads, upstream's specs, faults, an upgrade",
-        "python -m tests.kubernetes --allow-skip --only workloads rates upstream entity bgp faults maintenance release",
+        "python -m tests.kubernetes --allow-skip "
+        "--only workloads rates upstream entity dns bgp faults maintenance release",
         minutes=60,
         in_ci=InCi.NEVER,
         tests=("tests/kubernetes/scenarios",),

@@ -58,6 +58,8 @@ class Site(ExitStack):
             options = [f"--addn-hosts={file}", f"--local-ttl={ttl}", "--address=/#/", "--edns-packet-max=4096"]
             options += [f"--synth-domain=any.test,{network},ip-" for network in NETWORKS.values()]
             options += [f"--cname={name},{target}" for name, target in aliases] + ["--log-queries"] * bool(hosts)
+            # Otherwise dnsmasq refuses TCP from a device without addresses, such as a pod's link.
+            options += ["--bind-interfaces"] if on else []
             self.enter_context(dnsmasq(on or self.server, self.log, *options))
             return
         lines = [f"$TTL {ttl}", "test. IN SOA ns.test. admin.test. 1 60 60 60 60", *extra]
