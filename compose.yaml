@@ -26,6 +26,8 @@ x-service: &service
     CILIA_ETCD_MAX_TXN_OPS: 10000
     CILIA_ETCD_MAX_REQUEST_BYTES: 10485760
     CILIA_POOLS: default=10.244.0.0/16/26,default6=fd00:244::/48/64
+    CILIA_NAMES_ENABLED: "true"
+    CILIA_DNS_START_PROCESS: "false"
     CILIA_POOL6: default6  # remove this on a kernel without IPv6
   healthcheck: &healthcheck
     test: [CMD, bash, -c, "exec 3<>/dev/tcp/localhost/9090; printf 'GET /healthz HTTP/1.0\\r\\n\\r\\n' >&3; grep -q '200 OK' <&3"]
@@ -52,6 +54,17 @@ x-agent: &agent
   tmpfs: /run
   # After a restart, Docker may try this container before its node's. The driver then starts it.
   labels: &on-node [io.cilia.shares-node-network]
+
+# A node's resolver and its proxy for DNS over TCP, which keep running without the agent (docs/services/names.md).
+x-dns: &dns
+  <<: *container
+  image: cilia
+  pull_policy: never
+  labels: *on-node
+  command: cilia-dns-on-demand
+  user: root
+  cap_add: [BPF, NET_ADMIN, NET_BIND_SERVICE, NET_RAW, SYS_ADMIN]
+  security_opt: [no-new-privileges, apparmor=unconfined, systempaths=unconfined]
 
 x-pods: &pods /run/docker/netns:/run/docker/netns:ro,rslave
 # The machine's root cgroup, at which a node's sockets are balanced: a container's own is only the agent's.
@@ -132,6 +145,8 @@ services:
     volumes:
       - /var/run/docker.sock:/var/run/docker.sock
       - /run/docker/plugins:/run/docker/plugins
+      # The containers' resolv.conf files. Set DOCKER_ROOT if Docker has another data-root.
+      - ${DOCKER_ROOT:-/var/lib/docker}/containers:${DOCKER_ROOT:-/var/lib/docker}/containers
       - *pods
       - {<<: *tls, volume: {subpath: admin.compose}}
     healthcheck: {<<: *healthcheck, test: [CMD, test, -S, /run/docker/plugins/cilia.sock]}
@@ -173,6 +188,9 @@ services:
     network_mode: service:node3
     environment: {<<: *environment, CILIA_NODE: node3}
     volumes: ["pins3:/sys/fs/bpf", "state3:/var/lib/cilia", *pods, *cgroups, {<<: *tls, volume: {subpath: agent.node3}}]
+  dns1: {<<: *dns, network_mode: "service:node1", volumes: ["pins1:/sys/fs/bpf", "state1:/var/lib/cilia"]}
+  dns2: {<<: *dns, network_mode: "service:node2", volumes: ["pins2:/sys/fs/bpf", "state2:/var/lib/cilia"]}
+  dns3: {<<: *dns, network_mode: "service:node3", volumes: ["pins3:/sys/fs/bpf", "state3:/var/lib/cilia"]}
 
   # The profile `bgp`: a BGP speaker on each node (docs/services/bgp.md).
   bgp1:
@@ -200,10 +218,10 @@ services:
       profiles: [example]
       command: httpd -f
       init: true
-    labels: {cilia.node: node1, cilia.namespace: shop, cilia.label.app: frontend}
+    labels: {cilia.node: node1, cilia.dns: cilia, cilia.namespace: shop, cilia.label.app: frontend}
   catalog:
     <<: *example
-    labels: {cilia.node: node2, cilia.namespace: shop, cilia.label.app: catalog, cilia.label.tier: backend}
+    labels: {cilia.node: node2, cilia.dns: cilia, cilia.namespace: shop, cilia.label.app: catalog, cilia.label.tier: backend}
 
   # The profile `mesh`: a second cluster, west, of one node, connected with this one (docs/mesh/operation.md).
   mesh:
@@ -270,6 +288,11 @@ services:
     network_mode: service:west-node
     environment: {<<: *west-environment, CILIA_NODE: node1}
     volumes: ["west-pins:/sys/fs/bpf", "west-state:/var/lib/cilia", *pods, *cgroups, {<<: *west-tls, volume: {subpath: agent.node1}}]
+  west-dns:
+    <<: *dns
+    profiles: [mesh]
+    network_mode: service:west-node
+    volumes: ["west-pins:/sys/fs/bpf", "west-state:/var/lib/cilia"]
   west-cilia:
     <<: *west
     user: root

@@ -21,12 +21,15 @@ from cilia.commands.output import note
 from cilia.commands.session import Session
 from cilia.contracts.agent import CreateEndpoint, LocalEndpoint
 from cilia.contracts.ids import NodeName
+from cilia.contracts.pod_names import select_dns_names
 from cilia.errors import Failure, Unavailable
 
 OURS: Final = "cilia."
 NODE: Final = "cilia.node"
 CLUSTER: Final = "cilia.cluster"
 NAMESPACE: Final = "cilia.namespace"
+DNS: Final = "cilia.dns"
+COMPOSE: Final = "com.docker.compose."
 LABEL: Final = "cilia.label."
 """Prefix of the labels that become the endpoint's."""
 READ_BYTES: Final = 65_536
@@ -57,10 +60,11 @@ async def _join(session: Session, container_id: str, ours: Collection[str | None
     try:
         container = await find_container(container_id)
         name, labels = container.name, container.config.labels or {}
-        refuse_inherited(name, labels, await read_image_labels(container.image))
+        image_labels = await read_image_labels(container.image)
+        refuse_inherited(name, labels, image_labels)
         if labels.get(CLUSTER) not in ours:
             return ""
-        request = describe_endpoint(name, labels, container.netns())
+        request = describe_endpoint(name, labels, container.netns(), aliases=aliases_of(name, labels, image_labels))
         await session.ask_node(NodeName(labels[NODE]), "endpoint-create", request, LocalEndpoint)
     except NotConnectable as failure:
         return str(failure)
@@ -69,10 +73,26 @@ async def _join(session: Session, container_id: str, ours: Collection[str | None
     return f"container {name!r} is connected as {request.namespace}/{request.name} on {labels[NODE]}"
 
 
-def describe_endpoint(name: str, labels: Mapping[str, str], netns: str) -> CreateEndpoint:
+def describe_endpoint(
+    name: str, labels: Mapping[str, str], netns: str, *, aliases: tuple[str, ...] = ()
+) -> CreateEndpoint:
     """Return the endpoint that a container's labels describe."""
     own = {key.removeprefix(LABEL): value for key, value in labels.items() if key.startswith(LABEL)}
-    return CreateEndpoint(labels.get(NAMESPACE, "default"), endpoint_name(name), netns, own)
+    return CreateEndpoint(labels.get(NAMESPACE, "default"), endpoint_name(name), netns, own, aliases=aliases)
+
+
+def is_from_compose(labels: Mapping[str, str], image_labels: Mapping[str, str]) -> bool:
+    """Return True if Compose created a container. Only Compose itself sets a new hash."""
+    return labels.get(f"{COMPOSE}config-hash") != image_labels.get(f"{COMPOSE}config-hash")
+
+
+def aliases_of(name: str, labels: Mapping[str, str], image_labels: Mapping[str, str]) -> tuple[str, ...]:
+    """Return a container's DNS names. One from ``compose run`` does not get the service's."""
+    if not is_from_compose(labels, image_labels):
+        return select_dns_names([name, labels.get(f"{LABEL}app", "")])
+    return select_dns_names(
+        [name, "" if labels.get(f"{COMPOSE}oneoff") == "True" else labels.get(f"{COMPOSE}service", "")]
+    )
 
 
 def refuse_inherited(name: str, labels: Mapping[str, str], image_labels: Mapping[str, str]) -> None:

@@ -32,9 +32,14 @@ class _State(Struct, rename="pascal"):
     """Why the last start failed."""
 
 
+class _Membership(Struct):
+    dns_names: list[str] | None = msgspec.field(name="DNSNames", default=None)
+
+
 class _Settings(Struct, rename="pascal"):
     sandbox_key: str = ""
     """Path of the network namespace; podman doesn't tell any of a container without a network."""
+    networks: dict[str, _Membership] | None = None
 
 
 class _Binding(Struct, rename="pascal"):
@@ -51,6 +56,7 @@ class _HostConfig(Struct, rename="pascal"):
     port_bindings: dict[str, list[_Binding] | None] | None = None
     """By the container's port, such as ``80/tcp``."""
     publish_all_ports: bool = False
+    dns: list[str] | None = None
     restart_policy: _RestartPolicy = _RestartPolicy()
 
 
@@ -71,6 +77,11 @@ class Container(Struct, rename="pascal"):
     host_config: _HostConfig
     network_settings: _Settings
     config: _Config
+
+    @property
+    def dns_names(self) -> list[str]:
+        """The names that Docker's DNS server has for it: its name, aliases, host name and ID."""
+        return [name for each in (self.network_settings.networks or {}).values() for name in each.dns_names or ()]
 
     def netns(self) -> str:
         """Return the path of its network namespace.

@@ -121,6 +121,10 @@ class CreateEndpoint(Message, frozen=True):
     """
     pools: PoolChoice = NO_CHOICE
     """The address pools that the annotations of the pod and its namespace name."""
+    aliases: tuple[str, ...] = ()
+    """DNS names besides the pod's name; by default the value of its label ``app``. A repeated
+    request may replace them.
+    """
 
 
 def staged_interface(mac: str) -> str:

@@ -5,6 +5,7 @@ call                   arguments                  response
 =====================  =========================  =========================
 ``docker-addresses``   :class:`~.messages.Empty`  :class:`FreeAddresses`
 ``docker-report``      :class:`DockerReport`      :class:`~.messages.Empty`
+``docker-resolver``    ``EndpointReference``      ``ResolvConf``
 =====================  =========================  =========================
 """
 

@@ -20,7 +20,7 @@ _NAME: Final = re.compile(r"(?=.{1,120}\Z)[-\w]{1,63}(\.[-\w]{1,63})*", re.ASCII
 
 
 class PodNames(Row, frozen=True):
-    """A pod's names within its namespace. The first is the target of PTR records. Writer: identity."""
+    """A pod's names within its namespace. PTR records have the first. Writer: identity."""
 
     namespace: str
     names: tuple[str, ...]

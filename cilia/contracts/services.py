@@ -21,9 +21,12 @@ DEFAULT_WEIGHT: Final = 100
 MAX_BACKENDS: Final = 0xFFFF
 """Maximum backends per service and IP family, because Maglev tables index them in 16 bits."""
 HOST_PORT_IDS: Final = 0xFFFF_0000
-"""First ID that no service gets. A pod's host ports use this value plus its endpoint ID."""
+"""Above all services' IDs. A pod's host ports use this value plus its endpoint ID."""
 HEALTH_PORT_ID: Final = HOST_PORT_IDS
 """ID of the health endpoint's host port. No pod has the endpoint ID 0."""
+RESOLVER_ID: Final = HOST_PORT_IDS - 1
+"""ID of the redirect from port 53 to the node's resolver. No service gets it either."""
+AGENT_IDS: Final = frozenset({HEALTH_PORT_ID, RESOLVER_ID})
 ZONE_LABEL: Final = "topology.kubernetes.io/zone"
 
 

@@ -24,4 +24,5 @@ services:
 networks:
   default:
     driver: cilia
+    driver_opts: {dns: cilia}
     ipam: {driver: "null"}

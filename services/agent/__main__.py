@@ -47,6 +47,7 @@ from services.agent.kernel import Kernel, open_kernel
 from services.agent.lock import lock_node
 from services.agent.mesh.subsystem import MeshSubsystem
 from services.agent.metrics.pressure import Pressure
+from services.agent.names.subsystem import open_names
 from services.agent.nat.subsystem import NatSubsystem
 from services.agent.node.subsystem import NodeSubsystem
 from services.agent.policy.subsystem import PolicySubsystem
@@ -178,7 +179,7 @@ async def open_subsystems(
     ]
     subsystems += _announcing_subsystems(config, kernel, bus, balancer, events)
     subsystems += [_close_with(stack, each) for each in _optional_subsystems(config, flows, events)]
-    subsystems.append(docker := DockerSubsystem(node))
+    subsystems += [open_names(config, node, balancer), docker := DockerSubsystem(node, store.endpoints, config.names)]
     status = _status(config, kernel, node, endpoints, cni, docker, health, subsystems)
     _measure(metrics, kernel, status, subsystems)
     calls = {name: call for subsystem in subsystems for name, call in subsystem.calls().items()}

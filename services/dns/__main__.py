@@ -3,14 +3,15 @@
 from pathlib import Path
 from typing import Final
 
-from cilia.dns.files import PROXY_FILE
+from cilia.dns.files import NAMES_FILE, PROXY_FILE
 from cilia.lifecycle import run_blocking_service
 from services.dns.config import Config
+from services.dns.names.role import NamesRole
 from services.dns.proxy.role import ProxyRole
 from services.dns.role import Role
 from services.dns.supervisor import supervise_roles
 
-ROLES: Final[dict[str, type[Role]]] = {PROXY_FILE: ProxyRole}
+ROLES: Final[dict[str, type[Role]]] = {NAMES_FILE: NamesRole, PROXY_FILE: ProxyRole}
 
 
 def main() -> None:

@@ -9,6 +9,7 @@ from typing import NoReturn
 
 from cilia.contracts.identities import host_range, node_range, prefix_range
 from cilia.contracts.keys import Keys
+from cilia.contracts.pod_names import POD_NAMES
 from cilia.contracts.tables import ADDRESSES, ENDPOINTS, IDENTITIES, PREFIXES
 from cilia.label_filter import read_label_filter
 from cilia.lifecycle import run_service
@@ -49,7 +50,7 @@ async def run(config: Config) -> None:
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election
         await settle_numbering(etcd, keys, config.numbering, config.former_numbering)
-        tables = tuple(TablePublisher(bus, table) for table in (IDENTITIES, ENDPOINTS, ADDRESSES, PREFIXES))
+        tables = tuple(TablePublisher(bus, table) for table in (IDENTITIES, ENDPOINTS, ADDRESSES, PREFIXES, POD_NAMES))
         informer = Informer(resources.mirror, cache.prefixes, cache, tables, survivors_of(keys, cache))
         pods, cidrs, nodes, hosts = (
             Allocator(etcd, keys, cache, each, Random())

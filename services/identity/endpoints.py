@@ -8,6 +8,7 @@ from typing import Any
 
 from cilia.contracts.ids import Revision
 from cilia.contracts.mesh import cluster_of
+from cilia.contracts.pod_names import POD_NAMES, PodNames
 from cilia.contracts.tables import (
     ADDRESSES,
     ENDPOINTS,
@@ -63,12 +64,14 @@ class EndpointIndex:
             self._remote_since[key] = revision
             addresses = self._remote_addresses(row)
         moved = () if former is None or former.identity == row.identity else (_left(former),)
-        return RowChange(ENDPOINTS, key, row), addresses, *moved, *self._rivals(former), *self._rivals(row)
+        names = _name_changes(key, former, row)
+        return RowChange(ENDPOINTS, key, row), addresses, *moved, *names, *self._rivals(former), *self._rivals(row)
 
     def delete(self, key: EndpointKey) -> tuple[Change, ...]:
         """Take a deleted row; return the changes of tables that it means."""
         former = self._remove(key)
-        return RowChange(ENDPOINTS, key, None), *(() if former is None else (_left(former),)), *self._rivals(former)
+        left = () if former is None else (_left(former),)
+        return RowChange(ENDPOINTS, key, None), *left, *_name_changes(key, former, None), *self._rivals(former)
 
     def _owner(self, address: str) -> Endpoint | None:
         return self._at.get(address) or self._remote_at.get(address)
@@ -100,6 +103,14 @@ class EndpointIndex:
                 if at.get(address) is row:
                     del at[address]
         return row
+
+
+def _name_changes(key: EndpointKey, former: Endpoint | None, row: Endpoint | None) -> tuple[Change, ...]:
+    """Return the change of a pod's DNS names. A remote cluster cannot name its pods in ours."""
+    if row and row.dns_names and not cluster_of(key.node):
+        addresses = tuple(filter(None, (row.ipv4, row.ipv6)))
+        return (RowChange(POD_NAMES, key, PodNames(row.namespace, row.dns_names, addresses)),)
+    return (RowChange(POD_NAMES, key, None),) if former and former.dns_names else ()
 
 
 def _pod_key(row: Endpoint) -> PodKey:

@@ -50,6 +50,7 @@ from cilia.contracts.names import (
     is_text,
 )
 from cilia.contracts.node_addresses import Criterion
+from cilia.contracts.pod_names import MAX_NAMES, NAME_IN_WORDS, is_dns_name
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Unavailable
 from cilia.kvstore import Etcd, Op, Txn, put
@@ -269,6 +270,8 @@ def check_endpoint(row: Endpoint) -> None:
         if not (is_label(name.lower()) and is_label(protocol.lower()) and 1 <= port <= 65_535):
             reason = f"name and protocol must consist of {LABEL_IN_WORDS}; the port must be 1 to 65535"
             raise BadField("endpoint.named_ports", f"{name}/{protocol}/{port}", reason)
+    if len(row.dns_names) > MAX_NAMES or not all(map(is_dns_name, row.dns_names)):
+        raise BadField("endpoint.dns_names", ",".join(row.dns_names), f"up to {MAX_NAMES} names of {NAME_IN_WORDS}")
     if not 1 <= row.id <= 65_535:
         raise BadField("endpoint.id", str(row.id), "an endpoint ID must be 1 to 65535")
     for field, address, kind in (("ipv4", row.ipv4, IPv4Address), ("ipv6", row.ipv6, IPv6Address)):

@@ -36,6 +36,7 @@ class Engine:
 
     def __init__(self, pid: int, room: Path) -> None:
         self.room = room
+        self._environment = environment() | {"DOCKER_ROOT": f"{room}/docker"}
         processes = f"--pid=/proc/{pid}/ns/pid_for_children"
         self._enter = (
             "nsenter",
@@ -54,7 +55,7 @@ class Engine:
         """Run a command beside the engine, whatever becomes of it."""
         entered = [*self._enter, *command]
         return subprocess.run(
-            entered, check=False, input=text, capture_output=True, text=True, env=environment(), timeout=seconds
+            entered, check=False, input=text, capture_output=True, text=True, env=self._environment, timeout=seconds
         )
 
     def run(self, *command: str, text: str = "", seconds: float = 900.0) -> str:
@@ -71,7 +72,7 @@ class Engine:
     def start(self, *command: str) -> "subprocess.Popen[str]":
         """Start a command beside the engine."""
         entered = [*self._enter, *command]
-        return subprocess.Popen(entered, stdout=subprocess.PIPE, text=True, env=environment())
+        return subprocess.Popen(entered, stdout=subprocess.PIPE, text=True, env=self._environment)
 
     def is_up(self) -> bool:
         """Tell whether the engine answers."""

@@ -7,12 +7,16 @@ from msgspec.structs import replace
 
 from cilia.commands.containers import (
     CLUSTER,
+    COMPOSE,
+    DNS,
     LABEL,
     NAMESPACE,
     NODE,
     OURS,
+    aliases_of,
     describe_endpoint,
     endpoint_name,
+    is_from_compose,
     refuse_inherited,
 )
 from cilia.commands.docker.inventory import Member, Network, Summary
@@ -24,7 +28,7 @@ from cilia.errors import BadInput
 
 ATTACHMENTS: Final = "docker:driver/"
 """Prefix of the driver's attachments. No CNI network can have a colon in its name."""
-_COMPOSE: Final = "com.docker.compose."
+_RESOLVERS: Final = ("cilia", "docker")
 _NEEDS_HOST_PORT: Final = "give one host port, as in 8080:80; Docker cannot show a port that a driver chooses"
 
 
@@ -52,8 +56,10 @@ def select_node(options: Mapping[str, str] | None, nodes: Sequence[NodeName]) ->
             raise BadInput(f"node {value!r}", f"the nodes on this machine are {', '.join(nodes)}")
         if key == "namespace" and not is_label(value):
             raise BadInput(f"namespace {value!r}", f"must be {LABEL_IN_WORDS}")
-        if key not in ("node", "namespace", "com.docker.network.enable_ipv4", "com.docker.network.enable_ipv6"):
-            raise BadInput(f"driver option {key}={value}", "unknown option; use node or namespace")
+        if key == "dns" and value not in _RESOLVERS:
+            raise BadInput(f"driver option dns={value}", "must be cilia or docker")
+        if key not in ("node", "namespace", "dns", "com.docker.network.enable_ipv4", "com.docker.network.enable_ipv6"):
+            raise BadInput(f"driver option {key}={value}", "unknown option; use node, namespace or dns")
     return NodeName((options or {}).get("node", nodes[0]))
 
 
@@ -65,8 +71,16 @@ def check_placement(container: Summary, *, cluster: str, node: NodeName) -> None
     for key, value in (container.labels or {}).items():
         if value != fixed.get(key, value):
             raise BadInput(f"label {key}={value}", f"the container's network is on {fixed[key]}; remove the label")
-        if key.startswith(OURS) and not key.startswith(LABEL) and key not in (*fixed, NAMESPACE):
-            raise BadInput(f"label {key}={value}", f"unknown label; use {NAMESPACE} or {LABEL}KEY")
+        if key == DNS and value not in _RESOLVERS:
+            raise BadInput(f"label {key}={value}", "must be cilia or docker")
+        if key.startswith(OURS) and not key.startswith(LABEL) and key not in (*fixed, NAMESPACE, DNS):
+            raise BadInput(f"label {key}={value}", f"unknown label; use {NAMESPACE}, {DNS} or {LABEL}KEY")
+
+
+def uses_resolver(container: Summary, network: Network | None) -> bool:
+    """Return True if a container gets the node's resolver. Its label overrides its network."""
+    options = (network.options if network else None) or {}
+    return (container.labels or {}).get(DNS, options.get("dns")) == "cilia"
 
 
 def endpoint_of(
@@ -75,13 +89,13 @@ def endpoint_of(
     """Return the endpoint of a container in one of the driver's networks."""
     labels, defaults = container.labels or {}, {}
     refuse_inherited(container.name, labels, image_labels)
-    # An image can carry Compose's labels too. Only Compose itself sets a new hash.
-    if labels.get(f"{_COMPOSE}config-hash") != image_labels.get(f"{_COMPOSE}config-hash"):
-        defaults[NAMESPACE] = endpoint_name(labels.get(f"{_COMPOSE}project", "default"))
-        defaults[f"{LABEL}app"] = labels.get(f"{_COMPOSE}service", "")
+    if is_from_compose(labels, image_labels):
+        defaults[NAMESPACE] = endpoint_name(labels.get(f"{COMPOSE}project", "default"))
+        defaults[f"{LABEL}app"] = labels.get(f"{COMPOSE}service", "")
     if namespace := (network.options or {}).get("namespace"):
         defaults[NAMESPACE] = namespace
-    request = describe_endpoint(container.name, defaults | labels, netns)
+    aliases = aliases_of(container.name, labels, image_labels)
+    request = describe_endpoint(container.name, defaults | labels, netns, aliases=aliases)
     return replace(request, attachment=attachment_of(member.endpoint_id), addresses=member.addresses)
 
 

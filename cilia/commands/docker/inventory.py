@@ -68,6 +68,15 @@ class Summary(Struct, rename="pascal"):
         return sorted(self.network_settings.networks or ())
 
 
+class _Info(Struct, rename="pascal"):
+    docker_root_dir: str
+
+
+async def read_root_directory() -> str:
+    """Return the directory in which Docker keeps its containers' files."""
+    return (await _read("/info", _Info)).docker_root_dir
+
+
 async def read_network(network_id: str) -> Network:
     """Return a network with its endpoints."""
     return await _read(f"/networks/{quote(network_id, safe='')}", Network)

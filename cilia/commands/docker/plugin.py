@@ -15,9 +15,18 @@ import msgspec
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from cilia.commands.docker.desired import Port, attachment_of, check_placement, endpoint_of, parse_port, select_node
+from cilia.commands.docker.desired import (
+    Port,
+    attachment_of,
+    check_placement,
+    endpoint_of,
+    parse_port,
+    select_node,
+    uses_resolver,
+)
 from cilia.commands.docker.host import Host
 from cilia.commands.docker.inventory import Member, Network, Summary, read_containers, read_network
+from cilia.commands.docker.resolver import set_resolver
 from cilia.commands.engine import read_image_labels
 from cilia.commands.session import Session
 from cilia.contracts.agent import AgentStatus, EndpointReference, LocalEndpoint, staged_interface
@@ -109,6 +118,8 @@ class Plugin:
         wanted = replace(wanted, staging_netns=_host_netns(request.sandbox_key))
         agent = await self._session.ask_node(node, "status", Empty(), AgentStatus)
         endpoint = await self._session.ask_node(node, "endpoint-create", wanted, LocalEndpoint)
+        if uses_resolver(container, network):
+            await set_resolver(self._session, container.id, endpoint)
         await self._host.expose(wanted.attachment, ports, address=endpoint.ipv4, node_address=agent.ipv4)
         if reason := (await self._host.route()).get(endpoint.ipv4):
             raise Unavailable(node, reason)

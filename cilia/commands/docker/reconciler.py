@@ -9,7 +9,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from cilia.commands.containers import CLUSTER, NODE, OURS, describe_endpoint, refuse_inherited
+from msgspec.structs import replace
+
+from cilia.commands.containers import CLUSTER, DNS, NODE, OURS, aliases_of, describe_endpoint, refuse_inherited
 from cilia.commands.docker.desired import (
     ATTACHMENTS,
     attachment_of,
@@ -17,16 +19,19 @@ from cilia.commands.docker.desired import (
     endpoint_of,
     ports_of,
     select_node,
+    uses_resolver,
 )
 from cilia.commands.docker.host import Host
 from cilia.commands.docker.inventory import Member, Network, Summary, read_containers, read_networks
-from cilia.commands.engine import NotConnectable, find_container, read_image_labels
+from cilia.commands.docker.resolver import set_resolver
+from cilia.commands.engine import Container, NotConnectable, find_container, read_image_labels
 from cilia.commands.output import note
 from cilia.commands.session import Session
 from cilia.contracts.agent import AgentStatus, EndpointReference, EndpointState, LocalEndpoint, LocalEndpoints
 from cilia.contracts.docker import DockerReport
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
+from cilia.contracts.pod_names import MAX_ALIASES, select_dns_names
 from cilia.errors import Failure, Refused, Unavailable
 
 AGENT_SECONDS: Final = 3.0
@@ -53,6 +58,7 @@ class Reconciler:
         self._driver = driver
         self._confirmed: set[str] = set()
         """Containers whose agent has seen their network namespace."""
+        self._resolvers: dict[str, tuple[str, str]] = {}
         self._report = DockerReport(0)
 
     async def reconcile(self) -> None:
@@ -76,6 +82,7 @@ class Reconciler:
         members = {key: _Membership(net, each) for net in networks for key, each in (net.containers or {}).items()}
         alive = {attachment_of(each.member.endpoint_id) for each in members.values()} | {each.id for each in running}
         self._confirmed &= alive
+        self._resolvers = {key: state for key, state in self._resolvers.items() if key in alive}
         for key in exposed - alive:
             self._host.withdraw(key)
         for endpoint in (each for node in nodes.values() if node for each in node.endpoints):
@@ -126,9 +133,14 @@ class Reconciler:
             image_labels = await read_image_labels(container.image)
             if joined:
                 wanted = endpoint_of(container, *joined, image_labels=image_labels, netns=netns)
+                if uses_resolver(container, joined.network):
+                    wanted = replace(
+                        wanted, aliases=select_dns_names([*wanted.aliases, *details.dns_names])[:MAX_ALIASES]
+                    )
             else:
                 refuse_inherited(container.name, container.labels or {}, image_labels)
-                wanted = describe_endpoint(container.name, container.labels or {}, details.netns())
+                aliases = aliases_of(container.name, container.labels or {}, image_labels)
+                wanted = describe_endpoint(container.name, container.labels or {}, details.netns(), aliases=aliases)
             try:
                 endpoint = await self._session.ask_node(name, "endpoint-create", wanted, LocalEndpoint)
             except Refused:
@@ -137,6 +149,18 @@ class Reconciler:
             self._confirmed.add(key)
         if key not in self._host.stopped:
             await self._host.expose(key, ports_of(details), address=endpoint.ipv4, node_address=node.address)
+            if uses_resolver(container, joined.network if joined else None):
+                await self._keep_resolver(container.id, details, endpoint)
+
+    async def _keep_resolver(self, container_id: str, details: Container, endpoint: LocalEndpoint) -> None:
+        """Set the resolver of a container that joined by labels, once for each start."""
+        state = endpoint.netns, endpoint.gateway
+        if not endpoint.attachment and self._resolvers.get(container_id) != state:
+            await set_resolver(self._session, container_id, endpoint)
+            self._resolvers[container_id] = state
+        if servers := details.host_config.dns:
+            reason = f"the node's resolver replaces its DNS servers {', '.join(servers)}"
+            raise NotConnectable(details.name, f"{reason}; remove them, or add the label {DNS}=docker")
 
 
 def _label_options(container: Summary) -> dict[str, str]:

@@ -5,9 +5,15 @@ from collections.abc import Callable
 from typing import Final
 
 from cilia.calls import Calls
+from cilia.contracts.agent import EndpointReference
 from cilia.contracts.docker import REPORT_SECONDS, DockerReport, FreeAddresses
 from cilia.contracts.messages import Empty
+from cilia.dns.resolv_conf import ResolvConf
 from services.agent.api.problems import refusing
+from services.agent.config import NamesConfig
+from services.agent.endpoint.store import Endpoints
+from services.agent.errors import BadField
+from services.agent.names.clients import resolver_of
 from services.agent.node.subsystem import NodeSubsystem
 from services.agent.subsystem import Subsystem
 
@@ -17,14 +23,22 @@ SILENT_SECONDS: Final = 3 * REPORT_SECONDS
 class DockerSubsystem(Subsystem):
     """Handlers of the calls in :mod:`cilia.contracts.docker`."""
 
-    def __init__(self, node: NodeSubsystem, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, node: NodeSubsystem, endpoints: Endpoints, names: NamesConfig, clock: Callable[[], float] = time.monotonic
+    ) -> None:
         self._node = node
+        self._endpoints = endpoints
+        self._names = names
         self._clock = clock
         self._report = DockerReport(0)
         self._reported_at = clock()
 
     def calls(self) -> Calls:
-        return {"docker-addresses": (Empty, refusing(self._addresses)), "docker-report": (DockerReport, self._store)}
+        return {
+            "docker-addresses": (Empty, refusing(self._addresses)),
+            "docker-report": (DockerReport, self._store),
+            "docker-resolver": (EndpointReference, refusing(self._resolver)),
+        }
 
     def problems(self) -> tuple[str, ...]:
         """Return the reported problems. A silent driver is a problem only if it had containers."""
@@ -40,6 +54,11 @@ class DockerSubsystem(Subsystem):
         addresses = await self._node.registration.addresses()
         self._node.pool.release(addresses)
         return FreeAddresses(*addresses)
+
+    async def _resolver(self, reference: EndpointReference) -> ResolvConf:
+        if not self._names.enabled:
+            raise BadField("dns", "cilia", "the node runs no resolver; turn on the agent's setting names.enabled")
+        return resolver_of(self._endpoints.find(reference), self._names)
 
     async def _store(self, report: DockerReport) -> Empty:
         self._report, self._reported_at = report, self._clock()

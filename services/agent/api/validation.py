@@ -8,6 +8,7 @@ from typing import Final
 from cilia.contracts.agent import CreateEndpoint, HostPort
 from cilia.contracts.ids import NamedPort
 from cilia.contracts.names import LABEL_IN_WORDS, SUBDOMAIN_IN_WORDS, is_label, is_subdomain
+from cilia.contracts.pod_names import MAX_ALIASES, NAME_IN_WORDS, is_dns_name
 from cilia.contracts.protocols import TRANSPORTS
 from services.agent.errors import BadField
 
@@ -48,8 +49,14 @@ def check_endpoint(request: CreateEndpoint) -> None:
         if not 1 <= port <= 65_535:
             raise BadField("named_ports", f"{name}: {port}", "the port must be 1 to 65535")
     _check_port_names(request.named_ports)
+    _check_aliases(request.aliases)
     for each in request.host_ports:
         _check_host_port(each)
+
+
+def _check_aliases(aliases: tuple[str, ...]) -> None:
+    if len(aliases) > MAX_ALIASES or not all(map(is_dns_name, aliases)):
+        raise BadField("aliases", ",".join(aliases), f"must be up to {MAX_ALIASES} names of {NAME_IN_WORDS}")
 
 
 def _check_host_port(port: HostPort) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 from cilia.abi import structs
 from cilia.abi.codec import U32
 from cilia.abi.enums import BackendFlag
-from cilia.contracts.services import HEALTH_PORT_ID
+from cilia.contracts.services import AGENT_IDS
 from cilia.datapath.errors import MapError
 from cilia.datapath.objects import LoadedObject
 from cilia.reconcile.plan import WriteResult
@@ -89,7 +89,7 @@ class ServiceMaps:
     @property
     def services(self) -> int:
         """Number of services in the maps, without the health endpoint's port."""
-        return len(self.held) - (HEALTH_PORT_ID in self.held)
+        return len(self.held) - sum(each in self.held for each in AGENT_IDS)
 
     def is_contested(self, frontend: bytes) -> bool:
         """Tell whether several services have an entry of cilia_frontends."""

@@ -13,7 +13,7 @@ from typing import Final
 
 from cilia.abi.maps import BACKENDS as BACKENDS_MAP
 from cilia.backoff import Backoff
-from cilia.contracts.services import HEALTH_PORT_ID, shard_of
+from cilia.contracts.services import AGENT_IDS, shard_of
 from cilia.reconcile.plan import Plan, Status
 from cilia.reconcile.reconciler import Reconciler
 from services.agent.balancer.desired import entries_of
@@ -69,8 +69,8 @@ class ServiceReconciler(Reconciler[int, Entries]):
 
     @property
     def services(self) -> int:
-        """Number of desired services, without the health endpoint's port."""
-        return self.desired - (HEALTH_PORT_ID in self._wanted)
+        """Number of desired services, without the agent's own."""
+        return self.desired - sum(each in self._wanted for each in AGENT_IDS)
 
     async def step(self) -> bool:
         """Write one batch; tell whether there may be another."""

@@ -62,7 +62,7 @@ class BalancerSubsystem(Subsystem):
         self.barriers: list[Callable[[], Awaitable[None]]] = []
         """Waits of other subsystems, which come between a write and its acknowledgement."""
         self.maps = ServiceMaps(kernel.objects)
-        self.reconciler = ServiceReconciler(self.directory, self.maps, here, self._wait_tables)
+        self.reconciler = ServiceReconciler(self.directory, self.maps, here, self.wait_tables)
         self._frontends = FrontendLookup(kernel.objects, self._is_node)
         self._tracer = Tracer(kernel.objects, self._frontends, self.reconciler.names, self.directory.views, here)
 
@@ -147,7 +147,8 @@ class BalancerSubsystem(Subsystem):
             self._feeds[table](change.upserts, change.removes)
         self.reconciler.wake()
 
-    async def _wait_tables(self) -> None:
+    async def wait_tables(self) -> None:
+        """Wait until the directory has received all rows of both tables."""
         for table in self._feeds:
             await table.wait_complete()
             self._feed(table, table.take_changes())
@@ -170,7 +171,7 @@ class BalancerSubsystem(Subsystem):
         for table, sequences in zip(self._feeds, (wanted.services, wanted.backends), strict=True):
             for shard, sequence in sequences.items():
                 await table.wait_sequence(shard, sequence)
-        await self._wait_tables()
+        await self.wait_tables()
         await self.reconciler.wait_realised({*wanted.services, *wanted.backends})
         for barrier in self.barriers:
             await barrier()

@@ -10,6 +10,8 @@ from msgspec.structs import replace
 from cilia.abi import defaults
 from cilia.contracts.agent import CreateEndpoint, HostPort
 from cilia.contracts.names import is_subdomain
+from cilia.contracts.pod_names import MAX_ALIASES, select_dns_names
+from cilia.dns.resolv_conf import ResolvConf
 from services.agent.cni.errors import CniError, Code
 from services.agent.cni.request import Request, Result
 from services.agent.endpoint.store import Pod
@@ -29,7 +31,19 @@ def endpoint_of(request: Request) -> CreateEndpoint:
     Raises:
         CniError: It wants what there isn't, or gives a label two values.
     """
-    return replace(_attached(request), labels=_labels(request), namespace_labels=request.network.namespace_labels)
+    return replace(
+        _attached(request),
+        labels=_labels(request),
+        namespace_labels=request.network.namespace_labels,
+        aliases=_aliases(request),
+    )
+
+
+def _aliases(request: Request) -> tuple[str, ...]:
+    """Return the container's network aliases, without the short ID that podman adds."""
+    given = request.network.runtime_config.aliases
+    listed = (given.get(request.network.name) if isinstance(given, dict) else given) or ()
+    return select_dns_names(each for each in listed if each != request.container[:12])[:MAX_ALIASES]
 
 
 async def endpoint_of_pod(request: Request, pods: KubernetesPods) -> CreateEndpoint:
@@ -141,8 +155,11 @@ def _refuse_mac(request: Request) -> None:
         )
 
 
-def result_of(pod: Pod, request: Request) -> bytes:
-    """Return the result in the shape of its version, behind those of the plugins before us."""
+def result_of(pod: Pod, request: Request, resolver: ResolvConf | None = None) -> bytes:
+    """Return the result in the shape of its version, behind those of the plugins before us.
+
+    ``resolver`` applies unless the network or an earlier plugin has DNS settings.
+    """
     version, former = request.network.cni_version, request.network.prev_result or Result()
     own = len(former.interfaces or ()) + 1
     names_family = version.startswith("0.")
@@ -158,11 +175,12 @@ def result_of(pod: Pod, request: Request) -> bytes:
         bits = 128 if family == 6 else 32
         ips.append({**version_of_address, "address": f"{address}/{bits}", "gateway": gateway, "interface": own})
         routes.append({"dst": ANY[family], "gw": gateway})
+    dns = former.dns if request.network.prev_result else request.network.dns
     result = {
         "cniVersion": version,
         "interfaces": [*(former.interfaces or ()), *interfaces],
         "ips": [*(former.ips or ()), *ips],
         "routes": [*(former.routes or ()), *routes],
-        "dns": former.dns if request.network.prev_result else request.network.dns,
+        "dns": resolver if resolver and not msgspec.json.decode(dns) else dns,
     }
     return msgspec.json.encode(result)

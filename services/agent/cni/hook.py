@@ -22,10 +22,13 @@ from services.agent.cni.attachment import annotated_labels, join_labels, name_of
 from services.agent.cni.errors import CniError, Code
 from services.agent.cni.image import read_image_annotations
 from services.agent.cni.request import without_nulls
+from services.agent.cni.resolver import set_resolver
+from services.agent.config import NamesConfig
 from services.agent.endpoint.lifecycle import EndpointLifecycle
 from services.agent.endpoint.stages import security_labels
 from services.agent.endpoint.store import Endpoints, Pod
 from services.agent.errors import InterfaceTaken
+from services.agent.names.clients import resolver_of
 
 log = logging.getLogger(__name__)
 
@@ -51,7 +54,8 @@ class State(Struct, frozen=True):
 class Hook:
     """Connects containers by their annotations."""
 
-    def __init__(self, endpoints: Endpoints, lifecycle: EndpointLifecycle) -> None:
+    def __init__(self, endpoints: Endpoints, lifecycle: EndpointLifecycle, names: NamesConfig | None) -> None:
+        self._names = names
         self._endpoints = endpoints
         self._lifecycle = lifecycle
 
@@ -76,16 +80,23 @@ class Hook:
         check_endpoint(request)
         cookie = netns_cookie(request.netns)
         known = next((pod for pod in self._endpoints if pod.netns_cookie == cookie and not pod.disconnecting), None)
-        if known is not None:
-            await self._add_labels(known, request)
-            return
+        pod = await (self._add_labels(known, request) if known else self._create(request))
+        if self._names:
+            has_network = not pod.attachment.startswith(f"{NO_NETWORK}/")
+            previous = resolver_of(known, self._names) if known and has_network else None
+            try:
+                set_resolver(Path(state.bundle), resolver_of(pod, self._names), previous=previous)
+            except (OSError, msgspec.DecodeError) as error:
+                log.error("failed to give container %s the node's resolver: %s", pod.full_name, error)
+
+    async def _create(self, request: CreateEndpoint) -> Pod:
         try:
-            await self._lifecycle.create(request)
+            return await self._lifecycle.create(request)
         except InterfaceTaken as error:
             said = "the container is already on a non-Cilia network: use '--network none' or a Cilia network"
             raise CniError(Code.CONFLICT, said, str(error)) from error
 
-    async def _add_labels(self, pod: Pod, request: CreateEndpoint) -> None:
+    async def _add_labels(self, pod: Pod, request: CreateEndpoint) -> Pod:
         """Give a pod labels besides those of its network, and a namespace if that names none."""
         if request.namespace not in (DEFAULT, pod.namespace) and pod.namespace != DEFAULT:
             said = f"{NAMESPACE}={request.namespace}: the container is already in namespace {pod.namespace!r}"
@@ -99,8 +110,7 @@ class Hook:
             if label.key.startswith(NAMESPACE_LABELS) and label.key != NAMESPACE_LABELS + NAME_OF_NAMESPACE
         }
         labels = security_labels(namespace, join_labels(own, request.labels.items()), vouched)
-        if labels != pod.labels:
-            await self._lifecycle.describe(pod.id, namespace, labels)
+        return pod if labels == pod.labels else await self._lifecycle.describe(pod.id, namespace, labels)
 
 
 def refuse_claims(state: State, of_image: Mapping[str, str]) -> None:

@@ -55,6 +55,8 @@ def configuration(config: CniConfig, socket: Path, deletions: Path, *, for_kuber
     capabilities = {ANNOTATIONS: True, "bandwidth": True}
     if for_kubernetes and "portmap" not in config.chained:
         capabilities["portMappings"] = True
+    if not for_kubernetes:
+        capabilities["aliases"] = True
     own = {"type": PLUGIN, "capabilities": capabilities, "socket": str(socket), "deletions": str(deletions)}
     network: dict[str, Any] = {"cniVersion": OLDEST_VERSION, "name": config.network}
     if not config.chained:  # others may not speak all of them

@@ -19,10 +19,12 @@ from services.agent.cni.deletions import Deletions
 from services.agent.cni.errors import CniError, Code, told_to_runtimes
 from services.agent.cni.hook import Hook
 from services.agent.cni.request import HOOK, VERSIONS, Command, Request, read_request
+from services.agent.config import NamesConfig
 from services.agent.endpoint.lifecycle import EndpointLifecycle
 from services.agent.endpoint.removals import Removals
 from services.agent.endpoint.store import Endpoints, Pod
 from services.agent.endpoint.turns import Turns
+from services.agent.names.clients import resolver_of
 from services.agent.workloads.pods import KubernetesPods
 
 log = logging.getLogger(__name__)
@@ -46,6 +48,7 @@ class Plugin:
         check_link: See :data:`CheckLink`.
         has_process: See :data:`HasProcess`.
         pods: What Kubernetes says of its pods; None: runtimes say who their containers are.
+        names: Settings of the node's resolver; None if it has none.
     """
 
     def __init__(
@@ -58,7 +61,9 @@ class Plugin:
         check_link: CheckLink,
         has_process: HasProcess,
         pods: KubernetesPods | None = None,
+        names: NamesConfig | None = None,
     ) -> None:
+        self._names = names
         self._pods = pods
         self._endpoints = endpoints
         self._lifecycle = lifecycle
@@ -67,7 +72,7 @@ class Plugin:
         self._check_link = check_link
         self._has_process = has_process
         self._turns = Turns()
-        self._hook = Hook(endpoints, lifecycle)
+        self._hook = Hook(endpoints, lifecycle, names)
 
     async def answer(self, environment: Mapping[str, str], configuration: bytes) -> tuple[int, bytes]:
         """Return the plugin's exit status, and what it prints: a result, an error or nothing."""
@@ -98,7 +103,8 @@ class Plugin:
             case Command.ADD:
                 await self._deletions.carry_out(self.delete)
                 async with self._turn(request):
-                    return result_of(await self._add(request), request)
+                    pod = await self._add(request)
+                    return result_of(pod, request, resolver_of(pod, self._names) if self._names else None)
         return b""
 
     def _turn(self, request: Request) -> AbstractAsyncContextManager[None]:

@@ -77,6 +77,8 @@ class RuntimeConfig(Struct, frozen=True):
     """See :class:`Network`; containerd begins the names with capitals."""
     port_mappings: tuple[dict[str, int | str], ...] | None = field(name="portMappings", default=None)
     """Each with ``hostPort``, ``containerPort``, ``protocol`` and ``hostIP``; likewise."""
+    aliases: dict[str, tuple[str, ...] | None] | tuple[str, ...] | None = None
+    """DNS names. podman lists them by network; the CNI conventions have a plain list."""
 
 
 class Ipam(Struct, frozen=True):

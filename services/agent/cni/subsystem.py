@@ -52,6 +52,7 @@ class CniSubsystem(Subsystem):
             check_link=self._check_link,
             has_process=self._has_process,
             pods=pods,
+            names=config.names if config.names.enabled else None,
         )
         self._unprotected = UnprotectedContainers(kernel.notices(Subject.LINKS), kernel.readers, kernel.devices.uplinks)
         self._socket = PluginSocket(Path(config.cni_socket), self._plugin.answer)

@@ -264,6 +264,10 @@ class EndpointLifecycle:
         check_repeated(pod, request)
         if cookie and not pod.netns_cookie:  # the namespace of a staged pod exists now
             self.keep(pod := replace(pod, netns_cookie=cookie))
+        if request.aliases and request.aliases != pod.aliases:  # Docker reveals them after the start
+            renamed = replace(pod, aliases=request.aliases)
+            published = await self._parts.publisher.publish(renamed, await self._incarnation(RELABEL_SECONDS))
+            pod = await self._adopt_identity(pod, renamed, published)
         if not self._parts.policy.in_force(pod.identity):
             async with asyncio.timeout(request.timeout_seconds):
                 await self._parts.policy.wait_realised(pod.identity, Revision(0))

@@ -50,7 +50,8 @@ class NotKnown(Exception):
 class Publication:
     """Publisher of rows. ``run`` goes to the supervisor."""
 
-    def __init__(self, bus: Bus, node: NodeName) -> None:
+    def __init__(self, bus: Bus, node: NodeName, *, with_names: bool = False) -> None:
+        self._with_names = with_names
         self._bus = bus
         self._node = node
         self._withdrawn: dict[EndpointId, tuple[asyncio.Event, Callable[[], None]]] = {}
@@ -71,7 +72,7 @@ class Publication:
         Raises:
             Refused, Unavailable: See the identity service.
         """
-        row = row_of(self._node, pod)
+        row = row_of(self._node, pod, with_names=self._with_names)
         subject = self._bus.subjects.request("identity", "publish")
         request = PublishEndpoint(row, pod.labels, incarnation)
         backoff = Backoff(PAUSE_SECONDS, MAX_PAUSE_SECONDS)
@@ -168,6 +169,7 @@ class Publication:
         return True
 
 
-def row_of(node: NodeName, pod: Pod) -> Endpoint:
+def row_of(node: NodeName, pod: Pod, *, with_names: bool = False) -> Endpoint:
     """Return the row that a pod has in the table of endpoints."""
-    return Endpoint(node, pod.id, pod.identity, pod.ipv4, pod.ipv6, pod.namespace, pod.name, pod.named_ports)
+    names = pod.dns_names if with_names else ()
+    return Endpoint(node, pod.id, pod.identity, pod.ipv4, pod.ipv6, pod.namespace, pod.name, pod.named_ports, names)

@@ -11,6 +11,7 @@ difference counts only if it persists for a while, so that requests in flight ca
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Final, Protocol
 
 from cilia.backoff import Backoff
@@ -76,11 +77,13 @@ class Lifecycle(Protocol):
 class Republication:
     """Keeper of the node's rows. ``run`` and ``watch`` go to the supervisor."""
 
-    def __init__(self, parts: Parts, lifecycle: Lifecycle, rows: Rows, node: NodeName) -> None:
+    def __init__(
+        self, parts: Parts, lifecycle: Lifecycle, rows: Rows, node: NodeName, *, with_names: bool = False
+    ) -> None:
         self._parts = parts
         self._lifecycle = lifecycle
         self._rows = rows
-        self._node = node
+        self._row_of = partial(row_of, node, with_names=with_names)
         self._registered_at: Revision | None = None
         self._unchecked: set[EndpointId] = set()
         self._unpublished: set[EndpointId] = set()
@@ -134,7 +137,7 @@ class Republication:
     def _differences(self, rows: Mapping[EndpointId, Endpoint]) -> Iterator[Difference]:
         for pod in self._parts.endpoints:
             row = rows.get(pod.id)
-            if pod.identity and not pod.disconnecting and row != row_of(self._node, pod):
+            if pod.identity and not pod.disconnecting and row != self._row_of(pod):
                 yield pod.id, row, pod
         for endpoint, row in rows.items():
             if self._parts.endpoints.get(endpoint) is None and not self._parts.endpoints.is_reserved(endpoint):
@@ -149,7 +152,7 @@ class Republication:
             return
         self._registered_at = None
         for pod in self._parts.endpoints:
-            if pod.id in self._unchecked and not pod.disconnecting and row_of(self._node, pod) != rows.get(pod.id):
+            if pod.id in self._unchecked and not pod.disconnecting and self._row_of(pod) != rows.get(pod.id):
                 self._unpublished.add(pod.id)
         self._unchecked.clear()
         for endpoint in rows:

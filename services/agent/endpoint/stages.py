@@ -128,6 +128,7 @@ def new_pod(
         egress_rate=request.egress_rate,
         uid=request.uid,
         host_ports=request.host_ports,
+        aliases=request.aliases,
     )
 
 

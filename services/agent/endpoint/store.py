@@ -11,6 +11,8 @@ from msgspec import Struct
 
 from cilia.contracts.agent import EndpointReference, HostPort
 from cilia.contracts.ids import EndpointId, Identity
+from cilia.contracts.labels import split_workload
+from cilia.contracts.pod_names import select_dns_names
 from services.agent.address import number
 from services.agent.errors import NameTaken, NoEndpointId, UnknownEndpoint
 from services.agent.node.pool import Addresses
@@ -55,6 +57,12 @@ class Pod(Struct, frozen=True, kw_only=True):
     uid: str = ""
     """UID of its pod in Kubernetes; empty: it is none's."""
     host_ports: tuple[HostPort, ...] = ()
+    aliases: tuple[str, ...] = ()
+
+    @property
+    def dns_names(self) -> tuple[str, ...]:
+        """The pod's name and its aliases. The default alias is its label ``app``."""
+        return select_dns_names((self.name, *(self.aliases or [split_workload(self.labels)[0].get("app", "")])))
 
     @property
     def addresses(self) -> Addresses:

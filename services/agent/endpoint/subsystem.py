@@ -99,7 +99,7 @@ class EndpointSubsystem(Subsystem):
             opened.callback(links.close)
             table = EndpointMap(kernel.objects, ipcache.revisions)
             opened.callback(table.close)
-            rows = Publication(node.bus, config.node)
+            rows = Publication(node.bus, config.node, with_names=config.names.enabled)
             parts = Parts(
                 endpoints=store.endpoints,
                 records=store.records,
@@ -117,7 +117,7 @@ class EndpointSubsystem(Subsystem):
             drift = EndpointDrift(table, kernel.readers.run)
             lifecycle = EndpointLifecycle(parts)
             own_rows = OwnRows(node.tables.endpoints, config.node)
-            republication = Republication(parts, lifecycle, own_rows, config.node)
+            republication = Republication(parts, lifecycle, own_rows, config.node, with_names=config.names.enabled)
             links_gone = kernel.notices(Subject.LINKS, RTM_DELLINK)
             link_watch = LinkWatch(LinkDrift(store.endpoints, lifecycle.recover, kernel.readers.run), links_gone)
             opened.callback(link_watch.close)

@@ -63,6 +63,9 @@ def judge(config: Config, tables: Iterable[Table]) -> Iterator[HostFinding]:
                 found = f"{table.name} drops input by default, and no rule names {protocol.upper()} port {port}"
                 advice = f"accept it from the other nodes, for {purpose}, unless a rule accepts all their traffic"
                 yield HostFinding.warning("firewall", found, advice)
+        if config.names.enabled and any(table.blocks(each, config.names.port) for each in ("udp", "tcp")):
+            found = f"{table.name} drops input by default, and UDP or TCP port {config.names.port} has no rule"
+            yield HostFinding.warning("firewall", found, "accept both from the pod network, for the node's resolver")
         if uses_stack and "forward" in table.closed_hooks:
             found = f"{table.name} drops forwarded packets by default, and with these settings pods' packets pass it"
             yield HostFinding.warning("firewall", found, "accept the pod networks there, or set host_routing to bpf")

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from cilia.contracts.redirects import ROW_SUFFIX, RedirectSpec
 from cilia.contracts.service_objects import AnySpec, PoolSpec, ServiceSpec, SliceSpec
-from cilia.contracts.services import HOST_PORT_IDS, Service, ServiceType
+from cilia.contracts.services import RESOLVER_ID, Service, ServiceType
 from cilia.pace import Steps
 from cilia.spans import Span, family_of
 from services.loadbalancer.allocation import addresses, pools, ports
@@ -24,7 +24,7 @@ from services.loadbalancer.state.catalog import BalancerPool, service_of
 from services.loadbalancer.state.index import assign
 from services.loadbalancer.state.records import IDS, Allocation, Claim
 
-ID_SPAN: Final = Span(1, HOST_PORT_IDS - 1)
+ID_SPAN: Final = Span(1, RESOLVER_ID - 1)
 
 
 def allocate(draft: Draft, changed: Mapping[str, AnySpec | None], *, room: int) -> Steps[None]:

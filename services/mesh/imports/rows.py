@@ -188,7 +188,8 @@ def _endpoint(bounds: Bounds, name: str, value: bytes) -> Candidate:
     for field, address, number in own:
         _require(bounds.pods.holds(number, number), field, address, f"is outside of its pod networks; {ADVICE}")
     needs = sys.intern(f"{Kind.NODES}/{row.node}"), sys.intern(f"{Kind.IDENTITIES}/{row.identity}")
-    ours = replace(row, node=_our_name(bounds, row.node), named_ports=())  # its identity's labels tell them
+    # The identity's labels have the named ports, and DNS names are local to a cluster.
+    ours = replace(row, node=_our_name(bounds, row.node), named_ports=(), dns_names=())
     return Candidate(msgspec.json.encode(ours), needs, tuple(number for _, _, number in own))
 
 

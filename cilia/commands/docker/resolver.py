@@ -1,0 +1,32 @@
+"""Gives a container the node's resolver, by rewriting the resolv.conf that Docker created for it.
+
+Docker has no call with which a network driver could choose a DNS server. It creates the file at
+each start, before it calls ``Join``, and leaves a modified file alone.
+"""
+
+from pathlib import Path
+
+from cilia.commands.docker.inventory import read_root_directory
+from cilia.commands.session import Session
+from cilia.contracts.agent import EndpointReference, LocalEndpoint
+from cilia.dns.resolv_conf import ResolvConf, overwrite, parse_resolv_conf, read_text
+from cilia.errors import BadInput
+
+
+async def set_resolver(session: Session, container_id: str, endpoint: LocalEndpoint) -> None:
+    """Replace the container's DNS servers, and keep its search domains and options.
+
+    Raises:
+        Refused: The node runs no resolver.
+        BadInput: The driver cannot write the file.
+    """
+    wanted = await session.ask_node(endpoint.node, "docker-resolver", EndpointReference(endpoint.id), ResolvConf)
+    root = await read_root_directory()
+    path = Path(root, "containers", container_id, "resolv.conf")
+    try:
+        present = parse_resolv_conf(read_text(path))
+        if present.nameservers != wanted.nameservers:
+            overwrite(path, wanted.extended(present))
+    except OSError as error:
+        advice = f"with compose.yaml, set DOCKER_ROOT={root} and run 'docker compose up' again"
+        raise BadInput("dns: cilia", f"failed to write {path}: {error.strerror}; {advice}") from error

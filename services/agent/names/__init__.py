@@ -1,0 +1,1 @@
+"""Publishes the names of Services and containers to ``cilia-dns`` (docs/services/names.md)."""
