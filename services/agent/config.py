@@ -309,12 +309,12 @@ class DnsConfig(Struct, frozen=True, kw_only=True):
     from about half of this number on. A change applies to new pods.
     """
     pod_addresses: int = 3072
-    """Number of addresses that are kept for one pod under DNS rules, 24 to 786,432. Some are evicted
-    from about half of this number on. A change applies to new pods.
+    """Number of addresses that are kept for one pod under DNS rules, 24 to 786,432. Some are
+    evicted from about half of this number on. A change applies to new pods.
     """
     pods: int = 256
-    """Number of pods that can use their whole quota at the same time, 1 to 4,096. It sizes the maps,
-    whose memory is allocated on demand.
+    """Number of pods that can use their whole quota at the same time, 1 to 4,096. It sizes the
+    maps, whose memory is allocated on demand.
     """
     visibility: bool = True
     """Report lookups on UDP port 53, and the names of destinations, also without a DNS rule."""

@@ -17,7 +17,7 @@ from typing import Final
 
 from cilia import __version__
 from laboratory.wait import block_until
-from tests.compose import application, speakers
+from tests.compose import application, names, speakers
 from tests.compose.cluster import ASK, COMPOSE, FAMILIES, ComposeCluster
 from tests.compose.engine import start_engine
 from tests.compose.packages import prepare_programs
@@ -113,9 +113,9 @@ def collect_archive(cluster: ComposeCluster) -> None:
     """support gets an archive by the documented line, with all nodes and services, and no key"""
     archive = f"{cluster.engine.room}/cilia.tar.gz"
     cluster.engine.run("sh", "-c", ARCHIVE.replace("cilia.tar.gz", archive))
-    names, contents = (cluster.engine.run("tar", how, archive) for how in ("-tzf", "-xzOf"))
-    assert set(re.findall(r"/nodes/(\w+)/status.json", names)) == {f"node{node}" for node in NODES}
-    assert set(re.findall(r"/services/(\w+)/\S+/process.json", names)) == SERVICES
+    listed, contents = (cluster.engine.run("tar", how, archive) for how in ("-tzf", "-xzOf"))
+    assert set(re.findall(r"/nodes/(\w+)/status.json", listed)) == {f"node{node}" for node in NODES}
+    assert set(re.findall(r"/services/(\w+)/\S+/process.json", listed)) == SERVICES
     secrets = cluster.compose("run", "--rm", "--no-deps", "pki", "sh", "-c", "sed -sn 2p /pki/*/tls.key").split()
     assert secrets
     assert not [secret for secret in secrets if secret in contents]
@@ -202,8 +202,8 @@ def restart_each(cluster: ComposeCluster) -> None:
 def lose_nodes(cluster: ComposeCluster) -> None:
     """a node is killed, one removed with its volumes: the third has its maps, and all are back"""
     before = cluster.maps(1)
-    cluster.compose("kill", "node2", "agent2")
-    cluster.compose("rm", "--stop", "--force", "node3", "agent3")
+    cluster.compose("kill", "node2", "agent2", "dns2")
+    cluster.compose("rm", "--stop", "--force", "node3", "agent3", "dns3")
     cluster.engine.run("docker", "volume", "rm", "cilia_pins3", "cilia_state3")
     cluster.cilia("node", "delete", "--force", "node3")  # a node without its state is another one
     assert not cluster.reached("frontend", "catalog")
@@ -270,6 +270,7 @@ STEPS: Final[tuple[Callable[[ComposeCluster], None], ...]] = (
     application.send_first_packets,
     application.refuse_options,
     application.publish_by_labels,
+    *names.STEPS,
     application.restart_application,
     application.stop_agent_and_driver,
     replace_agents,

@@ -67,6 +67,8 @@ def refuse_options(cluster):
         (f"{NETWORK} --ipam-driver null -o node=node9 x", "node 'node9'"),
         (f"{NETWORK} --ipam-driver null -o nod=node1 x", "nod=node1"),
         (f"{RUN} -p 127.0.0.1:8080:80 busybox true", "127.0.0.1:8080/tcp: Address already in use"),
+        (f"{NETWORK} --ipam-driver null -o dns=yes x", "dns=yes"),
+        (f"{RUN} -l cilia.dns=true busybox true", "cilia.dns=true"),
         (f"{RUN} -p 80 busybox true", "give one host port"),
         (f"{RUN} -l cilia.lable.app=web busybox true", "cilia.lable.app=web"),
         (f"{RUN} -l cilia.node=node3 busybox true", "cilia.node=node3"),
@@ -123,10 +125,11 @@ def stop_agent_and_driver(cluster):
 
 def start_agent_too_early(cluster):
     """the driver starts an agent that Docker tried before its node"""
-    cluster.compose("stop", "agent3", "node3")
+    cluster.compose("stop", "agent3", "dns3", "node3")
     assert cluster.engine.attempt("docker", "start", "cilia-agent3-1").returncode
+    assert cluster.engine.attempt("docker", "start", "cilia-dns3-1").returncode
     shell(cluster, "docker start cilia-node3-1 && docker restart cilia-driver-1")
-    block_until(lambda: cluster.compose("ps", "--quiet", "agent3").strip())
+    block_until(lambda: len(cluster.compose("ps", "--quiet", "agent3", "dns3").split()) == 2)
 
 
 def restart_docker(cluster):

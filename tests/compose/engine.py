@@ -36,7 +36,7 @@ class Engine:
 
     def __init__(self, pid: int, room: Path) -> None:
         self.room = room
-        self._environment = environment() | {"DOCKER_ROOT": f"{room}/docker"}
+        self._environment = environment() | {"DOCKER_ROOT": f"{room}/docker", "CILIA_NAMES_UPSTREAMS": "none"}
         processes = f"--pid=/proc/{pid}/ns/pid_for_children"
         self._enter = (
             "nsenter",

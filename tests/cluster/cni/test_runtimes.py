@@ -34,12 +34,14 @@ from laboratory.wait import block_until, wait_until
 from services.agent.netlink.rates import BURST_SECONDS
 from tests.cluster.cni.conftest import NODE
 from tests.cluster.cni.node import endpoints, holdings
+from tests.cluster.lookups import look_up
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 ALTERS_CLUSTER = True
 PORT = 8080
 """Variable with the number of pods that come and go."""
+NAMES = {"names-enabled": "true", "names-upstreams": "none"}
 ROOT = Path(__file__).parents[3]
 POLICY = """
 apiVersion: cilium.io/v2
@@ -86,7 +88,9 @@ def installed(shared_cluster: LocalCluster, tmp_path_factory: pytest.TempPathFac
     file = found.networks / Path(config["configuration"]).name
     settings = {**config, "configuration": file, "programs": found.programs, "hooks": found.hooks}
     settings["chained"] = ",".join(settings["chained"])
-    shared_cluster.restart(f"agent/{NODE}", settings={f"cni-{name}": str(value) for name, value in settings.items()})
+    shared_cluster.restart(
+        f"agent/{NODE}", settings={f"cni-{name}": str(value) for name, value in settings.items()} | NAMES
+    )
     block_until(file.exists)
     return found
 
@@ -182,6 +186,46 @@ def test_an_image_cannot_say_who_podmans_containers_are(
         podman("run", "-d", "--network", network, "sly")
     assert [each.name for each in endpoints(cluster, NODE) if each.namespace == "bank"] == []
     podman("rm", "-af", "-t", "0")
+
+
+def resolv_conf(podman: Podman, name: str) -> str:
+    return Path(f"/proc/{podman('inspect', '-f', '{{.State.Pid}}', name).strip()}/root/etc/resolv.conf").read_text()
+
+
+@pytest.mark.parametrize(
+    ("namespace", "options"),
+    [
+        ("default", "--network-alias=db"),
+        ("shop", "--annotation=cilia.io/namespace=shop --annotation=cilia.io/labels=app=db"),
+        ("shop", "--annotation=cilia.io/namespace=shop --annotation=cilia.io/labels=app=db --network=none --read-only"),
+    ],
+)
+def test_podmans_containers_find_each_other_by_name(
+    cluster: LocalCluster, podman: Podman, tmp_path: Path, namespace: str, options: str
+) -> None:
+    subprocess.run(["cc", "-static", ROOT / "laboratory/runtimes/resolve.c", "-o", tmp_path / "resolve"], check=True)
+    probe = cluster.pod(NODE, "lab", "probe", {})
+    for name in ("first", "second"):
+        podman.run(name, f"--volume={tmp_path}:/tools", *options.split())
+    for _ in range(2):
+        block_until(lambda: len(endpoints(cluster, NODE)) == 3)
+        found = sorted(each.ipv4 for each in endpoints(cluster, NODE) if each.name != "probe")
+        block_until(lambda found=found: look_up(probe, f"db.{namespace}.pod.cluster.local") == found)
+        assert sorted(podman("exec", "first", "/tools/resolve", "db").split()) == found
+        podman("restart", "-t", "0", "first")
+    podman("rm", "-af", "-t", "0")
+    block_until(lambda: len(endpoints(cluster, NODE)) == 1)
+
+
+def test_a_podman_container_keeps_the_dns_servers_that_its_owner_chose(
+    cluster: LocalCluster, podman: Podman, tmp_path: Path
+) -> None:
+    (own := tmp_path / "resolv.conf").write_text("nameserver 127.0.0.9\n")
+    for options in (["--dns=127.0.0.9"], ["--network=none", f"--volume={own}:/etc/resolv.conf"]):
+        podman.run("own", "--annotation=cilia.io/namespace=shop", *options)
+        assert re.findall("nameserver (.*)", resolv_conf(podman, "own")) == ["127.0.0.9"]
+        podman("rm", "-af", "-t", "0")
+    block_until(lambda: not endpoints(cluster, NODE))
 
 
 async def test_containers_on_other_networks_are_named_as_not_protected(
