@@ -149,6 +149,8 @@ export interface FlowChange {
   port: number;
   rules: RulePath[];
   isolated_by: string[];
+  destination_names: string[];
+  query: string;
   count: number;
 }
 

@@ -48,15 +48,16 @@ class Links:
     def add(self, flow: Flow, count: int) -> None:
         """Note a flow that was seen so often; 0: it is counted otherwise."""
         goes_on = not self._is_one_sided and goes_on_to_a_pod(flow)
-        if (goes_on or flow.dns) and flow.verdict is FlowVerdict.FORWARDED:
+        if not self._is_on_map(flow, goes_on=goes_on):
             return
         if (key := self._place(flow)) is None:
             self.refused += 1
             return
         latest_ns, link = self._links.get(key) or (-1, Link(*key, flow.verdict, "", 0, 0, None))
         is_drop, is_verdict = flow.kind is FlowKind.DROP, flow.kind is FlowKind.VERDICT
+        is_judged = is_drop or is_verdict or flow.dns is not None
         seen_ns = min(flow.time_ns, self._unix_ns())
-        time_ns = seen_ns + WEIGHT_NS * (flow.verdict is not FlowVerdict.FORWARDED) if is_drop or is_verdict else 0
+        time_ns = seen_ns + WEIGHT_NS * (flow.verdict is not FlowVerdict.FORWARDED) if is_judged else 0
         changed = replace(
             link, flows=link.flows + count * (is_verdict and not goes_on), drops=link.drops + count * is_drop
         )
@@ -70,6 +71,16 @@ class Links:
         """Return the links that have changed since the last time."""
         changed, self._changed = self._changed, {}
         return [*changed.values()]
+
+    def _is_on_map(self, flow: Flow, *, goes_on: bool) -> bool:
+        """Tell whether a flow counts. An allowed DNS query does only if it was denied before."""
+        is_forwarded = flow.verdict is FlowVerdict.FORWARDED
+        if flow.dns is None:
+            return not (goes_on and is_forwarded)
+        if not is_forwarded:
+            return flow.direction is not None
+        _, link = self._links.get((*named_pair_of(flow), DNS_PORT), (0, None))
+        return bool(link and link.question and link.question.query == flow.dns.query)
 
     def _place(self, flow: Flow) -> Key | None:
         pair, named = pair_of(flow), named_pair_of(flow)

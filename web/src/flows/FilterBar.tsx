@@ -10,6 +10,8 @@ const EXAMPLES = {
   "--to-pod shop/db-0": "pods whose name has this prefix",
   "--label app=web": "source or destination has this label",
   "--ip 10.0.0.0/8": "an address or a network",
+  "--to-fqdn *.example.com": "external servers with such a DNS name",
+  "--protocol dns": "DNS queries and answers",
   "--to-port 53 --protocol udp": "all options must match",
   "--to-cluster paris": "pods in this cluster of the mesh",
   "--identity world": "or host, remote-node, or a numeric identity",

@@ -119,7 +119,8 @@ function Changes({ title, changes }: { title: string; changes: FlowChange[] }) {
               <Name name={change.source} />
             </td>
             <td>
-              <Name name={change.destination} />
+              <Name name={change.destination_names.join(", ") || change.destination} />
+              {change.query && ` (query ${change.query})`}
             </td>
             <td>
               {change.port}/{change.protocol}

@@ -169,6 +169,8 @@ def test_the_map_links_names_and_denied_queries() -> None:
     for letter in "qadc":
         links.add(FLOWS[letter], 1)
     assert [(link.destination, link.port) for link in links.take()] == [("default/db", "DNS query"), (NAME, "80/TCP")]
+    links.add(replace(QUERY, dns=FLOWS["d"].dns, time_ns=QUERY.time_ns + 5 * 10**9), 1)
+    assert [(link.port, link.verdict) for link in links.take()] == [("DNS query", "forwarded")]
     for number in range(2 * MAX_NAMES):
         links.add(replace(FLOWS["c"], destination_names=(f"n{number}.test",)), 1)
     assert [link.destination for link in links.take()][MAX_NAMES - 1 :] == ["world"]
