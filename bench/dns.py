@@ -25,6 +25,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from bench.dns_names import measure_names
 from bench.programs import CLIENT_PORT, SHIPPED, SYN, TCP, compiled, runs, tcp
 from bench.report import Figure, report_until_interrupted, summarize
 from cilia.localcluster.cluster import LocalCluster
@@ -118,7 +119,7 @@ def measure_packets() -> Iterator[Figure]:
         yield summarize(f"dns.{packet}.ratio", "ratio", ratios(times[f"{packet}.name"], times[f"{packet}.cidr"]))
 
 
-PARTS: Final = {"lookups": measure_lookups, "packets": measure_packets}
+PARTS: Final = {"lookups": measure_lookups, "packets": measure_packets, "names": measure_names}
 
 if __name__ == "__main__":
     chosen = [each for each in sys.argv[1:] if each != "--json"] or list(PARTS)

@@ -59,7 +59,7 @@ class RingBuffer(Descriptor):
         self._view = memoryview(self._buffer)
         self._target = ffi.from_buffer(self._buffer)
         self._outcome = ffi.new("struct cilia_drained *")
-        self._ring = lib.cilia_ring_open(fd, info.max_entries)
+        self._ring = lib.cilia_ring_open(fd, info.max_entries, record_size)
         if self._ring == ffi.NULL:
             failure = KernelError(f"map {name}", ffi.errno)
             self.close()

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Bounded consumer of a BPF ring buffer (kernel/bpf/ringbuf.c).
  *
- * Page 0 holds the consumer's position, page 1 the producer's, then the data, mapped twice in a row
- * so that a record is never torn. A record: u32 length with two flags, u32 page offset, the data,
- * padded to 8 bytes. Programs reserve in order and commit in any; the drain stops at the first
- * record still being written.
+ * Page 0 holds the consumer's position, page 1 the producer's, then the data. Its beginning is
+ * mapped again after its end, so that a record is never torn. A record: u32 length with two flags,
+ * u32 page offset, the data, padded to 8 bytes. Programs reserve in order and commit in any; the
+ * drain stops at the first record still being written.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -20,10 +20,11 @@ struct cilia_ring {
 	unsigned long *producer;
 	const char *data;
 	size_t page;
+	size_t mapped; /* bytes from `producer` on */
 	uint32_t size;
 };
 
-struct cilia_ring *cilia_ring_open(int fd, uint32_t size)
+struct cilia_ring *cilia_ring_open(int fd, uint32_t size, uint32_t record_size)
 {
 	struct cilia_ring *ring = calloc(1, sizeof(*ring));
 
@@ -31,10 +32,11 @@ struct cilia_ring *cilia_ring_open(int fd, uint32_t size)
 		return NULL;
 	ring->page = (size_t)sysconf(_SC_PAGESIZE);
 	ring->size = size;
+	ring->mapped = ring->page + size + (record_size < size ? record_size : size);
 	ring->consumer = mmap(NULL, ring->page, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
 	if (ring->consumer == MAP_FAILED)
 		goto free_ring;
-	ring->producer = mmap(NULL, ring->page + 2 * (size_t)size, PROT_READ, MAP_SHARED, fd, (off_t)ring->page);
+	ring->producer = mmap(NULL, ring->mapped, PROT_READ, MAP_SHARED, fd, (off_t)ring->page);
 	if (ring->producer == MAP_FAILED)
 		goto unmap_consumer;
 	ring->data = (const char *)ring->producer + ring->page;
@@ -49,7 +51,7 @@ free_ring:
 
 void cilia_ring_close(struct cilia_ring *ring)
 {
-	munmap(ring->producer, ring->page + 2 * (size_t)ring->size);
+	munmap(ring->producer, ring->mapped);
 	munmap(ring->consumer, ring->page);
 	free(ring);
 }

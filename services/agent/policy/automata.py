@@ -70,6 +70,7 @@ class Automata:
             enforced: Returns the automata that active policies refer to.
             changed: Called when a waiting policy may be ready.
         """
+        self.review()
         while True:
             await self._wakeup.wait()
             for number, names in sorted(self._all_wanted().items(), key=lambda each: len(each[1])):

@@ -10,10 +10,10 @@ import dns.query
 import dns.rcode
 import pytest
 import yaml
-from laboratory.dns.servers import find_coredns
 
 from cilia.dns.files import PROXY_DEVICE
 from cilia.localcluster.machine import Machine
+from laboratory.dns.servers import find_coredns
 from laboratory.kubernetes.cluster import KubernetesCluster
 from laboratory.kubernetes.node import DNS
 from laboratory.runtimes.image import archive, pack_image
