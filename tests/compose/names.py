@@ -21,11 +21,7 @@ networks:
   far: {driver: cilia, ipam: {driver: "null"}, driver_opts: {dns: cilia, node: node3}}
 """
 RESOLVE = "import socket, sys; print(*{each[4][0] for each in socket.getaddrinfo(sys.argv[1], 0, socket.AF_INET)})"
-# A web server, and a DNS server that knows two names and forwards nothing.
-FEED = """
-for name in feed other; do echo "$name.example.com $(hostname -i)"; done >/tmp/zone
-httpd; exec dnsd -c /tmp/zone
-"""
+FEED = (ROOT / "tests/compose/feed.py").read_text()
 
 
 def fetches(cluster, container, url):
@@ -83,15 +79,15 @@ def resolve_without_agent(cluster):
 def allow_by_name(cluster):
     """the documented policy allows one external name, and only after its lookup"""
     run = ("docker", "run", "-d", "--init", "--name", "feed", "--network", "cilia_default")
-    cluster.engine.run(*run, "busybox", "sh", "-c", FEED)
+    cluster.engine.run(*run, "cilia", "python", "-c", FEED)
     address = shell(cluster, "docker exec feed hostname -i").strip()
     cluster.engine.run(
         "env", f"CILIA_NAMES_UPSTREAMS={address}", "docker", "compose", "up", "--wait", "--no-deps", "agent1"
     )
-    block_until(lambda: fetches(cluster, "blog-web-1", "http://other.example.com/etc/hostname"))
+    block_until(lambda: fetches(cluster, "blog-web-1", "http://other.example.com"))
     cluster.cilia("apply", "-f", "-", "--wait", text=POLICY)
     for host, is_allowed in ((address, False), ("other.example.com", False), ("feed.example.com", True)):
-        assert fetches(cluster, "blog-web-1", f"http://{host}/etc/hostname") == is_allowed, host
+        assert fetches(cluster, "blog-web-1", f"http://{host}") == is_allowed, host
     assert fetches(cluster, "blog-web-1", "http://api")
     over_tcp = ("docker", "run", "--rm", "--network", "container:blog-web-1", "-e", "RES_OPTIONS=use-vc")
     block_until(lambda: cluster.engine.attempt(*over_tcp, "cilia", "getent", "hosts", "api").stdout)
