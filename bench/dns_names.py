@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
-from typing import Final
 
 from bench.report import Figure, report, summarize
 from cilia.contracts.services import Backend, BackendKey, Service, ServicePort, ServiceType
@@ -24,21 +23,20 @@ from cilia.errors import Failure
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
 from cilia.netns import inside
-from laboratory.kubernetes.binaries import CACHE
+from laboratory.dns.servers import find_coredns
 from laboratory.wait import block_until
 from services.agent.balancer.directory import ServiceView
 from services.agent.names.records import service_records
 from services.agent.names.writer import ZoneWriter
 
 SERVICES, NAMESPACES, LOOKUPS = 10_000, 100, 50_000
-COREDNS: Final = "1.8.4"
 DOMAIN, ADDRESS = "cluster.local", "127.0.0.1"
 OURS, UNCACHED, CACHED = 5301, 5302, 5303
 
 
 def measure_names(*, seconds: int = 3, rounds: int = 3) -> Iterator[Figure]:
     """Yield both servers' rates, and ``dns.names.coredns.ratio``."""
-    coredns, cores = _find_coredns(), sorted(os.sched_getaffinity(0))
+    coredns, cores = find_coredns(), sorted(os.sched_getaffinity(0))
     with tempfile.TemporaryDirectory() as scratch, _own_network(), ExitStack() as servers:
         directory = Path(scratch)
         _write_zones(directory)
@@ -55,14 +53,6 @@ def measure_names(*, seconds: int = 3, rounds: int = 3) -> Iterator[Figure]:
     yield summarize("dns.names.per_s", "per_s", [own for own, *_ in rates])
     yield summarize("dns.names.coredns.per_s", "per_s", [max(others) for _, *others in rates])
     yield summarize("dns.names.coredns.ratio", "ratio", [own / max(others) for own, *others in rates])
-
-
-def _find_coredns() -> str:
-    prefix = CACHE / f"coredns-{COREDNS}"
-    if not (prefix / "bin/coredns").exists():
-        command = ["micromamba", "create", "-qy", "-p", str(prefix), "-c", "conda-forge", f"coredns={COREDNS}"]
-        subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-    return str(prefix / "bin/coredns")
 
 
 @contextmanager

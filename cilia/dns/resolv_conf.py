@@ -7,7 +7,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
-from msgspec import Struct
+from cilia.contracts.messages import Message
 
 DNS_PORT: Final = 53
 MAX_SERVERS: Final = 3
@@ -18,7 +18,7 @@ _WITH_PORT: Final = re.compile(r"(?:\[(.+)\]|([^:]+)):([0-9]{1,5})")
 Server = tuple[str, int]
 
 
-class ResolvConf(Struct, frozen=True):
+class ResolvConf(Message, frozen=True):
     """A resolver's configuration. Its JSON form is the ``dns`` object of a CNI result."""
 
     nameservers: tuple[str, ...] = ()
@@ -41,7 +41,7 @@ class ResolvConf(Struct, frozen=True):
 
 def parse_resolv_conf(text: str) -> ResolvConf:
     """Parse a file's content. Invalid lines are skipped, as the C libraries do."""
-    servers, search, options = [], [], []
+    servers, search, options = [], [], list[str]()
     for line in text.splitlines():
         match re.split("[#;]", line)[0].split():
             case ["nameserver", address, *_]:

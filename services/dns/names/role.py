@@ -9,9 +9,9 @@ from typing import Final
 import msgspec
 
 from cilia.dns.resolv_conf import DNS_PORT
-from cilia.dns.socket_store import StoreClient
 from cilia.dns.zone import ResolverSettings
 from cilia.errors import Failure
+from cilia.socket_store import StoreClient
 from services.dns.names.server import Resolver
 from services.dns.role import Role
 
@@ -80,7 +80,7 @@ def _listen(address: str, port: int, kind: socket.SocketKind) -> socket.socket:
     with ExitStack() as stack:
         opened = stack.enter_context(socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind))
         opened.setblocking(False)
-        opened.setsockopt(socket.SOL_IP, IP_FREEBIND, 1)  # after a boot, the agent may add the address later
+        opened.setsockopt(socket.SOL_IP, IP_FREEBIND, 1)  # the address may not exist yet
         # This shares port 53 with a wildcard socket. Any user could take over a higher UDP port.
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM or port == DNS_PORT)
         opened.bind((address, port))

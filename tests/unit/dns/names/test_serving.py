@@ -9,9 +9,9 @@ import dns.rrset
 import pytest
 from dns.rcode import FORMERR, NOERROR, REFUSED, SERVFAIL
 
-from cilia.dns.socket_store import store_sockets
 from cilia.dns.zone import ResolverSettings
 from cilia.errors import Failure
+from cilia.socket_store import store_sockets
 from laboratory.wait import wait_until
 from services.dns.names import server, upstream
 from tests.unit.dns.names.conftest import ADDRESS, CLIENT
