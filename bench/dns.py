@@ -40,6 +40,8 @@ from tests.bpf.dns.scene import ALLOW, dns_rule, open_scene, plain, to_fqdns
 ROUNDS, SECONDS = 15, 1
 PATTERNS, NAMES, LEARNT = 1000, 500, 100_000
 PORT: Final = 5300
+FAST_PATH: Final = {"routes_world_in_bpf": False}
+"""The test node has no routes, so its packets to the world would otherwise miss the fast path."""
 PREFIX_IDENTITY: Final = 1 << 24 | 1
 
 
@@ -99,7 +101,7 @@ def measure_packets() -> Iterator[Figure]:
     """Yield the cost of packets that are allowed by name, relative to those allowed by CIDR."""
     patterns, names = _patterns_and_names()
     with ExitStack() as stack:
-        file, variables = stack.enter_context(compiled("flows")), SHIPPED | {"dns_address_sets": 16384}
+        file, variables = stack.enter_context(compiled("flows")), SHIPPED | {"dns_address_sets": 16384} | FAST_PATH
         nodes = (stack.enter_context(node(file, max_entries={}, variables=variables)) for _ in range(2))
         named, by_cidr = (stack.enter_context(open_scene(each, False)) for each in nodes)
         named.enforce(dns_rule("*"), to_fqdns(*patterns, port=80))

@@ -86,8 +86,9 @@ def _build_trie(patterns: Iterable[str]) -> _Node:
     return root
 
 
-def _generality(pattern: str) -> tuple[bool, int, str]:
-    return "*" in pattern, -len(pattern.replace("*", "")), pattern
+def _best_pattern(state: Iterable[_Node]) -> str | None:
+    matching = (node.pattern for node in state if node.pattern is not None)
+    return min(matching, key=lambda each: ("*" in each, -len(each.replace("*", "")), each), default=None)
 
 
 def compile_patterns(patterns: Iterable[str]) -> Automaton:
@@ -98,7 +99,7 @@ def compile_patterns(patterns: Iterable[str]) -> Automaton:
     """
     states = [frozenset[_Node](), frozenset(_build_trie(patterns).entered())]
     numbers = {nodes: number for number, nodes in enumerate(states)}
-    steps = 0
+    unvisited, steps = [0, START], 0
 
     def number_of(nodes: list[_Node]) -> int:
         nonlocal steps
@@ -109,10 +110,12 @@ def compile_patterns(patterns: Iterable[str]) -> Automaton:
             raise TooManyStates
         if number == len(states):
             states.append(state)
+            unvisited.append(number)
         return number
 
-    automaton = Automaton([], [])
-    for state in states:  # grows while it is read
+    rows = {}
+    while unvisited:  # depth first, so that the states of one name share pages in the kernel
+        state = states[unvisited.pop()]
         loops = [node for node in state if node.repeats_below]
         in_label, on_dot, on_other = (
             [node for node in loops if symbol < node.repeats_below] for symbol in (0, _DOT, _OTHER)
@@ -124,7 +127,5 @@ def compile_patterns(patterns: Iterable[str]) -> Automaton:
                 targets.setdefault(symbol, []).extend(child.entered())
         for symbol in sorted(targets):
             row[symbol] = number_of(targets[symbol] + (on_dot if symbol == _DOT else in_label))
-        matching = (node.pattern for node in state if node.pattern is not None)
-        automaton.transitions.append(row)
-        automaton.patterns.append(min(matching, key=_generality, default=None))
-    return automaton
+        rows[state] = row
+    return Automaton([rows[state] for state in states], list(map(_best_pattern, states)))

@@ -78,22 +78,21 @@ __noinline __u32 find_fqdn_rules(struct dns_context *dns)
 	return dns->rules.count;
 }
 
-static __always_inline __u32 symbol_of(__u32 character)
-{
-	if (character >= 'a')
-		return character - 'a';
-	if (character - '0' < 10)
-		return character - '0' + 26;
-	return character == '-' ? 36 : character == '_' ? 37 : character == '.' ? 38 : 39;
-}
+/* The symbol of each character that a struct dns_text can have. */
+/* clang-format off */
+static const __u8 SYMBOLS[128] = {
+	['a'] = 0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25,
+	['0'] = 26, 27, 28, 29, 30, 31, 32, 33, 34, 35,
+	['-'] = 36, ['_'] = 37, ['.'] = 38, ['?'] = 39,
+};
+/* clang-format on */
 
-/* Take one step of the automata. Each reads the name's characters and then has one step for its
- * result, unless it fails earlier. */
+/* Run the current automaton within one page. The next automaton starts when it has failed. */
 static long run_automaton(__u32 step, struct dns_loop *loop)
 {
 	struct dns_context *dns = loop->dns;
 	struct name_rules *rules = &dns->rules;
-	const struct dns_state *state;
+	const struct dns_state *page;
 	struct automaton_key key;
 
 	(void)step;
@@ -105,22 +104,33 @@ static long run_automaton(__u32 step, struct dns_loop *loop)
 		rules->state = 1;
 	}
 	key = (struct automaton_key){rules->running, rules->state / AUTOMATON_PAGE_STATES, 0};
-	state = bpf_map_lookup_elem(&cilia_dns_states, &key);
-	if (!state) {
+	page = bpf_map_lookup_elem(&cilia_dns_states, &key);
+	if (!page) {
 		rules->state = 0;
 		return LOOP_CONTINUE;
 	}
-	state += bounded(rules->state - key.part * AUTOMATON_PAGE_STATES, AUTOMATON_PAGE_STATES);
-	if (rules->unread) {
-		__u32 character = dns->name.byte[bounded(--rules->unread, sizeof(dns->name))];
+#pragma nounroll
+	for (int i = 0; i < AUTOMATON_PAGE_STATES; i++) {
+		__u64 index = rules->state - key.part * AUTOMATON_PAGE_STATES, symbol;
 
-		rules->state = state->next[bounded(symbol_of(character), AUTOMATON_SYMBOLS)];
-		return LOOP_CONTINUE;
+		barrier_var(index);
+		if (index >= AUTOMATON_PAGE_STATES)
+			break;
+		if (!rules->unread) {
+			rules->state = 0;
+			rules->pattern = page[index].pattern;
+			if (rules->pattern)
+				return LOOP_BREAK;
+			break;
+		}
+		symbol = SYMBOLS[dns->name.byte[bounded(--rules->unread, sizeof(dns->name))] %
+				 sizeof(SYMBOLS)];
+		barrier_var(symbol);
+		if (symbol >= AUTOMATON_SYMBOLS)
+			return LOOP_BREAK;
+		rules->state = page[index].next[symbol];
+		barrier();
 	}
-	rules->state = 0;
-	rules->pattern = state->pattern;
-	if (rules->pattern)
-		rules->started = rules->count;
 	return LOOP_CONTINUE;
 }
 

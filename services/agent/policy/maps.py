@@ -10,6 +10,8 @@ from functools import lru_cache
 from itertools import groupby
 from typing import cast
 
+from msgspec.structs import replace
+
 from cilia.abi import maps
 from cilia.abi.enums import PolicyShape
 from cilia.abi.offsets import PolicyKeyOffset, PolicySlotOffset
@@ -98,6 +100,9 @@ class PolicyMaps:
             identity = self._slot_words.load_u32(slot, IDENTITY)
             version = self._finish_switch(slot)
             entries = sets.get((slot, version.set), {})
+            if version.shapes and not version.has_names and any(key.is_about_names for key in entries):
+                version = replace(version, has_names=True)  # a rollback to format version 2 drops the bit
+                self.perform([StoreVersion(slot, version)])
             leftover = frozenset(sets.get((slot, version.set ^ 1), {}))
             if identity or version.revision or entries or leftover:
                 slots[slot] = FoundSlot(Identity(identity), RealisedPolicy(version, entries, leftover))

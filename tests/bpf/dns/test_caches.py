@@ -40,7 +40,7 @@ def test_two_cpus_lose_none_of_each_others_addresses():
             assert list(pool.map(learn, (0, 1))) == [{(True, 240)}] * 2
 
 
-async def test_the_agent_warns_of_full_maps_and_frees_the_room_of_deleted_pods():
+def test_the_agent_warns_of_full_maps_and_frees_the_room_of_deleted_pods():
     with node(max_entries=SIZES | {maps.DNS_NAMES.name: 1}) as made, open_scene(made, False) as first:
         second, pods = copy(first), {made.devices["lxc1"], made.devices["lxc2"]}
         second.client = first.neighbour
@@ -49,11 +49,11 @@ async def test_the_agent_warns_of_full_maps_and_frees_the_room_of_deleted_pods()
             for scene, fits in ((first, True), (second, False)):
                 scene.enforce(dns_rule("*"), to_fqdns("a.test"))
                 assert scene.look_up("a.test", record("a.test", scene.address(1))) == fits
-            await subsystem.sweep()
+            asyncio.run(subsystem.sweep())
             assert "raise dns.pods" in next(iter(subsystem.warnings()))
             assert first.connects(1)
             assert subsystem.map_entries()[maps.DNS_NAMES.name]() == 1
             pods.remove(made.devices["lxc1"])
-            await subsystem.sweep()
+            asyncio.run(subsystem.sweep())
             assert (first.caches.pods(), list(subsystem.warnings())) == (pods, [])
             second.learn("a.test", 1)
