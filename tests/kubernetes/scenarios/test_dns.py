@@ -42,7 +42,7 @@ toPorts:
 def coredns(cluster: KubernetesCluster, world: Machine, tmp_path: Path) -> Iterator[None]:
     """Run a CoreDNS that gives the external host's addresses for all names, and never forwards."""
     names = "".join(f"{address} {name}.example.test\n" for name in (*PORTS, "a.denied") for address in world.addresses)
-    files = {"coredns": find_coredns().read_bytes(), "Corefile": COREFILE.encode(), "names": names.encode()}
+    files = {"coredns": Path(find_coredns()).read_bytes(), "Corefile": COREFILE.encode(), "names": names.encode()}
     cluster.load(pack_image(tmp_path / "coredns.tar", IMAGE, archive(files), {"Entrypoint": ["/coredns"]}))
     probe = {"httpGet": {"path": "/ready", "port": 8181}, "periodSeconds": 2, "timeoutSeconds": 10}
     server = pod("kube-dns", "node2", containers=[{"name": "coredns", "image": IMAGE, "readinessProbe": probe}])
