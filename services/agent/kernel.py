@@ -10,6 +10,7 @@ from cilia.datapath.features import missing_features, reads_kernel_context
 from cilia.datapath.objects import LoadedObject
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
+from cilia.netlink.tc import TcBlocks
 from cilia.settings import Live
 from services.agent.change import settle_changes
 from services.agent.config import Config
@@ -24,7 +25,6 @@ from services.agent.loader.programs import Programs
 from services.agent.metrics.packets import PacketCounters
 from services.agent.netlink.notices import Notices, Subject
 from services.agent.netlink.sock_diag import socket_peers
-from services.agent.netlink.tc import TcBlocks
 from services.agent.netlink.worker import Worker, open_worker
 from services.agent.subsystem import Subsystem
 

@@ -24,6 +24,7 @@ from cilia.datapath.objects import NEXT
 from cilia.dns.files import PROXY_DEVICE, dns_directory
 from cilia.errors import Refused, Unavailable
 from cilia.lifecycle import run_service
+from cilia.netlink.tc import TrafficControl
 from services.agent.bgp.speaker import remove_bgp
 from services.agent.cni.installation import uninstall
 from services.agent.config import Config
@@ -34,7 +35,6 @@ from services.agent.loader.attachments import drop_all_links, drop_filters
 from services.agent.loader.devices import HOST, VXLAN
 from services.agent.loader.socket_hooks import OWN_MAPS
 from services.agent.lock import lock_node
-from services.agent.netlink.tc import TrafficControl
 from services.agent.netlink.worker import open_worker
 from services.agent.node.registration import MEMBERSHIP_FILE, read_membership
 from services.agent.node.releases import RELEASES_FILE

@@ -32,7 +32,7 @@ package = types.ModuleType("pyroute2")
 package.__path__ = list(importlib.util.find_spec("pyroute2").submodule_search_locations)
 sys.modules["pyroute2"] = package
 import pyroute2.iproute.linux""",
-        "services.agent.netlink": "import services.agent.netlink.queries, services.agent.netlink.tc",
+        "services.agent.netlink": "import services.agent.netlink.queries, cilia.netlink.tc",
     }
 )
 CALLS: Final[Mapping[str, str]] = MappingProxyType(
@@ -56,8 +56,8 @@ uvloop.run(call())""",
 STALLS: Final = """
 import time
 from statistics import median
-from services.agent.netlink.requests import delete_link, new_local_veth
-from services.agent.netlink.rtnetlink import RtNetlink
+from cilia.netlink.requests import delete_link, new_local_veth
+from cilia.netlink.rtnetlink import RtNetlink
 made, removed = [], []
 with RtNetlink() as netlink:
     for _ in range(50):

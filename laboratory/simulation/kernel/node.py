@@ -13,6 +13,7 @@ from typing import Final, cast
 from cilia.contracts.ids import NodeName
 from cilia.datapath.clock import TICKS_PER_SECOND
 from cilia.lifecycle import Loop
+from cilia.netlink.tc import TcBlocks
 from laboratory.simulation.kernel.devices import MemoryDevices, MemoryWorker, no_pause
 from laboratory.simulation.kernel.maps import MemoryObjects
 from services.agent.change import settle_changes
@@ -20,7 +21,6 @@ from services.agent.config import Config
 from services.agent.kernel import Kernel
 from services.agent.loader.programs import Programs
 from services.agent.netlink.notices import Notices, Subject
-from services.agent.netlink.tc import TcBlocks
 
 FLOW_SHARES: Final = 64
 """Elements of cilia_flow_shares, which a sweep reads whole; there are no flows in memory."""

@@ -10,11 +10,11 @@ from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
 from typing import Final, NamedTuple
 
 from cilia.contracts.announcements import Announcements
+from cilia.netlink.rtnetlink import RtNetlink, attributes
 from cilia.spans import family_of
 from services.agent.bgp.table import RTA_PRIORITY
 from services.agent.netlink.addresses import read_addresses
 from services.agent.netlink.queries import device_name
-from services.agent.netlink.rtnetlink import RtNetlink, attributes
 from services.agent.routes.table import FAMILIES, RT_TABLE_MAIN, RTA_GATEWAY, RTA_OIF, RTM_GETROUTE, RTMSG
 
 _SIOCGIFFLAGS, _IFF_RUNNING = 0x8913, 0x40

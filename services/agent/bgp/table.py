@@ -12,7 +12,7 @@ from ipaddress import ip_network
 from typing import Final, NamedTuple
 
 from cilia.bird.config import KERNEL_TABLE
-from services.agent.netlink.rtnetlink import NLM_F_CREATE, NLM_F_REPLACE, Request, RtNetlink, attribute, attributes
+from cilia.netlink.rtnetlink import NLM_F_CREATE, NLM_F_REPLACE, Request, RtNetlink, attribute, attributes
 from services.agent.routes.table import (
     FAMILIES,
     RT_TABLE_MAIN,

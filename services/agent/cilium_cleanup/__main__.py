@@ -9,11 +9,11 @@ import msgspec
 
 from cilia.contracts.migration import CleanupItem, CleanupRequest, Outcome
 from cilia.datapath.errors import DatapathError
+from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.cilium_cleanup import iptables, network, programs
 from services.agent.cilium_cleanup.cni import find_configurations
 from services.agent.cilium_cleanup.guards import find_obstacle
 from services.agent.cilium_cleanup.leftover import Leftover
-from services.agent.netlink.rtnetlink import RtNetlink
 
 
 def clean(request: CleanupRequest, netlink: RtNetlink) -> Iterator[CleanupItem]:

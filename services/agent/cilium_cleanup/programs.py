@@ -14,11 +14,11 @@ from typing import Final
 
 from cilia.datapath import attachments
 from cilia.datapath.links import AttachType, Link
+from cilia.netlink import tc
+from cilia.netlink.rtnetlink import RtNetlink, attribute, attributes
 from services.agent.cilium_cleanup.leftover import Leftover
 from services.agent.cilium_cleanup.network import is_ciliums
-from services.agent.netlink import tc
 from services.agent.netlink.queries import read_links
-from services.agent.netlink.rtnetlink import RtNetlink, attribute, attributes
 
 _PREFIX: Final = "cil_"
 _BIND_HOOKS: Final = (8, 9, 12, 13)

@@ -3,12 +3,12 @@
 import os
 from ipaddress import ip_address
 
+from cilia.netlink.rtnetlink import RtNetlink
 from cilia.netns import NoNetworkNamespace, inside, netns_cookie
 from services.agent.cni.unprotected import oldest_processes
 from services.agent.endpoint.store import Pod
 from services.agent.netlink.addresses import read_addresses
 from services.agent.netlink.queries import ifindex
-from services.agent.netlink.rtnetlink import RtNetlink
 
 
 def problem_of_link(pod: Pod) -> str:

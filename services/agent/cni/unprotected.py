@@ -15,11 +15,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from cilia.netlink.rtnetlink import RtNetlink
 from cilia.netns import NoNetworkNamespace, open_netns
 from cilia.notify import Wakeup
 from services.agent.netlink.notices import Notices
 from services.agent.netlink.queries import netns_id, read_links
-from services.agent.netlink.rtnetlink import RtNetlink
 from services.agent.netlink.worker import Worker
 
 log = logging.getLogger(__name__)

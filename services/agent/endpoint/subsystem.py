@@ -10,6 +10,7 @@ from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.contracts.ids import Identity, NodeName, Revision
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics, Series
+from cilia.netlink.requests import RTM_DELLINK
 from services.agent.address import number
 from services.agent.config import Config
 from services.agent.drift.loop import Look
@@ -28,7 +29,6 @@ from services.agent.endpoint.veth import PodLinks
 from services.agent.ipcache.subsystem import IpcacheSubsystem
 from services.agent.kernel import Kernel
 from services.agent.netlink.notices import Subject
-from services.agent.netlink.requests import RTM_DELLINK
 from services.agent.node.subsystem import NodeSubsystem
 from services.agent.policy.reconciler import PolicyReconciler
 from services.agent.subsystem import Subsystem

@@ -26,13 +26,7 @@ from typing import Final
 
 from cilia.abi import defaults
 from cilia.contracts.agent import staged_interface
-from cilia.netns import NoNetworkNamespace, inside, open_netns
-from services.agent.errors import DefaultRouteTaken, InterfaceTaken, LinkFailed
-from services.agent.loader.devices import HOST
-from services.agent.loader.sysctls import enable_ipv6
-from services.agent.netlink.queries import ifindex, mac_of
-from services.agent.netlink.rates import limit_rate
-from services.agent.netlink.requests import (
+from cilia.netlink.requests import (
     add_address,
     add_default_route,
     delete_group,
@@ -46,8 +40,14 @@ from services.agent.netlink.requests import (
     without_arp,
     without_link_local,
 )
-from services.agent.netlink.rtnetlink import Request, RtNetlink
-from services.agent.netlink.tc import TcBlocks, bind_to_blocks
+from cilia.netlink.rtnetlink import Request, RtNetlink
+from cilia.netlink.tc import TcBlocks, bind_to_blocks
+from cilia.netns import NoNetworkNamespace, inside, open_netns
+from services.agent.errors import DefaultRouteTaken, InterfaceTaken, LinkFailed
+from services.agent.loader.devices import HOST
+from services.agent.loader.sysctls import enable_ipv6
+from services.agent.netlink.queries import ifindex, mac_of
+from services.agent.netlink.rates import limit_rate
 
 GATEWAY_MAC: Final = defaults.GATEWAY_MAC.hex(":")
 """MAC address of the host's end of every pod's link, which the programs give as the gateway's."""

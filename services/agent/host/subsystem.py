@@ -9,6 +9,7 @@ from cilia.abi.structs import HostAddressKey
 from cilia.contracts.agent import LoopName, LoopStatus
 from cilia.lifecycle import Loop
 from cilia.metrics import Metrics
+from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.address import Prefix, packed, unpacked
 from services.agent.drift.loop import Look
 from services.agent.host.addresses import HostAddresses
@@ -20,7 +21,6 @@ from services.agent.maptable import MapTable
 from services.agent.netlink.addresses import DeviceAddress, read_addresses
 from services.agent.netlink.notices import Subject
 from services.agent.netlink.queries import ifindex
-from services.agent.netlink.rtnetlink import RtNetlink
 from services.agent.node.pool import Addresses
 from services.agent.node.subsystem import NodeSubsystem
 from services.agent.subsystem import Entries, Subsystem

@@ -15,11 +15,11 @@ from typing import Final
 from cilia.datapath.errors import KernelError, NotPinned
 from cilia.datapath.links import BEFORE_ALL, AttachType, Link, ensure_attached
 from cilia.datapath.objects import LoadedObject
+from cilia.netlink.rtnetlink import RtNetlink
+from cilia.netlink.tc import Side, TrafficControl
 from services.agent.loader.devices import HOST, NET, NodeDevices
 from services.agent.loader.uplinks import POD_DEVICE
 from services.agent.netlink.queries import ifindex, read_links
-from services.agent.netlink.rtnetlink import RtNetlink
-from services.agent.netlink.tc import Side, TrafficControl
 
 log = logging.getLogger(__name__)
 

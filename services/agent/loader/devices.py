@@ -23,13 +23,7 @@ from typing import Final
 
 from cilia.abi.enums import DeviceRole
 from cilia.abi.structs import Device
-from services.agent.config import MAX_MTU_BYTES, Config, HostRouting, NativeFallback
-from services.agent.errors import LinkFailed
-from services.agent.loader.sysctls import enable_forwarding, enable_ipv6
-from services.agent.loader.uplinks import carries_traffic, select_uplinks, underlay_of
-from services.agent.netlink.addresses import DeviceAddress, read_addresses
-from services.agent.netlink.queries import Link, ifindex, read_links
-from services.agent.netlink.requests import (
+from cilia.netlink.requests import (
     add_address,
     delete_address,
     delete_link,
@@ -40,8 +34,14 @@ from services.agent.netlink.requests import (
     without_arp,
     without_link_local,
 )
-from services.agent.netlink.rtnetlink import RtNetlink
-from services.agent.netlink.tc import TcBlocks, bind_to_blocks
+from cilia.netlink.rtnetlink import RtNetlink
+from cilia.netlink.tc import TcBlocks, bind_to_blocks
+from services.agent.config import MAX_MTU_BYTES, Config, HostRouting, NativeFallback
+from services.agent.errors import LinkFailed
+from services.agent.loader.sysctls import enable_forwarding, enable_ipv6
+from services.agent.loader.uplinks import carries_traffic, select_uplinks, underlay_of
+from services.agent.netlink.addresses import DeviceAddress, read_addresses
+from services.agent.netlink.queries import Link, ifindex, read_links
 from services.agent.netlink.xfrm import has_ipsec_policies
 
 log = logging.getLogger(__name__)

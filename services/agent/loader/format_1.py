@@ -8,9 +8,9 @@ from cilia.abi.enums import HostAddressKind
 from cilia.abi.structs import HostAddressKey
 from cilia.datapath.format_1 import OLD_MAP_NAMES
 from cilia.datapath.objects import LoadedObject
+from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.address import number, packed
 from services.agent.netlink.addresses import read_addresses
-from services.agent.netlink.rtnetlink import RtNetlink
 
 
 def seed_host_addresses(objects: LoadedObject, pins: Path) -> None:

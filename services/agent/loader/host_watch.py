@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from cilia.datapath.errors import DatapathError
+from cilia.netlink.tc import TcBlocks
 from cilia.notify import Wakeup
 from services.agent.config import Config
 from services.agent.errors import AgentError
@@ -17,7 +18,6 @@ from services.agent.loader.devices import NodeDevices, ensure_devices, keep_host
 from services.agent.loader.programs import Programs
 from services.agent.loader.uplinks import POD_DEVICE
 from services.agent.netlink.notices import Notices, Subject, link_name
-from services.agent.netlink.tc import TcBlocks
 from services.agent.netlink.worker import Worker
 
 log = logging.getLogger(__name__)

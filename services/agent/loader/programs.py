@@ -13,6 +13,7 @@ from pathlib import Path
 
 from cilia.datapath.descriptor import Descriptor
 from cilia.datapath.objects import LoadedObject
+from cilia.netlink.tc import HANDLE, Filter, TcBlocks, TrafficControl
 from services.agent.config import Config
 from services.agent.loader.attachments import (
     FROM_POD,
@@ -30,7 +31,6 @@ from services.agent.loader.devices import NodeDevices
 from services.agent.loader.socket_hooks import SocketHooks
 from services.agent.loader.xdp_hooks import XdpHooks
 from services.agent.netlink.queries import has_device
-from services.agent.netlink.tc import HANDLE, Filter, TcBlocks, TrafficControl
 
 
 class Programs:

@@ -5,8 +5,8 @@ import sys
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from services.agent.netlink.requests import IFA_ADDRESS, IFA_LOCAL, IFADDRMSG, RTM_GETADDR
-from services.agent.netlink.rtnetlink import RtNetlink, attributes
+from cilia.netlink.requests import IFA_ADDRESS, IFA_LOCAL, IFADDRMSG, RTM_GETADDR
+from cilia.netlink.rtnetlink import RtNetlink, attributes
 
 IFA_BROADCAST, IFA_FLAGS = 4, 8
 IFA_F_DADFAILED: Final = 0x08

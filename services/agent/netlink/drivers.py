@@ -4,8 +4,8 @@ import struct
 import sys
 from typing import Final, NamedTuple
 
-from services.agent.netlink.requests import IFINFOMSG, IFLA_IFNAME, IFLA_INFO_KIND, IFLA_LINKINFO, RTM_GETLINK
-from services.agent.netlink.rtnetlink import RtNetlink, attribute, attributes
+from cilia.netlink.requests import IFINFOMSG, IFLA_IFNAME, IFLA_INFO_KIND, IFLA_LINKINFO, RTM_GETLINK
+from cilia.netlink.rtnetlink import RtNetlink, attribute, attributes
 
 IFLA_LINK: Final = 5
 NETLINK_GENERIC: Final = 16

@@ -6,7 +6,7 @@ import sys
 from fcntl import ioctl
 from typing import Final, NamedTuple
 
-from services.agent.netlink.requests import (
+from cilia.netlink.requests import (
     IFF_UP,
     IFINFOMSG,
     IFLA_ADDRESS,
@@ -20,7 +20,7 @@ from services.agent.netlink.requests import (
     RTM_GETLINK,
     RTM_GETNSID,
 )
-from services.agent.netlink.rtnetlink import RtNetlink, attribute, attributes
+from cilia.netlink.rtnetlink import RtNetlink, attribute, attributes
 
 _SIOCGIFHWADDR: Final = 0x8927  # linux/sockios.h; struct ifreq: name, family, address
 ARPHRD_ETHER, ARPHRD_LOOPBACK = 1, 772

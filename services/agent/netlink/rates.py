@@ -7,8 +7,8 @@ linux/pkt_sched.h.
 import struct
 from typing import Final
 
-from services.agent.netlink.rtnetlink import NLM_F_CREATE, NLM_F_EXCL, Request, attribute
-from services.agent.netlink.tc import RTM_NEWQDISC, TCA_KIND, TCA_OPTIONS, TCMSG
+from cilia.netlink.rtnetlink import NLM_F_CREATE, NLM_F_EXCL, Request, attribute
+from cilia.netlink.tc import RTM_NEWQDISC, TCA_KIND, TCA_OPTIONS, TCMSG
 
 TC_H_ROOT: Final = 0xFFFF_FFFF
 HANDLE: Final = 0xC11A_0000

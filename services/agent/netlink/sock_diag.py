@@ -8,7 +8,7 @@ from itertools import product
 from socket import AF_INET, AF_INET6, IPPROTO_TCP, IPPROTO_UDP
 from typing import Final, NamedTuple
 
-from services.agent.netlink.rtnetlink import Request, RtNetlink, attribute, attributes
+from cilia.netlink.rtnetlink import Request, RtNetlink, attribute, attributes
 
 NETLINK_SOCK_DIAG: Final = 4
 SOCK_DIAG_BY_FAMILY, SOCK_DESTROY = 20, 21

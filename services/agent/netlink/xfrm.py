@@ -4,7 +4,7 @@ import errno
 import struct
 from typing import Final
 
-from services.agent.netlink.rtnetlink import RtNetlink, attributes
+from cilia.netlink.rtnetlink import RtNetlink, attributes
 
 NETLINK_XFRM: Final = 6
 XFRM_MSG_GETSPDINFO: Final = 0x25

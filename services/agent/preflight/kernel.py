@@ -10,6 +10,9 @@ from cilia.contracts.services import NODE_PORTS
 from cilia.datapath.errors import DatapathError
 from cilia.datapath.features import kernel_version, reads_kernel_context
 from cilia.datapath.objects import LoadOptions, load
+from cilia.netlink.requests import new_local_veth, new_vxlan
+from cilia.netlink.rtnetlink import RtNetlink
+from cilia.netlink.tc import TcBlocks, bind_to_blocks
 from cilia.netns import inside, new_netns
 from services.agent.config import Config, SocketScope
 from services.agent.loader.datapath import OBJECT, defences_off, variables
@@ -18,9 +21,6 @@ from services.agent.loader.nat_ports import local_ports
 from services.agent.loader.socket_hooks import ROOT_CGROUP, top_cgroup
 from services.agent.loader.sysctls import NET
 from services.agent.netlink.queries import ifindex
-from services.agent.netlink.requests import new_local_veth, new_vxlan
-from services.agent.netlink.rtnetlink import RtNetlink
-from services.agent.netlink.tc import TcBlocks, bind_to_blocks
 
 OLDEST_KERNEL: Final = (6, 1)
 

@@ -7,12 +7,12 @@ from typing import Final
 
 from cilia.abi.enums import DeviceRole
 from cilia.contracts.host_checks import HostFinding
+from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.config import Config
 from services.agent.loader.devices import HOST, VXLAN, pod_mtu
 from services.agent.loader.uplinks import POD_DEVICE, carries_traffic, select_uplinks, underlay_of
 from services.agent.netlink.addresses import read_addresses
 from services.agent.netlink.queries import Link, ifindex, read_links
-from services.agent.netlink.rtnetlink import RtNetlink
 from services.agent.routes.desired import Network, Route
 from services.agent.routes.table import read_foreign_routes
 

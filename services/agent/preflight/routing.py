@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 
 from cilia.contracts.host_checks import HostFinding
+from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.config import Config, NativeFallback, RoutingMode
 from services.agent.loader.devices import subnets_of
 from services.agent.netlink.addresses import read_addresses
 from services.agent.netlink.queries import read_links
-from services.agent.netlink.rtnetlink import RtNetlink
 from services.agent.routes.desired import Network
 
 

@@ -12,8 +12,8 @@ from collections.abc import Iterator, Mapping
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from cilia.netlink.rtnetlink import NLM_F_CREATE, NLM_F_REPLACE, Request, RtNetlink, attribute, attributes
 from cilia.reconcile.plan import WriteResult
-from services.agent.netlink.rtnetlink import NLM_F_CREATE, NLM_F_REPLACE, Request, RtNetlink, attribute, attributes
 from services.agent.routes.desired import Network, Route
 
 PROTOCOL: Final = 0xC1

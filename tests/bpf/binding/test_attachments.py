@@ -20,10 +20,10 @@ from cilia.datapath.features import has_tcx
 from cilia.datapath.links import AttachType, Link
 from cilia.datapath.objects import LoadedObject
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.netlink.tc import Side, TcBlocks, TrafficControl
 from cilia.netns import inside
 from services.agent.loader import attachments
 from services.agent.loader.attachments import AttachPoint, attach_all, drop_filters, drop_former_links, drop_links
-from services.agent.netlink.tc import Side, TcBlocks, TrafficControl
 
 SYS_BPF = 321 if os.uname().machine == "x86_64" else 280
 BPF_PROG_QUERY = 16

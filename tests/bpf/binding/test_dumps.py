@@ -5,9 +5,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from cilia.netlink.requests import delete_link, new_local_veth
+from cilia.netlink.rtnetlink import Message, RtNetlink
 from services.agent.netlink.queries import read_links
-from services.agent.netlink.requests import delete_link, new_local_veth
-from services.agent.netlink.rtnetlink import Message, RtNetlink
 from tests.bpf.datapath.namespace import Namespace
 
 PAIRS = 150

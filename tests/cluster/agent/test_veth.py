@@ -10,9 +10,9 @@ import pytest
 
 from cilia.localcluster.layout import netns_path
 from cilia.localcluster.namespaces import create_namespace, delete_namespace
+from cilia.netlink.tc import TcBlocks
 from cilia.netns import inside
 from services.agent.endpoint.veth import PodLink, PodLinks
-from services.agent.netlink.tc import TcBlocks
 
 pytestmark = pytest.mark.cluster
 

@@ -6,9 +6,9 @@ from cilia.contracts.agent import AgentStatus, LocalEndpoint, LocalEndpoints, Ma
 from cilia.contracts.messages import Empty
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import netns_path
+from cilia.netlink.rtnetlink import RtNetlink
 from cilia.netns import inside
 from services.agent.netlink.queries import read_links
-from services.agent.netlink.rtnetlink import RtNetlink
 
 COUNTED: Final = frozenset({"cilia_endpoints", "cilia_gateways"})
 Holdings = dict[str, object]

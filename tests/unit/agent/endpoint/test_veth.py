@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from cilia.netlink import requests, tc
+from cilia.netlink.rtnetlink import Request
+from cilia.netlink.tc import TcBlocks
 from cilia.netns import NoNetworkNamespace
 from services.agent.endpoint import veth as module
 from services.agent.endpoint.stages import link_of
 from services.agent.endpoint.veth import PodLink, PodLinks, random_mac
 from services.agent.errors import InterfaceTaken, LinkFailed
-from services.agent.netlink import requests, tc
-from services.agent.netlink.rtnetlink import Request
-from services.agent.netlink.tc import TcBlocks
 from tests.unit.agent.endpoint.test_store import pod
 
 NAMES = {

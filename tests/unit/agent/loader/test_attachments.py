@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from cilia.netlink.tc import Side
 from services.agent.loader import attachments as module
 from services.agent.loader.attachments import (
     AttachPoint,
@@ -14,7 +15,6 @@ from services.agent.loader.attachments import (
     unwanted_pins,
 )
 from services.agent.loader.devices import NodeDevices
-from services.agent.netlink.tc import Side
 
 
 def devices(*uplinks: int, vxlan: int = 0) -> NodeDevices:

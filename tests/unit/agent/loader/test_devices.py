@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
+from cilia.netlink.requests import IFF_NOARP, IFF_UP, RTM_DELLINK, RTM_NEWLINK
+from cilia.netlink.rtnetlink import Request, attributes
+from cilia.netlink.tc import RTM_NEWQDISC, TCA_EGRESS_BLOCK, TCA_INGRESS_BLOCK, TCMSG, TcBlocks
 from services.agent.config import Config, RoutingMode
 from services.agent.errors import LinkFailed
 from services.agent.loader import devices as module
 from services.agent.loader.devices import HOST, NET, VXLAN, NodeDevices, ensure_devices
 from services.agent.netlink.addresses import DeviceAddress
 from services.agent.netlink.queries import ARPHRD_ETHER, ARPHRD_LOOPBACK, Link
-from services.agent.netlink.requests import IFF_NOARP, IFF_UP, RTM_DELLINK, RTM_NEWLINK
-from services.agent.netlink.rtnetlink import Request, attributes
-from services.agent.netlink.tc import RTM_NEWQDISC, TCA_EGRESS_BLOCK, TCA_INGRESS_BLOCK, TCMSG, TcBlocks
 from tests.unit.agent.netlink.test_requests import read
 
 BLOCKS = TcBlocks(0xC111A, 0xC111B)

@@ -11,13 +11,13 @@ import pytest
 
 from cilia.contracts.ids import NodeName
 from cilia.datapath.objects import LoadedObject
+from cilia.netlink.tc import HANDLE, INFO, Filter, Side, TcBlocks
 from services.agent.config import Config
 from services.agent.loader import programs as module
 from services.agent.loader.attachments import AttachPoint, attach_points
 from services.agent.loader.devices import NodeDevices
 from services.agent.loader.programs import Programs, foreign_filters, missing_links, unbound_devices
 from services.agent.loader.xdp_hooks import XdpHooks
-from services.agent.netlink.tc import HANDLE, INFO, Filter, Side, TcBlocks
 
 BLOCKS = TcBlocks(0xC111A, 0xC111B)
 BOUND = (0xC111A, 0xC111B)

@@ -3,6 +3,8 @@
 import socket
 from ipaddress import ip_address
 
+from cilia.netlink.requests import IFA_ADDRESS, IFA_LOCAL, IFADDRMSG
+from cilia.netlink.rtnetlink import RtNetlink, attribute
 from services.agent.netlink.addresses import (
     IFA_BROADCAST,
     IFA_F_DADFAILED,
@@ -10,8 +12,6 @@ from services.agent.netlink.addresses import (
     DeviceAddress,
     read_addresses,
 )
-from services.agent.netlink.requests import IFA_ADDRESS, IFA_LOCAL, IFADDRMSG
-from services.agent.netlink.rtnetlink import RtNetlink, attribute
 from tests.bpf.datapath.namespace import Namespace
 from tests.unit.agent.netlink.iproute import ip
 

@@ -5,8 +5,8 @@ import socket
 
 import uvloop
 
+from cilia.netlink.requests import RTM_DELLINK
 from services.agent.netlink.notices import Notices, Subject
-from services.agent.netlink.requests import RTM_DELLINK
 from tests.bpf.datapath.namespace import Namespace
 from tests.unit.agent.loops import running
 from tests.unit.agent.netlink.iproute import ip

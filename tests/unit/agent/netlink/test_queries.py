@@ -3,8 +3,8 @@
 import socket
 from pathlib import Path
 
+from cilia.netlink.rtnetlink import RtNetlink
 from services.agent.netlink.queries import ARPHRD_LOOPBACK, has_device, ifindex, read_links
-from services.agent.netlink.rtnetlink import RtNetlink
 
 LOOPBACK = 1
 

@@ -11,8 +11,8 @@ from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 from pyroute2.netlink.rtnl.ndmsg import ndmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
-from services.agent.netlink import requests
-from services.agent.netlink.rtnetlink import HEADER, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, Request
+from cilia.netlink import requests
+from cilia.netlink.rtnetlink import HEADER, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, Request
 
 IPV4, IPV6 = 2, 10
 MAC, PEER_MAC = "02:00:00:00:00:01", "02:00:00:00:00:02"

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.agent.netlink.requests import RTM_GETLINK, RTM_NEWLINK, delete_link, sync_link_state
-from services.agent.netlink.rtnetlink import (
+from cilia.netlink.requests import RTM_GETLINK, RTM_NEWLINK, delete_link, sync_link_state
+from cilia.netlink.rtnetlink import (
     BATCH,
     DUMP_ATTEMPTS,
     HEADER,

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from cilia.netlink import tc
-from services.agent.netlink.rtnetlink import NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, attribute, attributes
-from services.agent.netlink.tc import Filter, Side, TcBlocks, TrafficControl
+from cilia.netlink.rtnetlink import NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, attribute, attributes
+from cilia.netlink.tc import Filter, Side, TcBlocks, TrafficControl
 
 
 class FakeNetlink:

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.agent.netlink.rtnetlink import NLM_F_CREATE, NLM_F_REPLACE, Request, attribute, attributes
+from cilia.netlink.rtnetlink import NLM_F_CREATE, NLM_F_REPLACE, Request, attribute, attributes
 from services.agent.routes import table as module
 from services.agent.routes.desired import Network, Route
 from services.agent.routes.table import (

@@ -1,3 +1,0 @@
-"""Re-exports :mod:`cilia.netlink.requests`."""
-
-from cilia.netlink.requests import *  # noqa: F403

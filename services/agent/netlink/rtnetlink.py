@@ -1,3 +1,0 @@
-"""Re-exports :mod:`cilia.netlink.rtnetlink`."""
-
-from cilia.netlink.rtnetlink import *  # noqa: F403

@@ -1,3 +1,0 @@
-"""Re-exports :mod:`cilia.netlink.tc`."""
-
-from cilia.netlink.tc import *  # noqa: F403
