@@ -35,9 +35,13 @@ class Worker:
         self._checked = time.monotonic()
         parent = os.getpid()
         gc.freeze()  # the collector would otherwise copy the pages that both processes share
-        self.pid = os.fork()
-        if not self.pid:
-            self._run(role, close_others, parent)
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])  # the inherited handler would swallow it
+        try:
+            self.pid = os.fork()
+            if not self.pid:
+                self._run(role, close_others, parent)
+        finally:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
 
     def poll(self) -> int | None:
         """Reap the worker and return its exit code, or None while it runs. Kill it if it hangs."""
@@ -59,6 +63,7 @@ class Worker:
     def _run(self, role: Role, close_others: Callable[[], None], parent: int) -> NoReturn:
         try:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
             close_others()
             if role.netns:
                 enter(role.netns)
