@@ -28,6 +28,7 @@ from services.agent.cni.deletions import Deletions
 from services.agent.cni.subsystem import CniSubsystem
 from services.agent.config import OWN_SETTINGS, Config
 from services.agent.conntrack.subsystem import ConntrackSubsystem
+from services.agent.dns.listing import FqdnSubsystem
 from services.agent.dns.process import DnsProcessSubsystem
 from services.agent.dns.subsystem import DnsSubsystem
 from services.agent.drift.loop import Look
@@ -177,6 +178,7 @@ async def open_subsystems(
         _close_with(stack, DnsSubsystem(kernel, store.endpoints.devices)),
         _dns_process(config, kernel, policy),
     ]
+    subsystems.append(_close_with(stack, FqdnSubsystem(config.node, kernel.objects, store.endpoints)))
     subsystems += _announcing_subsystems(config, kernel, bus, balancer, events)
     subsystems += [_close_with(stack, each) for each in _optional_subsystems(config, flows, events)]
     subsystems += [open_names(config, node, balancer), docker := DockerSubsystem(node, store.endpoints, config.names)]
