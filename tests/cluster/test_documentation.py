@@ -63,6 +63,7 @@ def test_the_demo_tells_its_story_in_80_columns() -> None:
     assert re.search(r"client +server +IPv4 +IPv6", shown)
     for told in ("7 components", "policy explain", "policy diff", "newly allowed  edge/monitoring", "policy rollback"):
         assert told in shown
+    assert re.search(r"pay.example.test +198.51.100.10 +shop/cart-1 .* yes", shown)
 
 
 def test_every_message_that_the_page_names_exists() -> None:

@@ -10,6 +10,7 @@ from cilia.localcluster.cluster import LocalCluster, hubble_with_history
 from cilia.localcluster.demo.balancing import balance
 from cilia.localcluster.demo.changes import apply_policies, change_live, kill_agent
 from cilia.localcluster.demo.commands import show_command
+from cilia.localcluster.demo.names import allow_by_name
 from cilia.localcluster.demo.requests import try_requests
 from cilia.localcluster.demo.screen import Figures, Style, align, print_figures, print_title, say, styled
 from cilia.localcluster.demo.shop import ALLOWED, HTTP, NAME, PODS, REQUESTS
@@ -37,7 +38,9 @@ def run_demo(*, keep: bool) -> int:
 def _start(figures: Figures) -> LocalCluster:
     print_title("Start a cluster of three nodes on this machine")
     started = time.monotonic()
-    cluster = LocalCluster.up(NAME, nodes=3, secure=True, bars_hub=True, hubble=hubble_with_history(NAME))
+    cluster = LocalCluster.up(
+        NAME, nodes=3, secure=True, bars_hub=True, external_host=True, hubble=hubble_with_history(NAME)
+    )
     took = f"{time.monotonic() - started:.1f} s"
     figures["start a cluster of three nodes"] = took
     services = sum(name.startswith("service/") for name in cluster.state.processes)
@@ -56,6 +59,7 @@ async def _show(cluster: LocalCluster, figures: Figures) -> list[str]:
     show_command("cilia policy explain --from shop/cart --to shop/db --port 80/TCP")
     surprises += await change_live(pods, figures, revision)
     surprises += await balance(pods)
+    surprises += await allow_by_name(pods["shop/cart-1"], cluster.external_host())
     return surprises + await kill_agent(cluster, pods, figures)
 
 
