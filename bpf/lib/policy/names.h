@@ -69,14 +69,15 @@ __noinline int evaluate_names(const struct policy_query *query, struct decision 
 	dns->pod = (struct dns_set_key){.ifindex = ifindex, .is_trusted = true};
 	if (find_dns_rules(dns) && can_inspect(&dns->query, decision, result)) {
 		decision->state |= CT_DNS;
-		cookie = result->is_default ? cookie_of_pattern(dns, 0) : 0;
-	} else if (result->is_default && address && is_external_identity(dns->query.identity) &&
+		cookie = cookie_of_pattern(dns, 0);
+	} else if (!result->is_final && address && is_external_identity(dns->query.identity) &&
 		   find_fqdn_rules(dns)) {
+		/* A flow that another rule allows gets its name too, and outlives that rule. */
 		dns->address = *address;
 		decision->depends_on_names = true;
 		cookie = allow_by_name(dns, &decision->name);
 	}
-	if (cookie)
+	if (cookie && result->is_default)
 		*result = (struct policy_result){.cookie = cookie};
 	return 0;
 }

@@ -304,7 +304,7 @@ class PolicyReconciler:
             return
         sequences = {each.identity: Revision(self._resolved.sequence(str(each.identity))) for each in changes}
         free = self._maps.capacity - self._entries - self.cleanups.entries
-        refused: list[Refusal] = [refusal for each in sequences if (refusal := self._automata.refusal(each))]
+        refused: list[Refusal] = [*filter(None, map(self._automata.refusal, sequences))]
         changes = [each for each in changes if not self._automata.refusal(each.identity)]
         steps = plan(
             changes, policy_epoch=self._maps.policy_epoch, free=free, reserve=int(self._maps.capacity * RESERVE)

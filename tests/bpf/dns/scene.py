@@ -27,15 +27,15 @@ ALLOW = PolicyEntry(False, PolicyPrecedence.ALLOW, 5)
 DENY = PolicyEntry(True, PolicyPrecedence.DENY, 6)
 
 
-def dns_rule(*patterns, server=0, port=53):
+def dns_rule(*patterns: str, server=0, port=53):
     return {PolicyKey(True, server, protocol, port, 16): patterns for protocol in DNS_PROTOCOLS.values()}
 
 
-def to_fqdns(*patterns, protocol=6, port=443, bits=16):
+def to_fqdns(*patterns: str, protocol=6, port=443, bits=16):
     return {PolicyKey(True, BY_NAME, protocol, port, bits): patterns}
 
 
-def plain(entry, protocol=0, port=0, peer=0):
+def plain(entry: PolicyEntry, protocol=0, port=0, peer=0):
     return {PolicyKey(True, peer, protocol, port, 16 if port else 0): entry}
 
 

@@ -4,7 +4,8 @@ import dns.rcode
 import pytest
 from dns.message import from_wire, make_query
 
-from cilia.abi.enums import DnsOutcome, DnsWays
+from cilia.abi.enums import DnsOutcome, DnsWays, PolicyPrecedence
+from cilia.contracts.tables import PolicyEntry
 from tests.bpf.datapath.rig import node
 from tests.bpf.dns.scene import ALLOW, dns_rule, open_scene, plain, record, response, to_fqdns
 
@@ -47,6 +48,17 @@ def test_a_flow_lives_as_long_as_a_rule_for_its_name(scene):
     assert continues("*.test", "other")
     assert not continues("other")
     assert continues("*.test")
+
+
+@pytest.mark.parametrize("before", [ALLOW, PolicyEntry(True, PolicyPrecedence.AUDITED_DEFAULT, audit=True)])
+def test_a_flow_survives_the_end_of_a_broader_rule_or_of_an_audit(scene, before):
+    scene.enforce(ANY, to_fqdns("a.test"), plain(before))
+    scene.learn("a.test", 1)
+    assert [scene.connects(number, sport=5000) for number in (1, 2)] == [True, True]
+    assert [event.audited for event in scene.node.events()[-2:]] == [False, before.audit]
+    scene.pass_time(1000)
+    scene.enforce(ANY, to_fqdns("a.test"))
+    assert [scene.connects(number, sport=5000, flags="A") for number in (1, 2)] == [True, False]
 
 
 def test_a_lookup_revives_a_denied_flow(scene):
