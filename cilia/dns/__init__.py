@@ -1,1 +1,1 @@
-"""DNS names, patterns and messages. No I/O."""
+"""DNS names, patterns and messages, and the files that configure ``cilia-dns``."""
