@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from laboratory.wait import block_until
 from tests.cluster.resolvers.site import address
 from tests.unit.policy import corpus
 from tools.tree import ROOT
@@ -45,3 +46,24 @@ def test_the_example_of_the_manual(site):
     policy = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/dns.md").read_text(), re.DOTALL)[1]
     names = ["api.example.com", "eu.storage.example.com", "www.example.com", "db.shop.svc.cluster.local", "example.org"]
     assert open_ports(site, policy, {"app": "billing"}, names) == [[443], [443], [], [], None]
+
+
+def test_a_policy_that_is_generated_from_real_lookups_allows_them(site, resolvers):
+    hosts = {f"{name}.test": {address(at), address(at, 6)} for at, name in enumerate([*resolvers, "other"], 1)}
+    site.serve(hosts=hosts)
+    site.client = site.cluster.pod("node1", "default", "recorded", {"app": "recorded"})
+
+    def visit_all():
+        for name, resolver in resolvers.items():
+            assert site.resolve(resolver, f"{name}.test") == hosts[f"{name}.test"]
+            assert all(map(site.reaches, hosts[f"{name}.test"]))
+
+    def generate():
+        text = site.policies.cilia("policy", "generate", "--from-flows", "--workload", "default/recorded").stdout
+        return all(text.count(f" {name}.test") >= 2 for name in resolvers) and text  # asked, and connected to
+
+    visit_all()
+    site.policies.apply(block_until(generate))
+    visit_all()
+    assert not site.resolve(resolvers["musl"], "other.test")
+    assert all(map(site.is_blocked, hosts["other.test"]))
