@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
-from cilia.abi import enums
+from cilia.abi import codec, enums, structs
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, EVERY_POD, FIRST_PEER_SET
 
@@ -15,6 +15,13 @@ MAPPED_BITS: Final = 96
 RANGE_BITS: Final = 96
 """Bits before the address in the key of a source range."""
 SHOWN_PLACES: Final = 12
+_RECORD_BYTES: Final = {
+    "cilia_dns_addresses": structs.DNS_ADDRESS.size,
+    "cilia_dns_names": structs.DNS_NAME.size,
+    "cilia_dns_queries": codec.U64.size,
+    "cilia_dns_states": structs.DNS_STATE.size,
+}
+"""Maps whose values are pages of records. ``cilia fqdn list`` shows the names and addresses."""
 _CHOICES: Final[Mapping[str, type[IntEnum]]] = {
     "direction": enums.PolicyDirection,
     "reason": enums.DropReason,
@@ -24,6 +31,7 @@ _CHOICES: Final[Mapping[str, type[IntEnum]]] = {
     "cilia_policy.precedence": enums.PolicyPrecedence,
     "cilia_host_addresses.value": enums.HostAddressKind,
     "cilia_devices.role": enums.DeviceRole,
+    "cilia_dns_metrics.index": enums.DnsOutcome,
     "cilia_gateways.index": enums.GatewayFamily,
 }
 _FLAGS: Final[Mapping[str, type[IntEnum]]] = {
@@ -52,6 +60,8 @@ class Legend:
         fields = fields | {f"value.{field}" if field in fields else field: each for field, each in value.items()}
         if name == "cilia_maglev":
             fields["slots"] = _first_places(str(fields.pop("value")))
+        if name in _RECORD_BYTES:
+            fields["records"] = _count_records(bytes.fromhex(str(fields.pop("value"))), _RECORD_BYTES[name])
         return {
             field: self._number(name, field, each) if isinstance(each, int) else each for field, each in fields.items()
         }
@@ -109,6 +119,10 @@ def _key(name: str, key: Fields) -> Fields:
 def _first_places(page: str) -> str:
     """Return the beginning of a page of a Maglev table, which comes in hexadecimal."""
     return " ".join(map(str, memoryview(bytes.fromhex(page)).cast("H")[:SHOWN_PLACES])) + " ..."
+
+
+def _count_records(page: bytes, size: int) -> str:
+    return f"{sum(any(page[at : at + size]) for at in range(0, len(page), size))} of {len(page) // size}"
 
 
 def _word(number: int, *kinds: type[IntEnum]) -> str:

@@ -22,6 +22,8 @@
 
 #define LOOP_CONTINUE  0
 #define LOOP_BREAK     1
+#define HASH_PRIME     0x9e3779b97f4a7c15
+#define DNS_MAX_LABEL  63
 #define MAX_CANDIDATES (DNS_WAYS_ADDRESS + 1)
 
 /* A name that is being read from a message. */
@@ -31,9 +33,7 @@ struct name_reader {
 	__u32 start; /* where the current labels began; a pointer must lead further back */
 	__u32 end;   /* offset after the name's first pointer or last label; 0: not reached yet */
 	__u32 length;
-	__u32 label_bytes; /* bytes left in the current label */
-	__u16 is_question;
-	__u16 is_complete;
+	__u64 is_complete;
 };
 
 enum record_use {
@@ -54,7 +54,9 @@ struct dns_record {
 };
 
 struct dns_message {
-	__u8 byte[DNS_LIMIT_BYTES + sizeof(struct address)]; /* with room for a read at the end */
+	/* Both buffers have room for a label at their last offset. */
+	__u8 byte[DNS_LIMIT_BYTES + DNS_MAX_LABEL + 1];
+	__u8 text[sizeof(struct dns_text) + DNS_MAX_LABEL + 1]; /* of the name that was read last */
 	__u32 bytes;
 	__u32 is_partial; /* `byte` has only the beginning of the message */
 	__u32 offset;     /* of the next record */
@@ -156,7 +158,7 @@ static __always_inline __u64 bounded(__u64 index, __u64 size)
 
 static __always_inline __u64 mix_hash(__u64 hash, __u64 word)
 {
-	hash = (hash ^ word) * 0x9e3779b97f4a7c15;
+	hash = (hash ^ word) * HASH_PRIME;
 	return hash ^ hash >> 32;
 }
 

@@ -6,14 +6,14 @@
 #include <stdbool.h>
 #include <bpf/bpf_helpers.h>
 
+#include "lib/base/copy.h"
 #include "lib/dns/context.h"
 #include "maps/dns_event.h"
 #include "maps/dns_proxy.h"
 
 #define DNS_MAX_NAME      253 /* characters, without the final dot */
-#define DNS_MAX_LABEL     63
 #define DNS_MAX_TTL       (7 * 86400)
-#define DNS_NAME_STEPS    384 /* 255 bytes, and a pointer before each label */
+#define DNS_NAME_STEPS    256 /* 128 labels, and a pointer before each */
 #define DNS_POINTER       0xc000
 #define DNS_RECORD_HEADER 10 /* type, class, TTL and length */
 #define DNS_CLASS_IN      1
@@ -58,15 +58,14 @@ static __always_inline __u32 field_at(struct dns_message *message, __u32 offset)
 	return bytes[0] << 8 | bytes[1];
 }
 
-/* Append a character to the name. Only the question's text is kept. */
-static __always_inline void append_character(struct dns_context *dns, __u32 character)
-{
-	struct name_reader *reader = &dns->message.reader;
-
-	if (reader->is_question)
-		dns->name.byte[bounded(reader->length, sizeof(dns->name))] = character;
-	reader->length++;
-}
+/* The character that a struct dns_text has for each byte of a label. In a section for strings,
+ * clang 14 gives it invalid BTF. */
+static const char LABEL_TEXT[256 + 1] SEC(".rodata") =
+    "?????????????????????????????????????????????"
+    "-??0123456789??????"
+    "?abcdefghijklmnopqrstuvwxyz????_?abcdefghijklmnopqrstuvwxyz?????"
+    "????????????????????????????????????????????????????????????????"
+    "????????????????????????????????????????????????????????????????";
 
 static __always_inline long follow_pointer(struct dns_message *message)
 {
@@ -88,54 +87,65 @@ static __always_inline long follow_pointer(struct dns_message *message)
 	return LOOP_CONTINUE;
 }
 
-static long read_name_byte(__u32 step, struct dns_loop *loop)
+/* Append a label of `bytes` to the name's hash, and to its text. The loop has no branch that
+ * depends on the label, because the verifier would follow each. */
+static __always_inline void append_label(struct dns_message *message, __u32 bytes)
+{
+	struct name_reader *reader = &message->reader;
+	__u8 *text = &message->text[bounded(reader->length, sizeof(struct dns_text))];
+	const __u8 *label = bytes_at(message, reader->offset);
+	__u64 hash = mix_hash(reader->hash, bytes << 8);
+
+	reader->offset += bytes;
+	reader->length += bytes;
+#pragma nounroll
+	for (__u64 i = bounded(bytes, DNS_MAX_LABEL + 1); i; i--) {
+		__u64 byte = *label++, character = LABEL_TEXT[byte];
+
+		*text++ = character;
+		/* Only letters have both bits 0x40 and 0x20, and the second makes them lower case.
+		 */
+		hash = hash * HASH_PRIME + (byte | (character >> 1 & character & 0x20));
+	}
+	reader->hash = hash;
+}
+
+static long read_label(__u32 step, struct dns_loop *loop)
 {
 	struct dns_message *message = &loop->dns->message;
 	struct name_reader *reader = &message->reader;
-	__u32 byte;
+	__u32 bytes;
 
 	(void)step;
 	if (reader->offset >= message->bytes)
 		return LOOP_BREAK;
-	byte = *bytes_at(message, reader->offset++);
-	if (reader->label_bytes) {
-		reader->label_bytes--;
-		if (byte - 'A' < 26)
-			byte += 'a' - 'A';
-		reader->hash = mix_hash(reader->hash, byte);
-		append_character(
-		    loop->dns,
-		    byte - 'a' < 26 || byte - '0' < 10 || byte == '-' || byte == '_' ? byte : '?');
-		return LOOP_CONTINUE;
-	}
-	if (byte > DNS_MAX_LABEL)
+	bytes = *bytes_at(message, reader->offset++);
+	if (bytes > DNS_MAX_LABEL)
 		return follow_pointer(message);
-	if (!byte) {
+	if (!bytes) {
 		if (!reader->end)
 			reader->end = reader->offset;
 		reader->is_complete = true;
 		return LOOP_BREAK;
 	}
 	if (reader->length)
-		append_character(loop->dns, '.');
-	reader->hash = mix_hash(reader->hash, byte << 8);
-	reader->label_bytes = byte;
-	if (reader->length + byte > DNS_MAX_NAME)
-		reader->offset = message->bytes;
+		message->text[bounded(reader->length++, sizeof(struct dns_text))] = '.';
+	if (reader->length + bytes > DNS_MAX_NAME)
+		return LOOP_BREAK;
+	append_label(message, bytes); /* if it passes the end, the next step fails */
 	return LOOP_CONTINUE;
 }
 
 /* Read the name at `offset`; returns the offset after it, or 0 if it is malformed. */
-__noinline __u32 read_name(struct dns_context *dns, __u32 offset, __u32 is_question)
+__noinline __u32 read_name(struct dns_context *dns, __u32 offset)
 {
 	struct dns_loop loop;
 
 	if (!dns)
 		return 0;
 	loop.dns = dns;
-	dns->message.reader = (struct name_reader){
-	    .hash = 1, .offset = offset, .start = offset, .is_question = is_question};
-	bpf_loop(DNS_NAME_STEPS, read_name_byte, &loop, 0);
+	dns->message.reader = (struct name_reader){.hash = 1, .offset = offset, .start = offset};
+	bpf_loop(DNS_NAME_STEPS, read_label, &loop, 0);
 	return dns->message.reader.is_complete ? dns->message.reader.end : 0;
 }
 
@@ -151,8 +161,9 @@ __noinline bool parse_question(struct dns_context *dns, __u32 is_answer)
 	if (message->bytes < DNS_HEADER_BYTES || field_at(message, DNS_QUESTIONS) != 1 ||
 	    !(field_at(message, DNS_FLAGS) & DNS_RESPONSE) != !is_answer)
 		return false;
-	__builtin_memset(&dns->name, 0, sizeof(dns->name));
-	end = read_name(dns, DNS_HEADER_BYTES, true);
+	__builtin_memset(message->text, 0, sizeof(dns->name));
+	end = read_name(dns, DNS_HEADER_BYTES);
+	copy_words(&dns->name, message->text, sizeof(dns->name));
 	dns->name_length = message->reader.length;
 	message->question = message->reader.hash;
 	message->question_end = end + 4; /* type and class */
@@ -172,7 +183,7 @@ static long read_record(__u32 index, struct dns_loop *loop)
 	struct dns_context *dns = loop->dns;
 	struct dns_message *message = &dns->message;
 	struct dns_record *record = &message->record[bounded(index, DNS_LIMIT_RECORDS)];
-	__u32 header = read_name(dns, message->offset, false);
+	__u32 header = read_name(dns, message->offset);
 	__u32 type = field_at(message, header + 2) == DNS_CLASS_IN ? field_at(message, header) : 0;
 	__s32 ttl = field_at(message, header + 4) << 16 | field_at(message, header + 6);
 	__u32 bytes = field_at(message, header + 8);
@@ -187,7 +198,7 @@ static long read_record(__u32 index, struct dns_loop *loop)
 	    .bytes = bytes,
 	};
 	if (type == DNS_CNAME) {
-		if (read_name(dns, record->offset, false) != message->offset)
+		if (read_name(dns, record->offset) != message->offset)
 			return LOOP_BREAK;
 		record->target = message->reader.hash;
 		record->use = RECORD_ALIAS;

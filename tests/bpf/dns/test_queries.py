@@ -1,5 +1,7 @@
 """DNS rules decide which questions reach a server."""
 
+import re
+
 import dns.flags
 import dns.name
 import dns.rcode
@@ -144,3 +146,13 @@ def test_each_message_has_an_event(scene):
     assert answer.latency_us > 0
     assert from_wire(answer.message[: answer.bytes_]).answer == [record("a.test", scene.address(1))]
     assert (denied.outcome, denied.event.kind) == (DnsOutcome.DENIED, EventKind.DROP)
+
+
+def test_a_stored_name_is_plain_text_whatever_its_bytes(scene):
+    scene.enforce(dns_rule("*"))
+    labels = [bytes(range(first, first + 32)) for first in range(0, 256, 32)]
+    for label in labels:
+        scene.learn(str(dns.name.Name([label, b""])), 1)
+    assert {each.name for each in scene.records()} == {
+        re.sub(rb"[^-\w]", b"?", each.lower()).decode() for each in labels
+    }

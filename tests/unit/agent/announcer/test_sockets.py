@@ -25,7 +25,9 @@ def ends() -> Iterator[Ends]:
     create_namespace(name)
     try:
         with inside(netns_path(name)):
-            ip("", ["link add own type veth peer name peer", "link set own up", "link set peer up"])
+            # Without addresses, the devices send no solicitations of their own.
+            quiet = [f"link set {each} addrgenmode none" for each in ("own", "peer")]
+            ip("", ["link add own type veth peer name peer", *quiet, "link set own up", "link set peer up"])
             with closing(LinkSockets(ifindex("own"))) as own, closing(LinkSockets(ifindex("peer"))) as peer:
                 yield own, peer
     finally:

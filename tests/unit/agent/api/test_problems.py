@@ -28,6 +28,7 @@ CASES: tuple[tuple[Exception, ProblemCode, str, str], ...] = (
     (errors.NoEndpointId(65_535), ProblemCode.EXHAUSTED, "", ""),
     (errors.NotRecorded(Path("state"), OSError(28, "No space left on device")), ProblemCode.EXHAUSTED, "", ""),
     (errors.NoSlot(Identity(300), 4095), ProblemCode.EXHAUSTED, "", ""),
+    (errors.PatternsDoNotFit(Identity(300), "the map is full"), ProblemCode.EXHAUSTED, "", ""),
     (errors.PolicyDoesNotFit(Identity(300), 100, 10), ProblemCode.EXHAUSTED, "", ""),
     (MapFull("cilia_endpoints", 16, 7, key=b"", done=0), ProblemCode.EXHAUSTED, "", ""),
     (BadLabel("web;db", "no"), ProblemCode.INVALID, "labels", "web;db"),
