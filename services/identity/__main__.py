@@ -16,6 +16,7 @@ from cilia.lifecycle import run_service
 from cilia.metrics import Metrics
 from cilia.owner.informer import Informer
 from cilia.owner.leadership import run_while_elected
+from cilia.owner.optional_tables import OptionalTables
 from cilia.owner.resources import open_resources
 from cilia.owner.service import Owner
 from cilia.owner.unreadable import measure_unreadable
@@ -50,8 +51,9 @@ async def run(config: Config) -> None:
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election
         await settle_numbering(etcd, keys, config.numbering, config.former_numbering)
-        tables = tuple(TablePublisher(bus, table) for table in (IDENTITIES, ENDPOINTS, ADDRESSES, PREFIXES, POD_NAMES))
-        informer = Informer(resources.mirror, cache.prefixes, cache, tables, survivors_of(keys, cache))
+        tables = tuple(TablePublisher(bus, table) for table in (IDENTITIES, ENDPOINTS, ADDRESSES, PREFIXES))
+        names = TablePublisher(bus, POD_NAMES)
+        informer = Informer(resources.mirror, cache.prefixes, cache, (*tables, names), survivors_of(keys, cache))
         pods, cidrs, nodes, hosts = (
             Allocator(etcd, keys, cache, each, Random())
             for each in (numbers, prefix_range(), node_range(), host_range())
@@ -83,6 +85,7 @@ async def run(config: Config) -> None:
                 "backfill": backfill.run,
                 "renumbering": renumbering.run,
                 "addresses": lambda: run_while_elected(election, addresses.run),
+                "names": lambda: OptionalTables(bus, names).run(election, lambda: any(names.changelog.rows.values())),
             },
             ready=informer.ready,
             metrics=metrics,

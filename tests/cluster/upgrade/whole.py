@@ -48,9 +48,11 @@ MAX_LOST_FROM_FORMAT_1: Final = 25
 """Datagrams per stream: 0.5 s of an established flow. The conntrack and NAT maps are copied, and a
 flow that starts during the switch may lose its reply.
 """
-OPTIONAL_PERMISSION: Final = re.compile(r"\.flow\.[^.]+$|\.(announcements|conditions)\b|\.bgp-|\.ipam\.label$")
-"""Permissions that format 2 lacked. They serve the setting ``flows``, BGP and L2 policies, or
-Kubernetes, whose issuer updates the permissions itself.
+OPTIONAL_PERMISSION: Final = re.compile(
+    r"\.flow\.[^.]+$|\.(announcements|conditions|podnames)\b|\.bgp-|\.fqdn-list$|\.ipam\.label$"
+)
+"""Permissions that format 2 lacked. They serve the setting ``flows``, BGP and L2 policies, service
+names, ``cilia fqdn list``, or Kubernetes, whose issuer updates the permissions itself.
 """
 ALARMS: Final = (
     "Traceback",
