@@ -44,7 +44,15 @@ LATEST: Final = max(REVISIONS)
 REVISION: Final = REVISIONS[LATEST]
 """The latest release."""
 ALTERED: Final = frozenset(
-    {"cilia_ct4", "cilia_ct4_index", "cilia_ct6", "cilia_ct6_index", "cilia_precedents", "cilia_scratch"}
+    {
+        "cilia_ct4",
+        "cilia_ct4_index",
+        "cilia_ct6",
+        "cilia_ct6_index",
+        "cilia_precedents",
+        "cilia_policy_slots",
+        "cilia_scratch",
+    }
     | {"cilia_frontends"}
 )
 """Maps that have another size or layout in that release. Each swap migrates them."""
