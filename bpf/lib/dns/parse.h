@@ -95,17 +95,19 @@ static __always_inline void append_label(struct dns_message *message, __u32 byte
 	__u8 *text = &message->text[bounded(reader->length, sizeof(struct dns_text))];
 	const __u8 *label = bytes_at(message, reader->offset);
 	__u64 hash = mix_hash(reader->hash, bytes << 8);
+	__s64 left = bounded(bytes, DNS_MAX_LABEL + 1);
 
 	reader->offset += bytes;
 	reader->length += bytes;
 #pragma nounroll
-	for (__u64 i = bounded(bytes, DNS_MAX_LABEL + 1); i; i--) {
+	while (left > 0) {
 		__u64 byte = *label++, character = LABEL_TEXT[byte];
 
 		*text++ = character;
-		/* Only letters have both bits 0x40 and 0x20, and the second makes them lower case.
-		 */
+		/* Only letters have both bits 0x40 and 0x20. The second means lower case. */
 		hash = hash * HASH_PRIME + (byte | (character >> 1 & character & 0x20));
+		left--;
+		barrier_var(left); /* keep `> 0`: Linux 6.1 derives no bound from `!= 0` */
 	}
 	reader->hash = hash;
 }
