@@ -60,6 +60,14 @@ SUITES: Final = (
     ),
     Suite("check", "lint, format, types, layers, generated files, verifier cost", "make check", 2, InCi.ALWAYS),
     Suite(
+        "verifier",
+        "the data plane loads on Linux 6.1, the oldest supported kernel, in QEMU",
+        "python -m tools.kernels --allow-skip --steps load 6.1",
+        minutes=1,
+        in_ci=InCi.ALWAYS,
+        packages=("qemu",),
+    ),
+    Suite(
         "cluster",
         "policy, routing, attacks, faults, commands and Hubble on clusters in network namespaces",
         f"pytest -n 4 {_BY_CLUSTER} tests/cluster " + " ".join(f"--ignore={each}" for each in _OWN_SUITES),
