@@ -5,12 +5,15 @@ Case is ignored and the final dot is optional. ``*`` is any number of letters, d
 """
 
 import re
+from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from typing import Final
 
 EVERY_NAME: Final = "*"
 SUBDOMAINS: Final = "**."
 LABEL_CHARACTERS: Final = "abcdefghijklmnopqrstuvwxyz0123456789-_"
+MAX_LIST_BYTES: Final = 400_000
+"""Largest size of the patterns for one pod and port; see :func:`count_bytes`."""
 _STARS: Final = re.compile(r"\*+")
 _LEADING_STARS: Final = re.compile(r"\*{2,}\.")
 _PLAIN_NAME: Final = re.compile(r"[-_a-z0-9.]*")
@@ -27,6 +30,18 @@ def normalize_pattern(pattern: str) -> str:
     if leading := _LEADING_STARS.match(pattern):
         return SUBDOMAINS + _STARS.sub("*", pattern[leading.end() :])
     return _STARS.sub("*", pattern)
+
+
+def count_bytes(pattern: str) -> int:
+    """Return the most that a pattern and its cookie take in a message."""
+    return len(pattern) + 8
+
+
+def size_problem(patterns: Iterable[str]) -> str:
+    """Return why a list of patterns is too large, or the empty string if it is not."""
+    if sum(map(count_bytes, patterns)) <= MAX_LIST_BYTES:
+        return ""
+    return f"the name patterns of one port take more than {MAX_LIST_BYTES:,} bytes; use fewer patterns"
 
 
 def matches(pattern: str, name: str) -> bool:

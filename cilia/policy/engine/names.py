@@ -10,14 +10,14 @@ from functools import lru_cache
 from typing import Final
 
 from cilia.contracts.tables import NamePatterns, PolicyEntry
+from cilia.dns.patterns import count_bytes
 from cilia.policy.engine.mapstate import ALLOW, Entries, Match, RuleEntry, expand_rule
 from cilia.policy.engine.rules import Policy
 
-MAX_NAME_BYTES: Final = 400_000
-"""Size of the patterns of one entry above which a change is refused; see :func:`count_bytes`."""
 MAX_RESOLVED_BYTES: Final = 600_000
 """Size from which an entry omits further patterns, because it must fit into one message of the bus.
-Only a pod that appears after its policies were admitted can reach it.
+Only a pod that appears after its policies were admitted can reach it. Its agent refuses and reports
+the entry, which still exceeds ``MAX_LIST_BYTES``.
 """
 
 NameLists = frozenset[NamePatterns]
@@ -33,11 +33,6 @@ def merge_names(rule_entries: Iterable[RuleEntry]) -> Entries:
         if each.names:
             sources.setdefault(each.match, set()).add((each.policy, each.cookie, each.names))
     return {match: _unite(frozenset(found)) for match, found in sources.items()}
-
-
-def count_bytes(pattern: str) -> int:
-    """Return the most that a pattern and its cookie take in a message."""
-    return len(pattern) + 8
 
 
 def names_in(entries: Iterable[Entries]) -> NameLists:

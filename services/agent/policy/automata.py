@@ -14,6 +14,7 @@ from cilia.contracts.ids import Identity
 from cilia.contracts.tables import NamePatterns, PolicyEntry
 from cilia.datapath.errors import MapFull
 from cilia.dns.automaton import TooManyStates
+from cilia.dns.patterns import size_problem
 from cilia.notify import Wakeup
 from services.agent.drift.reporter import Drift
 from services.agent.errors import PatternsDoNotFit
@@ -86,6 +87,9 @@ class Automata:
         return {number: names for wanted in self._wanted.values() for number, names in wanted.items()}
 
     async def _write(self, number: int, names: NamePatterns) -> None:
+        if problem := size_problem(pattern for pattern, _ in names):
+            self._failures[number] = problem
+            return
         try:
             self._maps.write(number, await asyncio.to_thread(pack_automaton, names))
         except (MapFull, TooManyStates) as error:

@@ -18,7 +18,8 @@ from cilia.abi.maps import DNS_PATTERNS, DNS_STATES
 from cilia.contracts.ids import Identity, NodeName
 from cilia.contracts.tables import NamePatterns, policy_cookie
 from cilia.dns.automaton import TooManyStates, compile_patterns
-from cilia.policy.engine.names import MAX_NAME_BYTES, NameLists, count_bytes
+from cilia.dns.patterns import size_problem
+from cilia.policy.engine.names import NameLists
 from services.policy.changes.errors import TooManyNames
 from services.policy.resolution.identity_nodes import IdentityNodes
 from services.policy.resolution.trial import Sizes
@@ -111,8 +112,7 @@ class NameCapacity:
 
     def _measure(self, names: NamePatterns) -> _Automaton:
         patterns, cookies = [pattern for pattern, _ in names], Counter(cookie for _, cookie in names)
-        if sum(map(count_bytes, patterns)) > MAX_NAME_BYTES:
-            problem = f"the name patterns of one port take more than {MAX_NAME_BYTES:,} bytes; use fewer patterns"
+        if problem := size_problem(patterns):
             return _Automaton(NameUsage(), cookies, problem)
         digest = blake2b(" ".join(patterns).encode(), digest_size=16).digest()
         states = self._states.get(digest)

@@ -2,6 +2,8 @@
 
 from cilia.abi import maps
 from cilia.contracts.tables import BY_NAME, DNS_PROTOCOLS, PolicyEntry, PolicyKey
+from cilia.policy.engine.mapstate import ALLOW, Match, RuleEntry
+from cilia.policy.engine.names import merge_names
 from laboratory.wait import wait_until
 from services.agent.policy.automaton_maps import AutomatonMaps, automaton_id, entry_for, pack_automaton
 from tests.unit.agent.loops import running
@@ -81,3 +83,18 @@ async def test_an_automaton_that_another_process_changed_is_written_again():
         assert [drift.part for drift in await agent.automata.look()] == ["name patterns"]
         await wait_until(lambda: dict(states.items()) == before)
         assert await agent.automata.look() == []
+
+
+async def test_a_list_that_the_engine_had_to_cut_is_refused_with_a_reason():
+    patterns = tuple(f"{number}.{'x' * 60}.{'y' * 60}.example.com" for number in range(5000))
+    (cut,) = merge_names([RuleEntry(Match(True, 6, 443, 16), ALLOW, "policy", 1, patterns)]).values()
+    assert len(cut.names) < len(patterns)
+    agent = Agent()
+    async with running(*agent.loops):
+        await enforce(agent, 1, web={HTTPS: ONE})
+        agent.resolve(2, web={HTTPS: cut})
+        await wait_until(lambda: agent.reconciler.refused)
+        assert "more than 400,000 bytes" in str(agent.reconciler.refused[WEB])
+        assert (agent.reconciler.realised[WEB], agent.automaton_maps.ids()) == (1, ids(ONE))
+        await enforce(agent, 3, web={HTTPS: TWO})
+        assert not agent.reconciler.refused

@@ -51,10 +51,14 @@ async def test_policies_for_one_port_must_fit_into_one_automaton(monkeypatch: py
 
 
 @pytest.mark.parametrize(
-    ("limit", "words"), [("MAX_NAME_BYTES", "20 bytes"), ("MAX_NODE_STATES", "33 automaton states")]
+    ("limit", "words"),
+    [
+        ("cilia.dns.patterns.MAX_LIST_BYTES", "20 bytes"),
+        (f"{name_capacity.__name__}.MAX_NODE_STATES", "33 automaton states"),
+    ],
 )
 async def test_limits_apply_before_a_policy_has_pods(monkeypatch: pytest.MonkeyPatch, limit: str, words: str) -> None:
-    monkeypatch.setattr(name_capacity, limit, 20)
+    monkeypatch.setattr(limit, 20)
     async with replica(small_cluster()) as one:
         with pytest.raises(TooManyNames, match=f"{KEY}a: .*{words}"):
             await store(one, names("a", "nobody", 10))
