@@ -4,9 +4,10 @@ All recorded allowed flows must pass, and all other flows that can be tested mus
 """
 
 import json
-from collections.abc import Iterator, Sequence
-from itertools import product
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
+from random import Random
+from typing import Any, Final, TypeVar
 
 from cilia.contracts.flows import PolicyVerdict, RecordedPeer
 from cilia.contracts.messages import Message
@@ -20,8 +21,17 @@ from cilia.policy.observed.lookups import DnsRules, plan_lookups
 from cilia.policy.observed.proposal import WorkloadFilter, can_express, propose
 
 MAX_PROBES: Final = 200_000
-"""Number of flows that nobody recorded and that are tried, spread evenly."""
+"""Maximum number of combinations of peers and ports that are tried."""
+MAX_EXTERNAL_PEERS: Final = 256
+"""External addresses in these combinations, for each of: the workloads' own peers, and all others.
+
+One crawler can record 100,000 addresses, which would crowd out the pods.
+"""
 MAX_OPENED_LISTED: Final = 20
+
+T = TypeVar("T")
+Side = tuple[RecordedPeer, RecordedPeer, Packet, bool]
+"""Source, destination, packet, and whether the egress policy decides."""
 
 
 class ProbedFlow(Message, frozen=True):
@@ -83,15 +93,12 @@ def generate(
     """
     flows = plan_lookups(flows, wanted, dns)
     by_meaningful_labels, by_all_labels = (
-        _prove(propose(flows, wanted, max_prefixes=max_prefixes, every_label=every, home=home), flows, wanted, home)
-        for every in (False, True)
+        propose(flows, wanted, max_prefixes=max_prefixes, every_label=every, home=home) for every in (False, True)
     )
-    better = len(by_all_labels.proof.lost), by_all_labels.proof.opened_count
-    return (
-        by_all_labels
-        if better < (len(by_meaningful_labels.proof.lost), by_meaningful_labels.proof.opened_count)
-        else by_meaningful_labels
-    )
+    proposals = [_prove(by_meaningful_labels, flows, wanted, home)]
+    if not proposals[0].proof.is_exact and by_all_labels != by_meaningful_labels:
+        proposals.append(_prove(by_all_labels, flows, wanted, home))
+    return min(proposals, key=lambda each: (len(each.proof.lost), each.proof.opened_count))
 
 
 def _prove(
@@ -103,7 +110,8 @@ def _prove(
     lost: list[ProbedFlow] = []
     opened: list[ProbedFlow] = []
     allowed = set[object]()
-    for source, destination, packet, egress in _allowed_sides(flows, wanted):
+    recorded = (flow for flow in flows if flow.verdict is PolicyVerdict.ALLOWED)
+    for source, destination, packet, egress in _sides(recorded, wanted):
         peers = destination.names or [_party_key(destination)]
         allowed.update((_party_key(source), peer, packet, egress) for peer in peers)
         if _passes(judge, source, destination, packet, egress):
@@ -128,38 +136,53 @@ def _passes(judge: FlowJudge, source: RecordedPeer, destination: RecordedPeer, p
     return (judged.egress if egress else judged.ingress).allowed
 
 
-def _allowed_sides(
-    flows: Sequence[ObservedFlow], wanted: WorkloadFilter
-) -> Iterator[tuple[RecordedPeer, RecordedPeer, Packet, bool]]:
+def _sides(flows: Iterable[ObservedFlow], wanted: WorkloadFilter) -> Iterator[Side]:
     for flow in flows:
-        if flow.verdict is PolicyVerdict.ALLOWED:
-            for end, egress in ((flow.source, True), (flow.destination, False)):
-                if wanted.admits(end) and (egress or not flow.packet.query):
-                    yield flow.source, flow.destination, flow.packet, egress
+        for end, egress in ((flow.source, True), (flow.destination, False)):
+            if wanted.admits(end) and (egress or not flow.packet.query):
+                yield flow.source, flow.destination, flow.packet, egress
 
 
-def _probes(
-    flows: Sequence[ObservedFlow], wanted: WorkloadFilter
-) -> Iterator[tuple[RecordedPeer, RecordedPeer, Packet, bool]]:
-    """Yield flows between any of the recorded ends at any of the recorded ports, and one beside
-    each. Also yield the denied DNS queries.
-    """
-    yield from (
-        (flow.source, flow.destination, flow.packet, True) for flow in flows if flow.packet.query and not flow.passed
-    )
-    ends = {(_party_key(end), end.names): end for flow in flows for end in (flow.source, flow.destination)}
+def _probes(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> Iterator[Side]:
+    """Yield the sides of all denied flows, and then other combinations; each only once."""
+    denied = (flow for flow in flows if not flow.passed and (flow.packet.query or can_express(flow.packet)))
+    tried = set[object]()
+    for source, destination, packet, egress in chain(_sides(denied, wanted), _combinations(flows, wanted)):
+        key = _party_key(source), _party_key(destination), destination.names, packet, egress
+        if key not in tried and key[0] != key[1] and (egress or "reserved:host" not in source.labels):
+            tried.add(key)
+            yield source, destination, packet, egress
+
+
+def _combinations(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> Iterator[Side]:
+    """Yield flows between the workloads and all peers, at each recorded port and the next."""
+    peers = _peers(flows, wanted)
+    subjects = [end for end in peers if wanted.admits(end)]
     seen = {flow.packet for flow in flows if not flow.packet.query}
-    packets = sorted(
-        seen | {Packet(packet.protocol, packet.port + 1) for packet in seen if packet.port < 65_535},
-        key=lambda packet: (packet.protocol, packet.port),
-    )
-    packets = [packet for packet in packets if can_express(packet)]
-    subjects = [end for end in ends.values() if wanted.admits(end)]
-    step = max(1, 2 * len(subjects) * len(ends) * len(packets) // MAX_PROBES)
-    for number, (subject, peer, packet, egress) in enumerate(product(subjects, ends.values(), packets, (True, False))):
-        if number % step or subject == peer or (not egress and "reserved:host" in peer.labels):
-            continue
-        yield (subject, peer, packet, True) if egress else (peer, subject, packet, False)
+    seen |= {Packet(packet.protocol, packet.port + 1) for packet in seen if packet.port < 65_535}
+    packets = sorted(filter(can_express, seen), key=lambda packet: (packet.protocol, packet.port))
+    for number in _sample(range(len(subjects) * len(peers) * len(packets)), MAX_PROBES // 2):
+        pair, packet = divmod(number, len(packets))
+        subject, peer = divmod(pair, len(peers))
+        yield subjects[subject], peers[peer], packets[packet], True
+        yield peers[peer], subjects[subject], packets[packet], False
+
+
+def _peers(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> list[RecordedPeer]:
+    """Return all recorded ends in the cluster, and a sample of the external ones."""
+    ends = {(_party_key(end), end.names): end for flow in flows for end in (flow.source, flow.destination)}.values()
+    own = {end.address for side in _sides(flows, wanted) for end in side[:2]}
+    external = [end for end in ends if end.address]
+    return [
+        *(end for end in ends if not end.address),
+        *_sample([end for end in external if end.address in own], MAX_EXTERNAL_PEERS),
+        *_sample([end for end in external if end.address not in own], MAX_EXTERNAL_PEERS),
+    ]
+
+
+def _sample(items: Sequence[T], limit: int) -> Sequence[T]:
+    """Return at most ``limit`` items, the same on every run. A fixed stride could skip a port."""
+    return items if len(items) <= limit else Random(0).sample(items, limit)
 
 
 def _party_key(end: RecordedPeer) -> tuple[tuple[str, ...], str]:

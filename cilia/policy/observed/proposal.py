@@ -63,7 +63,7 @@ class WorkloadFilter:
             is_workload(end)
             and self.namespace in ("", _namespace(end))
             and self.workload in ("", end.workload)
-            and self.labels <= parse_labels(end.labels)
+            and (not self.labels or self.labels <= parse_labels(end.labels))
         )
 
 

@@ -79,3 +79,27 @@ def test_probes_beyond_the_limit_are_spread_over_all_of_them(monkeypatch: pytest
     some = generate(flows, ALL, max_prefixes=1).proof
     assert some.is_exact
     assert 0 < some.refused < every
+
+
+@pytest.mark.parametrize("limit", range(100, 110))
+def test_a_sample_of_the_probes_covers_both_directions(monkeypatch, limit):
+    flows = [flow(outside(f"192.0.2.{2 * number}"), pod("web")) for number in range(40)]
+    flows += [flow(pod("web"), outside(f"198.51.100.{2 * number}")) for number in range(68)]
+    monkeypatch.setattr(proof, "MAX_PROBES", limit)
+    assert {each.side for each in generate(flows, ALL, max_prefixes=3).proof.opened} == {"egress", "ingress"}
+
+
+def test_a_denied_flow_is_checked_even_if_the_sample_misses_it(monkeypatch):
+    flows = [flow(outside(f"192.0.2.{2 * number}"), pod("web")) for number in range(30)]
+    flows.append(flow(outside("198.51.100.1"), pod("web"), verdict=DENIED))
+    monkeypatch.setattr(proof, "MAX_PROBES", 2)
+    assert [each.source for each in generate(flows, ALL, max_prefixes=3).proof.opened] == ["198.51.100.1"]
+
+
+def test_the_addresses_of_another_workload_add_a_bounded_number_of_probes():
+    def probes(addresses):
+        flows = [flow(pod("crawler"), outside(f"198.18.{at // 256}.{at % 256}")) for at in range(addresses)]
+        flows.append(flow(pod("web"), pod("db")))
+        return generate(flows, WorkloadFilter(workload="shop/web"), max_prefixes=3).proof.refused
+
+    assert probes(10) < probes(300) == probes(1000)
