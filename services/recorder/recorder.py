@@ -131,9 +131,9 @@ class Recorder:
         return Empty()
 
     async def _take(self, report: RecordFlows) -> None:
-        flows = []
+        flows, deadline = [], asyncio.get_running_loop().time() + IDENTITY_SECONDS
         for seen in (*report.flows, *report.queries):
-            flow = await self._label(seen)
+            flow = await self._label(seen, deadline)
             if flow is None:
                 self._counters.unknown += 1
                 continue
@@ -148,13 +148,13 @@ class Recorder:
             await self._bus.publish(self._bus.subjects.shadow(), message)
             self._counters.shadow_verdicts += len(verdicts)
 
-    async def _label(self, seen: DistinctFlow) -> RecordedFlow | None:
-        """Return a flow with labels; None if an identity stays unknown for too long."""
+    async def _label(self, seen: DistinctFlow, deadline: float) -> RecordedFlow | None:
+        """Return a flow with labels; None if an identity is still unknown at the deadline."""
         flow = recorded(seen, self._labels_of)
         if flow is not None:
             return flow
         try:
-            async with asyncio.timeout(IDENTITY_SECONDS):
+            async with asyncio.timeout_at(deadline):
                 await self._identities.wait_until(lambda: recorded(seen, self._labels_of) is not None)
         except TimeoutError:
             return None

@@ -167,10 +167,11 @@ async def test_a_young_identity_is_waited_for_and_one_that_stays_unknown_is_left
         await telling
         assert await stage.flows() == {80: 1}
         at = now()
-        await tell(stage, RecordFlows("n1", (flow(81, source=999), flow(82)), "2"))
-        assert now() - at >= IDENTITY_SECONDS
+        unknown = (flow(port, source=999) for port in range(100, 105))
+        await tell(stage, RecordFlows("n1", (*unknown, flow(82)), "2"))
+        assert IDENTITY_SECONDS <= now() - at < 2 * IDENTITY_SECONDS
         assert await stage.flows() == {80: 1, 82: 1}
-        assert stage.counters.unknown == 1
+        assert stage.counters.unknown == 5
 
 
 @in_fake_time
