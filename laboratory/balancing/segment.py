@@ -5,7 +5,7 @@ import select
 import socket
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -15,7 +15,9 @@ from cilia.localcluster.namespaces import ip
 from cilia.netns import inside
 from laboratory.balancing.manifests import NAMESPACE, PUBLIC_NETWORKS, address_pool, service
 from laboratory.balancing.site import Site
+from services.agent.address import parse_packed
 from services.agent.announcer.neighbours import ARP, BROADCAST, ETH_P_ARP, ETHERNET, IPV4_ON_ETHERNET, REPLY, REQUEST
+from services.agent.announcer.rank import Candidate, candidate_id
 from services.agent.netlink.queries import mac_of
 
 BRIDGE: Final = "br0"
@@ -23,21 +25,27 @@ LISTEN_SECONDS: Final = 0.15
 
 
 class Segment:
-    """A site whose router looks for the public addresses on the link, until ``route_via``."""
+    """A site whose router looks for some networks on the link, until ``route_via``."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, networks: Iterable[str] = PUBLIC_NETWORKS) -> None:
         self._site, self._hub = site, site.cluster.layout.hub
         self._nodes: dict[str, str] = {}
         for node in site.cluster.state.nodes:
             with inside(netns_path(site.cluster.layout.namespace(node.name))):
                 self._nodes[mac_of("eth0")] = node.name
-        self._ip(*(f"route replace {network} dev {BRIDGE}" for network in PUBLIC_NETWORKS))
+        self._ip(*(f"route replace {network} dev {BRIDGE}" for network in networks))
         self.forget()
 
     def announce(self, **spec: Any) -> Service:
         """Put a service in force whose addresses are announced, and return its row."""
         self._site.services.apply(address_pool(announce=True), service(**spec))
         return self._site.services.read(SERVICES)[f"{NAMESPACE}/web"]
+
+    def ranking(self, address: str) -> list[str]:
+        """Return the nodes in the order in which they win the election for an address."""
+        cluster, packed = self._site.cluster.layout.name, parse_packed(address)
+        each = {node: Candidate(candidate_id(cluster, node, "eth0")) for node in self._nodes.values()}
+        return sorted(each, key=lambda node: sum(other.beats(each[node], packed) for other in each.values()))
 
     def believed(self, address: str) -> str:
         """Return the node that the router's cache has for an address, asking nobody; or nothing."""

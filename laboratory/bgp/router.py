@@ -62,8 +62,18 @@ class Router:
 
     def next_hops(self, prefix: str) -> int:
         """Return the number of next hops that the kernel has for exactly this prefix."""
+        return len(self._gateways(prefix))
+
+    def is_installed(self, prefix: str) -> bool:
+        """Return True if the kernel forwards a prefix along all of its BGP paths, and no others."""
+        paths = [{hop["ip"] for hop in path["nexthops"]} for path in self.paths(prefix).values()]
+        gateways = self._gateways(prefix)
+        return len(gateways) == len(paths) and all(path.intersection(gateways) for path in paths)
+
+    def _gateways(self, prefix: str) -> list[str]:
         command = ["ip", "-n", self._namespace, f"-{ip_network(prefix).version}", "-j", "route", "show", prefix]
-        return sum(len(route.get("nexthops", [route])) for route in json.loads(subprocess.check_output(command)))
+        hops = (hop for route in json.loads(subprocess.check_output(command)) for hop in route.get("nexthops", [route]))
+        return [hop["via"]["host"] if "via" in hop else hop.get("gateway", "") for hop in hops]
 
     @contextmanager
     def recording(self) -> Iterator[list[str]]:

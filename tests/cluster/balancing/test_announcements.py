@@ -11,17 +11,9 @@ from laboratory.balancing.segment import Segment
 from laboratory.balancing.site import Site
 from laboratory.partitions import partition
 from laboratory.wait import block_until
-from services.agent.address import parse_packed
 from services.agent.announcer.election import REPEAT_SECONDS
-from services.agent.announcer.rank import Candidate, candidate_id
 
 pytestmark = pytest.mark.cluster
-NODES = ("node1", "node2", "node3")
-
-
-def ranking(site: Site, address: str) -> list[str]:
-    each = {node: Candidate(candidate_id(site.cluster.layout.name, node, "eth0")) for node in NODES}
-    return sorted(each, key=lambda node: sum(other.beats(each[node], parse_packed(address)) for other in each.values()))
 
 
 def test_one_node_answers_through_faults_and_the_router_is_told_of_each_gain(site: Site) -> None:
@@ -32,7 +24,7 @@ def test_one_node_answers_through_faults_and_the_router_is_told_of_each_gain(sit
     segment = Segment(site)
     ipv4, ipv6 = "203.0.113.7", "2001:db8:80::7"  # one group, so one holder
     segment.announce(annotations={"lbipam.cilium.io/ips": f"{ipv4},{ipv6}"}, externalTrafficPolicy="Local")
-    first, second, third = ranking(site, ipv4)
+    first, second, third = segment.ranking(ipv4)
 
     def is_held_by(node: str) -> None:
         block_until(lambda: segment.believed(ipv4) == segment.believed(ipv6) == node)

@@ -26,7 +26,7 @@ class Network:
         """Wait until the router forwards each prefix to exactly these nodes."""
         for each in prefixes:
             block_until(lambda each=each: self.fabric.advertisers(each) == set(nodes))
-            block_until(lambda each=each: self.router.next_hops(each) == len(nodes))
+            block_until(lambda each=each: self.router.is_installed(each))
 
     def backends(self, address, flows=40):
         return {ask(self.site.world, Target(address, PORT)).backend.removeprefix("shop/") for _ in range(flows)}

@@ -12,6 +12,7 @@ from cilia.contracts.services import SERVICES
 from cilia.localcluster import processes
 from laboratory.balancing.clients import Target, ask
 from laboratory.balancing.manifests import TARGET_PORT, address_pool, service
+from laboratory.balancing.segment import Segment
 from laboratory.wait import block_until
 from tests.cluster.bgp.network import NODES
 from tools.tree import ROOT
@@ -61,7 +62,10 @@ def test_the_manuals_example(network):
 
 @pytest.mark.parametrize("name", ["argo-l2", "flux-l2"])
 def test_l2(network, name):
-    assert network.backends(expose(network, example(name))) == {"web1", "web2", "web3"}
+    segment, address = Segment(network.site, networks=()), expose(network, example(name))
+    # A node that gets the Service first can hold the address briefly. A move resets connections.
+    block_until(lambda: segment.arping(address) == segment.ranking(address)[:1])
+    assert network.backends(address) == {"web1", "web2", "web3"}
 
 
 @pytest.mark.parametrize(("name", "family"), [("flux-bgp", "IPv4"), ("ipv6-bgp", "IPv6")])
