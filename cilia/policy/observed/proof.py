@@ -23,7 +23,7 @@ from cilia.policy.observed.proposal import WorkloadFilter, can_express, propose
 MAX_PROBES: Final = 200_000
 """Maximum number of combinations of peers and ports that are tried."""
 MAX_EXTERNAL_PEERS: Final = 256
-"""External addresses in these combinations, for each of: the workloads' own peers, and all others.
+"""Size of each of the two samples of external addresses in these combinations.
 
 One crawler can record 100,000 addresses, which would crowd out the pods.
 """
@@ -169,15 +169,21 @@ def _combinations(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> Iter
 
 
 def _peers(flows: Sequence[ObservedFlow], wanted: WorkloadFilter) -> list[RecordedPeer]:
-    """Return all recorded ends in the cluster, and a sample of the external ones."""
+    """Return all recorded ends in the cluster, and two samples of the external ones.
+
+    The first has one address for each kind of traffic with the workloads, so that it includes rare
+    kinds. The second is taken from all addresses.
+    """
     ends = {(_party_key(end), end.names): end for flow in flows for end in (flow.source, flow.destination)}.values()
-    own = {end.address for side in _sides(flows, wanted) for end in side[:2]}
+    traffic: dict[str, set[object]] = {}
+    allowed = (flow for flow in flows if flow.verdict is PolicyVerdict.ALLOWED)
+    for source, destination, packet, egress in _sides(allowed, wanted):
+        subject, peer = (source, destination) if egress else (destination, source)
+        traffic.setdefault(peer.address, set()).add((subject.labels, packet, egress))
     external = [end for end in ends if end.address]
-    return [
-        *(end for end in ends if not end.address),
-        *_sample([end for end in external if end.address in own], MAX_EXTERNAL_PEERS),
-        *_sample([end for end in external if end.address not in own], MAX_EXTERNAL_PEERS),
-    ]
+    kinds = {frozenset(traffic.get(end.address, ())): end for end in external}
+    chosen = {*_sample([*kinds.values()], MAX_EXTERNAL_PEERS), *_sample(external, MAX_EXTERNAL_PEERS)}
+    return [end for end in ends if not end.address or end in chosen]
 
 
 def _sample(items: Sequence[T], limit: int) -> Sequence[T]:

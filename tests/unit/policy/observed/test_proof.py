@@ -102,4 +102,12 @@ def test_the_addresses_of_another_workload_add_a_bounded_number_of_probes():
         flows.append(flow(pod("web"), pod("db")))
         return generate(flows, WorkloadFilter(workload="shop/web"), max_prefixes=3).proof.refused
 
-    assert probes(10) < probes(300) == probes(1000)
+    assert probes(10) < probes(1000) < 1.1 * probes(300)
+
+
+def test_the_sample_includes_a_rare_address_with_other_traffic(monkeypatch):
+    flows = [flow(pod("web"), outside(f"192.0.2.{2 * number}"), 443) for number in range(100)]
+    flows.append(flow(pod("web"), outside("198.51.100.1"), 22))
+    monkeypatch.setattr(proof, "MAX_EXTERNAL_PEERS", 4)
+    opened = generate(flows, ALL, max_prefixes=3).proof.opened
+    assert opened == (ProbedFlow("shop/web", "198.51.100.1", "443/TCP", "egress"),)
