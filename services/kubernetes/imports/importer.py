@@ -89,6 +89,12 @@ class Importer:
         if kind_of(key) in self._client.owner.kinds:
             self._rounds.add(key)
 
+    def retry_now(self) -> None:
+        """Retry the rejected objects without waiting for their backoff."""
+        for key, refusal in self.refusals.items():
+            if not refusal.is_final:
+                self._rounds.add(key)
+
     async def run(self) -> None:
         """Send what differs, until cancelled.
 

@@ -4,9 +4,11 @@ It compares against the object's current status, so it writes once per state cha
 nothing after a failover.
 """
 
+import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Final
 
 from cilia.contracts.announcements import Condition
@@ -21,7 +23,7 @@ from services.kubernetes.imports.importer import Refusal
 from services.kubernetes.imports.inventory import Addresses, Inventory
 from services.kubernetes.imports.objects import Imported
 from services.kubernetes.imports.sources import Sources, kind_of
-from services.kubernetes.imports.survey import SURVEYED, Survey
+from services.kubernetes.imports.survey import SETTLE_SECONDS, SURVEYED, Survey
 from services.kubernetes.workqueue import WorkQueue
 
 MAX_PAUSE_SECONDS: Final = 30.0
@@ -53,13 +55,17 @@ class StatusWriter:
         self._survey, self._refusals, self._derived = survey, refusals, derived
         self._outdated: dict[str, str] = {}
         """Versions of objects that we know to be replaced, while the watch hasn't told by what."""
-        self._warned: dict[str, set[int]] = {}
-        """Digests of the warnings about objects as they are now."""
+        self._warned: dict[str, dict[int, asyncio.TimerHandle | None]] = {}
+        """Digests of each object's current warnings, with the timer if the Event is delayed."""
 
     async def run(self) -> None:
         """Write what differs, until cancelled."""
         await self._inventory.reach(1)
-        await self.queue.run(WRITTEN_AT_ONCE)
+        try:
+            await self.queue.run(WRITTEN_AT_ONCE)
+        finally:
+            for warnings in self._warned.values():
+                _cancel(warnings)
 
     async def _look(self, key: str) -> bool:
         found, refusal = self._sources.get(key), self._refusals.get(key)
@@ -67,7 +73,7 @@ class StatusWriter:
             return True
         self._outdated.pop(key, None)
         if found is None:
-            self._warned.pop(key, None)
+            _cancel(self._warned.pop(key, {}))
             return True
         if self._inventory.has(key, found.document):
             refusal = None
@@ -107,14 +113,23 @@ class StatusWriter:
             warnings["PartlyEnforced"] = conditions.describe_unenforced(finding.state.unenforced)
         elif self._inventory.pools and not found.is_foreign:  # else addresses are a cloud's to give
             warnings["NoAddress"] = self._addresses(key).pending
-        former, resource = self._warned.pop(key, set()), self._sources.reflectors[kind_of(key)].resource
+        # An Event cannot be taken back, so it waits if another object could still resolve it.
+        delayed = ("Refused",) if refusal and not refusal.is_final else ("NoAddress", "IneffectiveRule")
+        former, resource = self._warned.pop(key, {}), self._sources.reflectors[kind_of(key)].resource
         for reason, message in warnings.items():
-            if message:
-                occasion = found.metadata.generation, message if reason == "PartlyServed" else found.document
-                digest = hash((found.metadata.uid, reason, occasion))
-                self._warned.setdefault(key, set()).add(digest)
-                if digest not in former:
-                    self.events.warn(resource, found.metadata, reason, message, occasion=occasion)
+            if not message:
+                continue
+            occasion = found.metadata.generation, message if reason == "PartlyServed" else found.document
+            digest, timer = hash((found.metadata.uid, reason, occasion)), None
+            emit = partial(self.events.warn, resource, found.metadata, reason, message, occasion=occasion)
+            if digest in former:
+                timer = former.pop(digest)
+            elif reason in delayed:
+                timer = asyncio.get_running_loop().call_later(SETTLE_SECONDS, emit)
+            else:
+                emit()
+            self._warned.setdefault(key, {})[digest] = timer
+        _cancel(former)
 
     async def _write(self, key: str, found: Imported, patch: dict[str, object]) -> None:
         resource, version = self._sources.reflectors[kind_of(key)].resource, found.metadata.resource_version
@@ -123,3 +138,8 @@ class StatusWriter:
             if written.resource_version == version:
                 return
         self._outdated[key] = version
+
+
+def _cancel(warnings: Mapping[int, asyncio.TimerHandle | None]) -> None:
+    for timer in filter(None, warnings.values()):
+        timer.cancel()

@@ -8,6 +8,7 @@ from typing import Final
 from cilia.contracts.announcements import CONDITIONS
 from cilia.contracts.keys import Keys
 from cilia.contracts.pod_pools import PodPoolSpec
+from cilia.contracts.service_objects import PoolSpec
 from cilia.errors import Unavailable
 from cilia.lifecycle import Loop, LoopFailed, supervise
 from cilia.metrics import Metrics
@@ -16,7 +17,7 @@ from services.kubernetes.imports.importer import ImportCounters, Importer, Refus
 from services.kubernetes.imports.inventory import Inventory
 from services.kubernetes.imports.owners import LOADBALANCER, POLICY, Client
 from services.kubernetes.imports.services import default_annotations
-from services.kubernetes.imports.sources import Sources
+from services.kubernetes.imports.sources import Sources, kind_of
 from services.kubernetes.imports.status import StatusWriter
 from services.kubernetes.imports.survey import Survey
 from services.kubernetes.tables import TableStore
@@ -147,6 +148,8 @@ class _Parts:
     def _stored(self, key: str) -> None:
         self._survey.note(key)
         self._look_at(key)
+        if kind_of(key) == PoolSpec.kind:
+            self._importers[LOADBALANCER.role].retry_now()
 
     def _report(self, key: str) -> None:
         self._status.queue.add(key)

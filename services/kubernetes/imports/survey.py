@@ -27,6 +27,8 @@ AT_ONCE: Final = 500
 ANSWER_SECONDS: Final = 20.0
 PATIENCE_SECONDS: Final = 3.0
 """Time for which a policy that some nodes lack isn't reported: most are in force by then."""
+SETTLE_SECONDS: Final = 10.0
+"""Time in which objects that were applied together arrive. Their order is not defined."""
 SWEEP_SECONDS: Final = 30.0
 """Pause between two looks at all policies."""
 SWEPT_PER_SECOND: Final = 10
@@ -103,8 +105,10 @@ class Survey:
                 self._take(key, Finding(answer.states[key], answer.spreads[key]) if key in answer.spreads else None)
 
     def _take(self, key: str, found: Finding | None) -> None:
-        (self._rounds.retry if found is None or found.spread.late else self._rounds.forget)(key)
-        if found is None or (found.spread.late and self._clock() - self._since[key] < PATIENCE_SECONDS):
+        age = self._clock() - self._since[key]
+        may_change = found is None or found.spread.late or (found.state.warnings and age < SETTLE_SECONDS)
+        (self._rounds.retry if may_change else self._rounds.forget)(key)
+        if found is None or (found.spread.late and age < PATIENCE_SECONDS):
             return
         if self.findings.get(key) != found:
             self.findings[key] = found
