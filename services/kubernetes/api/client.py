@@ -49,6 +49,25 @@ class Request:
         return f"{self.method} {self.path}"
 
 
+class _Response(aiohttp.ClientResponse):
+    """Aborts the connection of an unfinished response, such as a cancelled watch.
+
+    A normal TLS close waits up to 30 s for the server, and the socket outlives the session.
+    """
+
+    def close(self) -> None:
+        self._abort()
+        super().close()
+
+    def release(self) -> None:
+        self._abort()
+        super().release()
+
+    def _abort(self) -> None:
+        if not self.closed and self.connection and self.connection.transport:
+            self.connection.transport.abort()
+
+
 class Client:
     """Sends requests to the server that answered last, and to the next when that fails."""
 
@@ -178,5 +197,5 @@ async def connect_api(config: ApiConfig) -> AsyncIterator[Client]:
         BadConfig: There are no credentials.
     """
     credentials = await read_credentials(config)
-    async with aiohttp.ClientSession(headers={"User-Agent": "cilia-kubernetes"}) as session:
+    async with aiohttp.ClientSession(headers={"User-Agent": "cilia-kubernetes"}, response_class=_Response) as session:
         yield Client(session, config, credentials)
