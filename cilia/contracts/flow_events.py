@@ -97,6 +97,31 @@ class DnsDetails(Message, frozen=True, omit_defaults=True, gc=False):
     """The answer has more records than the event had room for."""
 
 
+class PolicyMatch(StrEnum):
+    """What the deciding rule selects: the peer (L3), the port (L4), or only the protocol."""
+
+    NONE = "none"
+    """No rule matches, so the default deny applies. Older agents report nothing else."""
+    L3_ONLY = "l3-only"
+    L3_L4 = "l3-l4"
+    L4_ONLY = "l4-only"
+    ALL = "all"
+    """The rule selects everything, or no policy isolates the pod."""
+    L3_PROTOCOL = "l3-protocol"
+    PROTOCOL_ONLY = "protocol-only"
+
+
+class EgressVerdict(Message, frozen=True, omit_defaults=True, gc=False):
+    """How a flow between two pods of one node passed the initiator's egress policy."""
+
+    policy: str = ""
+    match: PolicyMatch = PolicyMatch.NONE
+    isolated_by: tuple[str, ...] = ()
+    is_audited: bool = False
+    is_ingress_audited: bool = False
+    """The flow's verdict is ``audit`` if either side is audited, so it does not tell them apart."""
+
+
 class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """One observation of the data plane."""
 
@@ -168,6 +193,20 @@ class Flow(Message, frozen=True, omit_defaults=True, gc=False):
     """The message of a *DNS flow*, whose kind is ``drop`` or ``trace``. DNS flows come in addition
     to the flows of their packets, and only to observers that ask (:meth:`ObserveFlows.with_dns`).
     """
+    source_owner: str = ""
+    """The sender's workload as ``Kind/name``, such as ``Deployment/web``. It is ``Pod/<name>`` for
+    a pod without a controller, and empty if the runtime has not said.
+    """
+    destination_owner: str = ""
+    icmp_code: int = 0
+    match: PolicyMatch = PolicyMatch.NONE
+    """What the deciding rule of ``policy`` selects."""
+    egress: EgressVerdict | None = None
+    """The other verdict of a flow that this node checked on both sides. ``direction``, ``policy``,
+    ``match`` and ``isolated_by`` then describe ingress.
+    """
+    next_hop: str = ""
+    """Where a forwarded packet went: ``pod``, ``overlay``, ``host`` (its stack) or ``uplink``."""
 
     @property
     def family(self) -> int:

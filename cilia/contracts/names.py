@@ -66,6 +66,14 @@ def workload_name(pod: str) -> str:
     return _COPY.sub("", pod)
 
 
+def workload_of(pod: str, owner: str) -> str:
+    """Return ``[[cluster/]namespace/]name`` of a pod with its workload's name in place of its own.
+
+    ``owner`` is ``Kind/name``. Only if it is empty is the workload guessed from the pod's name.
+    """
+    return pod[: pod.rfind("/") + 1] + owner.partition("/")[2] if owner else workload_name(pod)
+
+
 def display_key(key: str) -> str:
     """Return an object's key for people: ``Kind/name`` if the object has no namespace."""
     return key.replace("//", "/", 1)
