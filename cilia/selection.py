@@ -25,7 +25,7 @@ from cilia.contracts.flow_events import (
 )
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.contracts.labels import cluster_in
-from cilia.contracts.names import workload_name
+from cilia.contracts.names import workload_of
 from cilia.contracts.protocols import protocol_name
 
 MAX_VALUES: Final = 512
@@ -43,6 +43,13 @@ class End(NamedTuple):
     labels: tuple[str, ...]
     service: str = ""
     names: tuple[str, ...] = ()
+    owner: str = ""
+    """``Kind/name`` of the pod's workload; empty if the runtime did not report it."""
+
+    @property
+    def workload(self) -> str:
+        """``namespace/name`` of the pod's workload; empty if the end is not a known pod."""
+        return workload_of(self.pod, self.owner)
 
     @property
     def cluster(self) -> str:
@@ -62,6 +69,7 @@ def ends_of(flow: Flow) -> tuple[End, End]:
             flow.source_labels,
             sending,
             flow.source_names,
+            flow.source_owner,
         ),
         End(
             flow.destination,
@@ -71,6 +79,7 @@ def ends_of(flow: Flow) -> tuple[End, End]:
             flow.destination_labels,
             receiving,
             flow.destination_names,
+            flow.destination_owner,
         ),
     )
 
@@ -106,7 +115,7 @@ class PeerSelection:
             and (not wanted.identities or end.identity in wanted.identities)
             and (not wanted.pods or any(_is_named(each, end.pod) for each in wanted.pods))
             and (not wanted.services or any(_is_named(each, end.service) for each in wanted.services))
-            and (not wanted.workloads or any(_is_named(each, workload_name(end.pod)) for each in wanted.workloads))
+            and (not wanted.workloads or any(_is_named(each, end.workload) for each in wanted.workloads))
             and (not self._prefixes or any(end.address and _address(end.address) in each for each in self._prefixes))
             and (not wanted.labels or self._selects(end.labels))
             and (not self._names or any(fnmatchcase(name, each) for name in end.names for each in self._names))

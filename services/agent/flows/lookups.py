@@ -157,7 +157,7 @@ class Lookup:
         return self._directory.policies.get(cookie) or f"#{cookie:08x}"
 
     def isolating(self, event: Event) -> tuple[str, ...]:
-        """Return the keys of the policies behind an event, if it is a default deny."""
+        """Return the keys of the policies behind an event, if it is a default deny, audited or not."""
         subject = self._isolated(event)
         return (subject and self._directory.isolating.get(subject)) or ()
 
@@ -170,7 +170,7 @@ class Lookup:
         return _device(index)
 
     def _isolated(self, event: Event) -> Subject | None:
-        if event.reason != DropReason.POLICY_DENIED:
+        if event.reason != DropReason.POLICY_DENIED and not (event.audited and not event.cookie):
             return None
         egress = event.direction == PolicyDirection.EGRESS
         identity = Identity(event.identity[egress == bool(event.is_reply)])  # egress is the initiator's
