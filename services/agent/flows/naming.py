@@ -40,6 +40,8 @@ class Peer(NamedTuple):
     labels: tuple[str, ...] = ()
     id: int = 0
     """Id of a local endpoint."""
+    owner: str = ""
+    """A pod's workload as ``Kind/name``."""
 
 
 class Names(Protocol):
@@ -144,6 +146,8 @@ def flow_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flo
         service=names.service(event) if event.frontend_port else "",
         frontend=_address(event.frontend, event.family) if event.frontend_port else "",
         frontend_port=event.frontend_port,
+        source_owner=source.owner,
+        destination_owner=destination.owner,
     )
 
 
