@@ -5,11 +5,11 @@ The checks see a flow in the form that the client would receive. No I/O.
 
 from collections.abc import Callable, Iterator
 from fnmatch import fnmatchcase
+from operator import attrgetter
 
 from cilia.contracts.label_selectors import LabelSelector
 from cilia.hubble.expressions import compile_expression, compile_query
-from cilia.hubble.filters import SIDES, read_each
-from cilia.hubble.flows import POLICY_VERDICT
+from cilia.hubble.filters import read_each, selects_cluster
 from cilia.hubble.schema import Proto
 
 Check = Callable[[Proto], bool]
@@ -23,14 +23,8 @@ def read_checks(given: Proto) -> Iterator[Check]:
     """
     if given.uuid:
         yield lambda flow: flow.uuid in given.uuid
-    if given.source_cluster_name:
-        yield lambda flow: flow.source.cluster_name in given.source_cluster_name
-    if given.destination_cluster_name:
-        yield lambda flow: flow.destination.cluster_name in given.destination_cluster_name
-    if set(given.traffic_direction) - SIDES.keys():
-        yield lambda flow: flow.traffic_direction in given.traffic_direction
-    if any(each.match_sub_type for each in given.event_type):
-        yield lambda flow: any(_is_of_type(flow, each) for each in given.event_type)
+    yield from _endpoint_checks(given, "source")
+    yield from _endpoint_checks(given, "destination")
     if given.interface:
         yield lambda flow: any(_is_at(flow.interface, each) for each in given.interface)
     if patterns := read_each(given, "node_name", node_pattern):
@@ -55,9 +49,23 @@ def node_pattern(text: str) -> str:
     return f"{cluster or '*'}/{node or '*'}"
 
 
-def _is_of_type(flow: Proto, wanted: Proto) -> bool:
-    has_type = wanted.type in (0, flow.event_type.type) or (wanted.type == POLICY_VERDICT and flow.traffic_direction)
-    return bool(has_type) and (not wanted.match_sub_type or wanted.sub_type == flow.event_type.sub_type)
+def _endpoint_checks(given: Proto, side: str) -> Iterator[Check]:
+    end = attrgetter(side)
+    if clusters := getattr(given, f"{side}_cluster_name"):
+        yield lambda flow: end(flow).cluster_name in clusters
+    if selects_cluster(getattr(given, f"{side}_label")):
+        selectors = read_each(given, f"{side}_label", LabelSelector.parse)
+        yield lambda flow: any(each.selects(end(flow).labels) for each in selectors)
+    workloads = getattr(given, f"{side}_workload")
+    if any(each.kind for each in workloads):
+        yield lambda flow: any(_is_workload(own, each) for own in end(flow).workloads for each in workloads)
+
+
+def _is_workload(workload: Proto, wanted: Proto) -> bool:
+    """Compare name and kind. A workload of unknown kind is compared by its name alone."""
+    if wanted.name and not workload.kind:
+        return bool(wanted.name == workload.name)
+    return wanted.name in ("", workload.name) and wanted.kind in ("", workload.kind)
 
 
 def _is_at(interface: Proto, wanted: Proto) -> bool:

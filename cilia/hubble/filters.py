@@ -1,22 +1,22 @@
 """Translates Hubble's FlowFilter into Cilia's filters, which agents apply on the node. No I/O.
 
-:mod:`cilia.hubble.checks` handles the fields that Cilia's filters cannot express.
+:mod:`cilia.hubble.event_filters` handles the fields in which the events of a flow differ, and
+:mod:`cilia.hubble.checks` those that Cilia's filters cannot express.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from ipaddress import ip_network
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import DNS, FlowFilter, FlowKind, FlowVerdict, PeerFilter
+from cilia.contracts.flow_events import DNS, FlowFilter, PeerFilter
 from cilia.contracts.label_selectors import LabelSelector
+from cilia.contracts.labels import CLUSTER
 from cilia.contracts.protocols import protocol_number
 from cilia.errors import BadInput
-from cilia.hubble.flows import DROP, L7, POLICY_VERDICT, TRACE, WITH_PORTS
-from cilia.hubble.reasons import REASON_NUMBERS
+from cilia.hubble.headers import WITH_PORTS
 from cilia.hubble.schema import Proto
 from cilia.selection import name_pattern
 
@@ -26,11 +26,7 @@ ABSENT: Final = (
     *("source_ip_xlated", "trace_id", "ip_trace_id"),
 )
 """Fields about what no flow has yet."""
-VERDICTS: Final = {1: FlowVerdict.FORWARDED, 2: FlowVerdict.DROPPED, 4: FlowVerdict.AUDIT}
-SIDES: Final = {1: Direction.INGRESS, 2: Direction.EGRESS}
 FAMILIES: Final = {1: 4, 2: 6}
-KINDS: Final = {DROP: FlowKind.DROP, TRACE: FlowKind.TRACE}
-REASONS: Final = {number: name for name, number in REASON_NUMBERS.items()}
 PROTOCOLS: Final = ("tcp", "udp", "sctp", "icmp", "icmpv4", "icmpv6", "igmp", "vrrp", "dns", "http", "kafka")
 
 
@@ -49,9 +45,7 @@ def read_filter(given: Proto) -> list[FlowFilter]:
         base = FlowFilter(
             _peer(given, "source"),
             _peer(given, "destination"),
-            verdicts=_possible(given, "verdict", VERDICTS.get),
             is_reply=given.reply[0] if len(set(given.reply)) == 1 else None,
-            reasons=_possible(given, "drop_reason_desc", REASONS.get),
             families=_possible(given, "ip_version", FAMILIES.get),
             headers=headers,
             tcp_flags=read_each(
@@ -62,20 +56,15 @@ def read_filter(given: Proto) -> list[FlowFilter]:
         return []
     if any(getattr(given, field) for field in ABSENT) or set(given.encrypted) == {True}:
         return []
-    sides = [*dict.fromkeys(map(SIDES.get, given.traffic_direction))] or [None]
-    types = {each.type for each in given.event_type}
-    of_dns = [replace(each, direction=side) for each in _only_dns(base) for side in sides]
-    if given.dns_query:
-        return of_dns if not types or types & {0, L7} else []
-    if not types or 0 in types:
-        return [replace(base, direction=side) for side in sides]
-    kinds = tuple(kind for number, kind in KINDS.items() if number in types)
-    judged = [side for side in Direction if POLICY_VERDICT in types and {side, None} & {*sides}]  # denials, too
-    of_kinds = [replace(base, direction=side, kinds=kinds) for side in sides if kinds]
-    return [*of_kinds, *(replace(base, direction=side) for side in judged), *(of_dns if L7 in types else ())]
+    return only_dns(base) if given.dns_query else [base]
 
 
-def _only_dns(base: FlowFilter) -> list[FlowFilter]:
+def selects_cluster(selectors: Iterable[str]) -> bool:
+    """Tell whether label selectors name the cluster label, which local pods get only here."""
+    return any(CLUSTER in each for each in selectors)
+
+
+def only_dns(base: FlowFilter) -> list[FlowFilter]:
     """Narrow a filter to DNS flows; the list is empty if its protocols carry no DNS."""
     if not base.headers or DNS in base.headers:
         return [replace(base, headers=(DNS,))]
@@ -104,14 +93,15 @@ def _possible(given: Proto, field: str, read: Callable[[Any], T | None]) -> tupl
 
 def _peer(given: Proto, side: str) -> PeerFilter:
     read_each(given, f"{side}_label", LabelSelector.parse)
+    labels = read_each(given, f"{side}_label", str)
     return PeerFilter(
         pods=read_each(given, f"{side}_pod", partial(_named, "pod")),
         services=read_each(given, f"{side}_service", partial(_named, "service")),
         identities=read_each(given, f"{side}_identity", int),
         prefixes=read_each(given, f"{side}_ip", lambda text: str(ip_network(text, strict=False))),
         ports=read_each(given, f"{side}_port", _port),
-        workloads=_possible(given, f"{side}_workload", lambda workload: workload.name and f"/{workload.name}"),
-        labels=read_each(given, f"{side}_label", str),
+        workloads=read_each(given, f"{side}_workload", lambda workload: f"/{workload.name or '*'}"),
+        labels=() if selects_cluster(labels) else labels,
         names=read_each(given, f"{side}_fqdn", name_pattern),
     )
 

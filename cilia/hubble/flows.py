@@ -1,106 +1,53 @@
-"""Flows as Hubble's GetFlowsResponse. Pure."""
+"""Fills Hubble's GetFlowsResponse from an event; docs/reference/flows.md lists the fields."""
 
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
-from msgspec.structs import replace
 
-from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
-from cilia.contracts.ids import NodeName
-from cilia.contracts.names import workload_name
+from cilia import __version__
+from cilia.contracts.flow_events import Flow, FlowVerdict, PolicyMatch
+from cilia.contracts.labels import cluster_label
+from cilia.contracts.names import workload_of
 from cilia.contracts.times import format_rfc3339
 from cilia.hubble.dns import layer7_of, summary_of
-from cilia.hubble.reasons import DROP_REASONS, REASON_NUMBERS
+from cilia.hubble.events import POLICY_VERDICT, TRACE, FlowEvent, Origin, event_type_of, main_event
+from cilia.hubble.headers import describe_header, layer4_of
+from cilia.hubble.reasons import DROP_REASONS, reason_number
 from cilia.hubble.schema import Proto, message_class, timestamp
 from cilia.selection import End, ends_of
 
 Response: Final = message_class("observer.GetFlowsResponse")
-DROP, TRACE, POLICY_VERDICT, L7 = 1, 4, 5, 129
-"""Types of events (Cilium's pkg/monitor/api)."""
-TRACE_POINTS: Final = {"to-overlay": 4, "from-pod": 5, "from-overlay": 9, "from-uplink": 10, "to-uplink": 11}
-"""Hook -> sub-type of a trace; 0 is a packet that goes to a local pod."""
-WITH_PORTS: Final = frozenset({"tcp", "udp", "sctp"})
-ICMP_TYPES: Final = {
-    "icmpv4": {0: "EchoReply", 3: "DestinationUnreachable", 8: "EchoRequest", 11: "TimeExceeded"},
-    "icmpv6": {1: "DestinationUnreachable", 2: "PacketTooBig", 3: "TimeExceeded", 128: "EchoRequest", 129: "EchoReply"},
+MATCH_TYPES: Final = {
+    PolicyMatch.NONE: 0,
+    PolicyMatch.L3_ONLY: 1,
+    PolicyMatch.L3_L4: 2,
+    PolicyMatch.L4_ONLY: 3,
+    PolicyMatch.ALL: 4,
+    PolicyMatch.L3_PROTOCOL: 5,
+    PolicyMatch.PROTOCOL_ONLY: 6,
 }
-TEMPLATES: Final = 4096
-
-
-class FlowEncoder:
-    """Encoder of many flows: what differs only in time and ports is built, and masked, once.
-
-    Args:
-        node_labels: Gives the labels of a node.
-        mask: FieldMask of what is filled; None: everything.
-    """
-
-    def __init__(self, cluster: str, node_labels: Callable[[NodeName], Sequence[str]], mask: Proto = None) -> None:
-        self._cluster = cluster
-        self._node_labels = node_labels
-        self._mask = mask
-        self._templates: dict[tuple[Flow, Sequence[str]], bytes] = {}
-
-    def encode(self, flow: Flow) -> Proto:
-        """Return the response with a flow.
-
-        Raises:
-            ValueError: One of its numbers is out of range.
-        """
-        header = flow.header
-        port = 1 if header in WITH_PORTS else flow.destination_port
-        shape = replace(flow, time_ns=1, sequence=1, bytes=0, source_port=1, destination_port=port)
-        if flow.dns and flow.dns.latency_us:
-            shape = replace(shape, dns=replace(flow.dns, latency_us=1))
-        key = (shape, self._node_labels(flow.node))
-        response = Response.FromString(self._templates.get(key) or self._build(key))
-        seen, time = response.flow, response.time
-        time.seconds, time.nanos = divmod(flow.time_ns, 10**9)
-        # Placeholders that the mask has left are not 0.
-        if seen.HasField("time"):
-            seen.time.CopyFrom(time)
-        if seen.uuid:
-            seen.uuid = uuid_of(flow)
-        if flow.dns and seen.l7.latency_ns:
-            seen.l7.latency_ns = flow.dns.latency_us * 1000
-        if header in WITH_PORTS:
-            ports = getattr(seen.l4, header.upper())
-            if ports.source_port:
-                ports.source_port = flow.source_port
-            if ports.destination_port:
-                ports.destination_port = flow.destination_port
-        return response
-
-    def _build(self, key: tuple[Flow, Sequence[str]]) -> bytes:
-        response = response_of(key[0], self._cluster, key[1])
-        if self._mask is not None:
-            whole, response = response.flow, Response(flow={}, node_name=response.node_name)
-            self._mask.MergeMessage(whole, response.flow)
-        if len(self._templates) == TEMPLATES:
-            self._templates.clear()
-        self._templates[key] = response.SerializeToString()
-        return self._templates[key]
 
 
 def as_hubble(flow: Flow, cluster: str) -> dict[str, Any]:
-    """Return a flow as ``hubble observe -o jsonpb`` prints it."""
-    return MessageToDict(response_of(flow, cluster), preserving_proto_field_name=True)
+    """Return a flow's main event as ``hubble observe -o jsonpb`` prints it."""
+    return MessageToDict(response_of(main_event(flow), cluster), preserving_proto_field_name=True)
 
 
-def response_of(flow: Flow, cluster: str, node_labels: Sequence[str] = ()) -> Proto:
-    """Return the response with all that is known of a flow."""
+def response_of(flow: FlowEvent, cluster: str, node_labels: Sequence[str] = ()) -> Proto:
+    """Return the response with all that is known of an event."""
     (source, destination), (kind, sub_type) = ends_of(flow), event_type_of(flow)
     seen = {"time": timestamp(flow.time_ns), "node_name": flow.node and f"{cluster}/{flow.node}"}
     addresses = {"source": flow.source, "destination": flow.destination, "ipVersion": f"IPv{flow.family}"}
     fields: dict[str, Any] = {
-        "uuid": uuid_of(flow),
+        "uuid": uuid_of(flow, flow.origin),
+        "emitter": {"name": "Cilia", "version": __version__},
         "verdict": flow.verdict.upper(),
         "IP": addresses if flow.source or flow.destination else None,
-        "l4": _transport(flow),
-        "source": _endpoint(source, flow.source_id, cluster),
-        "destination": _endpoint(destination, flow.destination_id, cluster),
+        "l4": layer4_of(flow),
+        "source": _endpoint(source, flow.source_id, flow.source_owner, cluster),
+        "destination": _endpoint(destination, flow.destination_id, flow.destination_owner, cluster),
         "source_service": _service(source),
         "destination_service": _service(destination),
         "source_names": source.names,
@@ -115,67 +62,50 @@ def response_of(flow: Flow, cluster: str, node_labels: Sequence[str] = ()) -> Pr
         "interface": {"index": flow.interface, "name": flow.interface_name} if flow.interface else None,
         "Summary": _summary(flow),
     }
-    if flow.kind is FlowKind.DROP:
-        number = REASON_NUMBERS.get(flow.reason, 0)
+    if number := reason_number(flow):
         fields |= {"drop_reason": number, "drop_reason_desc": DROP_REASONS.get(number)}
+    if kind == POLICY_VERDICT:
+        fields["policy_match_type"] = MATCH_TYPES[flow.match]
     if kind == TRACE:
-        reason = "RELATED" if flow.icmp_error else "REPLY" if flow.is_reply else "ESTABLISHED"
-        fields |= {"trace_observation_point": sub_type or "TO_ENDPOINT", "trace_reason": reason}
-    return Response(flow=seen | fields | _policies(flow), **seen)
+        fields |= {"trace_observation_point": sub_type or "TO_ENDPOINT", "trace_reason": _trace_reason(flow)}
+    else:
+        fields |= _policies(flow)
+    return Response(flow=seen | fields, **seen)
 
 
-def event_type_of(flow: Flow) -> tuple[int, int]:
-    """Return the type and the sub-type of a flow's event."""
-    if flow.dns:
-        return L7, 0
-    match flow.kind:
-        case FlowKind.DROP:
-            return DROP, REASON_NUMBERS.get(flow.reason, 0)
-        case FlowKind.VERDICT:
-            return POLICY_VERDICT, 0
-        case _:
-            return TRACE, 0 if flow.destination_id else TRACE_POINTS.get(flow.hook, 0)
+def uuid_of(flow: Flow, origin: Origin = Origin.REPORTED) -> str:
+    """Return an event's ID, which is the same in every query; empty without a sequence number.
 
-
-def uuid_of(flow: Flow) -> str:
-    """Return a flow's name, the same wherever it is asked for: time, node and place as a UUID of
-    version 8 (RFC 9562). Empty for one that has no place.
+    It is a UUID of version 8 (RFC 9562) made of the time, node, sequence number and origin.
     """
     text = f"{flow.time_ns:016x}{zlib.crc32(flow.node.encode()):08x}{flow.sequence & 0xFFFFFF:06x}"
-    return f"{text[:8]}-{text[8:12]}-8{text[12:15]}-8{text[15:18]}-{text[18:]}" if flow.sequence else ""
+    return f"{text[:8]}-{text[8:12]}-8{text[12:15]}-{'89a'[origin]}{text[15:18]}-{text[18:]}" if flow.sequence else ""
 
 
-def _transport(flow: Flow) -> dict[str, Any] | None:
-    if flow.header in ICMP_TYPES:
-        return {f"ICMPv{flow.family}": {"type": flow.icmp_error or flow.destination_port}}
-    header: dict[str, Any] = {"source_port": flow.source_port, "destination_port": flow.destination_port}
-    if flow.header == "tcp" and flow.flags:
-        header["flags"] = dict.fromkeys(flow.flags, True)
-    return {flow.header.upper(): header} if flow.header in WITH_PORTS else None
+def _trace_reason(event: FlowEvent) -> str:
+    if event.icmp_error or event.is_reply:
+        return "RELATED" if event.icmp_error else "REPLY"
+    may_open = event.protocol != "tcp" or "SYN" in event.flags  # a policy change also causes a verdict
+    return "NEW" if event.origin is Origin.COMPANION and may_open else "ESTABLISHED"
 
 
 def _summary(flow: Flow) -> str:
-    """Return the packet in Hubble's words, and a reason that Hubble has none for."""
-    text = f"TCP Flags: {', '.join(flow.flags)}" if flow.flags else flow.protocol.upper()
-    if flow.header in ICMP_TYPES:
-        number = flow.icmp_error or flow.destination_port
-        text = f"ICMPv{flow.family} {ICMP_TYPES[flow.header].get(number, number)}"
-    if flow.dns:
-        text = summary_of(flow.dns, is_answer=flow.is_reply)
+    """Return the packet in Hubble's words, and a drop reason that Hubble has no name for."""
+    text = summary_of(flow.dns, is_answer=flow.is_reply) if flow.dns else describe_header(flow)
     if flow.expired_name:
         text += f"; {flow.expired_name} expired at {format_rfc3339(flow.names_expired_ns)}"
-    return f"{text}; {flow.reason}" if flow.reason and REASON_NUMBERS.get(flow.reason) not in DROP_REASONS else text
+    return f"{text}; {flow.reason}" if flow.reason and reason_number(flow) not in DROP_REASONS else text
 
 
-def _endpoint(end: End, local_id: int, cluster: str) -> dict[str, Any]:
+def _endpoint(end: End, local_id: int, owner: str, cluster: str) -> dict[str, Any]:
+    known = {"ID": local_id, "identity": end.identity, "labels": end.labels, "cluster_name": end.cluster}
     namespace, _, name = end.pod.partition("/")
-    pod = {
-        "namespace": namespace,
-        "pod_name": name,
-        "workloads": [{"name": workload_name(name)}],
-    }
-    known = {"ID": local_id, "identity": end.identity, "labels": end.labels}
-    return known | {"cluster_name": end.cluster or (cluster if name else "")} | (pod if name else {})
+    if not name:
+        return known
+    if not end.cluster:
+        known |= {"cluster_name": cluster, "labels": sorted((*end.labels, cluster_label(cluster)))}
+    workload = {"name": workload_of(name, owner), "kind": owner.partition("/")[0]}
+    return known | {"namespace": namespace, "pod_name": name, "workloads": [workload]}
 
 
 def _service(end: End) -> dict[str, str] | None:
@@ -185,7 +115,11 @@ def _service(end: End) -> dict[str, str] | None:
 
 def _policies(flow: Flow) -> dict[str, Any]:
     keys = [key.split("/") for key in flow.isolated_by or (flow.policy,) if key.count("/") == 2]
-    if not keys or flow.direction is None or flow.verdict is FlowVerdict.AUDIT:
-        return {}
-    field = f"{flow.direction}_{'denied' if flow.reason else 'allowed'}_by"
-    return {field: [{"name": name, "namespace": namespace, "kind": kind} for kind, namespace, name in keys]}
+    field = f"{flow.direction}_{'allowed' if flow.verdict is FlowVerdict.FORWARDED else 'denied'}_by"
+    return {field: [_policy(*key) for key in keys]}
+
+
+def _policy(kind: str, namespace: str, name: str) -> dict[str, Any]:
+    parts = {"derived-from": kind, "name": name, "namespace": namespace}
+    labels = [f"k8s:io.cilium.k8s.policy.{key}={value}" for key, value in parts.items() if value]
+    return {"name": name, "namespace": namespace, "kind": kind, "labels": labels}

@@ -1,26 +1,23 @@
 """The service ``observer.Observer``, over a relay."""
 
 import asyncio
-import time
-from collections import Counter
 from collections.abc import Sequence
 from contextlib import aclosing
 from typing import Any, Final
 
 from cilia import __version__
-from cilia.contracts.flow_events import Flow, FlowStatus
+from cilia.contracts.flow_events import FlowStatus
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
-from cilia.hubble.flows import FlowEncoder
+from cilia.hubble.encoder import FlowEncoder
+from cilia.hubble.flow_stream import FlowStream
 from cilia.hubble.masks import read_mask
-from cilia.hubble.notices import encode_event, encode_notice
-from cilia.hubble.requests import read_query, read_span
+from cilia.hubble.notices import encode_event
+from cilia.hubble.requests import EventSelection, read_query, read_span
 from cilia.hubble.schema import Proto, message_class
 from cilia.hubble.transport import Method, Replies
 from cilia.relay.agents import ask_all
 from cilia.relay.events import agent_events
-from cilia.relay.notices import Listening, Loss, LossCause, NodeNotice, NodeState
-from cilia.relay.past import CHUNK
 from cilia.relay.relay import Relay
 
 NAMED_NODES: Final = 10
@@ -53,27 +50,12 @@ class Observer:
 
     async def _flows(self, request: Proto) -> Replies:
         mask = read_mask(request.field_mask.paths or request.experimental.field_mask.paths)
-        query = read_query(request, self._agents.nodes(), FlowEncoder(self._cluster, self._labels_of))
-        encoder = FlowEncoder(self._cluster, self._labels_of, mask)
-        async with aclosing(self._relay.flows(query)) as items:
-            async for item in items:
-                if isinstance(item, list):
-                    for at in range(0, len(item), CHUNK):
-                        yield self._encode(encoder, item[at : at + CHUNK])
-                else:
-                    notice = NodeNotice(NodeState.CONNECTED, item.nodes) if isinstance(item, Listening) else item
-                    yield [encode_notice(notice, self._cluster, time.time_ns())]
-
-    def _encode(self, encoder: FlowEncoder, flows: Sequence[Flow]) -> list[Proto]:
-        """Return flows as responses; a node that sends nonsense ends nobody's stream."""
-        responses, unfit = [], Counter[NodeName]()
-        for flow in flows:
-            try:
-                responses.append(encoder.encode(flow))
-            except ValueError:
-                unfit[flow.node] += 1
-        losses = (Loss(node, LossCause.LOST, count) for node, count in unfit.items())
-        return [*responses, *(encode_notice(loss, self._cluster, time.time_ns()) for loss in losses)]
+        selection = EventSelection(request.whitelist, request.blacklist, FlowEncoder(self._cluster, self._labels_of))
+        query = read_query(request, self._agents.nodes(), selection)
+        stream = FlowStream(self._cluster, selection, FlowEncoder(self._cluster, self._labels_of, mask))
+        async with aclosing(self._relay.flows(query)) as items, aclosing(stream.responses(query, items)) as responses:
+            async for some in responses:
+                yield some
 
     def _labels_of(self, node: NodeName) -> tuple[str, ...]:
         return row.labels if (row := self._agents.nodes().get(node)) else ()

@@ -3,7 +3,9 @@
 from typing import Final
 
 from cilia.abi.enums import DropReason
+from cilia.contracts.flow_events import Flow
 
+UNKNOWN_ICMPV6_TYPE: Final = 146
 DROP_REASONS: Final[dict[int, str]] = {
     DropReason.INVALID_MAC: "INVALID_SOURCE_MAC",
     DropReason.INVALID_SOURCE: "INVALID_SOURCE_IP",
@@ -14,6 +16,7 @@ DROP_REASONS: Final[dict[int, str]] = {
     DropReason.MISSING_STAGE: "MISSED_TAIL_CALL",
     DropReason.UNKNOWN_L4: "UNKNOWN_L4_PROTOCOL",
     DropReason.UNKNOWN_ICMP_TYPE: "UNKNOWN_ICMPV4_TYPE",
+    UNKNOWN_ICMPV6_TYPE: "UNKNOWN_ICMPV6_TYPE",
     DropReason.NO_TUNNEL_KEY: "ERROR_RETRIEVING_TUNNEL_KEY",
     DropReason.UNKNOWN_TARGET: "UNKNOWN_L3_TARGET_ADDRESS",
     DropReason.NO_ENDPOINT: "NO_MATCHING_LOCAL_CONTAINER_FOUND",
@@ -30,8 +33,18 @@ DROP_REASONS: Final[dict[int, str]] = {
     DropReason.FRAGMENT_UNKNOWN: "FIRST_LOGICAL_DATAGRAM_FRAGMENT_NOT_FOUND",
     DropReason.SOURCE_RANGE: "DENIED_BY_LB_SRC_RANGE_CHECK",
     DropReason.DENIED_BY_RULE: "POLICY_DENY",
+    DropReason.TTL_EXCEEDED: "TTL_EXCEEDED",
     DropReason.POLICY_NOT_READY: "DROP_EP_NOT_READY",
 }
 """Hubble's names of the reasons that it has too; the others go by their numbers alone."""
 REASON_NUMBERS: Final = {each.name.lower().replace("_", "-"): int(each) for each in DropReason} | {"too-big": 136}
 """Reason as a flow has it -> its number for Hubble, whose "Fragmentation needed" has another."""
+REASON_NAMES: Final = {number: name for name, number in REASON_NUMBERS.items()} | {
+    UNKNOWN_ICMPV6_TYPE: "unknown-icmp-type"
+}
+
+
+def reason_number(flow: Flow) -> int:
+    """Return Hubble's number for a flow's drop reason; 0 if there is none."""
+    number = REASON_NUMBERS.get(flow.reason, 0)
+    return UNKNOWN_ICMPV6_TYPE if number == DropReason.UNKNOWN_ICMP_TYPE and flow.family == 6 else number

@@ -1,17 +1,21 @@
 """Requests for flows and events as queries of the relay. Pure."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
+from itertools import chain
 from typing import Final
 
+import msgspec
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from cilia.contracts.flow_events import Flow, FlowFilter, ObserveFlows
 from cilia.contracts.ids import NodeName
 from cilia.errors import BadInput
 from cilia.hubble.checks import read_checks
+from cilia.hubble.encoder import FlowEncoder
+from cilia.hubble.event_filters import EventFilter
+from cilia.hubble.events import FlowEvent, events_of
 from cilia.hubble.filters import read_filter
-from cilia.hubble.flows import FlowEncoder
 from cilia.hubble.schema import Proto
 from cilia.relay.live import FLOWS_PER_SECOND
 from cilia.relay.query import FlowQuery
@@ -27,12 +31,67 @@ class _Filter:
     def __init__(self, given: Proto) -> None:
         if unknown := UnknownFieldSet(given):  # to pass it over would show what isn't wanted
             raise BadInput("filter", f"unknown field number {unknown[0].field_number}")
-        self.at_agents = tuple(read_filter(given))
+        self.of_packets = tuple(read_filter(given))
+        self.of_events = EventFilter(given)
         self.checks = tuple(read_checks(given))
-        self._selection = Selection(ObserveFlows(self.at_agents).with_dns())
+        self._selection = Selection(ObserveFlows(self.of_packets).with_dns())
 
-    def matches(self, flow: Flow, encoded: Proto) -> bool:
-        return self._selection.matches(flow) and all(check(encoded) for check in self.checks)
+    def select(self, flow: Flow, events: Sequence[FlowEvent], encoder: FlowEncoder) -> list[FlowEvent]:
+        found = [*filter(self.of_events.matches, events)]
+        if not found or not self._selection.matches(flow):
+            return []
+        return [each for each in found if self._passes(encoder.encode(each).flow)] if self.checks else found
+
+    def _passes(self, encoded: Proto) -> bool:
+        return all(check(encoded) for check in self.checks)
+
+
+class EventSelection:
+    """Hubble's lists of FlowFilter that allow and deny events.
+
+    Args:
+        encoder: One without a mask.
+
+    Attributes:
+        wanted: Filters for agents, which pass at least the flows that have a selected event.
+        is_exact: All events of these flows are selected.
+
+    Raises:
+        BadInput: Names the field that is invalid.
+    """
+
+    def __init__(self, allow: Sequence[Proto], deny: Sequence[Proto], encoder: FlowEncoder) -> None:
+        if (count := len(allow) + len(deny)) > MAX_FILTERS:
+            raise BadInput("whitelist, blacklist", f"{count} filters exceed the limit of {MAX_FILTERS}")
+        self._allow, self._deny = [*map(_Filter, allow)], [*map(_Filter, deny)]
+        self._encoder = encoder
+        self.is_exact = all(each.of_events.is_empty and not each.checks for each in (*self._allow, *self._deny))
+        self.wanted = self._for_agents(EventFilter.possible)
+        if too_costly(self.wanted):  # narrowing adds values, and is optional
+            self.wanted = self._for_agents(lambda _, base: [base])
+        if reason := too_costly(self.wanted):
+            raise BadInput("whitelist, blacklist", reason)
+
+    def _for_agents(self, narrow: Callable[[EventFilter, FlowFilter], list[FlowFilter]]) -> ObserveFlows:
+        allowed = (narrow(each.of_events, base) for each in self._allow for base in each.of_packets)
+        denied = (each.of_events.certain(base) for each in self._deny if not each.checks for base in each.of_packets)
+        filters = tuple(chain(*allowed)) if self._allow else (FlowFilter(),)
+        return ObserveFlows(filters, excluded=tuple(chain(*denied))).with_dns()
+
+    def events(self, flow: Flow) -> Sequence[FlowEvent]:
+        """Return the selected events of a flow; none if a node has sent numbers out of range."""
+        events = events_of(flow)
+        try:
+            if self._allow:
+                allowed = self._matching(self._allow, flow, events)
+                events = [each for each in events if each.origin in allowed]
+            denied = self._matching(self._deny, flow, events) if self._deny else ()
+        except ValueError:
+            return ()
+        return [each for each in events if each.origin not in denied] if denied else events
+
+    def _matching(self, filters: Sequence[_Filter], flow: Flow, events: Sequence[FlowEvent]) -> set[int]:
+        return {event.origin for each in filters for event in each.select(flow, events, self._encoder)}
 
 
 def read_span(request: Proto) -> FlowQuery:
@@ -50,38 +109,17 @@ def read_span(request: Proto) -> FlowQuery:
     return FlowQuery(ObserveFlows(), number, oldest_first, since_ns, until_ns, request.follow)
 
 
-def read_query(request: Proto, nodes: Collection[NodeName], encoder: FlowEncoder) -> FlowQuery:
-    """Return what a GetFlowsRequest asks for.
-
-    Args:
-        encoder: One without a mask.
+def read_query(request: Proto, nodes: Collection[NodeName], selection: EventSelection) -> FlowQuery:
+    """Return the query for the flows that have the events of a GetFlowsRequest.
 
     Raises:
-        BadInput: Names the field that makes no sense.
+        BadInput: Its fields contradict each other.
     """
-    if (count := len(request.whitelist) + len(request.blacklist)) > MAX_FILTERS:
-        raise BadInput("whitelist, blacklist", f"{count} filters exceed the limit of {MAX_FILTERS}")
-    allowing, denying = [*map(_Filter, request.whitelist)], [*map(_Filter, request.blacklist)]
     named = _named_nodes(request.whitelist, nodes)
-    wanted = ObserveFlows(
-        tuple(each for some in allowing for each in some.at_agents) if allowing else (FlowFilter(),),
-        named,
-        rate=max(MIN_RATE, FLOWS_PER_SECOND // max(1, len(named or nodes))),
-        excluded=tuple(each for some in denying if not some.checks for each in some.at_agents),
-    ).with_dns()
-
-    def keeps(flow: Flow) -> bool:
-        try:
-            encoded = encoder.encode(flow).flow
-            is_allowed = not allowing or any(each.matches(flow, encoded) for each in allowing)
-            return is_allowed and not any(each.matches(flow, encoded) for each in denying)
-        except ValueError:  # a node's nonsense
-            return False
-
-    if reason := too_costly(wanted):
-        raise BadInput("whitelist, blacklist", reason)
-    has_checks = any(each.checks for each in (*allowing, *denying))
-    return replace(read_span(request), wanted=wanted, keeps=keeps if has_checks else None)
+    rate = max(MIN_RATE, FLOWS_PER_SECOND // max(1, len(named or nodes)))
+    wanted = msgspec.structs.replace(selection.wanted, nodes=named, rate=rate)
+    keeps = None if selection.is_exact else lambda flow: bool(selection.events(flow))
+    return replace(read_span(request), wanted=wanted, keeps=keeps)
 
 
 def _named_nodes(filters: Sequence[Proto], nodes: Collection[NodeName]) -> tuple[NodeName, ...]:

@@ -26,7 +26,7 @@ from cilia.hubble.connections import Listener, bounded_requests
 from cilia.hubble.schema import POOL, Proto, message_class
 
 Replies = AsyncGenerator[Sequence[Proto], None]
-"""Answer of a method: its messages, some at a time."""
+"""Answer of a method: its messages, some at a time. They may already be serialised."""
 Method = Callable[[Proto], Replies]
 Services = Mapping[str, Mapping[str, Method]]
 
@@ -115,7 +115,7 @@ class GrpcServer:
             async for messages in replies:
                 self._admit(stream)
                 if messages:
-                    packed = (message.SerializeToString() for message in messages)
+                    packed = (each if isinstance(each, bytes) else each.SerializeToString() for each in messages)
                     await stream._stream.send_data(b"".join(len(each).to_bytes(5) + each for each in packed))
                 await asyncio.sleep(0)
 

@@ -4,6 +4,10 @@ from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
+from cilia.hubble.encoder import FlowEncoder
+from cilia.hubble.requests import EventSelection, read_query
+from cilia.hubble.schema import message_class
+from cilia.selection import Selection
 from tests.unit.commands.samples import NODE1, NODE2
 from tests.unit.relay.nodes import START, Nodes
 
@@ -56,3 +60,13 @@ def see_samples(nodes: Nodes) -> None:
     """Have the nodes see them, a nanosecond apart."""
     for at, flow in enumerate(FLOWS.values(), 1):
         nodes[flow.node == NODE2].see(like=flow, time_ns=START + at)
+
+
+def selected(flow, **fields):
+    """Return the events of a flow that a request gets, after the filters of agent and relay."""
+    request = message_class("observer.GetFlowsRequest")(**fields)
+    encoder = FlowEncoder("east", lambda node: (f"node:zone={node[-1]}",))
+    selection = EventSelection(request.whitelist, request.blacklist, encoder)
+    wanted = read_query(request, (NODE1, NODE2), selection).wanted
+    is_sent = flow.node in (wanted.nodes or (flow.node,)) and Selection(wanted).matches(flow)
+    return [*selection.events(flow)] if is_sent else []

@@ -42,22 +42,22 @@ async def test_a_mask_changes_neither_which_flows_come_nor_their_order(nodes: No
     see_samples(nodes)
     wanted = [{"source_pod": ["shop/"], "node_name": ["node*"]}]
     whole = await client.flows(whitelist=wanted)
-    assert letters(whole) == "atde"
+    assert letters(whole) == "aAtDde"
     assert await client.flows(whitelist=wanted, mask=[]) == whole
     for path in ("verdict", "l4", "uuid"):
         assert await client.flows(whitelist=wanted, mask=[path]) == [{path: flow[path]} for flow in whole]
-    assert (await client.flows(mask=["l4.TCP.source_port"]))[2:4] == [{"l4": {"TCP": {"source_port": 80}}}, {}]
+    assert (await client.flows(mask=["l4.TCP.source_port"]))[3:5] == [{"l4": {"TCP": {"source_port": 80}}}, {}]
 
 
 async def test_observe_in_its_forms(nodes: Nodes, client: HubbleClient) -> None:
     see_samples(nodes)
     either = [{f"{side}_pod": ["default/db"], f"{side}_port": ["80"]} for side in ("source", "destination")]
-    assert letters(await client.flows(number=20, whitelist=either)) == "atr"
-    assert letters(await client.flows(number=2)) == "ex"
-    assert letters(await client.flows(number=2, first=True)) == "at"
-    assert letters(await client.flows(number=2**64 - 1)) == "atrdpex"
-    assert letters(await client.flows(since=f"{SECOND}3Z", until=f"{SECOND}5Z")) == "rdp"
-    assert letters(await client.flows(since="0001-01-01T00:00:00Z", until="9999-01-01T00:00:00Z")) == "atrdpex"
+    assert letters(await client.flows(number=20, whitelist=either)) == "aAtr"
+    assert letters(await client.flows(number=3)) == "Pex"
+    assert letters(await client.flows(number=5, first=True)) == "aAtrD"
+    assert letters(await client.flows(number=2**64 - 1)) == "aAtrDdpPex"
+    assert letters(await client.flows(since=f"{SECOND}3Z", until=f"{SECOND}5Z")) == "rDdpP"
+    assert letters(await client.flows(since="0001-01-01T00:00:00Z", until="9999-01-01T00:00:00Z")) == "aAtrDdpPex"
 
 
 @pytest.mark.parametrize(

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from cilia.commands.observe.words import describe_flow
 from cilia.contracts.flow_events import DnsDetails, ObserveFlows
 from cilia.errors import BadInput
-from cilia.hubble.flows import FlowEncoder, response_of
-from cilia.hubble.requests import read_query
-from cilia.hubble.schema import message_class
+from cilia.hubble.encoder import FlowEncoder
+from cilia.hubble.events import main_event
+from cilia.hubble.flows import response_of
 from cilia.selection import Selection
 from cilia.traffic import named_pair_of, pair_of
 from services.hubble.otlp.config import OtlpConfig
@@ -20,11 +20,10 @@ from services.hubble.web.choice import read_filter
 from services.hubble.web.links import MAX_NAMES, Links
 from services.hubble.web.rows import question_of
 from tests.fakes.collector import attributes
-from tests.unit.hubble.api.samples import ALLOWED, DENIED, TRACED
+from tests.unit.hubble.api.samples import ALLOWED, DENIED, TRACED, selected
 from tests.unit.hubble.api.test_wire import read
 from tests.unit.hubble.history.archives import ALL, NOW, in_memory, joined, pages
 
-Request = message_class("observer.GetFlowsRequest")
 ENCODER = FlowEncoder("east", lambda _: ())
 NAME = "api.example.test"
 EXTERNAL = {
@@ -76,8 +75,8 @@ FLOWS = {
     ],
 )
 def test_dns_fields_have_the_published_numbers(letter: str, expected: dict[int, Any]) -> None:
-    response = ENCODER.encode(FLOWS[letter])
-    assert response == response_of(FLOWS[letter], "east")
+    response = ENCODER.encode(main_event(FLOWS[letter]))
+    assert response == response_of(main_event(FLOWS[letter]), "east")
     found = read(response.flow.SerializeToString(), expected)
     assert {number: found.get(number) for number in expected} == expected
 
@@ -91,7 +90,7 @@ def test_dns_fields_have_the_published_numbers(letter: str, expected: dict[int, 
         ({"event_type": [{"type": 129}]}, "qad"),
         ({"event_type": [{"type": 129}], "protocol": ["tcp"]}, "d"),
         ({"event_type": [{"type": 129}], "protocol": ["http"]}, ""),
-        ({"event_type": [{"type": 4}]}, "t"),
+        ({"event_type": [{"type": 1}, {"type": 4}, {"type": 5}]}, "cet"),
         ({"destination_fqdn": ["*.TEST."]}, "ce"),
         ({"destination_fqdn": ["example.test"]}, ""),
         ({"source_fqdn": ["*"]}, "t"),
@@ -104,9 +103,7 @@ def test_dns_fields_have_the_published_numbers(letter: str, expected: dict[int, 
 )
 def test_an_api_filter_allows_and_denies_the_same_flows(given: dict[str, Any], letters: str) -> None:
     for field, expected in (("whitelist", {*letters}), ("blacklist", {*FLOWS} - {*letters})):
-        query = read_query(Request(**{field: [given]}), (), ENCODER)
-        checks = Selection(query.wanted).matches, query.keeps or bool
-        assert {letter for letter, flow in FLOWS.items() if all(check(flow) for check in checks)} == expected
+        assert {letter for letter, flow in FLOWS.items() if selected(flow, **{field: [given]})} == expected
 
 
 @pytest.mark.parametrize(
@@ -114,7 +111,7 @@ def test_an_api_filter_allows_and_denies_the_same_flows(given: dict[str, Any], l
 )
 def test_an_invalid_pattern_is_refused_with_its_field_and_value(field: str, value: str) -> None:
     with pytest.raises(BadInput, match=field) as raised:
-        read_query(Request(whitelist=[{field: [value]}]), (), ENCODER)
+        selected(QUERY, whitelist=[{field: [value]}])
     assert value in str(raised.value)
 
 

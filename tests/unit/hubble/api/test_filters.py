@@ -10,18 +10,13 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from cilia.errors import BadInput
-from cilia.hubble.flows import FlowEncoder, uuid_of
-from cilia.hubble.requests import read_query
+from cilia.hubble.flows import uuid_of
 from cilia.hubble.schema import message_class
-from cilia.selection import Selection
 from laboratory.hubble_client import HubbleClient, Json
-from tests.unit.commands.samples import NODE1, NODE2
-from tests.unit.hubble.api.samples import ALLOWED, FLOWS, see_samples
+from tests.unit.hubble.api.samples import ALLOWED, FLOWS, see_samples, selected
 from tests.unit.relay.nodes import Nodes
 
-Request = message_class("observer.GetFlowsRequest")
-CASES: dict[str, list[tuple[Any, str]]] = {
-    "uuid": [(uuid_of(replace(ALLOWED, sequence=1)), "a")],
+PACKET_CASES: dict[str, list[tuple[Any, str]]] = {
     "source_ip": [("10.0.0.2", "atde"), ("10.0.1.9/24", "r"), ("fd00::/64", "p")],
     "destination_ip": [("10.0.0.0/8", "atrde"), ("fd00:0::2", "p")],
     "source_pod": [
@@ -39,6 +34,7 @@ CASES: dict[str, list[tuple[Any, str]]] = {
         ("k8s:app in (db)", ""),
         ("app!=web", "rpx"),
         ("any:tier=front", "atde"),
+        ("k8s:io.cilium.k8s.policy.cluster=east", "atrde"),
     ],
     "destination_label": [("app=db", "atde"), ("!app", "rpx")],
     "source_port": [("80", "r"), ("40000", "atd")],
@@ -49,15 +45,6 @@ CASES: dict[str, list[tuple[Any, str]]] = {
     "destination_workload": [({"name": "web"}, "r")],
     "source_cluster_name": [("east", "atrde"), ("west", "")],
     "destination_cluster_name": [("east", "atrde")],
-    "verdict": [("FORWARDED", "atre"), ("DROPPED", "dx"), ("AUDIT", "p"), ("REDIRECTED", "")],
-    "drop_reason_desc": [("POLICY_DENIED", "d"), ("POLICY_DENY", ""), (247, "x")],
-    "traffic_direction": [("INGRESS", "dp"), ("EGRESS", "a"), ("TRAFFIC_DIRECTION_UNKNOWN", "trex")],
-    "event_type": [
-        *(({"type": 1}, "dx"), ({"type": 4}, "tre"), ({"type": 5}, "adp"), ({"type": 129}, "")),
-        ({"type": 4, "match_sub_type": True}, "r"),
-        ({"type": 4, "match_sub_type": True, "sub_type": 5}, "te"),
-        ({"type": 1, "match_sub_type": True, "sub_type": 133}, "d"),
-    ],
     "protocol": [("TCP", "atr"), ("udp", "d"), ("icmp", "pe"), ("icmpv4", "e"), ("icmpv6", "p"), ("http", "")],
     "reply": [(True, "r"), (False, "atdpex")],
     "tcp_flags": [({"SYN": True}, "ar"), ({"SYN": True, "ACK": True}, "r"), ({"FIN": True}, "t"), ({"NS": True}, "")],
@@ -73,6 +60,23 @@ CASES: dict[str, list[tuple[Any, str]]] = {
     **{f"http_{field}": [("5+", "")] for field in ("status_code", "method", "path", "url")},
     **{field: [("10.0.0.2", "")] for field in ("source_ip_xlated", "dns_query", "trace_id")},
 }
+EVENTS = "aAtrDdpPex"
+"""Events of the samples. A capital is the trace or the verdict that is derived from a flow."""
+CASES = {
+    field: [(value, "".join(each for each in EVENTS if each.lower() in flows)) for value, flows in cases]
+    for field, cases in PACKET_CASES.items()
+} | {
+    "uuid": [(uuid_of(replace(ALLOWED, sequence=1)), "a")],
+    "verdict": [("FORWARDED", "aAtrPe"), ("DROPPED", "Ddx"), ("AUDIT", "p"), ("REDIRECTED", "")],
+    "drop_reason_desc": [("POLICY_DENIED", "Dd"), ("POLICY_DENY", ""), (247, "x")],
+    "traffic_direction": [("INGRESS", "DdpPx"), ("EGRESS", "aAtre"), ("TRAFFIC_DIRECTION_UNKNOWN", "")],
+    "event_type": [
+        *(({"type": 1}, "dx"), ({"type": 4}, "AtrPe"), ({"type": 5}, "aDp"), ({"type": 129}, "")),
+        ({"type": 4, "match_sub_type": True}, "rP"),
+        ({"type": 4, "match_sub_type": True, "sub_type": 5}, "Ate"),
+        ({"type": 1, "match_sub_type": True, "sub_type": 133}, "d"),
+    ],
+}
 Chosen = dict[str, list[tuple[Any, str]]]
 
 
@@ -82,7 +86,8 @@ def as_filter(chosen: Chosen) -> Json:
 
 
 def letters(flows: list[Json]) -> str:
-    return "".join([*FLOWS][int(flow["time"][-2]) - 1] for flow in flows)
+    names = ([*FLOWS][int(flow["time"][-2]) - 1] for flow in flows)
+    return "".join(name if flow["uuid"][19] == "8" else name.upper() for name, flow in zip(names, flows, strict=True))
 
 
 def test_no_field_is_without_a_case() -> None:
@@ -94,7 +99,7 @@ async def test_each_field_allows_and_denies_what_it_names(nodes: Nodes, client: 
     for field, case in ((field, case) for field, cases in CASES.items() for case in cases):
         filters = [as_filter({field: [case]})]
         assert letters(await client.flows(whitelist=filters)) == case[1], filters
-        assert {*letters(await client.flows(blacklist=filters))} == FLOWS.keys() - case[1], filters
+        assert {*letters(await client.flows(blacklist=filters))} == {*EVENTS} - {*case[1]}, filters
 
 
 fields = st.sets(st.sampled_from([field for field, cases in CASES.items() if len(cases) > 1]), max_size=3)
@@ -110,12 +115,13 @@ def test_values_are_alternatives_fields_all_hold_and_deny_wins(allowing: list[Ch
     def matches(some: list[Chosen], letter: str) -> bool:
         return any(all(any(letter in named for _, named in cases) for cases in each.values()) for each in some)
 
-    request = Request(whitelist=map(as_filter, allowing), blacklist=map(as_filter, denying))
-    query = read_query(request, (NODE1, NODE2), FlowEncoder("east", lambda node: (f"node:zone={node[-1]}",)))
-    for letter, flow in FLOWS.items():
-        is_sent = flow.node in (query.wanted.nodes or (flow.node,)) and Selection(query.wanted).matches(flow)
-        is_wanted = (not allowing or matches(allowing, letter)) and not matches(denying, letter)
-        assert (is_sent and (query.keeps is None or query.keeps(flow))) == is_wanted, letter
+    request = {"whitelist": [*map(as_filter, allowing)], "blacklist": [*map(as_filter, denying)]}
+    found = [
+        name.upper() if each.origin else name for name, flow in FLOWS.items() for each in selected(flow, **request)
+    ]
+    assert found == [
+        each for each in EVENTS if (not allowing or matches(allowing, each)) and not matches(denying, each)
+    ]
 
 
 BAD = {
@@ -157,13 +163,11 @@ async def test_an_expression_cannot_run_for_ever(nodes: Nodes, client: HubbleCli
 )
 def test_a_filter_that_would_cost_too_much_is_refused(costly: Json) -> None:
     with pytest.raises(BadInput, match=r"at most|more than"):
-        read_query(Request(whitelist=[costly]), (), FlowEncoder("east", lambda _: ()))
+        selected(ALLOWED, whitelist=[costly])
 
 
 @pytest.mark.parametrize(("cluster", "is_kept"), [("west", True), ("east", False)])
 def test_a_remote_pod_is_of_its_own_cluster(cluster: str, is_kept: bool) -> None:
     flow = replace(FLOWS["a"], source_labels=("k8s:io.cilium.k8s.policy.cluster=west",))
-    request = Request(whitelist=[{"source_cluster_name": [cluster], "destination_cluster_name": ["east"]}])
-    query = read_query(request, (NODE1, NODE2), FlowEncoder("east", lambda _: ()))
-    assert query.keeps is not None
-    assert query.keeps(flow) == is_kept
+    wanted = {"source_cluster_name": [cluster], "destination_cluster_name": ["east"]}
+    assert bool(selected(flow, whitelist=[wanted])) == is_kept

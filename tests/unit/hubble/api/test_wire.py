@@ -9,12 +9,15 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.unknown_fields import UnknownFieldSet
 from msgspec.structs import replace
 
-from cilia.contracts.flow_events import Flow
-from cilia.hubble.flows import FlowEncoder, response_of
+from cilia import __version__
+from cilia.contracts.flow_events import Flow, PolicyMatch
+from cilia.hubble.encoder import FlowEncoder
+from cilia.hubble.events import main_event
+from cilia.hubble.flows import response_of
 from cilia.hubble.reasons import DROP_REASONS
 from cilia.hubble.schema import POOL
 from laboratory.hubble_client import HubbleClient
-from tests.unit.hubble.api.samples import ALLOWED, FLOWS, see_samples
+from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS, see_samples
 from tests.unit.relay.nodes import Nodes
 from tools.proto import DESCRIPTORS, compile_descriptors
 
@@ -25,6 +28,13 @@ FILTER_FIELDS = """source_ip source_pod destination_ip destination_pod verdict e
     drop_reason_desc source_ip_xlated interface node_labels source_cluster_name destination_cluster_name ip_trace_id
     encrypted"""
 """Fields of FlowFilter by number, from 1."""
+EAST = b"k8s:io.cilium.k8s.policy.cluster=east"
+
+
+def policy(kind, namespace, name):
+    parts = [f"derived-from={kind}", f"name={name}", *[f"namespace={namespace}"] * bool(namespace)]
+    labels = [f"k8s:io.cilium.k8s.policy.{part}".encode() for part in parts]
+    return {1: name, 3: labels, 5: kind} | ({2: namespace} if namespace else {})
 
 
 def read(data: Any, like: Any) -> Any:
@@ -45,8 +55,16 @@ async def test_the_first_flow_has_each_field_under_its_number(nodes: Nodes, clie
         2: 1,
         5: {1: "10.0.0.2", 2: "10.0.1.3", 3: 1},
         6: {1: {1: 40000, 2: 80, 3: {2: 1}}},
-        8: {1: 7, 2: 300, 3: "shop", 4: [b"k8s:app=web", b"k8s:tier=front"], 5: "web-1", 6: {1: "web"}, 7: "east"},
-        9: {2: 400, 3: "default", 4: "k8s:app=db", 5: "db", 6: {1: "db"}, 7: "east"},
+        8: {
+            1: 7,
+            2: 300,
+            3: "shop",
+            4: [b"k8s:app=web", EAST, b"k8s:tier=front"],
+            5: "web-1",
+            6: {1: "web"},
+            7: "east",
+        },
+        9: {2: 400, 3: "default", 4: [b"k8s:app=db", EAST], 5: "db", 6: {1: "db"}, 7: "east"},
         10: 1,
         11: "east/node1",
         19: {1: 5},
@@ -55,7 +73,8 @@ async def test_the_first_flow_has_each_field_under_its_number(nodes: Nodes, clie
         28: {1: 9, 2: "lxc7"},
         37: "zone=1",
         34: "17979cfe-362a-8000-8185-ef2540000001",
-        21001: {1: "out", 2: "shop", 5: "CiliumNetworkPolicy"},
+        21001: policy("CiliumNetworkPolicy", "shop", "out"),
+        41: {1: "Cilia", 2: __version__},
         100000: "TCP Flags: SYN",
     }
     expected = {1: flow, 1000: "east/node1", 1001: time}
@@ -67,20 +86,24 @@ async def test_the_first_flow_has_each_field_under_its_number(nodes: Nodes, clie
     ("flow", "expected"),
     [
         (FLOWS["r"], {16: 1, 26: {1: 1}, 19: {1: 4}, 24: 101, 36: 3, 6: {1: {1: 80, 2: 40000, 3: {2: 1, 5: 1}}}}),
-        (FLOWS["t"], {19: {1: 4, 2: 5}, 24: 5, 36: 2, 100000: "TCP Flags: FIN, ACK"}),
+        (FLOWS["t"], {19: {1: 4, 2: 5}, 24: 5, 36: 2, 100000: "TCP Flags: ACK, FIN"}),
         (FLOWS["d"], {2: 2, 3: 133, 25: 133, 19: {1: 1, 2: 133}, 22: 1, 6: {2: {1: 40000, 2: 53}}}),
         (FLOWS["p"], {2: 4, 5: {1: "fd00::9", 2: "fd00::2", 3: 2}, 6: {4: {1: 128}}, 100000: "ICMPv6 EchoRequest"}),
         (FLOWS["e"], {6: {3: {1: 3}}, 36: 4}),
-        (FLOWS["x"], {3: 247, 5: None, 6: None, 25: None, 100000: "0; invalid-offload"}),
+        (replace(FLOWS["e"], icmp_code=3), {6: {3: {1: 3, 2: 3}}, 100000: "ICMPv4 DestinationUnreachable(Port)"}),
+        (replace(ALLOWED, match=PolicyMatch.L3_L4), {23: 2}),
+        (replace(FLOWS["t"], next_hop="host"), {19: {1: 4, 2: 3}, 24: 3, 22: 2}),
+        (replace(FLOWS["x"], source="fd00::1", reason="unknown-icmp-type"), {3: 146, 25: 146}),
+        (FLOWS["x"], {3: 247, 5: None, 6: None, 25: None, 100000: "Ethernet; invalid-offload"}),
         (replace(FLOWS["d"], protocol="sctp"), {6: {5: {1: 40000, 2: 53}}}),
-        (replace(FLOWS["d"], isolated_by=("K/n/p",)), {21005: {1: "p", 2: "n", 5: "K"}}),
-        (replace(ALLOWED, direction=FLOWS["d"].direction, policy="K//p"), {21002: {1: "p", 5: "K"}}),
-        (replace(ALLOWED, reason="denied-by-rule", policy="K//p"), {21004: {1: "p", 5: "K"}}),
+        (replace(FLOWS["d"], isolated_by=("K/n/p",)), {21005: policy("K", "n", "p")}),
+        (replace(ALLOWED, direction=FLOWS["d"].direction, policy="K//p"), {21002: policy("K", "", "p")}),
+        (replace(DENIED, reason="denied-by-rule", policy="K//p"), {21004: policy("K", "", "p")}),
     ],
 )
 def test_other_flows_have_their_fields_under_their_numbers(flow: Flow, expected: dict[int, Any]) -> None:
-    response = FlowEncoder("east", lambda _: ()).encode(flow)
-    assert response == response_of(flow, "east"), "the short way and the long one"
+    response = FlowEncoder("east", lambda _: ()).encode(main_event(flow))
+    assert response == response_of(main_event(flow), "east"), "the short way and the long one"
     found = read(response.flow.SerializeToString(), expected)
     assert {number: found.get(number) for number in expected} == expected
 

@@ -1,0 +1,158 @@
+"""Serialises many events as GetFlowsResponse. No I/O.
+
+Events that differ only in time, ID and ports share a template, which protobuf builds and masks
+once. The other fields are appended in the wire format, which allows fields in any order:
+https://protobuf.dev/programming-guides/encoding/. This is several times faster than setting them.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from cilia.contracts.flow_events import Flow
+from cilia.contracts.ids import NodeName
+from cilia.hubble.events import FlowEvent, Origin, events_of
+from cilia.hubble.flows import Response, response_of, uuid_of
+from cilia.hubble.headers import WITH_PORTS
+from cilia.hubble.schema import Proto
+
+TEMPLATES: Final = 4096
+_BYTE: Final = tuple(number.to_bytes() for number in range(256))
+
+
+def _varint(number: int) -> bytes:
+    if number < 0:
+        raise ValueError(f"{number} is negative")
+    encoded = b""
+    while number > 0x7F:
+        encoded += _BYTE[number & 0x7F | 0x80]
+        number >>= 7
+    return encoded + _BYTE[number]
+
+
+def _tag(field: int) -> bytes:
+    """Return the tag of a string or a message."""
+    return _varint(field << 3 | 2)
+
+
+_common_varint = lru_cache(maxsize=4096)(_varint)
+_FIRST, _SECOND = b"\x08", b"\x10"
+"""Tags of the integer fields 1 and 2: seconds and nanoseconds, or the two ports."""
+_FLOW, _RESPONSE_TIME = _tag(1), _tag(1001)
+_TIME, _L4, _L7, _UUID = _tag(1), _tag(6), _tag(15), _tag(34) + _varint(36)
+
+
+class _Layer4(NamedTuple):
+    """Template of a header with ports."""
+
+    tag: bytes
+    has_source: bool
+    has_destination: bool
+    flags: bytes
+
+    def pack(self, flow: Flow) -> bytes:
+        header = self.flags
+        if self.has_source:
+            header += _FIRST + _common_varint(flow.source_port)
+        if self.has_destination:
+            header += _SECOND + _common_varint(flow.destination_port)
+        return b"".join((_L4, _BYTE[len(header) + 2], self.tag, _BYTE[len(header)], header))
+
+
+class _Template(NamedTuple):
+    """The constant fields of an event, and which of the others the mask has left."""
+
+    flow: bytes
+    response: bytes
+    origin: Origin
+    has_time: bool
+    has_uuid: bool
+    layer4: _Layer4 | None
+    layer7: bytes | None
+    """``l7`` without its latency; None if there is no latency to append."""
+
+
+class FlowEncoder:
+    """Encoder of many events. Its methods raise ValueError for a number that is out of range.
+
+    Args:
+        node_labels: Gives the labels of a node.
+        mask: FieldMask of the fields to fill; None means all.
+    """
+
+    def __init__(self, cluster: str, node_labels: Callable[[NodeName], Sequence[str]], mask: Proto = None) -> None:
+        self._cluster = cluster
+        self._node_labels = node_labels
+        self._mask = mask
+        self._templates: dict[tuple[Flow, Sequence[str]], list[_Template]] = {}
+
+    def encode(self, event: FlowEvent) -> Proto:
+        """Return the response with one event."""
+        return Response.FromString(self.pack(event)[0])
+
+    def pack(self, flow: Flow) -> list[bytes]:
+        """Return the serialised responses for all events of a flow, or for a single event."""
+        if (flow.source_port | flow.destination_port) >> 16 or flow.time_ns >> 64:
+            raise ValueError("a port or the time is out of range")
+        key = (_shape_of(flow), self._node_labels(flow.node))
+        templates = self._templates.get(key) or self._build(key)
+        seconds, nanos = divmod(flow.time_ns, 10**9)
+        time = _FIRST + _common_varint(seconds) + _SECOND + _varint(nanos)
+        time = _BYTE[len(time)] + time
+        first = templates[0]  # the events of a flow are about the same packet
+        shared = _TIME + time if first.has_time else b""
+        if first.layer4 is not None:
+            shared += first.layer4.pack(flow)
+        if first.layer7 is not None and flow.dns is not None:
+            layer7 = first.layer7 + _SECOND + _varint(min(flow.dns.latency_us * 1000, 1 << 63))
+            shared += _L7 + _varint(len(layer7)) + layer7
+        responses = []
+        for each in templates:
+            own = shared + _UUID + uuid_of(flow, each.origin).encode() if each.has_uuid and flow.sequence else shared
+            size = _common_varint(len(each.flow) + len(own))
+            responses.append(b"".join((_FLOW, size, each.flow, own, each.response, _RESPONSE_TIME, time)))
+        return responses
+
+    def _build(self, key: tuple[Flow, Sequence[str]]) -> list[_Template]:
+        shape, node_labels = key
+        events = (shape,) if isinstance(shape, FlowEvent) else events_of(shape)
+        if len(self._templates) == TEMPLATES:
+            self._templates.clear()
+        self._templates[key] = [self._template(event, node_labels) for event in events]
+        return self._templates[key]
+
+    def _template(self, shape: FlowEvent, node_labels: Sequence[str]) -> _Template:
+        whole = response_of(shape, self._cluster, node_labels)
+        flow = whole.flow
+        if self._mask is not None:
+            flow = type(flow)()
+            self._mask.MergeMessage(whole.flow, flow)
+        layer4 = layer7 = None
+        if (name := flow.l4.WhichOneof("protocol")) and shape.header in WITH_PORTS:
+            header, tag = getattr(flow.l4, name), _tag(flow.l4.DESCRIPTOR.fields_by_name[name].number)
+            ports = _take(header, "source_port"), _take(header, "destination_port")
+            layer4 = _Layer4(tag, *ports, header.SerializeToString())
+            flow.ClearField("l4")
+        if _take(flow.l7, "latency_ns"):
+            layer7 = flow.l7.SerializeToString()
+            flow.ClearField("l7")
+        has_time, has_uuid = flow.HasField("time"), _take(flow, "uuid")
+        flow.ClearField("time")
+        response = Response(node_name=whole.node_name).SerializeToString()
+        return _Template(flow.SerializeToString(), response, shape.origin, has_time, has_uuid, layer4, layer7)
+
+
+def _shape_of(flow: Flow) -> Flow:
+    """Return a flow with 1 in the fields that vary, so that it shows whether the mask kept them."""
+    port = 1 if flow.protocol in WITH_PORTS else flow.destination_port
+    dns = replace(flow.dns, latency_us=1) if flow.dns and flow.dns.latency_us else flow.dns
+    return replace(flow, time_ns=1, sequence=1, bytes=0, source_port=1, destination_port=port, dns=dns)
+
+
+def _take(message: Proto, field: str) -> bool:
+    """Clear a scalar field, and return whether it was set."""
+    if was_set := bool(getattr(message, field)):
+        message.ClearField(field)
+    return was_set

@@ -1,0 +1,75 @@
+"""The fields of Hubble's FlowFilter in which the events of one flow differ. No I/O.
+
+Agents filter flows, not events. They send every flow that may have a matching event, and leave out
+a denied flow only if all of its events match. The relay then applies the fields exactly.
+"""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from cilia.contracts.direction import Direction
+from cilia.contracts.flow_events import FlowFilter, FlowKind, FlowVerdict
+from cilia.hubble.events import DENIALS, DROP, L7, POLICY_VERDICT, TRACE, FlowEvent, event_type_of
+from cilia.hubble.filters import only_dns
+from cilia.hubble.reasons import REASON_NAMES, reason_number
+from cilia.hubble.schema import Proto
+
+VERDICTS: Final = {1: FlowVerdict.FORWARDED, 2: FlowVerdict.DROPPED, 4: FlowVerdict.AUDIT}
+DIRECTIONS: Final = {1: Direction.INGRESS, 2: Direction.EGRESS}
+KINDS: Final = {
+    DROP: {FlowKind.DROP},
+    TRACE: {FlowKind.TRACE, FlowKind.VERDICT},
+    POLICY_VERDICT: {FlowKind.VERDICT, FlowKind.DROP},
+}
+"""Kinds of the flows that can have an event of a type."""
+
+
+class EventFilter:
+    """The verdicts, drop reasons, directions and event types of one filter."""
+
+    def __init__(self, given: Proto) -> None:
+        self._verdicts = {*map(VERDICTS.get, given.verdict)}
+        self._reasons = {*given.drop_reason_desc}
+        self._directions = {*map(DIRECTIONS.get, given.traffic_direction)}
+        self._types = {(each.type, each.sub_type if each.match_sub_type else None) for each in given.event_type}
+        self.is_empty = not (self._verdicts or self._reasons or self._directions or self._types)
+
+    def matches(self, event: FlowEvent) -> bool:
+        """Tell whether an event has one of the values of each field."""
+        return (
+            (not self._verdicts or event.verdict in self._verdicts)
+            and (not self._directions or event.direction in self._directions)
+            and (not self._reasons or (bool(event.reason) and reason_number(event) in self._reasons))
+            and (not self._types or self._has_type(*event_type_of(event)))
+        )
+
+    def _has_type(self, number: int, subtype: int) -> bool:
+        return not self._types.isdisjoint(((number, None), (number, subtype), (0, None), (0, subtype)))
+
+    def possible(self, base: FlowFilter) -> list[FlowFilter]:
+        """Narrow a filter to the flows that may have a matching event."""
+        verdicts = {*filter(None, self._verdicts)}
+        if self._verdicts and not verdicts:
+            return []
+        if FlowVerdict.FORWARDED in verdicts:
+            verdicts.add(FlowVerdict.AUDIT)  # the trace of an audited packet
+        reasons = () if 0 in self._reasons else sorted(REASON_NAMES.get(each, "unknown") for each in self._reasons)
+        narrowed = replace(base, verdicts=tuple(sorted(verdicts)), reasons=tuple(reasons))
+        types = {number for number, _ in self._types} or {0}
+        kinds = tuple(sorted(set[FlowKind]().union(*(KINDS.get(each, ()) for each in types))))
+        of_types = [replace(narrowed, kinds=kinds)] * bool(kinds) + (only_dns(narrowed) if L7 in types else [])
+        filters = [narrowed] if 0 in types else of_types
+        if verdicts and FlowVerdict.DROPPED not in verdicts and types & {0, POLICY_VERDICT}:
+            filters.append(replace(base, reasons=DENIALS, direction=Direction.INGRESS))  # it may have passed egress
+        return filters
+
+    def certain(self, base: FlowFilter) -> list[FlowFilter]:
+        """Narrow a filter to flows of which every event matches."""
+        if self._reasons or self._directions or (self._verdicts and FlowVerdict.FORWARDED not in self._verdicts):
+            return []
+        narrowed = replace(base, verdicts=(FlowVerdict.FORWARDED,)) if self._verdicts else base
+        if not self._types:
+            return [narrowed]
+        traces = [replace(narrowed, kinds=(FlowKind.TRACE,))] if (TRACE, None) in self._types else []
+        return traces + (only_dns(narrowed) if (L7, None) in self._types else [])

@@ -1,0 +1,78 @@
+"""Turns the relay's flows and notices into the responses of GetFlows."""
+
+import time
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+
+from cilia.contracts.flow_events import Flow
+from cilia.contracts.ids import NodeName
+from cilia.hubble.encoder import FlowEncoder
+from cilia.hubble.notices import encode_notice
+from cilia.hubble.requests import EventSelection
+from cilia.hubble.schema import Proto
+from cilia.pace import Pace
+from cilia.relay.notices import Item, Listening, Loss, LossCause, NodeNotice, NodeState
+from cilia.relay.past import CHUNK
+from cilia.relay.query import FlowQuery
+
+
+class FlowStream:
+    """The responses to one request."""
+
+    def __init__(self, cluster: str, selection: EventSelection, encoder: FlowEncoder) -> None:
+        self._cluster = cluster
+        self._selection = selection
+        self._encoder = encoder
+        self._pace = Pace()
+
+    async def responses(self, query: FlowQuery, items: AsyncIterator[Item]) -> AsyncGenerator[Sequence[Proto], None]:
+        """Yield the responses to the items of a query, some at a time."""
+        if query.is_backwards:
+            for item in await self._latest(items, query.number):
+                yield self._encode(item)
+        room = query.number if query.number and query.oldest_first else None
+        async for item in items:
+            if not isinstance(item, list):
+                yield self._encode(item)
+                continue
+            # The encoder derives the events faster itself, if all of them are wanted.
+            events = item if self._selection.is_exact and room is None else await self._select(item)
+            if room is not None:
+                events, room = events[:room], max(0, room - len(events))
+            for at in range(0, len(events), CHUNK):
+                yield self._encode(events[at : at + CHUNK])
+
+    async def _latest(self, items: AsyncIterator[Item], number: int) -> list[Item]:
+        """Read the past and keep its latest events. The relay has counted flows, not events."""
+        events, notices = deque[Flow](maxlen=number), list[Item]()
+        async for item in items:
+            if isinstance(item, list):
+                events += await self._select(item)
+            else:
+                notices.append(item)
+            if isinstance(item, Listening):
+                break
+        kept = [*events]
+        return [*(kept[at : at + CHUNK] for at in range(0, len(kept), CHUNK)), *notices]
+
+    async def _select(self, flows: Sequence[Flow]) -> list[Flow]:
+        events = list[Flow]()
+        for flow in flows:
+            events += self._selection.events(flow)
+            await self._pace.keep()
+        return events
+
+    def _encode(self, item: Item) -> list[Proto]:
+        """Return the responses for an item. A flow that cannot be encoded is reported as lost."""
+        if not isinstance(item, list):
+            notice = NodeNotice(NodeState.CONNECTED, item.nodes) if isinstance(item, Listening) else item
+            return [encode_notice(notice, self._cluster, time.time_ns())]
+        responses, unfit = list[Proto](), Counter[NodeName]()
+        for flow in item:
+            try:
+                responses += self._encoder.pack(flow)
+            except ValueError:
+                unfit[flow.node] += 1
+        for node, count in unfit.items():
+            responses += self._encode(Loss(node, LossCause.LOST, count))
+        return responses
