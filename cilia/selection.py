@@ -13,6 +13,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import astuple
 
+from cilia.contracts.direction import Direction
+from cilia.contracts.flow_direction import ALL_KINDS, has_direction
 from cilia.contracts.flow_events import (
     ANY_PEER,
     ANY_WITH_DNS,
@@ -125,6 +127,8 @@ class PeerSelection:
 class _Filter:
     def __init__(self, wanted: FlowFilter) -> None:
         self._wanted = wanted
+        self._is_of_all_kinds = wanted.kinds == ALL_KINDS
+        self._kinds = () if self._is_of_all_kinds else wanted.kinds
         self._protocols = {protocol_name(number).lower() for number in wanted.protocols}
         self._queries = tuple(map(name_pattern, wanted.queries))
         peers = (wanted.source, wanted.destination, wanted.either)
@@ -135,7 +139,7 @@ class _Filter:
         wanted = self._wanted
         return (
             (not wanted.verdicts or flow.verdict in wanted.verdicts)
-            and (not wanted.kinds or (flow.kind in wanted.kinds and (flow.dns is None or flow.kind is FlowKind.DROP)))
+            and (not self._kinds or (flow.kind in self._kinds and (flow.dns is None or flow.kind is FlowKind.DROP)))
             and (not wanted.nodes or flow.node in wanted.nodes)
             and (not wanted.families or (bool(flow.source or flow.destination) and flow.family in wanted.families))
             and (
@@ -146,9 +150,12 @@ class _Filter:
             and (not wanted.tcp_flags or any(flow.tcp_flags & each == each for each in wanted.tcp_flags))
             and (not self._protocols or flow.protocol in self._protocols)
             and wanted.is_reply in (None, flow.is_reply)
-            and wanted.direction in (None, flow.direction)
+            and (wanted.direction is None or self._has_direction(flow, wanted.direction))
             and (not self._names_ends or self._has_ends(*ends_of(flow)))
         )
+
+    def _has_direction(self, flow: Flow, direction: Direction) -> bool:
+        return has_direction(flow, direction) if self._is_of_all_kinds else flow.direction == direction
 
     def _has_ends(self, source: End, destination: End) -> bool:
         has_both = self._source.matches(source) and self._destination.matches(destination)

@@ -18,7 +18,7 @@ from cilia.contracts.flow_events import Flow, FlowKind
 from cilia.contracts.identities import is_pod
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import cluster_in
-from cilia.contracts.names import POD_OF, in_cluster, workload_name
+from cilia.contracts.names import POD_OF, in_cluster, workload_of
 
 Pair = tuple[str, str]
 """End that began, and the other: ``[cluster/]namespace/workload``, or such as ``world``."""
@@ -30,7 +30,7 @@ MAX_NAME_LENGTH: Final = 63 + 1 + 63 + 1 + 253
 """Characters of ``cluster/namespace/name``: a node may send megabytes, and names are kept."""
 
 _DNS_NAME: Final = re.compile(r"[a-z0-9_.?-]{1,253}")
-_workload = lru_cache(maxsize=4096)(workload_name)
+_workload = lru_cache(maxsize=4096)(workload_of)
 
 
 @dataclass(slots=True)
@@ -87,8 +87,8 @@ class Tally:
 
 def pair_of(flow: Flow) -> Pair:
     """Return the workloads of a flow; a reply is of the pair that it answers."""
-    source = _name(flow.source_endpoint, flow.source_labels)
-    destination = _name(flow.destination_endpoint, flow.destination_labels)
+    source = _name(flow.source_endpoint, flow.source_labels, flow.source_owner)
+    destination = _name(flow.destination_endpoint, flow.destination_labels, flow.destination_owner)
     return (destination, source) if flow.is_reply else (source, destination)
 
 
@@ -107,14 +107,15 @@ def entity_of(labels: Collection[str]) -> str:
     """Return what an end is that is no known pod, such as ``world``; else an empty text."""
     if cluster := cluster_in(labels):
         return POD_OF + cluster
-    return next((label.removeprefix("reserved:") for label in labels if label.startswith("reserved:")), "")
+    entity = next((label.removeprefix("reserved:") for label in labels if label.startswith("reserved:")), "")
+    return "" if entity == "unknown" else entity
 
 
-def _name(pod: str, labels: tuple[str, ...]) -> str:
+def _name(pod: str, labels: tuple[str, ...], owner: str) -> str:
     name = in_cluster(cluster_in(labels), pod) or entity_of(labels)
-    if not (0 < len(name) <= MAX_NAME_LENGTH and name.isprintable()):
+    if not (0 < len(name) <= MAX_NAME_LENGTH and len(owner) <= MAX_NAME_LENGTH and (name + owner).isprintable()):
         return "unknown"
-    return _workload(name) if pod else name
+    return _workload(name, owner) if pod else name
 
 
 def goes_on_to_a_pod(flow: Flow) -> bool:

@@ -21,6 +21,7 @@ from cilia.commands.output import note
 from cilia.commands.session import Session
 from cilia.contracts.agent import CreateEndpoint, LocalEndpoint
 from cilia.contracts.ids import NodeName
+from cilia.contracts.names import is_owner
 from cilia.contracts.pod_names import select_dns_names
 from cilia.errors import Failure, Unavailable
 
@@ -29,6 +30,8 @@ NODE: Final = "cilia.node"
 CLUSTER: Final = "cilia.cluster"
 NAMESPACE: Final = "cilia.namespace"
 DNS: Final = "cilia.dns"
+OWNER: Final = "cilia.owner"
+PODMAN_HASH: Final = "io.podman.compose.config-hash"
 COMPOSE: Final = "com.docker.compose."
 LABEL: Final = "cilia.label."
 """Prefix of the labels that become the endpoint's."""
@@ -64,7 +67,7 @@ async def _join(session: Session, container_id: str, ours: Collection[str | None
         refuse_inherited(name, labels, image_labels)
         if labels.get(CLUSTER) not in ours:
             return ""
-        request = describe_endpoint(name, labels, container.netns(), aliases=aliases_of(name, labels, image_labels))
+        request = describe_endpoint(name, labels, container.netns(), image_labels=image_labels)
         await session.ask_node(NodeName(labels[NODE]), "endpoint-create", request, LocalEndpoint)
     except NotConnectable as failure:
         return str(failure)
@@ -74,11 +77,23 @@ async def _join(session: Session, container_id: str, ours: Collection[str | None
 
 
 def describe_endpoint(
-    name: str, labels: Mapping[str, str], netns: str, *, aliases: tuple[str, ...] = ()
+    name: str, labels: Mapping[str, str], netns: str, *, image_labels: Mapping[str, str]
 ) -> CreateEndpoint:
     """Return the endpoint that a container's labels describe."""
     own = {key.removeprefix(LABEL): value for key, value in labels.items() if key.startswith(LABEL)}
-    return CreateEndpoint(labels.get(NAMESPACE, "default"), endpoint_name(name), netns, own, aliases=aliases)
+    aliases, owner = aliases_of(name, labels, image_labels), owner_of(name, labels, image_labels)
+    return CreateEndpoint(
+        labels.get(NAMESPACE, "default"), endpoint_name(name), netns, own, aliases=aliases, owner=owner
+    )
+
+
+def owner_of(name: str, labels: Mapping[str, str], image_labels: Mapping[str, str]) -> str:
+    """Return ``Kind/name`` of a container's workload: its Compose service, or else itself."""
+    if OWNER in labels:
+        return labels[OWNER]
+    service = f"ComposeService/{endpoint_name(labels.get(f'{COMPOSE}service', ''))}"
+    is_composed = is_from_compose(labels, image_labels) or labels.get(PODMAN_HASH) != image_labels.get(PODMAN_HASH)
+    return service if is_composed and is_owner(service) else f"Container/{endpoint_name(name)}"
 
 
 def is_from_compose(labels: Mapping[str, str], image_labels: Mapping[str, str]) -> bool:

@@ -125,6 +125,10 @@ class CreateEndpoint(Message, frozen=True):
     """DNS names besides the pod's name; by default the value of its label ``app``. A repeated
     request may replace them.
     """
+    owner: str = ""
+    """``Kind/name`` of the pod's workload. If it is empty, the workload is guessed from the pod's
+    name. A repeated request may replace it.
+    """
 
 
 def staged_interface(mac: str) -> str:
@@ -252,6 +256,8 @@ class LocalEndpoint(Message, frozen=True):
     """
     attachment: str = ""
     """The container runtime's attachment, as ``network/container/interface``."""
+    owner: str = ""
+    """``Kind/name`` of the pod's workload; empty if the runtime did not report it."""
 
 
 class LocalEndpoints(Message, frozen=True):

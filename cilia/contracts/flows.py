@@ -26,7 +26,7 @@ class FlowPeer(Message, frozen=True, omit_defaults=True):
 
     identity: int
     workload: str = ""
-    """``namespace/name`` of a pod, without the suffix that its controller adds."""
+    """``namespace/name`` of a pod's workload (:func:`~.names.workload_of`)."""
     address: str = ""
     """Address of a peer that is not a pod."""
     cluster: str = ""

@@ -20,7 +20,9 @@ SUBDOMAIN: Final = re.compile(r"(?=.{1,253}\Z)[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a
 """RFC 1123 subdomain: policies, pods. Such a name is last in a key, and never in a subject."""
 LABEL_IN_WORDS: Final = "lowercase letters, digits and '-', at most 63 characters"
 SUBDOMAIN_IN_WORDS: Final = "lowercase letters, digits, '-' and '.', at most 253 characters"
+OWNER_IN_WORDS: Final = f"Kind/name, such as Deployment/web, with a name of {SUBDOMAIN_IN_WORDS}"
 
+_KIND: Final = re.compile(r"[A-Za-z][-A-Za-z0-9]{0,62}")
 _RANDOM: Final = "bcdfghjklmnpqrstvwxz2456789"
 _COPY: Final = re.compile(rf"(-[{_RANDOM}]{{8,10}})?-[{_RANDOM}]{{5}}$|-\d+$")
 """Suffixes that Kubernetes controllers add to pod names."""
@@ -41,6 +43,12 @@ def is_label(text: str) -> bool:
 def is_subdomain(text: str) -> bool:
     """Return True if the text is a valid name for a policy or a pod."""
     return SUBDOMAIN.fullmatch(text) is not None
+
+
+def is_owner(text: str) -> bool:
+    """Return True if the text is a valid ``Kind/name`` of a pod's workload."""
+    kind, _, name = text.partition("/")
+    return _KIND.fullmatch(kind) is not None and is_subdomain(name)
 
 
 def node_name(in_kubernetes: str) -> NodeName:

@@ -110,6 +110,8 @@ class Endpoint(Row, frozen=True):
     named_ports: tuple[NamedPort, ...] = ()
     dns_names: tuple[str, ...] = ()
     """DNS names within the namespace; empty unless the node has ``names.enabled``."""
+    owner: str = ""
+    """``Kind/name`` of the pod's workload; empty if the runtime did not report it."""
 
 
 class EndpointKey(Row, frozen=True):

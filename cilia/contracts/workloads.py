@@ -37,6 +37,8 @@ class Workload(Row, frozen=True):
     """The address pools that the annotations of the pod and its namespace name."""
     is_ready: bool = False
     """The pod is ready and not terminating, so a local redirect policy may send it new flows."""
+    owner: str = ""
+    """``Kind/name`` of the pod's workload; ``Pod/<name>`` if it has no controller."""
 
 
 class Machine(Row, frozen=True):

@@ -298,17 +298,21 @@ class LocalCluster:
         namespace_labels: dict[str, str] | None = None,
         named_ports: tuple[tuple[str, str, int], ...] = (),
         addresses: tuple[str, ...] = (),
+        owner: str = "",
     ) -> Pod:
         """Make a pod: a network namespace that the node's agent has connected, policy in force.
 
         Args:
             named_ports: (name, protocol, port) of the ports that policies may name.
             addresses: Those that it must have; others are chosen.
+            owner: ``Kind/name`` of its workload.
 
         Raises:
             Refused: The agent said no.
         """
-        pod = create_pod(self.layout, node, namespace, name, labels, namespace_labels or {}, named_ports, addresses)
+        pod = create_pod(
+            self.layout, node, namespace, name, labels, namespace_labels or {}, named_ports, addresses, owner=owner
+        )
         self.pods.append(pod)
         return pod
 

@@ -50,6 +50,8 @@ def create_pod(
     namespace_labels: dict[str, str],
     named_ports: tuple[tuple[str, str, int], ...] = (),
     addresses: tuple[str, ...] = (),
+    *,
+    owner: str = "",
 ) -> Pod:
     """Make a network namespace and have the node's agent connect it.
 
@@ -66,6 +68,7 @@ def create_pod(
         namespace_labels,
         named_ports=named_ports,
         addresses=addresses,
+        owner=owner,
     )
     try:
         endpoint = agent_client.call(layout.agent_socket(node), "endpoint-create", request, LocalEndpoint)

@@ -43,9 +43,11 @@ from cilia.contracts.labels import (
 from cilia.contracts.messages import Revised
 from cilia.contracts.names import (
     LABEL_IN_WORDS,
+    OWNER_IN_WORDS,
     SUBDOMAIN_IN_WORDS,
     TEXT_IN_WORDS,
     is_label,
+    is_owner,
     is_subdomain,
     is_text,
 )
@@ -251,6 +253,15 @@ def check_node(field: str, node: str) -> None:
         raise BadField(field, node, f"a node name must consist of {LABEL_IN_WORDS}")
 
 
+def _check_names(row: Endpoint) -> None:
+    if row.namespace and not is_label(row.namespace):
+        raise BadField("endpoint.namespace", row.namespace, f"a namespace must consist of {LABEL_IN_WORDS}")
+    if row.name and not is_subdomain(row.name):
+        raise BadField("endpoint.name", row.name, f"an endpoint name must consist of {SUBDOMAIN_IN_WORDS}")
+    if row.owner and not is_owner(row.owner):
+        raise BadField("endpoint.owner", row.owner, f"an owner must be {OWNER_IN_WORDS}")
+
+
 def check_endpoint(row: Endpoint) -> None:
     """Refuse a row that nodes could not use.
 
@@ -258,10 +269,7 @@ def check_endpoint(row: Endpoint) -> None:
         BadField: Names the field.
     """
     check_node("endpoint.node", row.node)
-    if row.namespace and not is_label(row.namespace):
-        raise BadField("endpoint.namespace", row.namespace, f"a namespace must consist of {LABEL_IN_WORDS}")
-    if row.name and not is_subdomain(row.name):
-        raise BadField("endpoint.name", row.name, f"an endpoint name must consist of {SUBDOMAIN_IN_WORDS}")
+    _check_names(row)
     if len(row.named_ports) > MAX_NAMED_PORTS:
         raise BadField(
             "endpoint.named_ports", str(len(row.named_ports)), f"at most {MAX_NAMED_PORTS} named ports are allowed"

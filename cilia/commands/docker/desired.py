@@ -13,7 +13,7 @@ from cilia.commands.containers import (
     NAMESPACE,
     NODE,
     OURS,
-    aliases_of,
+    OWNER,
     describe_endpoint,
     endpoint_name,
     is_from_compose,
@@ -73,8 +73,8 @@ def check_placement(container: Summary, *, cluster: str, node: NodeName) -> None
             raise BadInput(f"label {key}={value}", f"the container's network is on {fixed[key]}; remove the label")
         if key == DNS and value not in _RESOLVERS:
             raise BadInput(f"label {key}={value}", "must be cilia or docker")
-        if key.startswith(OURS) and not key.startswith(LABEL) and key not in (*fixed, NAMESPACE, DNS):
-            raise BadInput(f"label {key}={value}", f"unknown label; use {NAMESPACE}, {DNS} or {LABEL}KEY")
+        if key.startswith(OURS) and not key.startswith(LABEL) and key not in (*fixed, NAMESPACE, DNS, OWNER):
+            raise BadInput(f"label {key}={value}", f"unknown label; use {NAMESPACE}, {DNS}, {OWNER} or {LABEL}KEY")
 
 
 def uses_resolver(container: Summary, network: Network | None) -> bool:
@@ -94,8 +94,7 @@ def endpoint_of(
         defaults[f"{LABEL}app"] = labels.get(f"{COMPOSE}service", "")
     if namespace := (network.options or {}).get("namespace"):
         defaults[NAMESPACE] = namespace
-    aliases = aliases_of(container.name, labels, image_labels)
-    request = describe_endpoint(container.name, defaults | labels, netns, aliases=aliases)
+    request = describe_endpoint(container.name, defaults | labels, netns, image_labels=image_labels)
     return replace(request, attachment=attachment_of(member.endpoint_id), addresses=member.addresses)
 
 

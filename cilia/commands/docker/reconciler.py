@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cilia.commands.containers import CLUSTER, DNS, NODE, OURS, aliases_of, describe_endpoint, refuse_inherited
+from cilia.commands.containers import CLUSTER, DNS, NODE, OURS, describe_endpoint, refuse_inherited
 from cilia.commands.docker.desired import (
     ATTACHMENTS,
     attachment_of,
@@ -27,7 +27,14 @@ from cilia.commands.docker.resolver import set_resolver
 from cilia.commands.engine import Container, NotConnectable, find_container, read_image_labels
 from cilia.commands.output import note
 from cilia.commands.session import Session
-from cilia.contracts.agent import AgentStatus, EndpointReference, EndpointState, LocalEndpoint, LocalEndpoints
+from cilia.contracts.agent import (
+    AgentStatus,
+    CreateEndpoint,
+    EndpointReference,
+    EndpointState,
+    LocalEndpoint,
+    LocalEndpoints,
+)
 from cilia.contracts.docker import DockerReport
 from cilia.contracts.ids import NodeName
 from cilia.contracts.messages import Empty
@@ -130,23 +137,18 @@ class Reconciler:
             return
         endpoint = next((each for each in node.endpoints if each.netns == netns), None)
         if endpoint is None or (joined and key not in self._confirmed):
-            image_labels = await read_image_labels(container.image)
-            if joined:
-                wanted = endpoint_of(container, *joined, image_labels=image_labels, netns=netns)
-                if uses_resolver(container, joined.network):
-                    wanted = replace(
-                        wanted, aliases=select_dns_names([*wanted.aliases, *details.dns_names])[:MAX_ALIASES]
-                    )
-            else:
-                refuse_inherited(container.name, container.labels or {}, image_labels)
-                aliases = aliases_of(container.name, container.labels or {}, image_labels)
-                wanted = describe_endpoint(container.name, container.labels or {}, details.netns(), aliases=aliases)
+            wanted = await _request_of(container, details, joined)
             try:
                 endpoint = await self._session.ask_node(name, "endpoint-create", wanted, LocalEndpoint)
             except Refused:
                 self._host.withdraw(key)  # another pod may get its address
                 raise
             self._confirmed.add(key)
+        elif not endpoint.owner:  # it was connected by an older version
+            with suppress(Refused, NotConnectable):
+                wanted = await _request_of(container, details, joined)
+                if joined or (wanted.namespace, wanted.name) == (endpoint.namespace, endpoint.name):
+                    await self._session.ask_node(name, "endpoint-create", wanted, LocalEndpoint)
         if key not in self._host.stopped:
             await self._host.expose(key, ports_of(details), address=endpoint.ipv4, node_address=node.address)
             if uses_resolver(container, joined.network if joined else None):
@@ -161,6 +163,17 @@ class Reconciler:
         if servers := details.host_config.dns:
             reason = f"the node's resolver replaces its DNS servers {', '.join(servers)}"
             raise NotConnectable(details.name, f"{reason}; remove them, or add the label {DNS}=docker")
+
+
+async def _request_of(container: Summary, details: Container, joined: _Membership | None) -> CreateEndpoint:
+    image_labels = await read_image_labels(container.image)
+    if not joined:
+        refuse_inherited(container.name, container.labels or {}, image_labels)
+        return describe_endpoint(container.name, container.labels or {}, details.netns(), image_labels=image_labels)
+    wanted = endpoint_of(container, *joined, image_labels=image_labels, netns=details.network_settings.sandbox_key)
+    if uses_resolver(container, joined.network):
+        return replace(wanted, aliases=select_dns_names([*wanted.aliases, *details.dns_names])[:MAX_ALIASES])
+    return wanted
 
 
 def _label_options(container: Summary) -> dict[str, str]:

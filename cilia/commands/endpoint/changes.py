@@ -127,6 +127,8 @@ def _add_create(verbs: Nouns) -> None:
     _add_labels(create, parse_labels)
     summary = "request this IP address; at most one per family"
     create.add_argument("--address", dest="addresses", action="append", default=[], metavar="ADDRESS", help=summary)
+    summary = "its workload in flows, such as Deployment/web (default: guessed from the name)"
+    create.add_argument("--owner", default="", metavar="KIND/NAME", help=summary)
     add_output(create, LocalEndpoint, "name")
 
 
@@ -147,7 +149,9 @@ async def create_endpoint(arguments: argparse.Namespace, session: Session) -> No
         if (other.namespace, other.name) == (namespace, name) and other.node != arguments.node:
             raise LivesElsewhere(other)
     labels = (dict(arguments.label), dict(arguments.namespace_label))
-    request = CreateEndpoint(namespace, name, netns, *labels, addresses=tuple(arguments.addresses))
+    request = CreateEndpoint(
+        namespace, name, netns, *labels, addresses=tuple(arguments.addresses), owner=arguments.owner
+    )
     created = await session.ask_named_node(arguments.node, "endpoint-create", request, LocalEndpoint)
     print_endpoint(arguments.output, created)
 

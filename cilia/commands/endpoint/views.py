@@ -172,6 +172,7 @@ def print_endpoint(output: Output, endpoint: LocalEndpoint) -> None:
         "interface": f"{endpoint.interface} ({endpoint.mac}), host side {endpoint.host_interface}",
         "netns": endpoint.netns,
         "attachment": endpoint.attachment,
+        "owner": endpoint.owner,
     }
     if output.is_data:
         output.data(endpoint)

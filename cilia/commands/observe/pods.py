@@ -9,7 +9,6 @@ from cilia.commands.session import Session, if_known
 from cilia.contracts.flow_events import PeerFilter
 from cilia.contracts.labels import cluster_label
 from cilia.contracts.mesh import cluster_of, endpoint_name
-from cilia.contracts.names import workload_name
 from cilia.contracts.tables import Endpoint
 from cilia.errors import Unknown
 from cilia.selection import End, PeerSelection
@@ -21,7 +20,8 @@ def find_pods(endpoints: Iterable[Endpoint], peers: Iterable[PeerFilter]) -> Ite
     for pod in endpoints:
         labels = (cluster_label(cluster),) if (cluster := cluster_of(pod.node)) else ()
         ends = [
-            End(address, 0, pod.identity, f"{pod.namespace}/{pod.name}", labels) for address in (pod.ipv4, pod.ipv6)
+            End(address, 0, pod.identity, f"{pod.namespace}/{pod.name}", labels, owner=pod.owner)
+            for address in (pod.ipv4, pod.ipv6)
         ]
         if any(selection.matches(end) for selection in selections for end in ends):
             yield ends[0]
@@ -31,7 +31,7 @@ def workloads_of(pods: Iterable[End]) -> list[PeerFilter]:
     """Return filters of the workloads of some pods, each in its own cluster."""
     by_cluster = defaultdict[tuple[str, ...], set[str]](set)
     for pod in pods:
-        by_cluster[pod.labels or (OURS,)].add(workload_name(pod.pod))
+        by_cluster[pod.labels or (OURS,)].add(pod.workload)
     return [PeerFilter(tuple(names), labels=labels) for labels, names in by_cluster.items()]
 
 

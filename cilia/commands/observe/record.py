@@ -45,8 +45,15 @@ def as_event(flow: RecordedFlow) -> Flow:
         destination_labels=_labels(destination),
         isolated_by=flow.isolated_by,
         destination_names=destination.names,
+        source_owner=_owner(source),
+        destination_owner=_owner(destination),
         dns=DnsDetails(flow.query, "") if flow.query else None,
     )
+
+
+def _owner(peer: RecordedPeer) -> str:
+    """Return an owner without a kind, so that filters do not shorten the workload's name."""
+    return peer.workload and f"/{peer.workload.rpartition('/')[2]}"
 
 
 def _labels(peer: RecordedPeer) -> tuple[str, ...]:

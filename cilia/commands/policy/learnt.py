@@ -13,7 +13,7 @@ from cilia.commands.output import format_time, warn
 from cilia.commands.session import Session, if_known
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.contracts.fqdn import FqdnRecord, ListFqdns
-from cilia.contracts.names import workload_name
+from cilia.contracts.names import workload_of
 from cilia.policy.explain.names import without_search_suffix
 
 MAX_PODS: Final = 8
@@ -80,7 +80,9 @@ async def _read(session: Session, source: str, request: ListFqdns) -> list[FqdnR
     namespace, _, name = source.partition("/")
     rows = await if_known(f"the DNS cache of {source}", session.endpoints()) or ()
     near = [row for row in rows if row.namespace == namespace]
-    pods = [row for row in near if row.name == name] or [row for row in near if workload_name(row.name) == name]
+    pods = [row for row in near if row.name == name] or [
+        row for row in near if workload_of(row.name, row.owner) == name
+    ]
     if len(pods) > MAX_PODS:
         warn(f"only the DNS caches of {MAX_PODS} of the {len(pods)} pods of {source} are read")
     requests = [(pod.node, replace(request, endpoint=pod.id)) for pod in pods[:MAX_PODS]]

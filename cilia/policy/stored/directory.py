@@ -12,7 +12,7 @@ from cilia.contracts.identities import Reserved, is_reserved
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import Labels, from_canonical, node
 from cilia.contracts.mesh import cluster_of
-from cilia.contracts.names import workload_name
+from cilia.contracts.names import workload_of
 from cilia.contracts.node_addresses import AddressLabels
 from cilia.contracts.tables import Endpoint, Node
 from cilia.policy.explain.parties import Owner, UnknownParty, find_unknown_pod
@@ -67,7 +67,7 @@ class ClusterDirectory:
         exact = [
             row for row in near if (scope, own) == (row.namespace, row.name) or (place, own) == (row.node, str(row.id))
         ]
-        rows = exact or [row for row in near if row.namespace == scope and workload_name(row.name) == own]
+        rows = exact or [row for row in near if row.namespace == scope and workload_of(row.name, row.owner) == own]
         different = [*{row.identity: row for row in rows}.values()]
         if len(different) > 1:
             some = (f"{row.node}/{row.id}" if exact else f"{place}/{row.name}" for row in different[:3])

@@ -189,5 +189,6 @@ class Api:
             audit=pod.audit,
             known_everywhere=unaware is None,
             unaware_nodes=unaware or (),
+            owner=pod.owner,
             attachment=pod.attachment,
         )

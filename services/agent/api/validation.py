@@ -7,7 +7,7 @@ from typing import Final
 
 from cilia.contracts.agent import CreateEndpoint, HostPort
 from cilia.contracts.ids import NamedPort
-from cilia.contracts.names import LABEL_IN_WORDS, SUBDOMAIN_IN_WORDS, is_label, is_subdomain
+from cilia.contracts.names import LABEL_IN_WORDS, OWNER_IN_WORDS, SUBDOMAIN_IN_WORDS, is_label, is_owner, is_subdomain
 from cilia.contracts.pod_names import MAX_ALIASES, NAME_IN_WORDS, is_dns_name
 from cilia.contracts.protocols import TRANSPORTS
 from services.agent.errors import BadField
@@ -25,10 +25,7 @@ def check_endpoint(request: CreateEndpoint) -> None:
     Raises:
         BadField: Names the field, its value, and what would be right.
     """
-    if not is_label(request.namespace):
-        raise BadField("namespace", request.namespace, LABEL_IN_WORDS)
-    if not is_subdomain(request.name):
-        raise BadField("name", request.name, SUBDOMAIN_IN_WORDS)
+    _check_names(request)
     if not _INTERFACE.fullmatch(request.interface) or request.interface in (".", "..", "lo"):
         raise BadField("interface", request.interface, "must be 1 to 15 characters without '/', ':' or spaces")
     if not request.netns:
@@ -52,6 +49,15 @@ def check_endpoint(request: CreateEndpoint) -> None:
     _check_aliases(request.aliases)
     for each in request.host_ports:
         _check_host_port(each)
+
+
+def _check_names(request: CreateEndpoint) -> None:
+    if not is_label(request.namespace):
+        raise BadField("namespace", request.namespace, LABEL_IN_WORDS)
+    if not is_subdomain(request.name):
+        raise BadField("name", request.name, SUBDOMAIN_IN_WORDS)
+    if request.owner and not is_owner(request.owner):
+        raise BadField("owner", request.owner, f"must be {OWNER_IN_WORDS}")
 
 
 def _check_aliases(aliases: tuple[str, ...]) -> None:

@@ -36,6 +36,8 @@ OURS: Final = "cilia.io/"
 NAMESPACE: Final = "cilia.io/namespace"
 NAME: Final = "cilia.io/name"
 """Annotations of a container with its namespace and, where no runtime gives it one, its name."""
+OWNER: Final = "cilia.io/owner"
+"""Annotation with ``Kind/name`` of a container's workload, which podman itself does not pass on."""
 DEFAULT: Final = "default"
 SHORT_ID: Final = 12
 NO_NETWORK: Final = "-"
@@ -110,7 +112,9 @@ class Hook:
             if label.key.startswith(NAMESPACE_LABELS) and label.key != NAMESPACE_LABELS + NAME_OF_NAMESPACE
         }
         labels = security_labels(namespace, join_labels(own, request.labels.items()), vouched)
-        return pod if labels == pod.labels else await self._lifecycle.describe(pod.id, namespace, labels)
+        if labels == pod.labels and request.owner in ("", pod.owner):
+            return pod
+        return await self._lifecycle.describe(pod.id, namespace, labels, owner=request.owner)
 
 
 def refuse_claims(state: State, of_image: Mapping[str, str]) -> None:
@@ -136,4 +140,5 @@ def endpoint_of(state: State) -> CreateEndpoint:
         netns=f"/proc/{state.pid}/ns/net",
         labels=join_labels({}, annotated_labels(given)),
         attachment=f"{NO_NETWORK}/{state.id}/eth0",
+        owner=given.get(OWNER, ""),
     )

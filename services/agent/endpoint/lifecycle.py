@@ -142,15 +142,20 @@ class EndpointLifecycle:
         """Change some labels of a pod, like :meth:`relabel`; of changes at once none is lost."""
         return await self._change(request.endpoint, lambda pod: replace(pod, labels=patch_labels(pod, request)))
 
-    async def describe(self, endpoint: EndpointId, namespace: str, labels: tuple[str, ...], uid: str = "") -> Pod:
+    async def describe(
+        self, endpoint: EndpointId, namespace: str, labels: tuple[str, ...], uid: str = "", *, owner: str = ""
+    ) -> Pod:
         """Give a pod other security labels, like :meth:`relabel`; one that has an attachment may
         change its namespace.
 
         Args:
             uid: Pod of Kubernetes whose labels they are; its endpoints take no others.
+            owner: New ``Kind/name`` of its workload; empty keeps the current one.
         """
         reference = EndpointReference(endpoint)
-        return await self._change(reference, lambda pod: replace(pod, namespace=namespace, labels=labels), uid)
+        return await self._change(
+            reference, lambda pod: replace(pod, namespace=namespace, labels=labels, owner=owner or pod.owner), uid
+        )
 
     async def _change(self, reference: EndpointReference, change: Callable[[Pod], Pod], uid: str = "") -> Pod:
         pod = self._parts.endpoints.find(reference)
@@ -264,8 +269,9 @@ class EndpointLifecycle:
         check_repeated(pod, request)
         if cookie and not pod.netns_cookie:  # the namespace of a staged pod exists now
             self.keep(pod := replace(pod, netns_cookie=cookie))
-        if request.aliases and request.aliases != pod.aliases:  # Docker reveals them after the start
-            renamed = replace(pod, aliases=request.aliases)
+        # Docker reveals aliases after the start, and an older agent stored no owner.
+        renamed = replace(pod, aliases=request.aliases or pod.aliases, owner=request.owner or pod.owner)
+        if renamed != pod:
             published = await self._parts.publisher.publish(renamed, await self._incarnation(RELABEL_SECONDS))
             pod = await self._adopt_identity(pod, renamed, published)
         if not self._parts.policy.in_force(pod.identity):

@@ -172,4 +172,6 @@ class Publication:
 def row_of(node: NodeName, pod: Pod, *, with_names: bool = False) -> Endpoint:
     """Return the row that a pod has in the table of endpoints."""
     names = pod.dns_names if with_names else ()
-    return Endpoint(node, pod.id, pod.identity, pod.ipv4, pod.ipv6, pod.namespace, pod.name, pod.named_ports, names)
+    return Endpoint(
+        node, pod.id, pod.identity, pod.ipv4, pod.ipv6, pod.namespace, pod.name, pod.named_ports, names, pod.owner
+    )

@@ -11,8 +11,11 @@ difference counts only if it persists for a while, so that requests in flight ca
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
+
+from msgspec.structs import replace
 
 from cilia.backoff import Backoff
 from cilia.contracts.ids import EndpointId, NodeName, Revision
@@ -31,6 +34,8 @@ RETRY_SECONDS: Final = 1.0
 MAX_RETRY_SECONDS: Final = 5.0
 SETTLE_SECONDS: Final = 1.0
 """Time for which a row must differ, with no change of it or its pod: an answer may be under way."""
+OWNER_RETRY_SECONDS: Final = 300.0
+"""Interval for rewriting rows that lack only their owner, which an older identity discards."""
 
 Difference = tuple[EndpointId, Endpoint | None, Pod | None]
 """A row of the cluster and the pod of its number, which don't belong together."""
@@ -121,10 +126,18 @@ class Republication:
     async def watch(self) -> None:
         """Compare whenever the rows may have changed, until cancelled."""
         revision, suspects = Revision(0), frozenset[Difference]()
+        clock, ownerless, owners_due = asyncio.get_running_loop().time, frozenset[Difference](), 0.0
         while True:
             if not suspects:
-                revision = await self._rows.next(revision)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(owners_due if ownerless else None):
+                        revision = await self._rows.next(revision)
             found = frozenset(self._differences(await self._rows.at_least(revision)))
+            ownerless = frozenset(filter(self._lacks_only_owner, found))
+            if clock() < owners_due:
+                found -= ownerless
+            elif ownerless & suspects:
+                owners_due = clock() + OWNER_RETRY_SECONDS
             for endpoint, _, pod in found & suspects:
                 if pod is None:
                     self._withdraw(endpoint)
@@ -133,6 +146,10 @@ class Republication:
                     self._wake.set()
             suspects = found - suspects
             await asyncio.sleep(SETTLE_SECONDS)
+
+    def _lacks_only_owner(self, difference: Difference) -> bool:
+        _, row, pod = difference
+        return pod is not None and row == replace(self._row_of(pod), owner="")
 
     def _differences(self, rows: Mapping[EndpointId, Endpoint]) -> Iterator[Difference]:
         for pod in self._parts.endpoints:

@@ -129,6 +129,7 @@ def new_pod(
         uid=request.uid,
         host_ports=request.host_ports,
         aliases=request.aliases,
+        owner=request.owner,
     )
 
 

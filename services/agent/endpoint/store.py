@@ -58,6 +58,8 @@ class Pod(Struct, frozen=True, kw_only=True):
     """UID of its pod in Kubernetes; empty: it is none's."""
     host_ports: tuple[HostPort, ...] = ()
     aliases: tuple[str, ...] = ()
+    owner: str = ""
+    """``Kind/name`` of the pod's workload; empty if the runtime did not report it."""
 
     @property
     def dns_names(self) -> tuple[str, ...]:

@@ -22,7 +22,7 @@ from cilia.contracts.flows import DistinctFlow, FlowPeer, PolicyVerdict
 from cilia.contracts.identities import Reserved, is_remote_node
 from cilia.contracts.ids import Identity
 from cilia.contracts.labels import cluster_in
-from cilia.contracts.names import workload_name
+from cilia.contracts.names import workload_of
 from cilia.contracts.protocols import ICMP_ANSWERS
 from cilia.dns.message import Rcode
 from cilia.dns.quota import NameQuota
@@ -188,8 +188,14 @@ def key_of(event: Event, flow: Flow, host_identity: Callable[[str], int]) -> Key
     verdict = VERDICTS.get((kind, event.reason or event.audited))
     if verdict is None or (event.reason and event.icmp_error):
         return None
-    source = _end(flow.source_identity, flow.source_endpoint, flow.source, flow.source_labels)
-    destination = _end(flow.destination_identity, flow.destination_endpoint, flow.destination, flow.destination_labels)
+    source = _end(flow.source_identity, flow.source_endpoint, flow.source, flow.source_labels, flow.source_owner)
+    destination = _end(
+        flow.destination_identity,
+        flow.destination_endpoint,
+        flow.destination,
+        flow.destination_labels,
+        flow.destination_owner,
+    )
     if source.identity == Reserved.HOST:
         source = FlowPeer(host_identity(flow.source))
     if destination.identity == Reserved.HOST:
@@ -208,12 +214,12 @@ def key_of(event: Event, flow: Flow, host_identity: Callable[[str], int]) -> Key
 
 
 @lru_cache(maxsize=4096)
-def _end(identity: int, pod: str, address: str, labels: tuple[str, ...]) -> FlowPeer:
+def _end(identity: int, pod: str, address: str, labels: tuple[str, ...], owner: str) -> FlowPeer:
     if is_remote_node(Identity(identity)):
         return FlowPeer(identity, "")
     if identity in WORLD or identity > LAST_POD:
         return FlowPeer(identity, "", address)
-    return FlowPeer(identity, workload_name(pod)) if pod else FlowPeer(identity, cluster=cluster_in(labels))
+    return FlowPeer(identity, workload_of(pod, owner)) if pod else FlowPeer(identity, cluster=cluster_in(labels))
 
 
 def _seen(key: Key, row: Row) -> DistinctFlow:

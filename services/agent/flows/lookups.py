@@ -157,7 +157,7 @@ class Lookup:
         return self._directory.policies.get(cookie) or f"#{cookie:08x}"
 
     def isolating(self, event: Event) -> tuple[str, ...]:
-        """Return the keys of the policies behind an event, if it is a default deny, audited or not."""
+        """Return the keys of the policies behind a default deny, whether enforced or audited."""
         subject = self._isolated(event)
         return (subject and self._directory.isolating.get(subject)) or ()
 

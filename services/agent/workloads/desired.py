@@ -40,6 +40,7 @@ def described(request: CreateEndpoint, row: Workload) -> CreateEndpoint:
         service_account=row.service_account,
         named_ports=tuple(ports.values()),
         pools=row.pools,
+        owner=row.owner,
     )
 
 

@@ -1,4 +1,4 @@
-"""Keeps each endpoint's labels in sync with its Kubernetes pod.
+"""Keeps each endpoint's labels and owner in sync with its Kubernetes pod.
 
 All pods are compared at startup, to find changes made while the agent was down. An up-to-date pod
 costs one comparison. A pod without a row in the workloads table is left unchanged.
@@ -89,8 +89,8 @@ class LabelReconciler:
             return ""
         try:
             async with asyncio.timeout(CHANGE_SECONDS):
-                if (labels := labels_of(pod.namespace, row)) != pod.labels:
-                    await self._lifecycle.describe(endpoint, pod.namespace, labels, row.uid)
+                if (labels := labels_of(pod.namespace, row)) != pod.labels or row.owner not in ("", pod.owner):
+                    await self._lifecycle.describe(endpoint, pod.namespace, labels, row.uid, owner=row.owner)
         except (AgentError, BadLabel, DatapathError, Refused, Unavailable, TimeoutError) as error:
             why = str(error) or f"the policy for the new labels was not enforced within {CHANGE_SECONDS:g} s"
             reason = f"failed to update the labels of pod {pod.full_name}: {why}"

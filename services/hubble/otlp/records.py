@@ -8,7 +8,7 @@ from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsSer
 from opentelemetry.proto.logs.v1.logs_pb2 import SEVERITY_NUMBER_INFO, SEVERITY_NUMBER_WARN, LogRecord
 
 from cilia.contracts.flow_events import Flow, FlowVerdict
-from cilia.contracts.names import in_cluster, workload_name
+from cilia.contracts.names import in_cluster, workload_of
 from cilia.contracts.protocols import TRANSPORTS
 from cilia.hubble.dns import summary_of
 from cilia.selection import ends_of
@@ -79,7 +79,8 @@ def _attributes(flow: Flow) -> Iterator[tuple[str, str | int | tuple[str, ...] |
         yield f"cilia.{side}.identity", end.identity
         yield f"cilia.{side}.cluster", end.cluster
         yield f"cilia.{side}.namespace", namespace
-        yield f"cilia.{side}.workload", workload_name(name)
+        yield f"cilia.{side}.workload", workload_of(name, end.owner)
+        yield f"cilia.{side}.workload_kind", end.owner.partition("/")[0]
         yield f"cilia.{side}.pod", name
         yield f"cilia.{side}.service", end.service
         yield f"cilia.{side}.labels", end.labels

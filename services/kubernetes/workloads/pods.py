@@ -18,6 +18,7 @@ from cilia.contracts.pod_pools import ANNOTATIONS, NO_CHOICE, PoolChoice
 from cilia.contracts.workloads import Pairs
 from services.kubernetes.annotations import warn_of_annotations
 from services.kubernetes.api.objects import Part
+from services.kubernetes.workloads.owners import OwnerReference, owner_of
 
 T = TypeVar("T")
 
@@ -36,6 +37,7 @@ class Pod(Struct, frozen=True, gc=False):
     named_ports: tuple[NamedPort, ...]
     pools: PoolChoice = NO_CHOICE
     is_ready: bool = False
+    owner: str = ""
 
 
 class Namespace(Struct, frozen=True, gc=False):
@@ -46,7 +48,9 @@ class Namespace(Struct, frozen=True, gc=False):
 
 
 class _Metadata(Part, frozen=True):
+    name: str = ""
     uid: str = ""
+    owner_references: tuple[OwnerReference, ...] | None = None
     labels: dict[str, str] | None = None
     annotations: dict[str, str] | None = None
     deletion_timestamp: str | None = None
@@ -116,6 +120,7 @@ def read_pod(text: Raw) -> Pod | None:
         named_ports=_shared(_named_ports(spec)),
         pools=_read_pools("Pod", metadata),
         is_ready=_READY in (found.status.conditions or ()) and not metadata.deletion_timestamp,
+        owner=_shared(owner_of(metadata.name, metadata.owner_references or (), metadata.labels or {})),
     )
 
 

@@ -52,5 +52,12 @@ def _row_of(pod: Pod, namespace: Namespace | None) -> Workload | None:
         return None
     pools = pod.pools.over(namespace.pools)
     return Workload(
-        pod.sandbox_uid, pod.labels, namespace.labels, pod.service_account, pod.named_ports, pools, pod.is_ready
+        pod.sandbox_uid,
+        pod.labels,
+        namespace.labels,
+        pod.service_account,
+        pod.named_ports,
+        pools,
+        pod.is_ready,
+        pod.owner,
     )

@@ -17,7 +17,7 @@ from cilia.balancing.ports import MAX_PORTS
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import CLUSTER, DEFAULT_SOURCE, NAMED_PORT, Label, canonical, parse_labels
 from cilia.contracts.mesh import SharedBackend, remote_node
-from cilia.contracts.names import is_label, is_subdomain
+from cilia.contracts.names import is_label, is_owner, is_subdomain
 from cilia.contracts.tables import Endpoint, Node
 from cilia.spans import Span
 from services.mesh.imports.bounds import ADVICE, Bounds, shown
@@ -183,6 +183,7 @@ def _endpoint(bounds: Bounds, name: str, value: bytes) -> Candidate:
     )
     _require(not row.namespace or is_label(row.namespace), "namespace", row.namespace, "is not a valid name")
     _require(not row.name or is_subdomain(row.name), "name", row.name, "is not a valid name")
+    _require(not row.owner or is_owner(row.owner), "owner", row.owner, "is not Kind/name")
     own = _pair(row.ipv4, row.ipv6)
     _require(own, "ipv4", "", "is missing")
     for field, address, number in own:
