@@ -5,7 +5,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from grpclib.client import Channel, UnaryStreamMethod, UnaryUnaryMethod
 
@@ -13,6 +13,9 @@ from cilia.hubble.schema import message_class
 from cilia.localcluster.cluster import LocalCluster
 from cilia.relay.live import meanwhile
 from laboratory.wait import block_until
+
+PACKET_TYPES: Final = (1, 4)
+"""Drops and traces. A packet counts once, although its policy verdicts are further messages."""
 
 
 @dataclass
@@ -36,7 +39,7 @@ def subscribed(cluster: LocalCluster, **filters: Any) -> Iterator[Heard]:
                 await stream.send_message(method.request_type(follow=True, whitelist=[filters]), end=True)
                 async for response in stream:
                     heard.messages += 1
-                    heard.flows += response.HasField("flow")
+                    heard.flows += response.flow.event_type.type in PACKET_TYPES
                     heard.lost += response.lost_events.num_events_lost
 
     async def run() -> None:

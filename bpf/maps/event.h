@@ -18,6 +18,17 @@ enum event_kind {
 	EVENT_TRACE = 3, /* established flow: TCP opens or closes, or `trace_ticks` passed */
 };
 
+/* How one side's policy decided, in one byte. */
+enum match_bits {
+	MATCH_SHAPE = 0x1f,   /* enum policy_shape of the deciding entry, or MATCH_NO_RULE */
+	MATCH_NO_RULE = 0x1e, /* the default deny */
+	MATCH_PEER = 0x20,    /* the entry is for the peer, not for the wildcard */
+	MATCH_AUDITED = 0x40,
+	MATCH_EVALUATED = 0x80,
+};
+
+/* New members go at the end. The ring outlives an upgrade, and the agent reads the members that an
+ * older event lacks as 0. */
 struct event {
 	__u64 time_ns;  /* CLOCK_MONOTONIC */
 	__u8 kind;      /* enum event_kind */
@@ -43,9 +54,13 @@ struct event {
 	/* 0: not a service flow. In a service flow, the responder shown is the backend. */
 	__be16 frontend_port;
 	struct address frontend;
+	__u32 egress_cookie; /* cookie of the egress verdict, also if ingress decided after it */
+	__u8 match[2];       /* enum match_bits by enum policy_direction; 0: not evaluated */
+	__u8 next_hop;       /* enum next_hop_kind of a forwarded packet */
+	__u8 icmp_code;
 };
 
-_Static_assert(sizeof(struct event) == 96, "event");
+_Static_assert(sizeof(struct event) == 104, "event");
 
 struct {
 	__uint(type, BPF_MAP_TYPE_RINGBUF);

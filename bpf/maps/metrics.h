@@ -21,9 +21,10 @@ enum hook {
 /* Outcomes other than a drop. They share one number space with enum drop_reason. */
 enum outcome {
 	FORWARDED = 0,
-	LOST_EVENT = 1,    /* counts events, not packets: the ring buffer was full */
-	LIMITED_EVENT = 2, /* counts events, not packets: the event budget was spent */
-	AUDITED = 3,       /* denied, but passed by audit mode; also counted as FORWARDED */
+	LOST_EVENT = 1,        /* counts events, not packets: the ring buffer was full */
+	LIMITED_EVENT = 2,     /* counts events, not packets: the event budget was spent */
+	AUDITED = 3,           /* denied, but passed by audit mode; also counted as FORWARDED */
+	AUTOCONFIGURATION = 4, /* an IPv6 start-up message, which has no receiver on the link */
 };
 
 struct metric {

@@ -302,6 +302,16 @@ class IpcacheFlag(IntEnum):
     UNPLACED = 8
 
 
+class MatchBits(IntEnum):
+    """``enum match_bits``."""
+
+    SHAPE = 31
+    NO_RULE = 30
+    PEER = 32
+    AUDITED = 64
+    EVALUATED = 128
+
+
 class NameRule(IntEnum):
     """``enum name_rule``."""
 
@@ -328,6 +338,7 @@ class Outcome(IntEnum):
     LOST_EVENT = 1
     LIMITED_EVENT = 2
     AUDITED = 3
+    AUTOCONFIGURATION = 4
 
 
 class PeerSet(IntEnum):

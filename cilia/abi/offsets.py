@@ -147,11 +147,11 @@ class DnsEventOffset(IntEnum):
     """Members of ``struct dns_event``."""
 
     EVENT = 0
-    LATENCY_US = 96
-    BYTES = 100
-    OUTCOME = 102
-    HAS_RULE = 103
-    MESSAGE = 104
+    LATENCY_US = 104
+    BYTES = 108
+    OUTCOME = 110
+    HAS_RULE = 111
+    MESSAGE = 112
 
 
 class DnsNameOffset(IntEnum):
@@ -250,6 +250,10 @@ class EventOffset(IntEnum):
     ICMP_ERROR = 77
     FRONTEND_PORT = 78
     FRONTEND = 80
+    EGRESS_COOKIE = 96
+    MATCH = 100
+    NEXT_HOP = 102
+    ICMP_CODE = 103
 
 
 class EventBudgetOffset(IntEnum):
@@ -457,6 +461,7 @@ class PacketOffset(IntEnum):
     TUNNEL = 56
     SEQUENCE = 60
     ACKNOWLEDGED = 64
+    ICMP_CODE = 68
     FRONTEND = 72
     FRONTEND_PORT = 88
     CLIENT_PORT = 90

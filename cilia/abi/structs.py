@@ -832,11 +832,11 @@ class DnsCache(NamedTuple):
 DNS_CACHE: Final = Codec("struct dns_cache", 4, DnsCache.pack, DnsCache.unpack)
 
 
-EVENT_FORMAT = Struct("=QBBBBBBBBIIIIHHHHI16s16sBBH16s")
+EVENT_FORMAT = Struct("=QBBBBBBBBIIIIHHHHI16s16sBBH16sI2sBB")
 
 
 class Event(NamedTuple):
-    """``struct event``, 96 bytes."""
+    """``struct event``, 104 bytes."""
 
     time_ns: int  # __u64
     kind: int  # __u8
@@ -859,6 +859,10 @@ class Event(NamedTuple):
     icmp_error: int  # __u8
     frontend_port: int  # __be16
     frontend: bytes  # struct address
+    egress_cookie: int  # __u32
+    match: bytes  # __u8[2]
+    next_hop: int  # __u8
+    icmp_code: int  # __u8
 
     def pack(self) -> bytes:
         return EVENT_FORMAT.pack(
@@ -886,6 +890,10 @@ class Event(NamedTuple):
             self.icmp_error,
             htons(self.frontend_port),
             exact(self.frontend, 16),
+            self.egress_cookie,
+            exact(self.match, 2),
+            self.next_hop,
+            self.icmp_code,
         )
 
     @classmethod
@@ -915,6 +923,10 @@ class Event(NamedTuple):
                 v[21],
                 ntohs(v[22]),
                 v[23],
+                v[24],
+                v[25],
+                v[26],
+                v[27],
             ],
         )
 
@@ -927,14 +939,14 @@ class Event(NamedTuple):
         return map(cls.of, EVENT_FORMAT.iter_unpack(data))
 
 
-EVENT: Final = Codec("struct event", 96, Event.pack, Event.unpack)
+EVENT: Final = Codec("struct event", 104, Event.pack, Event.unpack)
 
 
-DNS_EVENT_FORMAT = Struct("=QBBBBBBBBIIIIHHHHI16s16sBBH16sIHBB528s")
+DNS_EVENT_FORMAT = Struct("=QBBBBBBBBIIIIHHHHI16s16sBBH16sI2sBBIHBB528s")
 
 
 class DnsEvent(NamedTuple):
-    """``struct dns_event``, 632 bytes."""
+    """``struct dns_event``, 640 bytes."""
 
     event: Event  # struct event
     latency_us: int  # __u32
@@ -969,6 +981,10 @@ class DnsEvent(NamedTuple):
             self.event.icmp_error,
             htons(self.event.frontend_port),
             exact(self.event.frontend, 16),
+            self.event.egress_cookie,
+            exact(self.event.match, 2),
+            self.event.next_hop,
+            self.event.icmp_code,
             self.latency_us,
             self.bytes_,
             self.outcome,
@@ -1006,13 +1022,17 @@ class DnsEvent(NamedTuple):
                         v[21],
                         ntohs(v[22]),
                         v[23],
+                        v[24],
+                        v[25],
+                        v[26],
+                        v[27],
                     ],
                 ),
-                v[24],
-                v[25],
-                v[26],
-                v[27],
                 v[28],
+                v[29],
+                v[30],
+                v[31],
+                v[32],
             ],
         )
 
@@ -1025,7 +1045,7 @@ class DnsEvent(NamedTuple):
         return map(cls.of, DNS_EVENT_FORMAT.iter_unpack(data))
 
 
-DNS_EVENT: Final = Codec("struct dns_event", 632, DnsEvent.pack, DnsEvent.unpack)
+DNS_EVENT: Final = Codec("struct dns_event", 640, DnsEvent.pack, DnsEvent.unpack)
 
 
 DNS_NAME_FORMAT = Struct("=QQIHBB256s")
@@ -2065,7 +2085,7 @@ class Numbering(NamedTuple):
 NUMBERING: Final = Codec("struct numbering", 4, Numbering.pack, Numbering.unpack)
 
 
-PACKET_FORMAT = Struct("=16s16sHHHHBBBBBBBBIIIII4x16sHHI")
+PACKET_FORMAT = Struct("=16s16sHHHHBBBBBBBBIIIIIB3x16sHHI")
 
 
 class Packet(NamedTuple):
@@ -2094,6 +2114,7 @@ class Packet(NamedTuple):
     client_port: int  # __be16
     translation: int  # __u32
     sequence: int = 0  # __be32
+    icmp_code: int = 0  # __u8
 
     def pack(self) -> bytes:
         return PACKET_FORMAT.pack(
@@ -2116,6 +2137,7 @@ class Packet(NamedTuple):
             htonl(self.tunnel),
             htonl(self.sequence),
             htonl(self.acknowledged),
+            self.icmp_code,
             exact(self.frontend, 16),
             htons(self.frontend_port),
             htons(self.client_port),
@@ -2146,11 +2168,12 @@ class Packet(NamedTuple):
                 v[15],
                 ntohl(v[16]),
                 ntohl(v[18]),
-                v[19],
-                ntohs(v[20]),
+                v[20],
                 ntohs(v[21]),
-                v[22],
+                ntohs(v[22]),
+                v[23],
                 ntohl(v[17]),
+                v[19],
             ],
         )
 

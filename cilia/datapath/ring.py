@@ -27,7 +27,7 @@ class Drained(NamedTuple):
     discarded: int
     """Number of records that their program reserved and then gave up."""
     misfits: int
-    """Number of records of another size, which are left out."""
+    """Number of records that were too long, and are left out."""
     backlog: int
     """Number of pending records, about. Those that found no room are counted by the programs."""
 
@@ -39,7 +39,7 @@ class RingBuffer(Descriptor):
         """Take over ``fd``.
 
         Args:
-            record_size: Bytes of every record.
+            record_size: Bytes of a record. Shorter records of older programs are padded with zeros.
             limit: Records that one drain takes at most; as much memory is set aside.
 
         Raises:

@@ -114,6 +114,8 @@ def _service(end: End) -> dict[str, str] | None:
 
 
 def _policies(flow: Flow) -> dict[str, Any]:
+    if flow.verdict is FlowVerdict.AUDIT and flow.source_id and flow.destination_id and not flow.next_hop:
+        return {}  # an older agent names the ingress policy, even if the audit was of egress
     keys = [key.split("/") for key in flow.isolated_by or (flow.policy,) if key.count("/") == 2]
     field = f"{flow.direction}_{'allowed' if flow.verdict is FlowVerdict.FORWARDED else 'denied'}_by"
     return {field: [_policy(*key) for key in keys]}

@@ -36,7 +36,8 @@ struct packet {
 	__be32 tunnel;       /* from the overlay: underlay address of the sending node */
 	__be32 sequence;     /* TCP: sequence number */
 	__be32 acknowledged; /* TCP: acknowledgement number, if the ACK flag is set */
-	__u32 pad;
+	__u8 icmp_code;
+	__u8 pad[3];
 	/* Frontend of a service flow. `source` and `destination` are then the client and the
 	 * backend. */
 	struct address frontend;

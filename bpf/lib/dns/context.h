@@ -82,6 +82,8 @@ struct name_rules {
 	__u32 state;
 	__u32 pattern;
 	__u32 cookie;
+	__u8 matches[SHAPES]; /* enum match_bits of each rule */
+	__u8 match;           /* of the rule that gave `cookie` */
 };
 
 /* The search of a set for a record, or for the one to replace. */

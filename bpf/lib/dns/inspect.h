@@ -153,6 +153,7 @@ __noinline int report_dns(const struct dns_context *dns, const struct packet *pa
 	event->length = packet->offset + sizeof(struct udphdr) + dns->message.bytes;
 	event->ifindex = dns->pod.ifindex;
 	event->cookie = dns->rules.cookie;
+	event->match[POLICY_EGRESS] = event->match[POLICY_INGRESS] = 0;
 	event->direction = POLICY_EGRESS;
 	event->endpoint[bounded(info->is_reply, 2)] = dns->endpoint;
 	event->audited = outcome == DNS_OUTCOME_AUDITED;

@@ -11,6 +11,7 @@
 #include "lib/dns/context.h"
 #include "lib/lookup/policy.h"
 #include "maps/dns_pattern.h"
+#include "maps/event.h"
 #include "maps/policy.h"
 
 static __always_inline struct policy_key egress_key(const struct policy_query *query)
@@ -19,11 +20,17 @@ static __always_inline struct policy_key egress_key(const struct policy_query *q
 	    .slot = query->slot, .set = query->version.set, .direction = POLICY_EGRESS};
 }
 
-static __always_inline void add_rule(struct name_rules *rules, const struct policy_entry *entry)
+/* Add the rule that a key has for a peer, if there is one. */
+static __always_inline void add_rule(struct name_rules *rules, struct policy_key *key, __u32 peer)
 {
-	if (entry)
-		rules->automaton[bounded(rules->count++, SHAPES)] =
-		    (__u64)entry->precedence << 32 | entry->cookie;
+	const struct policy_entry *entry = find_entry(key, peer);
+	__u64 index;
+
+	if (!entry)
+		return;
+	index = bounded(rules->count++, SHAPES);
+	rules->automaton[index] = (__u64)entry->precedence << 32 | entry->cookie;
+	rules->matches[index] = key->shape | (peer ? MATCH_PEER : 0);
 }
 
 /* Find the DNS rules for the server and port of `dns->query`; returns their number. */
@@ -43,9 +50,9 @@ __noinline __u32 find_dns_rules(struct dns_context *dns)
 	key.protocol = query->protocol == IPPROTO_UDP ? PROTOCOL_DNS_UDP : PROTOCOL_DNS_TCP;
 	key.port = query->port;
 	key.shape = SHAPE_PORT;
-	add_rule(&dns->rules, find_entry(&key, policy_peer_id(query)));
+	add_rule(&dns->rules, &key, policy_peer_id(query));
 	if (!(query->version.named_only >> POLICY_EGRESS & 1))
-		add_rule(&dns->rules, find_entry(&key, 0));
+		add_rule(&dns->rules, &key, 0);
 	return dns->rules.count;
 }
 
@@ -61,7 +68,7 @@ static long probe_name_shape(__u32 masked_bits, struct dns_loop *loop)
 	key.shape = shape;
 	key.protocol = shape == SHAPE_ANY ? 0 : query->protocol;
 	key.port = query->port & bpf_htons(0xffffULL << masked_bits);
-	add_rule(&loop->dns->rules, find_entry(&key, PEER_BY_NAME));
+	add_rule(&loop->dns->rules, &key, PEER_BY_NAME);
 	return LOOP_CONTINUE;
 }
 
@@ -143,6 +150,7 @@ static long probe_pattern(__u32 index, struct dns_loop *loop)
 	if (!cookie)
 		return LOOP_CONTINUE;
 	rules->cookie = *cookie;
+	rules->match = rules->matches[bounded(index, SHAPES)];
 	return LOOP_BREAK;
 }
 

@@ -10,6 +10,7 @@
 #include "lib/base/barrier.h"
 #include "lib/base/drop_reasons.h"
 #include "lib/lookup/cluster.h"
+#include "maps/event.h"
 #include "maps/identity.h"
 #include "maps/policy.h"
 
@@ -30,7 +31,7 @@ struct policy_result {
 	__u8 audited;
 	__u8 is_final;   /* the entry has the precedence of a deny rule, which nothing overrules */
 	__u8 is_default; /* no rule matches, so this is the default deny, perhaps audited */
-	__u8 pad;
+	__u8 match;      /* MATCH_SHAPE and MATCH_PEER of enum match_bits */
 };
 
 static __always_inline __u32 policy_epoch(void)
@@ -71,6 +72,8 @@ static __always_inline const struct policy_entry *find_entry(struct policy_key *
 struct policy_matches {
 	const struct policy_entry *exact;
 	const struct policy_entry *any;
+	__u8 exact_shape;
+	__u8 any_shape;
 	bool is_any_longer;
 };
 
@@ -79,9 +82,12 @@ static __always_inline bool probe(struct policy_matches *found, struct policy_ke
 				  __u32 identity, __u8 shape)
 {
 	key->shape = shape;
-	if (!found->exact)
+	if (!found->exact) {
+		found->exact_shape = shape;
 		found->exact = find_entry(key, identity);
+	}
 	if (!found->any) {
+		found->any_shape = shape;
 		found->any = find_entry(key, 0);
 		found->is_any_longer = found->any && !found->exact;
 	}
@@ -94,7 +100,7 @@ static __always_inline bool probe(struct policy_matches *found, struct policy_ke
 static __always_inline bool probe_named(struct policy_matches *found, struct policy_key *key,
 					__u32 identity)
 {
-	key->shape = SHAPE_PORT;
+	key->shape = found->exact_shape = SHAPE_PORT;
 	found->exact = find_entry(key, identity);
 	return found->exact;
 }
@@ -167,19 +173,16 @@ static __always_inline void find_matches(const struct policy_query *query,
 		probe(found, &key, identity, SHAPE_ANY);
 }
 
-/* Choose between the two longest matches. The higher precedence wins, then the longer match, then
+/* Return true if the wildcard's match wins. The higher precedence wins, then the longer match, then
  * the entry for the peer's identity. */
-static __always_inline const struct policy_entry *best_match(const struct policy_matches *found)
+static __always_inline bool wildcard_wins(const struct policy_matches *found)
 {
 	if (!found->exact)
-		return found->any;
+		return true;
 	if (!found->any || found->exact->precedence == PRECEDENCE_DENY)
-		return found->exact;
-	if (found->any->precedence > found->exact->precedence)
-		return found->any;
-	if (found->any->precedence == found->exact->precedence && found->is_any_longer)
-		return found->any;
-	return found->exact;
+		return false;
+	return found->any->precedence > found->exact->precedence ||
+	       (found->any->precedence == found->exact->precedence && found->is_any_longer);
 }
 
 /* Look up a policy and fill in `result`; returns the verdict, which is 0 to allow. */
@@ -193,7 +196,13 @@ __noinline int lookup_policy(const struct policy_query *query, struct policy_res
 		return -DROP_POLICY_NOT_READY;
 	is_audited = query->is_audited || query->version.audit;
 	find_matches(query, &found);
-	entry = best_match(&found);
+	if (wildcard_wins(&found)) {
+		entry = found.any;
+		result->match = found.any_shape;
+	} else {
+		entry = found.exact;
+		result->match = found.exact_shape | MATCH_PEER;
+	}
 	result->verdict = -DROP_POLICY_DENIED;
 	result->is_default = true;
 	if (entry) {
@@ -203,6 +212,8 @@ __noinline int lookup_policy(const struct policy_query *query, struct policy_res
 		result->is_final = entry->precedence == PRECEDENCE_DENY;
 		is_audited |= entry->audit;
 	}
+	if (result->is_default)
+		result->match = MATCH_NO_RULE;
 	result->audited = result->verdict && is_audited;
 	if (result->audited)
 		result->verdict = 0;

@@ -133,6 +133,8 @@ static __always_inline int parse_icmp(struct packet *packet, const struct icmp_e
 	__be16 request = bpf_htons(icmp_request_type(packet->family, icmp->type));
 
 	packet->icmp_type = icmp->type;
+	if (!is_quoted)
+		packet->icmp_code = icmp->code;
 	if (request) {
 		packet->source_port = is_icmp_request(packet) ? icmp->id : request;
 		packet->destination_port = is_icmp_request(packet) ? request : icmp->id;

@@ -129,6 +129,7 @@ static __always_inline void describe_entry(struct event_info *info, const struct
 	    .cookie = entry->cookie,
 	    .direction = entry->direction,
 	    .is_reply = entry->initiator != from,
+	    .next_hop = hop->kind,
 	};
 }
 

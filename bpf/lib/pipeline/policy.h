@@ -95,6 +95,7 @@ static __always_inline void account_allowed(struct __sk_buff *ctx, struct pipeli
 		state->event = EVENT_TRACE;
 	side->traced = entry->last_seen; /* the verdict event counts as a trace */
 	state->next_hop = next_hop_of(side);
+	state->info.next_hop = state->next_hop.kind;
 }
 
 /* Take over the state of a known flow. A TCP connection cannot leave the DNS proxy. */
@@ -150,7 +151,7 @@ static __always_inline int build_entry(struct __sk_buff *ctx, struct pipeline *s
 		decision->state = CT_DNS | CT_UPSTREAM;
 	}
 	decision->initiator = state->info.is_reply ? !lookup->from : lookup->from;
-	verdict = evaluate_flow(packet, decision, &state->info);
+	verdict = evaluate_flow(packet, decision, &state->info, &state->saved_info);
 	if (verdict && !old)
 		return verdict;
 	/* A new backend entry may bring a new service entry, so the quota must admit it again. */

@@ -88,6 +88,7 @@ struct pipeline {
 	struct nat_request nat_request;
 	struct nat_target nat_target;
 	struct route route;
+	struct event_info saved_info;
 };
 
 struct {

@@ -76,6 +76,10 @@ static __always_inline int evaluate_end(struct policy_query *query, const struct
 	info->direction = query->direction;
 	info->cookie = result.cookie;
 	info->audited |= result.audited;
+	info->match[egress ? POLICY_EGRESS : POLICY_INGRESS] =
+	    result.match | result.audited * MATCH_AUDITED | MATCH_EVALUATED;
+	if (egress)
+		info->egress_cookie = result.cookie;
 	return result.verdict;
 }
 
@@ -130,14 +134,19 @@ __noinline int evaluate_direction(const struct packet *packet, struct decision *
 }
 
 /* Evaluate a flow; returns 0 or a verdict. Either end may have opened a TCP connection that is
- * first seen mid-stream, so it passes only if policy allows both directions. */
+ * first seen mid-stream, so it passes only if policy allows both directions. Its event shows the
+ * verdict in the direction of the entry, unless only the other direction is denied or audited. */
 static __always_inline int evaluate_flow(const struct packet *packet, struct decision *decision,
-					 struct event_info *info)
+					 struct event_info *info, struct event_info *saved)
 {
 	int verdict = evaluate_direction(packet, decision, info, info->is_reply);
 
 	if (verdict || !(decision->state & CT_MIDWAY))
 		return verdict;
+	*saved = *info;
+	info->match[POLICY_EGRESS] = info->match[POLICY_INGRESS] = 0;
 	verdict = evaluate_direction(packet, decision, info, !info->is_reply);
+	if (!verdict && info->audited == saved->audited)
+		*info = *saved;
 	return verdict == -DROP_POLICY_NOT_READY || !verdict ? verdict : -DROP_CT_MIDWAY;
 }

@@ -78,6 +78,6 @@ __noinline int evaluate_names(const struct policy_query *query, struct decision 
 		cookie = allow_by_name(dns, &decision->name);
 	}
 	if (cookie && result->is_default)
-		*result = (struct policy_result){.cookie = cookie};
+		*result = (struct policy_result){.cookie = cookie, .match = dns->rules.match};
 	return 0;
 }

@@ -18,7 +18,7 @@
 
 /* Count a dropped packet and emit its event; returns TC_ACT_SHOT. `verdict` is the negated drop
  * reason. `info` is NULL if the packet's source and destination have not been located. IPv6
- * autoconfiguration messages are counted without an event, because every new link sends them. */
+ * autoconfiguration messages do not count as drops, because every new link sends them. */
 __noinline int drop(struct __sk_buff *ctx, const struct packet *packet,
 		    const struct event_info *info, int verdict)
 {
@@ -26,9 +26,12 @@ __noinline int drop(struct __sk_buff *ctx, const struct packet *packet,
 
 	if (!packet)
 		return TC_ACT_SHOT;
+	if (reason == DROP_UNKNOWN_ICMP_TYPE && is_autoconfiguration(packet)) {
+		count(AUTOCONFIGURATION, packet->hook, ctx->len);
+		return TC_ACT_SHOT;
+	}
 	count(reason, packet->hook, ctx->len);
-	if (reason != DROP_UNKNOWN_ICMP_TYPE || !is_autoconfiguration(packet))
-		emit_event(ctx, packet, info ? info : &NO_EVENT_INFO, EVENT_DROP, reason);
+	emit_event(ctx, packet, info ? info : &NO_EVENT_INFO, EVENT_DROP, reason);
 	return TC_ACT_SHOT;
 }
 

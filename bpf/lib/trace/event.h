@@ -31,12 +31,16 @@ struct event_info {
 	__u8 direction;    /* enum policy_direction of the policy that decided */
 	__u8 audited;
 	__u8 is_reply;
-	__u8 pad;
+	__u8 next_hop;
+	__u32 egress_cookie;
+	__u8 match[2];
+	__u16 pad;
 };
 
 /* Metadata of a packet whose source and destination have not been located. It is read-only data to
- * save stack space. */
-static const struct event_info NO_EVENT_INFO = {};
+ * save stack space. Clang 14 would put a constant of 32 bytes into .rodata.cst32, with invalid BTF.
+ */
+static const struct event_info NO_EVENT_INFO SEC(".rodata") = {};
 
 /* Return the flags for submitting the next event. The event wakes the reader if the pending bytes
  * have just crossed a multiple of WAKE_BYTES. Two CPUs that emit at the same time may both see the
@@ -105,6 +109,7 @@ static __always_inline void fill_packet(struct event *event, const struct packet
 	event->tcp_flags = packet->tcp_flags;
 	event->hook = packet->hook;
 	event->icmp_error = packet->is_error * packet->icmp_type;
+	event->icmp_code = packet->icmp_code;
 	event->port[0] = is_icmp(packet) ? 0 : packet->source_port;
 	event->port[1] = is_icmp(packet) ? bpf_htons(packet->icmp_type) : packet->destination_port;
 	copy_address(&event->source, &packet->source);
@@ -123,6 +128,9 @@ static __always_inline void fill_event_info(struct event *event, const struct ev
 	event->endpoint[0] = info->endpoint[0];
 	event->endpoint[1] = info->endpoint[1];
 	event->cookie = info->cookie;
+	event->egress_cookie = info->egress_cookie;
+	*(__u16 *)event->match = *(const __u16 *)info->match;
+	event->next_hop = info->next_hop;
 }
 
 /* Return true if a flow is a health probe: it has a health endpoint at one end, and no user's pod

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from cilia.commands.arguments import add_seconds, add_since, parse_count, parse_namespace, parse_selector, parse_since
 from cilia.contracts.direction import Direction
+from cilia.contracts.flow_direction import ALL_KINDS
 from cilia.contracts.flow_events import DNS, TCP_FLAGS, FlowFilter, FlowKind, FlowVerdict, ObserveFlows, PeerFilter
 from cilia.contracts.ids import NodeName
 from cilia.contracts.labels import CLUSTER, NAMESPACE, cluster_label
@@ -150,7 +151,8 @@ def read_term(term: Term, namespaces: Sequence[str] = ("default",)) -> list[Flow
             return [FlowFilter(verdicts=tuple(_choose(VERDICTS, each) for each in values))]
         case "type":
             kinds = tuple(filter(None, (_choose(TYPES, each) for each in values)))
-            judged = [FlowFilter(direction=each) for each in Direction if FlowKind.VERDICT in kinds]  # denials, too
+            has_denials = FlowKind.VERDICT in kinds and not term.is_negated  # a denial is also a drop
+            judged = [FlowFilter(direction=each) for each in Direction if has_denials]
             return [FlowFilter(kinds=kinds)] * bool(kinds) + judged + [DNS_FLOWS] * (len(kinds) < len(values))
         case "protocol":
             numbers = tuple(_protocol(each) for each in values if each.lower() != DNS)
@@ -158,7 +160,7 @@ def read_term(term: Term, namespaces: Sequence[str] = ("default",)) -> list[Flow
         case "dns-query":
             return [FlowFilter(queries=(name_pattern(term.text),))]
         case "traffic-direction":
-            return [FlowFilter(direction=_choose({each.value: each for each in Direction}, term.text))]
+            return [FlowFilter(kinds=ALL_KINDS, direction=_choose({each.value: each for each in Direction}, term.text))]
         case "node":
             return [FlowFilter(nodes=(term.text,))]
         case "tcp-flags":

@@ -10,6 +10,7 @@ from cilia.contracts.names import in_cluster
 from cilia.contracts.protocols import ICMP_ANSWERS, TRANSPORTS, protocol_number
 from cilia.contracts.tables import policy_name
 from cilia.dns.message import Rcode
+from cilia.hubble.events import events_of
 from cilia.selection import End, ends_of
 from cilia.traffic import entity_of
 
@@ -103,12 +104,24 @@ def _describe_expiry(flow: Flow) -> str:
     return f"; {flow.expired_name} expired at {datetime.fromtimestamp(flow.names_expired_ns / 1e9):%Y-%m-%d %H:%M:%S}"
 
 
+def _describe_audit(flow: Flow) -> str:
+    """Return the sides that would deny a flow, each with its policies."""
+    if not flow.next_hop and flow.source_id and flow.destination_id:  # an older agent does not say which side
+        return ""
+    sides = []
+    for event in events_of(flow):
+        if event.verdict is FlowVerdict.AUDIT:
+            policies = ", ".join(map(policy_name, event.isolated_by or (event.policy,)))
+            sides.append(f" at {event.direction}" + (f" ({policies})" if policies else ""))
+    return " and".join(sides)
+
+
 def describe_verdict(flow: Flow) -> str:
     """Return what became of a packet, at whose side, and why; of a record, its account."""
     if flow.totals is not None:
         return _describe_totals(flow.totals)
     if flow.verdict is FlowVerdict.AUDIT:
-        return "AUDIT: policy would deny it" + _describe_expiry(flow)
+        return "AUDIT: policy would deny it" + _describe_audit(flow) + _describe_expiry(flow)
     if flow.direction is None:
         verdict = "RELATED" if flow.icmp_error and not flow.reason else flow.verdict.upper()
         return f"{verdict}: {flow.reason}" if flow.reason else verdict

@@ -73,11 +73,12 @@ void cilia_ring_drain(struct cilia_ring *ring, void *out, uint32_t record_size, 
 			break;
 		if (header & BPF_RINGBUF_DISCARD_BIT) {
 			drained->discarded++;
-		} else if (length != record_size) {
+		} else if (length > record_size) {
 			drained->misfits++;
 		} else {
 			memcpy(to, record + HEADER, length);
-			to += length;
+			memset(to + length, 0, record_size - length);
+			to += record_size;
 			drained->records++;
 		}
 		position += (length + HEADER + 7UL) & ~7UL;

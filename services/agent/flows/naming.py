@@ -8,13 +8,14 @@ from typing import Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from cilia.abi.enums import DropReason, EventKind, Hook, PolicyDirection
+from cilia.abi.enums import DropReason, EventKind, Hook, NextHopKind, PolicyDirection
 from cilia.abi.structs import Event
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import Flow, FlowKind, FlowVerdict
+from cilia.contracts.flow_events import EgressVerdict, Flow, FlowKind, FlowVerdict, PolicyMatch
 from cilia.contracts.ids import NodeName
 from cilia.contracts.protocols import protocol_name
 from cilia.datapath.clock import UnixClock
+from services.agent.flows.sides import match_of, sides_of
 
 KINDS: Final[dict[int, FlowKind]] = {
     EventKind.VERDICT: FlowKind.VERDICT,
@@ -23,6 +24,12 @@ KINDS: Final[dict[int, FlowKind]] = {
 }
 
 HOOKS: Final = {int(each): each.name.lower().replace("_", "-") for each in Hook}
+NEXT_HOPS: Final[dict[int, str]] = {
+    NextHopKind.HOST: "host",
+    NextHopKind.POD: "pod",
+    NextHopKind.TUNNEL: "overlay",
+    NextHopKind.ROUTE: "uplink",
+}
 FRESH_SECONDS: Final = 0.2
 """Time for which events of one shape are given the same names."""
 JUDGED: Final = (DropReason.POLICY_DENIED, DropReason.DENIED_BY_RULE, DropReason.POLICY_NOT_READY)
@@ -93,7 +100,7 @@ class Namer:
             self._named, self._expires = {}, self._clock() + FRESH_SECONDS
         named, shapes, clock = self._named, [*map(_shape, events)], UnixClock.now()
         if new := {shape: event for shape, event in zip(shapes, events, strict=True) if shape not in named}:
-            await self._names.learn([*new.values()])
+            await self._names.learn([side for event in new.values() for side in sides_of(event)])
             named |= {shape: flow_of(event, self._node, clock, self._names) for shape, event in new.items()}
         return [
             replace(
@@ -114,6 +121,7 @@ def flow_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flo
     dropped = event.kind == EventKind.DROP
     is_judged = event.kind == EventKind.VERDICT or event.reason in JUDGED
     source, destination = names.peer(event, 0), names.peer(event, 1)
+    sides = sides_of(event)
     return Flow(
         time_ns=clock.unix_ns(event.time_ns),
         node=node,
@@ -135,7 +143,7 @@ def flow_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flo
         is_reply=bool(event.is_reply),
         source_labels=source.labels,
         destination_labels=destination.labels,
-        isolated_by=names.isolating(event),
+        isolated_by=names.isolating(sides[0]) if is_judged else (),
         tcp_flags=0 if event.icmp_error else event.tcp_flags,
         icmp_error=event.icmp_error,
         interface=event.ifindex,
@@ -148,7 +156,16 @@ def flow_of(event: Event, node: NodeName, clock: UnixClock, names: Names) -> Flo
         frontend_port=event.frontend_port,
         source_owner=source.owner,
         destination_owner=destination.owner,
+        icmp_code=event.icmp_code,
+        match=match_of(event) if is_judged else PolicyMatch.NONE,
+        egress=_egress_verdict(names, *sides) if is_judged and len(sides) > 1 else None,
+        next_hop="" if dropped else NEXT_HOPS.get(event.next_hop, ""),
     )
+
+
+def _egress_verdict(names: Names, ingress: Event, egress: Event) -> EgressVerdict:
+    policy = names.policy(egress.cookie) if egress.cookie else ""
+    return EgressVerdict(policy, match_of(egress), names.isolating(egress), bool(egress.audited), bool(ingress.audited))
 
 
 def verdict_of(event: Event) -> FlowVerdict:

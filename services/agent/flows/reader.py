@@ -41,7 +41,7 @@ log = logging.getLogger(__name__)
 DRAIN: Final = 256
 """Events taken at a time; the loop's other work runs in between."""
 QUEUE_EVENTS: Final = 32768
-"""Events that wait, some 3.1 MB."""
+"""Events that wait, some 3.4 MB."""
 DNS_QUEUE_EVENTS: Final = QUEUE_EVENTS // 4
 """Length of the queue from which on DNS events are dropped; they take at most 5.2 MB."""
 PUBLISH_SECONDS: Final = 0.2

@@ -110,14 +110,14 @@ int give_context(struct __sk_buff *skb)
 	return (int)(skb->mark + skb->ifindex * 1000 + skb->cb[0] * 100000);
 }
 
-/* Reports a record with the packet's mark; of another size where it is 13, none where it is 14. */
+/* Reports a record with the packet's mark; a longer one where it is 13, none where it is 14. */
 SEC("tc")
 int report(struct __sk_buff *skb)
 {
 	struct record *record;
 
 	if (skb->mark == 13) {
-		const __u32 odd = 0;
+		const struct record odd[2] = {};
 
 		return (int)bpf_ringbuf_output(&test_ring, (void *)&odd, sizeof(odd), 0);
 	}

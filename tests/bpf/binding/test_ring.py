@@ -52,7 +52,7 @@ def test_a_full_ring_keeps_the_oldest_and_has_room_again_after_a_drain(loaded: L
     assert report(loaded, 2) == 0
 
 
-def test_what_was_discarded_or_has_another_size_is_counted(loaded: LoadedObject, ring: RingBuffer) -> None:
+def test_what_was_discarded_or_is_too_long_is_counted(loaded: LoadedObject, ring: RingBuffer) -> None:
     for mark in (1, 13, 14, 2):
         report(loaded, mark)
     drained = ring.drain()

@@ -16,7 +16,7 @@ from scapy.layers.inet6 import (
 from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
-from cilia.abi.enums import DropReason, EventKind, Hook
+from cilia.abi.enums import DropReason, EventKind, Hook, Outcome
 from tests.bpf.datapath.packets import advertisement, echo, error, network, sent, solicitation, tcp, udp
 from tests.bpf.datapath.rig import (
     A6,
@@ -173,9 +173,9 @@ CHATTER = {
 
 @pytest.mark.parametrize("packet", CHATTER.values(), ids=CHATTER)
 def test_what_links_say_when_they_come_up_is_counted_and_not_reported(here: Node, packet: bytes) -> None:
-    before = here.counted(DropReason.UNKNOWN_ICMP_TYPE, Hook.FROM_POD)
+    before = here.counted(Outcome.AUTOCONFIGURATION, Hook.FROM_POD)
     assert here.run("from_pod", packet, "lxc1").retval == TC_ACT_SHOT
-    assert here.counted(DropReason.UNKNOWN_ICMP_TYPE, Hook.FROM_POD) == before + 1
+    assert here.counted(Outcome.AUTOCONFIGURATION, Hook.FROM_POD) == before + 1
     assert here.events() == []
 
 
@@ -185,9 +185,9 @@ def test_what_links_say_when_they_come_up_is_counted_and_not_reported(here: Node
 def test_what_the_host_says_on_its_own_links_is_not_reported_either(
     here: Node, program: str, hook: Hook, device: str
 ) -> None:
-    before = here.counted(DropReason.UNKNOWN_ICMP_TYPE, hook)
+    before = here.counted(Outcome.AUTOCONFIGURATION, hook)
     assert here.run(program, CHATTER["multicast report"], device).retval == TC_ACT_SHOT
-    assert here.counted(DropReason.UNKNOWN_ICMP_TYPE, hook) == before + 1
+    assert here.counted(Outcome.AUTOCONFIGURATION, hook) == before + 1
     assert here.events() == []
 
 

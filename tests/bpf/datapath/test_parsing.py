@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import pytest
 
-from cilia.abi.enums import DropReason, Hook
+from cilia.abi.enums import DropReason, Hook, Outcome
 from tests.bpf.datapath.packets import echo, error, fit, tcp, udp
 from tests.bpf.datapath.rig import A6, B6, EGRESS, INGRESS, TC_ACT_REDIRECT, TC_ACT_SHOT, A, B, Node, mapped
 
@@ -218,10 +218,10 @@ def test_what_links_say_when_they_come_up_is_counted_and_not_reported(
     here: Node, kind: bytes, program: str, hook: Hook
 ) -> None:
     frame = at(IP6, kind)(echo(A6, B6))
-    before = here.counted(DropReason.UNKNOWN_ICMP_TYPE, hook)
+    before = here.counted(Outcome.AUTOCONFIGURATION, hook)
     assert here.run(program, frame, "lxc1").retval == TC_ACT_SHOT
     assert here.events() == []
-    assert here.counted(DropReason.UNKNOWN_ICMP_TYPE, hook) == before + 1
+    assert here.counted(Outcome.AUTOCONFIGURATION, hook) == before + 1
 
 
 def test_a_redirect_of_a_pod_is_dropped_and_reported(here: Node) -> None:

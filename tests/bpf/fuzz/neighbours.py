@@ -6,6 +6,7 @@ The frames never announce a new MAC address, so the model learns none.
 import struct
 from typing import Final, Protocol
 
+from cilia.abi import enums
 from cilia.abi.enums import DropReason, Hook
 from tests.bpf.datapath.rig import GATEWAY_MAC, TC_ACT_OK, TC_ACT_REDIRECT, TC_ACT_SHOT
 from tests.bpf.fuzz import parsing
@@ -35,7 +36,7 @@ def control(node: Neighbourhood, frame: bytes, hook: Hook, ifindex: int, message
     if hook == Hook.TO_POD and kind == SOLICITATION and message.source in node.own and is_at(node, target, ifindex):
         return Outcome(TC_ACT_OK, frame)
     if kind in AUTOCONFIGURATION or (kind == SOLICITATION and not message.source):
-        return Outcome(TC_ACT_SHOT, frame, DropReason.UNKNOWN_ICMP_TYPE)
+        return Outcome(TC_ACT_SHOT, frame, enums.Outcome.AUTOCONFIGURATION)
     if hook == Hook.TO_POD:
         return dropped(frame, DropReason.UNKNOWN_ICMP_TYPE)
     if kind == ADVERTISEMENT:

@@ -3,20 +3,24 @@
 import asyncio
 import json
 import socket
+from collections import Counter
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from datetime import UTC, datetime
+from functools import partial
 
 import msgspec
 import pytest
 
+from cilia.abi.enums import DropReason, Hook, Outcome
 from cilia.bus import BusConfig, connect_bus
+from cilia.contracts.agent import MapContents, MapQuery
 from cilia.contracts.distribution import SnapshotRequest
 from cilia.contracts.tables import NODES, ONE_SHARD
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.pod import Pod
 from laboratory.hubble_client import HubbleClient, Json, open_client
-from laboratory.wait import PATIENCE_SECONDS, wait_until
+from laboratory.wait import PATIENCE_SECONDS, block_until, wait_until
 from tests.cluster.commands.shell import Shell, isolate, pings
 
 pytestmark = pytest.mark.cluster
@@ -25,7 +29,7 @@ DB_POLICY = isolate(
     ingress=[{"fromEndpoints": [{"matchLabels": {"app": "web"}}], "toPorts": [{"ports": [{"port": "5432"}]}]}],
     ingressDeny=[{"toPorts": [{"ports": [{"port": "666"}]}]}],
 )
-BY_DB = [{"name": "db", "namespace": "shop", "kind": "CiliumNetworkPolicy"}]
+BY_DB = ["CiliumNetworkPolicy/shop/db"]
 AGENTS = {"trace-seconds": "600"}
 
 
@@ -35,6 +39,10 @@ async def next_of(kind: str, answers: AsyncGenerator[Json, None]) -> Json:
         while kind not in (answer := await anext(answers)):
             pass
     return dict(answer[kind])
+
+
+def policies(flow: Json, field: str) -> list[str]:
+    return [f"{each['kind']}/{each['namespace']}/{each['name']}" for each in flow[field]]
 
 
 def brief(flow: Json) -> str:
@@ -64,18 +72,23 @@ async def test_a_connection_is_told_packet_by_packet(
         flows = await hubble.flows(since=since, whitelist=[{"protocol": ["tcp"]}])
         live = [await next_of("flow", coming) for _ in flows]
     assert sorted(live, key=lambda flow: flow["uuid"]) == flows
-    assert [*map(brief, flows)] == [
-        "node1 web-1 db FORWARDED EGRESS (TCP Flags: SYN)",
-        "node2 web-1 db FORWARDED INGRESS (TCP Flags: SYN)",
-        "node2 db web-1 FORWARDED reply (TCP Flags: SYN, ACK)",
-        "node1 db web-1 FORWARDED reply (TCP Flags: SYN, ACK)",
-        "node1 web-1 db FORWARDED (TCP Flags: FIN, ACK)",
-        "node2 web-1 db FORWARDED (TCP Flags: FIN, ACK)",
-        "node2 db web-1 FORWARDED reply (TCP Flags: FIN, ACK)",
-        "node1 db web-1 FORWARDED reply (TCP Flags: FIN, ACK)",
+    assert [f"{flow.get('trace_observation_point', 'verdict')} {brief(flow)}" for flow in flows] == [
+        "verdict node1 web-1 db FORWARDED EGRESS (TCP Flags: SYN)",
+        "TO_OVERLAY node1 web-1 db FORWARDED EGRESS (TCP Flags: SYN)",
+        "verdict node2 web-1 db FORWARDED INGRESS (TCP Flags: SYN)",
+        "TO_ENDPOINT node2 web-1 db FORWARDED INGRESS (TCP Flags: SYN)",
+        "TO_OVERLAY node2 db web-1 FORWARDED INGRESS reply (TCP Flags: SYN, ACK)",
+        "TO_ENDPOINT node1 db web-1 FORWARDED EGRESS reply (TCP Flags: SYN, ACK)",
+        "TO_OVERLAY node1 web-1 db FORWARDED EGRESS (TCP Flags: ACK, FIN)",
+        "TO_ENDPOINT node2 web-1 db FORWARDED INGRESS (TCP Flags: ACK, FIN)",
+        "TO_OVERLAY node2 db web-1 FORWARDED INGRESS reply (TCP Flags: ACK, FIN)",
+        "TO_ENDPOINT node1 db web-1 FORWARDED EGRESS reply (TCP Flags: ACK, FIN)",
     ]
-    assert flows[1]["ingress_allowed_by"] == BY_DB
-    assert [flow["trace_observation_point"] for flow in flows[2:4]] == ["FROM_ENDPOINT", "TO_ENDPOINT"]
+    assert policies(flows[2], "ingress_allowed_by") == BY_DB
+    assert [flow["trace_reason"] for flow in flows[3:7]] == ["NEW", "REPLY", "REPLY", "ESTABLISHED"]
+    port = sockets["web-1"][1]
+    ours = cilia(f"observe --last 20 --traffic-direction egress --ip {address} --port {port} -o json").out.splitlines()
+    assert [json.loads(line)["node"] for line in ours] == ["node1"] * 4
     for flow, end in ((flow, end) for flow in flows for end in ("source", "destination")):
         pod = flow[end]["pod_name"]
         assert (flow["IP"][end], flow["l4"]["TCP"][f"{end}_port"]) == sockets[pod]
@@ -93,13 +106,13 @@ async def test_drops_have_their_reason_their_policy_and_their_length(
         with web.open_socket(socket.SOCK_DGRAM) as sender:
             sender.sendto(bytes(port), (db.ipv4, port))
     assert not pings(web, db.ipv6)
-    drops = await hubble.flows(since=since, whitelist=[{"verdict": ["DROPPED"], "destination_pod": ["shop/db"]}])
+    drops = await hubble.flows(since=since, whitelist=[{"event_type": [{"type": 1}], "destination_pod": ["shop/db"]}])
     assert [*map(brief, drops)] == [
         "node2 web-1 db DROPPED INGRESS POLICY_DENIED (UDP)",
         "node2 web-1 db DROPPED INGRESS POLICY_DENY (UDP)",
         "node2 web-1 db DROPPED INGRESS POLICY_DENIED (ICMPv6 EchoRequest)",
     ]
-    assert [flow["ingress_denied_by"] for flow in drops] == [BY_DB] * 3
+    assert [policies(flow, "ingress_denied_by") for flow in drops] == [BY_DB] * 3
     assert await hubble.flows(whitelist=[{"uuid": [drops[1]["uuid"]]}]) == drops[1:2]
     ours, theirs = (
         cilia(f"observe --last 3 --drops --to-pod shop/db -o {form}").out.splitlines() for form in ("json", "jsonpb")
@@ -109,6 +122,70 @@ async def test_drops_have_their_reason_their_policy_and_their_length(
     (status,), (named,) = await hubble.ask("ServerStatus"), await hubble.ask("GetNamespaces")
     assert (status["num_connected_nodes"], status["max_flows"]) == (3, "12288")
     assert [each["namespace"] for each in named["namespaces"]] == ["shop"]
+
+
+MATCHES = ("none", "L3-Only", "L3-L4", "L4-Only", "all")
+WEB_POLICY = isolate("web", egress=[{"toEndpoints": [{"matchLabels": {"app": "db"}}]}])
+
+
+async def lines_of(hubble: HubbleClient, sender: Pod, address: str, port: int, **request: Json) -> list[str]:
+    """Send a datagram, and return its events much as ``--print-policy-names`` prints them."""
+    since, lines = datetime.now(UTC).isoformat(), []
+    with sender.open_socket(socket.SOCK_DGRAM) as each:
+        each.sendto(b"", (address, port))
+    for flow in await hubble.flows(since=since, whitelist=[{"destination_port": [str(port)]}], **request):
+        side, fate = flow["traffic_direction"], "allowed" if flow["verdict"] == "FORWARDED" else "denied"
+        names = "".join(f" BY {each['name']}" for each in flow.get(f"{side.lower()}_{fate}_by", ()))
+        verdict = f"{MATCHES[flow.get('policy_match_type', 0)]} {side} {flow['verdict']}{names}"
+        lines.append({1: "drop", 4: flow.get("trace_observation_point"), 5: verdict}[flow["event_type"]["type"]])
+    return lines
+
+
+@pytest.mark.parametrize("node", ["node1", "node2"])
+async def test_each_side_has_a_verdict_with_its_match_and_policy(
+    cluster: LocalCluster, hubble: HubbleClient, cilia: Shell, web: Pod, node: str
+) -> None:
+    db = cluster.pod(node, "shop", "db", {"app": "db"})
+    for policy in (DB_POLICY, WEB_POLICY):
+        cilia("policy apply --wait -f -", policy)
+    send, tunnel = partial(lines_of, hubble, web, db.ipv4), ["TO_OVERLAY"] * (node == "node2")
+    out = ["L3-Only EGRESS FORWARDED BY web", *tunnel]
+    assert await send(5432) == [*out, "L3-L4 INGRESS FORWARDED BY db", "TO_ENDPOINT"]
+    (error,) = await hubble.flows(number=1, whitelist=[{"protocol": ["icmpv4"]}])
+    assert error["Summary"] == "ICMPv4 DestinationUnreachable(Port)"
+    assert await send(1) == [*out, "none INGRESS DROPPED BY db", "drop"]
+    assert await send(666) == [*out, "L4-Only INGRESS DROPPED BY db", "drop"]
+    assert await send(2, blacklist=[{"event_type": [{"type": 5}]}]) == [*tunnel, "drop"]
+    assert "DROPPED" in cilia("observe --last 1 --to-port 2 --not -t policy-verdict").out
+    for on, off in (
+        ("policy audit on shop/db --wait", "policy audit off shop/db --wait"),
+        ("endpoint audit shop/db on", "endpoint audit shop/db off"),
+    ):
+        cilia(on)
+        assert await send(3) == [*out, "none INGRESS AUDIT BY db", "TO_ENDPOINT"]
+        assert "would deny it at ingress (shop/db)" in cilia("observe --last 1 --audited").out
+        cilia(off)
+
+
+async def test_a_packet_to_the_own_node_is_traced_to_the_stack(hubble: HubbleClient, web: Pod) -> None:
+    (listed,) = await hubble.ask("GetNodes")
+    assert await lines_of(hubble, web, listed["nodes"][0]["address"], 9) == ["all EGRESS FORWARDED", "TO_STACK"]
+
+
+def test_idle_pods_cause_no_drops(cluster: LocalCluster) -> None:
+    def counted() -> Counter[int]:
+        packets = Counter[int]()
+        for key, value in cluster.agent_call(
+            "node3", "map-get", MapQuery("cilia_metrics", 10_000), MapContents
+        ).entries:
+            packets[int(key["value"]) // Hook.HOOKS] += int(value["packets"])
+        return packets
+
+    before = counted()
+    for name in ("idle-1", "idle-2"):
+        cluster.pod("node3", "shop", name, {})
+    block_until(lambda: (counted() - before)[Outcome.AUTOCONFIGURATION] >= 4)
+    assert not (counted() - before).keys() & {*DropReason}
 
 
 async def test_an_agent_serves_its_own_flows_also_without_the_bus(cluster: LocalCluster, web: Pod) -> None:

@@ -119,8 +119,16 @@ def test_what_a_program_gave_up_is_counted_and_passed_over(producer: Producer, r
     assert (numbers(drained.records), drained.discarded) == ([2], 1)
 
 
-@pytest.mark.parametrize("length", [1, RECORD_BYTES - 1, RECORD_BYTES + 1, 40])
-def test_records_of_another_size_are_counted_and_passed_over(producer: Producer, ring: RingBuffer, length: int) -> None:
+def test_a_shorter_record_is_padded_with_zeros(producer: Producer, ring: RingBuffer) -> None:
+    producer.submit(b"x" * RECORD_BYTES)
+    ring.drain()
+    producer.submit(b"old")
+    producer.submit(record(2))
+    assert bytes(ring.drain().records) == b"old".ljust(RECORD_BYTES, b"\0") + record(2)
+
+
+@pytest.mark.parametrize("length", [RECORD_BYTES + 1, 40])
+def test_longer_records_are_counted_and_passed_over(producer: Producer, ring: RingBuffer, length: int) -> None:
     producer.submit(bytes(length))
     producer.submit(record(2))
     drained = ring.drain()

@@ -48,6 +48,10 @@ def _event_of(packed_key: bytes, entry: CtEntry) -> Event:
         icmp_error=0,
         frontend_port=entry.twin.port,
         frontend=entry.twin.address if entry.twin.port else bytes(16),
+        egress_cookie=0,
+        match=bytes(2),
+        next_hop=0,
+        icmp_code=0,
     )
 
 

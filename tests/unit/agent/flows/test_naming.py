@@ -61,6 +61,10 @@ def event(kind: int = 1, *, cookie: int = 0, audited: int = 0, direction: int = 
         icmp_error=0,
         frontend_port=0,
         frontend=bytes(16),
+        egress_cookie=0,
+        match=bytes(2),
+        next_hop=0,
+        icmp_code=0,
     )
 
 

@@ -1,0 +1,64 @@
+"""What an event says about the policy of each side, and about the packet's next hop."""
+
+import pytest
+
+from tests.bpf.datapath.packets import tcp
+from tests.bpf.datapath.rig import EGRESS, INGRESS, A, B, R, W
+from tests.unit.agent.flows.test_naming import named
+
+pytestmark = pytest.mark.usefixtures("one_cpu")
+
+
+def flow_of(here, packet):
+    here.run("from_pod", packet, "lxc1")
+    (event,) = here.events()
+    return named(event)
+
+
+@pytest.mark.parametrize("deny", [False, True])
+@pytest.mark.parametrize(
+    ("rule", "match"),
+    [
+        ({}, "all"),
+        ({"protocol": 6}, "protocol-only"),
+        ({"protocol": 6, "port": 80}, "l4-only"),
+        ({"identity": A.identity}, "l3-only"),
+        ({"identity": A.identity, "protocol": 6}, "l3-protocol"),
+        ({"identity": A.identity, "protocol": 6, "port": 80}, "l3-l4"),
+        ({"identity": A.identity, "protocol": 6, "port": 64, "bits": 10}, "l3-l4"),
+    ],
+)
+def test_one_event_has_the_match_and_the_policy_of_both_sides(here, rule, match, deny):
+    here.allow(A, EGRESS, B.identity, cookie=1)
+    here.allow(B, INGRESS, cookie=2, deny=deny, **rule)
+    for port in (40000, 40001):  # a second denial comes from the cache
+        flow = flow_of(here, tcp(A, B, port, 80))
+        assert (flow.direction, flow.policy, flow.match) == ("ingress", "policy 2", match)
+        assert (flow.egress.policy, flow.egress.match) == ("policy 1", "l3-only")
+
+
+def test_a_default_deny_of_egress_has_no_match_and_no_second_side(here):
+    flow = flow_of(here, tcp(A, B, 40000))
+    assert (flow.reason, flow.direction, flow.match, flow.egress) == ("policy-denied", "egress", "none", None)
+
+
+@pytest.mark.parametrize(("egress", "ingress"), [(True, False), (False, True), (True, True)])
+def test_an_audit_names_its_side(here, egress, ingress):
+    here.allow(A, EGRESS, deny=egress, audit=egress)
+    here.allow(B, INGRESS, deny=ingress, audit=ingress)
+    flow = flow_of(here, tcp(A, B, 40000))
+    assert (flow.verdict, flow.egress.is_audited, flow.egress.is_ingress_audited) == ("audit", egress, ingress)
+
+
+def test_a_connection_that_is_first_seen_midway_has_the_verdict_of_its_sender(here):
+    here.allow(A, EGRESS, cookie=1)
+    here.allow(A, INGRESS, cookie=2)
+    flow = flow_of(here, tcp(A, R, 40000, flags="A"))
+    assert (flow.direction, flow.policy, flow.egress) == ("egress", "policy 1", None)
+
+
+@pytest.mark.parametrize(("peer", "next_hop"), [(B, "pod"), (R, "overlay"), (W, "uplink")])
+def test_a_verdict_has_the_next_hop(here, peer, next_hop):
+    here.allow(A, EGRESS)
+    here.allow(B, INGRESS)
+    assert flow_of(here, tcp(A, peer, 40000)).next_hop == next_hop
