@@ -1,9 +1,14 @@
 """Calls of the identity component: identities for label sets and prefixes, and endpoint rows."""
 
+from typing import Final
+
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, NodeName, Revision
 from cilia.contracts.messages import Message, NodeMessage
 from cilia.contracts.node_addresses import CriterionKind
 from cilia.contracts.tables import Endpoint
+
+LOCATED_SECONDS: Final = 30.0
+"""Time for which an agent caches a response to ``identity.locate``."""
 
 
 class AllocateIdentity(Message, frozen=True):
@@ -73,12 +78,34 @@ class LocatePods(Message, frozen=True):
     addresses: tuple[str, ...]
 
 
+class PreviousPod(Message, frozen=True):
+    """A pod that had an address until recently. Its times are in seconds before the response."""
+
+    address: str
+    endpoint: Endpoint
+    began_seconds: float | None
+    """None if the pod is older than the replica."""
+    ended_seconds: float
+
+
 class PodsLocated(Message, frozen=True):
     """Response to ``identity.locate``: a row for each pod that has one of the addresses."""
 
     endpoints: tuple[Endpoint, ...]
     labels: dict[Identity, tuple[str, ...]] = {}
     """Labels of their identities, as flows carry them."""
+    ages: dict[str, float] = {}
+    """Address -> seconds since its current pod got it, unless the pod is older than the replica."""
+    previous: tuple[PreviousPod, ...] = ()
+    """The earlier pods of each address, oldest first."""
+
+
+class PodsChanged(Message, frozen=True):
+    """Announcement that earlier responses to ``identity.locate`` are out of date."""
+
+    addresses: tuple[str, ...]
+    everything: bool = False
+    """Other addresses may have changed too."""
 
 
 class CheckOwners(Message, frozen=True):

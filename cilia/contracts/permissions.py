@@ -180,6 +180,7 @@ def of_service(subjects: Subjects, service: str) -> Permissions:
     return Permissions(
         publish=(
             *own,
+            *([subjects.pod_changes()] if service == Role.IDENTITY else []),
             subjects.request("identity", "prefixes"),
             subjects.request("ipam", "usage"),
             subjects.request("policy", "known"),

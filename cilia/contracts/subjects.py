@@ -9,6 +9,7 @@ subject                               payload                                   
 ``<root>.delta.<table>.<shard>``      msgpack :class:`~.distribution.Delta`        table's owner
 ``<root>.delta-batch.<table>.<sub>``  msgpack :class:`~.distribution.DeltaBatch`   table's owner
 ``<root>.beacon.<table>``             msgpack :class:`~.distribution.Beacon`       table's owner
+``<root>.beacon.pods.changed``        JSON ``PodsChanged``                         identity
 ``<root>.snapshot.<table>.<shard>``   request; msgpack chunks to the reply inbox   any client
 ``<root>.request.<service>.<call>``   JSON request and reply                       any client
 ``<root>.request.<service>.<call>.    JSON request and reply, in a caller's name   node, user
@@ -54,6 +55,13 @@ class Subjects:
     def beacon(self, table: Table) -> str:  # type: ignore[type-arg]
         """Subject of a table's beacon."""
         return f"{self._prefix}.beacon.{table.name}"
+
+    def pod_changes(self) -> str:
+        """Subject of :class:`~.identity_service.PodsChanged`.
+
+        It is below ``beacon``, so that the agents' permissions of every release include it.
+        """
+        return f"{self._prefix}.beacon.pods.changed"
 
     def snapshot(self, table: Table, shard: str = "*") -> str:  # type: ignore[type-arg]
         """Subject of requests for a shard or :data:`EVERY_SHARD`. Replicas form a queue group."""

@@ -113,6 +113,11 @@ class Endpoint(Row, frozen=True):
     owner: str = ""
     """``Kind/name`` of the pod's workload; empty if the runtime did not report it."""
 
+    @property
+    def generation(self) -> tuple[str, int, str]:
+        """The fields that distinguish the pod from the next one at its address."""
+        return self.node, self.id, self.name
+
 
 class EndpointKey(Row, frozen=True):
     """Key of an endpoint in the cluster."""

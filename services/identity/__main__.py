@@ -23,6 +23,7 @@ from cilia.owner.unreadable import measure_unreadable
 from cilia.table.publisher import TablePublisher
 from services.identity.address_writer import AddressWriter
 from services.identity.allocator import Allocator
+from services.identity.announcer import announce_changes
 from services.identity.backfill import Backfill
 from services.identity.cache import IdentityCache
 from services.identity.config import Config
@@ -43,11 +44,8 @@ async def run(config: Config) -> None:
     metrics.count("identity_gc", collected)
     text = "identities allocated in this cluster"
     metrics.gauges("cilium_identity", text, lambda: [({"type": "cluster_local"}, len(cache.identities))])
-    metrics.gauge(
-        "stray_identities",
-        "identities in the previous ID range that remain after renumbering",
-        lambda: len(cache.strays),
-    )
+    text = "identities in the previous ID range that remain after renumbering"
+    metrics.gauge("stray_identities", text, lambda: len(cache.strays))
     async with open_resources("identity", config) as resources:
         bus, etcd, election = resources.bus, resources.etcd, resources.election
         await settle_numbering(etcd, keys, config.numbering, config.former_numbering)
@@ -81,6 +79,7 @@ async def run(config: Config) -> None:
             calls=requests.calls,
             loops={
                 "informer": informer.run,
+                "pod changes": lambda: announce_changes(bus, cache.history, informer.ready),
                 "gc": gc.run,
                 "backfill": backfill.run,
                 "renumbering": renumbering.run,

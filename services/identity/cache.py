@@ -32,6 +32,7 @@ from cilia.owner.cache import RowChange
 from cilia.policy.engine.service_index import ServiceIndex
 from cilia.policy.engine.service_peers import listed_prefixes
 from cilia.policy.stored.policies import node_criteria_of, services_of, stored_prefixes
+from services.identity.address_history import AddressHistory
 from services.identity.address_labels import has_reserved, node_labels, node_prefixes, prefix_labels, prefix_of
 from services.identity.endpoints import EndpointIndex
 from services.identity.holds import read_criterion
@@ -82,11 +83,13 @@ class IdentityCache:
         """Prefixes of the keys that it folds."""
         self.on_listed: Callable[[], None] = lambda: None
         """Is called when backends of a service that a policy names may lack an identity."""
+        self.history = AddressHistory()
         self.clear()
 
     def clear(self) -> None:
         """Forget everything; the whole state follows."""
-        self.endpoints = EndpointIndex()
+        self.history.reset()
+        self.endpoints = EndpointIndex(self.history)
         self.addresses = NodeAddresses(cidrs_match_nodes=self._cidrs_match_nodes)
         self._addresses_with: dict[str, set[str]] = {}
         """Canonical labels -> the addresses for which they are stored."""

@@ -20,6 +20,7 @@ from cilia.contracts.tables import (
     owner_number,
 )
 from cilia.owner.cache import RowChange
+from services.identity.address_history import AddressHistory
 
 Change = RowChange[Any, Any]
 
@@ -27,7 +28,8 @@ Change = RowChange[Any, Any]
 class EndpointIndex:
     """Rows of all endpoints."""
 
-    def __init__(self) -> None:
+    def __init__(self, history: AddressHistory | None = None) -> None:
+        self._history = history or AddressHistory()
         self._rows: dict[EndpointKey, Endpoint] = {}
         self._at: dict[str, Endpoint] = {}
         self._remote_rows: dict[EndpointKey, Endpoint] = {}
@@ -54,10 +56,12 @@ class EndpointIndex:
     def put(self, row: Endpoint, revision: Revision) -> tuple[Change, ...]:
         """Take a written row; return the changes of tables that it means."""
         key = EndpointKey(row.node, row.id)
+        owners = self._owners_before(key, row)
         former = self._remove(key)
         rows, at = self._indexes_of(key)
         rows[key] = row
         at.update(dict.fromkeys(filter(None, (row.ipv4, row.ipv6)), row))
+        self._note_owners(owners)
         if rows is self._rows:
             addresses = RowChange(ADDRESSES, _pod_key(row), PodAddresses(row.ipv4, row.ipv6, revision))
         else:
@@ -69,9 +73,20 @@ class EndpointIndex:
 
     def delete(self, key: EndpointKey) -> tuple[Change, ...]:
         """Take a deleted row; return the changes of tables that it means."""
+        owners = self._owners_before(key, None)
         former = self._remove(key)
+        self._note_owners(owners)
         left = () if former is None else (_left(former),)
         return RowChange(ENDPOINTS, key, None), *left, *_name_changes(key, former, None), *self._rivals(former)
+
+    def _owners_before(self, key: EndpointKey, row: Endpoint | None) -> dict[str, Endpoint | None]:
+        """Return the current owners of the addresses that a write or deletion affects."""
+        rows = filter(None, (self._indexes_of(key)[0].get(key), row))
+        return {address: self._owner(address) for each in rows for address in (each.ipv4, each.ipv6) if address}
+
+    def _note_owners(self, before: dict[str, Endpoint | None]) -> None:
+        for address, owner in before.items():
+            self._history.note(address, owner, self._owner(address))
 
     def _owner(self, address: str) -> Endpoint | None:
         return self._at.get(address) or self._remote_at.get(address)

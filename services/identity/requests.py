@@ -140,9 +140,12 @@ class Requests:
         return Published(with_identity(identity), revision)
 
     async def locate(self, request: LocatePods) -> PodsLocated:
-        """Tell which pods have addresses, as far as this replica has heard."""
-        pods = tuple(self.cache.endpoints.at(request.addresses))
-        return PodsLocated(pods, {pod.identity: _shown(self.cache.labels_of(pod.identity)) for pod in pods})
+        """Return the current and recent pods of addresses, as far as this replica knows."""
+        pods, history = tuple(self.cache.endpoints.at(request.addresses)), self.cache.history
+        ages = {address: round(age, 4) for address in request.addresses if (age := history.age(address)) is not None}
+        previous = tuple(pod for address in set(request.addresses) for pod in history.previous(address))
+        identities = {pod.identity for pod in pods} | {pod.endpoint.identity for pod in previous}
+        return PodsLocated(pods, {each: _shown(self.cache.labels_of(each)) for each in identities}, ages, previous)
 
     async def check_owners(self, request: CheckOwners) -> OwnersChanged:
         """Tell which addresses have other owners than the caller believes.

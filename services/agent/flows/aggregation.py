@@ -40,8 +40,8 @@ LAST_POD: Final = (1 << 24) - 1
 WORLD: Final = (Reserved.WORLD, Reserved.WORLD_IPV4, Reserved.WORLD_IPV6)
 
 NamedPorts = tuple[tuple[str, str, int], ...]
-PortsOf = Callable[[int, bytes], NamedPorts]
-"""Lookup of a pod's named ports, by local endpoint's id or by address."""
+PortsOf = Callable[[Event, int], NamedPorts]
+"""Returns the named ports of an event's source (0) or destination (1)."""
 Key = tuple[FlowPeer, FlowPeer, int, int, PolicyVerdict, bool, str, str]
 """Source, destination, protocol, port, verdict, whether at egress, policy, and DNS query."""
 
@@ -117,10 +117,8 @@ class DistinctFlows:
             self._note_query(flow, key)
         row = rows.get(key)
         if row is None:
-            destination = 0 if event.is_reply else 1
-            address = event.source if event.is_reply else event.destination
             self._make_room()
-            ports = self._ports_of(event.endpoint[destination], address)
+            ports = self._ports_of(event, 0 if event.is_reply else 1)
             rows[key] = Row(ports, 1, flow.time_ns, flow.time_ns, flow.isolated_by, example=example)
             self._fresh += 1
             return

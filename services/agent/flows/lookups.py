@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Final
 
@@ -10,19 +10,37 @@ from cilia.abi.enums import DropReason, Hook, PolicyDirection
 from cilia.abi.structs import Event
 from cilia.contracts.flow_events import UNASSIGNED, labels_in_flows
 from cilia.contracts.identities import PREFIX_SCOPE, Reserved, is_pod, is_remote_node
-from cilia.contracts.ids import EndpointId, Identity
+from cilia.contracts.ids import Identity
 from cilia.contracts.labels import cluster_label
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.tables import Pool, PrefixRow
-from services.agent.address import Prefix, cidr_of, number, prefix, unpacked
+from cilia.datapath.clock import ktime_ns
+from services.agent.address import Prefix, cidr_of, is_ipv4, number, prefix, unpacked
 from services.agent.endpoint.store import Endpoints, Pod
 from services.agent.flows.aggregation import NamedPorts
 from services.agent.flows.clusters import RemoteClusters
+from services.agent.flows.local_pods import LocalPods
 from services.agent.flows.naming import Peer
+from services.agent.flows.prefix_labels import PrefixLabels
 from services.agent.node.directory import Directory, Subject
+from services.agent.node.remote_pods import RemotePod
 
-_VAGUE: Final = (Reserved.UNKNOWN, Reserved.POD)
-"""Identities by which the programs don't tell who it is."""
+MESH_DELAY_SECONDS: Final = 0.15
+"""Minimum age at which events are named in a mesh, because a remote cluster's pod can send before
+this cluster has imported its row.
+"""
+_FIXED_LABELS: Final = {
+    int(each): (each.label,)
+    for each in (
+        Reserved.UNKNOWN,
+        Reserved.UNMANAGED,
+        Reserved.HEALTH,
+        Reserved.INIT,
+        Reserved.KUBE_APISERVER,
+        Reserved.INGRESS,
+    )
+}
+_WORLDS: Final = Reserved.WORLD_IPV6.label, Reserved.WORLD_IPV4.label
 _number = lru_cache(maxsize=8192)(number)
 _cidr = lru_cache(maxsize=8192)(cidr_of)
 _labels = lru_cache(maxsize=1024)(labels_in_flows)
@@ -51,7 +69,7 @@ class Lookup:
         prefixes: Callable[[], Mapping[str, PrefixRow]] = dict,
     ) -> None:
         self._prefixes = prefixes
-        self._local = local
+        self._local = LocalPods(local)
         self._directory = directory
         self._pools = pools
         self._clusters = clusters
@@ -59,72 +77,91 @@ class Lookup:
         self._remotes = RemoteClusters(())
         self._in_force = in_force
         self._service_at = lru_cache(maxsize=1024)(service_at)
-        self._at: dict[int, Pod] = {}
-        self._behind: dict[int, Pod] = {}
+        self._device = lru_cache(maxsize=1024)(_device)
+        self._cidrs = PrefixLabels(prefixes)
         self._networks: list[Prefix] = []
+        self._is_dual_stack = False
+
+    async def settle(self, events: Sequence[Event]) -> int:
+        """Wait for pod changes that preceded events; return a number that changes with any pod."""
+        if events and self._remotes.unknown_pods:
+            age = (ktime_ns() - max(event.time_ns for event in events)) / 1e9
+            await asyncio.sleep(max(MESH_DELAY_SECONDS - age, 0))
+        return self._local.version + self._directory.pods.version
+
+    def changed_ns(self, event: Event) -> float:
+        """Return the time at which one of an event's addresses last changed its pod."""
+        local, remote = self._local.changed_ns, self._directory.pods.changed_ns
+        source, destination = unpacked(event.source), unpacked(event.destination)
+        return max(local(source), local(destination), remote(source), remote(destination))
 
     async def learn(self, events: Sequence[Event]) -> None:
-        """Ask who the pods of other nodes are that events tell of, and which policies decided."""
-        self._at = {_number(address): pod for pod in self._local for address in (pod.ipv4, pod.ipv6) if address}
-        self._behind = {pod.ifindex: pod for pod in self._local}
+        """Look up the remote pods and the policies that events refer to."""
         self._networks = [prefix(cidr) for pool in self._pools() for cidr in pool.cidrs]
+        self._is_dual_stack = len({is_ipv4(network.address) for network in self._networks}) > 1
         self._remotes = self._index(tuple(self._clusters()))
         self._service_at.cache_clear()
+        self._device.cache_clear()
+        self._cidrs.begin_batch()
         await asyncio.gather(
-            self._learn_pods(events),
+            self._directory.pods.learn(dict(self._remote_ends(events))),
             self._directory.policies.learn(event.cookie for event in events if event.cookie),
             self._directory.isolating.learn(filter(None, map(self._isolated, events))),
         )
 
-    async def _learn_pods(self, events: Sequence[Event]) -> None:
-        ends = {_address(event, end): event.identity[end] for event in events for end in (0, 1)}
-        remote = [each for each, identity in ends.items() if each not in self._at and self._may_be_pod(identity, each)]
-        known = self._directory.pods
-
-        def is_doubtful(address: int) -> bool:
-            pod = known.get(address)
-            return pod is None or not (ends[address] == pod.row.identity or self._is_vague(ends[address]))
-
-        await known.learn(remote, is_doubtful)
+    def _remote_ends(self, events: Sequence[Event]) -> Iterator[tuple[int, int]]:
+        ends = {(_address(event, end), event.identity[end]): event.time_ns for event in events for end in (0, 1)}
+        for (address, identity), time_ns in ends.items():
+            if self._may_be_pod(identity, address) and self._local.at(address, time_ns) is None:
+                yield address, self._specific(identity)
 
     def peer(self, event: Event, end: int) -> Peer:
-        """Return an event's source (0) or destination (1)."""
+        """Return an event's source (0) or destination (1), as of the event's time."""
+        identity, address, time_ns = event.identity[end], _address(event, end), event.time_ns
+        if not end and event.hook == Hook.FROM_POD and (pod := self._local.behind(event.ifindex, time_ns)):
+            is_own = self._local.at(address, time_ns) is pod  # it is the sender, even of a forged packet
+            return _local_peer(pod, identity if is_own else 0)
+        if pod := self._local_pod(event, end):
+            return _local_peer(pod, identity)
+        if remote := self._remote_pod(event, end):
+            row = remote.row
+            return Peer(
+                self._specific(identity) or row.identity, f"{row.namespace}/{row.name}", remote.labels, 0, row.owner
+            )
+        return Peer(identity, "", self._reserved(identity, address, time_ns))
+
+    def _local_pod(self, event: Event, end: int) -> Pod | None:
+        if event.endpoint[end]:
+            return self._local.with_id(event.endpoint[end], event.time_ns)
+        return self._local.at(_address(event, end), event.time_ns)
+
+    def _remote_pod(self, event: Event, end: int) -> RemotePod | None:
         identity, address = event.identity[end], _address(event, end)
-        if not end and event.hook == Hook.FROM_POD and (pod := self._behind.get(event.ifindex)):
-            is_own = self._at.get(address) is pod  # it sent it, whatever address it gave
-            return Peer(identity if is_own and identity else pod.identity, pod.full_name, _labels(pod.labels), pod.id)
-        pod = self._local.get(EndpointId(event.endpoint[end])) if event.endpoint[end] else self._at.get(address)
-        if pod is not None:
-            return Peer(identity or pod.identity, pod.full_name, _labels(pod.labels), pod.id)
-        return self._remote(identity, address) or Peer(identity, "", self._reserved(identity, address))
+        pod = self._directory.pods.at(address, event.time_ns, self._specific(identity))
+        return pod if pod and self._may_be_pod(identity, address) else None
 
-    def _remote(self, identity: int, address: int) -> Peer | None:
-        pod = self._directory.pods.get(address)
-        if pod is None or not self._may_be_pod(identity, address):
-            return None
-        row = pod.row
-        return Peer(row.identity if self._is_vague(identity) else identity, f"{row.namespace}/{row.name}", pod.labels)
+    def _specific(self, identity: int) -> int:
+        """Return 0 for an identity that stands for any pod, and otherwise the identity."""
+        return 0 if identity == Reserved.POD or identity in self._remotes.unknown_pods else identity
 
-    def _is_vague(self, identity: int) -> bool:
-        return identity in _VAGUE or identity in self._remotes.unknown_pods
-
-    def _reserved(self, identity: int, address: int) -> tuple[str, ...]:
-        """Return the labels of an end that is no pod which we know."""
+    def _reserved(self, identity: int, address: int, time_ns: int) -> tuple[str, ...]:
+        """Return the labels of an end that is not a known pod. The first names its entity."""
         if cluster := self._remotes.find(identity, address):  # not unassigned: it may not be exported
             return cluster_label(cluster.name), Reserved.POD.label
-        if identity == Reserved.UNKNOWN:
-            return ()
+        if labels := _FIXED_LABELS.get(identity):
+            return labels
         if identity == Reserved.HOST or is_remote_node(Identity(identity)):
             return (
                 Reserved.HOST.label if identity == Reserved.HOST else Reserved.REMOTE_NODE.label,
                 *self._api_server(identity, address),
             )
         if is_pod(Identity(identity)):
-            is_nobody = identity == Reserved.POD and self._directory.pods.is_absent(address)
-            return (UNASSIGNED if is_nobody else Reserved.POD.label,)
+            is_unused = identity == Reserved.POD and self._directory.pods.is_absent(address, time_ns)
+            return (UNASSIGNED if is_unused else Reserved.POD.label,)
         if self._is_for_pods(address):
             return (UNASSIGNED,)
-        return (Reserved.WORLD.label, *self._api_server(identity, address))
+        family = (_WORLDS[is_ipv4(address)],) if self._is_dual_stack else ()
+        return Reserved.WORLD.label, *family, *self._api_server(identity, address), *self._cidrs.find(identity, address)
 
     def _api_server(self, identity: int, address: int) -> tuple[str, ...]:
         """Return the label of the entity ``kube-apiserver`` if the entity includes an address."""
@@ -145,12 +182,12 @@ class Lookup:
     def _is_for_pods(self, address: int) -> bool:
         return any(network.holds(Prefix(address)) for network in self._networks)
 
-    def named_ports(self, endpoint: int, address: bytes) -> NamedPorts:
-        """Return the ports that a pod names: by the id of a local one, else by its address."""
-        if (local := self._local.get(EndpointId(endpoint)) or self._at.get(unpacked(address))) is not None:
+    def named_ports(self, event: Event, end: int) -> NamedPorts:
+        """Return the named ports of an event's source (0) or destination (1)."""
+        if local := self._local_pod(event, end):
             return local.named_ports
-        pod = self._directory.pods.get(unpacked(address))
-        return pod.row.named_ports if pod is not None else ()
+        remote = self._remote_pod(event, end)
+        return remote.row.named_ports if remote else ()
 
     def policy(self, cookie: int) -> str:
         """Return the key of the policy behind a cookie, or the cookie where that isn't known."""
@@ -166,8 +203,9 @@ class Lookup:
         return self._service_at(event.frontend, event.frontend_port, event.protocol)
 
     def device(self, index: int) -> str:
-        """Return the name of a device of the node; empty if it is gone."""
-        return _device(index)
+        """Return the name of a device of the node; empty if it is unknown."""
+        pod = self._local.behind(index, ktime_ns())
+        return self._device(index) or (pod.host_interface if pod else "")
 
     def _isolated(self, event: Event) -> Subject | None:
         if event.reason != DropReason.POLICY_DENIED and not (event.audited and not event.cookie):
@@ -177,7 +215,10 @@ class Lookup:
         return Subject(identity, egress, self._in_force(identity))
 
 
-@lru_cache(maxsize=4096)  # the kernel doesn't give an index twice
+def _local_peer(pod: Pod, identity: int) -> Peer:
+    return Peer(identity or pod.identity, pod.full_name, _labels(pod.labels), pod.id, pod.owner)
+
+
 def _device(index: int) -> str:
     try:
         return socket.if_indextoname(index)

@@ -1,7 +1,7 @@
 """Expiring cache of names that the agent requests from the control plane on demand.
 
-A node subscribes only to the data that it enforces. The names of a flow's peers and of the deciding
-policies are needed only occasionally, for display.
+A node subscribes only to the data that it enforces. The names of the deciding policies
+are needed only occasionally, for display.
 """
 
 import logging
@@ -19,8 +19,6 @@ V = TypeVar("V")
 
 FRESH_SECONDS: Final = 30.0
 """Time for which an answer counts."""
-DOUBTFUL_SECONDS: Final = 1.0
-"""Time for which one counts that doesn't go with what the programs saw."""
 LIMIT: Final = 8192
 """Answers that are remembered."""
 SILENCE_SECONDS: Final = 5.0
@@ -64,16 +62,12 @@ class Asked(Generic[K, V]):
         answer = self._answers.get(key)
         return answer.value if answer is not None else None
 
-    def is_absent(self, key: K) -> bool:
-        """Tell whether the service has said that there is no such one."""
-        return key in self._answers and self.get(key) is None
-
-    async def learn(self, keys: Iterable[K], is_doubtful: Callable[[K], bool] = lambda _: False) -> None:
+    async def learn(self, keys: Iterable[K]) -> None:
         """Ask about those that aren't known, or were long ago; without an answer they stay so."""
         now = self._clock()
         if now < self._silent_until:
             return
-        unknown = [each for each in dict.fromkeys(keys) if self._is_old(each, now, is_doubtful(each))]
+        unknown = [each for each in dict.fromkeys(keys) if self._is_old(each, now)]
         for first in range(0, len(unknown), AT_ONCE):
             some = unknown[first : first + AT_ONCE]
             try:
@@ -91,6 +85,6 @@ class Asked(Generic[K, V]):
         while len(self._answers) > LIMIT:
             self._answers.popitem(last=False)
 
-    def _is_old(self, key: K, now: float, is_doubtful: bool) -> bool:
+    def _is_old(self, key: K, now: float) -> bool:
         answer = self._answers.get(key)
-        return answer is None or now - answer.asked >= (DOUBTFUL_SECONDS if is_doubtful else FRESH_SECONDS)
+        return answer is None or now - answer.asked >= FRESH_SECONDS

@@ -1,26 +1,26 @@
 """Looks up names on demand: remote pods by address, and policies by cookie."""
 
+import asyncio
+import logging
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+import msgspec
+from nats.aio.msg import Msg
+
 from cilia.bus import Bus
-from cilia.contracts.identity_service import LocatePods, PodsLocated
+from cilia.contracts.identity_service import LocatePods, PodsChanged, PodsLocated
 from cilia.contracts.ids import Identity
 from cilia.contracts.inspection import FindIsolation, Isolations
 from cilia.contracts.mesh import endpoint_name
 from cilia.contracts.policies import NamePolicies, PoliciesNamed
-from cilia.contracts.tables import Endpoint
 from services.agent.address import number, text
 from services.agent.node.asked import Asked
+from services.agent.node.remote_pods import RemotePods
+
+log = logging.getLogger(__name__)
 
 ANSWER_SECONDS = 1.0
-
-
-class RemotePod(NamedTuple):
-    """Pod of another node."""
-
-    row: Endpoint
-    labels: tuple[str, ...]
 
 
 class Subject(NamedTuple):
@@ -36,21 +36,39 @@ class Directory:
 
     def __init__(self, bus: Bus) -> None:
         self._bus = bus
-        self.pods: Asked[int, RemotePod] = Asked("names of other nodes' pods", self._locate)
+        self.pods = RemotePods(self._locate)
         self.policies: Asked[int, str] = Asked("names of policies", self._name)
         self.isolating: Asked[Subject, tuple[str, ...]] = Asked("isolating policies", self._find_isolating)
+
+    async def run(self) -> None:
+        """Apply the announcements of changed pods until cancelled."""
+        self._bus.on_reconnect(self.pods.suspect_loss)
+        await self._bus.wait_connected()
+        subscription = await self._bus.subscribe(self._bus.subjects.pod_changes(), self._on_changes)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await self._bus.unsubscribe(subscription)
+
+    async def _on_changes(self, message: Msg) -> None:
+        try:
+            changes = msgspec.json.decode(message.data, type=PodsChanged)
+            self.pods.invalidate(map(number, changes.addresses))
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
+            log.warning("invalid message on %s, refreshing all pod names: %s", message.subject, error)
+            changes = PodsChanged((), everything=True)
+        if changes.everything:
+            self.pods.suspect_loss()
 
     async def pods_at(self, addresses: Sequence[str]) -> set[str]:
         """Return ``[cluster/]namespace/name`` of the pods at some addresses, not from memory."""
         found = await self._locate([*map(number, addresses)])
-        return {endpoint_name(pod.row) for pod in found.values()}
+        return set(map(endpoint_name, found.endpoints))
 
-    async def _locate(self, addresses: Sequence[int]) -> Mapping[int, RemotePod]:
+    async def _locate(self, addresses: Sequence[int]) -> PodsLocated:
         request = LocatePods(tuple(map(text, addresses)))
         subject = self._bus.subjects.request("identity", "locate")
-        answer = await self._bus.request(subject, request, PodsLocated, timeout=ANSWER_SECONDS)
-        pods = (RemotePod(row, answer.labels.get(row.identity, ())) for row in answer.endpoints)
-        return {number(address): pod for pod in pods for address in (pod.row.ipv4, pod.row.ipv6) if address}
+        return await self._bus.request(subject, request, PodsLocated, timeout=ANSWER_SECONDS)
 
     async def _find_isolating(self, sides: Sequence[Subject]) -> Mapping[Subject, tuple[str, ...]]:
         request = FindIsolation(tuple({side.identity for side in sides}))

@@ -89,6 +89,7 @@ class NodeSubsystem(Subsystem):
             **{f"table {name}": table.run for name, table in self.tables.named().items()},
             "nodes": self._watch_nodes,
             "pools": self._watch_pools,
+            "pod changes": self.directory.run,
             "registration": self.registration.run,
             "blocks": self.registration.request_blocks,
             "spare blocks": self.registration.return_blocks,

@@ -115,7 +115,7 @@ async def test_a_flow_has_one_record_with_all_its_bytes_and_its_frontend(udp: Sc
         udp.reach()
     (reading,) = scan()
     assert reading.sent_bytes == 4 * len(udp.forth(udp.vip))
-    await name_records([reading], name)
+    await name_records([reading], name, 0)
     ends = [mapped(each.address) for each in (udp.client, backend, udp.vip)]
     assert [(each.source, each.destination, each.frontend, each.frontend_port) for each in named] == [
         (*ends, FRONT_PORT)

@@ -103,7 +103,7 @@ class RecordExporter:
 
     async def _send(self, stream: Stream, readings: list[Reading]) -> None:
         for first in range(0, len(readings), STEP):
-            stream.offer(await name_records(readings[first : first + STEP], self._name))
+            stream.offer(await name_records(readings[first : first + STEP], self._name, self._clock_ticks()))
             await self._rest()
 
     async def _rest(self) -> None:

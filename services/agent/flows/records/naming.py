@@ -1,5 +1,6 @@
-"""Resolves the names in a connection record in the same way as for the flow's first packet."""
+"""Resolves the names in a connection record in the same way as for the flow's last packet."""
 
+import time
 from collections.abc import Awaitable, Callable, Sequence
 
 from msgspec.structs import replace
@@ -16,18 +17,21 @@ from services.agent.flows.records.meter import Reading
 NameEvents = Callable[[Sequence[Event]], Awaitable[list[Flow]]]
 
 
-async def name_records(readings: Sequence[Reading], name: NameEvents) -> list[Flow]:
-    """Return the records of readings."""
+async def name_records(readings: Sequence[Reading], name: NameEvents, now_ticks: int) -> list[Flow]:
+    """Return the records of readings, with the pods that had the addresses at the last packet."""
     entries = [CtEntry.unpack(reading.entry) for reading in readings]
-    flows = await name([_event_of(reading.key, entry) for reading, entry in zip(readings, entries, strict=True)])
+    flows = await name(
+        [_event_of(reading.key, entry, now_ticks) for reading, entry in zip(readings, entries, strict=True)]
+    )
     return [*map(_record_of, flows, readings, entries)]
 
 
-def _event_of(packed_key: bytes, entry: CtEntry) -> Event:
+def _event_of(packed_key: bytes, entry: CtEntry, now_ticks: int) -> Event:
+    idle_ticks = (now_ticks - entry.last_seen) % TICKS_WRAP
     key = Ct4Key.unpack(packed_key) if len(packed_key) == CT4_KEY.size else Ct6Key.unpack(packed_key)
     first, second = entry.initiator, 1 - entry.initiator
     return Event(
-        time_ns=ktime_ns(),
+        time_ns=ktime_ns() - idle_ticks * 1_000_000_000 // TICKS_PER_SECOND,
         kind=EventKind.TRACE,
         reason=0,
         direction=0,
@@ -61,6 +65,7 @@ def _record_of(flow: Flow, reading: Reading, entry: CtEntry) -> Flow:
     duration_ms = ticks * 1000 // TICKS_PER_SECOND
     return replace(
         flow,
+        time_ns=time.time_ns(),
         kind=FlowKind.RECORD,
         direction=Direction.INGRESS if entry.policy_slot[1 - entry.initiator] else Direction.EGRESS,
         bytes=reading.sent_bytes,

@@ -105,3 +105,13 @@ async def test_a_store_that_cannot_be_read_is_said_so(tmp_path: Path, store: Pat
 async def test_a_state_that_is_none_is_refused(tmp_path: Path) -> None:
     status, output = await Runtime(tmp_path).plugin.answer({"CNI_COMMAND": "HOOK"}, b'{"pid": "x"}')
     assert (status, json.loads(output)["code"]) == (1, 6)
+
+
+@pytest.mark.usefixtures("store")
+@in_fake_time
+async def test_an_annotation_gives_the_owner_and_an_invalid_one_is_refused(tmp_path: Path) -> None:
+    runtime = Runtime(tmp_path)
+    assert "must be Kind/name" in str((await call(runtime, owner="web")).document)
+    for owner in ("Service/web", "Service/api"):
+        assert await call(runtime, owner=owner) == (0, {})
+        assert [row.owner for row in runtime.node.services.rows.values()] == [owner]

@@ -12,7 +12,7 @@ from cilia.contracts.agent import EndpointReference
 from cilia.contracts.ids import EndpointId, Identity, Incarnation, Revision
 from cilia.contracts.tables import ENDPOINTS, Endpoint, EndpointKey
 from cilia.errors import Unavailable
-from services.agent.endpoint.republication import AT_ONCE, OwnRows
+from services.agent.endpoint.republication import AT_ONCE, OWNER_RETRY_SECONDS, OwnRows
 from tests.fakes.clock import end, in_fake_time, now, settle
 from tests.unit.agent.endpoint.node import NODE, Node
 from tests.unit.agent.tables import MirroredTable
@@ -257,3 +257,18 @@ async def test_the_rows_of_this_node_are_read_once_its_mirror_is_that_far() -> N
     assert not reading.done()
     table.commit({}, shard=shard, sequence=2)
     assert await reading == {7: mine}
+
+
+@in_fake_time
+async def test_an_owner_that_an_older_identity_component_discards_is_rewritten_rarely() -> None:
+    node = Node()
+    await pods(node, 1)
+    pod = await node.create("web0", labels={"app": "web"}, owner="Deployment/web")  # a repeated request
+    node.kernel.journal.clear()
+    async with watching(node):
+        for expected in ("Deployment/web", ""):
+            node.services.change(pod.id, replace(node.services.rows[pod.id], owner=""))
+            await asyncio.sleep(60)
+            assert node.services.rows[pod.id].owner == expected
+        await asyncio.sleep(OWNER_RETRY_SECONDS)
+        assert node.services.rows[pod.id].owner == "Deployment/web"

@@ -26,7 +26,7 @@ def take(flows: DistinctFlows, which: Event) -> None:
 
 
 def distinct(limit: int = 100) -> DistinctFlows:
-    return DistinctFlows(limit, lambda endpoint, address: PORTS if not endpoint else ())
+    return DistinctFlows(limit, lambda event, end: PORTS if not event.endpoint[end] else ())
 
 
 def told(flows: DistinctFlows, *, everything: bool = True) -> tuple[DistinctFlow, ...]:

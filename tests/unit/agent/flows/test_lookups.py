@@ -10,7 +10,7 @@ from cilia.contracts.ids import EndpointId, Identity, NodeName
 from cilia.contracts.inspection import Isolation, Isolations
 from cilia.contracts.mesh import Cluster
 from cilia.contracts.policies import PoliciesNamed
-from cilia.contracts.tables import Endpoint, Pool
+from cilia.contracts.tables import Endpoint, Pool, PrefixRow
 from services.agent.address import number, packed
 from services.agent.endpoint.store import Endpoints
 from services.agent.flows.lookups import Lookup
@@ -46,6 +46,7 @@ async def lookup(*events: Event) -> Lookup:
         clusters=lambda: CLUSTERS,
         in_force=lambda _: 1,
         service_at=lambda *_: next(services),
+        prefixes=lambda: {"192.0.2.0/24": PrefixRow(Identity(1 << 24 | 6))},
     )
     await lookup.learn(events or [event(cookie=0xAB)])
     return lookup
@@ -64,6 +65,11 @@ async def lookup(*events: Event) -> Lookup:
         ("10.1.0.1", Reserved.HOST, (1, "", ("reserved:host",))),
         ("10.2.0.1", Reserved.REMOTE_NODE, (6, "", ("reserved:remote-node",))),
         ("192.0.2.1", 1 << 24 | 5, (1 << 24 | 5, "", ("reserved:world",))),
+        ("192.0.2.1", 1 << 24 | 6, (1 << 24 | 6, "", ("reserved:world", "cidr:192.0.2.0/24"))),
+        ("198.51.100.1", 1 << 24 | 6, (1 << 24 | 6, "", ("reserved:world",))),
+        ("192.0.2.1", Reserved.UNKNOWN, (0, "", ("reserved:unknown",))),
+        ("10.2.0.6", Reserved.HEALTH, (4, "", ("reserved:health",))),
+        ("10.2.0.6", Reserved.INIT, (5, "", ("reserved:init",))),
         ("10.2.0.6", 0x10100, (0x10100, "", ("reserved:pod",))),
         (THEIRS.ipv4, 0x20100, (0x20100, "shop/db", ("k8s:app=db", OF_B))),
         (THEIRS.ipv4, 0x200FF, (0x20100, "shop/db", ("k8s:app=db", OF_B))),
@@ -86,15 +92,21 @@ async def test_a_forged_packet_is_told_as_its_senders_and_not_its_victims() -> N
 
 async def test_a_default_deny_names_the_policies_of_the_side_that_denied() -> None:
     reply = event(2, direction=1)._replace(is_reply=1, identity=(301, 300))
-    events = (event(2), event(2, direction=1), reply, event(1))
-    assert [*map((await lookup(*events)).isolating, events)] == [("into db",), ("out of web",), ("out of web",), ()]
+    events = (event(2), event(2, direction=1), reply, event(1), event(1, audited=1))
+    assert [*map((await lookup(*events)).isolating, events)] == [
+        ("into db",),
+        ("out of web",),
+        ("out of web",),
+        (),
+        ("into db",),
+    ]
 
 
 async def test_named_ports_are_those_of_the_local_pod_or_of_who_has_the_address() -> None:
     names = await lookup()
-    assert names.named_ports(7, packed(number("10.1.0.2"))) == (HTTP,)
-    assert names.named_ports(0, packed(number("10.2.0.5"))) == (DNS,)
-    assert names.named_ports(0, packed(number("198.51.100.1"))) == ()
+    assert names.named_ports(event(), 0) == (HTTP,)
+    assert names.named_ports(event(), 1) == (DNS,)
+    assert names.named_ports(event()._replace(destination=packed(number("198.51.100.1"))), 1) == ()
 
 
 async def test_policies_are_named_by_their_cookies() -> None:

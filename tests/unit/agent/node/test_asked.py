@@ -82,12 +82,9 @@ def test_many_are_asked_about_a_part_at_a_time_and_no_more_than_so_many_remember
 
 
 @in_fake_time
-async def test_an_answer_in_doubt_is_asked_for_sooner_and_who_is_long_gone_is_nobody() -> None:
+async def test_the_name_of_a_deleted_object_expires() -> None:
     setting = Setting()
-    await setting.asked.learn([1, 3])
-    setting.now, setting.truth = module.DOUBTFUL_SECONDS, {3: "three"}
-    await setting.asked.learn([1, 3], setting.asked.is_absent)
-    assert (setting.questions[1:], setting.asked.get(3)) == ([[3]], "three")
-    setting.now = 2 * FRESH_SECONDS
     await setting.asked.learn([1])
-    assert setting.asked.is_absent(1)
+    setting.now, setting.truth = 2 * FRESH_SECONDS, {}
+    await setting.asked.learn([1])
+    assert setting.asked.get(1) is None

@@ -136,3 +136,13 @@ async def test_nobody_else_changes_the_labels_of_a_pod_of_kubernetes(tmp_path: P
     with pytest.raises(BadField, match="kubectl label"):
         await kubelet.node.lifecycle.relabel(RelabelEndpoint(EndpointReference(kubelet.pod().id), {"app": "db"}))
     assert kubelet.app() == "web"
+
+
+@in_fake_time
+async def test_a_running_pod_gets_its_owner_and_keeps_it_under_an_older_watcher(tmp_path: Path) -> None:
+    kubelet = await with_web(tmp_path)
+    async with running(kubelet.labels.run):
+        for each in (replace(row(app="web"), owner="Deployment/web"), row(app="db")):
+            kubelet.tell(each)
+            await asyncio.sleep(0.01)
+            assert kubelet.node.services.rows[kubelet.pod().id].owner == "Deployment/web"

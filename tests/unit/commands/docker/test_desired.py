@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from cilia.commands.containers import describe_endpoint
 from cilia.commands.docker.desired import endpoint_of, parse_port
 from cilia.commands.docker.inventory import Member, Network, Summary
 from cilia.errors import BadInput
@@ -34,3 +35,17 @@ def test_labels_override_network_options_which_override_compose(labels, of_image
 def test_a_port_that_cannot_be_published_is_refused_by_name(protocol, port):
     with pytest.raises(BadInput, match=f"published port 53/{protocol}"):
         parse_port(protocol, "", port, 53)
+
+
+@pytest.mark.parametrize(
+    ("labels", "of_image", "expected"),
+    [
+        (COMPOSED, BUILT, "ComposeService/web"),
+        (BUILT | {"io.podman.compose.config-hash": "1"}, {}, "ComposeService/web"),
+        (COMPOSED, COMPOSED, "Container/web-https"),
+        (COMPOSED | {"com.docker.compose.service": "_"}, {}, "Container/web-https"),
+        (COMPOSED | {"cilia.owner": "Job/backup"}, {}, "Job/backup"),
+    ],
+)
+def test_the_owner_is_the_compose_service_or_the_container(labels, of_image, expected):
+    assert describe_endpoint("Web_https", labels, "/netns", image_labels=of_image).owner == expected

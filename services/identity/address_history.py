@@ -1,0 +1,108 @@
+"""Remembers which pods recently had each address, and which changes to announce. No I/O.
+
+Agents name a flow some time after its packet, when the address may already belong to another pod.
+"""
+
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from cilia.contracts.identity_service import LOCATED_SECONDS, PodsChanged, PreviousPod
+from cilia.contracts.tables import Endpoint
+from cilia.notify import Wakeup
+
+KEEP_SECONDS: Final = 120.0
+MAX_ENDED: Final = 65_536
+MAX_PER_ADDRESS: Final = 4
+MAX_REUSED: Final = 1024
+"""Reused addresses in one announcement. More than that invalidate all cached names."""
+MAX_CHANGED: Final = 64
+"""Other addresses in one announcement. Cached names of further ones expire by age."""
+
+
+class _Ended(NamedTuple):
+    row: Endpoint
+    began: float | None
+    ended: float
+
+
+class AddressHistory:
+    """The changes that this replica has seen since it loaded the endpoints.
+
+    Attributes:
+        pending: Set when there is a change to announce.
+        urgent: Set when a cached name may be that of the wrong pod.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self.pending, self.urgent = Wakeup(), Wakeup()
+        self._reused: set[str] = set()
+        self._changed: set[str] = set()
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget the history. Rows noted before the next :meth:`take` have an unknown age."""
+        self._began: dict[str, float] = {}
+        self._previous: dict[str, list[_Ended]] = {}
+        self._expiry: deque[tuple[str, _Ended]] = deque()
+        self._is_loading = True
+        self.invalidate_all()
+
+    def invalidate_all(self) -> None:
+        """Announce that changes may have been missed."""
+        self._everything = True
+        self.pending.set()
+        self.urgent.set()
+
+    def note(self, address: str, before: Endpoint | None, after: Endpoint | None) -> None:
+        """Record a change of the row that has an address."""
+        if before == after or (self._is_loading and before is None and address not in self._previous):
+            return
+        if before and len(self._changed) < MAX_CHANGED:
+            self._changed.add(address)
+            self.pending.set()
+        if before and after and before.generation == after.generation:
+            return
+        if before:
+            self._end(address, before)
+        if after:
+            self._begin(address)
+
+    def take(self) -> PodsChanged | None:
+        """Return the changes since the previous call, if there are any."""
+        changes = PodsChanged(tuple(self._reused | self._changed), self._everything)
+        self._reused, self._changed, self._everything, self._is_loading = set(), set(), False, False
+        return changes if changes.addresses or changes.everything else None
+
+    def age(self, address: str) -> float | None:
+        """Return the seconds since the current pod got an address, if they are known."""
+        return self._age(self._began.get(address))
+
+    def previous(self, address: str) -> Iterator[PreviousPod]:
+        """Yield the pods that recently had an address, oldest first."""
+        for row, began, ended in self._previous.get(address, ()):
+            yield PreviousPod(address, row, self._age(began), self._clock() - ended)
+
+    def _age(self, moment: float | None) -> float | None:
+        return None if moment is None else self._clock() - moment
+
+    def _begin(self, address: str) -> None:
+        now = self._began[address] = self._clock()
+        if (previous := self._previous.get(address)) and now - previous[-1].ended < 2 * LOCATED_SECONDS:
+            if len(self._reused) < MAX_REUSED:
+                self._reused.add(address)
+            else:
+                self._everything = True
+            self.pending.set()
+            self.urgent.set()
+
+    def _end(self, address: str, row: Endpoint) -> None:
+        ended = _Ended(row, self._began.pop(address, None), self._clock())
+        self._previous[address] = [*self._previous.get(address, ()), ended][-MAX_PER_ADDRESS:]
+        self._expiry.append((address, ended))
+        while len(self._expiry) > MAX_ENDED or ended.ended - self._expiry[0][1].ended > KEEP_SECONDS:
+            address, expired = self._expiry.popleft()
+            if kept := [each for each in self._previous.pop(address) if each is not expired]:
+                self._previous[address] = kept

@@ -1,0 +1,63 @@
+"""Notifies all agents of the addresses whose cached pod names are out of date.
+
+Every replica announces a change after applying it. This needs no leader, and it also corrects the
+responses that a lagging replica gave in the meantime. An idle cluster sends nothing.
+"""
+
+import asyncio
+import logging
+from typing import Final
+
+import msgspec
+
+from cilia.bus import Bus
+from cilia.contracts.pod_names import POD_NAMES
+from cilia.errors import Unavailable
+from services.identity.address_history import AddressHistory
+
+log = logging.getLogger(__name__)
+
+BATCH_SECONDS: Final = 1.0
+"""Interval between announcements of deleted and changed pods."""
+URGENT_SECONDS: Final = 0.02
+"""Minimum interval between announcements of reused addresses."""
+PERMISSION_SECONDS: Final = 60.0
+
+
+async def announce_changes(bus: Bus, history: AddressHistory, loaded: asyncio.Event) -> None:
+    """Publish the history's changes once the endpoints are loaded, until cancelled."""
+    await loaded.wait()
+    history.take()  # ends the loading, even if nothing may be published
+    await _wait_for_permission(bus)
+    history.invalidate_all()
+    bus.on_reconnect(history.invalidate_all)
+    while True:
+        await history.pending.wait()
+        await bus.wait_connected()
+        is_urgent = history.urgent.is_set and await history.urgent.wait()
+        if (changes := history.take()) is None:
+            continue
+        try:
+            await bus.publish(bus.subjects.pod_changes(), msgspec.json.encode(changes))
+        except Unavailable as error:
+            log.info("failed to announce changed pods, will retry: %s", error)
+            history.invalidate_all()
+            await asyncio.sleep(BATCH_SECONDS)
+        await asyncio.sleep(URGENT_SECONDS if is_urgent else 0)
+        if await history.urgent.wait(BATCH_SECONDS):
+            history.urgent.set()
+
+
+async def _wait_for_permission(bus: Bus) -> None:
+    """Wait until NATS permits announcements.
+
+    Only a subscription can be probed, so this tries one that the same release began to permit.
+    """
+    probe = bus.subjects.snapshot(POD_NAMES, "probe")
+    if await bus.may_subscribe(probe):
+        return
+    log.warning("NATS has the permissions of an older release, so flows may name deleted pods: run 'cilia pki init'")
+    while True:
+        await asyncio.sleep(PERMISSION_SECONDS)
+        if await bus.may_subscribe(probe):
+            return

@@ -1,0 +1,66 @@
+"""Announcements of changed pods are prompt for reused addresses, and bounded otherwise."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock
+
+import msgspec
+from msgspec.structs import replace
+
+from cilia.contracts.identity_service import PodsChanged
+from cilia.contracts.tables import Endpoint
+from services.identity.address_history import MAX_CHANGED, MAX_REUSED, AddressHistory
+from services.identity.announcer import PERMISSION_SECONDS, announce_changes
+from tests.fakes.clock import in_fake_time, now
+from tests.unit.agent.loops import running
+from tests.unit.agent.scripted_bus import ScriptedBus
+
+OLD, NEW = (Endpoint("node1", number, 300, "10.1.0.2") for number in (1, 2))
+EVERYTHING = PodsChanged((), everything=True)
+
+
+async def sent_within(bus, seconds):
+    bus.published.clear()
+    await asyncio.sleep(seconds)
+    return [msgspec.json.decode(payload, type=PodsChanged) for _, payload in bus.published]
+
+
+@asynccontextmanager
+async def announcing(*, is_permitted=True):
+    bus, history, loaded = ScriptedBus(), AddressHistory(now), asyncio.Event()
+    bus.may_subscribe = AsyncMock(return_value=is_permitted)
+    async with running(lambda: announce_changes(bus, history, loaded)):
+        loaded.set()
+        assert await sent_within(bus, 0.1) == [EVERYTHING] * is_permitted
+        yield bus, history
+
+
+@in_fake_time
+async def test_a_deletion_waits_for_its_batch_and_a_reuse_does_not():
+    async with announcing() as (bus, history):
+        history.note("a", OLD, None)
+        assert await sent_within(bus, 0.1) == []
+        history.note("a", None, NEW)
+        assert await sent_within(bus, 0.001) == [PodsChanged(("a",))]
+        history.note("a", NEW, replace(NEW, owner="Job/a"))
+        history.note("unused", None, NEW)
+        assert await sent_within(bus, 600) == [PodsChanged(("a",))]
+        assert len([*history.previous("a")]) == 1
+
+
+@in_fake_time
+async def test_mass_changes_make_one_bounded_message():
+    async with announcing() as (bus, history):
+        for before, after, expected in ((OLD, None, (MAX_CHANGED, False)), (None, NEW, (MAX_REUSED, True))):
+            for address in range(2000):
+                history.note(str(address), before, after)
+            assert [(len(each.addresses), each.everything) for each in await sent_within(bus, 5)] == [expected]
+
+
+@in_fake_time
+async def test_nothing_is_published_until_the_bus_permits_it():
+    async with announcing(is_permitted=False) as (bus, history):
+        history.note("a", OLD, NEW)
+        assert await sent_within(bus, 600) == []
+        bus.may_subscribe.return_value = True
+        assert await sent_within(bus, PERMISSION_SECONDS) == [PodsChanged(("a",), everything=True)]
