@@ -15,6 +15,24 @@ from cilia.errors import BadInput
 from cilia.hubble.schema import message_class
 
 LIKENESS: Final = 0.85
+CLIENT_DEFAULT: Final = frozenset(
+    (
+        *("time", "verdict", "ethernet", "IP", "l4", "l7", "Type", "node_name", "event_type", "is_reply", "Summary"),
+        *(
+            end + part
+            for end in ("source", "destination")
+            for part in (".identity", ".namespace", ".pod_name", "_service")
+        ),
+    )
+)
+"""The default mask of the ``hubble`` client 1.19, apart from ``ip_trace_id``."""
+VERDICT_FIELDS: Final = (
+    *("traffic_direction", "policy_match_type"),
+    *("egress_allowed_by", "egress_denied_by", "ingress_allowed_by", "ingress_denied_by"),
+)
+"""Fields that this client prints but does not request. Without them, every verdict would read
+``policy-verdict:none TRAFFIC_DIRECTION_UNKNOWN``.
+"""
 
 
 def read_mask(paths: Sequence[str]) -> FieldMask | None:
@@ -26,6 +44,8 @@ def read_mask(paths: Sequence[str]) -> FieldMask | None:
     known = [*filter(_is_known, paths)]
     if paths and not known:
         raise BadInput("field_mask", f"flows have no field {paths[0]!r}")
+    if {*known} - {"ip_trace_id"} == CLIENT_DEFAULT:
+        known += VERDICT_FIELDS
     return FieldMask(paths=known) if known else None
 
 

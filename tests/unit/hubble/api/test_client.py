@@ -32,10 +32,18 @@ async def test_status_asks_for_the_health_of_the_observer(nodes: Nodes, client: 
 
 async def test_observe_sends_a_mask_with_mixed_case_and_unknown_paths(nodes: Nodes, client: HubbleClient) -> None:
     see_samples(nodes)
-    first, *_ = await client.flows(number=20, mask=DEFAULT_MASK.split())
+    first, *_ = await client.flows(number=20, mask=[*DEFAULT_MASK.split(), "of_a_later_release", "proxy_port"])
     assert " ".join(sorted(first)) == "IP Summary Type destination event_type is_reply l4 node_name source time verdict"
     assert first["source"] == {"identity": 300, "namespace": "shop", "pod_name": "web-1"}
     assert first["is_reply"] is False, "without it the arrow is <>"
+
+
+async def test_the_default_mask_of_client_1_19_gets_what_a_verdict_line_needs(
+    nodes: Nodes, client: HubbleClient
+) -> None:
+    see_samples(nodes)
+    first, *_ = await client.flows(number=20, mask=DEFAULT_MASK.split())
+    assert (first["traffic_direction"], first["egress_allowed_by"][0]["name"]) == ("EGRESS", "out")
 
 
 async def test_a_mask_changes_neither_which_flows_come_nor_their_order(nodes: Nodes, client: HubbleClient) -> None:

@@ -1,5 +1,6 @@
 """The events that are derived from a flow, their filters, and their serialisation."""
 
+import re
 from itertools import product
 
 import pytest
@@ -8,13 +9,14 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import EgressVerdict, FlowVerdict
+from cilia.contracts.flow_events import EgressVerdict, FlowVerdict, PolicyMatch
 from cilia.hubble.encoder import FlowEncoder
 from cilia.hubble.events import events_of, main_event
 from cilia.hubble.flows import Response, response_of
 from cilia.hubble.masks import read_mask
 from tests.unit.hubble.api.samples import ALLOWED, DENIED, FLOWS, TRACED, selected
 from tests.unit.hubble.api.test_dns import FLOWS as DNS_FLOWS
+from tools.tree import ROOT
 
 
 def local(flow, **egress):
@@ -97,3 +99,12 @@ def test_the_encoder_writes_what_protobuf_would(sample, numbers, paths):
             expected = Response(flow={}, node_name=whole.node_name, time=whole.time)
             mask.MergeMessage(whole.flow, expected.flow)
         assert Response.FromString(packed) == expected
+
+
+def test_the_manual_says_of_every_field_whether_it_is_filled():
+    _, *sections, _ = (ROOT / "docs/flow-fields.md").read_text().split("\n## ")
+    filled, empty = ({*re.findall(r"\w+", " ".join(re.findall(r"^\| (`.*?) \|", each, re.M)))} for each in sections)
+    flows = [replace(each, sequence=1, service="a/b", policy="K/a/b", match=PolicyMatch.ALL) for each in SAMPLES]
+    shown = [response_of(event, "east", ["zone=1"]).flow for flow in flows for event in events_of(flow)]
+    assert filled == {field.name for each in shown for field, _ in each.ListFields()}
+    assert empty == {*shown[0].DESCRIPTOR.fields_by_name} - filled
