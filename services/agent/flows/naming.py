@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache, lru_cache
 from ipaddress import IPv4Address, IPv6Address
+from math import inf
 from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
@@ -54,6 +55,14 @@ class Peer(NamedTuple):
 class Names(Protocol):
     """Lookups of names by number."""
 
+    async def settle(self, events: Sequence[Event]) -> int:
+        """Wait for pod changes that preceded events; return a number that changes with any pod."""
+        ...
+
+    def changed_ns(self, event: Event) -> float:
+        """Return the time at which one of an event's addresses last changed its pod."""
+        ...
+
     async def learn(self, events: Sequence[Event]) -> None:
         """Make the names known that events need."""
         ...
@@ -81,7 +90,7 @@ class Names(Protocol):
 
 class Namer:
     """Naming in bulk. Events that differ only in time, ports, flags and length have one *shape*,
-    whose names are looked up once.
+    whose names are looked up once. An event older than the pod at its address is named separately.
 
     Args:
         clock: Seconds.
@@ -91,20 +100,26 @@ class Namer:
         self._node = node
         self._names = names
         self._clock = clock
-        self._named: dict[tuple[object, ...], Flow] = {}
+        self._named: dict[tuple[object, ...], tuple[Flow, float]] = {}
+        """Shape -> its flow, and the time after which events may use that flow."""
+        self._version = 0
         self._expires = 0.0
 
     async def name(self, events: Sequence[Event], sequences: Iterable[int]) -> list[Flow]:
         """Return events as flows, each with the next of some numbers."""
-        if self._clock() >= self._expires:
-            self._named, self._expires = {}, self._clock() + FRESH_SECONDS
+        version = await self._names.settle(events)
+        if self._clock() >= self._expires or version != self._version:
+            self._named, self._expires, self._version = {}, self._clock() + FRESH_SECONDS, version
         named, shapes, clock = self._named, [*map(_shape, events)], UnixClock.now()
         if new := {shape: event for shape, event in zip(shapes, events, strict=True) if shape not in named}:
             await self._names.learn([side for event in new.values() for side in sides_of(event)])
-            named |= {shape: flow_of(event, self._node, clock, self._names) for shape, event in new.items()}
+            for shape, event in new.items():
+                changed_ns = self._names.changed_ns(event)
+                flow = flow_of(event, self._node, clock, self._names)
+                named[shape] = flow, changed_ns if event.time_ns > changed_ns else inf
         return [
             replace(
-                named[shape],
+                flow if event.time_ns > since else flow_of(event, self._node, clock, self._names),
                 time_ns=event.time_ns + clock.offset_ns,
                 source_port=event.port[0],
                 destination_port=event.port[1],
@@ -112,7 +127,7 @@ class Namer:
                 tcp_flags=0 if event.icmp_error else event.tcp_flags,
                 sequence=sequence,
             )
-            for shape, event, sequence in zip(shapes, events, sequences, strict=False)
+            for (flow, since), event, sequence in zip(map(named.__getitem__, shapes), events, sequences, strict=False)
         ]
 
 

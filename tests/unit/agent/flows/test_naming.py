@@ -15,6 +15,12 @@ REMOTE = (packed(number("10.2.0.5")), packed(number("fd00:2::5")))
 
 
 class PlainNames:
+    async def settle(self, events: Sequence[Event]) -> int:
+        return 0
+
+    def changed_ns(self, event: Event) -> float:
+        return -1
+
     async def learn(self, events: Sequence[Event]) -> None:
         """Stand in for questions to others."""
 
