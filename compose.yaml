@@ -28,6 +28,10 @@ x-service: &service
     CILIA_POOLS: default=10.244.0.0/16/26,default6=fd00:244::/48/64
     CILIA_NAMES_ENABLED: "true"
     CILIA_NAMES_UPSTREAMS:  # from your environment; by default, the machine's DNS servers
+    CILIA_HUBBLE_EXPORT_FILE_PATH:  # from your environment, like the next three (docs/export.md)
+    CILIA_HUBBLE_EXPORT_ALLOWLIST:
+    CILIA_HUBBLE_EXPORT_DENYLIST:
+    CILIA_HUBBLE_EXPORT_FIELDMASK:
     CILIA_DNS_START_PROCESS: "false"
     CILIA_POOL6: default6  # remove this on a kernel without IPv6
   healthcheck: &healthcheck

@@ -92,6 +92,20 @@ cilia-flows:
         unit: cps
         queries:
           "{{flag}}": sum by (flag) (rate(hubble_tcp_flags_total{AGENT}[]))
+    Destinations:
+      - title: Top ports
+        unit: cps
+        queries:
+          "{{port}}/{{protocol}}":
+            topk(10, sum by (port, protocol) (rate(hubble_port_distribution_total{AGENT, port!="0"}[])))
+      - title: Flows to the world
+        unit: cps
+        queries:
+          "{{protocol}} {{verdict}}": sum by (protocol, verdict) (rate(hubble_flows_to_world_total{AGENT}[]))
+      - title: ICMP messages
+        unit: cps
+        queries:
+          "{{family}} {{type}}": sum by (family, type) (rate(hubble_icmp_total{AGENT}[]))
     Drops:
       - title: By reason
         unit: cps

@@ -194,6 +194,13 @@ groups:
         annotations:
           summary: "Flows of {{ $labels.instance }} don't reach the collector."
           description: Its log says what the collector answers. If that is only slow, narrow otlp.filter.
+      - alert: CiliaFlowFileIncomplete
+        expr: rate(cilia_hubble_export_failed_total[5m]) + rate(cilia_hubble_export_dropped_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Flows of {{ $labels.instance }} are missing from its export file."
+          description: Run 'cilia status' for the cause. Free disk space, or narrow hubble_export.allowlist.
       - alert: CiliaHistoryNotWritten
         expr: rate(cilia_history_failures_total[5m]) > 0
         for: 10m

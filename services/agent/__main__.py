@@ -246,6 +246,11 @@ def _optional_subsystems(config: Config, flows: FlowSubsystem, events: EventSubs
         from services.agent.hubble.subsystem import HubbleSubsystem
 
         yield HubbleSubsystem(config, flows, events)
+    if config.hubble_export.file_path:
+        from services.agent.hubble.export.subsystem import ExportSubsystem
+
+        unshown = flows.observers.unshown_with_dns
+        yield ExportSubsystem(config, flows.sinks, unshown=unshown, node_labels=flows.node_labels)
 
 
 def _health_endpoint(config: Config, link: HealthLink, balancer: BalancerSubsystem, store: PodStore) -> HealthEndpoint:

@@ -20,6 +20,7 @@ from cilia.contracts.names import LABEL_IN_WORDS, is_label, is_subdomain, node_n
 from cilia.contracts.services import NODE_PORTS
 from cilia.dns.resolv_conf import DNS_PORT, MAX_SERVERS, Server, parse_server
 from cilia.errors import BadConfig
+from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
 from cilia.logs import LogConfig
 from cilia.telemetry import TelemetryConfig
 
@@ -33,11 +34,6 @@ MAX_SERIES = 16_384
 """Series of flow metrics; the agent does nothing else while it writes them for a scrape."""
 MIN_MTU_BYTES, MAX_MTU_BYTES = 576, 65_535
 _DEVICE_NAME: Final = re.compile(r"[^\s/:]{1,15}\+?")
-CONTEXT_LABELS: Final = tuple(
-    f"{side}_{part}" for side in ("source", "destination") for part in ("namespace", "workload", "pod")
-)
-
-
 MIN_COPY_RATE, MAX_COPY_RATE = 128, 100_000
 OWN_SETTINGS: Final = frozenset(
     {
@@ -226,19 +222,72 @@ class FlowMetricsConfig(Struct, frozen=True, kw_only=True):
     ``source_namespace``, ``source_workload``, ``source_pod``, ``destination_namespace``,
     ``destination_workload`` and ``destination_pod``.
     """
+    source_context: tuple[str, ...] = ()
+    """Value of the metric label ``source``: the first of these that the sender has. The choices are
+    ``namespace``, ``pod``, ``pod-name``, ``workload``, ``workload-name``, ``app``, ``identity``,
+    ``reserved-identity``, ``dns`` and ``ip``. If empty, there is no such label.
+    """
+    destination_context: tuple[str, ...] = ()
+    """Value of the metric label ``destination``, with the same choices as
+    ``flow_metrics.source_context``.
+    """
+    options: tuple[str, ...] = ()
+    """Options of single metrics (docs/metrics.md). The choices are ``dns:query``, ``flow:l7``,
+    ``policy:match``, ``flows-to-world:any-drop``, ``flows-to-world:port`` and
+    ``flows-to-world:syn-only``.
+    """
     most_series: int = 2048
-    """Maximum number of series with context labels, 0 to 16,384."""
+    """Maximum number of series with context labels, 0 to 16,384. As many again may also have a
+    port, a DNS name or an external address.
+    """
     sweep_seconds: float = 60.0
     """Interval at which the series of deleted pods are removed."""
 
     def __post_init__(self) -> None:
-        for label in self.context:
-            if label not in CONTEXT_LABELS:
-                _refuse("flow_metrics.context", label, f"must be one of {', '.join(CONTEXT_LABELS)}")
+        ends = dict.fromkeys(("source_context", "destination_context"), IDENTIFIERS)
+        for name in ends:  # Cilium separates them with a bar
+            force_setattr(self, name, tuple(part.strip() for each in getattr(self, name) for part in each.split("|")))
+        for name, choices in {"context": CONTEXT_LABELS, "options": OPTIONS, **ends}.items():
+            for value in getattr(self, name):
+                if value not in choices:
+                    _refuse(f"flow_metrics.{name}", value, f"must be one of {', '.join(choices)}")
         if not 0 <= self.most_series <= MAX_SERIES:
             _refuse("flow_metrics.most_series", self.most_series, f"must be 0 to {MAX_SERIES} series")
         if not self.sweep_seconds > 0:
             _refuse("flow_metrics.sweep_seconds", self.sweep_seconds, "must be above 0 seconds")
+
+
+class HubbleExportConfig(Struct, frozen=True, kw_only=True):
+    """Export of the node's flows to a rotating file in Hubble's JSON format (docs/export.md)."""
+
+    file_path: str = ""
+    """File to which the agent appends flow events, or ``stdout``. A relative path starts in
+    ``state_directory``. If empty, the export is off.
+    """
+    file_max_size_mb: int = 10
+    """Size in MiB at which the file is rotated, 1 to 1,048,576."""
+    file_max_backups: int = 5
+    """Number of rotated files to keep, up to 10,000. 0 keeps all of them, as in Cilium."""
+    file_compress: bool = False
+    """Compress rotated files with gzip."""
+    allowlist: str = ""
+    """Hubble's filters as JSON objects, separated by commas or white space. Only events that match
+    one of them are exported. If empty, all events are.
+    """
+    denylist: str = ""
+    """Filters for events that are not exported, in the form of ``hubble_export.allowlist``."""
+    fieldmask: tuple[str, ...] = ()
+    """Fields of Hubble's flows to write, such as ``source.pod_name``. If empty, all are written."""
+
+    def __post_init__(self) -> None:
+        if self.file_path and (os.path.basename(self.file_path) in ("", ".", "..") or not self.file_path.isprintable()):
+            _refuse("hubble_export.file_path", self.file_path, "must be the path of a file, or stdout")
+        for name, low, high in (("file_max_size_mb", 1, 1 << 20), ("file_max_backups", 0, 10_000)):
+            if not low <= getattr(self, name) <= high:
+                _refuse(f"hubble_export.{name}", getattr(self, name), f"must be {low} to {high}")
+        for name in ("allowlist", "denylist", "fieldmask"):
+            if getattr(self, name) and not self.file_path:
+                _refuse(f"hubble_export.{name}", getattr(self, name), "needs hubble_export.file_path")
 
 
 class SocketScope(StrEnum):
@@ -575,6 +624,7 @@ class Config(Struct, frozen=True, kw_only=True):
     kubernetes: KubernetesConfig = KubernetesConfig()
     health: HealthConfig = HealthConfig()
     flow_metrics: FlowMetricsConfig = FlowMetricsConfig()
+    hubble_export: HubbleExportConfig = HubbleExportConfig()
     maps: MapSizes = MapSizes()
     timeouts: TimeoutConfig = TimeoutConfig()
     telemetry: TelemetryConfig = TelemetryConfig()

@@ -11,6 +11,7 @@ import pytest
 
 from cilia.contracts.agent import AgentStatus
 from cilia.contracts.messages import Empty
+from cilia.hubble.metric_options import CONTEXT_LABELS
 from cilia.localcluster.cluster import LocalCluster
 from cilia.localcluster.layout import HUB_ADDRESS
 from cilia.localcluster.pod import Pod
@@ -18,7 +19,7 @@ from laboratory.balancing.control import Services
 from laboratory.bgp.manifests import cluster_config, peer_config
 from laboratory.policies import Policies
 from laboratory.wait import block_until
-from services.agent.config import CONTEXT_LABELS
+from tests.cluster.commands.shell import pings
 from tests.cluster.hubble.lookups import look_up
 from tests.cluster.prometheus import PLACES, ask, run_prometheus, scrape, total
 from tests.fakes.collector import Collector, Span, attributes
@@ -39,6 +40,7 @@ spec:
 AGENTS = {
     "flow-metrics-context": ",".join(CONTEXT_LABELS),
     "flow-metrics-sweep-seconds": "0.2",
+    "hubble-export-file-path": "events.log",
     "telemetry-metrics-seconds": "2",
 }
 HUBBLE = {"otlp-endpoint": URL, "otlp-filter-verdicts": "dropped"}
@@ -64,6 +66,8 @@ def traced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalClus
                 connection.settimeout(30)
                 connection.connect((db.ipv4, 80))
             resolver = cluster.pod("node1", "lab", "resolver", {"app": "resolver"})
+            assert pings(resolver, client.ipv4)
+            assert pings(resolver, str(HUB_ADDRESS))
             look_up(cluster.pod("node1", "lab", "browser", {"app": "browser"}), resolver, "www.test", "192.0.2.7")
             knock(cluster.pod("node2", "lab", "intruder", {"app": "intruder"}), db, 1, 2, 3)
             block_until(lambda: total(cluster, "hubble_drop_total", source_pod="intruder") == 3)
@@ -131,7 +135,9 @@ def test_names_kinds_labels_and_cardinality_are_as_documented(
         name: (family.type, {label for each in family.samples for label in each.labels} - {"le"})
         for name, family in families.items()
     }
-    assert exposed == documented(place, f"{place}, with history", "every process")
+    if place == "agent":  # the world is no pod
+        exposed["hubble_flows_to_world_total"][1].update(each for each in CONTEXT_LABELS if "destination" in each)
+    assert exposed == documented(place, f"{place}, with history", f"{place}, with the export", "every process")
     fixed = [family for name, family in families.items() if not name.startswith(("hubble_", "cilium_drop"))]
     assert sum(len(family.samples) for family in fixed) < (250 if place == "agent" else 100)
 

@@ -9,6 +9,8 @@ from cilia.migration.values.addresses import convert_addresses
 from cilia.migration.values.conversion import Conversion
 from cilia.migration.values.dns import convert_dns
 from cilia.migration.values.explain import explain
+from cilia.migration.values.flow_export import convert_flow_export
+from cilia.migration.values.flow_metrics import convert_flow_metrics
 from cilia.migration.values.given import Installation
 from cilia.migration.values.implied import adopt_default_pool, convert_redirects
 from cilia.migration.values.readers import boolean, matching, number, one_of, words
@@ -47,8 +49,6 @@ _COUNTERPARTS: Final[dict[str, tuple[str, Callable[[Value], object]]]] = {
     ),
 }
 """Cilium's key -> Cilia's key, and the reader that converts the value."""
-_FLOW_METRICS: Final = ("dns", "drop", "flow", "policy", "tcp")
-_FLOW_LABEL: Final = re.compile(r"\b(?:source|destination)_(?:namespace|workload|pod)\b")
 
 
 def convert(installation: Installation, objects: Sequence[Field] = (), pod_networks: Sequence[str] = ()) -> Conversion:
@@ -134,12 +134,7 @@ def _convert_hubble(to: Conversion) -> None:
             to.report(key, Support.DIFFERENT, detail)
             to.write("services.hubble.enabled", True)
         to.accept("it is off", key)
-    key = "hubble.metrics.enabled"
-    if is_on and (metrics := to.read(key, lambda value: words(value or [], r"\s+"), list[str]())):
-        lacking = sorted({each.partition(":")[0] for each in metrics}.difference(_FLOW_METRICS))
-        if lacking:
-            to.report(key, Support.UNSUPPORTED, f"these flow metrics are not exported: {', '.join(lacking)}")
-        to.report(key, Support.DIFFERENT, "flow metrics are on the agent's port, and all have the same context labels")
-        if labels := sorted(set(_FLOW_LABEL.findall(" ".join(metrics)))):
-            to.write("agent.settings.flow_metrics.context", labels)
-    to.accept("it is off", key)
+    if is_on:
+        convert_flow_metrics(to)
+        convert_flow_export(to)
+    to.accept("it is off", "hubble.metrics.enabled", "hubble.export.static.enabled")

@@ -64,8 +64,16 @@ _LACKING: Final = (
         "Cilia does not have this feature",
     ),
     _lacking(
-        "hubble.export.*.enabled hubble-export-file-path hubble-flowlogs-config-path",
-        "flows are not written to files; Cilia exports them by OpenTelemetry",
+        "hubble.export.dynamic.enabled hubble-flowlogs-config-path",
+        "Cilia has one export for each node; move one entry to hubbleExport, see docs/export.md",
+    ),
+    _lacking(
+        "hubble.export.static.fieldAggregate hubble-export-fieldaggregate",
+        "the export does not aggregate flows",
+    ),
+    _lacking(
+        "hubble.metrics.dynamic.enabled hubble-dynamic-metrics-config-path",
+        "flow metrics have no filters; set their labels in the agent's flow_metrics, see docs/metrics.md",
     ),
     _lacking(
         "agentNotReadyTaintKey agent-not-ready-taint-key",

@@ -105,6 +105,20 @@ dns:
     enabled: true
     resources: {requests: {cpu: 1m, memory: 8Mi}}
 
+# Flows as JSON lines in a file on each node (docs/export.md). The keys are those of Cilium's hubble.export.static.
+hubbleExport:
+  enabled: false
+  # A file of the node in a directory of its own, which the agent mounts; or stdout.
+  filePath: /var/log/cilia/events.log
+  fileMaxSizeMb: 10
+  fileMaxBackups: 5
+  fileCompress: false
+  # Hubble's filters, as JSON strings or as mappings: [{verdict: [DROPPED]}].
+  allowList: []
+  denyList: []
+  # Fields to write, such as [time, verdict, source.pod_name]; empty writes all.
+  fieldMask: []
+
 bgp:
   # Run the BGP speaker on every node (docs/services/bgp.md).
   enabled: false

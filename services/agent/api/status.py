@@ -14,6 +14,7 @@ from cilia.settings import RunningSettings
 from cilia.tls import own_certificate
 from services.agent.config import Config
 from services.agent.endpoint.subsystem import EndpointSubsystem
+from services.agent.metrics.version import measure_version
 from services.agent.node.subsystem import NodeSubsystem
 from services.agent.subsystem import Subsystem
 
@@ -104,6 +105,7 @@ class Status:
         for subsystem in self._subsystems:
             subsystem.measure(metrics)
         measure_process(metrics)
+        measure_version(metrics)
 
 
 def state_of(degraded: str, uptime_seconds: float, tables: Sequence[TableStatus]) -> AgentState:

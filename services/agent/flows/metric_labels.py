@@ -1,15 +1,15 @@
 """Computes the labels of flow metrics, with Hubble's names and values. No I/O."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
 from cilia.abi.enums import TcpFlag
 from cilia.contracts.direction import Direction
-from cilia.contracts.flow_events import DnsDetails, Flow, FlowKind, FlowVerdict
-from cilia.contracts.names import workload_name
+from cilia.contracts.flow_events import DnsDetails, EgressVerdict, Flow, FlowKind, FlowVerdict, PolicyMatch
 from cilia.hubble.dns import RCODES
+from cilia.hubble.headers import ICMP_CODES, ICMP_TYPES, WITH_PORTS
 from cilia.hubble.reasons import DROP_REASONS, REASON_NUMBERS
-from services.agent.flows.series import Pairs
+from services.agent.flows.series import OTHER, Pairs
 
 PROTOCOLS: Final = {"tcp": "TCP", "udp": "UDP", "sctp": "SCTP", "icmp": "ICMPv4", "icmpv6": "ICMPv6"}
 """Protocols with series of their own: a pod may send any of 256."""
@@ -18,12 +18,21 @@ RECORD_TYPES: Final = frozenset({"A", "AAAA", "CNAME", "HTTPS", "MX", "PTR", "SR
 """DNS record types with series of their own: a pod may ask for any of 65,536."""
 MAX_IPS: Final = 8
 """Largest value of the label ``ips_returned``."""
-OTHER: Final = "Other"
+
+
+class Sample(NamedTuple):
+    """A metric in which a flow counts, with the labels that follow from the flow's traits."""
+
+    metric: str
+    labels: Pairs
+    detail: str = ""
+    """A further label that takes its value from each flow: ``port``, ``query`` or ICMP ``type``."""
 
 
 class DnsTraits(NamedTuple):
     """Fields of a DNS flow on which its series depend, but for its ends."""
 
+    verdict: FlowVerdict
     is_answer: bool
     is_denied: bool
     qtype: str
@@ -43,47 +52,93 @@ class Traits(NamedTuple):
     tcp_flags: int
     hook: str
     is_ipv6: bool
+    is_reply: bool
+    is_to_world: bool
+    icmp_error: int
+    icmp_code: int
+    match: PolicyMatch
+    egress: EgressVerdict | None
+
+    @property
+    def family(self) -> int:
+        """IP version, 4 or 6."""
+        return 6 if self.is_ipv6 else 4
 
 
-def series_of(flow: Traits) -> Iterator[tuple[str, Pairs]]:
-    """Yield metric and labels of each series that a flow counts in."""
+def series_of(flow: Traits, options: Collection[str]) -> Iterator[Sample]:
+    """Yield each series that a flow counts in, under ``flow_metrics.options``."""
     protocol = "protocol", PROTOCOLS.get(flow.protocol, "Unknown L4")
+    family = "family", f"IPv{flow.family}"
     point = flow.hook.replace("pod", "endpoint").replace("uplink", "network") if flow.kind is FlowKind.TRACE else ""
-    yield "flow", (protocol, ("type", TYPES[flow.kind]), ("subtype", point), ("verdict", flow.verdict.upper()))
-    if flow.direction is not None:
-        yield "policy", (("direction", flow.direction.value), ("action", flow.verdict.value))
+    yield Sample("flow", (protocol, ("type", TYPES[flow.kind]), ("subtype", point), ("verdict", flow.verdict.upper())))
+    for direction, action, match in _verdicts_of(flow):
+        matched = (("match", match.replace("protocol", "proto")),) if "policy:match" in options else ()
+        yield Sample("policy", (("direction", direction.value), ("action", action.value), *matched))
     if flow.verdict is FlowVerdict.DROPPED:
         reason = DROP_REASONS.get(REASON_NUMBERS.get(flow.reason, 0), flow.reason.upper().replace("-", "_"))
-        yield "drop", (protocol, ("reason", reason))
+        yield Sample("drop", (protocol, ("reason", reason)))
     elif flow.protocol == "tcp":
         for flag in (TcpFlag.FIN, TcpFlag.SYN, TcpFlag.RST):
             if flow.tcp_flags & flag:
                 name = "SYN-ACK" if flag is TcpFlag.SYN and flow.tcp_flags & TcpFlag.ACK else flag.name
-                yield "tcp", (("flag", name), ("family", "IPv6" if flow.is_ipv6 else "IPv4"))
+                yield Sample("tcp", (("flag", name), family))
+    if flow.icmp_error or flow.protocol in ("icmp", "icmpv6"):
+        yield Sample("icmp", (family,), "type")
+    if flow.protocol in PROTOCOLS:
+        yield from _destination_series_of(flow, options)
+
+
+def icmp_type_of(flow: Traits, destination_port: int) -> str:
+    """Return the label ``type`` of an ICMP packet. Rare types and codes share series."""
+    header, number = f"icmpv{flow.family}", flow.icmp_error or destination_port
+    code = ICMP_CODES.get((header, number), {}).get(flow.icmp_code)
+    return ICMP_TYPES[header].get(number, OTHER) + (f"({code})" if code else "")
+
+
+def _verdicts_of(flow: Traits) -> Iterator[tuple[Direction, FlowVerdict, PolicyMatch]]:
+    """Yield a flow's policy verdicts. A flow between two pods of this node has one on each side."""
+    action = flow.verdict
+    if egress := flow.egress:
+        yield Direction.EGRESS, FlowVerdict.AUDIT if egress.is_audited else FlowVerdict.FORWARDED, egress.match
+        if action is FlowVerdict.AUDIT and not egress.is_ingress_audited:
+            action = FlowVerdict.FORWARDED
+    if flow.direction is not None:
+        yield flow.direction, action, flow.match
+
+
+def _destination_series_of(flow: Traits, options: Collection[str]) -> Iterator[Sample]:
+    """Yield the series of ports and of the world. Forwarded replies do not count, as in Hubble."""
+    has_port = flow.protocol in WITH_PORTS and not flow.icmp_error
+    protocol = "protocol", PROTOCOLS[flow.protocol] if has_port else f"ICMPv{flow.family}"
+    if flow.verdict is FlowVerdict.DROPPED:
+        counts = flow.reason == "policy-denied" or "flows-to-world:any-drop" in options
+    elif counts := not flow.is_reply:
+        yield Sample("port", (protocol,), "port") if has_port else Sample("port", (protocol, ("port", "0")))
+    if "flows-to-world:syn-only" in options and (flow.is_reply or not flow.tcp_flags & TcpFlag.SYN):
+        return
+    if counts and flow.is_to_world:
+        detail = "port" if has_port and "flows-to-world:port" in options else ""
+        yield Sample("world", (protocol, ("verdict", flow.verdict.upper())), detail)
 
 
 def dns_traits(flow: Flow, dns: DnsDetails) -> DnsTraits:
     """Return the traits of a DNS flow."""
-    return DnsTraits(flow.is_reply, flow.reason == "policy-denied", dns.qtype, dns.rcode, len(dns.ips), dns.rrtypes)
+    is_denied = flow.reason == "policy-denied"
+    return DnsTraits(flow.verdict, flow.is_reply, is_denied, dns.qtype, dns.rcode, len(dns.ips), dns.rrtypes)
 
 
-def dns_series_of(flow: DnsTraits) -> Iterator[tuple[str, Pairs]]:
-    """Yield metric and labels of each series that a DNS flow counts in."""
+def dns_series_of(flow: DnsTraits, options: Collection[str]) -> Iterator[Sample]:
+    """Yield each series that a DNS flow counts in, under ``flow_metrics.options``."""
+    if "flow:l7" in options:
+        verdict = "verdict", flow.verdict.upper()
+        yield Sample("flow", (("protocol", "DNS"), ("type", "L7"), ("subtype", "DNS"), verdict))
     qtypes = "qtypes", flow.qtype if flow.qtype in RECORD_TYPES else OTHER
+    detail = "query" if "dns:query" in options else ""
     if not flow.is_answer:
-        yield "dns query", (("rcode", "Policy denied" if flow.is_denied else ""), qtypes, ("ips_returned", "0"))
+        rcode = "Policy denied" if flow.is_denied else ""
+        yield Sample("dns query", (("rcode", rcode), qtypes, ("ips_returned", "0")), detail)
         return
     ips = 0 if flow.rcode else min(flow.ips, MAX_IPS)
-    yield "dns response", (("rcode", RCODES.get(flow.rcode, OTHER)), qtypes, ("ips_returned", str(ips)))
+    yield Sample("dns response", (("rcode", RCODES.get(flow.rcode, OTHER)), qtypes, ("ips_returned", str(ips))), detail)
     for each in flow.rrtypes:
-        yield "dns type", (("type", each if each in RECORD_TYPES else OTHER), qtypes)
-
-
-def context_of(wanted: Sequence[str], side: str, pod: str) -> Pairs:
-    """Return the wanted labels of a pod, ``[cluster/]namespace/name``, as ``source`` or
-    ``destination``. A remote cluster is named beside them, or its pods would count as ours.
-    """
-    *cluster, namespace, name = pod.split("/") if "/" in pod else (pod, "")
-    known = {f"{side}_namespace": namespace, f"{side}_workload": workload_name(name), f"{side}_pod": name}
-    pairs = tuple((label, value) for label, value in known.items() if value and label in wanted)
-    return ((f"{side}_cluster", cluster[0]), *pairs) if cluster and pairs else pairs
+        yield Sample("dns type", (("type", each if each in RECORD_TYPES else OTHER), qtypes))

@@ -1,104 +1,141 @@
 """Counts the flows from the event reader as Hubble's flow metrics.
 
-Each flow only increments a counter shared by similar flows. Labels are computed when the metrics
-are read.
+Each flow only adds its port or DNS name to a list shared by similar flows. Labels are computed when
+the metrics are read, or when the lists have grown.
 """
 
 import asyncio
 import logging
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Any, Final
 
 from cilia.contracts.flow_events import Flow
-from cilia.contracts.labels import cluster_in
-from cilia.contracts.names import in_cluster
+from cilia.contracts.identities import Reserved
 from cilia.errors import Refused, Unavailable
 from cilia.metrics import Metrics, Series
 from services.agent.config import FlowMetricsConfig
-from services.agent.flows.metric_labels import DnsTraits, Traits, context_of, dns_series_of, dns_traits, series_of
-from services.agent.flows.series import End, Pairs, SeriesTable
+from services.agent.flows.metric_context import Peer, end_of
+from services.agent.flows.metric_labels import (
+    DnsTraits,
+    Sample,
+    Traits,
+    dns_series_of,
+    dns_traits,
+    icmp_type_of,
+    series_of,
+)
+from services.agent.flows.series import End, SeriesTable
 
 log = logging.getLogger(__name__)
 
 TALLIES: Final = 2048
 """Tallies that wait for their labels."""
+MAX_PENDING: Final = 8192
+"""Flows in these tallies."""
 AT_ONCE: Final = 256
 """Addresses of one question about pods: the answer has their labels, and must fit a message."""
 SIDES: Final = ("source", "destination")
+WORLD: Final = Reserved.WORLD.label
+METRICS: Final = {
+    "flow": ("hubble_flows_processed_total", "flow events processed"),
+    "drop": ("hubble_drop_total", "flow events for dropped packets"),
+    "policy": ("hubble_policy_verdicts_total", "policy verdict events"),
+    "tcp": ("hubble_tcp_flags_total", "TCP flags in flow events for forwarded packets"),
+    "icmp": ("hubble_icmp_total", "flow events for ICMP messages"),
+    "port": ("hubble_port_distribution_total", "flow events for forwarded packets other than replies"),
+    "world": ("hubble_flows_to_world_total", "flow events for packets to addresses outside the cluster"),
+    "dns query": ("hubble_dns_queries_total", "DNS queries in flow events"),
+    "dns response": ("hubble_dns_responses_total", "DNS answers in flow events"),
+    "dns type": ("hubble_dns_response_types_total", "records in the DNS answers of flow events"),
+}
 
 
 class FlowMetrics:
     """Counters of flows. ``add`` is the sink, ``run`` goes to the supervisor.
 
     Args:
-        local: Gives the pods of this node, as ``namespace/name``.
-        locate: Gives the pods that have some addresses now, likewise.
+        local: Gives the pods of this node.
+        locate: Gives the pods that have some addresses now, as ``[cluster/]namespace/name``.
     """
 
     def __init__(
         self,
         config: FlowMetricsConfig,
-        local: Callable[[], Iterable[str]],
+        local: Callable[[], Iterable[Peer]],
         locate: Callable[[Sequence[str]], Awaitable[Iterable[str]]],
     ) -> None:
         self._config = config
         self._local = local
         self._locate = locate
-        self._tallies = Counter[tuple[Any, ...]]()
+        self._tallies = defaultdict[tuple[Any, ...], list[Any]](list)
+        """Traits, with both ends if there is a context -> the port or DNS name of each flow."""
+        self._pending = 0
         self._table = SeriesTable(config.most_series)
-        self._context = lru_cache(TALLIES)(partial(context_of, config.context))
+        self._end = lru_cache(TALLIES)(lambda side, fields: end_of(config, side, Peer(*fields)))
+        self._has_context = bool(config.context or config.source_context or config.destination_context)
+        self._has_ips = "ip" in (*config.source_context, *config.destination_context)
 
     def add(self, _events: object, flows: Sequence[Flow]) -> None:
         """Count flows."""
-        has_context = bool(self._config.context)
-        self._tallies.update(
-            [
-                (
-                    dns_traits(f, f.dns)
-                    if f.dns
-                    else (f.kind, f.verdict, f.protocol, f.reason, f.direction, f.tcp_flags, f.hook, ":" in f.source),
-                    _pod(f.source_endpoint, f.source_labels, f.source) if has_context else None,
-                    _pod(f.destination_endpoint, f.destination_labels, f.destination) if has_context else None,
+        tallies, has_context, has_ips = self._tallies, self._has_context, self._has_ips
+        key: tuple[Any, ...]
+        detail: int | str
+        for f in flows:
+            if f.dns is None:
+                detail = f.destination_port
+                key = (  # the fields of Traits; a plain tuple is faster to build
+                    f.kind,
+                    f.verdict,
+                    f.protocol,
+                    f.reason,
+                    f.direction,
+                    f.tcp_flags,
+                    f.hook,
+                    ":" in f.source,
+                    f.is_reply,
+                    not f.destination_endpoint and WORLD in f.destination_labels,
+                    f.icmp_error,
+                    f.icmp_code,
+                    f.match,
+                    f.egress,
                 )
-                for f in flows
-            ]
-        )
-        if len(self._tallies) > TALLIES:
+            else:
+                key, detail = dns_traits(f, f.dns), f.dns.query.removesuffix(".") + "."
+            if has_context:
+                sender = f.source if f.source_endpoint or has_ips else ""
+                receiver = f.destination if f.destination_endpoint or has_ips else ""
+                key = (
+                    key,
+                    (f.source_endpoint, f.source_owner, f.source_labels, f.source_names, sender),
+                    (f.destination_endpoint, f.destination_owner, f.destination_labels, f.destination_names, receiver),
+                )
+            tallies[key].append(detail)
+        self._pending += len(flows)
+        if len(tallies) > TALLIES or self._pending > MAX_PENDING:
             self._label()
 
     def measure(self, metrics: Metrics) -> None:
         """Show the flows' counters, and those of their bounds."""
-        metrics.counters("hubble_flows_processed_total", "flow events processed", partial(self._read, "flow"))
-        metrics.counters("hubble_drop_total", "flow events for dropped packets", partial(self._read, "drop"))
-        metrics.counters("hubble_policy_verdicts_total", "policy verdict events", partial(self._read, "policy"))
-        metrics.counters(
-            "hubble_tcp_flags_total", "TCP flags in flow events for forwarded packets", partial(self._read, "tcp")
-        )
-        metrics.counters("hubble_dns_queries_total", "DNS queries in flow events", partial(self._read, "dns query"))
-        metrics.counters(
-            "hubble_dns_responses_total", "DNS answers in flow events", partial(self._read, "dns response")
-        )
-        metrics.counters(
-            "hubble_dns_response_types_total",
-            "records in the DNS answers of flow events",
-            partial(self._read, "dns type"),
-        )
+        for metric, (name, text) in METRICS.items():
+            metrics.counters(name, text, partial(self._read, metric))
         metrics.count("flow_series", self._table.counters)
         metrics.gauge("flow_series", "flow metric series with context labels", lambda: len(self._table))
 
     async def run(self) -> None:
-        """Remove the series of pods that have gone, until cancelled."""
+        """Remove idle open series and the series of deleted pods, until cancelled."""
         while True:
             await asyncio.sleep(self._config.sweep_seconds)
-            if self._table:
-                await self.sweep()
+            await self.sweep()
 
     async def sweep(self) -> None:
-        """Ask which silent pods live; without an answer all series stay."""
-        local = {self._context(side, pod) for pod in self._local() for side in SIDES}
+        """Expire idle open series, and ask which silent pods exist; without an answer all do."""
         self._label()
+        self._table.expire()
+        if not self._table:
+            return
+        local = {self._end(side, pod).context for pod in self._local() for side in SIDES}
         try:
             dead = await self._find_dead(self._table.doubted(local))
         except (Refused, Unavailable) as error:
@@ -118,20 +155,27 @@ class FlowMetrics:
         return self._table.read(metric)
 
     def _label(self) -> None:
-        for (traits, *pods), count in self._tallies.items():
-            source, destination = map(self._end, SIDES, pods)
-            for metric, labels in _series(traits):
-                self._table.add(metric, labels, source, destination, count)
+        for key, details in self._tallies.items():
+            if self._has_context:
+                self._count(key[0], (self._end("source", key[1]), self._end("destination", key[2])), details)
+            else:
+                self._count(key, (End(), End()), details)
         self._tallies.clear()
+        self._pending = 0
 
-    def _end(self, side: str, pod: tuple[str, str] | None) -> End:
-        return End(self._context(side, pod[0]), *pod) if pod else End()
-
-
-def _pod(name: str, labels: tuple[str, ...], address: str) -> tuple[str, str] | None:
-    return (in_cluster(cluster_in(labels), name), address) if name else None
+    def _count(self, traits: tuple[Any, ...], ends: tuple[End, End], details: Sequence[Any]) -> None:
+        for metric, labels, detail in _series(traits, self._config.options):
+            if not detail:
+                self._table.add(metric, labels, *ends, len(details))
+            elif metric == "icmp":
+                for number, count in Counter(details).items():
+                    self._table.add(metric, (*labels, (detail, icmp_type_of(Traits(*traits), number))), *ends, count)
+            else:
+                self._table.add_open(metric, labels, *ends, label=detail, counts=Counter(details))
 
 
 @lru_cache(512)
-def _series(traits: tuple[Any, ...]) -> tuple[tuple[str, Pairs], ...]:
-    return tuple(dns_series_of(traits) if isinstance(traits, DnsTraits) else series_of(Traits(*traits)))
+def _series(traits: tuple[Any, ...], options: tuple[str, ...]) -> tuple[Sample, ...]:
+    if isinstance(traits, DnsTraits):
+        return tuple(dns_series_of(traits, options))
+    return tuple(series_of(Traits(*traits), options))

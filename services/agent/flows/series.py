@@ -2,27 +2,45 @@
 
 An idle pod keeps its counters. The series of a deleted pod remain until two sweeps have found the
 pod missing and its last flows have been scraped.
+
+A series is *open* if packets choose one of its values freely: a port, a DNS name or an external
+address. Open series have separate limits, so that a scan cannot displace the series of pods.
 """
 
-from collections.abc import Set
+from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Final, NamedTuple, TypeAlias
 
 from cilia.metrics import Series, counter
 
 Pairs: TypeAlias = tuple[tuple[str, str], ...]
 """Labels, as names and values."""
+Key: TypeAlias = tuple[str, Pairs, Pairs, Pairs]
+"""Metric, its own labels, and the context labels of source and destination."""
 
+OTHER: Final = "Other"
+MAX_OPEN_SERIES: Final = 256
+"""Series without context that have the label ``port``. The label ``query`` gets as many."""
+BUSY_SAMPLES: Final = 8
+"""Samples that a new open series needs in one batch once half of its limit is used."""
+IDLE_SWEEPS: Final = 5
+"""Sweeps without a sample after which an open series may be removed."""
 WITNESSES: Final = 4
 """Pods that are remembered of a namespace or workload, the latest."""
 
 
 class End(NamedTuple):
-    """End of a flow, with the labels that it has as such; without any if it is no pod."""
+    """Source or destination of a flow, with its context labels."""
 
     context: Pairs = ()
     pod: str = ""
     address: str = ""
+    is_open: bool = False
+
+    def closed(self) -> "End":
+        """Return this end with ``Other`` in place of an open value."""
+        return End(((self.context[0][0], OTHER),)) if self.is_open else self
 
 
 @dataclass(slots=True)
@@ -31,6 +49,7 @@ class SeriesCounters:
 
     refused: int = counter("samples counted without context labels because the series limit was reached")
     removed: int = counter("series removed because their pods were deleted")
+    folded: int = counter("samples counted with less detail because there were too many ports, names or addresses")
 
 
 @dataclass(slots=True)
@@ -44,41 +63,101 @@ class _Life:
     """Read since it was last counted."""
 
 
+class _OpenSeries:
+    """Open series. Half of the limit is reserved for busy series, which a scan does not create."""
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        self._idle_sweeps: dict[Key, int] = {}
+        self.counts: dict[Key, int] = {}
+
+    def add(self, key: Key, count: int) -> bool:
+        """Count samples, or return False if the limit does not allow their series."""
+        if key not in self.counts and len(self.counts) >= (self._limit if count >= BUSY_SAMPLES else self._limit // 2):
+            return False
+        self.counts[key] = self.counts.get(key, 0) + count
+        self._idle_sweeps[key] = 0
+        return True
+
+    def expire(self) -> None:
+        """Remove idle series, but only if they keep new series out."""
+        if len(self.counts) >= self._limit // 2:
+            self.counts = {key: count for key, count in self.counts.items() if self._idle_sweeps[key] < IDLE_SWEEPS}
+        self._idle_sweeps = {key: self._idle_sweeps[key] + 1 for key in self.counts}
+
+
 class SeriesTable:
     """Counters by metric, labels and the context of both ends.
 
+    A sample that exceeds a limit counts in a series with less detail, so sums stay correct.
+
     Args:
-        limit: Most series with a context. Beyond it flows count without one, so sums stay true.
+        limit: Maximum number of series with a context. As many open series may have a context.
     """
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._plain: dict[tuple[str, Pairs], int] = {}
-        self._named: dict[tuple[str, Pairs, Pairs, Pairs], int] = {}
+        self._plain: dict[Key, int] = {}
+        self._named: dict[Key, int] = {}
+        self._open_named = _OpenSeries(limit)
+        self._open_plain = {label: _OpenSeries(MAX_OPEN_SERIES) for label in ("port", "query")}
         self._lives: dict[Pairs, _Life] = {}
+        self._is_read = False
         self.counters = SeriesCounters()
 
     def __len__(self) -> int:
-        return len(self._named)
+        return len(self._named) + len(self._open_named.counts)
 
     def add(self, metric: str, labels: Pairs, source: End, destination: End, count: int) -> None:
         """Count flows."""
+        if source.is_open or destination.is_open:
+            if self._open_named.add((metric, labels, source.context, destination.context), count):
+                self._witness(source, destination)
+                return
+            self.counters.folded += count
+            source, destination = source.closed(), destination.closed()
         if source.context or destination.context:
             key = metric, labels, source.context, destination.context
             if key in self._named or len(self._named) < self._limit:
                 self._named[key] = self._named.get(key, 0) + count
-                self._witness(source)
-                self._witness(destination)
+                self._witness(source, destination)
                 return
             self.counters.refused += count
-        self._plain[metric, labels] = self._plain.get((metric, labels), 0) + count
+        key = metric, labels, (), ()
+        self._plain[key] = self._plain.get(key, 0) + count
+
+    def add_open(
+        self, metric: str, labels: Pairs, source: End, destination: End, *, label: str, counts: Mapping[object, int]
+    ) -> None:
+        """Count flows by their value of the label ``port`` or ``query``."""
+        has_context, plain, others = source.context or destination.context, self._open_plain[label], 0
+        for value, count in counts.items():
+            own = (*labels, (label, str(value)))
+            if has_context and self._open_named.add((metric, own, source.context, destination.context), count):
+                self._witness(source, destination)
+            elif not plain.add((metric, own, (), ()), count):
+                others += count
+            elif has_context:
+                self.counters.folded += count
+        if others:
+            self.counters.folded += others
+            self.add(metric, (*labels, (label, OTHER)), End(), End(), others)
 
     def read(self, metric: str) -> Series:
         """Return the series of a metric; a scrape reads all metrics at once."""
+        self._is_read = True
         for life in self._lives.values():
             life.is_read = True
-        plain = [(dict(labels), count) for (name, labels), count in self._plain.items() if name == metric]
-        return plain + [(dict(sum(key[1:], ())), count) for key, count in self._named.items() if key[0] == metric]
+        tables = self._plain, self._named, *(each.counts for each in (self._open_named, *self._open_plain.values()))
+        return [(dict(sum(key[1:], ())), count) for each in tables for key, count in each.items() if key[0] == metric]
+
+    def expire(self) -> None:
+        """Remove idle open series. They age only while the metrics are scraped."""
+        if self._is_read:
+            for each in (self._open_named, *self._open_plain.values()):
+                each.expire()
+            self._forget_unused_contexts()
+        self._is_read = False
 
     def doubted(self, local: Set[Pairs]) -> dict[str, str]:
         """Return addresses by pod, for the contexts that are silent and not of local pods."""
@@ -93,17 +172,23 @@ class SeriesTable:
             if is_gone and life.is_gone and life.is_read:
                 ended.add(context)
             life.is_gone, life.is_recent = is_gone, False
-        kept = {key: count for key, count in self._named.items() if ended.isdisjoint(key[2:])}
-        self.counters.removed += len(self._named) - len(kept)
-        self._named = kept
-        self._lives = {context: self._lives[context] for key in kept for context in key[2:] if context}
+        for table in (self._named, self._open_named.counts):
+            for key in [key for key in table if not ended.isdisjoint(key[2:])]:
+                del table[key]
+                self.counters.removed += 1
+        self._forget_unused_contexts()
 
-    def _witness(self, end: End) -> None:
-        if not end.context:
-            return
-        life = self._lives.get(end.context) or self._lives.setdefault(end.context, _Life())
-        life.is_recent, life.is_read = True, False
-        life.witnesses.pop(end.pod, None)
-        life.witnesses[end.pod] = end.address
-        if len(life.witnesses) > WITNESSES:
-            del life.witnesses[next(iter(life.witnesses))]
+    def _forget_unused_contexts(self) -> None:
+        used = {context for key in chain(self._named, self._open_named.counts) for context in key[2:]}
+        self._lives = {context: life for context, life in self._lives.items() if context in used}
+
+    def _witness(self, *ends: End) -> None:
+        for end in ends:
+            if not end.pod:
+                continue
+            life = self._lives.get(end.context) or self._lives.setdefault(end.context, _Life())
+            life.is_recent, life.is_read = True, False
+            life.witnesses.pop(end.pod, None)
+            life.witnesses[end.pod] = end.address
+            if len(life.witnesses) > WITNESSES:
+                del life.witnesses[next(iter(life.witnesses))]

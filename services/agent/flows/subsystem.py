@@ -23,6 +23,7 @@ from services.agent.endpoint.store import Endpoints
 from services.agent.flows.aggregation import DistinctFlows
 from services.agent.flows.export import FlowExport
 from services.agent.flows.lookups import Lookup
+from services.agent.flows.metric_context import Peer
 from services.agent.flows.metrics import FlowMetrics
 from services.agent.flows.reader import DRAIN, DnsSource, EventReader, Unreported
 from services.agent.flows.recent import RecentFlows
@@ -53,6 +54,7 @@ class FlowSubsystem(Subsystem):
         self._dns_caches = DnsCaches(kernel.objects)
         self._dns_counters = kernel.objects.per_cpu_map(DNS_METRICS)
         self._endpoints = endpoints
+        self._node = node
         lookup = Lookup(
             endpoints,
             node.directory,
@@ -85,10 +87,15 @@ class FlowSubsystem(Subsystem):
         if config.distinct_flows or config.recent_flows:
             self._reader.sinks.append(self._keep)
         self._metrics = FlowMetrics(
-            config.flow_metrics, lambda: (pod.full_name for pod in endpoints), node.directory.pods_at
+            config.flow_metrics, lambda: (Peer(pod.full_name, pod.owner) for pod in endpoints), node.directory.pods_at
         )
         if config.flow_metrics.enabled and (config.telemetry.listen or config.telemetry.otlp_endpoint):
             self._reader.sinks.append(self._metrics.add)
+
+    def node_labels(self) -> tuple[str, ...]:
+        """Return this node's labels, as the relay adds them to flows."""
+        row = self._node.tables.nodes.rows(ONE_SHARD).get(self._node.registration.node)
+        return row.labels if row else ()
 
     def _dns_source(self) -> DnsSource:
         read = self._dns_counters.lookup

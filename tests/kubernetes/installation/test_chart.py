@@ -20,6 +20,7 @@ EVERYTHING = values(
     images={"cilia": "example.com:5000/cilia", "etcd": "etcd@sha256:00", "pullSecrets": ["registry"]},
     ipam={"mode": "kubernetes", "ipv6": "fd00:244::/48/64"},
     serviceNetworks=["10.96.0.0/16", "fd00:96::/112"],
+    hubbleExport={"enabled": True},
     settings={"log.level": "debug"},
     agent={
         "maxUnavailable": "10%",
@@ -82,6 +83,19 @@ def test_dns_values_reach_the_agent(apiserver: ApiServer, given: Json | None, ex
     agent = next(each for name, _, each in containers(objects) if name == "agent/agent")
     assert load(Config, (), environment(agent, "a.example", "192.0.2.1")).dns == expected
     assert ("DaemonSet/cilia-dns" in objects) != expected.start_process
+
+
+@pytest.mark.parametrize(
+    ("path", "mounted"), [("/var/log/flows/a.log", ["/var/log/flows"]), ("/run/cilia/a.log", []), ("stdout", [])]
+)
+def test_the_export_gets_its_filters_and_its_directory(apiserver: ApiServer, path: str, mounted: list[str]) -> None:
+    given = {"enabled": True, "filePath": path, "denyList": ['{"reply":[true]}', {"verdict": ["AUDIT", "ERROR"]}]}
+    objects = render(apiserver, values(hubbleExport=given))
+    _, pod, agent = next(each for each in containers(objects) if each[0] == "agent/agent")
+    export = load(Config, (), environment(agent, "a.example", "192.0.2.1")).hubble_export
+    assert (export.file_path, export.denylist) == (path, '{"reply":[true]},{"verdict":["AUDIT","ERROR"]}')
+    assert [each["hostPath"]["path"] for each in pod["volumes"] if each["name"] == "export"] == mounted
+    assert [each["mountPath"] for each in agent["volumeMounts"] if each["name"] == "export"] == mounted
 
 
 def test_nothing_needs_a_network_that_cilia_makes(apiserver: ApiServer) -> None:

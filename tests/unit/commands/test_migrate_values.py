@@ -18,7 +18,13 @@ devices: eth+ bond0
 dnsProxy: {dnsRejectResponseCode: nameError, minTtl: 3600, idleConnectionGracePeriod: 1m}
 enableIPv6Masquerade: false
 endpointHealthChecking: {enabled: false}
-hubble: {dropEventEmitter: {enabled: true}, ui: {enabled: true}, metrics: {enabled: ["flow:labelsContext=source_pod"]}}
+hubble:
+  dropEventEmitter: {enabled: true}
+  ui: {enabled: true}
+  metrics: {enabled: ["flow:labelsContext=source_pod;sourceContext=app|ip", "dns:query;destinationContext=dns", icmp]}
+  export:
+    fileMaxBackups: 2
+    static: {enabled: true, fieldMask: [time, l4], allowList: ['{"verdict":["DROPPED","ERROR"]}'], denyList: []}
 ipam: {operator: {clusterPoolIPv4PodCIDRList: [10.1.0.0/16, 10.3.0.0/16], clusterPoolIPv4MaskSize: 26}}
 ipv4NativeRoutingCIDR: 10.0.0.0/8
 ipv6: {enabled: true}
@@ -91,6 +97,8 @@ def test_each_key_has_a_finding_whatever_its_value(value: str) -> None:
         ("encryption.enabeld", "true", "unknown", "did you mean encryption.enabled?"),
         ("extraArgs", "[--enable-wireguard]", "unknown", "does not know"),
         ("extraConfig.enable-wireguard", "'true'", "unsupported", "NOT encrypted"),
+        ("hubble.export.dynamic.enabled", "true", "unsupported", "one export"),
+        ("hubble.metrics.dynamic.enabled", "true", "unsupported", "no filters"),
         ("hubble.future", "1", "unknown", "does not know"),
         ("ipam.mode", "eni", "unsupported", "no mode eni"),
         ("MTU", "100", "unknown", "100: must be 576 to 65535"),
@@ -101,6 +109,36 @@ def test_a_value_is_explained(key: str, value: str, support: str, detail: str) -
     finding = converted(f"{key}: {value}").findings[key.removeprefix("extraConfig.")]
     assert (finding.support, finding.source) == (support, "values.yaml:1")
     assert detail in finding.detail
+
+
+def test_flow_metrics_are_converted_and_each_lost_option_is_named() -> None:
+    lost = ["dns:ignoreAAAA", "tcp:sourceContext=ip", "icmp:labelsContext=source_ip", "drop:sourceEgressContext=pod"]
+    given = ["policy:sourceContext=app|pod", "flows-to-world:port", *lost, "httpV2:labelsContext=source_pod"]
+    result = converted(f"hubble.metrics.enabled: {given}")
+    assert {key: value for key, value in result.values["agent"]["settings"].items() if "flow" in key} == {
+        "flow_metrics.source_context": ["app", "pod"],
+        "flow_metrics.options": ["flows-to-world:port", "policy:match"],
+    }
+    detail = result.findings["hubble.metrics.enabled"].detail
+    assert f"not exported: httpV2; these options are not converted: {', '.join(lost)};" in detail
+
+
+def test_the_export_is_converted_from_values_and_from_the_config_map() -> None:
+    assert converted(EVERYTHING).values["hubbleExport"] == {
+        "enabled": True,
+        "filePath": "/var/run/cilium/hubble/events.log",
+        "fileMaxBackups": 2,
+        "allowList": ['{"verdict":["DROPPED","ERROR"]}'],
+        "fieldMask": ["time", "l4"],
+    }
+    result = converted("extraConfig: {hubble-export-file-path: stdout, hubble-export-fieldmask: time IP}")
+    assert result.values["hubbleExport"] == {"enabled": True, "filePath": "stdout", "fieldMask": ["time", "IP"]}
+
+
+def test_the_export_stays_off_without_its_filter() -> None:
+    result = converted(EVERYTHING, "hubble.export.static.denyList: [{verdikt: [AUDIT]}]")
+    assert result.values["hubbleExport"]["enabled"] is False
+    assert "correct hubble.export.static.denyList" in result.findings["hubble.export.static.enabled"].detail
 
 
 def test_a_private_key_is_not_in_the_findings() -> None:

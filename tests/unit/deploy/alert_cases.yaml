@@ -65,6 +65,9 @@ CiliaFlowSeriesFull:
 CiliaFlowExportFails:
   cilia_otlp_flows_failed_total: ["9+0x30", "9+0x30"]
   cilia_otlp_flows_lost_total: ["0+0x30", "0+9x30"]
+CiliaFlowFileIncomplete:
+  cilia_hubble_export_failed_total: ["9+0x30", "0+9x30"]
+  cilia_hubble_export_dropped_total: ["0+0x30", "0+0x30"]
 CiliaHistoryNotWritten:
   cilia_history_failures_total: ["0+0x22 1+0x7", "0+1x30"]
 CiliaHistoryLags:

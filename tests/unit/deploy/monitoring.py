@@ -7,7 +7,7 @@ from pathlib import Path
 import promql_parser as promql
 import yaml
 
-from services.agent.config import CONTEXT_LABELS
+from cilia.hubble.metric_options import CONTEXT_LABELS
 
 ROOT = Path(__file__).parents[3]
 ALERTS = ROOT / "deploy/prometheus/alerts.yaml"

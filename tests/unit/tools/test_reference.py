@@ -12,7 +12,8 @@ from cilia.abi import maps
 from cilia.abi.enums import DropReason
 from cilia.config import groups_of, load, old_settings_of, settings_of
 from cilia.descriptions import describe_field
-from services.agent.config import CONTEXT_LABELS, FlowMetricsConfig, MapSizes
+from cilia.hubble.metric_options import CONTEXT_LABELS, IDENTIFIERS, OPTIONS
+from services.agent.config import FlowMetricsConfig, MapSizes
 from tools.reference import DIRECTORY, find_components
 from tools.tree import ROOT
 
@@ -59,6 +60,8 @@ def test_the_described_default_size_of_a_map_is_that_of_the_data_plane(name: str
 
 def test_the_described_context_labels_are_those_that_the_agent_accepts() -> None:
     assert tuple(re.findall(r"`(\w+)`", describe_field(FlowMetricsConfig, "context"))) == CONTEXT_LABELS
+    for name, choices in (("source_context", ("source", *IDENTIFIERS)), ("options", OPTIONS)):
+        assert tuple(re.findall(r"`([\w:-]+)`", describe_field(FlowMetricsConfig, name))) == choices
 
 
 def test_every_drop_reason_has_a_cause() -> None:

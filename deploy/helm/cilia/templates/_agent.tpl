@@ -16,7 +16,32 @@
 {{- range $name, $value := omit (.Values.dns | default dict) "proxy" }}
   {{- $_ := set $own (printf "dns.%s" (snakecase $name)) $value }}
 {{- end }}
+{{- if (.Values.hubbleExport).enabled }}
+  {{- range $name, $value := omit .Values.hubbleExport "enabled" }}
+    {{- if kindIs "slice" $value }}
+      {{- $texts := list }}
+      {{- range $value }}{{ $texts = append $texts (ternary . (toJson .) (kindIs "string" .)) }}{{ end }}
+      {{- $_ := set $own (printf "hubble_export.%s" (lower $name)) $texts }}
+    {{- else }}
+      {{- $_ := set $own (printf "hubble_export.%s" (snakecase $name)) $value }}
+    {{- end }}
+  {{- end }}
+  {{- $_ := set $own "hubble_export.file_path" (include "cilia.exportPath" .) }}
+{{- end }}
 {{- include "cilia.environment" (list (include "cilia.busSettings" . | fromJson) $own .Values.settings .Values.agent.settings) }}
+{{- end }}
+
+{{/* File of the flow export. An upgrade with --reuse-values may lack the default of values.yaml. */}}
+{{- define "cilia.exportPath" -}}
+{{ (.Values.hubbleExport).filePath | default "/var/log/cilia/events.log" }}
+{{- end }}
+
+{{/* Directory of the node that the flow export needs, unless the agent mounts it anyway. */}}
+{{- define "cilia.exportDirectory" -}}
+{{- $path := include "cilia.exportPath" . }}
+{{- if and (.Values.hubbleExport).enabled (not (regexMatch "^(stdout$|/(run|var/run|var/lib)/cilia/)" $path)) }}
+{{- dir $path }}
+{{- end }}
 {{- end }}
 
 {{/* Part of the pods that run on every node. */}}

@@ -70,6 +70,9 @@ spec:
             - {name: cni-programs, mountPath: /opt/cni/bin, readOnly: true}
             - {name: cgroup, mountPath: /run/cgroup, readOnly: true}
             - {name: namespaces, mountPath: {{ .Values.agent.paths.namespaces | quote }}, readOnly: true, mountPropagation: HostToContainer}
+            {{- with include "cilia.exportDirectory" . }}
+            - {name: export, mountPath: {{ quote . }}}
+            {{- end }}
         - name: enrolment
           {{- include "cilia.image" (list . "cilia") | nindent 10 }}
           command: [python3, -m, services.kubernetes.enrolment.applicant]
@@ -86,6 +89,9 @@ spec:
         {{- include "cilia.nodeVolumes" . | nindent 8 }}
         - {name: cgroup, hostPath: {path: {{ .Values.agent.paths.cgroup | quote }}, type: Directory}}
         - {name: namespaces, hostPath: {path: {{ .Values.agent.paths.namespaces | quote }}, type: DirectoryOrCreate}}
+        {{- with include "cilia.exportDirectory" . }}
+        - {name: export, hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}}
+        {{- end }}
         - name: enrolment
           projected:
             sources:

@@ -19,6 +19,7 @@ from cilia.errors import BadConfig, Unavailable
 from cilia.hubble.reasons import REASON_NUMBERS
 from cilia.metrics import Metrics
 from services.agent.config import FlowMetricsConfig
+from services.agent.flows.metric_context import Peer
 from services.agent.flows.metrics import AT_ONCE, FlowMetrics
 from tests.fakes.clock import end, in_fake_time
 
@@ -36,7 +37,9 @@ class Node:
         self.remote: dict[str, str] = {}
         self.asked: list[Sequence[str]] = []
         self.is_cut_off = False
-        self.flows = FlowMetrics(FlowMetricsConfig(context=context, **settings), lambda: self.local, self._locate)
+        self.flows = FlowMetrics(
+            FlowMetricsConfig(context=context, **settings), lambda: map(Peer, self.local), self._locate
+        )
         self.metrics = Metrics()
         self.flows.measure(self.metrics)
 
@@ -51,7 +54,7 @@ class Node:
         address = f"10.1.{place >> 8}.{place & 255}"
         pod = self.remote[address] = f"shop/{name}"
         there = replace(FLOW, source=address, source_endpoint=pod, destination_endpoint="shop/db")
-        back = replace(FLOW, destination=address, destination_endpoint=pod, source_endpoint="shop/db")
+        back = replace(FLOW, is_reply=True, destination=address, destination_endpoint=pod, source_endpoint="shop/db")
         self.flows.add((), [there, back])
 
     def scrape(self, name: str = FLOWS) -> list[tuple[Any, float]]:
@@ -78,6 +81,7 @@ def test_an_allowed_connection_is_a_flow_a_verdict_and_a_flag() -> None:
         'hubble_flows_processed_total{protocol="TCP",subtype="",type="PolicyVerdict",verdict="FORWARDED"} 2.0',
         'hubble_flows_processed_total{protocol="TCP",subtype="from-endpoint",type="Trace",verdict="FORWARDED"} 1.0',
         'hubble_policy_verdicts_total{action="forwarded",direction="egress"} 2.0',
+        'hubble_port_distribution_total{port="0",protocol="TCP"} 3.0',
         'hubble_tcp_flags_total{family="IPv4",flag="SYN"} 2.0',
     ]
 
@@ -91,21 +95,21 @@ def test_a_denied_one_is_a_drop_and_its_flag_does_not_count() -> None:
 
 
 def test_a_reason_that_hubble_lacks_keeps_our_name_and_is_no_verdict() -> None:
-    drop, _flow = shown(replace(DROP, reason="nat-quota", protocol="icmp"))
+    drop, _flow, _icmp = shown(replace(DROP, reason="nat-quota", protocol="icmp"))
     assert drop == 'hubble_drop_total{protocol="ICMPv4",reason="NAT_QUOTA"} 1.0'
 
 
 @pytest.mark.parametrize(("flags", "names"), [(0x12, ["SYN-ACK"]), (0x11, ["FIN"]), (5, ["FIN", "RST"]), (0x18, [])])
 def test_flags_are_named_as_hubble_does(flags: int, names: list[str]) -> None:
     expected = [f'hubble_tcp_flags_total{{family="IPv6",flag="{name}"}} 1.0' for name in names]
-    assert shown(replace(FLOW, source="fd00::1", tcp_flags=flags))[1:] == expected
+    assert shown(replace(FLOW, source="fd00::1", tcp_flags=flags))[2:] == expected
 
 
 def test_whatever_pods_send_there_are_no_more_series_than_the_page_says() -> None:
     protocols = [protocol_name(number).lower() for number in range(256)]
     drops = [replace(DROP, protocol=each, reason=reason) for each in protocols for reason in REASON_NUMBERS]
     traces = [replace(FLOW, protocol=each, hook=hook.name) for each in protocols for hook in Hook]
-    assert len(shown(*drops, *traces, *(replace(FLOW, tcp_flags=flags) for flags in range(256)))) < 350
+    assert len(shown(*drops, *traces, *(replace(FLOW, tcp_flags=flags) for flags in range(256)))) < 400
 
 
 def test_only_the_chosen_context_is_there_and_only_of_pods() -> None:
@@ -130,7 +134,7 @@ async def test_ten_thousand_pods_through_twenty_places_leave_the_series_of_twent
             blocks.append(sys.getallocatedblocks())
     await node.pass_time()
     assert node.named() == {"db", "silent", *(f"job499x{place}" for place in range(20))}
-    assert node.scrape("cilia_flow_series_removed_total") == [({}, 2 * 9980)]
+    assert node.scrape("cilia_flow_series_removed_total") == [({}, 3 * 9980)]
     assert node.scrape("cilia_flow_series_refused_total") == [({}, 0)]
     assert blocks[1] - blocks[0] < 4000  # less than one for each pod
 
@@ -214,7 +218,17 @@ async def test_series_of_a_local_pod_go_within_three_minutes() -> None:
     await end(sweeping)
 
 
-@pytest.mark.parametrize(("name", "value"), [("context", "source_ip"), ("most_series", "-1"), ("sweep_seconds", "0")])
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("context", "source_ip"),
+        ("most_series", "-1"),
+        ("sweep_seconds", "0"),
+        ("source_context", "pods"),
+        ("destination_context", "fqdn"),
+        ("options", "query"),
+    ],
+)
 def test_a_bad_setting_is_named(name: str, value: str) -> None:
     with pytest.raises(BadConfig, match=rf"flow_metrics\.{name}.*{value}"):
         load(FlowMetricsConfig, [f"--{name.replace('_', '-')}={value}"])
