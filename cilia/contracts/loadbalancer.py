@@ -11,6 +11,7 @@ from cilia.contracts.origins import Fence
 from cilia.contracts.policies import PolicyChange
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.services import BackendKey, BackendState
+from cilia.contracts.sharing import Sharing
 
 
 class ApplyServices(AuthoredMessage, frozen=True):
@@ -79,6 +80,8 @@ class GetObjects(Message, frozen=True):
     """If not empty, return one page of the objects of these kinds instead, sorted by key."""
     after: str = ""
     """Key of the last object of the previous page."""
+    sharing: bool = False
+    """Return summaries of backends instead: for ``service``, or for one page of all Services."""
 
 
 class ObjectsGot(Message, frozen=True):
@@ -91,6 +94,8 @@ class ObjectsGot(Message, frozen=True):
     """Whether another page follows; None if the response is not a page."""
     conditions: dict[str, tuple[Condition, ...]] = {}
     """With the pools: object key -> conditions, of all objects that have any."""
+    sharing: dict[str, Sharing] | None = None
+    """By ``namespace/name``; None if it was not requested, or the component is too old."""
 
 
 class ReportHealth(NodeMessage, frozen=True):

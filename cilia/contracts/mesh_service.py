@@ -72,3 +72,7 @@ class MeshReport(Message, frozen=True):
     remotes: tuple[RemoteReport, ...]
     unfit: str = ""
     """Why this cluster cannot join a mesh, and what to do; empty if it can."""
+    export_namespaces: tuple[str, ...] = ()
+    """Namespaces that this cluster exports; empty means all."""
+    export_selector: str = ""
+    """Selector of the pods that this cluster exports; empty means all."""

@@ -28,6 +28,7 @@ from cilia.contracts.messages import Empty, Problem, ProblemCode
 from cilia.contracts.origins import is_imported
 from cilia.contracts.service_objects import ServiceObject
 from cilia.contracts.services import BackendState
+from cilia.contracts.sharing import Sharing
 from cilia.errors import Refused
 from cilia.kvstore import OutOfSpace
 from cilia.owner.history import check_text
@@ -43,6 +44,8 @@ from services.loadbalancer.errors import Missing
 from services.loadbalancer.informer import Informer
 from services.loadbalancer.state.catalog import Catalog, key_of, pool_with
 from services.loadbalancer.state.records import Mark
+from services.loadbalancer.tables.cache import Cache
+from services.loadbalancer.tables.sharing import summarise
 
 QUARANTINE: Final = encode(Mark(BackendState.QUARANTINED))
 PAGE_BYTES: Final = 500_000
@@ -97,11 +100,13 @@ class Requests:
         return await self.store.change(partial(plan_mark, self.informer.keys, request), cause)
 
     async def get(self, request: GetObjects) -> ObjectsGot:
-        """Give a service with its slices, all pools, or a page of objects by kind."""
+        """Return a service with its slices, all pools, or a page of objects or of summaries."""
         with suppress(OutOfSpace):  # nothing changes then
             await self.informer.catch_up()
         async with self.informer.turn:
             catalog = self.informer.cache.catalog
+            if request.sharing:
+                return await in_steps(_sharing(self.informer.cache, request))
             if request.kinds:
                 return await in_steps(_page(catalog, request))
             if not request.service:
@@ -155,6 +160,19 @@ def _pools(catalog: Catalog) -> Steps[ObjectsGot]:
             used[pool.spec.name] += 1
         yield
     return ObjectsGot(tuple(catalog.objects[catalog.pools[name].spec.key] for name in used), used)
+
+
+def _sharing(cache: Cache, request: GetObjects) -> Steps[ObjectsGot]:
+    rosters, page, size = cache.tables.rosters, dict[str, Sharing](), 0
+    for name in (request.service,) if request.service else sorted(rosters):
+        if name > request.after and name in rosters:
+            summary = yield from summarise(cache, rosters[name])
+            size += len(name) + len(encode(summary))
+            if page and size > PAGE_BYTES:
+                return ObjectsGot((), has_more=True, sharing=page)
+            page[name] = summary
+            yield
+    return ObjectsGot((), has_more=False, sharing=page)
 
 
 def _page(catalog: Catalog, request: GetObjects) -> Steps[ObjectsGot]:

@@ -43,4 +43,6 @@ class Reporter:
             exported=self.cache.choice.backlog.counts,
             remotes=self.remotes(),
             unfit=self.cache.trouble(),
+            export_namespaces=self.config.export_namespaces,
+            export_selector=self.config.export_selector,
         )

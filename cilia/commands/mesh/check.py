@@ -4,17 +4,27 @@ import argparse
 import asyncio
 import time
 from collections.abc import Container
+from typing import NamedTuple
 
 from cilia.commands.arguments import Nouns, add_output, command
 from cilia.commands.contexts import NoContext, open_other
-from cilia.commands.mesh.findings import compare_clusters
+from cilia.commands.mesh.findings import compare_clusters, compare_services
 from cilia.commands.remotes import staying, survey
 from cilia.commands.session import Session, with_session
+from cilia.commands.sharing.causes import ClusterView
+from cilia.commands.sharing.queries import read_sharing
 from cilia.commands.status.mesh import check_cluster
 from cilia.commands.status.report import Check, Level
 from cilia.contracts.mesh_service import MeshReport
 from cilia.errors import Failure
 from cilia.localcluster.discovery import cluster_names
+
+
+class _Answer(NamedTuple):
+    """A cluster's mesh report, and its Services or the reason why they are unknown."""
+
+    report: MeshReport
+    view: ClusterView | Check
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -33,13 +43,16 @@ def add_verbs(verbs: Nouns) -> None:
 
 async def check(arguments: argparse.Namespace, session: Session) -> int:
     """Print the findings, the worst first."""
-    ours, now_ns = await survey(session), time.time_ns()
-    names, local = dict.fromkeys((*staying(ours), *arguments.others)), cluster_names()
+    ours, now_ns = await _read(session), time.time_ns()
+    names, local = dict.fromkeys((*staying(ours.report), *arguments.others)), cluster_names()
     answers = await asyncio.gather(*(_ask(name, arguments.others) for name in names if name not in local))
     answers += [await _ask(name, ()) for name in names if name in local]  # each in its namespace
-    reports = {each.membership.name: each for each in (ours, *answers) if isinstance(each, MeshReport)}
+    reached = {each.report.membership.name: each for each in (ours, *answers) if isinstance(each, _Answer)}
+    reports = {name: each.report for name, each in reached.items()}
     checks = [found for report in reports.values() for found in check_cluster(report, now_ns)]
     checks += [*compare_clusters(reports), *(each for each in answers if isinstance(each, Check))]
+    checks += (each.view for each in reached.values() if isinstance(each.view, Check))
+    checks += compare_services({name: view for name, (_, view) in reached.items() if isinstance(view, ClusterView)})
     checks.sort(key=lambda each: -list(Level).index(each.level))
     if arguments.output.is_data:
         arguments.output.data(checks)
@@ -51,10 +64,21 @@ async def check(arguments: argparse.Namespace, session: Session) -> int:
     return int(any(each.level is not Level.OK for each in checks))
 
 
-async def _ask(name: str, named: Container[str]) -> MeshReport | Check:
+async def _read(session: Session) -> _Answer:
+    report = await survey(session)
+    try:
+        if (services := await read_sharing(session)) is not None:
+            return _Answer(report, ClusterView(services, report))
+        reason = "the loadbalancer component is too old"
+    except Failure as failure:
+        reason = str(failure)
+    return _Answer(report, Check(session.cluster, Level.OK, f"Services not checked: {reason}"))
+
+
+async def _ask(name: str, named: Container[str]) -> _Answer | Check:
     try:
         async with open_other(name) as other:
-            return await survey(other)
+            return await _read(other)
     except NoContext:
         if name in named:
             raise

@@ -1,13 +1,20 @@
 """Compares the clusters of a mesh, and reports each problem with a suggested fix. No I/O."""
 
 from collections.abc import Iterator, Mapping
+from typing import Final
 
 from cilia.commands.mesh.words import describe_difference
 from cilia.commands.remotes import remotes_of, staying
+from cilia.commands.sharing.causes import Cause, ClusterView, find_causes, has_remote_backends
 from cilia.commands.status.report import Check, Level
 from cilia.contracts.mesh_service import MeshReport, RemoteReport
 from cilia.mesh.claims import flaw
 from cilia.mesh.conflicts import clash
+
+MISTAKES: Final = (Cause.PORT_MISMATCH, Cause.FAMILY_MISMATCH, Cause.LEFT_OUT, Cause.REFUSED)
+"""Causes of missing remote backends that are never intended."""
+IDLE: Final = (Cause.NO_SERVICE, Cause.NO_BACKENDS, Cause.NOT_RECEIVED)
+"""Causes that a correct Service has when it is scaled to zero."""
 
 
 def compare_clusters(reports: Mapping[str, MeshReport]) -> Iterator[Check]:
@@ -38,6 +45,21 @@ def compare_clusters(reports: Mapping[str, MeshReport]) -> Iterator[Check]:
                     Level.WARNING,
                     f"not connected, and other clusters do not relay between them; run {advice}",
                 )
+
+
+def compare_services(views: Mapping[str, ClusterView]) -> Iterator[Check]:
+    """Yield the mistakes in global Services, and all reasons why one has no remote backend.
+
+    A reason that may be intended is a warning only if the Service has no local backend either.
+    """
+    for ours, view in views.items():
+        for name, sharing in view.services.items():
+            is_alone = not has_remote_backends(sharing)
+            for each in find_causes(name, view, views):
+                is_fault = each.cause in MISTAKES or (is_alone and not sharing.serving and each.cause not in IDLE)
+                if is_fault or is_alone:
+                    part = f"{ours} <- {each.cluster}" if each.cluster else ours
+                    yield Check(part, Level.WARNING if is_fault else Level.OK, f"Service {name}: {each.detail}")
 
 
 def _changes(known: RemoteReport, theirs: MeshReport) -> str:

@@ -22,10 +22,14 @@ from cilia.commands.service.ends import (
 from cilia.commands.service.words import with_clusters
 from cilia.commands.service_names import as_address, find_services, with_port
 from cilia.commands.session import Session, if_known, with_session
+from cilia.commands.sharing.causes import MissingBackends
+from cilia.commands.sharing.queries import explain_service, print_causes
 from cilia.contracts.explanations import Explained, ExplainFlow, PeerSelector
 from cilia.contracts.loadbalancer import ServiceTraced, TracedBackend, TraceService
 from cilia.contracts.protocols import protocol_name
+from cilia.contracts.sharing import Sharing
 from cilia.errors import BadInput
+from cilia.spans import family_of
 
 MAX_EVALUATED = 16
 """Backends, the likeliest, about which policy is asked."""
@@ -49,6 +53,7 @@ class ServiceTrace(Struct, frozen=True):
     frontend: str
     why: str
     backends: list[JudgedBackend]
+    missing_remote: tuple[MissingBackends, ...] = ()
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -78,7 +83,10 @@ async def trace(arguments: argparse.Namespace, session: Session) -> None:
     client, flow = await _find_flow(arguments, session)
     traced = await session.ask_node(client.node.name, "services-trace", flow, ServiceTraced)
     backends = await _judge(session, flow, sorted(traced.backends, key=lambda each: -each.chance))
-    result = ServiceTrace(client.name, client.node.name, flow, traced.service, traced.frontend, traced.why, backends)
+    missing = await explain_service(session, traced.service, partial(_narrow, flow))
+    result = ServiceTrace(
+        client.name, client.node.name, flow, traced.service, traced.frontend, traced.why, backends, missing
+    )
     if arguments.output.is_data:
         arguments.output.data(result)
     else:
@@ -101,6 +109,22 @@ async def _find_flow(arguments: argparse.Namespace, session: Session) -> tuple[C
         (service,) = (await find_services(session, [qualify(arguments, to.host)])).values()
         flow = flow_to_service(client, to, service)
     return client, replace(flow, source_port=arguments.source_port)
+
+
+def _narrow(flow: TraceService, sharing: Sharing) -> Sharing:
+    """Reduce a Service to the flow's port and family. The agent explains traffic policies."""
+    service = sharing.service
+    numbered = (each for each in service.ports if flow.port in (each.port, each.node_port, each.host_port))
+    ports = tuple(each for each in numbered if each.protocol == flow.protocol)
+    others = {(each.name, each.protocol) for each in service.ports if each not in ports}
+    offers = {name: replace(each, ports=tuple(set(each.ports) - others)) for name, each in sharing.offers.items()}
+    service = replace(
+        service,
+        ports=ports,
+        cluster_ips=tuple(each for each in service.cluster_ips if family_of(each) == family_of(flow.address)),
+        balancing=replace(service.balancing, internal_local=False, external_local=False),
+    )
+    return replace(sharing, service=service, offers=offers)
 
 
 async def _judge(session: Session, flow: TraceService, backends: Sequence[TracedBackend]) -> list[JudgedBackend]:
@@ -127,6 +151,7 @@ def _print_trace(output: Output, result: ServiceTrace) -> None:
     for each in backends:
         if each.why_not not in ("", each.state):
             say(f"skipped {each.pod or each.address}{each.cluster and f' of {each.cluster}'}: {each.why_not}")
+    print_causes(result.missing_remote)
     if len(backends) > MAX_EVALUATED:
         note(f"policy was evaluated for the first {MAX_EVALUATED} backends; use 'cilia policy explain' for the others")
     if verdicts := [each.policy for each in backends if each.chance and each.policy]:

@@ -13,6 +13,8 @@ from cilia.commands.output import Output, format_time, say
 from cilia.commands.service.words import describe_choices, describe_port, describe_reach, list_frontends, with_clusters
 from cilia.commands.service_names import find_services, with_port
 from cilia.commands.session import Session, with_session
+from cilia.commands.sharing.causes import MissingBackends
+from cilia.commands.sharing.queries import explain_service, print_causes
 from cilia.contracts.loadbalancer import GetObjects, ObjectsGot
 from cilia.contracts.protocols import protocol_name
 from cilia.contracts.redirects import Redirect, RedirectSpec
@@ -47,6 +49,7 @@ class ServiceDetails(ServiceView, frozen=True, kw_only=True):
     author: str
     applied_ns: int
     document: str
+    missing_remote: tuple[MissingBackends, ...] = ()
 
 
 def add_verbs(verbs: Nouns) -> None:
@@ -141,6 +144,7 @@ async def _read_details(session: Session, view: ServiceView) -> ServiceDetails:
                 author=each.author,
                 applied_ns=each.applied_ns,
                 document=each.document,
+                missing_remote=await explain_service(session, name),
                 **asdict(view),
             )
     raise Unknown("service", name)
@@ -165,6 +169,7 @@ def _print_details(output: Output, one: ServiceDetails) -> None:
     columns = ("backend", "state", "weight", "pod", "node", "zone", "hints", "checker")
     table = with_clusters(columns, [(_backend_row(each), each.cluster) for each in one.backends])
     output.table(*table, empty="no backends", extra=columns[4:])
+    print_causes(one.missing_remote)
 
 
 def _backend_row(each: BackendView) -> tuple[object, ...]:

@@ -8,7 +8,7 @@ from cilia.balancing.warnings import object_warnings
 from cilia.contracts.labels import DEFAULT_SOURCE, Label
 from cilia.contracts.redirects import RedirectSpec
 from cilia.contracts.service_objects import ServiceObject, ServiceSpec, SliceSpec
-from cilia.contracts.services import Affinity
+from cilia.contracts.services import Affinity, Service
 from cilia.label_filter import read_label_filter
 from cilia.pace import Steps
 from cilia.spans import family_of
@@ -16,7 +16,7 @@ from services.loadbalancer.allocation.draft import Draft
 from services.loadbalancer.state.catalog import key_of, service_of
 from services.loadbalancer.tables.cache import Cache
 from services.loadbalancer.tables.derivation import FROZEN
-from services.loadbalancer.tables.members import target_of
+from services.loadbalancer.tables.members import remote_members, target_of
 from services.loadbalancer.tables.redirects import describe_unmatched
 
 MAX_WARNINGS: Final = 20
@@ -66,10 +66,10 @@ def _of_object(cache: Cache, draft: Draft, spec: ServiceSpec | SliceSpec) -> Ite
         ):
             yield f"it releases the address {address}"
     if spec.selector and not spec.is_imported:
-        yield from _of_selector(cache, spec)
+        yield from _of_selector(cache, spec, service)
 
 
-def _of_selector(cache: Cache, spec: ServiceSpec) -> Iterator[str]:
+def _of_selector(cache: Cache, spec: ServiceSpec, service: Service) -> Iterator[str]:
     if any(cache.pods.selected_by(spec)):
         for port in spec.ports:
             if not any(target_of(port, pod) for pod, _ in cache.pods.selected_by(spec)):
@@ -79,4 +79,9 @@ def _of_selector(cache: Cache, spec: ServiceSpec) -> Iterator[str]:
     text = f"spec.selector selects no pod in namespace {spec.namespace}"
     if dropped := labels - _FILTER.identity_labels(labels):
         text += f": identities do not include the label {min(dropped).key}; list such pods in an EndpointSlice"
+    elif service.balancing.is_global:
+        shared = cache.remotes.backends[service_of(spec)].items()
+        if any(any(remote_members(service, cluster, backend)) for (cluster, _), backend in shared):
+            return
+        text += f", and the Service has no remote backend yet; 'cilia service get {service_of(spec)}' shows why"
     yield text

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from cilia.commands.session import Session
 from cilia.contracts.identities import Numbering
+from cilia.contracts.loadbalancer import ObjectsGot
 from cilia.contracts.mesh import Membership, Reach, Standing
 from cilia.contracts.mesh_service import Connect, Counts, Disconnect, MeshReport, PeerCredentials, RemoteReport
 from cilia.contracts.messages import Empty
@@ -34,6 +35,7 @@ class Member:
         self.is_reached = self.has_tls = True
         cluster.answers |= {
             "request.mesh.survey": lambda _: self.report(),
+            "request.loadbalancer.get": ObjectsGot((), sharing={}),
             "request.mesh.connect": self.connect,
             "request.mesh.disconnect": self._disconnect,
         }

@@ -5,9 +5,11 @@ from msgspec.structs import replace
 
 from cilia.contracts.direction import Direction
 from cilia.contracts.explanations import Explained, ExplainFlow, Side, VerdictReason
-from cilia.contracts.loadbalancer import ServiceTraced, TracedBackend, TraceService
-from cilia.contracts.services import BackendState
+from cilia.contracts.loadbalancer import ObjectsGot, ServiceTraced, TracedBackend, TraceService
+from cilia.contracts.services import BackendState, Balancing
+from cilia.contracts.sharing import Offer, Sharing
 from tests.unit.commands.fake_cluster import UNAVAILABLE, FakeCluster, Run
+from tests.unit.commands.service.conftest import SERVICES
 
 EXPLAIN = "request.policy.explain"
 BACKENDS = (
@@ -123,3 +125,14 @@ def test_a_remote_backend_is_shown_with_its_cluster(cluster: FakeCluster) -> Non
     shown = trace(cluster, "shop/db shop/web").table
     assert [row[:2] for row in shown[5:7]] == [["10.244.0.2:8080", "(this)"], ["10.2.0.1:8080", "b"]]
     assert ["skipped web of b: the service's affinity is local"] in shown
+
+
+@pytest.mark.parametrize(("protocol", "causes"), [("UDP", []), ("TCP", ["port-missing"])])
+def test_missing_remote_backends_are_explained_for_the_traced_port_only(
+    cluster: FakeCluster, protocol: str, causes: list[str]
+) -> None:
+    service = replace(SERVICES["default/dns"], balancing=Balancing(is_global=True))
+    sharing = Sharing(service, offers={"west": Offer((("dns", 17),), (4,), serving=1)})
+    cluster.answers["request.loadbalancer.get"] = ObjectsGot((), sharing={TRACED.service: sharing})
+    missing = trace(cluster, f"shop/db dns:53/{protocol} -o json").json["missing_remote"]
+    assert [each["cause"] for each in missing if each["cluster"] == "west"] == causes

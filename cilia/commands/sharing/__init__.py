@@ -1,0 +1,1 @@
+"""Explains missing remote backends, for ``service get``, ``service trace`` and ``mesh check``."""

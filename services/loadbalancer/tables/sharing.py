@@ -1,0 +1,57 @@
+"""Summarises the backends of Services by cluster, on request. No I/O."""
+
+from collections import Counter, defaultdict
+from dataclasses import dataclass, field
+from typing import Final
+
+from cilia.contracts.services import BackendState, Service
+from cilia.contracts.sharing import Offer, Sharing
+from cilia.pace import Steps
+from cilia.spans import family_of
+from services.loadbalancer.tables.cache import Cache
+from services.loadbalancer.tables.roster import UNMARKED, Roster
+
+MAX_UNMATCHED_PORTS: Final = 8
+MAX_PORT_NAME_LENGTH: Final = 63
+
+
+@dataclass(slots=True)
+class _Tally:
+    """An :class:`Offer` while it is being counted."""
+
+    ports: set[tuple[str, int]] = field(default_factory=set)
+    families: set[int] = field(default_factory=set)
+    states: Counter[str] = field(default_factory=Counter)
+    serving: int = 0
+    marked: int = 0
+    left_out: int = 0
+
+    def offer(self, service: Service) -> Offer:
+        """Return the result. Its size is bounded, because a remote cluster chooses the ports."""
+        matched = self.ports & {(port.name, port.protocol) for port in service.ports}
+        unmatched = sorted(self.ports - matched)[:MAX_UNMATCHED_PORTS]
+        ports = (*sorted(matched), *((name[:MAX_PORT_NAME_LENGTH], protocol) for name, protocol in unmatched))
+        return Offer(ports, tuple(sorted(self.families)), dict(self.states), self.serving, self.marked, self.left_out)
+
+
+def summarise(cache: Cache, roster: Roster) -> Steps[Sharing]:
+    """Compare what remote clusters share for a Service with its rows in the backends table."""
+    tallies, marks = defaultdict[str, _Tally](_Tally), cache.catalog.marks[roster.name]
+    for (cluster, address), shared in cache.remotes.backends[roster.name].items():
+        tallies[cluster].ports.update((name, protocol) for name, protocol, port in shared.ports if port)
+        tallies[cluster].families.add(family_of(address))
+        yield
+    for address, members in roster.members.items():
+        for member in members:
+            if member.cluster and roster.queues and not roster.queues.admits(member):
+                tallies[member.cluster].left_out += 1
+        for key, member in roster.at(address).items():
+            row, tally = cache.tables.backends[key], tallies[member.cluster]
+            mark, _ = marks.get(member.tag, (UNMARKED, 0))
+            tally.states[row.state] += 1
+            tally.serving += row.state is BackendState.ACTIVE and row.weight > 0
+            tally.marked += mark.state is not BackendState.ACTIVE or mark.weight == 0
+        yield
+    local = tallies.pop("", _Tally())
+    offers = {cluster: tally.offer(roster.service) for cluster, tally in tallies.items()}
+    return Sharing(roster.service, local.states.total(), local.serving, offers)
