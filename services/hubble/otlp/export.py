@@ -18,6 +18,7 @@ from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsSer
 from cilia.backoff import Backoff
 from cilia.bus import Bus
 from cilia.contracts.flow_events import Flow
+from cilia.http_response import AbortingResponse
 from cilia.metrics import Metrics, counter
 from cilia.pace import Pace
 from cilia.relay.live import Backlog, observe
@@ -69,7 +70,8 @@ class FlowExport:
         headers = {"Content-Type": "application/x-protobuf"}
         if self._config.authorization:
             headers["Authorization"] = self._config.authorization
-        async with ClientSession(headers=headers, timeout=ClientTimeout(self._config.timeout_seconds)) as session:
+        timeout = ClientTimeout(self._config.timeout_seconds)
+        async with ClientSession(headers=headers, timeout=timeout, response_class=AbortingResponse) as session:
             while True:
                 flows = await self._gather(backlog)
                 for first in range(0, len(flows), BATCH):
