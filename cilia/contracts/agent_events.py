@@ -40,6 +40,10 @@ class AgentEvent(Message, frozen=True, omit_defaults=True):
     """Endpoint ID or policy revision."""
     labels: tuple[str, ...] = ()
     detail: str = ""
+    previous_revision: Natural = 0
+    """The event covers the policy revisions after this one; 0 means only revision ``number``."""
+    identities: tuple[int, ...] = ()
+    """Identities whose policy was realised; empty if there are too many."""
 
 
 class AgentEvents(Message, frozen=True):

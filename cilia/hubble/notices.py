@@ -3,6 +3,8 @@
 from typing import Any, Final
 
 from cilia.contracts.agent_events import AgentEvent, AgentEventKind
+from cilia.contracts.labels import cluster_label
+from cilia.contracts.policy_edits import PolicyEdit
 from cilia.contracts.times import format_rfc3339
 from cilia.hubble.flows import Response
 from cilia.hubble.schema import Proto, message_class, timestamp
@@ -14,6 +16,12 @@ LOSS_SOURCES: Final = {
     LossCause.LIMITED: "PERF_EVENT_RING_BUFFER",
     LossCause.OVERWRITTEN: "HUBBLE_RING_BUFFER",
 }
+RESOURCE_KINDS: Final = {
+    "CiliumNetworkPolicy": "cnp",
+    "CiliumClusterwideNetworkPolicy": "ccnp",
+    "NetworkPolicy": "netpol",
+}
+"""Cilium's short names of kinds, in the label of a deleted policy."""
 
 
 def encode_notice(notice: Loss | NodeNotice | Horizon | Caveat, cluster: str, now_ns: int) -> Proto:
@@ -39,17 +47,30 @@ def encode_notice(notice: Loss | NodeNotice | Horizon | Caveat, cluster: str, no
     return Response(node_status=status, node_name=cluster, time=time)
 
 
-def encode_event(event: AgentEvent, cluster: str) -> Proto:
-    """Return an event as a response of GetAgentEvents."""
+def encode_event(event: AgentEvent, cluster: str, edit: PolicyEdit | None = None) -> Proto:
+    """Return an event, or one policy edit behind it, as a response of GetAgentEvents."""
     response = message_class("observer.GetAgentEventsResponse")
     return response(
-        agent_event=_notification(event), node_name=f"{cluster}/{event.node}", time=timestamp(event.time_ns)
+        agent_event=_policy_update(edit) if edit else _notification(event, cluster),
+        node_name=f"{cluster}/{event.node}",
+        time=timestamp(event.time_ns),
     )
 
 
-def _notification(event: AgentEvent) -> dict[str, Any]:
+def _policy_update(edit: PolicyEdit) -> dict[str, Any]:
+    kind, _, path = edit.key.partition("/")
+    namespace, _, name = path.partition("/")
+    origin = {"derived-from": kind, "name": name, "namespace": namespace}
+    labels = [*(f"k8s:io.cilium.k8s.policy.{key}={value}" for key, value in origin.items() if value), *edit.labels]
+    if edit.is_deleted:
+        labels.insert(0, f"cilium.io/resource={RESOURCE_KINDS.get(kind, kind)}/{path}")
+    update = {"labels": labels, "revision": edit.revision, "rule_count": edit.rules}
+    return {"type": "POLICY_DELETED" if edit.is_deleted else "POLICY_UPDATED", "policy_update": update}
+
+
+def _notification(event: AgentEvent, cluster: str) -> dict[str, Any]:
     namespace, _, name = event.subject.partition("/")
-    endpoint = {"id": event.number, "labels": event.labels}
+    endpoint = {"id": event.number, "labels": sorted({*event.labels, cluster_label(cluster)})}
     match event.kind:
         case AgentEventKind.STARTED:
             return {"type": "AGENT_STARTED", "agent_start": {"time": timestamp(event.time_ns)}}

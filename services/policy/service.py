@@ -9,6 +9,7 @@ from functools import partial
 from cilia.bus import Bus
 from cilia.contracts.ids import Identity
 from cilia.contracts.keys import Keys
+from cilia.contracts.policy_edits import ListEdits
 from cilia.contracts.service_parts import ListServiceParts
 from cilia.contracts.tables import ONE_SHARD, POLICIES, RESOLVED, PolicyEntry, SubjectKey
 from cilia.metrics import Metrics
@@ -80,6 +81,7 @@ async def run(config: Config, resolver: Resolver, parse: Parse) -> None:
                 **requests.calls,
                 **Inspector(informer, waiter).calls,
                 "services": (ListServiceParts, services.list_parts),
+                "edits": (ListEdits, informer.edits),
             },
             loops={
                 "informer": informer.run,

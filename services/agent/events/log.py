@@ -47,13 +47,16 @@ class EventLog:
         number: int = 0,
         labels: tuple[str, ...] = (),
         detail: str = "",
+        previous_revision: int = 0,
+        identities: tuple[int, ...] = (),
     ) -> None:
         """Note what has happened just now."""
         fitting = sum(length <= MAX_TEXT_LENGTH for length in accumulate(map(len, labels)))
         if fitting < len(labels):
             detail += f" (labels omitted: {len(labels) - fitting})"
+        detail = detail[:MAX_TEXT_LENGTH]
         event = AgentEvent(
-            self._unix_ns(), self.node, kind, subject, number, labels[:fitting], detail[:MAX_TEXT_LENGTH]
+            self._unix_ns(), self.node, kind, subject, number, labels[:fitting], detail, previous_revision, identities
         )
         self.sequence += 1
         ring = self._rings[kind]
@@ -62,6 +65,10 @@ class EventLog:
         while self._bytes[kind] > RING_BYTES:
             self._bytes[kind] -= ring.popleft().size_bytes
         self.news.set()
+
+    def latest(self, kind: AgentEventKind) -> AgentEvent | None:
+        """Return the latest event of a kind, if there is one."""
+        return ring[-1].event if (ring := self._rings[kind]) else None
 
     def after(self, sequence: int) -> tuple[AgentEvent, ...]:
         """Return what is left of the events after the one with this number, the oldest first."""

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from cilia.contracts.agent_events import AgentEventKind
 from cilia.contracts.ids import Identity, Revision
 from cilia.contracts.node_health import PeerHealth
+from cilia.contracts.policy_edits import MAX_IDENTITIES
 from services.agent.drift.reporter import Drift
 from services.agent.endpoint.store import Pod
 from services.agent.events.log import EventLog
@@ -30,7 +31,14 @@ def note_policy(log: EventLog, realised: Mapping[Identity, Revision]) -> None:
     """Note a hand-over of policy to the kernel."""
     revision = max(realised.values())
     whom = f"identity {min(realised)}" if len(realised) == 1 else f"{len(realised)} identities"
-    log.add(AgentEventKind.POLICY_REALISED, number=revision, detail=f"revision {revision} for {whom}")
+    previous = log.latest(AgentEventKind.POLICY_REALISED)
+    log.add(
+        AgentEventKind.POLICY_REALISED,
+        number=revision,
+        detail=f"revision {revision} for {whom}",
+        previous_revision=previous.number if previous and previous.number <= revision else 0,
+        identities=tuple(realised) if len(realised) <= MAX_IDENTITIES else (),
+    )
 
 
 def note_drift(log: EventLog, drift: Drift) -> None:

@@ -33,7 +33,7 @@ class EventSubsystem(Subsystem):
     """The log of events, which is the queue of their publication, too."""
 
     def __init__(self, bus: Bus, node: NodeName) -> None:
-        self._bus = bus
+        self.bus = bus
         self.counters = EventCounters()
         self.log = EventLog(node)
         self.log.add(AgentEventKind.STARTED)
@@ -59,7 +59,7 @@ class EventSubsystem(Subsystem):
         while True:
             await self.log.news.wait()
             while self._published < self.log.sequence:
-                await self._bus.wait_connected()
+                await self.bus.wait_connected()
                 with suppress(Unavailable):  # they stay in the log for the next attempt
                     await self._publish()
                 await asyncio.sleep(BATCH_SECONDS)
@@ -67,7 +67,7 @@ class EventSubsystem(Subsystem):
     async def _publish(self) -> None:
         sequence, events = self.log.sequence, self.log.after(self._published)
         batch = AgentEvents(self.log.node, events, lost=sequence - self._published - len(events))
-        await self._bus.publish(self._bus.subjects.events(batch.node), msgspec.json.encode(batch))
+        await self.bus.publish(self.bus.subjects.events(batch.node), msgspec.json.encode(batch))
         self._published = sequence
         self.counters.published += len(events)
         self.counters.lost += batch.lost

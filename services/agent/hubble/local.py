@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TypeVar, cast
 
+from cilia.bus import Bus
 from cilia.calls import Calls
 from cilia.contracts.agent_events import AgentEvents
 from cilia.contracts.flow_events import ObserveFlows, RecallFlows
@@ -25,7 +26,8 @@ R = TypeVar("R")
 class LocalAgent:
     """One node (:class:`cilia.relay.agents.Agents`)."""
 
-    def __init__(self, node: Node, calls: Calls, observers: Observers, log: EventLog) -> None:
+    def __init__(self, node: Node, calls: Calls, observers: Observers, log: EventLog, bus: Bus) -> None:
+        self.bus = bus
         self._node = node
         self._calls = calls
         self._observers = observers

@@ -20,7 +20,7 @@ class HubbleSubsystem(Subsystem):
 
     def __init__(self, config: Config, flows: FlowSubsystem, events: EventSubsystem) -> None:
         node = Node(config.node, config.ipv4, labels=tuple(config.labels))
-        agent = LocalAgent(node, {**flows.calls(), **events.calls()}, flows.observers, events.log)
+        agent = LocalAgent(node, {**flows.calls(), **events.calls()}, flows.observers, events.log, events.bus)
         self._server = GrpcServer(hubble_api(Relay(agent), config.cluster, lambda: "", is_secure=False))
         self._path = Path(config.socket).parent / config.hubble_socket
 

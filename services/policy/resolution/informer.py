@@ -22,6 +22,7 @@ from cilia.contracts.identities import PREFIX_SCOPE
 from cilia.contracts.ids import Revision
 from cilia.contracts.keys import Keys
 from cilia.contracts.node_addresses import address_keys
+from cilia.contracts.policy_edits import EditsListed, ListEdits
 from cilia.contracts.tables import ONE_SHARD, Node, PolicyEntry, PolicyObject, SubjectKey
 from cilia.errors import Unavailable
 from cilia.kvstore import Changes, Etcd, Reset
@@ -47,6 +48,7 @@ from services.policy.resolution.events import (
     unreadable_event,
 )
 from services.policy.resolution.identity_nodes import IdentityNodes
+from services.policy.resolution.journal import Journal
 from services.policy.resolution.remotes import RemoteReader
 from services.policy.resolution.stored import StoredPolicy
 from services.policy.resolution.subject_changes import ResolvedChanges
@@ -116,6 +118,7 @@ class PolicyInformer:
     """Is told of each revision that is resolved."""
     stored: dict[str, StoredPolicy] = field(default_factory=dict)
     """The policies that it has heard of, by key; one object, which changes."""
+    journal: Journal = field(default_factory=Journal)
     unreadable: Unreadable = field(default_factory=Unreadable)
     ready: asyncio.Event = field(default_factory=asyncio.Event)
     """Set once the whole state is here."""
@@ -178,6 +181,11 @@ class PolicyInformer:
 
         return await self.turns.run(explain)
 
+    async def edits(self, request: ListEdits) -> EditsListed:
+        """Respond to ``policy.edits``."""
+        await self.reach_in_time(Revision(request.at_least))
+        return self.journal.page(request.after, self.resolved.changelog.sequence)
+
     async def _nodes(self) -> Sequence[Node]:
         records, _ = await self.etcd.range(self.keys.nodes)
         found = (self.unreadable.guard(each.key, partial(_NODE.decode, each.value), None) for each in records)
@@ -211,6 +219,7 @@ class PolicyInformer:
             self.nodes.replace(nodes)
             self.stored.clear()
             self.stored.update((key, StoredPolicy(row, revisions[key])) for key, row in policies.items())
+            self.journal.reset(self.stored)
             self.policies.reset(policies, step.revision, self.mirror.epoch)
             self.resolved.reset({}, step.revision, self.mirror.epoch)
             self.ledger.start(
@@ -248,6 +257,8 @@ class PolicyInformer:
 
     def _commit(self, revision: Revision, events: Sequence[Event], resolved: ResolvedChanges, stored_ns: int) -> None:
         policies = self._note(events)
+        if policies:
+            self.journal.record(revision, policies, self.stored, resolved.subjects)
         for key, row in policies.items():
             if row is None:
                 self.stored.pop(key, None)

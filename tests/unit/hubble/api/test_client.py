@@ -126,10 +126,11 @@ async def test_observe_agent_events(nodes: Nodes, client: HubbleClient) -> None:
     for kind in AgentEventKind:
         nodes[1].events.log.add(kind, "shop/web", number=7, labels=("a",))
     events = [each["agent_event"] for each in await client.ask("GetAgentEvents", number=len(AgentEventKind))]
-    endpoint = {"id": "7", "labels": ["a"], "pod_name": "web", "namespace": "shop"}
+    labels = ["a", "k8s:io.cilium.k8s.policy.cluster=east"]
+    endpoint = {"id": "7", "labels": labels, "pod_name": "web", "namespace": "shop"}
     assert events[1:6] == [
         {"type": "ENDPOINT_CREATED", "endpoint_update": endpoint},
-        {"type": "ENDPOINT_REGENERATE_SUCCESS", "endpoint_regenerate": {"id": "7", "labels": ["a"]}},
+        {"type": "ENDPOINT_REGENERATE_SUCCESS", "endpoint_regenerate": {"id": "7", "labels": labels}},
         {"type": "ENDPOINT_DELETED", "endpoint_update": endpoint},
         {"type": "POLICY_UPDATED", "policy_update": {"revision": "7"}},
         {"unknown": {"type": "node-reachable", "notification": "shop/web"}},
